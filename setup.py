@@ -33,7 +33,7 @@ HOT_MODULES = [
     "dynamo/coordination/batch.py",
     "dynamo/coordination/writes/grouped.py",
     "dynamo/coordination/writes/record_builder.py",
-    "dynamo/coordination/decisions.py",
+    "dynamo/coordination/request_ids.py",
     "dynamo/coordination/forwarding.py",
     "dynamo/coordination/admission.py",
     "dynamo/coordination/reads/get.py",

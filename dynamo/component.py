@@ -61,7 +61,7 @@ class Component:
     __slots__ = ()  # No instance layout, so that mypyc-compiled classes can inherit from it.
 
     tag: int | None = None
-    """The tag of its request ids (dynamo.coordination.decisions), if it sends replica requests."""
+    """The tag of its request ids (dynamo.coordination.request_ids), if it sends replica requests."""
     kind: str = ""
     """Its name in the background throttle (dynamo.repair.throttle); empty if not throttled."""
     share_min: float = 0.0

@@ -35,7 +35,7 @@ LATENCY_BOUNDS_MS: Final[tuple[float, ...]] = (
     5000.0,
     10_000.0,
 )
-JOURNEY_BOUNDS_MS: tuple[float, ...] = (
+TRANSIT_BOUNDS_MS: tuple[float, ...] = (
     0.02,
     0.03,
     0.05,

@@ -62,7 +62,7 @@ COPIED = Copied()
 """Writes with this token produce no `Persisted` token and no change log entry."""
 
 
-class Changed(NamedTuple):
+class ChangeLogPage(NamedTuple):
     """A page of the change log, in the order in which the writes became durable."""
 
     keys: tuple[ItemKey, ...]
@@ -75,7 +75,7 @@ class Changed(NamedTuple):
     """Whether the log still covers the requested position. If not, `upto` is the log's end."""
 
 
-class Written(NamedTuple):
+class KeyWrites(NamedTuple):
     """The records written under one key, in the order in which they became durable."""
 
     records: tuple[bytes, ...]
@@ -123,13 +123,13 @@ class RecordStore(Protocol):
     def pinned(self) -> Pinned:
         """Open a point-in-time view of all records."""
 
-    def changed(self, position: int, limit: int) -> Changed:
+    def changed(self, position: int, limit: int) -> ChangeLogPage:
         """Return up to `limit` keys written after `position`, excluding deletes and COPIED writes.
 
         Positions come from earlier results and stay valid across restarts on the same disk.
         """
 
-    def written(self, key: ItemKey, position: int) -> Written:
+    def written(self, key: ItemKey, position: int) -> KeyWrites:
         """Return the retained durable records of one strong register after `position`.
 
         Position 0 precedes all writes. `key` comes from `dynamo.model.keys.register_key`.

@@ -46,7 +46,7 @@ def decode_value(codec: Codec, payload: bytes) -> Any:
         raise CannotDecode(message) from error
 
 
-def all_decoded(codec: Codec, payloads: Iterable[bytes]) -> list[Any]:
+def decode_values(codec: Codec, payloads: Iterable[bytes]) -> list[Any]:
     """Decode an item's siblings. Raises CannotDecode."""
     return [decode_value(codec, payload) for payload in payloads]
 

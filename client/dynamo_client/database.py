@@ -154,7 +154,7 @@ class Database:
 
         `strict` disables fallback nodes, even if the table has sloppy quorums.
         """
-        self._opened_router()
+        self._require_router()
         assert self._operations is not None, "the database is open"
         operations = self._operations if self._session is None else self._session.operations
         return self._table(operations, name, codec, strict)
@@ -178,13 +178,13 @@ class Database:
 
         `token` resumes an earlier session. Raises InvalidRequest if it is malformed.
         """
-        self._opened_router()
+        self._require_router()
         assert self._operations is not None, "the database is open"
         return Session(self._operations, self._table, token)
 
     def token(self) -> bytes:
         """Return the token of this connection's session. Raises InvalidRequest without one."""
-        self._opened_router()
+        self._require_router()
         if self._session is None:
             raise InvalidRequest("this connection has no session; use connect(..., session=True)")
         return self._session.token()
@@ -195,7 +195,7 @@ class Database:
         It is unknown if an owner is unreachable or the write is too old. Raises Unavailable if no
         node responds, InvalidRequest for a malformed id.
         """
-        view = self._opened_router().view
+        view = self._require_router().view
         assert self._operations is not None, "the database is open"
         if type(operation_id) is not str:
             raise InvalidRequest(f"operation_id must be str, not {type(operation_id).__name__}")
@@ -223,7 +223,7 @@ class Database:
             "cluster": self.fingerprint(),
             "ring_epoch": view.ring.epoch,
             "partitions": view.ring.partitions,
-            "tables": admin.describe_tables(self._opened_router()),
+            "tables": admin.describe_tables(self._require_router()),
             "nodes": nodes,
         }
 
@@ -275,11 +275,11 @@ class Database:
 
     def view(self) -> View:
         """Return the latest known ring, tables and limits."""
-        return self._opened_router().view
+        return self._require_router().view
 
     def fingerprint(self) -> str:
         """Return the cluster's fingerprint in hex."""
-        return self._opened_router().links.cluster.hex()
+        return self._require_router().links.cluster.hex()
 
     def ring(self) -> Ring:
         """Return the latest known ring."""
@@ -287,7 +287,7 @@ class Database:
 
     def target(self) -> Ring | None:
         """Return the target ring of the membership change in progress, or None."""
-        return self._opened_router().view.rings.target
+        return self._require_router().view.rings.target
 
     async def _change_table(
         self, action: str, name: str, fields: dict[str, Any], timeout_ms: float
@@ -379,11 +379,11 @@ class Database:
         return status
 
     def _router_for_request(self) -> Router:
-        router = self._opened_router()
+        router = self._require_router()
         router.calls.require_usable()
         return router
 
-    def _opened_router(self) -> Router:
+    def _require_router(self) -> Router:
         if self._router is None:
             raise Closed("the database is not open; use `async with connect(...) as db`")
         if self._router.calls.failure == FORKED:

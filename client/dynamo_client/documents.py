@@ -17,7 +17,7 @@ from typing import Any, Self
 from dynamo.crdt import documents
 from dynamo.crdt.entries import Entry, Kind, Path, Removal
 from dynamo.errors import InvalidRequest
-from dynamo.records.codec import decode_shown
+from dynamo.records.codec import decode_document_value
 from dynamo.records.record import Value
 from dynamo_client._requests.document import ChangeBuffer, DocumentAccess
 from dynamo_client.codecs import Codec, decode_value, encode_value, lists_to_tuples
@@ -221,12 +221,12 @@ def plain_item(item: Item, codec: Codec) -> Item:
 
 def plain_value(codec: Codec, payloads: Iterable[bytes]) -> list[Any]:
     """Like `plain_item`, for encoded entries."""
-    return [plain(codec, [decode_shown(payload) for payload in payloads], ())]
+    return [plain(codec, [decode_document_value(payload) for payload in payloads], ())]
 
 
 def plain(codec: Codec, entries: list[Value], path: Path) -> Any:
     """Return the Python value at a path, or None."""
-    return documents.plain(
+    return documents.read_as_python(
         entries, path, partial(decode_value, codec), partial(_decode_element, codec)
     )
 
@@ -248,5 +248,5 @@ def _reject_plain_value(_: object) -> bytes:
     )
 
 
-READ_ONLY = Codec("a table of documents", _reject_plain_value, decode_shown)
+READ_ONLY = Codec("a table of documents", _reject_plain_value, decode_document_value)
 """Lets `get` read a CRDT table and makes `put` fail with advice."""

@@ -21,12 +21,18 @@ from dynamo.model.ranges import KeyRange, RangeScan
 from dynamo.model.types import ItemKey, NodeId
 from dynamo.operations.scheduler import AsyncioScheduler
 from dynamo.operations.session_reads import catch_up, catch_up_batch
-from dynamo.records.sessions import Key, SessionReadCheck, SessionState, first_r, whole_r
+from dynamo.records.sessions import (
+    Key,
+    SessionReadCheck,
+    SessionState,
+    choose_batch_r,
+    overlapping_r,
+)
 from dynamo_client._cluster.connections import JITTER
-from dynamo_client._requests.batch.items import Found
-from dynamo_client._requests.batch.operations import BatchOperations, Write, Written
+from dynamo_client._requests.batch.items import ReadResult
+from dynamo_client._requests.batch.operations import BatchOperations, Write, WriteResult
 from dynamo_client._requests.item_operations import ItemOperations
-from dynamo_client._requests.operations import REMOVED, Handle, Wanted, Within
+from dynamo_client._requests.operations import REMOVED, RangeSelection, TableHandle, TimeLimit
 from dynamo_client.codecs import Codec
 from dynamo_client.item import Item
 from dynamo_client.table import Table
@@ -85,64 +91,66 @@ class SessionOperations:
         return self._operations.deadline_ms(timeout_ms)
 
     async def get(
-        self, handle: Handle, key: object, sort_key: object, r: Any, timeout: Within
+        self, handle: TableHandle, key: object, sort_key: object, r: Any, timeout: TimeLimit
     ) -> Item:
         """Read an item. Raises Unavailable if no fresh enough replica responds in time."""
         deadline_ms = timeout.deadline_ms or self.deadline_ms(timeout.timeout_ms)
         check = self._build_check(handle, key, sort_key, r)
 
         async def read(r: int) -> Item:
-            return await self._operations.get(handle, key, sort_key, r, Within(0.0, deadline_ms))
+            return await self._operations.get(handle, key, sort_key, r, TimeLimit(0.0, deadline_ms))
 
         left_ms = partial(self.left_ms, deadline_ms)
         return await catch_up(_SCHEDULER, await read(check.r), check, read, left_ms)
 
     async def get_batch(
-        self, handle: Handle, keys: Sequence[tuple[object, object]], r: Any, timeout: Within
-    ) -> list[Found]:
+        self, handle: TableHandle, keys: Sequence[tuple[object, object]], r: Any, timeout: TimeLimit
+    ) -> list[ReadResult]:
         """Read a batch, then reread its stale items individually."""
         deadline_ms = timeout.deadline_ms or self.deadline_ms(timeout.timeout_ms)
-        timeout = Within(0.0, deadline_ms)
+        timeout = TimeLimit(0.0, deadline_ms)
         checks = [self._build_check(handle, key, sort_key, r) for key, sort_key in keys]
 
         async def reread(index: int, r: int) -> Item:
             return await self._operations.get(handle, *keys[index], r, timeout)
 
-        results = await self._operations.get_batch(handle, keys, first_r(checks, r), timeout)
+        results = await self._operations.get_batch(handle, keys, choose_batch_r(checks, r), timeout)
         left_ms = partial(self.left_ms, deadline_ms)
         await catch_up_batch(_SCHEDULER, results, checks, reread, left_ms)
         return results
 
-    def walk(self, handle: Handle, bounds: Wanted) -> RangeScan:
+    def walk(self, handle: TableHandle, bounds: RangeSelection) -> RangeScan:
         """Return the range of a query or scan."""
         return self._operations.walk(handle, bounds)
 
     async def page(
-        self, handle: Handle, span: KeyRange, limit: int, r: Any, timeout: Within
+        self, handle: TableHandle, span: KeyRange, limit: int, r: Any, timeout: TimeLimit
     ) -> QueryResponse:
         """Read a page from at least N-W+1 replicas."""
         table = self._operations.place(handle.table, b"-", b"").table
-        return await self._operations.page(handle, span, limit, whole_r(table, r), timeout)
+        return await self._operations.page(handle, span, limit, overlapping_r(table, r), timeout)
 
     def changed(
-        self, handle: Handle, cursor: bytes, tried: list[NodeId], wait: bool
+        self, handle: TableHandle, cursor: bytes, tried: list[NodeId], wait: bool
     ) -> Coroutine[Any, Any, WatchResponse]:
         """Poll for changed keys."""
         return self._operations.changed(handle, cursor, tried, wait)
 
-    def current(self, handle: Handle, key: ItemKey, timeout: Within) -> Coroutine[Any, Any, Item]:
+    def current(
+        self, handle: TableHandle, key: ItemKey, timeout: TimeLimit
+    ) -> Coroutine[Any, Any, Item]:
         """Read an item for a change stream. The session does not record it."""
         return self._operations.current(handle, key, timeout)
 
     async def put(
         self,
-        handle: Handle,
+        handle: TableHandle,
         key: object,
         sort_key: object,
         value: object,
         context: object,
         w: object,
-        timeout: Within,
+        timeout: TimeLimit,
     ) -> bytes:
         """Write an item, then record and return its new context."""
         state_key = self._state_key(handle, key, sort_key)
@@ -151,8 +159,8 @@ class SessionOperations:
         return new_context
 
     async def put_batch(
-        self, handle: Handle, writes: Sequence[Write], w: object, timeout: Within
-    ) -> list[Written]:
+        self, handle: TableHandle, writes: Sequence[Write], w: object, timeout: TimeLimit
+    ) -> list[WriteResult]:
         """Write a batch and record each acknowledged item."""
         results = await self._operations.put_batch(handle, writes, w, timeout)
         for write, result in zip(writes, results, strict=True):
@@ -161,7 +169,7 @@ class SessionOperations:
         return results
 
     async def touch(
-        self, handle: Handle, key: object, sort_key: object, w: object, timeout: Within
+        self, handle: TableHandle, key: object, sort_key: object, w: object, timeout: TimeLimit
     ) -> bool:
         """Extend an item's TTL, and record that it is live if it was found."""
         found = await self._operations.touch(handle, key, sort_key, w, timeout)
@@ -169,12 +177,12 @@ class SessionOperations:
             self._state.touched(self._state_key(handle, key, sort_key))
         return found
 
-    def _state_key(self, handle: Handle, key: object, sort_key: object) -> Key:
+    def _state_key(self, handle: TableHandle, key: object, sort_key: object) -> Key:
         place = self._operations.place(handle.table, key, sort_key)
         return handle.table, place.key, place.sort_key
 
     def _build_check(
-        self, handle: Handle, key: object, sort_key: object, r: Any
+        self, handle: TableHandle, key: object, sort_key: object, r: Any
     ) -> SessionReadCheck:
         place = self._operations.place(handle.table, key, sort_key)
         state_key = (handle.table, place.key, place.sort_key)

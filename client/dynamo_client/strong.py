@@ -22,9 +22,15 @@ from dynamo.operations.strong_pages import resolve_page
 from dynamo.records.restamping import required_stamp, restamp
 from dynamo_client._cluster.connections import JITTER
 from dynamo_client._requests.batch.fan_out import check_size, gather_results
-from dynamo_client._requests.operations import Handle, Operations, Place, Wanted, write_error
+from dynamo_client._requests.operations import (
+    ItemLocation,
+    Operations,
+    RangeSelection,
+    TableHandle,
+    write_error,
+)
 from dynamo_client._requests.ttl import Ttl, parse_ttl_ms
-from dynamo_client.codecs import Codec, all_decoded, decode_value, encode_value
+from dynamo_client.codecs import Codec, decode_value, decode_values, encode_value
 from dynamo_client.errors import NotFound
 from dynamo_client.streams.group import Group, Leases
 from dynamo_client.streams.group import Options as GroupOptions
@@ -254,7 +260,7 @@ class StrongTable:
         """
         size = 0
 
-        async def get(place: Place, deadline_ms: float) -> StrongItem:
+        async def get(place: ItemLocation, deadline_ms: float) -> StrongItem:
             nonlocal size
             payload, version = await self._read(place, deadline_ms)
             size += len(payload or b"")
@@ -301,7 +307,9 @@ class StrongTable:
         timeout_ms: float | None = None,
     ) -> StrongEntries:
         """Like `Table.query`; each item is read linearizably and has a `version`."""
-        return self._entries(Wanted(key, start, stop, prefix, reverse, after), limit, timeout_ms)
+        return self._entries(
+            RangeSelection(key, start, stop, prefix, reverse, after), limit, timeout_ms
+        )
 
     def scan(
         self,
@@ -311,7 +319,7 @@ class StrongTable:
         timeout_ms: float | None = None,
     ) -> StrongEntries:
         """Iterate over all items, grouped by partition key. Arguments are as for `query`."""
-        return self._entries(Wanted(after=after), limit, timeout_ms)
+        return self._entries(RangeSelection(after=after), limit, timeout_ms)
 
     def watch(
         self,
@@ -323,9 +331,9 @@ class StrongTable:
     ) -> StrongChanges:
         """Like `Table.watch`, but delivers every version and deletion of an item, in order."""
         check_watch_cursor(cursor, existing)
-        operations, handle = self._operations, Handle(self._id, self.codec)
-        walk = operations.walk(handle, Wanted()) if existing else None
-        decode = partial(all_decoded, self.codec)
+        operations, handle = self._operations, TableHandle(self._id, self.codec)
+        walk = operations.walk(handle, RangeSelection()) if existing else None
+        decode = partial(decode_values, self.codec)
         stream = open_strong_stream(
             operations,
             handle,
@@ -348,7 +356,7 @@ class StrongTable:
         return StrongTable(self._operations, self._id, self.name, codec, self._timeout_ms)
 
     def _entries(
-        self, selection: Wanted, limit: int | None, timeout_ms: float | None
+        self, selection: RangeSelection, limit: int | None, timeout_ms: float | None
     ) -> StrongEntries:
         operations = self._operations
         timeout_ms = self._timeout_ms if timeout_ms is None else timeout_ms
@@ -360,32 +368,34 @@ class StrongTable:
                 page, most, lambda key: self._read_by_item_key(key, deadline_ms)
             )
 
-        walk = operations.walk(Handle(self._id, self.codec), selection)
-        return StrongEntries(read, partial(all_decoded, self.codec), walk, limit)
+        walk = operations.walk(TableHandle(self._id, self.codec), selection)
+        return StrongEntries(read, partial(decode_values, self.codec), walk, limit)
 
     async def _read_by_item_key(self, key: ItemKey, deadline_ms: float) -> tuple[bytes | None, int]:
         *_, partition_key, sort_key = parse_item_key(key)
         place = self._operations.place(self._id, partition_key, sort_key)
         return await self._read(place, deadline_ms)
 
-    async def _read(self, place: Place, deadline_ms: float) -> tuple[bytes | None, int]:
+    async def _read(self, place: ItemLocation, deadline_ms: float) -> tuple[bytes | None, int]:
         response = await self._operations.asked(STRONG_GET, place, (), deadline_ms)
         if type(response) is Failure:
             raise response.error()
         return response.payload, response.version
 
-    def _prepare(self, key: Key, sort_key: Key, timeout_ms: float | None) -> tuple[Place, float]:
+    def _prepare(
+        self, key: Key, sort_key: Key, timeout_ms: float | None
+    ) -> tuple[ItemLocation, float]:
         """Return the item's location and the operation's deadline."""
         timeout_ms = self._timeout_ms if timeout_ms is None else timeout_ms
         deadline_ms = self._operations.deadline_ms(timeout_ms)
         return self._operations.place(self._id, key, sort_key), deadline_ms
 
-    async def _get(self, place: Place, deadline_ms: float) -> StrongItem:
+    async def _get(self, place: ItemLocation, deadline_ms: float) -> StrongItem:
         return self._item(*await self._read(place, deadline_ms))
 
     async def _put(
         self,
-        place: Place,
+        place: ItemLocation,
         deadline_ms: float,
         payload: bytes | None,
         expected: int,
@@ -422,7 +432,7 @@ class StrongTable:
 
 
 async def strong_outcome(
-    operations: Operations, place: Place, operation: bytes, deadline_ms: float
+    operations: Operations, place: ItemLocation, operation: bytes, deadline_ms: float
 ) -> str:
     """Return `applied`, `not applied` or `unknown`, and fence an unapplied write."""
     body = (NEVER, None, operation, True, 0)

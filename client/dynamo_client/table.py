@@ -11,14 +11,14 @@ from dynamo.messages.query import QueryResponse
 from dynamo.model.ranges import KeyRange
 from dynamo.model.types import TableId
 from dynamo.operations.retries import late_after
-from dynamo.util.tuples import made
+from dynamo.util.tuples import new_tuple
 from dynamo_client._cluster.connections import JITTER
 from dynamo_client._requests.batch.operations import Write
 from dynamo_client._requests.document import Document, Options
 from dynamo_client._requests.item_operations import ItemOperations, SessionArgument
-from dynamo_client._requests.operations import REMOVED, Handle, Wanted, Within
+from dynamo_client._requests.operations import REMOVED, RangeSelection, TableHandle, TimeLimit
 from dynamo_client._requests.ttl import Ttl
-from dynamo_client.codecs import RAW, Codec, all_decoded
+from dynamo_client.codecs import RAW, Codec, decode_values
 from dynamo_client.documents import (
     READ_ONLY,
     Counter,
@@ -63,9 +63,9 @@ class Table:
         """`strict` disables fallback nodes; `documents` marks a CRDT table."""
         self.name, self.codec, self._documents = name, codec, documents
         self._operations = operations
-        self._handle = Handle(id, READ_ONLY if documents else codec, strict)
-        self._default_time_limit = Within(timeout_ms)
-        self._decode = partial(plain_value if documents else all_decoded, codec)
+        self._handle = TableHandle(id, READ_ONLY if documents else codec, strict)
+        self._default_time_limit = TimeLimit(timeout_ms)
+        self._decode = partial(plain_value if documents else decode_values, codec)
 
     def get(
         self,
@@ -217,7 +217,7 @@ class Table:
         is the `cursor` of an earlier query. `timeout_ms` applies to each page. Raises
         InvalidRequest; the iterator raises like `get`.
         """
-        selection = Wanted(key, start, stop, prefix, reverse, after)
+        selection = RangeSelection(key, start, stop, prefix, reverse, after)
         return self._entries(selection, limit, r, timeout_ms)
 
     def scan(
@@ -232,7 +232,7 @@ class Table:
 
         A scan is not a snapshot: each item is read at some time during the scan.
         """
-        return self._entries(Wanted(after=after), limit, r, timeout_ms)
+        return self._entries(RangeSelection(after=after), limit, r, timeout_ms)
 
     def watch(
         self,
@@ -254,7 +254,7 @@ class Table:
         check_watch_cursor(cursor, existing)
         operations, handle = self._operations, self._handle
         time_limit = self._time_limit(timeout_ms)
-        walk = operations.walk(handle, Wanted()) if existing else None
+        walk = operations.walk(handle, RangeSelection()) if existing else None
         stream = open_stream(operations, handle, time_limit, cursor, walk, patience_ms)
         return Changes(stream, self._decode)
 
@@ -267,7 +267,7 @@ class Table:
         return Group(self.name, name, leases, self.watch, **options)
 
     def _entries(
-        self, selection: Wanted, limit: int | None, r: int | None, timeout_ms: float | None
+        self, selection: RangeSelection, limit: int | None, r: int | None, timeout_ms: float | None
     ) -> Entries:
         operations, handle = self._operations, self._handle
         time_limit = self._time_limit(timeout_ms)
@@ -352,7 +352,7 @@ class Table:
         fn: Merge,
         r: int | None,
         w: int | None,
-        time_limit: Within,
+        time_limit: TimeLimit,
         ttl: Ttl,
     ) -> Item:
         operations, handle = self._operations, self._handle._replace(ttl=ttl)
@@ -363,13 +363,13 @@ class Table:
         context = await operations.put(handle, key, sort_key, value, found.context, w, time_limit)
         return Item([value], context)
 
-    def _time_limit(self, timeout_ms: float | None) -> Within:
-        return self._default_time_limit if timeout_ms is None else Within(timeout_ms)
+    def _time_limit(self, timeout_ms: float | None) -> TimeLimit:
+        return self._default_time_limit if timeout_ms is None else TimeLimit(timeout_ms)
 
-    def _start_deadline(self, timeout_ms: float | None) -> Within:
+    def _start_deadline(self, timeout_ms: float | None) -> TimeLimit:
         """Return an absolute time limit, for an operation with several steps."""
         time_limit = self._time_limit(timeout_ms)
-        return Within(0.0, self._operations.deadline_ms(time_limit.timeout_ms))
+        return TimeLimit(0.0, self._operations.deadline_ms(time_limit.timeout_ms))
 
     def __repr__(self) -> str:
         return f"Table({self.name!r}, codec={self.codec.name})"
@@ -394,4 +394,4 @@ def as_key_pairs(keys: Iterable[Key | tuple[Key, Key]]) -> list[tuple[Key, Key]]
 def _as_write(fields: Any) -> Write:
     if not isinstance(fields, tuple) or not 2 <= len(fields) <= 5:
         raise InvalidRequest("each write must be (key, value[, context[, sort key[, ttl]]])")
-    return made(Write, fields + _WRITE_DEFAULTS[len(fields) :])
+    return new_tuple(Write, fields + _WRITE_DEFAULTS[len(fields) :])

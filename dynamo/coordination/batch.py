@@ -14,7 +14,7 @@ from typing import Any, Final
 
 from dynamo.component import Component, Decision, Handler
 from dynamo.coordination.admission import overloaded
-from dynamo.coordination.decisions import BATCHES, RequestIds
+from dynamo.coordination.request_ids import BATCHES, RequestIds
 from dynamo.coordination.state import CoordinatorState
 from dynamo.coordination.writes.grouped import GroupedPuts, GroupResult, PendingBatch, SinglePut
 from dynamo.errors import Code, Failure

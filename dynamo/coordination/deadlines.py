@@ -14,7 +14,7 @@ from dynamo.messages.events import Effect, Received, Send
 from dynamo.messages.kv import failed
 from dynamo.messages.registry import SPECS
 
-OLD_MS = 50.0
+AGE_CHECK_MIN_MS = 50.0
 """Younger frames skip the check, since short delays are normal on a busy node."""
 
 

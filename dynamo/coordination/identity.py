@@ -5,7 +5,7 @@ from zlib import crc32
 
 from dynamo.model.causal_history import Dot, History
 from dynamo.model.types import Actor, NodeId, PartitionId
-from dynamo.util.tuples import made
+from dynamo.util.tuples import new_tuple
 
 EPOCH_BITS: Final = 32
 """A counter is boot count << 32 | sequence number, so a restart never reuses a dot."""
@@ -66,7 +66,7 @@ class Identity:
         `above` is this node's highest counter in the item's record. It exceeds the issued counters
         only after a forged context, in which case the item continues above it.
         """
-        return made(Dot, (self.actor, self.next_counter(partition, above)))
+        return new_tuple(Dot, (self.actor, self.next_counter(partition, above)))
 
     def next_counter(self, partition: PartitionId, above: int) -> int:
         """Like `next_dot`, but return only the counter."""

@@ -5,10 +5,10 @@ from typing import Final, Protocol
 
 from dynamo.config import ClusterConfig, TableConfig
 from dynamo.coordination.admission import AdmissionControl
-from dynamo.coordination.decisions import SHARED, RequestIds
 from dynamo.coordination.failures import ARRIVED_LATE
 from dynamo.coordination.identity import Identity
 from dynamo.coordination.peers import Peers
+from dynamo.coordination.request_ids import SHARED, RequestIds
 from dynamo.coordination.writes.counters import CounterConfirmations
 from dynamo.coordination.writes.non_owner import FencedKeys
 from dynamo.coordination.writes.record_cache import RecordCache
@@ -20,7 +20,7 @@ from dynamo.model.schema import table_as_value
 from dynamo.model.types import ItemKey, NodeId, PartitionId, TableId
 from dynamo.ports import RecordStore
 from dynamo.protocol import ProtocolVersions
-from dynamo.records.record import NOTHING, Record, RetryWindow
+from dynamo.records.record import EMPTY_RECORD, Record, RetryWindow
 from dynamo.ring.hashing import partition_of, token_of
 from dynamo.ring.joint import Rings
 
@@ -111,7 +111,7 @@ class CoordinatorState:
     def nothing(self, key: ItemKey) -> Record:
         """Return the empty record for an absent item, with its partition's GC watermark."""
         floor = self._watermarks.floor(key)
-        return NOTHING._replace(floor=floor) if floor else NOTHING
+        return EMPTY_RECORD._replace(floor=floor) if floor else EMPTY_RECORD
 
     def owners(self, partition: PartitionId, table: TableConfig) -> tuple[NodeId, ...]:
         """Return the partition's N owners; during a ring change, both old and new ones."""

@@ -23,10 +23,10 @@ from dynamo.crdt.entries import (
     Kind,
     Removal,
     address,
-    changes_of,
+    decode_changes,
     decode_entry,
-    lies_at,
-    packed,
+    encode_change,
+    has_address,
 )
 from dynamo.errors import InvalidRequest
 
@@ -40,7 +40,7 @@ class ChangeEffect(NamedTuple):
     """The entry to add, if any."""
 
 
-def counts(change: Change) -> bool:
+def is_counter_change(change: Change) -> bool:
     """Return whether the change increments a counter."""
     return isinstance(change, Entry) and change.kind is Kind.COUNTER
 
@@ -48,12 +48,12 @@ def counts(change: Change) -> bool:
 def increments_counter(payload: bytes) -> bool:
     """Return whether a request's payload is valid and increments any counter."""
     try:
-        return any(map(counts, changes_of(payload)))
+        return any(map(is_counter_change, decode_changes(payload)))
     except InvalidRequest:
         return False
 
 
-def applied(change: Change, stored: Sequence[bytes], seen: Sequence[bool]) -> ChangeEffect:
+def plan_effect(change: Change, stored: Sequence[bytes], seen: Sequence[bool]) -> ChangeEffect:
     """Return the effect of a change on the `stored` entries.
 
     `seen` flags the entries that a removal's context covers. Raises InvalidRequest if the path
@@ -61,7 +61,7 @@ def applied(change: Change, stored: Sequence[bytes], seen: Sequence[bool]) -> Ch
     """
     if isinstance(change, Removal):
         where = change.where()
-        matching = [i for i, payload in enumerate(stored) if lies_at(payload, where)]
+        matching = [i for i, payload in enumerate(stored) if has_address(payload, where)]
         return ChangeEffect(tuple(i for i in matching if seen[i]), None)
     return _plan_addition(change, stored)
 
@@ -69,7 +69,7 @@ def applied(change: Change, stored: Sequence[bytes], seen: Sequence[bool]) -> Ch
 def _plan_addition(entry: Entry, stored: Sequence[bytes]) -> ChangeEffect:
     path, kind, _ = entry
     where = address(path, kind)
-    change = packed(entry)
+    change = encode_change(entry)
     _check_kind(entry, where, stored)
     matching = [i for i, payload in enumerate(stored) if payload.startswith(where, 1)]
     match kind:
@@ -101,9 +101,9 @@ def _check_kind(entry: Entry, where: bytes, stored: Sequence[bytes]) -> None:
     parents = [address(entry.path[:depth]) for depth in range(len(entry.path))]
     here, field = address(entry.path), address(entry.path[:1])
     for payload in [each for each in stored if each.startswith(field, 1) or each[1:2] < _NAMES]:
-        if lies_at(payload, where):
+        if has_address(payload, where):
             continue
-        if lies_at(payload, here) or any(_is_exactly_at(payload, path) for path in parents):
+        if has_address(payload, here) or any(_is_exactly_at(payload, path) for path in parents):
             other = decode_entry(payload)
             place = f"in the field {'.'.join(other.path)}" if other.path else "in this item"
             kind = other.kind.name.lower()
@@ -113,7 +113,7 @@ def _check_kind(entry: Entry, where: bytes, stored: Sequence[bytes]) -> None:
 def _is_exactly_at(payload: bytes, path: bytes) -> bool:
     """Return whether the entry is at the path itself rather than below it."""
     end = 1 + len(path)
-    return lies_at(payload, path) and payload[end : end + 1] < _NAMES
+    return has_address(payload, path) and payload[end : end + 1] < _NAMES
 
 
 _NAMES = b"\x80"

@@ -6,7 +6,7 @@ Invariant: the result depends only on the set of entries, so replicas with equal
 from collections.abc import Callable, Iterable
 from typing import Any, Protocol
 
-from dynamo.crdt.entries import Entry, Kind, Path, address, decode_entry, lies_at
+from dynamo.crdt.entries import Entry, Kind, Path, address, decode_entry, has_address
 
 
 class LiveEntry(Protocol):
@@ -35,7 +35,7 @@ def select_entries(
 ) -> list[LiveEntry]:
     """Return the entries of a kind at a path or, without a kind, all at and below it."""
     where = address(path, kind)
-    return [each for each in live if each.payload is not None and lies_at(each.payload, where)]
+    return [each for each in live if each.payload is not None and has_address(each.payload, where)]
 
 
 def read(live: Iterable[LiveEntry], path: Path, kind: Kind, decode: Decode) -> Any:
@@ -44,7 +44,7 @@ def read(live: Iterable[LiveEntry], path: Path, kind: Kind, decode: Decode) -> A
     return _combine(entries, kind, decode)
 
 
-def parts(live: Iterable[LiveEntry], decode: Decode) -> list[tuple[Path, Kind, Any]]:
+def list_crdts(live: Iterable[LiveEntry], decode: Decode) -> list[tuple[Path, Kind, Any]]:
     """Return (path, kind, value) for every CRDT in the document, sorted."""
     by_address: dict[tuple[Path, Kind], list[_DecodedEntry]] = {}
     for each in live:
@@ -53,7 +53,7 @@ def parts(live: Iterable[LiveEntry], decode: Decode) -> list[tuple[Path, Kind, A
     return [(*where, _combine(by_address[where], where[1], decode)) for where in sorted(by_address)]
 
 
-def plain(
+def read_as_python(
     live: Iterable[LiveEntry], path: Path, decode: Decode, element: Decode | None = None
 ) -> Any:
     """Return the content of a path as Python values, with maps as dicts, or None if it is empty.

@@ -76,16 +76,16 @@ Change: TypeAlias = Entry | Removal
 
 def address(path: Path, kind: Kind | None = None) -> bytes:
     """Return the byte prefix of a kind at a path or, without a kind, of all at and below it."""
-    packed = b"".join([_pack(name) for name in path])
-    return packed if kind is None else packed + _pack(int(kind))
+    encode_change = b"".join([_pack(name) for name in path])
+    return encode_change if kind is None else encode_change + _pack(int(kind))
 
 
-def lies_at(payload: bytes, where: bytes) -> bool:
+def has_address(payload: bytes, where: bytes) -> bool:
     """Return whether an entry has the prefix returned by `address`."""
     return payload.startswith(where, 1)
 
 
-def packed(change: Change) -> bytes:
+def encode_change(change: Change) -> bytes:
     """Validate and encode a change. Raises InvalidRequest."""
     try:
         if isinstance(change, Removal):
@@ -102,7 +102,7 @@ def packed(change: Change) -> bytes:
     return data
 
 
-def unpacked(payload: bytes) -> Change:
+def decode_change(payload: bytes) -> Change:
     """Decode one change. Raises InvalidRequest unless it is in canonical form."""
     change: Change
     try:
@@ -115,21 +115,21 @@ def unpacked(payload: bytes) -> Change:
             change = Entry(tuple(path), Kind(number), content)
     except Exception as error:
         raise InvalidRequest(f"the value is not a document change: {error}") from None
-    if packed(change) != payload:
+    if encode_change(change) != payload:
         raise InvalidRequest("the document change must use the shortest msgpack encoding")
     return change
 
 
-def packed_as_one(changes: Sequence[Change]) -> bytes:
+def encode_changes(changes: Sequence[Change]) -> bytes:
     """Encode changes that are applied atomically. Raises InvalidRequest."""
     if not 0 < len(changes) <= CHANGES_MAX:
         raise InvalidRequest(f"a request must have 1 to {CHANGES_MAX} changes, got {len(changes)}")
-    each = [packed(change) for change in changes]
+    each = [encode_change(change) for change in changes]
     data: bytes = each[0] if len(each) == 1 else _pack(each)
     return data
 
 
-def changes_of(payload: bytes) -> tuple[Change, ...]:
+def decode_changes(payload: bytes) -> tuple[Change, ...]:
     """Decode a request's changes. Raises InvalidRequest unless they are in canonical form."""
     try:
         several = msgpack.unpackb(payload, use_list=False)
@@ -137,16 +137,16 @@ def changes_of(payload: bytes) -> tuple[Change, ...]:
     except Exception:
         is_single = True  # decoding it below reports the error
     if is_single:
-        return (unpacked(payload),)
-    changes = tuple(map(unpacked, several))
-    if packed_as_one(changes) != payload:
+        return (decode_change(payload),)
+    changes = tuple(map(decode_change, several))
+    if encode_changes(changes) != payload:
         raise InvalidRequest("the list of document changes must use the shortest encoding")
     return changes
 
 
 def decode_entry(payload: bytes | None) -> Entry:
     """Decode a stored entry. Raises InvalidRequest."""
-    entry = unpacked(payload or b"")
+    entry = decode_change(payload or b"")
     if isinstance(entry, Removal):
         raise InvalidRequest("expected a document entry, got a removal")
     return entry

@@ -19,17 +19,17 @@ from collections.abc import Callable
 from typing import Any, NamedTuple
 
 from dynamo.config import ClusterConfig
-from dynamo.coordination.deadlines import OLD_MS, reject_late
-from dynamo.coordination.decisions import RequestIds
+from dynamo.coordination.deadlines import AGE_CHECK_MIN_MS, reject_late
 from dynamo.coordination.identity import Identity
+from dynamo.coordination.request_ids import RequestIds
 from dynamo.errors import DynamoError
 from dynamo.kernel.kernel import Kernel
 from dynamo.kernel.recovery_guard import check_request, downgrade_acks
 from dynamo.kernel.wiring import EpochContext
-from dynamo.membership.reconfiguration.epochs import STATE, State, stored_state
+from dynamo.membership.reconfiguration.epochs import EPOCH_STATE, EpochState, load_epoch_state
 from dynamo.membership.reconfiguration.manager import ReconfigurationManager
 from dynamo.membership.reconfiguration.paxos import Acceptor, Voter
-from dynamo.membership.topology import Topology, founding
+from dynamo.membership.topology import Topology, initial_topology
 from dynamo.membership.upgrade import UpgradeManager
 from dynamo.messages.events import ClientGone, Effect, Event, Received, Send
 from dynamo.messages.kv import REPLICA_REFUSED, ReplicaRefused
@@ -62,11 +62,11 @@ class RejoinRequired(DynamoError):
 class StoredMembership(NamedTuple):
     """The membership state that a node loads at startup."""
 
-    state: State
+    state: EpochState
     copied: frozenset[PartitionId]
     """Gained partitions that were already copied when the node restarted during a change."""
 
-    def in_another_life(self) -> "StoredMembership":
+    def for_new_incarnation(self) -> "StoredMembership":
         """Return the state to use after disk corruption or rollback.
 
         Promises and copies may have been lost, so the new incarnation has no vote in this epoch.
@@ -78,7 +78,9 @@ class StoredMembership(NamedTuple):
 def build_initial_topology(ring: Ring, config: ClusterConfig) -> Topology:
     """Build a cluster's first epoch from its configuration."""
     addresses = tuple((name, *at) for name, at in sorted(config.addresses().items()))
-    return founding(ring)._replace(addresses=addresses, schema=founding_schema(config.tables))
+    return initial_topology(ring)._replace(
+        addresses=addresses, schema=founding_schema(config.tables)
+    )
 
 
 def load_membership(
@@ -88,7 +90,7 @@ def load_membership(
 
     `founder`: whether this is the node's first incarnation.
     """
-    state = stored_state(meta(STATE), first, founder)
+    state = load_epoch_state(meta(EPOCH_STATE), first, founder)
     if not state.topology.schema.version:  # stored before the schema was part of the epoch
         state = state._replace(topology=state.topology._replace(schema=first.schema))
     return StoredMembership(state, decode_copied(meta(COPIED), state.topology.epoch))
@@ -151,7 +153,7 @@ class NodeCore:
         """Process one event and return its effects in order. Raises RejoinRequired."""
         refused: list[Effect] = []
         if isinstance(event, Received):
-            if event.age_ms >= OLD_MS:
+            if event.age_ms >= AGE_CHECK_MIN_MS:
                 event, refused = reject_late(event, self.kernel.scope)
             if self.reconfiguration.is_barred(event.source):
                 event, barred = self._filter_requests(event)
@@ -173,7 +175,7 @@ class NodeCore:
     def _filter_requests(self, event: Received) -> tuple[Received, list[Effect]]:
         """Apply the epoch check and the recovery guard. A stale peer is sent the current epoch."""
         source = event.source
-        is_behind = self.reconfiguration.asks_by_older(source)
+        is_behind = self.reconfiguration.is_behind_barrier(source)
         sloppy = frozenset(table.id for table in self.config.tables if table.sloppy)
         accepted: list[tuple[Any, ...]] = []
         refused: list[Effect] = []
@@ -190,7 +192,7 @@ class NodeCore:
             else:
                 accepted.append(raw)
         if is_behind and refused and not isinstance(source, int):
-            refused.insert(0, Send(source, self.reconfiguration.told_of_epoch()))
+            refused.insert(0, Send(source, self.reconfiguration.current_epoch_message()))
         return Received(source, accepted), refused
 
     def _adopt(self, now: Instant) -> list[Effect]:

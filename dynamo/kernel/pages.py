@@ -19,7 +19,7 @@ from dynamo.repair.gc.stable_vectors import StableVectors
 from dynamo.repair.handoff.transfers import Transfers
 from dynamo.repair.recovery.rebuild import Rebuild
 from dynamo.replica.replica import Replica
-from dynamo.strong.acceptor_store import Acceptors
+from dynamo.strong.acceptor_store import AcceptorStore
 
 
 class PageRouter:
@@ -28,7 +28,7 @@ class PageRouter:
         state: CoordinatorState,
         vectors: StableVectors,
         replica: Replica,
-        acceptors: Acceptors,
+        acceptors: AcceptorStore,
         scheduler: Scheduler,
         anti_entropy: AntiEntropy,
         rebuild: Rebuild,

@@ -10,7 +10,7 @@ replica writes but acknowledges them as UNSURE, which only a sloppy write counts
 
 from typing import Any
 
-from dynamo.coordination.decisions import DURABLE_GETS, EXPIRY, OUTCOMES, PUTS, SHARED, TAG_MASK
+from dynamo.coordination.request_ids import DURABLE_GETS, EXPIRY, OUTCOMES, PUTS, SHARED, TAG_MASK
 from dynamo.errors import Code, Failure, ProtocolViolation
 from dynamo.messages.batch import ReplicaPutsStored
 from dynamo.messages.events import Effect, Send

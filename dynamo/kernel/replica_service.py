@@ -3,13 +3,13 @@
 from typing import Any
 
 from dynamo.component import Component, Handler
-from dynamo.coordination.decisions import (
-    CLOSING,
+from dynamo.coordination.request_ids import (
     DURABLE_GETS,
+    FORMER_OWNER_HANDOFF,
+    GAP_COMPACTION,
     HANDOFF,
     OUTCOMES,
     REPAIRS,
-    STRAYS,
     TAG_MASK,
 )
 from dynamo.coordination.state import CoordinatorState
@@ -37,8 +37,8 @@ from dynamo.messages.registry import Message
 from dynamo.model.keys import table_of_key
 from dynamo.model.types import Instant, NodeId
 from dynamo.protocol import PROTOCOL_MIN
-from dynamo.repair.backup.snapshot import BEGINNING, Snapshots
-from dynamo.repair.handoff.hints import Hints
+from dynamo.repair.backup.snapshot import BEGINNING, SnapshotService
+from dynamo.repair.handoff.hints import HintStore
 from dynamo.replica.replica import Replica
 
 
@@ -46,7 +46,11 @@ class ReplicaService(Component):
     """The kernel calls `put` and `get` directly, bypassing the scheduler."""
 
     def __init__(
-        self, state: CoordinatorState, replica: Replica, hints: Hints, snapshots: Snapshots
+        self,
+        state: CoordinatorState,
+        replica: Replica,
+        hints: HintStore,
+        snapshots: SnapshotService,
     ) -> None:
         self._state, self._replica = state, replica
         self._hints, self._snapshots = hints, snapshots
@@ -59,17 +63,17 @@ class ReplicaService(Component):
     def put(self, source: Source, message: ReplicaPut, now: Instant) -> list[Effect]:
         """Merge a record. Handoffs wait while a snapshot starts, so it misses no moving record."""
         tag = message.id & TAG_MASK
-        if tag in (HANDOFF, STRAYS) and self._snapshots.is_beginning:
+        if tag in (HANDOFF, FORMER_OWNER_HANDOFF) and self._snapshots.is_beginning:
             return [Send(source, ReplicaRefused(REPLICA_REFUSED, message.id, BEGINNING))]
         own_repair = tag == REPAIRS and source == self._state.me
         return self._replica.put(
-            source, message, now.monotonic_ms, complete=own_repair, late=tag == STRAYS
+            source, message, now.monotonic_ms, complete=own_repair, late=tag == FORMER_OWNER_HANDOFF
         )
 
     def get(self, source: Source, message: ReplicaGet, now: Instant) -> list[Effect]:
         """Read a record. A peer's tag can request a durable read or the inclusion of all hints."""
         tag = message.id & TAG_MASK
-        if isinstance(source, int) or tag not in (OUTCOMES, CLOSING, DURABLE_GETS):
+        if isinstance(source, int) or tag not in (OUTCOMES, GAP_COMPACTION, DURABLE_GETS):
             return [send(source, self._read(source, message))]
         response = send(source, self._replica.get(message))
         if tag == DURABLE_GETS:

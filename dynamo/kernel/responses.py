@@ -8,8 +8,8 @@ from collections.abc import Sequence
 from typing import Any
 
 from dynamo.component import Component, Decision, Handler
-from dynamo.coordination.decisions import DURABLE_GETS, GETS, PUTS, SHARED, TAG_MASK
 from dynamo.coordination.reads.get import GetCoordinator
+from dynamo.coordination.request_ids import DURABLE_GETS, GETS, PUTS, SHARED, TAG_MASK
 from dynamo.coordination.writes.put import PutCoordinator
 from dynamo.kernel.scheduler import Scheduler
 from dynamo.membership.reconfiguration.manager import ReconfigurationManager

@@ -6,13 +6,19 @@ from typing import NamedTuple
 from dynamo.component import Component
 from dynamo.config import ClusterConfig
 from dynamo.coordination.batch import BatchCoordinator
-from dynamo.coordination.decisions import CLOSING, HANDOFF, STRAYS, STRONG, RequestIds
 from dynamo.coordination.forwarding import Forwarder
 from dynamo.coordination.identity import Identity
 from dynamo.coordination.reads.get import GetCoordinator
 from dynamo.coordination.reads.query import QueryCoordinator
 from dynamo.coordination.reads.read_repair import ReadRepair
 from dynamo.coordination.reads.watch import WatchCoordinator
+from dynamo.coordination.request_ids import (
+    FORMER_OWNER_HANDOFF,
+    GAP_COMPACTION,
+    HANDOFF,
+    STRONG,
+    RequestIds,
+)
 from dynamo.coordination.state import CoordinatorState
 from dynamo.coordination.writes.keyed_puts import KeyedPuts
 from dynamo.coordination.writes.outcomes import OutcomeCoordinator
@@ -24,7 +30,7 @@ from dynamo.kernel.requests import ReadablePartitions, RequestRouter
 from dynamo.kernel.responses import ResponseRouter
 from dynamo.kernel.scheduler import Scheduler
 from dynamo.membership.reconfiguration.manager import ReconfigurationManager
-from dynamo.membership.swim.peer_health import Signs
+from dynamo.membership.swim.peer_health import PeerSignals
 from dynamo.membership.swim.service import SwimService
 from dynamo.messages.events import (
     Source,
@@ -38,24 +44,24 @@ from dynamo.model.types import Instant, ItemKey, PartitionId
 from dynamo.ports import RecordStore
 from dynamo.repair.anti_entropy.service import AntiEntropy
 from dynamo.repair.backup.restore import RestoreService
-from dynamo.repair.backup.snapshot import Snapshots
+from dynamo.repair.backup.snapshot import SnapshotService
 from dynamo.repair.gc.dropped_tables import DroppedTableCleanup
 from dynamo.repair.gc.history_gaps import GapCompaction
 from dynamo.repair.gc.safety_check import GcSafetyCheck
 from dynamo.repair.gc.tombstones import TombstoneGc
 from dynamo.repair.gc.ttl_reaper import TtlReaper
-from dynamo.repair.handoff.delivery import Handoff
+from dynamo.repair.handoff.delivery import HintDelivery
 from dynamo.repair.handoff.former_owner import FormerOwnerHandoff
-from dynamo.repair.handoff.hints import Hints
+from dynamo.repair.handoff.hints import HintStore
 from dynamo.repair.handoff.transfers import Transfers
 from dynamo.repair.recovery.rebuild import Rebuild
-from dynamo.repair.state import RepairState, knowledge
+from dynamo.repair.state import RepairState, build_repair_state
 from dynamo.repair.throttle import BackgroundThrottle
 from dynamo.replica.change_reader import ChangeReader
 from dynamo.replica.range_reader import RangeReader
 from dynamo.replica.replica import Replica
 from dynamo.ring.joint import Rings
-from dynamo.strong.acceptor_store import Acceptors
+from dynamo.strong.acceptor_store import AcceptorStore
 from dynamo.strong.page_votes import PageVotes
 from dynamo.strong.register_cleanup import RegisterCleanup
 from dynamo.strong.service import StrongCoordinator
@@ -94,7 +100,7 @@ class Components:
         self._epoch, self._store, self._now = epoch, store, now
         self._first_id = identity.first_request()
         vectors = previous.repair.settled if previous else None
-        self.repair: RepairState = knowledge(
+        self.repair: RepairState = build_repair_state(
             store, ring, identity, config.tables, epoch.missing, vectors
         )
         trees, vectors = self.repair.trees, self.repair.settled
@@ -126,7 +132,7 @@ class Components:
             self._counts_as_source,
         )
         hints_bytes_max = config.node(state.me).limits.hints_bytes_max
-        self.hints = Hints(
+        self.hints = HintStore(
             state.me,
             state.rings,
             store,
@@ -136,7 +142,7 @@ class Components:
             metrics,
             identity.hint_dropped,
         )
-        self._acceptors = Acceptors(
+        self._acceptors = AcceptorStore(
             ring.epoch, identity.actor, store, self._build_abstention_check(), self.replica.damaged
         )
 
@@ -163,7 +169,7 @@ class Components:
         self.swim: SwimService = previous.swim if previous else self._build_swim()
         self.swim.ring_changed([*state.rings.members], ring.epoch)
         self.strong = self._build_strong()
-        self.snapshots = Snapshots(trees, ring.epoch, identity.actor, ready, self.hints.kept)
+        self.snapshots = SnapshotService(trees, ring.epoch, identity.actor, ready, self.hints.kept)
         self.replica_service = ReplicaService(state, self.replica, self.hints, self.snapshots)
         self._keyed_puts = KeyedPuts(state, self.puts, self.replica, now)
         self.requests = RequestRouter(
@@ -205,7 +211,7 @@ class Components:
             epoch.reconfiguration,  # First: the epoch must be the first message on a new link.
             epoch.reconfiguration.upgrades,
             self.rebuild,
-            Handoff(
+            HintDelivery(
                 self.hints, HANDOFF, self._new_ids(HANDOFF), state.peers.up, self.replica.absorb
             ),
             self.anti_entropy,
@@ -293,11 +299,11 @@ class Components:
             state.me,
             state.rings,
             state.tables,
-            CLOSING,
-            self._new_ids(CLOSING),
+            GAP_COMPACTION,
+            self._new_ids(GAP_COMPACTION),
             state.peers.up,
             self.hints.everything,
-            self.replica.make_whole,
+            self.replica.close_gaps,
         )
 
     def _build_swim(self) -> SwimService:
@@ -308,7 +314,7 @@ class Components:
             state.ring.epoch,
             state.identity.epoch,
             self._first_id,
-            Signs(peers.words, peers.silent, peers.held),
+            PeerSignals(peers.words, peers.silent, peers.held),
             state.timing,
             state.metrics,
             peers.clocks,
@@ -414,8 +420,8 @@ class Components:
             state.me,
             state.rings,
             self.repair.trees,
-            STRAYS,
-            self._new_ids(STRAYS),
+            FORMER_OWNER_HANDOFF,
+            self._new_ids(FORMER_OWNER_HANDOFF),
             float(state.timing.exchange_interval_ms),
             state.metrics,
             forget,

@@ -141,13 +141,13 @@ def _encode(topology: Topology) -> bytes:
     return packed
 
 
-def founding(ring: Ring) -> Topology:
+def initial_topology(ring: Ring) -> Topology:
     """Return epoch 1, in which the first incarnations of the founders vote."""
     voters = tuple(Voter(member.node, "") for member in ring.members)
     return Topology(ring, None, voters, FOUNDED)
 
 
-def joint(
+def begin_change(
     before: Topology, target: Ring, change: str, addresses: tuple[tuple[NodeId, str, int], ...] = ()
 ) -> Topology:
     """Return the joint epoch, in which quorums span the old and the new owners."""
@@ -179,7 +179,7 @@ def with_schema(before: Topology, schema: Schema, change: str) -> Topology:
     )
 
 
-def final(before: Topology, incarnations: dict[NodeId, str]) -> Topology:
+def finish_change(before: Topology, incarnations: dict[NodeId, str]) -> Topology:
     """Return the epoch that switches to the target ring.
 
     The reported `incarnations` become voters; other members keep any vote they had.
@@ -188,7 +188,7 @@ def final(before: Topology, incarnations: dict[NodeId, str]) -> Topology:
     return _end_change(before, before.target, incarnations, before.change)
 
 
-def cancelled(before: Topology, incarnations: dict[NodeId, str]) -> Topology:
+def cancel_change(before: Topology, incarnations: dict[NodeId, str]) -> Topology:
     """Return the epoch that reverts to the old ring."""
     assert before.target is not None, "only a joint epoch can be cancelled"
     return _end_change(before, before.ring, incarnations, f"cancelled: {before.change}")
@@ -199,7 +199,7 @@ def retarget_change(
 ) -> Topology:
     """Return a joint epoch with the same old ring and a new target, to replace a dead node."""
     assert before.target is not None, "only a joint epoch has a target to be replaced"
-    topology = joint(before, target, change, addresses)
+    topology = begin_change(before, target, change, addresses)
     return topology._replace(
         addresses=tuple(at for at in topology.addresses if at[0] in topology.members)
     )
@@ -219,7 +219,7 @@ def is_valid_successor(before: Topology, after: Topology) -> bool:
     return any(ring is not None and after.ring == ring.at(after.epoch, n_max) for ring in rings)
 
 
-def sworn_in(before: Topology, voter: Voter) -> Topology:
+def with_voter(before: Topology, voter: Voter) -> Topology:
     """Transfer a member's vote to its new incarnation, so that disk losses do not use up votes."""
     known = {each.node: each for each in before.voters}
     given_up = before.given_up
@@ -235,7 +235,7 @@ def sworn_in(before: Topology, voter: Voter) -> Topology:
     )
 
 
-def forced(before: Topology, lost: frozenset[NodeId], proposer: Voter) -> Topology:
+def force_epoch(before: Topology, lost: frozenset[NodeId], proposer: Voter) -> Topology:
     """Return an epoch to adopt without consensus, giving up the votes and data of `lost` nodes.
 
     `proposer` becomes the only voter if no other remains.

@@ -35,13 +35,13 @@ Children: TypeAlias = tuple[PartitionId, int, int, bytes]
 tree, and when only the GC watermarks differ."""
 Floor: TypeAlias = tuple[PartitionId, int, int]
 """A GC watermark: partition, N, the latest operation stamp of any collected tombstone."""
-Claim: TypeAlias = tuple[PartitionId, int, int, dict[Actor, int], dict[Actor, int]]
+StableVectorEntry: TypeAlias = tuple[PartitionId, int, int, dict[Actor, int], dict[Actor, int]]
 """Partition, N, root hash (0 if unknown or unequal), the version vector up to which all dots were
 received, and the durable part of that vector."""
 
-AskedPlace: TypeAlias = tuple[int, int, tuple[Actor, ...]]
+GcSafetyQuery: TypeAlias = tuple[int, int, tuple[Actor, ...]]
 """Partition, N, the writers to report on."""
-LeftPlace: TypeAlias = tuple[int, int, dict[Actor, int]]
+GcSafetyEntry: TypeAlias = tuple[int, int, dict[Actor, int]]
 """Partition, N, and per writer the counter up to which no dot exists only outside the owners."""
 
 
@@ -209,7 +209,7 @@ class StableVectorRequest(NamedTuple):
 
     kind: int
     id: int
-    claims: tuple[Claim, ...]
+    claims: tuple[StableVectorEntry, ...]
 
 
 STABLE_VECTOR_REQUEST = declare(StableVectorRequest, 61, check=_check_claims)
@@ -220,7 +220,7 @@ class StableVectorResponse(NamedTuple):
 
     kind: int
     id: int
-    claims: tuple[Claim, ...]
+    claims: tuple[StableVectorEntry, ...]
 
 
 STABLE_VECTOR_RESPONSE = declare(StableVectorResponse, 62, check=_check_claims)
@@ -232,7 +232,7 @@ class GcSafetyRequest(NamedTuple):
     kind: int
     id: int
     epoch: int
-    places: tuple[AskedPlace, ...]
+    places: tuple[GcSafetyQuery, ...]
 
 
 GC_SAFETY_REQUEST = declare(GcSafetyRequest, 63, check=_check_gc_request)
@@ -243,7 +243,7 @@ class GcSafetyResponse(NamedTuple):
 
     kind: int
     id: int
-    places: tuple[LeftPlace, ...]
+    places: tuple[GcSafetyEntry, ...]
 
 
 GC_SAFETY_RESPONSE = declare(GcSafetyResponse, 64, check=_check_gc_response)

@@ -33,7 +33,9 @@ ANSWERS_BYTES_MAX = 15 << 20
 """Value bytes per BatchGet response; further items fail and can be read singly. Raising it: a
 response may not fit in a frame; lowering it: more batches of large values fail."""
 
-WriteOfBatch: TypeAlias = tuple[bytes, bytes, bytes | None, bytes | None, OperationId, bool, int]
+BatchWriteFields: TypeAlias = tuple[
+    bytes, bytes, bytes | None, bytes | None, OperationId, bool, int
+]
 """Key, sort key, context, payload, operation, retried, ttl_ms; see `Put`."""
 
 
@@ -73,7 +75,7 @@ class BatchPut(NamedTuple):
     deadline_ms: int
     epoch: int
     table: TableId
-    writes: tuple[WriteOfBatch, ...]
+    writes: tuple[BatchWriteFields, ...]
     w: int
     strict: bool = False
 
@@ -148,7 +150,7 @@ class ReplicaRecords(NamedTuple):
 REPLICA_RECORDS = declare(ReplicaRecords, 84, check=_check_replica_records)
 
 
-def runs_of(sizes: Sequence[int]) -> list[tuple[int, int]]:
+def split_into_messages(sizes: Sequence[int]) -> list[tuple[int, int]]:
     """Split items of these sizes into (start, end) index ranges that each fit in a message."""
     runs: list[tuple[int, int]] = []
     first = size = 0

@@ -1,6 +1,6 @@
 """Fast constructors for hot-path tuples, bypassing NamedTuple.__new__ (dynamo.util.tuples)."""
 
-from dynamo.messages.batch import BatchPut, WriteOfBatch
+from dynamo.messages.batch import BatchPut, BatchWriteFields
 from dynamo.messages.events import Ack, Broadcast, Send, Source
 from dynamo.messages.kv import (
     PUT,
@@ -16,22 +16,22 @@ from dynamo.messages.kv import (
 )
 from dynamo.messages.registry import Message
 from dynamo.model.types import ItemKey, NodeId, Stamp
-from dynamo.util.tuples import made
+from dynamo.util.tuples import new_tuple
 
 
 def send(to: Source, message: Message) -> Send:
-    return made(Send, (to, message))
+    return new_tuple(Send, (to, message))
 
 
 def broadcast(to: tuple[NodeId, ...], message: Message) -> Broadcast:
-    return made(Broadcast, (to, message))
+    return new_tuple(Broadcast, (to, message))
 
 
 def ack(source: Source, id: int, merged: bytes | None, whole: bool, asked_ms: float) -> Ack:
-    return made(Ack, (source, id, merged, whole, asked_ms))
+    return new_tuple(Ack, (source, id, merged, whole, asked_ms))
 
 
-def unpack_put(batch: BatchPut, id: int, write: WriteOfBatch) -> Put:
+def unpack_put(batch: BatchPut, id: int, write: BatchWriteFields) -> Put:
     """Convert one write of a batch to a Put with the given id."""
     _, _, deadline_ms, epoch, table, _, w, strict = batch
     key, sort_key, context, payload, operation, retried, ttl_ms = write
@@ -39,20 +39,20 @@ def unpack_put(batch: BatchPut, id: int, write: WriteOfBatch) -> Put:
         PUT, id, deadline_ms, epoch, table, key, sort_key,
         context, payload, operation, w, strict, retried, ttl_ms,
     )  # fmt: skip
-    return made(Put, fields)
+    return new_tuple(Put, fields)
 
 
 def put_response(id: int, context: bytes, stamp: Stamp) -> PutResponse:
-    return made(PutResponse, (PUT_RESPONSE, id, context, stamp))
+    return new_tuple(PutResponse, (PUT_RESPONSE, id, context, stamp))
 
 
 def replica_put(id: int, key: ItemKey, record: bytes, base: bytes) -> ReplicaPut:
-    return made(ReplicaPut, (REPLICA_PUT, id, key, record, base))
+    return new_tuple(ReplicaPut, (REPLICA_PUT, id, key, record, base))
 
 
 def replica_record(id: int, record: bytes | None) -> ReplicaRecord:
-    return made(ReplicaRecord, (REPLICA_RECORD, id, record))
+    return new_tuple(ReplicaRecord, (REPLICA_RECORD, id, record))
 
 
 def replica_digest(id: int, digest: bytes | None) -> ReplicaDigest:
-    return made(ReplicaDigest, (REPLICA_DIGEST, id, digest))
+    return new_tuple(ReplicaDigest, (REPLICA_DIGEST, id, digest))

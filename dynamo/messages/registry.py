@@ -14,7 +14,7 @@ from types import UnionType
 from typing import Any, Final, TypeAlias, Union, get_args, get_origin
 
 from dynamo.errors import ProtocolViolation
-from dynamo.util.tuples import has_types, made
+from dynamo.util.tuples import has_types, new_tuple
 
 Message: TypeAlias = tuple[Any, ...]
 """An instance of a declared message class."""
@@ -99,7 +99,7 @@ def parse(raw: tuple[Any, ...]) -> Message:
     check = spec.check
     if not has_types(raw, spec.types, spec.alternatives) or (check is not None and not check(raw)):
         raise ProtocolViolation(f"malformed {spec.message_type.__name__}")
-    return made(spec.message_type, raw)
+    return new_tuple(spec.message_type, raw)
 
 
 def _resolve_types(hint: Any) -> list[type]:

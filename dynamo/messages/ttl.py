@@ -40,7 +40,7 @@ class TouchResponse(NamedTuple):
 TOUCH_RESPONSE = declare(TouchResponse, 121)
 
 
-def wrong_ttl(ttl_ms: int) -> Failure | None:
+def validate_ttl(ttl_ms: int) -> Failure | None:
     """Return a failure if the TTL is out of range."""
     if ttl_ms in (0, FOREVER_MS) or TTL_MS_MIN <= ttl_ms <= TTL_MS_MAX:
         return None
@@ -48,8 +48,8 @@ def wrong_ttl(ttl_ms: int) -> Failure | None:
     return Failure(Code.INVALID_REQUEST, f"a time to live of {ttl_ms:,} ms is not within {bounds}")
 
 
-def wrong_touch(ttl_ms: int, table_ttl_ms: int) -> Failure | None:
+def validate_touch_ttl(ttl_ms: int, table_ttl_ms: int) -> Failure | None:
     """Return a failure if a touch's TTL is out of range, or neither it nor the table has one."""
     if not (ttl_ms or table_ttl_ms):
         return Failure(Code.INVALID_REQUEST, "the table has no time to live; name one")
-    return wrong_ttl(ttl_ms)
+    return validate_ttl(ttl_ms)

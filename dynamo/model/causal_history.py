@@ -17,7 +17,7 @@ from collections.abc import Mapping
 from typing import Final, NamedTuple
 
 from dynamo.model.types import Actor
-from dynamo.util.tuples import made
+from dynamo.util.tuples import new_tuple
 
 Interval = tuple[int, int]
 """First and last counter, both included."""
@@ -81,7 +81,7 @@ class History(NamedTuple):
         assert counter > highest, f"dot {actor}:{counter} is issued twice"
         vector = {**self.vector, actor: counter}
         if highest >= forgotten_up_to:
-            return made(History, (vector, self.gaps))
+            return new_tuple(History, (vector, self.gaps))
         gap = (highest + 1, min(forgotten_up_to, counter - 1))
         return History(vector, {**self.gaps, actor: (*self.gaps.get(actor, ()), gap)})
 

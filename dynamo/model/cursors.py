@@ -52,7 +52,7 @@ EMPTY_CURSOR = Cursor({})
 """Starts a stream at the current end of each log."""
 
 
-class Owning(NamedTuple):
+class TableOwnership(NamedTuple):
     """A table's replica placement under the current ring."""
 
     epoch: int
@@ -81,25 +81,25 @@ class MemberChanges(NamedTuple):
     """Whether the member could resume from the cursor. If not, `upto` is the end of its log."""
 
 
-class Missing(Enum):
+class CursorProblem(Enum):
     """Why a cursor cannot advance."""
 
     UNREACHED = "the nodes that can resume this cursor are unreachable; retry"
     TOO_OLD = "the cursor is too old: later changes were discarded; take a new cursor and rescan"
 
 
-def advanced(
+def advance_cursor(
     cursor: Cursor,
     responses: Mapping[NodeId, MemberChanges],
     members: Iterable[NodeId],
-    ownership: Owning,
-) -> Cursor | Missing:
+    ownership: TableOwnership,
+) -> Cursor | CursorProblem:
     """Return the cursor after these responses. Silent members keep their positions."""
     numbers, epoch = cursor.numbers, ownership.epoch
     if not numbers:
         ends = {each.actor: each.upto for each in responses.values()}
         enough = ownership.fewest(responses.keys()) >= ownership.quorum
-        return Cursor(ends, epoch, epoch) if enough else Missing.UNREACHED
+        return Cursor(ends, epoch, epoch) if enough else CursorProblem.UNREACHED
     positions = {each.actor: each.upto for each in responses.values() if each.reaches}
     resumed = {node for node, each in responses.items() if each.reaches}
     silent = set(members) - responses.keys()
@@ -111,9 +111,9 @@ def advanced(
         lost and gone >= ownership.n and whole < epoch - 1
     )  # a ring change takes two epochs
     if may_be_lost or not ownership.covered(resumed | {node_of(actor) for actor in kept}):
-        return Missing.TOO_OLD
+        return CursorProblem.TOO_OLD
     if lost and not ownership.covered(resumed):
-        return Missing.UNREACHED
+        return CursorProblem.UNREACHED
     drained = {node for node in resumed if not responses[node].left}
     if drained == resumed and not kept:
         whole, gone = epoch, 0
@@ -127,7 +127,7 @@ def node_of(actor: Actor) -> NodeId:
     return NodeId(actor.rpartition("/")[0])
 
 
-def number_in(cursor: Cursor, node: NodeId) -> tuple[Actor, int]:
+def find_position(cursor: Cursor, node: NodeId) -> tuple[Actor, int]:
     """Return the node's actor and position in the cursor, or an empty actor and 0."""
     numbers = cursor.numbers.items()
     return next(
@@ -140,10 +140,10 @@ NO_POSITION: tuple[Actor, int] = (Actor(""), 0)
 
 def encode_cursor(cursor: Cursor) -> bytes:
     """Encode a cursor; equal cursors give equal bytes."""
-    return sealed(msgpack.packb((dict(sorted(cursor.numbers.items())), *cursor[1:])))
+    return wrap_cursor(msgpack.packb((dict(sorted(cursor.numbers.items())), *cursor[1:])))
 
 
-def sealed(packed: bytes) -> bytes:
+def wrap_cursor(packed: bytes) -> bytes:
     """Add the format byte and checksum to a packed cursor."""
     body = CURSOR_FORMAT + packed
     return body + crc32(body).to_bytes(_CHECK_BYTES, "big")

@@ -74,7 +74,7 @@ class RangeScan(NamedTuple):
         return self._replace(span=span.behind(position))
 
 
-def query_of(
+def build_query_range(
     partition: PartitionId,
     table: TableId,
     key: bytes,
@@ -97,7 +97,7 @@ def query_of(
     return RangeScan(KeyRange(ItemKey(after), ItemKey(until), reverse))
 
 
-def scan_of(table: TableId, partitions: int) -> RangeScan:
+def build_scan_range(table: TableId, partitions: int) -> RangeScan:
     """Select all items of a table."""
     return RangeScan(KeyRange(*table_bounds(PartitionId(0), table)), partitions)
 

@@ -27,7 +27,7 @@ from dynamo.model.types import ItemKey
 from dynamo.operations.scheduler import Scheduler
 from dynamo.operations.strong_pages import READS_AT_ONCE, ReadItem
 from dynamo.operations.watch_position import UNKNOWN, WatchPosition
-from dynamo.records.codec import opened_context
+from dynamo.records.codec import parse_context
 
 BACKFILL_PAGE_ITEMS = 1000
 POSITIONS_MAX = 10_000
@@ -226,7 +226,7 @@ async def read_history(
 def digest_context(context: bytes) -> bytes:
     """Return an 8-byte digest of a context's history that ignores the order of its writers."""
     try:
-        (vector, gaps), _, operations = opened_context(context)
+        (vector, gaps), _, operations = parse_context(context)
     except InvalidContext:  # too long to decode
         canonical = context
     else:

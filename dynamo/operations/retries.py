@@ -20,9 +20,9 @@ attempt may have reached a node without being definitely rejected.
 
 from enum import IntEnum
 
-from dynamo.coordination.overload import is_transient_overload
 from dynamo.errors import Code, Failure
 from dynamo.model.types import NodeId
+from dynamo.operations.overload import is_transient_overload
 
 
 class RetryStep(IntEnum):

@@ -52,7 +52,7 @@ async def catch_up(
         try:
             result = await reread(check.r)
         except QuorumNotReached:
-            if left_ms() <= pause_ms or not check.does_with_fewer():
+            if left_ms() <= pause_ms or not check.lower_quorum():
                 raise
             result = await reread(check.r)
     return result

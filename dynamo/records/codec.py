@@ -24,19 +24,19 @@ from dynamo.config import ConflictRule
 from dynamo.errors import CorruptData, InvalidContext
 from dynamo.model.causal_history import COUNTER_INFINITY, NO_GAPS, History
 from dynamo.model.types import ItemKey, OperationId
-from dynamo.records.expiry import ending_together, judged_at, living
+from dynamo.records.expiry import align_expiries, evaluation_time_ms, live_values
 from dynamo.records.expiry_times import NO_EXPIRIES, Expiries, are_valid_expiries
 from dynamo.records.record import (
+    EMPTY_CONTEXT,
+    FENCED,
     OPERATION_BYTES,
     OVERWRITTEN,
-    UNSEEN,
-    VOID,
     CausalContext,
     Record,
     Value,
     siblings,
 )
-from dynamo.util.tuples import has_types, made
+from dynamo.util.tuples import has_types, new_tuple
 
 RECORD_FORMAT: Final = 2
 RETRIED_FORMAT: Final = 3
@@ -63,7 +63,7 @@ _unpack: Final = msgpack.unpackb
 def encode_record(record: Record) -> bytes:
     """Encode a record in the lowest format that can hold it."""
     (vector, gaps), floor, operations, values, retried, expiries = record
-    mark, known = mark_of(record), gaps or None
+    mark, known = compute_mark(record), gaps or None
     if expiries:
         return pack_record(
             (EXPIRING_FORMAT, mark, vector, known, floor, operations, retried, expiries, values)
@@ -82,7 +82,7 @@ def pack_record(fields: tuple[object, ...]) -> bytes:
     return data
 
 
-def mark_of(record: Record) -> bytes:
+def compute_mark(record: Record) -> bytes:
     """Hash the history, the live dots and, if present, retry marks and expiries.
 
     The digest cannot serve: replicas prune ids at different times and map order varies, so
@@ -93,11 +93,11 @@ def mark_of(record: Record) -> bytes:
     dots.sort()
     known = sorted(vector.items()), sorted(gaps.items()) if gaps else None, dots
     if expiries:
-        return marked((*known, retried, sorted(expiries.items())))
-    return marked((*known, retried) if retried else known)
+        return hash_version((*known, retried, sorted(expiries.items())))
+    return hash_version((*known, retried) if retried else known)
 
 
-def marked(fields: tuple[object, ...]) -> bytes:
+def hash_version(fields: tuple[object, ...]) -> bytes:
     """Hash the sorted version fields of a record."""
     mark: bytes = _digest(_pack(fields))[:MARK_BYTES]
     return mark
@@ -119,9 +119,9 @@ def decode_record(data: bytes) -> Record:
             raise CorruptData(f"record of unknown format {parts[0]!r}")
         if data[MARK_AT : MARK_AT + MARK_BYTES] != mark:
             raise CorruptData("the record's version mark is at the wrong offset")
-        history = made(History, (vector, gaps or NO_GAPS))
-        live = tuple([made(Value, value) for value in values])
-        record = made(Record, (history, floor, operations, live, retried, expiries))
+        history = new_tuple(History, (vector, gaps or NO_GAPS))
+        live = tuple([new_tuple(Value, value) for value in values])
+        record = new_tuple(Record, (history, floor, operations, live, retried, expiries))
         if not _is_valid(record):
             raise CorruptData("the record has invalid or inconsistent fields")
     except CorruptData:
@@ -163,12 +163,12 @@ def _is_valid(record: Record) -> bool:
     return True
 
 
-_STATES: Final = frozenset({OVERWRITTEN, VOID})
+_STATES: Final = frozenset({OVERWRITTEN, FENCED})
 _VALUE: Final = (str, int, int, bytes, bytes)
 _TOMBSTONE: Final = (str, int, int, bytes, type(None))
 
 
-def payloads_of(record: Record, rule: ConflictRule, now_ms: int = 0) -> tuple[bytes, ...]:
+def live_payloads(record: Record, rule: ConflictRule, now_ms: int = 0) -> tuple[bytes, ...]:
     """Return the payloads that are unexpired at the wall-clock time `now_ms`.
 
     CRDT entries are returned as packed `Value`s, because readers order registers by stamp.
@@ -176,16 +176,20 @@ def payloads_of(record: Record, rule: ConflictRule, now_ms: int = 0) -> tuple[by
     if rule == "crdt":
         if not record.expiries:
             return tuple([_pack(value) for value in siblings(record)])
-        record = ending_together(record)
-        return tuple([_pack(value) for value in living(record, judged_at(record, now_ms))])
+        record = align_expiries(record)
+        return tuple(
+            [_pack(value) for value in live_values(record, evaluation_time_ms(record, now_ms))]
+        )
     if len(record.values) == 1 and not record.expiries:
         payload = record.values[0].payload
         return () if payload is None else (payload,)
-    return tuple([value.payload for value in living(record, now_ms) if value.payload is not None])
+    return tuple(
+        [value.payload for value in live_values(record, now_ms) if value.payload is not None]
+    )
 
 
-def decode_shown(payload: bytes) -> Value:
-    """Decode a CRDT entry returned by `payloads_of`. Raises CorruptData."""
+def decode_document_value(payload: bytes) -> Value:
+    """Decode a CRDT entry returned by `live_payloads`. Raises CorruptData."""
     try:
         value = Value._make(_unpack(payload, use_list=False))
     except Exception as error:
@@ -195,7 +199,7 @@ def decode_shown(payload: bytes) -> Value:
     return value
 
 
-def verified(data: bytes) -> bool:
+def has_valid_digest(data: bytes) -> bool:
     """Return whether the digest matches the content."""
     body = data[DIGEST_BYTES:] if len(data) < VIEWED_FROM_BYTES else memoryview(data)[DIGEST_BYTES:]
     return _digest(body)[:DIGEST_BYTES] == data[:DIGEST_BYTES]
@@ -220,14 +224,14 @@ def decode_context(item: ItemKey, context: bytes | None) -> CausalContext:
     that the writer never saw.
     """
     if not context:
-        return UNSEEN
-    seen = opened_context(context)
+        return EMPTY_CONTEXT
+    seen = parse_context(context)
     if context[1:5] != _tag(item):
         raise InvalidContext("the context belongs to another item; read this item for its context")
     return seen
 
 
-def opened_context(context: bytes) -> CausalContext:
+def parse_context(context: bytes) -> CausalContext:
     """Decode a context without checking its item. Raises InvalidContext."""
     if len(context) > CONTEXT_BYTES_MAX:
         raise InvalidContext(f"the context has {len(context)} bytes, at most {CONTEXT_BYTES_MAX}")

@@ -20,20 +20,20 @@ from dynamo.records.record import (
     Record,
     RetryWindow,
     Value,
+    apply_write,
     highest_stamp,
     siblings,
-    written,
 )
 
 
-def living(record: Record, now_ms: int) -> list[Value]:
+def live_values(record: Record, now_ms: int) -> list[Value]:
     """Return the unexpired values, one per write and without tombstones."""
     expiries = record.expiries
     values = [value for value in siblings(record) if value.payload is not None]
     return [v for v in values if expiries.get(v.operation, NEVER) > now_ms] if expiries else values
 
 
-def extended(record: Record, after_ms: int, until_ms: int) -> Record:
+def extend_expiries(record: Record, after_ms: int, until_ms: int) -> Record:
     """Extend the values that expire after `after_ms` to at least `until_ms`."""
     later = {
         operation: max(end, until_ms) if end > after_ms else end
@@ -42,12 +42,12 @@ def extended(record: Record, after_ms: int, until_ms: int) -> Record:
     return record._replace(expiries={each: end for each, end in later.items() if end < NEVER})
 
 
-def ended(record: Record, now_ms: int) -> frozenset[OperationId]:
+def expired_operations(record: Record, now_ms: int) -> frozenset[OperationId]:
     """Return the ids of the expired values."""
     return frozenset(operation for operation, end in record.expiries.items() if end <= now_ms)
 
 
-def ending_together(record: Record) -> Record:
+def align_expiries(record: Record) -> Record:
     """Give document entries with overlapping lifetimes, a generation, their latest expiry.
 
         apples ├────────┤
@@ -77,7 +77,7 @@ def ending_together(record: Record) -> Record:
     )
 
 
-def judged_at(record: Record, now_ms: int) -> int:
+def evaluation_time_ms(record: Record, now_ms: int) -> int:
     """Return the time at which to evaluate a document whose expiries are aligned.
 
     A writer may start a new generation up to the skew bound before the previous one expires. Every
@@ -87,7 +87,7 @@ def judged_at(record: Record, now_ms: int) -> int:
     return max([now_ms, *sorted(expiries)[-2:-1]])
 
 
-def buried(
+def delete_expired(
     record: Record,
     expired: AbstractSet[OperationId],
     dot: Dot,
@@ -109,4 +109,4 @@ def buried(
         record.history.without(dots), highest_stamp(record), tuple(sorted(expired))
     )
     tombstone = Value(dot.actor, dot.counter, highest_stamp(record), operation, None)
-    return written(record, seen, tombstone, rule, window, forgotten_up_to)
+    return apply_write(record, seen, tombstone, rule, window, forgotten_up_to)

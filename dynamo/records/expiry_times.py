@@ -36,7 +36,7 @@ def merge_expiries(
     return {operation: end for operation, end in latest.items() if end != NEVER}
 
 
-def last_as_long(one: LiveExpiries, other: LiveExpiries) -> bool:
+def expires_no_earlier(one: LiveExpiries, other: LiveExpiries) -> bool:
     """Return whether no shared value expires earlier in `one` than in `other`."""
     (mine, my_ends), (theirs, their_ends) = one, other
     return all(

@@ -13,7 +13,13 @@ from msgspec import DecodeError, Raw
 from msgspec.msgpack import Decoder
 
 from dynamo.model.types import Actor, ItemKey, OperationId
-from dynamo.records.codec import DIGEST_BYTES, RECORD_FORMAT, marked, pack_context, pack_record
+from dynamo.records.codec import (
+    DIGEST_BYTES,
+    RECORD_FORMAT,
+    hash_version,
+    pack_context,
+    pack_record,
+)
 from dynamo.records.record import (
     OPERATION_BYTES,
     OVERWRITTEN,
@@ -65,7 +71,7 @@ class SingleValueRecord:
         if is_prune_due(len(self._ids) // _ENTRY_BYTES, window):
             self._prune_ids(window)
         self.vector[actor], self.stamp, self._operation = counter, stamp, operation
-        mark = marked((sorted(self.vector.items()), None, ((actor, counter),)))
+        mark = hash_version((sorted(self.vector.items()), None, ((actor, counter),)))
         ids = Raw(_map_header(len(self._ids) // _ENTRY_BYTES) + self._ids)
         return pack_record((RECORD_FORMAT, mark, self.vector, None, self._floor, ids, (value,)))
 

@@ -14,7 +14,7 @@ import mmh3
 import msgpack
 
 from dynamo.errors import CorruptData
-from dynamo.records.codec import DIGEST_BYTES, verified
+from dynamo.records.codec import DIGEST_BYTES, has_valid_digest
 
 PATCH_FORMAT = 64
 """Distinct from all record formats, which occupy the same position."""
@@ -49,7 +49,7 @@ def is_patch(data: bytes) -> bool:
     return data[DIGEST_BYTES : DIGEST_BYTES + 2] == _HEAD
 
 
-def patched(before: bytes, patch: bytes) -> bytes:
+def apply_patch(before: bytes, patch: bytes) -> bytes:
     """Apply a patch and verify the result. Raises CorruptData."""
     try:
         _, pieces = msgpack.unpackb(memoryview(patch)[DIGEST_BYTES:], use_list=False)
@@ -60,7 +60,7 @@ def patched(before: bytes, patch: bytes) -> bytes:
         record = b"".join(parts)
     except Exception as error:
         raise CorruptData(f"cannot decode a record patch: {error}") from error
-    if not verified(record):
+    if not has_valid_digest(record):
         raise CorruptData("the patched record fails its checksum")
     return record
 

@@ -23,16 +23,16 @@ from dynamo.model.types import Actor, OperationId, Stamp
 from dynamo.records.expiry_times import (
     NO_EXPIRIES,
     Expiries,
+    expires_no_earlier,
     filter_expiries,
-    last_as_long,
     merge_expiries,
 )
 from dynamo.records.idempotency import is_increment, is_keyed, write_identity
-from dynamo.util.tuples import made
+from dynamo.util.tuples import new_tuple
 
 OVERWRITTEN: Final = 1
 """Operation state: applied, and its value was since replaced."""
-VOID: Final = 2
+FENCED: Final = 2
 """Operation state: fenced, so it must not be applied. Evidence that it was applied overrides this:
 the fence then did not reach all owners in time."""
 
@@ -87,7 +87,7 @@ class CausalContext(NamedTuple):
     """The ids of the values seen. They also cover dots that retries created elsewhere."""
 
 
-UNSEEN: Final = CausalContext(EMPTY, 0, ())
+EMPTY_CONTEXT: Final = CausalContext(EMPTY, 0, ())
 
 
 class RetryWindow(NamedTuple):
@@ -97,7 +97,7 @@ class RetryWindow(NamedTuple):
     retry_window_ms: int
 
 
-NOTHING: Final = Record(EMPTY, 0, {}, ())
+EMPTY_RECORD: Final = Record(EMPTY, 0, {}, ())
 """The record of an item that was never written."""
 
 
@@ -112,7 +112,7 @@ def merge(one: Record, other: Record, rule: ConflictRule, window: RetryWindow) -
     for value in (*one.values, *other.values):
         if value not in survivors:
             retired[value.operation] = OVERWRITTEN
-        elif retired.get(value.operation) == VOID:
+        elif retired.get(value.operation) == FENCED:
             del retired[value.operation]
     live = [value for value in survivors if value.operation not in retired]
     if rule == "lww":
@@ -135,7 +135,7 @@ def supersedes(one: Record, other: Record) -> bool:
     """Return whether `other` adds no dot, id, retry mark, replacement or TTL extension to `one`."""
     if not one.history.descends(other.history):
         return False
-    if (one.expiries or other.expiries) and not last_as_long(
+    if (one.expiries or other.expiries) and not expires_no_earlier(
         _live_expiries(one), _live_expiries(other)
     ):
         return False
@@ -147,10 +147,10 @@ def supersedes(one: Record, other: Record) -> bool:
         live = {value.operation for value in one.values}
         for operation, state in other.operations.items():
             if operation not in operations and operation_stamp(operation) > one.floor:
-                if state == VOID and operation in live:
+                if state == FENCED and operation in live:
                     continue
                 return False
-    if VOID in operations.values() and was_applied(operations, other):
+    if FENCED in operations.values() and was_applied(operations, other):
         return False
     for value in other.values:
         operation = value.operation
@@ -166,7 +166,7 @@ def supersedes(one: Record, other: Record) -> bool:
     )
 
 
-def written(
+def apply_write(
     record: Record,
     seen: CausalContext,
     value: Value,
@@ -199,7 +199,7 @@ def written(
         kept = _keep_latest(kept, retired)
     elif marked:
         kept = _drop_replaced_attempts(kept, retired, rule)
-    if seen is not UNSEEN and seen_history is not known:
+    if seen is not EMPTY_CONTEXT and seen_history is not known:
         known = known.union(seen_history)
     history = known.with_dot(value.actor, value.counter, forgotten_up_to)
     if retried:
@@ -211,14 +211,14 @@ def written(
     return _prune_ids(history, floor, retired, tuple(kept), window, marked, expiries)
 
 
-def tried_again(record: Record, operation: OperationId, window: RetryWindow) -> Record:
+def mark_retried(record: Record, operation: OperationId, window: RetryWindow) -> Record:
     """Return the record with a known operation marked as retried."""
     history, floor, operations, values, retried, expiries = record
     marked = _with(retried, operation)
     return _prune_ids(history, floor, operations, values, window, marked, expiries)
 
 
-def voided(
+def add_fence(
     record: Record,
     operation: OperationId,
     actor: Actor,
@@ -231,14 +231,14 @@ def voided(
     The fence takes a dot, so that histories show which replicas have it.
     """
     history = record.history.with_dot(actor, counter, forgotten_up_to)
-    retired = {**record.operations, operation: VOID}
+    retired = {**record.operations, operation: FENCED}
     retried = _with(record.retried, operation) if is_keyed(operation) else record.retried
     return _prune_ids(
         history, record.floor, retired, record.values, window, retried, record.expiries
     )
 
 
-def reduced(
+def restrict_record(
     record: Record, values: tuple[Value, ...], operations: Mapping[OperationId, int]
 ) -> Record:
     """Return the record restricted to the given values and operations."""
@@ -246,7 +246,7 @@ def reduced(
     return record._replace(values=values, operations=operations, expiries=expiries)
 
 
-def fate(record: Record, operation: OperationId) -> int | None:
+def operation_state(record: Record, operation: OperationId) -> int | None:
     """Return 0 if the operation's value is live, OVERWRITTEN, VOID, or None if it is unknown."""
     _, _, operations, values, _, _ = record
     for _, _, _, live, _ in values:
@@ -267,20 +267,20 @@ def resolve_operation(record: Record, operation: OperationId) -> OperationId:
             return value.operation
     for known, state in record.operations.items():
         if known.endswith(identity):
-            if state != VOID:
+            if state != FENCED:
                 return known
             fence = known
     return fence
 
 
-def forgotten(record: Record, operation: OperationId) -> bool:
+def is_below_watermark(record: Record, operation: OperationId) -> bool:
     """Return whether the id is at or below the watermark and so may have been pruned."""
     return operation_stamp(operation) <= record.floor
 
 
 def may_be_forgotten(record: Record, operation: OperationId) -> bool:
-    """Like `forgotten`, for any attempt: an idempotency key may be any id that was dropped."""
-    return record.floor > 0 if is_keyed(operation) else forgotten(record, operation)
+    """Like `is_below_watermark`, for any attempt: an idempotency key may be any id that was dropped."""
+    return record.floor > 0 if is_keyed(operation) else is_below_watermark(record, operation)
 
 
 def siblings(record: Record) -> list[Value]:
@@ -292,22 +292,22 @@ def siblings(record: Record) -> list[Value]:
     return list(first.values())[::-1]
 
 
-def seen_by_reader(record: Record) -> CausalContext:
+def reader_context(record: Record) -> CausalContext:
     """Return the context for a reader, which covers the whole record."""
     if len(record.values) == 1:
         _, _, stamp, operation, _ = record.values[0]
-        return made(CausalContext, (record.history, stamp, (operation,)))
+        return new_tuple(CausalContext, (record.history, stamp, (operation,)))
     operations = tuple(value.operation for value in siblings(record))
     return CausalContext(record.history, highest_stamp(record), operations)
 
 
-def seen_by_writer(record: Record, seen: CausalContext, operation: OperationId) -> CausalContext:
+def writer_context(record: Record, seen: CausalContext, operation: OperationId) -> CausalContext:
     """Return the context for the writer of `operation`: all but the siblings it has not seen."""
     history, _, _, values, _, _ = record
     if len(values) == 1:
         _, _, stamp, live, _ = values[0]
         if live == operation:
-            return made(CausalContext, (history, stamp, (operation,)))
+            return new_tuple(CausalContext, (history, stamp, (operation,)))
     unseen = [
         Dot(value.actor, value.counter)
         for value in record.values
@@ -421,8 +421,8 @@ def _lateness(value: Value) -> tuple[Stamp, OperationId]:
 def was_applied(fences: Mapping[OperationId, int], other: Record) -> bool:
     """Return whether `other` has applied an operation that is fenced in `fences`."""
     applied = {value.operation for value in other.values}
-    applied.update(key for key, state in other.operations.items() if state != VOID)
-    return any(state == VOID and key in applied for key, state in fences.items())
+    applied.update(key for key, state in other.operations.items() if state != FENCED)
+    return any(state == FENCED and key in applied for key, state in fences.items())
 
 
 def _joined_operations(
@@ -431,7 +431,7 @@ def _joined_operations(
     """Merge operation states; OVERWRITTEN wins over VOID."""
     joined = {**one, **other}
     for operation, state in joined.items():
-        if state == VOID and one.get(operation) == OVERWRITTEN:
+        if state == FENCED and one.get(operation) == OVERWRITTEN:
             joined[operation] = OVERWRITTEN
     return joined
 
@@ -451,7 +451,7 @@ def _prune_ids(
 ) -> Record:
     """Build a record, pruning ids outside the window and raising the watermark to match."""
     if not retried and not is_prune_due(len(operations), window):
-        return made(Record, (history, floor, operations, values, retried, expiries))
+        return new_tuple(Record, (history, floor, operations, values, retried, expiries))
     ordered = sorted(operations)
     newest = operation_stamp(ordered[-1]) if ordered else 0
     if retried:
@@ -460,13 +460,13 @@ def _prune_ids(
         ordered = [operation for operation in ordered if operation not in kept]
     cut = count_prunable(ordered, newest, window)
     if not cut:
-        return made(Record, (history, floor, operations, values, retried, expiries))
+        return new_tuple(Record, (history, floor, operations, values, retried, expiries))
     floor = max(floor, operation_stamp(ordered[cut - 1]))
     left = ordered[cut:]
     if retried:
         left = sorted([*left, *[each for each in retried if each in operations]])
     remembered = {key: operations[key] for key in left}
-    return made(Record, (history, floor, remembered, values, retried, expiries))
+    return new_tuple(Record, (history, floor, remembered, values, retried, expiries))
 
 
 def _prune_retried(

@@ -11,7 +11,7 @@ from typing import Final
 
 from dynamo.errors import Code, Failure
 from dynamo.model.types import ItemKey, OperationId
-from dynamo.records.codec import decode_context, encode_context, opened_context
+from dynamo.records.codec import decode_context, encode_context, parse_context
 from dynamo.records.record import Record, operation_stamp
 
 _REMEDY: Final = "unless an earlier attempt was applied, use a new operation id with stamp "
@@ -55,4 +55,4 @@ def raise_stamp(key: ItemKey, context: bytes | None, stamp: int) -> bytes:
 
 def compute_value_stamp(operation: OperationId, context: bytes | None) -> int:
     """Return the stamp that a coordinator gives to the value of this write."""
-    return max(operation_stamp(operation), opened_context(context).stamp + 1 if context else 0)
+    return max(operation_stamp(operation), parse_context(context).stamp + 1 if context else 0)

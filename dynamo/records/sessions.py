@@ -19,7 +19,7 @@ from dynamo.config import TableConfig
 from dynamo.errors import Code, Failure, InvalidContext, InvalidRequest
 from dynamo.model.causal_history import EMPTY, History
 from dynamo.model.types import ItemKey
-from dynamo.records.codec import encode_context, opened_context
+from dynamo.records.codec import encode_context, parse_context
 from dynamo.records.record import CausalContext
 
 SESSION_ITEMS_MAX = 1024
@@ -104,7 +104,7 @@ class SessionState:
             return
         before = self._seen.pop(key, NEVER)
         try:
-            history = opened_context(context).history
+            history = parse_context(context).history
         except InvalidContext:  # oversized, so treat the item as evicted
             self._has_evicted = True
             return
@@ -165,8 +165,8 @@ class SessionState:
                 kinds = [type(part) for part in (table, key, sort_key, gone, at_s)]
                 if kinds != [int, bytes, bytes, bool, float]:
                     raise ValueError("malformed item")
-                history = opened_context(context).history
-                deleted = opened_context(*more).history if more else EMPTY
+                history = parse_context(context).history
+                deleted = parse_context(*more).history if more else EMPTY
                 self._seen[table, key, sort_key] = ObservedItem(history, gone, at_s, deleted)
         except (ValueError, TypeError, InvalidRequest, msgpack.UnpackException) as error:
             raise InvalidRequest("invalid session token; pass one returned by `token()`") from error
@@ -180,7 +180,7 @@ class SessionReadCheck:
         """`r` is the caller's quorum, or None for the table's."""
         seen = session.seen(key)
         self._session, self._key, self._seen, self._default_r = session, key, seen or NEVER, table.r
-        self._overlapping_r, self._all_r = whole_r(table, r), table.n - table.extra
+        self._overlapping_r, self._all_r = overlapping_r(table, r), table.n - table.extra
         self._rounds = cycle((self._overlapping_r, self._all_r))
         self.r = self._overlapping_r if seen is None else r
         """The quorum for the next attempt."""
@@ -203,7 +203,7 @@ class SessionReadCheck:
             return False
         return True
 
-    def does_with_fewer(self) -> bool:
+    def lower_quorum(self) -> bool:
         """After a missed quorum of N, lower `r` to N-W+1. Return whether it was lowered."""
         if self.r != self._all_r or self._overlapping_r == self._all_r:
             return False
@@ -211,13 +211,13 @@ class SessionReadCheck:
         return True
 
 
-def whole_r(table: TableConfig, requested: Any) -> Any:
+def overlapping_r(table: TableConfig, requested: Any) -> Any:
     """Return at least N-W+1. An invalid R is passed through for the read to reject."""
     r = table.r if requested is None else requested
     return max(r, table.r_whole) if type(r) is int and r > 0 else r
 
 
-def first_r(checks: list[SessionReadCheck], requested: Any) -> Any:
+def choose_batch_r(checks: list[SessionReadCheck], requested: Any) -> Any:
     """Return a batch's R: the caller's, unless one of its items was evicted."""
     return next((check.r for check in checks if check.r != requested), requested)
 
@@ -235,6 +235,6 @@ def _pack_history(history: History) -> bytes:
 
 def _covers(context: bytes, history: History) -> bool:
     try:
-        return bool(context) and opened_context(context).history.descends(history)
+        return bool(context) and parse_context(context).history.descends(history)
     except InvalidContext:  # oversized
         return True

@@ -6,7 +6,7 @@ from dynamo.config import TableConfig
 from dynamo.model.types import Actor, NodeId, PartitionId
 from dynamo.ports import RecordStore
 from dynamo.repair.anti_entropy.sync_status import SyncStatus
-from dynamo.repair.anti_entropy.trees import Trees
+from dynamo.repair.anti_entropy.trees import MerkleStore
 from dynamo.repair.gc.stable_vectors import StableVectors
 from dynamo.ring.ring import Ring
 
@@ -24,13 +24,13 @@ class Writer(Protocol):
 class RepairState(NamedTuple):
     """The Merkle trees, their last matches with co-owners, and the stable vectors."""
 
-    trees: Trees
+    trees: MerkleStore
     in_sync: SyncStatus
     settled: StableVectors
     writer: Writer
 
 
-def knowledge(
+def build_repair_state(
     store: RecordStore,
     ring: Ring,
     writer: Writer,
@@ -42,7 +42,7 @@ def knowledge(
 
     `missing` partitions were lost with a disk. `former` has the previous epoch's vectors.
     """
-    trees = Trees(store, ring, writer.node, tables)
+    trees = MerkleStore(store, ring, writer.node, tables)
     in_sync = SyncStatus(writer.node, ring, trees.names())
     replication_factors = sorted(set(trees.copies.values()))
     names = [(PartitionId(p), n) for p in range(ring.partitions) for n in replication_factors]

@@ -34,9 +34,9 @@ from dynamo.model.types import Instant, ItemKey, PartitionId, TableId
 from dynamo.ports import BEHIND, CORRUPT, DAMAGED_KEYS_MAX, RecordStore
 from dynamo.records.codec import decode_record
 
-SPAN_ITEMS_MAX = 128
+RANGE_ITEMS_MAX = 128
 """Records per page. Raising it saves requests; lowering it shortens event loop pauses."""
-SPAN_BYTES_MAX = 1 << 20
+RANGE_BYTES_MAX = 1 << 20
 """Bytes per page. The first record is sent whatever its size."""
 ROWS_AT_ONCE = 16
 """Records per store scan; small because records may be large."""
@@ -99,20 +99,20 @@ class RangeReader(Component):
         """
         items: Items = []
         size = live = 0
-        while len(items) < SPAN_ITEMS_MAX:
+        while len(items) < RANGE_ITEMS_MAX:
             batch_size = min(
-                max(limit - live, len(items)), ROWS_AT_ONCE, SPAN_ITEMS_MAX - len(items)
+                max(limit - live, len(items)), ROWS_AT_ONCE, RANGE_ITEMS_MAX - len(items)
             )
             rows = self._store.scan(
                 key_range.after, key_range.until, batch_size, reverse=key_range.reverse
             )
             for key, record in rows:
                 size += len(key) + len(record)
-                if items and size > SPAN_BYTES_MAX:
+                if items and size > RANGE_BYTES_MAX:
                     return items, True
                 entry = votes.encode(key, record) if votes else record
                 items.append((key, entry))
-                live += limit >= SPAN_ITEMS_MAX or _counts_toward_limit(key, entry, votes)
+                live += limit >= RANGE_ITEMS_MAX or _counts_toward_limit(key, entry, votes)
                 if live == limit:
                     return items, True
             if len(rows) < batch_size:

@@ -63,15 +63,15 @@ from dynamo.ports import (
     RecordStore,
 )
 from dynamo.protocol import PROTOCOL_10, PROTOCOL_MIN
-from dynamo.records.codec import DIGEST_BYTES, decode_record, encode_record, verified
-from dynamo.records.patch import is_patch, patched
+from dynamo.records.codec import DIGEST_BYTES, decode_record, encode_record, has_valid_digest
+from dynamo.records.patch import apply_patch, is_patch
 from dynamo.records.record import (
-    NOTHING,
-    VOID,
+    EMPTY_RECORD,
+    FENCED,
     Record,
     RetryWindow,
     merge,
-    reduced,
+    restrict_record,
     supersedes,
     was_applied,
 )
@@ -139,7 +139,7 @@ class Replica:
         writes are removed from it.
         """
         _, id, key, record, base = message
-        if not verified(record):
+        if not has_valid_digest(record):
             return [Disconnect(source, "record digest mismatch")]
         if table_of_key(key) not in self._tables:
             return self._refuse(source, id, UNKNOWN_TABLE)
@@ -148,7 +148,7 @@ class Replica:
                 before = self.held(key)
                 if before is None or before[:DIGEST_BYTES] != base:
                     return [Send(source, ReplicaRefused(REPLICA_REFUSED, id, OTHER_BASE))]
-                record = patched(before, record)
+                record = apply_patch(before, record)
             cause = self._store.refusal()
             if cause is not None and (cause != DISK_FULL or not _is_delete(record)):
                 return self._refuse(source, id, cause)
@@ -176,7 +176,7 @@ class Replica:
         merged: list[int] = []
         refused: list[int] = []
         for index, (key, record, base) in enumerate(items):
-            if not verified(record):
+            if not has_valid_digest(record):
                 return [Disconnect(source, "record digest mismatch")]
             try:
                 if table_of_key(key) not in self._tables or cause is not None:
@@ -214,11 +214,11 @@ class Replica:
         were due to the fenced writes.
         """
         local = self.held(key)
-        current = NOTHING if local is None else decode_record(local)
+        current = EMPTY_RECORD if local is None else decode_record(local)
         incoming = decode_record(record)
         if not was_applied(current.operations, incoming):
             return record
-        fenced = {operation for operation, state in current.operations.items() if state == VOID}
+        fenced = {operation for operation, state in current.operations.items() if state == FENCED}
         values = tuple(value for value in incoming.values if value.operation not in fenced)
         history = EMPTY
         for value in values:
@@ -226,7 +226,7 @@ class Replica:
         excluded = fenced.union([value.operation for value in current.values])
         kept = {each: state for each, state in incoming.operations.items() if each not in excluded}
         retried = tuple(each for each in incoming.retried if each not in fenced)
-        filtered = reduced(incoming, values, kept)
+        filtered = restrict_record(incoming, values, kept)
         return encode_record(filtered._replace(history=history, retried=retried))
 
     def _refuse(self, source: Source, id: int, cause: str) -> list[Effect]:
@@ -305,7 +305,7 @@ class Replica:
 
         `copied` keeps the write out of change streams. Raises CorruptData.
         """
-        if not verified(record):
+        if not has_valid_digest(record):
             raise CorruptData("record digest mismatch")
         try:
             data, _ = self.joined(key, record)
@@ -316,7 +316,7 @@ class Replica:
         self._store.put(key, data, COPIED if copied else None)
         return True
 
-    def make_whole(self, key: ItemKey, record: bytes) -> None:
+    def close_gaps(self, key: ItemKey, record: bytes) -> None:
         """Close the history gaps of a record that all owners share, unless it has changed."""
         if self.held(key) == record:
             old = decode_record(record)

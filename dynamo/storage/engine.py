@@ -19,7 +19,7 @@ from zlib_ng.zlib_ng import crc32
 
 from dynamo.errors import CorruptData
 from dynamo.model.types import ItemKey
-from dynamo.ports import COPIED, DAMAGED_KEYS_MAX, DISK_FULL, MEMORY_FULL, Changed, Written
+from dynamo.ports import COPIED, DAMAGED_KEYS_MAX, DISK_FULL, MEMORY_FULL, ChangeLogPage, KeyWrites
 from dynamo.storage.checksum import peek_value, verify_checksum
 from dynamo.storage.files import DiskFull, Files
 from dynamo.storage.memory.changed_keys import ChangedKeys, load_changed_keys
@@ -206,11 +206,11 @@ class LogEngine:
             self._freeze()
         return PinnedLayers((self._active.copied(), self._frozen), self._table.pinned())
 
-    def changed(self, position: int, limit: int) -> Changed:
+    def changed(self, position: int, limit: int) -> ChangeLogPage:
         """Return the keys durably written after a log position."""
         return self._changed.behind(position, self._log.synced_number, limit)
 
-    def written(self, key: ItemKey, position: int) -> Written:
+    def written(self, key: ItemKey, position: int) -> KeyWrites:
         """Return a register's records after a log position."""
         return self._changed.written(key, position, self._log.synced_number)
 

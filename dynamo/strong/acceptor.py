@@ -78,11 +78,11 @@ FIRST_BALLOT = Ballot(0, 1, "")
 """The ballot of restored values. All later values derive from them, so copies count as votes."""
 
 
-def as_first(copies: Iterable[bytes]) -> bytes:
+def build_restored_state(copies: Iterable[bytes]) -> bytes:
     """Return a new cluster's state, with the newest value among `copies`. Raises CorruptData."""
     newest = max(map(Acceptor.decoded, copies), key=lambda held: held.accepted)
     value = encode_register(decode_register(newest.value, NO_BALLOT))  # drops earlier versions
     return Acceptor(FIRST_BALLOT, FIRST_BALLOT, value).encoded()
 
 
-UNTOUCHED = Acceptor()
+INITIAL_ACCEPTOR = Acceptor()

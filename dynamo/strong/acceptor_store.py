@@ -48,7 +48,7 @@ from dynamo.messages.versions import (
 from dynamo.model.keys import partition_of_key, register_key
 from dynamo.model.types import Actor, Instant, ItemKey, PartitionId
 from dynamo.ports import BARRIER, BEHIND, COPIED, CORRUPT, RecordStore
-from dynamo.strong.acceptor import NO_BALLOT, UNTOUCHED, Acceptor, Ballot
+from dynamo.strong.acceptor import INITIAL_ACCEPTOR, NO_BALLOT, Acceptor, Ballot
 from dynamo.strong.chain import build_link
 
 FENCE = "fence of promises"
@@ -61,7 +61,7 @@ LINKS_BYTES_MAX = 1 << 20
 loop pauses; lowering it makes lagging consumers send more requests."""
 
 
-class Acceptors(Component):
+class AcceptorStore(Component):
     # Read-only. From protocol 10, an export uses it to read expiry times.
 
     def __init__(
@@ -109,14 +109,14 @@ class Acceptors(Component):
         store_key = register_key(key)
         try:
             data = self._store.get(store_key)
-            return UNTOUCHED if data is None else Acceptor.decoded(data)
+            return INITIAL_ACCEPTOR if data is None else Acceptor.decoded(data)
         except CorruptData:
             self._damaged.append(store_key)
             return None
 
     def _on_prepare(self, source: Source, message: PrepareRequest, now: Instant) -> list[Decision]:
         ballot = Ballot(*message.ballot)
-        state, refused = self._voting(source, message, ballot.epoch)
+        state, refused = self._load_if_voter(source, message, ballot.epoch)
         if state is None:
             return refused
         after = state.promise(ballot)
@@ -131,7 +131,7 @@ class Acceptors(Component):
 
     def _on_accept(self, source: Source, message: AcceptRequest, now: Instant) -> list[Decision]:
         ballot = Ballot(*message.ballot)
-        state, refused = self._voting(source, message, ballot.epoch)
+        state, refused = self._load_if_voter(source, message, ballot.epoch)
         if state is None:
             return refused
         after = state.accept(ballot, message.value, message.next_counter)
@@ -151,7 +151,7 @@ class Acceptors(Component):
     def _on_read(
         self, source: Source, message: AcceptorStateRequest, now: Instant
     ) -> list[Decision]:
-        state, refused = self._voting(source, message, message.epoch, writes=False)
+        state, refused = self._load_if_voter(source, message, message.epoch, writes=False)
         if state is None:
             return refused
         if not state.is_vote:
@@ -166,7 +166,7 @@ class Acceptors(Component):
     def _on_versions(
         self, source: Source, message: ReplicaVersionsRequest, now: Instant
     ) -> list[Decision]:
-        state, _ = self._voting(source, message, message.epoch, writes=False)
+        state, _ = self._load_if_voter(source, message, message.epoch, writes=False)
         state = state or Acceptor()
         held = state.accepted if state.is_vote else NO_BALLOT
         promised = max(state.promised, Ballot(self._epoch, 0, ""))  # older epochs are rejected
@@ -212,7 +212,7 @@ class Acceptors(Component):
         self._store.put_meta(BARRIER, b"", answer)
         return []
 
-    def _voting(
+    def _load_if_voter(
         self,
         source: Source,
         message: PrepareRequest | AcceptRequest | AcceptorStateRequest | ReplicaVersionsRequest,

@@ -32,7 +32,7 @@ class VoterSet:
         """The smallest majority size among the rings."""
         return min(len(side) // 2 + 1 for side in self._sides)
 
-    def is_enough(self, nodes: Collection[NodeId]) -> bool:
+    def is_quorum(self, nodes: Collection[NodeId]) -> bool:
         """Return whether the nodes include a majority in every ring."""
         for side in self._sides:  # hot path: plain loops take a third of the time
             count = 0
@@ -44,10 +44,10 @@ class VoterSet:
         return True
 
     def has_quorum_without(self, nodes: Collection[NodeId]) -> bool:
-        return self.is_enough([node for node in self.nodes if node not in nodes])
+        return self.is_quorum([node for node in self.nodes if node not in nodes])
 
 
-class Round:
+class WriteRound:
     """The votes for one ballot: first promises, then acceptances."""
 
     __slots__ = (
@@ -85,10 +85,10 @@ class Round:
             self._newest, self.value, self._holders = accepted, value, set()
         if voted and accepted == self._newest:
             self._holders.add(node)
-        is_enough = self._count_vote(node)
-        if is_enough and self._voter_set.is_enough(self._holders):
+        is_quorum = self._count_vote(node)
+        if is_quorum and self._voter_set.is_quorum(self._holders):
             self.decided = self._newest
-        return is_enough
+        return is_quorum
 
     def propose(self, next_counter: int) -> None:
         """Enter the accept phase."""
@@ -114,10 +114,10 @@ class Round:
         return was_possible and not self._voter_set.has_quorum_without(self.against)
 
     def _count_vote(self, node: NodeId) -> bool:
-        if node in self._votes or self._voter_set.is_enough(self._votes):
+        if node in self._votes or self._voter_set.is_quorum(self._votes):
             return False
         self._votes.add(node)
-        return self._voter_set.is_enough(self._votes)
+        return self._voter_set.is_quorum(self._votes)
 
 
 class ReadRound:
@@ -153,7 +153,7 @@ class ReadRound:
             return None  # it omitted a value that is unknown here
         nodes = self._by_ballot.setdefault(accepted, set())
         nodes.add(node)
-        return self._values[accepted] if self._voter_set.is_enough(nodes) else None
+        return self._values[accepted] if self._voter_set.is_quorum(nodes) else None
 
     def refused(self, node: NodeId, *, votes: bool = False) -> None:
         """Count a refusal. `votes` means that the node could still vote in a write round."""
@@ -163,12 +163,12 @@ class ReadRound:
 
     def has_write_quorum(self) -> bool:
         """Return whether the responders could decide a write. Until then a write is no faster."""
-        return self._voter_set.is_enough(self._voters)
+        return self._voter_set.is_quorum(self._voters)
 
     def is_open(self, absent: Collection[NodeId] = ()) -> bool:
         """Return whether pending responses, except from `absent` nodes, could complete the read."""
         awaited = self.silent.difference(absent)
         return any(
-            self._voter_set.is_enough(nodes | awaited)
+            self._voter_set.is_quorum(nodes | awaited)
             for nodes in (*self._by_ballot.values(), set[NodeId]())
         )

@@ -72,7 +72,7 @@ class VersionQuery(NamedTuple):
     """Values from epochs before this one precede the cursor on every node."""
 
 
-class Chain:
+class VersionChain:
     """Combines the responses to one query."""
 
     def __init__(self, query: VersionQuery) -> None:
@@ -132,8 +132,8 @@ class Chain:
 
     def _decided_ballots(self) -> list[Ballot]:
         """Return the ballots known to be decided, newest first."""
-        is_enough, truncated_at = self._query.voter_set.is_enough, self._truncated_at
-        decided = {ballot for ballot, nodes in self._votes.items() if is_enough(nodes)}
+        is_quorum, truncated_at = self._query.voter_set.is_quorum, self._truncated_at
+        decided = {ballot for ballot, nodes in self._votes.items() if is_quorum(nodes)}
         decided |= {link.base for link in self._links.values()} | {self._query.known}
         return sorted(
             [each for each in decided if truncated_at is None or each <= truncated_at], reverse=True
@@ -145,12 +145,12 @@ class Chain:
         while at > known and (link := self._links.get(at)) is not None:
             path.append(link)
             at = link.base
-        if at > known and (known > NO_BALLOT or not self._was_told(at)):
+        if at > known and (known > NO_BALLOT or not self._precedes_cursor(at)):
             self._missing = at
             return None
         return tuple([each for link in reversed(path) for each in link.versions()])
 
-    def _was_told(self, at: Ballot) -> bool:
+    def _precedes_cursor(self, at: Ballot) -> bool:
         """Return whether a decided value that no node returned must precede the cursor."""
         others = {node for node in self._nodes if self._complete_below.get(node, NO_BALLOT) <= at}
         return at.epoch < self._query.whole or not self._may_decide(others, at.epoch)
@@ -159,5 +159,5 @@ class Chain:
         """Return whether these nodes could have formed a quorum in that epoch."""
         voter_set = self._query.voter_set
         if epoch == self._query.epoch:
-            return voter_set.is_enough(nodes)
+            return voter_set.is_quorum(nodes)
         return len(nodes) >= voter_set.fewest

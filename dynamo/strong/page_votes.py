@@ -14,7 +14,7 @@ from dynamo.messages.query import NO_VOTE
 from dynamo.model.types import ItemKey
 from dynamo.ports import RecordStore
 from dynamo.strong.acceptor import Acceptor
-from dynamo.strong.register import decode_register, lived_out
+from dynamo.strong.register import apply_expiry, decode_register
 
 _HASH_BYTES = 16
 
@@ -48,6 +48,6 @@ class PageVotes:
             register = decode_register(vote[_HASH_BYTES:])
         except CorruptData:
             return None
-        if lived_out(register, self._expiry_clock_ms) is not register:
+        if apply_expiry(register, self._expiry_clock_ms) is not register:
             return None
         return register.version, register.payload

@@ -28,15 +28,15 @@ from dynamo.model.types import ItemKey, NodeId, PartitionId
 from dynamo.ports import BEHIND
 from dynamo.records.record import RetryWindow
 from dynamo.strong.acceptor import Acceptor, Ballot
-from dynamo.strong.ballot_round import Round, VoterSet
+from dynamo.strong.ballot_round import VoterSet, WriteRound
 from dynamo.strong.register import (
-    Decided,
+    ChangeOutcome,
     Register,
     Verdict,
+    apply_expiry,
     decide,
     decode_register,
     encode_register,
-    lived_out,
 )
 from dynamo.strong.requests import CoordinatorScope, RequestTracker, StrongRequest, read
 from dynamo.util.timers import TimerWheel
@@ -47,7 +47,7 @@ needless rounds on slow disks."""
 BACKOFF_MS, BACKOFF_DOUBLINGS = 4.0, 5
 """Base of the backoff after a rejected ballot. Raising it slows contended items; lowering it wastes
 more rounds."""
-LED_MAX = 10_000
+PREPARED_MAX = 10_000
 """Items whose next ballot is cached. The others need a prepare phase."""
 
 Timers = TimerWheel[Callable[[float], list[Effect]]]
@@ -61,9 +61,9 @@ class _ItemQueue:
     def __init__(self, key: ItemKey, voter_set: VoterSet) -> None:
         self.key, self.voter_set = key, voter_set
         self.waiting: list[StrongRequest] = []
-        self.proposed: list[tuple[StrongRequest, Decided]] = []
+        self.proposed: list[tuple[StrongRequest, ChangeOutcome]] = []
         """Requests in the accept phase, with their outcomes if it succeeds."""
-        self.round: Round | None = None
+        self.round: WriteRound | None = None
         self.request_id = 0
         """The id of the current phase; 0 during backoff."""
         self.rejections = 0
@@ -174,7 +174,7 @@ class Proposer:
             assert item.request_id == 0 or self._by_request_id[item.request_id] is item, (
                 "untracked phase"
             )
-        assert len(self._prepared) <= LED_MAX, "too many cached ballots"
+        assert len(self._prepared) <= PREPARED_MAX, "too many cached ballots"
 
     def _start_round(self, item: _ItemQueue, now_ms: float) -> list[Effect]:
         """Start a round if any request is waiting."""
@@ -184,24 +184,24 @@ class Proposer:
             self._items.pop(item.key, None)
             return []
         nodes = self.reachable(item.voter_set)
-        if not item.voter_set.is_enough(nodes):
+        if not item.voter_set.is_quorum(nodes):
             return self._fail_without_quorum(item, {}, now_ms)
         local, prepared = self._held(item.key), self._prepared.pop(item.key, None)
         if prepared is not None and prepared == local[:2]:
-            item.round = Round(item.voter_set, prepared[0])
+            item.round = WriteRound(item.voter_set, prepared[0])
             item.round.value, item.round.decided = local.value, local.accepted
             return self._propose(item, now_ms)
         epoch = self._scope.rings.epoch
         if local.promised.epoch == epoch:
             self._counter = max(self._counter, local.promised.counter)
         self._counter += 1
-        item.round = Round(item.voter_set, Ballot(epoch, self._counter, self._me))
+        item.round = WriteRound(item.voter_set, Ballot(epoch, self._counter, self._me))
         id = self._start_phase(item, now_ms)
         return [
             Broadcast(nodes, PrepareRequest(PREPARE_REQUEST, id, item.key, item.round.ballot[:]))
         ]
 
-    def _apply(self, register: Register, request: StrongRequest) -> tuple[Register, Decided]:
+    def _apply(self, register: Register, request: StrongRequest) -> tuple[Register, ChangeOutcome]:
         """Return the register after a request, and the request's outcome."""
         if request.change is None:
             return register, read(register.version, register.payload)
@@ -212,11 +212,11 @@ class Proposer:
         """Apply the waiting requests and send the result for acceptance."""
         assert item.round is not None, "no round"
         nodes = self.reachable(item.voter_set)
-        if not item.voter_set.is_enough(nodes):
+        if not item.voter_set.is_quorum(nodes):
             return self._fail_without_quorum(item, {}, now_ms)
         try:
             register = decode_register(item.round.value, item.round.decided)
-            register = lived_out(register, self._expiry_clock_ms)
+            register = apply_expiry(register, self._expiry_clock_ms)
         except CorruptData as error:
             return self._drop(item, Failure(Code.CORRUPT_DATA, str(error)), now_ms)
         waiting, item.waiting = sorted(item.waiting, key=_batch_order), []
@@ -255,7 +255,7 @@ class Proposer:
         self._requeue(item)
         return self._start_round(item, now_ms)
 
-    def _on_round_lost(self, item: _ItemQueue, rejected: Round, now_ms: float) -> list[Effect]:
+    def _on_round_lost(self, item: _ItemQueue, rejected: WriteRound, now_ms: float) -> list[Effect]:
         """Retry with backoff if the ballot was too low; otherwise fail the requests."""
         self._requeue(item)
         if not rejected.outbid:
@@ -307,7 +307,7 @@ class Proposer:
         self._prepared.pop(item.key, None)
         ballot = item.round.ballot
         self._prepared[item.key] = (ballot._replace(counter=item.round.next_counter), ballot)
-        if len(self._prepared) > LED_MAX:
+        if len(self._prepared) > PREPARED_MAX:
             del self._prepared[next(iter(self._prepared))]
 
 

@@ -54,7 +54,7 @@ class Verdict(IntEnum):
     READ = 4
 
 
-class Change(NamedTuple):
+class RegisterChange(NamedTuple):
     """Put `payload`, or delete with None, if the register has the expected version."""
 
     operation: OperationId
@@ -104,7 +104,7 @@ class Register(NamedTuple):
 EMPTY = Register()
 
 
-class Decided(NamedTuple):
+class ChangeOutcome(NamedTuple):
     verdict: Verdict
     version: int
     """The version created or, in a conflict, the current one. FORGOTTEN: the newest stamp."""
@@ -114,7 +114,9 @@ class Decided(NamedTuple):
     """Whether no other attempt of the operation can come to another verdict."""
 
 
-def decide(register: Register, change: Change, window: RetryWindow) -> tuple[Register, Decided]:
+def decide(
+    register: Register, change: RegisterChange, window: RetryWindow
+) -> tuple[Register, ChangeOutcome]:
     """Return the register after the change, and the outcome."""
     operation, expected, payload, retried, expires_ms = change
     if operation == NO_OPERATION:
@@ -127,7 +129,7 @@ def decide(register: Register, change: Change, window: RetryWindow) -> tuple[Reg
     newest = max(floor, operation_stamp(fates[-1][0])) if fates else floor
     # An idempotency key has no age: an outcome lookup cannot rule out that it was dropped.
     if operation_stamp(operation) <= floor or (expected == NEVER and floor and is_keyed(operation)):
-        return register, Decided(Verdict.FORGOTTEN, newest)
+        return register, ChangeOutcome(Verdict.FORGOTTEN, newest)
     behind_ms = (newest - operation_stamp(operation)) >> _LOGICAL_BITS
     if behind_ms > window.retry_window_ms and is_keyed(operation):
         # After clocks were set back, the key would be the oldest id and be forgotten first.
@@ -136,16 +138,18 @@ def decide(register: Register, change: Change, window: RetryWindow) -> tuple[Reg
         version = changes + 1
         steps = () if steps is None else (*steps, current)
         after = Register(version, payload, floor, fates, base, steps, expires_ms)
-        return _record_outcome(after, operation, version, window), Decided(Verdict.APPLIED, version)
+        return _record_outcome(after, operation, version, window), ChangeOutcome(
+            Verdict.APPLIED, version
+        )
     # A past version can never match again. An absent item or a future version can.
     is_past = 0 < expected <= changes
-    outcome = Decided(Verdict.CONFLICT, register.version, current, retried or is_past)
+    outcome = ChangeOutcome(Verdict.CONFLICT, register.version, current, retried or is_past)
     if retried and not is_past:
         register = _record_outcome(register, operation, 0, window)
     return register, outcome
 
 
-def lived_out(register: Register, wall_ms: Callable[[], int]) -> Register:
+def apply_expiry(register: Register, wall_ms: Callable[[], int]) -> Register:
     """Delete an expired value as a new version; otherwise return `register` itself."""
     if not register.expires_ms or wall_ms() < register.expires_ms:
         return register
@@ -154,18 +158,18 @@ def lived_out(register: Register, wall_ms: Callable[[], int]) -> Register:
     return Register(changes + 1, None, floor, fates, base, steps)
 
 
-def _apply_touch(register: Register, change: Change) -> tuple[Register, Decided]:
+def _apply_touch(register: Register, change: RegisterChange) -> tuple[Register, ChangeOutcome]:
     current, requested, version = register.expires_ms, change.expires_ms, register.version
     if version == NO_VALUE or change.expected not in (ANY_VERSION, version):
-        return register, Decided(Verdict.CONFLICT, version, register.payload)
+        return register, ChangeOutcome(Verdict.CONFLICT, version, register.payload)
     later = max(current, requested) if current and requested else 0
-    return register._replace(expires_ms=later), Decided(Verdict.APPLIED, version)
+    return register._replace(expires_ms=later), ChangeOutcome(Verdict.APPLIED, version)
 
 
-def _recorded_outcome(register: Register, version: int) -> Decided:
+def _recorded_outcome(register: Register, version: int) -> ChangeOutcome:
     if version:
-        return Decided(Verdict.APPLIED, version)
-    return Decided(Verdict.CONFLICT, register.version, register.payload)
+        return ChangeOutcome(Verdict.APPLIED, version)
+    return ChangeOutcome(Verdict.CONFLICT, register.version, register.payload)
 
 
 def _record_outcome(

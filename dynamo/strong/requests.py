@@ -15,7 +15,7 @@ from dynamo.messages.strong import (
     StrongResponse,
     StrongTouch,
 )
-from dynamo.messages.ttl import wrong_touch, wrong_ttl
+from dynamo.messages.ttl import validate_touch_ttl, validate_ttl
 from dynamo.messages.versions import StrongVersions
 from dynamo.metrics import Histogram, Metrics
 from dynamo.model.types import Instant, ItemKey, NodeId, PartitionId, TableId
@@ -24,7 +24,7 @@ from dynamo.records.idempotency import KEYS_NEED_UPGRADE, is_keyed, write_identi
 from dynamo.records.restamping import refuse_old_write
 from dynamo.ring.joint import Rings
 from dynamo.strong.acceptor import Acceptor
-from dynamo.strong.register import NO_OPERATION, Change, Decided, Verdict
+from dynamo.strong.register import NO_OPERATION, ChangeOutcome, RegisterChange, Verdict
 
 OPERATION_BYTES = 20
 INTERNAL_SOURCE = -1
@@ -70,7 +70,7 @@ class StrongRequest:
     __slots__ = ("change", "id", "is_open", "key", "source", "started_ms", "tried")
 
     def __init__(
-        self, source: Source, id: int, key: ItemKey, change: Change | None, now_ms: float
+        self, source: Source, id: int, key: ItemKey, change: RegisterChange | None, now_ms: float
     ) -> None:
         self.source, self.id, self.key, self.change = source, id, key, change
         self.started_ms = now_ms
@@ -104,7 +104,9 @@ class RequestTracker:
         change = self._to_change(message, now.wall_ms)
         return StrongRequest(source, message.id, key, change, now.monotonic_ms)
 
-    def complete(self, request: StrongRequest, outcome: Decided, now_ms: float) -> list[Effect]:
+    def complete(
+        self, request: StrongRequest, outcome: ChangeOutcome, now_ms: float
+    ) -> list[Effect]:
         """Respond with a decided outcome."""
         if outcome.verdict is Verdict.FORGOTTEN:
             failure = refuse_old_write("the operation is too old to deduplicate", outcome.version)
@@ -133,22 +135,22 @@ class RequestTracker:
         (uncertain if unknown else not_applied).observe(now_ms - request.started_ms)
         return [Send(request.source, failed(request.id, failure._replace(unknown=unknown)))]
 
-    def _is_known_here(self, key: ItemKey, change: Change) -> bool:
+    def _is_known_here(self, key: ItemKey, change: RegisterChange) -> bool:
         """Return whether the local register mentions another attempt of this change."""
         identity = write_identity(change.operation)
         return identity != NO_OPERATION and identity in self._held(key).value
 
-    def _to_change(self, message: StrongMessage, wall_ms: int) -> Change | None:
+    def _to_change(self, message: StrongMessage, wall_ms: int) -> RegisterChange | None:
         """Return the requested change, or None for a read."""
         if isinstance(message, StrongPut):
             has_value = message.payload is not None
             expires_ms = self._expiry_ms(message, wall_ms) if has_value else 0
-            return Change(
+            return RegisterChange(
                 message.operation, message.expected, message.payload, message.retried, expires_ms
             )
         if isinstance(message, StrongTouch):
             expires_ms = self._expiry_ms(message, wall_ms)
-            return Change(NO_OPERATION, message.expected, None, expires_ms=expires_ms)
+            return RegisterChange(NO_OPERATION, message.expected, None, expires_ms=expires_ms)
         return None
 
     def _expiry_ms(self, message: StrongPut | StrongTouch, wall_ms: int) -> int:
@@ -156,7 +158,7 @@ class RequestTracker:
         ttl_ms = message.ttl_ms or self._scope.tables[message.table].ttl_ms
         return wall_ms + ttl_ms if ttl_ms > 0 else 0
 
-    def _histograms(self, change: Change | None) -> tuple[Histogram, Histogram, Histogram]:
+    def _histograms(self, change: RegisterChange | None) -> tuple[Histogram, Histogram, Histogram]:
         """Return the latency histograms for (ok, failed, unknown)."""
         metrics = self._scope.metrics
         if change is None:
@@ -187,7 +189,7 @@ class RequestTracker:
             return Failure(Code.WRONG_RING, f"the ring has epoch {scope.rings.epoch}")
         failure = scope.refusal(message.table, message.key, message.sort_key, 0, strong=True)
         if failure is None and isinstance(message, StrongTouch):
-            return wrong_touch(message.ttl_ms, scope.tables[message.table].ttl_ms)
+            return validate_touch_ttl(message.ttl_ms, scope.tables[message.table].ttl_ms)
         if failure is not None or not isinstance(message, StrongPut):
             return failure
         if len(message.operation) != OPERATION_BYTES:
@@ -200,8 +202,8 @@ class RequestTracker:
             return Failure(
                 Code.VALUE_TOO_LARGE, f"the value has {size} bytes; the limit is {limit}"
             )
-        return wrong_ttl(message.ttl_ms)
+        return validate_ttl(message.ttl_ms)
 
 
-def read(version: int, payload: bytes | None) -> Decided:
-    return Decided(Verdict.READ, version, payload)
+def read(version: int, payload: bytes | None) -> ChangeOutcome:
+    return ChangeOutcome(Verdict.READ, version, payload)

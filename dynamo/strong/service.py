@@ -30,7 +30,7 @@ from dynamo.strong.acceptor import NO_BALLOT, Acceptor, Ballot
 from dynamo.strong.acceptor_store import ONLY_COPIED
 from dynamo.strong.ballot_round import ReadRound
 from dynamo.strong.proposers import ROUND_MS, Proposer, Timers, quorum_failure
-from dynamo.strong.register import decode_register, lived_out
+from dynamo.strong.register import apply_expiry, decode_register
 from dynamo.strong.requests import (
     INTERNAL_SOURCE,
     CoordinatorScope,
@@ -50,7 +50,7 @@ time again. Raising it slows contended reads if an owner hangs; lowering it make
 REPAIR_DELAY_MS = 50.0
 """Delay before a repair round. Raising it leaves a corrupt register without a vote longer; lowering
 it wastes rounds while there is no quorum."""
-MENDING_MAX = 100
+REPAIRS_MAX = 100
 """Pending repairs. Others are dropped and rediscovered later."""
 
 
@@ -137,7 +137,7 @@ class StrongCoordinator(Component):
 
     def mend(self, key: ItemKey, now_ms: float) -> None:
         """Schedule a no-op round, which rewrites a corrupt register or deletes an expired value."""
-        if key not in self._repairs and len(self._repairs) < MENDING_MAX:
+        if key not in self._repairs and len(self._repairs) < REPAIRS_MAX:
             self._repairs.add(key)
             self._timers.add(now_ms + REPAIR_DELAY_MS, partial(self._run_repair, key))
 
@@ -174,7 +174,7 @@ class StrongCoordinator(Component):
             return request
         key, voter_set = request.key, self._proposer.voter_set(request.key)
         nodes = self._proposer.reachable(voter_set)
-        if not voter_set.is_enough(nodes):
+        if not voter_set.is_quorum(nodes):
             absent = {node: "unreachable" for node in voter_set.nodes if node not in nodes}
             return self._requests.fail(request, quorum_failure(voter_set, absent), now_ms)
         read_round, known = ReadRound(voter_set), NO_BALLOT
@@ -226,7 +226,7 @@ class StrongCoordinator(Component):
         except CorruptData as error:
             failure = Failure(Code.CORRUPT_DATA, str(error))
             return self._requests.fail(pending.request, failure, now_ms)
-        if lived_out(register, self._expiry_clock_ms) is not register:
+        if apply_expiry(register, self._expiry_clock_ms) is not register:
             return self._proposer.add(pending.request, now_ms)  # decide the expiry first
         outcome = read(register.version, register.payload)
         return self._requests.complete(pending.request, outcome, now_ms)

@@ -16,7 +16,7 @@ from dynamo.model.types import ItemKey, NodeId, PartitionId
 from dynamo.ports import RecordStore
 from dynamo.ring.joint import Rings
 from dynamo.strong.acceptor import Acceptor
-from dynamo.strong.register import decode_register, lived_out
+from dynamo.strong.register import apply_expiry, decode_register
 
 ROWS_AT_ONCE = 64
 RANGES_AT_ONCE = 16
@@ -99,4 +99,4 @@ class StrongTtlReaper(Component):
             register = decode_register(Acceptor.decoded(data).value)
         except CorruptData:
             return False  # the next access repairs it
-        return lived_out(register, self._expiry_clock_ms) is not register
+        return apply_expiry(register, self._expiry_clock_ms) is not register

@@ -19,10 +19,10 @@ from dynamo.messages.versions import (
     StrongVersions,
     VersionsResponse,
 )
-from dynamo.model.cursors import Cursor, decode_cursor, node_of, number_in
+from dynamo.model.cursors import Cursor, decode_cursor, find_position, node_of
 from dynamo.model.types import ItemKey, NodeId
 from dynamo.strong.acceptor import Ballot
-from dynamo.strong.chain import Chain, VersionPage, VersionQuery
+from dynamo.strong.chain import VersionChain, VersionPage, VersionQuery
 from dynamo.strong.proposers import Proposer, Timers, quorum_failure
 from dynamo.strong.requests import CoordinatorScope, RequestTracker, StrongRequest
 
@@ -41,7 +41,7 @@ class _PendingQuery:
 
     def __init__(self, request: StrongRequest, message: StrongVersions, cursor: Cursor) -> None:
         self.request, self.message, self.cursor = request, message, cursor
-        self.chain: Chain
+        self.chain: VersionChain
         self.pending: set[NodeId] = set()
         self.answered: set[NodeId] = set()
         self.pause_ms = SETTLE_MS
@@ -113,7 +113,7 @@ class VersionReader:
         former = frozenset(map(node_of, cursor.numbers)) if cursor.whole != epoch else frozenset()
         gone = former.difference(scope.rings.members)
         known, mark = Ballot(*message.known), Ballot(*message.mark)
-        query.chain = Chain(
+        query.chain = VersionChain(
             VersionQuery(known, mark, epoch, voter_set, former, gone, cursor.whole - 1)
         )
         nodes = former.union(voter_set.nodes)
@@ -132,7 +132,7 @@ class VersionReader:
                     id,
                     key,
                     epoch,
-                    *number_in(cursor, node),
+                    *find_position(cursor, node),
                     message.known,
                 ),
             )
@@ -155,7 +155,7 @@ class VersionReader:
             self._open.pop(id, None)
             return []
         voter_set = self._proposer.voter_set(query.request.key)
-        is_needed = not (voter_set.is_enough(query.answered) and query.chain.is_open)
+        is_needed = not (voter_set.is_quorum(query.answered) and query.chain.is_open)
         if is_needed and query.pending.difference(self._scope.peers.silent):
             self._timers.add(now_ms + RESPONSE_GRACE_MS, partial(self._on_timeout, id))
             return []
@@ -167,7 +167,7 @@ class VersionReader:
         if query is None:
             return []
         voter_set = self._proposer.voter_set(query.request.key)
-        reachable = voter_set.is_enough(self._proposer.reachable(voter_set))
+        reachable = voter_set.is_quorum(self._proposer.reachable(voter_set))
         if query.chain.is_open and reachable:
             retry_id = self._next_id()
             self._open[retry_id] = query

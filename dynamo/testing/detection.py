@@ -16,7 +16,7 @@ import typer
 
 from dynamo.limits import PRESETS
 from dynamo.membership.swim.adaptive_timeout import AdaptiveTimeout
-from dynamo.testing.cluster.swim import RESEND_MS, Neighbourhood
+from dynamo.testing.cluster.swim import RESEND_MS, SwimCluster
 
 HOUR_MS = 3_600_000.0
 LAN = PRESETS["lan"]
@@ -102,12 +102,12 @@ class DetectorResult(NamedTuple):
 
 def measure_detector(loss: float, hours: float, seed: int = 0) -> DetectorResult:
     """Run five healthy nodes, then twenty trials that each stop one."""
-    healthy = Neighbourhood(5, seed=seed, loss=loss)
+    healthy = SwimCluster(5, seed=seed, loss=loss)
     healthy.run(hours * HOUR_MS)
     metrics = [node.metrics for node in healthy.nodes.values()]
     delays_ms: list[float] = []
     for run in range(20):
-        cluster = Neighbourhood(5, seed=seed + run, loss=loss)
+        cluster = SwimCluster(5, seed=seed + run, loss=loss)
         cluster.run(20_000 + 37 * run)
         already = {name for name in cluster.names if "n5" in cluster.suspects(name)}
         cluster.pause("n5")

@@ -27,7 +27,7 @@ class ConvergenceResult(NamedTuple):
     message_bytes_max: int
 
 
-class Crowd:
+class GossipCluster:
     """Members that only gossip."""
 
     def __init__(self, members: int, seed: int) -> None:
@@ -70,9 +70,9 @@ class Crowd:
         return message
 
 
-def spread(members: int, changes: int, seed: int) -> ConvergenceResult:
+def measure_convergence(members: int, changes: int, seed: int) -> ConvergenceResult:
     """Change `changes` member states on one node and gossip until convergence."""
-    cluster = Crowd(members, seed)
+    cluster = GossipCluster(members, seed)
     origin = cluster.claims[cluster.names[0]]
     for name in cluster.names[:changes]:
         origin.merge(name, MemberState(1 << 24, ALIVE if changes == 1 else DEAD))
@@ -82,9 +82,9 @@ def spread(members: int, changes: int, seed: int) -> ConvergenceResult:
     return ConvergenceResult(members, changes, cluster.round, sent, cluster.message_bytes_max)
 
 
-def quiet_bytes(members: int, seed: int) -> float:
+def measure_idle_bytes(members: int, seed: int) -> float:
     """Return the bytes sent per member and round when nothing changes."""
-    cluster = Crowd(members, seed)
+    cluster = GossipCluster(members, seed)
     for _ in range(5):
         cluster.pass_round()
     return cluster.bytes / members / 5
@@ -95,13 +95,13 @@ def report(seeds: Annotated[int, typer.Option(help="Runs per table row.")] = 5) 
     typer.echo("members  changes  rounds (worst)  bytes/member/round  longest message  quiet bytes")
     for members in (10, 100, 1000):
         for changes in (1, members // 5):
-            runs = [spread(members, changes, seed) for seed in range(seeds)]
+            runs = [measure_convergence(members, changes, seed) for seed in range(seeds)]
             rounds = sorted(run.rounds for run in runs)
             sent = sum(run.bytes_per_member_round for run in runs) / len(runs)
             longest = max(run.message_bytes_max for run in runs)
             typer.echo(
                 f"{members:7}  {changes:7}  {rounds[len(rounds) // 2]:6} ({rounds[-1]:5})"
-                f"  {sent:18.0f}  {longest:15}  {quiet_bytes(members, 0):11.0f}"
+                f"  {sent:18.0f}  {longest:15}  {measure_idle_bytes(members, 0):11.0f}"
             )
 
 

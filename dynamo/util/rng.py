@@ -31,7 +31,7 @@ class SeededRng:
     def one_of(self, choices: Sequence[T]) -> T:
         return choices[self.below(len(choices))]
 
-    def some_of(self, choices: Sequence[T], count: int) -> list[T]:
+    def sample(self, choices: Sequence[T], count: int) -> list[T]:
         """Return `count` distinct elements, or all if there are fewer."""
         left = list(choices)
         return [left.pop(self.below(len(left))) for _ in range(min(count, len(left)))]

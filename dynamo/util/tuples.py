@@ -16,7 +16,7 @@ class _TupleConstructor(Protocol):
         """Build a named tuple from all its fields."""
 
 
-made: Final = cast(_TupleConstructor, tuple.__new__)
+new_tuple: Final = cast(_TupleConstructor, tuple.__new__)
 
 
 def has_types(fields: tuple[Any, ...], types: tuple[type, ...], others: tuple[type, ...]) -> bool:

@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 from cluster_process import CLIENT_COMMAND, ClusterProcess, Program, run, until
-from remembering import serves_all
 from scraping import metrics
+from verified_load import wait_until_all_serve
 
 from dynamo_client import Database, connect
 
@@ -46,7 +46,7 @@ async def exchanged(cluster: ClusterProcess) -> float:
 async def test_restarted_node_catches_up_without_reads(tmp_path: Path) -> None:
     """5,000 keys are written while it is down, and nobody reads any of them."""
     async with ClusterProcess(tmp_path / "data", 3, "--no-restart") as cluster:
-        await serves_all(cluster.seeds, 3)
+        await wait_until_all_serve(cluster.seeds, 3)
         async with connect(cluster.seeds) as db:
             await fill(db, 1)
         first = await repair(cluster)

@@ -7,7 +7,7 @@ import pytest
 import pytest_asyncio
 from cluster_process import ClusterProcess
 from frames_client import CART, CLIENT, SESSION, FramesClient, framed, get, packed, put
-from remembering import serves_all
+from verified_load import wait_until_all_serve
 
 from dynamo.errors import Code
 from dynamo.messages.kv import (
@@ -25,7 +25,7 @@ from dynamo.messages.kv import (
 )
 from dynamo.model.keys import item_key
 from dynamo.model.types import ItemKey, OperationId
-from dynamo.records.codec import encode_context, opened_context
+from dynamo.records.codec import encode_context, parse_context
 from dynamo.ring.hashing import partition_of, token_of
 from dynamo.wire import Hello, Refusal
 from dynamo.wire.handshake import PROTOCOL_MAX, PROTOCOL_MIN, encode_hello
@@ -57,7 +57,7 @@ async def cluster(tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[Clu
     """A shared cluster; teardown checks that no node crashed and no write was lost."""
     data = tmp_path_factory.mktemp("bad") / "data"
     async with ClusterProcess(data, 3, "--no-restart") as running:
-        await serves_all(running.seeds, 3)
+        await wait_until_all_serve(running.seeds, 3)
         pids = [running.pid(name) for name in running.names]
         async with connect(running.seeds) as db:
             for number in range(WITNESSES):
@@ -155,7 +155,7 @@ async def test_a_forged_context_brings_no_node_down(cluster: ClusterProcess) -> 
     """It covers dots of the other nodes that they have yet to issue."""
     async with FramesClient(cluster.port) as client:
         done = await client.ask(put(b"forged", packed("one"), w=3))
-    seen = opened_context(done.context)
+    seen = parse_context(done.context)
     vector = {actor: counter + 1000 for actor, counter in seen.history.vector.items()}
     forged = encode_context(ITEM, seen._replace(history=seen.history._replace(vector=vector)))
     answers = []

@@ -12,7 +12,7 @@ import numpy as np
 import pytest
 import pytest_asyncio
 from cluster_process import CLIENT_COMMAND, ClusterProcess, Program, run
-from remembering import serves_all
+from verified_load import wait_until_all_serve
 
 from dynamo_bench.harness.cluster import CannotMeasure
 from dynamo_bench.tuning.pbs import measured
@@ -139,7 +139,7 @@ async def test_usage_errors(cli: Cli) -> None:
 
 
 async def test_status_and_ring(cli: Cli) -> None:
-    await serves_all(cli.cluster.seeds, 3)
+    await wait_until_all_serve(cli.cluster.seeds, 3)
     status = await cli.json(DONE, "status")
     assert {"cluster", "ring_epoch", "partitions", "tables", "nodes"} == set(status)
     assert {node["state"] for node in status["nodes"].values()} == {"serving"}
@@ -190,7 +190,7 @@ async def test_unknown_applied_and_not_applied_outcomes(cli: Cli) -> None:
     id = people.err[1].removeprefix("operation id: ")
     assert people.err[2] == f"ask later: dynamo outcome {id}"
     cluster.thaw("n2", "n3")
-    await serves_all(cluster.seeds, 3)
+    await wait_until_all_serve(cluster.seeds, 3)
     for known in (id, report["operation_id"]):
         asked = await cli.json(DONE, "outcome", known)
         assert asked == {"operation_id": known, "outcome": "applied"}

@@ -17,8 +17,8 @@ import pytest
 import pytest_asyncio
 from cluster_process import SMALL_NODE, ClusterProcess, Program, run, until
 from frames_client import FramesClient, get, packed, put
-from remembering import serves_all
 from scraping import until_metrics
+from verified_load import wait_until_all_serve
 
 from dynamo.messages.kv import STATUS_REQUEST, GetResponse, PutResponse, StatusRequest
 from dynamo.storage.wal.segment import GROUP_HEADER_BYTES, encode_group, read_valid_groups
@@ -77,7 +77,7 @@ class DamagedCluster:
     async def start(self, name: str) -> dict[str, Any]:
         """Start the node, wait until all serve, and return its recovery report."""
         await self.cluster.run_by_hand(name)
-        await serves_all(self.cluster.seeds, 3)
+        await wait_until_all_serve(self.cluster.seeds, 3)
         return self.opened(name)
 
     def opened(self, name: str) -> dict[str, Any]:
@@ -94,7 +94,7 @@ class DamagedCluster:
 async def nodes(tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[DamagedCluster]:
     data = tmp_path_factory.mktemp("damage") / "data"
     async with ClusterProcess(data, 3, "--no-restart") as cluster:
-        await serves_all(cluster.seeds, 3)
+        await wait_until_all_serve(cluster.seeds, 3)
         yield DamagedCluster(cluster)
 
 
@@ -194,9 +194,7 @@ async def test_corrupt_table_triggers_a_rebuild(nodes: DamagedCluster, how: str)
         file.write_bytes(bytes(len(data)))
     opened = await nodes.start("n2")
     assert (opened["damaged"], opened["partitions_missing"]) == (True, 256)
-    events = [
-        e for e in nodes.cluster.events("n2") if e["event"].startswith("store quarantined")
-    ]
+    events = [e for e in nodes.cluster.events("n2") if e["event"].startswith("store quarantined")]
     assert events[-1]["level"] == "error"
     assert list(directory.glob("damaged-*/table/data.mdb")), (
         "the damaged files are kept for inspection"

@@ -7,7 +7,7 @@ import grpc
 import grpc.aio
 import pytest
 import pytest_asyncio
-from kernel_door import KernelDoor
+from in_memory_api import InMemoryApi
 
 from dynamo.config import builtin
 from dynamo_node.api.grpc.server import start_grpc
@@ -16,7 +16,7 @@ from dynamo_protos import kv_pb2, kv_pb2_grpc
 
 @pytest_asyncio.fixture
 async def kv() -> AsyncIterator[Any]:
-    server = await start_grpc(KernelDoor(builtin(1)), "127.0.0.1", 0)
+    server = await start_grpc(InMemoryApi(builtin(1)), "127.0.0.1", 0)
     options = [("grpc.max_send_message_length", -1), ("grpc.max_receive_message_length", -1)]
     async with grpc.aio.insecure_channel(f"127.0.0.1:{server.port}", options=options) as channel:
         yield kv_pb2_grpc.KVStub(channel)

@@ -7,8 +7,8 @@ from typing import Any
 import grpc.aio
 import pytest
 import pytest_asyncio
-from kernel_cluster import BIRTH_MS, SESSION, KernelCluster, done
-from kernel_door import KernelDoor
+from disk_cluster import SESSION, WALL_MS, DiskCluster, done
+from in_memory_api import InMemoryApi
 
 from dynamo.config import TableConfig, builtin
 from dynamo.records.operation_token import encode_operation
@@ -23,7 +23,7 @@ HOUR_MS = 3_600_000
 
 @pytest_asyncio.fixture(params=[1, 80], ids=["future value", "future watermark"])
 async def channel(request: pytest.FixtureRequest) -> AsyncIterator[grpc.aio.Channel]:
-    server = await start_grpc(KernelDoor(builtin(1)), "127.0.0.1", 0)
+    server = await start_grpc(InMemoryApi(builtin(1)), "127.0.0.1", 0)
     async with grpc.aio.insecure_channel(f"127.0.0.1:{server.port}") as channel:
         kv, strong = kv_pb2_grpc.KVStub(channel), strong_pb2_grpc.StrongKVStub(channel)
         time_ns = time.time_ns
@@ -67,7 +67,7 @@ async def test_strong_writes_apply_once(channel: grpc.aio.Channel) -> None:
     assert [version - versions[0] for version in versions] == [0, 1, 1, 2]
 
 
-class ThirdNode(KernelCluster):
+class ThirdNode(DiskCluster):
     """The node API of n3."""
 
     async def call(self, message: Any, deadline_ms: int) -> Any:
@@ -90,7 +90,7 @@ async def test_a_write_wins_through_a_coordinator_that_lacks_the_future_value() 
     first.clock_ahead_ms = HOUR_MS
     done(cluster.put("n1", b"k", b"future", None, cluster.operation(HOUR_MS), table=SESSION))
     first.clock_ahead_ms = 0
-    api = ApiService(cluster, OperationIds(2, 500, lambda: BIRTH_MS), calls_max=1)
+    api = ApiService(cluster, OperationIds(2, 500, lambda: WALL_MS), calls_max=1)
     await api.put("session", ItemWrite(b"k", b"", b"new"), WriteOptions(), 30_000)
     cluster.release()
     assert cluster.values("n1", b"k", 3, table=SESSION) == [b"new"]

@@ -13,7 +13,7 @@ from typing import Any
 import google.rpc  # type: ignore[import-untyped]
 import pytest
 import pytest_asyncio
-from kernel_door import KernelDoor
+from in_memory_api import InMemoryApi
 
 from dynamo.config import builtin
 from dynamo_node.api.grpc.server import start_grpc
@@ -60,7 +60,7 @@ def _install(kept: Path) -> None:
 @pytest_asyncio.fixture
 async def address() -> AsyncIterator[str]:
     """HOST:PORT of a running node's gRPC, with the built-in tables."""
-    server = await start_grpc(KernelDoor(builtin(nodes=1)), "127.0.0.1", 0)
+    server = await start_grpc(InMemoryApi(builtin(nodes=1)), "127.0.0.1", 0)
     yield f"127.0.0.1:{server.port}"
     await server.stop(0)
 

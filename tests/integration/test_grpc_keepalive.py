@@ -5,7 +5,7 @@ from contextlib import suppress
 
 import grpc.aio
 import pytest
-from kernel_door import KernelDoor
+from in_memory_api import InMemoryApi
 
 from dynamo.config import builtin
 from dynamo_node.api.grpc.server import start_grpc
@@ -32,7 +32,7 @@ async def state_after_idling(port: int) -> grpc.ChannelConnectivity:
 
 @pytest.mark.slow
 async def test_an_idle_client_that_pings_stays_connected() -> None:
-    node = await start_grpc(KernelDoor(builtin(1)), "127.0.0.1", 0)
+    node = await start_grpc(InMemoryApi(builtin(1)), "127.0.0.1", 0)
     shop = new_server(Calls())
     shop_port = shop.add_insecure_port("127.0.0.1:0")
     await shop.start()

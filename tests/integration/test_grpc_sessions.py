@@ -8,7 +8,7 @@ from typing import Any
 import grpc.aio
 import pytest
 import pytest_asyncio
-from kernel_door import KernelDoor
+from in_memory_api import InMemoryApi
 
 from dynamo.config import TableConfig, builtin
 from dynamo.errors import Code, Failure
@@ -17,23 +17,23 @@ from dynamo.messages.kv import Get, failed
 from dynamo.operations.session_reads import REREADS_MAX
 from dynamo_node.api import batches
 from dynamo_node.api.grpc.server import start_grpc
-from dynamo_node.api.node_api import Answer, Request
+from dynamo_node.api.node_api import Request, Response
 from dynamo_protos import kv_pb2, kv_pb2_grpc
 
 ITEM: dict[str, Any] = {"table": "cart", "key": b"k"}
 
 
-class LaggingNode(KernelDoor):
+class LaggingNode(InMemoryApi):
     """Acts as three owners with one unreachable. The next `stale` reads hit an empty replica."""
 
     def __init__(self) -> None:
         super().__init__(builtin(1))
-        self._empty = KernelDoor(builtin(1))
+        self._empty = InMemoryApi(builtin(1))
         self.stale, self.asked = 0, list[int]()
         self.kv: Any = None
         self.reading = self.most_reading = 0
 
-    async def call(self, message: Request, deadline_ms: int) -> Answer:
+    async def call(self, message: Request, deadline_ms: int) -> Response:
         if isinstance(message, Get | BatchGet):
             self.asked.append(message.r)
             self.reading += 1

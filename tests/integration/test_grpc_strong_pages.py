@@ -7,7 +7,7 @@ import grpc
 import grpc.aio
 import pytest
 import pytest_asyncio
-from kernel_door import KernelDoor
+from in_memory_api import InMemoryApi
 
 from dynamo.config import builtin
 from dynamo_node.api.grpc.server import start_grpc
@@ -41,7 +41,7 @@ class Client(NamedTuple):
 
 @pytest_asyncio.fixture
 async def client() -> AsyncIterator[Client]:
-    server = await start_grpc(KernelDoor(builtin(1)), "127.0.0.1", 0)
+    server = await start_grpc(InMemoryApi(builtin(1)), "127.0.0.1", 0)
     async with grpc.aio.insecure_channel(f"127.0.0.1:{server.port}") as channel:
         yield Client(kv_pb2_grpc.KVStub(channel), strong_pb2_grpc.StrongKVStub(channel))
     await server.stop(0)

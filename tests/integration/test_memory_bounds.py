@@ -11,8 +11,8 @@ import pytest
 import pytest_asyncio
 from cluster_process import ClusterProcess, pause, until
 from frames_client import CLIENT, FramesClient, get, packed, put
-from remembering import Remembering, serves_all
 from scraping import until_metrics
+from verified_load import VerifiedLoad, wait_until_all_serve
 
 from dynamo.messages.kv import REPLICA_GET, PutResponse, ReplicaGet
 from dynamo.model.keys import item_key
@@ -44,7 +44,7 @@ SLACK = 48 * MIB
 async def cluster(tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[ClusterProcess]:
     data = tmp_path_factory.mktemp("memory") / "data"
     async with ClusterProcess(data, 3, "--no-restart") as running:
-        await serves_all(running.seeds, 3)
+        await wait_until_all_serve(running.seeds, 3)
         async with FramesClient(running.port) as client:
             for number in range(VALUES):
                 value = bytes(MIB - 100)
@@ -143,7 +143,7 @@ def item(key: bytes) -> ItemKey:
 async def test_stalled_peer_is_disconnected(cluster: ClusterProcess) -> None:
     """Writes and reads at W=2 and R=2 go on without it; its links are cut; thawed, it is linked
     again and reads bring it up to date."""
-    async with Remembering(cluster.seeds) as load, MemorySampler(cluster, "n1", "n2") as watch:
+    async with VerifiedLoad(cluster.seeds) as load, MemorySampler(cluster, "n1", "n2") as watch:
         await load.progress(100)
         await cluster.freeze("n3")
         try:
@@ -157,7 +157,7 @@ async def test_stalled_peer_is_disconnected(cluster: ClusterProcess) -> None:
             await load.progress(200)
         finally:
             cluster.thaw("n3")
-        await serves_all(cluster.seeds, 3)
+        await wait_until_all_serve(cluster.seeds, 3)
         await load.stop()
         async with connect(cluster.seeds) as db:
             await load.verify(db)

@@ -72,7 +72,7 @@ def with_ports(config: ClusterConfig, **ports: int) -> ClusterConfig:
 
 async def check_client_follows(db: Database, hosts: Hosts) -> None:
     await hosts.converge()
-    peers = db._opened_router().links.peers
+    peers = db._require_router().links.peers
     await until(lambda: all(peers[name].link for name in hosts.nodes), "the client links all")
     await db.table("session").put("alice", 1, w=3)
     assert (await db.table("session").get("alice", r=3)).value == 1

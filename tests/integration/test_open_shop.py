@@ -11,7 +11,7 @@ import pytest
 from typer.testing import CliRunner
 
 from dynamo_bench.shop.chaos import ShopChaosPlan, sell_out
-from dynamo_bench.shop.process import OpenShop
+from dynamo_bench.shop.process import ShopProcess
 from dynamo_shop.cli.commands import app
 from dynamo_shop.domain.errors import CannotServe
 
@@ -22,7 +22,7 @@ QUICK = ShopChaosPlan(clients=20, units=5, kills=2, seconds=5, seed=5)
 
 @pytest.mark.long
 async def test_local_shop_survives_kills_and_serves_every_command(tmp_path: Path) -> None:
-    async with OpenShop("--stock", "5", "--apart", "checkout", directory=tmp_path) as shop:
+    async with ShopProcess("--stock", "5", "--apart", "checkout", directory=tmp_path) as shop:
         await _check_second_shop_fails(shop)
         outcome = await sell_out(QUICK, shop, print)
         assert outcome.holds, outcome.verdicts
@@ -50,7 +50,7 @@ async def _run_command(*words: object) -> Any:
     return await asyncio.to_thread(CliRunner().invoke, app, [str(word) for word in words])
 
 
-async def _check_second_shop_fails(shop: OpenShop) -> None:
+async def _check_second_shop_fails(shop: ShopProcess) -> None:
     """A second shop can use neither the same directory nor the same ports."""
     data, port = Path(shop.facts["run"]).parent, shop.facts["shop"].rpartition(":")[2]
     again = await _run_command("up", "--data", data, "--port", 9000)
@@ -61,7 +61,7 @@ async def _check_second_shop_fails(shop: OpenShop) -> None:
     assert f"port {port} is in use" in str(other.exception)
 
 
-async def _check_demo(shop: OpenShop) -> None:
+async def _check_demo(shop: ShopProcess) -> None:
     data = Path(shop.facts["run"]).parent
     result = await _run_command("demo", "--json", "--address", shop.facts["shop"], "--data", data)
     assert result.exit_code == 0, result
@@ -78,7 +78,7 @@ async def _check_demo(shop: OpenShop) -> None:
     assert len(scenes["pressed_twice"]["facts"]) == 1
 
 
-async def _check_learn(shop: OpenShop, directory: Path) -> None:
+async def _check_learn(shop: ShopProcess, directory: Path) -> None:
     seeds = ",".join(shop.facts["seeds"])
     result = await _run_command("learn", "--seeds", seeds)
     assert result.stdout == "7 baskets; 0 products have recommendations\n", result
@@ -89,7 +89,7 @@ async def _check_learn(shop: OpenShop, directory: Path) -> None:
     assert result.stdout == "2 baskets; 2 products have recommendations\n", result
 
 
-async def _check_reconciliation(shop: OpenShop) -> None:
+async def _check_reconciliation(shop: ShopProcess) -> None:
     peers = f"provider={shop.facts['provider']}", f"order={shop.facts['shop']}"
     seeds = ",".join(shop.facts["seeds"])
     options = ("--seeds", seeds, "--peer", peers[0], "--peer", peers[1])

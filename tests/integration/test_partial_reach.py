@@ -101,7 +101,7 @@ async def test_a_port_forward_is_redialed_and_may_lead_to_another_node() -> None
         forward.target = firewalls[1].target
         await cluster.stop("n1")
         await until(lambda: count_clients(cluster, "n2") == 1, "the client reaches n2")
-        await until(db._opened_router().links.has_link, "the handshake ends")
+        await until(db._require_router().links.has_link, "the handshake ends")
         assert (await db.table("cart").get("alice")).value == 1
 
 
@@ -120,7 +120,7 @@ async def test_relays_are_bounded_and_end_with_either_side(monkeypatch: pytest.M
 async def test_a_read_goes_around_connections_that_just_died() -> None:
     async with firewalled(3, "pass") as (cluster, firewalls), connect_to(cluster.seeds) as db:
         await db.table("cart").put("alice", 1, w=3)
-        links = db._opened_router().links
+        links = db._require_router().links
         await until(lambda: all(peer.link for peer in links.peers.values()), "all are linked")
         links._set._timer.cancel()  # without keepalives, only the read can notice the silence
         for firewall in firewalls[1:]:

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 from cluster_process import CLIENT_COMMAND, ClusterProcess, Program, until
-from remembering import serves_all
+from verified_load import wait_until_all_serve
 
 from dynamo_client import Database, Unavailable, connect
 
@@ -74,7 +74,7 @@ async def _node(db: Database, name: str) -> dict[str, Any]:
 async def test_a_lost_disk_under_reads(tmp_path: Path) -> None:
     """No get misses a key meanwhile; afterwards the node alone answers every one."""
     async with ClusterProcess(tmp_path / "data", 3, "--no-restart") as cluster:
-        await serves_all(cluster.seeds, 3)
+        await wait_until_all_serve(cluster.seeds, 3)
         async with connect(cluster.seeds) as db:
             await _fill(db)
             before = (await _node(db, "n2"))["actor"]
@@ -84,7 +84,7 @@ async def test_a_lost_disk_under_reads(tmp_path: Path) -> None:
             await until(lambda: not Path(f"/proc/{pid}").exists(), "n2 is gone")
             shutil.rmtree(cluster.data / "n2")
             await cluster.run_by_hand("n2")
-            await serves_all(cluster.seeds, 3)  # which a rebuilding node does not
+            await wait_until_all_serve(cluster.seeds, 3)  # which a rebuilding node does not
             reads = readers.reads
             await until(lambda: readers.reads > reads + 100, "reads go on")
             print(f"{readers.reads} reads, none missed a key")
@@ -105,7 +105,7 @@ async def test_a_lost_disk_under_reads(tmp_path: Path) -> None:
 async def test_rebuilding_node_is_in_no_read_quorum(tmp_path: Path) -> None:
     """It joins read quorums only after it has copied both co-owners."""
     async with ClusterProcess(tmp_path / "data", 3, "--no-restart") as cluster:
-        await serves_all(cluster.seeds, 3)
+        await wait_until_all_serve(cluster.seeds, 3)
         async with connect(cluster.seeds) as db:
             for number in range(0, FEW, 2):
                 await db.table("cart").put(f"key-{number}", [number, VALUE], w=3)
@@ -117,7 +117,7 @@ async def test_rebuilding_node_is_in_no_read_quorum(tmp_path: Path) -> None:
         await cluster.run_by_hand("n1")
         await _check_few(cluster.seeds, found_by_one=True)
         await cluster.run_by_hand("n3")
-        await serves_all(cluster.seeds, 3)
+        await wait_until_all_serve(cluster.seeds, 3)
         async with connect(cluster.seeds) as db:
             for number in range(0, FEW, 2):
                 await _assert_present(db, number, r=3)
@@ -142,7 +142,7 @@ async def _check_few(seeds: str, found_by_one: bool) -> None:
 async def test_force_recovers_from_too_many_disk_losses(tmp_path: Path) -> None:
     """Two of three disks are lost. Those nodes serve reads again only after `member force`."""
     async with ClusterProcess(tmp_path / "data", 3, "--no-restart") as cluster:
-        await serves_all(cluster.seeds, 3)
+        await wait_until_all_serve(cluster.seeds, 3)
         async with connect(cluster.seeds) as db:
             for number in range(0, FEW, 2):
                 await db.table("cart").put(f"key-{number}", [number, VALUE], w=3)
@@ -157,7 +157,7 @@ async def test_force_recovers_from_too_many_disk_losses(tmp_path: Path) -> None:
         assert await warned.ended() == 1
         assert "n3 loses its vote; data that only it stored is lost" in warned.told()
         assert await Program(*CLIENT_COMMAND, *words, "--yes").ended() == 0
-        await serves_all(cluster.seeds, 3)
+        await wait_until_all_serve(cluster.seeds, 3)
         async with connect(cluster.seeds) as db:
             for number in range(0, FEW, 2):
                 await _assert_present(db, number, r=3)

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 from cluster_process import ClusterProcess
-from remembering import serves_all
+from verified_load import wait_until_all_serve
 
 from dynamo_client import InvalidRequest
 from dynamo_client import connect as connect_async
@@ -23,7 +23,7 @@ async def test_session_reads_its_writes_at_r_1(tmp_path: Path) -> None:
         ClusterProcess(tmp_path / "data", 3, "--no-restart") as cluster,
         connect_async(cluster.seeds, timeout_ms=5000) as db,
     ):
-        await serves_all(cluster.seeds, 3)
+        await wait_until_all_serve(cluster.seeds, 3)
         session = db.session()
         table, context = session.table("cart"), b""
         for number in range(WRITES):
@@ -33,7 +33,7 @@ async def test_session_reads_its_writes_at_r_1(tmp_path: Path) -> None:
         for number in range(MEANWHILE):
             await table.put(f"key-{number}", number)
         await cluster.run_by_hand("n3")
-        await serves_all(cluster.seeds, 3)
+        await wait_until_all_serve(cluster.seeds, 3)
         for number in range(MEANWHILE):
             assert (await table.get(f"key-{number}", r=1)).values == [number]
         other = db.session(session.token()).table("cart")

@@ -20,7 +20,7 @@ from shop_scenario import purchase
 from dynamo_bench.shop.buyers import PRODUCT, Buyers, Purchase
 from dynamo_bench.shop.calls import Retrier, channel
 from dynamo_bench.shop.checks import Inspector
-from dynamo_bench.shop.process import OpenShop
+from dynamo_bench.shop.process import ShopProcess
 from dynamo_bench.shop.stubs import Stubs
 from dynamo_bench.shop.verdicts import build_verdicts
 from dynamo_protos.shop import cart_pb2, checkout_pb2, provider_pb2_grpc, vault_pb2, vault_pb2_grpc
@@ -39,7 +39,7 @@ PATIENCE = Retrier(Random(1))
 async def test_saga_survives_a_kill_around_every_save(tmp_path: Path) -> None:
     async with (
         asyncio.timeout(400),
-        OpenShop("--stock", str(UNITS), directory=tmp_path) as shop,
+        ShopProcess("--stock", str(UNITS), directory=tmp_path) as shop,
         channel(shop.facts["shop"]) as services,
         channel(shop.facts["vault"]) as vault,
         channel(shop.facts["provider"]) as provider,
@@ -79,7 +79,7 @@ async def _place_order(stubs: Stubs, request: Any) -> Any:
             return answer
 
 
-async def _check_idempotency(shop: OpenShop, stubs: Stubs, request: Any) -> None:
+async def _check_idempotency(shop: ShopProcess, stubs: Stubs, request: Any) -> None:
     answers = await asyncio.gather(*(_place_order(stubs, request) for _ in range(50)))
     assert shop.kill("shop")
     assert answers == [await _place_order(stubs, request)] * 50
@@ -88,7 +88,7 @@ async def _check_idempotency(shop: OpenShop, stubs: Stubs, request: Any) -> None
 
 
 async def _crash_orchestrator(
-    shop: OpenShop, boundary: tuple[str, int], request: Any, ready: Path
+    shop: ShopProcess, boundary: tuple[str, int], request: Any, ready: Path
 ) -> None:
     """Start the purchase in an orchestrator that crashes, leaving it to the shop's."""
     peers = [f"--peer={name}={shop.facts['shop']}" for name in SERVICES if name != "checkout"]
@@ -123,7 +123,7 @@ def _port(ready: Path) -> int | None:
     return json.loads(ready.read_text())["port"] if ready.exists() else None
 
 
-def _check_no_card_leak(shop: OpenShop, directory: Path, token: str) -> None:
+def _check_no_card_leak(shop: ShopProcess, directory: Path, token: str) -> None:
     """Search the store, ledger, emails, logs and metrics for the card number."""
     sources = {str(file): file.read_bytes() for file in directory.rglob("*") if file.is_file()}
     for name, address in shop.facts["metrics"].items():

@@ -16,8 +16,8 @@ from dynamo.errors import CorruptData, InvalidRequest, Unavailable
 from dynamo_client import Database, connect
 from dynamo_client.backups.manifest import read_manifest
 from dynamo_client.backups.progress import Progress
-from dynamo_client.backups.restorer import digests, restore
-from dynamo_client.backups.snapshot_writer import take
+from dynamo_client.backups.restorer import fetch_digests, restore
+from dynamo_client.backups.snapshot_writer import take_snapshot
 from dynamo_node import LocalCluster
 
 pytestmark = pytest.mark.slow
@@ -59,7 +59,7 @@ async def collect_digests(db: Database) -> dict[tuple[int, int], set[int]]:
     """Return the distinct digests of each partition's owners."""
     found: dict[tuple[int, int], set[int]] = {}
     for node in db.view().rings.members:
-        for place, digest in (await digests(db, node)).items():
+        for place, digest in (await fetch_digests(db, node)).items():
             found.setdefault(place, set()).add(digest)
     return found
 
@@ -67,7 +67,7 @@ async def collect_digests(db: Database) -> dict[tuple[int, int], set[int]]:
 @pytest.mark.parametrize("nodes", [1, 5])
 async def test_restore_into_another_cluster_size(db: Database, tmp_path: Path, nodes: int) -> None:
     await fill(db)
-    made = await take(db, str(tmp_path / "backup"), progress())
+    made = await take_snapshot(db, str(tmp_path / "backup"), progress())
     assert (made.items, made.lacking) == (242, {})
     async with LocalCluster(nodes, tmp_path / "new") as new, connect(new.seeds) as other:
         restored = await restore(other, str(tmp_path / "backup"), progress())
@@ -92,9 +92,9 @@ async def test_damaged_snapshot_or_unsuitable_cluster_is_rejected(
 ) -> None:
     await fill(db)
     name = str(tmp_path / "backup")
-    await take(db, name, progress())
+    await take_snapshot(db, name, progress())
     with pytest.raises(InvalidRequest, match="exists already"):
-        await take(db, name, progress())
+        await take_snapshot(db, name, progress())
     with pytest.raises(InvalidRequest, match="records are here already"):
         await restore(db, name, progress())
     with pytest.raises(InvalidRequest, match="is not a snapshot"):
@@ -112,12 +112,12 @@ async def test_snapshot_tolerates_one_node_down_but_not_two(tmp_path: Path) -> N
     async with LocalCluster(4, tmp_path / "old") as old, connect(old.seeds) as db:
         await old.stop("n2")
         await fill(db)
-        made = await take(db, str(tmp_path / "backup"), progress())
+        made = await take_snapshot(db, str(tmp_path / "backup"), progress())
         assert (made.items, list(made.lacking)) == (242, ["n2"])
         was = await content(db, "cart")
         await old.stop("n3")
         with pytest.raises(Unavailable, match="too many nodes are unreadable"):
-            await take(db, str(tmp_path / "another"), progress())
+            await take_snapshot(db, str(tmp_path / "another"), progress())
         assert not (tmp_path / "another.partial").exists()
     smaller_ring = replace(builtin(3), partitions=64)
     async with LocalCluster(config=smaller_ring) as new, connect(new.seeds) as db:
@@ -149,7 +149,7 @@ async def test_under_load_with_nodes_killed_on_either_side(tmp_path: Path) -> No
         while len(acknowledged) < 20:
             await asyncio.sleep(0)
         before = len(acknowledged)
-        taking = asyncio.create_task(take(db, backup, progress()))
+        taking = asyncio.create_task(take_snapshot(db, backup, progress()))
         while not (tmp_path / "backup.partial").exists():
             await asyncio.sleep(0)
         old.kill("n3")
@@ -163,7 +163,7 @@ async def test_under_load_with_nodes_killed_on_either_side(tmp_path: Path) -> No
             *CLIENT_COMMAND, "--seeds", new.seeds, "--json", "restore", backup, seconds=60
         )
         task = asyncio.create_task(restoring)
-        while not any((await digests(db, "n1")).values()):
+        while not any((await fetch_digests(db, "n1")).values()):
             await asyncio.sleep(0)
         killed = new.kill("n2")
         done = await task

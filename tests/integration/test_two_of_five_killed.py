@@ -7,13 +7,13 @@ from time import monotonic
 import pytest
 from cluster_process import ClusterProcess, pause, until
 from frames_client import CART, FramesClient
-from remembering import Remembering, serves_all
 from scraping import metrics
+from verified_load import VerifiedLoad, wait_until_all_serve
 
 from dynamo.messages.kv import REPLICA_GET, ReplicaGet, ReplicaRecord
 from dynamo.model.keys import item_key
 from dynamo.records.codec import decode_record
-from dynamo.records.record import NOTHING, supersedes
+from dynamo.records.record import EMPTY_RECORD, supersedes
 from dynamo.ring import partition_of, token_of
 from dynamo_client import Database, connect
 
@@ -51,10 +51,10 @@ async def _replicas_differ(cluster: ClusterProcess, db: Database, keys: list[str
         answers = [await clients[name].ask(ask) for name in ring.preference_list(partition, 3)]
         assert all(isinstance(answer, ReplicaRecord) for answer in answers), key
         first, *others = [
-            decode_record(answer.record) if answer.record else NOTHING for answer in answers
+            decode_record(answer.record) if answer.record else EMPTY_RECORD for answer in answers
         ]
         alike = all(supersedes(first, one) and supersedes(one, first) for one in others)
-        differ += [] if alike and first is not NOTHING else [key]
+        differ += [] if alike and first is not EMPTY_RECORD else [key]
     for client in clients.values():
         await client.__aexit__(None, None, None)
     return differ
@@ -64,8 +64,8 @@ async def _replicas_differ(cluster: ClusterProcess, db: Database, keys: list[str
 async def test_two_of_five_killed(tmp_path: Path) -> None:
     written = [f"only-now-{number}" for number in range(200)]
     async with ClusterProcess(tmp_path / "data", 5, "--no-restart") as cluster:
-        await serves_all(cluster.seeds, 5)
-        async with Remembering(cluster.seeds, timeout_ms=3000) as clients:
+        await wait_until_all_serve(cluster.seeds, 5)
+        async with VerifiedLoad(cluster.seeds, timeout_ms=3000) as clients:
             await clients.progress(WRITES)
             cluster.kill("n2", "n4")
             before = clients.failures.copy()
@@ -78,7 +78,7 @@ async def test_two_of_five_killed(tmp_path: Path) -> None:
             await cluster.run_by_hand("n2", "n4")
             await clients.progress(WRITES)
             await clients.stop()
-        await serves_all(cluster.seeds, 5)
+        await wait_until_all_serve(cluster.seeds, 5)
         async with connect(cluster.seeds) as db:
             await _until_no_hints(db)
             differ = await _replicas_differ(cluster, db, [*clients.keys(), *written])
@@ -102,7 +102,7 @@ async def test_three_of_five_killed(tmp_path: Path) -> None:
         ClusterProcess(tmp_path / "data", 5, "--no-restart") as cluster,
         connect(cluster.seeds) as db,
     ):
-        await serves_all(cluster.seeds, 5)
+        await wait_until_all_serve(cluster.seeds, 5)
         old = monotonic() + STARTED_S
         await until(lambda: monotonic() > old, "no start is younger than clocks may differ")
         cluster.kill("n1", "n2", "n3")
@@ -115,7 +115,7 @@ async def test_three_of_five_killed(tmp_path: Path) -> None:
         lost = [key for key in written if not _has_owner(db, key, "n4", "n5")]
         assert sum(away) >= len(lost) > 5
         await cluster.run_by_hand("n1", "n2", "n3")
-        await serves_all(cluster.seeds, 5)
+        await wait_until_all_serve(cluster.seeds, 5)
         await _until_no_hints(db)
         # Two fallbacks covered three owners, so one owner depends on anti-entropy.
         deadline = monotonic() + HANDOFF_S

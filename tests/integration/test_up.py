@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 from cluster_process import NODE_COMMAND, ClusterProcess, run, until
-from remembering import serves_all
+from verified_load import wait_until_all_serve
 
 from dynamo_client import Database, connect
 
@@ -132,7 +132,7 @@ async def test_killed_nodes_come_back_with_backoff(tmp_path: Path) -> None:
         assert len(pauses) == 3
         for pause, most in zip(pauses, (0.2, 0.4, 0.8), strict=True):
             assert most / 2 - 0.05 <= pause <= most + 0.05
-        await serves_all(cluster.seeds, 3)
+        await wait_until_all_serve(cluster.seeds, 3)
         pids = [node["pid"] for node in cluster.facts["nodes"]]
         os.kill(cluster.facts["pid"], signal.SIGKILL)
         await until(lambda: not any(_exists(pid) for pid in pids), "nodes end with their `up`")
@@ -151,7 +151,7 @@ async def test_without_restart_a_node_stays_down(tmp_path: Path) -> None:
         async with connect(cluster.seeds) as db:
             await db.table("cart").put("key", 1, timeout_ms=5000)
         await cluster.run_by_hand("n1")
-        await serves_all(cluster.seeds, 3)
+        await wait_until_all_serve(cluster.seeds, 3)
         assert await cluster.stop_by_hand("n1") == 0, "SIGTERM drains and stops a single node"
         assert await cluster.stop() == 1
 

@@ -5,8 +5,8 @@ from itertools import combinations
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from dynamo.membership.reconfiguration.change import Change, Quorum, Report
-from dynamo.membership.topology import Topology, founding, joint
+from dynamo.membership.reconfiguration.change import ProgressReport, Quorum, RingChange
+from dynamo.membership.topology import Topology, begin_change, initial_topology
 from dynamo.model.types import NodeId, PartitionId
 from dynamo.ring.placement import plan
 from dynamo.ring.ring import Member
@@ -20,9 +20,9 @@ def member(name: NodeId) -> Member:
 
 
 def joint_of(before: tuple[NodeId, ...], after: tuple[NodeId, ...], n: int) -> Topology:
-    first = founding(plan([member(name) for name in before], 8, n).ring)
+    first = initial_topology(plan([member(name) for name in before], 8, n).ring)
     target = plan([member(name) for name in after], 8, n, first.ring).ring
-    return joint(first, target, "change")
+    return begin_change(first, target, "change")
 
 
 @st.composite
@@ -42,10 +42,10 @@ def test_barrier_leaves_no_old_quorum(
 ) -> None:
     """After `holding`, fewer than min(R, W) old owners still serve the previous epoch."""
     topology, quorum = scenario
-    change = Change(topology, [quorum])
+    change = RingChange(topology, [quorum])
     holding = data.draw(st.sets(st.sampled_from(NAMES)))
     for node in sorted(holding):
-        change.heard(node, Report(topology.epoch, "life", {}))
+        change.heard(node, ProgressReport(topology.epoch, "life", {}))
     for partition in change.moving():
         old, _ = topology.owners(partition, quorum.n)
         left = [node for node in old if node not in holding]
@@ -60,7 +60,7 @@ def test_every_acknowledged_write_has_w_new_owners_when_the_change_ends(
 ) -> None:
     """A write on any W old owners, and every new owner having copied any N - W + 1 of them."""
     topology, (n, r, w) = scenario
-    for partition in Change(topology, [Quorum(n, r, w)]).moving():
+    for partition in RingChange(topology, [Quorum(n, r, w)]).moving():
         old, new = topology.owners(partition, n)
         written = data.draw(st.sampled_from(list(combinations(old, w))))
         knows = set(written) & set(new)
@@ -78,9 +78,9 @@ def test_change_is_ready_when_all_report_completion(
     scenario: tuple[Topology, Quorum],
 ) -> None:
     topology, quorum = scenario
-    change = Change(topology, [quorum])
+    change = RingChange(topology, [quorum])
     for node in topology.members:
-        change.heard(node, Report(topology.epoch, "life", {}))
+        change.heard(node, ProgressReport(topology.epoch, "life", {}))
     assert change.is_ready()
     assert change.finished().ring.epoch == topology.epoch + 1
 
@@ -91,15 +91,15 @@ def test_one_missing_partition_blocks_the_change(
     scenario: tuple[Topology, Quorum], data: st.DataObject
 ) -> None:
     topology, quorum = scenario
-    change = Change(topology, [quorum])
+    change = RingChange(topology, [quorum])
     for node in topology.members:
-        change.heard(node, Report(topology.epoch, "life", {}))
+        change.heard(node, ProgressReport(topology.epoch, "life", {}))
     gaining: list[tuple[PartitionId, NodeId]] = []
     for partition in change.moving():
         old, new = topology.owners(partition, quorum.n)
         gaining += [(partition, node) for node in new if node not in old]
     if gaining:
         partition, node = data.draw(st.sampled_from(gaining))
-        change.heard(node, Report(topology.epoch, "life", {partition: "copying"}))
+        change.heard(node, ProgressReport(topology.epoch, "life", {partition: "copying"}))
         assert not change.is_ready()
         assert change.partition_status(partition) == ("copying", f"{node}: copying")

@@ -7,13 +7,13 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from dynamo.membership.reconfiguration.plan import (
-    Change,
     ChangePlan,
     Join,
     Leave,
+    MemberChange,
     Replace,
     Weight,
-    plan_of,
+    plan_change,
 )
 from dynamo.model.types import NodeId, PartitionId
 from dynamo.ring.placement import plan, shares_of, slots_of
@@ -38,7 +38,7 @@ def rings(draw: st.DrawFn) -> Ring:
 
 
 @st.composite
-def changes(draw: st.DrawFn, ring: Ring) -> Change:
+def changes(draw: st.DrawFn, ring: Ring) -> MemberChange:
     new = Member(NodeId("new"), "new", draw(st.sampled_from(["z0", "z1"])), 1.0)
     old = draw(st.sampled_from([member.node for member in ring.members]))
     weight = draw(st.sampled_from([0.0, 0.5, 2.0]))
@@ -54,7 +54,7 @@ def sets(ring: Ring) -> list[frozenset[NodeId]]:
 @given(st.data())
 def test_plan_is_balanced_and_lists_every_move(data: st.DataObject) -> None:
     ring = data.draw(rings())
-    planned = plan_of(data.draw(changes(ring)), ring)
+    planned = plan_change(data.draw(changes(ring)), ring)
     held, shares = slots_of(planned.target, 3), shares_of(planned.target, 3)
     assert all(abs(held[node] - shares[node]) <= 1 + 1e-6 for node in shares)
     planned.target.validate()
@@ -76,7 +76,7 @@ def test_moves_are_minimal(data: st.DataObject) -> None:
     """With equal nodes in one zone, the minimum is the sum of the members' net gains."""
     ring = plan(even(data.draw(st.integers(4, 9)), 1), 64, 3).ring
     change = data.draw(changes(ring))
-    planned = plan_of(change, ring)
+    planned = plan_change(change, ring)
     held, becomes = slots_of(ring, 3), slots_of(planned.target, 3)
     needed = sum(max(0, becomes.get(node, 0) - held.get(node, 0)) for node in becomes)
     assert planned.copies == needed
@@ -93,8 +93,8 @@ def test_join_then_leave_restores_balance(
 ) -> None:
     ring = data.draw(rings())
     new = Member(NodeId("new"), "new", "z0", 1.0)
-    joined = plan_of(Join(new), ring).target
-    left = plan_of(Leave(new.node), joined)
+    joined = plan_change(Join(new), ring).target
+    left = plan_change(Leave(new.node), joined)
     again, shares = slots_of(left.target, 3), shares_of(ring, 3)
     assert all(abs(again[node] - shares[node]) <= 1 + 1e-6 for node in shares)
     losers = Counter(node for move in left.moves for node in move.losing)
@@ -105,7 +105,7 @@ def test_join_then_leave_restores_balance(
 @given(st.data())
 def test_zones_and_hosts_stay_distinct(data: st.DataObject) -> None:
     ring = plan(even(data.draw(st.integers(6, 9)), 3), 32, 3).ring
-    target = plan_of(data.draw(changes(ring)), ring).target
+    target = plan_change(data.draw(changes(ring)), ring).target
     zone_of = {member.node: member.zone for member in target.members}
     zones = len({member.zone for member in target.members if member.weight > 0})
     for nodes in sets(target):

@@ -12,14 +12,14 @@ import pytest
 from dynamo.model.causal_history import EMPTY, NO_GAPS, Dot, History
 from dynamo.model.types import Actor, Stamp
 from dynamo.records.record import (
-    NOTHING,
-    UNSEEN,
+    EMPTY_CONTEXT,
+    EMPTY_RECORD,
     Record,
     RetryWindow,
     Value,
+    apply_write,
     merge,
     operation_id,
-    written,
 )
 
 WINDOW = RetryWindow(64, 10_000)
@@ -60,7 +60,7 @@ def valued(id: str, counter: int, text: str) -> Value:
     return Value(Actor(id), counter, Stamp(1000 << 16), operation, text.encode())
 
 
-def update(text: str, id: str, seen: Record = NOTHING, at: Record = NOTHING) -> Record:
+def update(text: str, id: str, seen: Record = EMPTY_RECORD, at: Record = EMPTY_RECORD) -> Record:
     """`update(new(join(seen), text), at, id)`: a writer who saw `seen` writes at `at`.
 
     Their update joins the client's vector in even where the server has never met it, so the next
@@ -69,8 +69,8 @@ def update(text: str, id: str, seen: Record = NOTHING, at: Record = NOTHING) -> 
     known = seen.history.union(at.history)
     counter = known.vector.get(Actor(id), 0) + 1
     value = valued(id, counter, text)
-    context = UNSEEN._replace(history=join(seen)) if seen.history.vector else UNSEEN
-    return written(at, context, value, "siblings", WINDOW)
+    context = EMPTY_CONTEXT._replace(history=join(seen)) if seen.history.vector else EMPTY_CONTEXT
+    return apply_write(at, context, value, "siblings", WINDOW)
 
 
 def join(record: Record) -> History:
@@ -79,7 +79,7 @@ def join(record: Record) -> History:
 
 
 def sync(*records: Record) -> Record:
-    joined = NOTHING
+    joined = EMPTY_RECORD
     for record in records:
         joined = merge(joined, record, "siblings", WINDOW)
     return joined
@@ -96,7 +96,7 @@ def values(record: Record) -> list[str]:
 def test_join() -> None:
     a1 = update("v1", "a")
     b1 = update("v2", "b", seen=a1, at=a1)
-    assert join(NOTHING).vector == {}
+    assert join(EMPTY_RECORD).vector == {}
     assert join(a1).vector == {"a": 1}
     assert join(b1).vector == {"a": 1, "b": 1}
 
@@ -184,7 +184,7 @@ def test_lww_last(entries: Entries, times: dict[str, int], expected: Entries) ->
         for value in whole.values
     ]
     for order in (lone, lone[::-1]):
-        joined = NOTHING
+        joined = EMPTY_RECORD
         for record in order:
             joined = merge(joined, record, "lww", WINDOW)
         assert entries_of(joined) == expected
@@ -237,7 +237,7 @@ def test_size_ids_and_values() -> None:
     assert len(a.values) == 3
     assert ids(empty) == ["a"]
     assert values(empty) == []
-    assert NOTHING.history is EMPTY
+    assert EMPTY_RECORD.history is EMPTY
 
 
 def ids(record: Record) -> Iterable[str]:

@@ -1,12 +1,12 @@
 """Hints lose no write, in any order of stores, sends and acknowledgements."""
 
-from hints_world import N1, N2, HintsWorld, key_of, record_of
+from hint_holder import N1, N2, HintHolder, key_of, record_of
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from dynamo.model.types import ItemKey, NodeId
 from dynamo.records.codec import decode_record
-from dynamo.records.record import NOTHING, Record, RetryWindow, merge
+from dynamo.records.record import EMPTY_RECORD, Record, RetryWindow, merge
 from dynamo.repair.handoff.hints import Hint
 
 WINDOW = RetryWindow(64, 10_000)
@@ -31,7 +31,7 @@ def joined(one: Record, data: bytes) -> Record:
 def test_delivered_and_stored_hints_cover_all_writes(
     steps: list[tuple[str, HintId, bytes]],
 ) -> None:
-    world = HintsWorld()
+    world = HintHolder()
     all_of: dict[HintId, Record] = {}
     at_owner: dict[HintId, Record] = {}
     in_flight: dict[HintId, Hint] = {}
@@ -39,17 +39,17 @@ def test_delivered_and_stored_hints_cover_all_writes(
         owner, key = hint_id
         if step == "keep":
             assert world.keep(owner, key, record) is None
-            all_of[hint_id] = joined(all_of.get(hint_id, NOTHING), record)
+            all_of[hint_id] = joined(all_of.get(hint_id, EMPTY_RECORD), record)
         elif step == "send":
             for hint in world.hints.page(owner, ItemKey(b"")):
                 in_flight[owner, hint.key] = hint
         elif (hint := in_flight.pop(hint_id, None)) is not None:  # type: ignore[assignment]
-            at_owner[hint_id] = joined(at_owner.get(hint_id, NOTHING), hint.record)
+            at_owner[hint_id] = joined(at_owner.get(hint_id, EMPTY_RECORD), hint.record)
             world.hints.delivered(hint)
         world.hints.validate()
     for hint_id, everything in all_of.items():
         left = world.hints.held(hint_id[1], (hint_id[0],))
-        found = at_owner.get(hint_id, NOTHING)
+        found = at_owner.get(hint_id, EMPTY_RECORD)
         found = found if left is None else joined(found, left)
         assert found == everything
 
@@ -60,7 +60,7 @@ def test_storing_is_commutative(records: list[bytes], rng: object) -> None:
     rng.shuffle(shuffled)  # type: ignore[attr-defined]
     both = []
     for order in (records, shuffled):
-        world = HintsWorld()
+        world = HintHolder()
         for record in order:
             world.keep(N1, key_of(b"a"), record)
         data = world.hints.held(key_of(b"a"), (N1,))
@@ -71,7 +71,7 @@ def test_storing_is_commutative(records: list[bytes], rng: object) -> None:
 
 @given(records)
 def test_storing_is_idempotent(record: bytes) -> None:
-    once, twice = HintsWorld(), HintsWorld()
+    once, twice = HintHolder(), HintHolder()
     for world in (once, twice, twice):
         world.keep(N1, key_of(b"a"), record)
     assert once.hints.held(key_of(b"a"), (N1,)) == twice.hints.held(key_of(b"a"), (N1,))

@@ -12,7 +12,7 @@ import msgpack
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from kernel_world import CART, SESSION, WALL_MS, KernelWorld, sent
+from single_node import CART, SESSION, WALL_MS, SingleNode, sent
 
 from dynamo.messages.events import Send
 from dynamo.messages.kv import GetResponse, PutResponse
@@ -26,7 +26,7 @@ from dynamo.records.record import Record, Value, operation_id
 pytestmark = [pytest.mark.slow, pytest.mark.compiled]
 
 CLIENT, STRANGER = 7, 9
-WORLD = KernelWorld(5)
+WORLD = SingleNode(5)
 OWNED = list(islice(WORLD.some_keys(), 3))
 FOREIGN = next(iter(WORLD.some_keys(owned=False)))
 KEYS = [*OWNED, FOREIGN, b"\x00", b"\x00\x01\x00\xff", b"k" * 1024, b"k" * 1025, b""]
@@ -167,9 +167,9 @@ messages = st.one_of(
 frames = st.lists(messages, min_size=1, max_size=4)
 
 
-def busy_world(rebuilding: bool) -> tuple[KernelWorld, list[Message]]:
+def busy_world(rebuilding: bool) -> tuple[SingleNode, list[Message]]:
     """n1 with a put, a get and a forward of client 7 in flight."""
-    world = KernelWorld(5, rebuilding=rebuilding)
+    world = SingleNode(5, rebuilding=rebuilding)
     world.link_all()
     begun: list[Message] = [world.put(OWNED[0]), world.get(OWNED[1]), world.get(FOREIGN)]
     world.hear(CLIENT, *begun)
@@ -180,7 +180,7 @@ def answers_to(effects: list[Any], source: int) -> list[Any]:
     return [e for e in effects if isinstance(e, Send) and e.to == source]
 
 
-def assert_drains(world: KernelWorld) -> None:
+def assert_drains(world: SingleNode) -> None:
     for _ in range(3):
         world.persist()
         world.pass_ms(60_001)
@@ -237,5 +237,5 @@ def test_valid_requests_are_served_after_arbitrary_input(
     assert sent(world.persist(), PutResponse, CLIENT)
 
 
-def _untouched(world: KernelWorld) -> Any:
+def _untouched(world: SingleNode) -> Any:
     return (key for key in world.some_keys() if key not in KEYS)

@@ -9,11 +9,11 @@ from hypothesis import strategies as st
 
 from dynamo.model.types import NodeId
 from dynamo.records.record import RetryWindow, operation_id
-from dynamo.strong.acceptor import NO_BALLOT, UNTOUCHED, Acceptor, Ballot
-from dynamo.strong.ballot_round import Round, VoterSet
+from dynamo.strong.acceptor import INITIAL_ACCEPTOR, NO_BALLOT, Acceptor, Ballot
+from dynamo.strong.ballot_round import VoterSet, WriteRound
 from dynamo.strong.register import (
     ANY_VERSION,
-    Change,
+    RegisterChange,
     Verdict,
     decide,
     decode_register,
@@ -31,7 +31,7 @@ class Proposer:
         self.name, self.world = f"p{number}", world
         self.counter = self.done = 0
         self.number = number
-        self.round: Round | None = None
+        self.round: WriteRound | None = None
         self.prepared: tuple[int, bytes] | None = None
         self.proposing = False
         self.version = 0
@@ -40,19 +40,19 @@ class Proposer:
         """Start a round, skipping the prepare phase if the ballot is already promised."""
         if self.prepared is not None:
             counter, value = self.prepared
-            self.round = Round(self.world.voter_set, Ballot(1, counter, self.name))
+            self.round = WriteRound(self.world.voter_set, Ballot(1, counter, self.name))
             self.prepared = None
             self.propose(value)
             return
         self.counter = self.world.highest + 1
-        self.round = Round(self.world.voter_set, Ballot(1, self.counter, self.name))
+        self.round = WriteRound(self.world.voter_set, Ballot(1, self.counter, self.name))
         self.proposing = False
         self.world.broadcast(self, self.round.ballot, None, 0)
 
     def propose(self, value: bytes) -> None:
         assert self.round is not None
         operation = operation_id(self.done + 1 << 16, self.number, self.done)
-        change = Change(operation, ANY_VERSION, b"")
+        change = RegisterChange(operation, ANY_VERSION, b"")
         register, outcome = decide(decode_register(value), change, WINDOW)
         assert outcome.verdict is Verdict.APPLIED
         self.version, self.proposing = outcome.version, True
@@ -82,7 +82,7 @@ class World:
     def __init__(self, owners: int, proposers: int, forgetful: bool) -> None:
         nodes = tuple(NodeId(f"n{number}") for number in range(owners))
         self.voter_set = VoterSet([nodes])
-        self.acceptors = dict.fromkeys(nodes, UNTOUCHED)
+        self.acceptors = dict.fromkeys(nodes, INITIAL_ACCEPTOR)
         self.proposers = [Proposer(number, self) for number in range(proposers)]
         self.in_flight: list[Callable[[], None]] = []
         self.versions: dict[int, tuple[int, int]] = {}
@@ -105,7 +105,7 @@ class World:
 
         self.in_flight += [partial(arrive, node) for node in self.acceptors]
 
-    def decided(self, version: int, proposer: int, operation: int, won: Round) -> None:
+    def decided(self, version: int, proposer: int, operation: int, won: WriteRound) -> None:
         """Assert that versions are unique and that the value includes all earlier decisions."""
         assert self.versions.setdefault(version, (proposer, operation)) == (proposer, operation)
         register = decode_register(won.value)

@@ -3,7 +3,7 @@
 import math
 
 import pytest
-from mutations.catalog import MUTATIONS, planted
+from mutations.catalog import MUTATIONS, apply_mutation
 
 from dynamo.config import Limits
 from dynamo.kernel import node_core
@@ -33,8 +33,8 @@ def test_deadline_check_or_retry_mark_prevents_resurrection(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     if not ages_are_used:
-        monkeypatch.setattr(node_core, "OLD_MS", math.inf)
+        monkeypatch.setattr(node_core, "AGE_CHECK_MIN_MS", math.inf)
     unmarked = MUTATIONS["retry taken for a first attempt"]
-    with planted(unmarked if not retries_are_marked else unmarked._replace(patches=())):
+    with apply_mutation(unmarked if not retries_are_marked else unmarked._replace(patches=())):
         violation = Scenario(SEED, CONFIG).run().violation
     assert ("is back" in violation) is comes_back

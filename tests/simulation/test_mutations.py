@@ -2,7 +2,7 @@
 
 import pytest
 from mutations import catalog, strong
-from mutations.mutation import Mutation, planted
+from mutations.mutation import Mutation, apply_mutation
 
 from dynamo.testing.cluster.store import Store
 from dynamo.testing.runner.scenario import DEFAULT, RunResult, Scenario
@@ -29,7 +29,7 @@ def run_scenario(name: str, seed: int) -> RunResult | StrongResult:
 )
 def test_mutation_is_detected(name: str) -> None:
     mutation = MUTATIONS[name]
-    with planted(mutation):
+    with apply_mutation(mutation):
         for seed in (mutation.seed, *range(SEARCH_SEEDS)):
             result = run_scenario(name, seed)
             if result.violation:
@@ -46,7 +46,7 @@ def test_mutation_is_detected(name: str) -> None:
 
 def test_stale_patch_is_reported_as_a_crash() -> None:
     stale = Mutation("Uses a missing attribute.", ((Store, "kick", lambda self: self.missing),))
-    with planted(stale):
+    with apply_mutation(stale):
         assert Scenario(0).run().crashed
         assert StrongScenario(0).run().crashed
 
@@ -54,6 +54,6 @@ def test_stale_patch_is_reported_as_a_crash() -> None:
 def test_patch_targets_exist_and_are_restored() -> None:
     for mutation in (MUTATIONS | catalog.RARE).values():
         before = [getattr(target, name) for target, name, _ in mutation.patches]
-        with planted(mutation):
+        with apply_mutation(mutation):
             pass
         assert [getattr(target, name) for target, name, _ in mutation.patches] == before

@@ -10,7 +10,7 @@ from dynamo.testing.faults.disk import DiskFaults
 from dynamo.testing.faults.scheduler import KINDS
 from dynamo.testing.runner.runs import RunSummary, run_seeds
 from dynamo.testing.runner.scenario import Scenario, ScenarioConfig
-from dynamo.testing.runner.swarm import drawn
+from dynamo.testing.runner.swarm import draw_config
 
 SEEDS, QUICK_SEEDS, CHUNK = 150, 40, 10
 CHUNKS = [
@@ -32,14 +32,14 @@ def test_guarantees_hold(first: int, record_property: Callable[[str, object], No
     record_property("simulated operations", dict(summary.outcomes))
     assert not summary.failed, "\n".join(summary.lines())
     assert summary.overlapping_min >= FAULTS_AT_ONCE_MIN
-    configs = map(drawn, range(first, first + CHUNK))
+    configs = map(draw_config, range(first, first + CHUNK))
     drawn_kinds = {kind for config in configs for kind in config.kinds}
     drawn_kinds -= set(DiskFaults.SILENT)  # their preconditions are rare; see test_disks.py
     assert {kind for kind in KINDS if summary.faults[kind]} >= drawn_kinds
 
 
 def test_every_kind_of_fault_is_drawn_often() -> None:
-    kinds = Counter(kind for seed in range(SEEDS) for kind in drawn(seed).kinds)
+    kinds = Counter(kind for seed in range(SEEDS) for kind in draw_config(seed).kinds)
     assert set(kinds) == {*KINDS, *DiskFaults.SILENT}
     assert min(kinds.values()) >= SEEDS // 5
 
@@ -50,4 +50,4 @@ def test_policy_clients_reach_every_retry_step() -> None:
     result = Scenario(0, config).run()
     assert not result.violation
     assert {f"retry step {step.name.lower()}" for step in RetryStep} <= set(result.outcomes)
-    assert any(drawn(seed).policy_clients for seed in range(QUICK_SEEDS))
+    assert any(draw_config(seed).policy_clients for seed in range(QUICK_SEEDS))

@@ -1,11 +1,11 @@
 """Script replay and the minimization of failing runs."""
 
 import pytest
-from mutations.catalog import MUTATIONS, planted
+from mutations.catalog import MUTATIONS, apply_mutation
 
 from dynamo.testing.runner.scenario import Scenario, ScenarioConfig
 from dynamo.testing.runner.shrink import format_transcript, shrink
-from dynamo.testing.runner.swarm import drawn
+from dynamo.testing.runner.swarm import draw_config
 
 OPERATIONS_MAX, FAULTS_MAX = 30, 4
 
@@ -20,7 +20,7 @@ def run_traced(seed: int, config: ScenarioConfig) -> tuple[list[str], Scenario]:
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", [3])
 def test_script_reproduces_its_run(seed: int) -> None:
-    config = drawn(seed, ScenarioConfig(operations=400))
+    config = draw_config(seed, ScenarioConfig(operations=400))
     lines, scenario = run_traced(seed, config)
     again, repeated = run_traced(seed, config._replace(script=scenario.script()))
     assert repeated.script() == scenario.script()
@@ -34,7 +34,7 @@ def test_script_reproduces_its_run(seed: int) -> None:
 )
 def test_failing_run_is_minimized(name: str) -> None:
     mutation = MUTATIONS[name]
-    with planted(mutation):
+    with apply_mutation(mutation):
         seed = next(seed for seed in range(200) if Scenario(seed, mutation.config).run().violation)
         found = Scenario(seed, mutation.config).run()
         shrunk = shrink(seed, mutation.config)

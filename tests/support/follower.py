@@ -2,7 +2,7 @@
 
 from typing import Any
 
-from kernel_cluster import CART, KernelCluster
+from disk_cluster import CART, DiskCluster
 
 from dynamo.messages.kv import GetResponse
 from dynamo.messages.stream import WATCH, Watch, WatchResponse
@@ -13,7 +13,7 @@ from dynamo.model.types import TableId
 class Follower:
     """Reads a page of changed keys and then each item, as the client does."""
 
-    def __init__(self, cluster: KernelCluster, at: str = "n1", table: TableId = CART) -> None:
+    def __init__(self, cluster: DiskCluster, at: str = "n1", table: TableId = CART) -> None:
         self.cluster, self.cursor, self.table = cluster, b"", table
         self.shown: dict[bytes, list[bytes]] = {}
         """The siblings last read for each changed key."""

@@ -2,13 +2,13 @@
 
 from typing import Any
 
-from kernel_cluster import CART, KernelCluster
+from disk_cluster import CART, DiskCluster
 
 from dynamo.errors import Code
 from dynamo.messages.kv import PUT, Failed, Put, PutResponse
 from dynamo.messages.query import QUERY, Query, QueryResponse
 from dynamo.model.keys import parse_item_key
-from dynamo.model.ranges import RangeScan, query_of, scan_of
+from dynamo.model.ranges import RangeScan, build_query_range, build_scan_range
 from dynamo.model.types import ItemKey, TableId
 
 SHELF = b"shelf"
@@ -17,7 +17,7 @@ SHELF = b"shelf"
 class Shelf:
     """One partition key, `shelf`, of a table."""
 
-    def __init__(self, cluster: KernelCluster, table: TableId = CART) -> None:
+    def __init__(self, cluster: DiskCluster, table: TableId = CART) -> None:
         self.cluster, self.table = cluster, table
         self.partition = cluster.place(SHELF, table)[0]
         self.owners = cluster.ring.preference_list(self.partition, 3)
@@ -44,13 +44,13 @@ class Shelf:
     def walk(self, **options: Any) -> RangeScan:
         """Build a query of the partition key."""
         key_bytes_max = self.cluster.config.limits.sort_key_bytes_max
-        return query_of(
+        return build_query_range(
             self.partition, self.table, SHELF, **options, sort_key_bytes_max=key_bytes_max
         )
 
     def everything(self) -> RangeScan:
         """Build a scan of the table."""
-        return scan_of(self.table, self.cluster.ring.partitions)
+        return build_scan_range(self.table, self.cluster.ring.partitions)
 
     def ask(self, at: str, walk: RangeScan, limit: int = 100, **fields: int) -> int:
         """Submit a page request without delivering messages; return its id."""

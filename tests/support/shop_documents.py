@@ -5,20 +5,20 @@ from functools import partial
 from itertools import count
 from typing import Any, Protocol
 
-from dynamo.coordination.writes.documents import Behind, changed, life_of
+from dynamo.coordination.writes.documents import StaleRecord, apply_changes, compute_expiry
 from dynamo.crdt.entries import Change, Entry, Removal
 from dynamo.errors import Code, Failure
 from dynamo.model.causal_history import Dot
 from dynamo.model.types import Actor, ItemKey, Stamp
 from dynamo.records.codec import decode_context, encode_context
 from dynamo.records.record import (
-    NOTHING,
+    EMPTY_RECORD,
     Record,
     RetryWindow,
     Value,
     merge,
     operation_id,
-    seen_by_reader,
+    reader_context,
     siblings,
 )
 from dynamo_client import MSGPACK, Item
@@ -60,7 +60,7 @@ class MemoryDocuments:
             self.records[key] = merge(self.of(key), record, "crdt", WINDOW)
 
     def of(self, key: bytes) -> Record:
-        return self.records.get(key, NOTHING)
+        return self.records.get(key, EMPTY_RECORD)
 
     def read_record(self, key: bytes) -> Record:
         here = self.of(key)
@@ -77,10 +77,10 @@ class MemoryDocuments:
         operation = operation_id(stamp, self._side, dot.counter)
         write = Value(dot.actor, dot.counter, stamp, operation, None)
         seen = decode_context(ItemKey(key), context)
-        rest = partial(self._dot), life_of(0, 0, 0), WINDOW
+        rest = partial(self._dot), compute_expiry(0, 0, 0), WINDOW
         try:
-            self.records[key] = changed(self.of(key), seen, changes, write, *rest)
-        except Behind:
+            self.records[key] = apply_changes(self.of(key), seen, changes, write, *rest)
+        except StaleRecord:
             raise Failure(Code.NOT_SERVING, "the replica is behind").error() from None
         self.changes.append(changes)
 
@@ -107,7 +107,7 @@ class _Document:
     async def read(self) -> Item:
         await self._table.store.read(self._table.name)
         record = self._table.read_record(self._key)
-        context = encode_context(ItemKey(self._key), seen_by_reader(record))
+        context = encode_context(ItemKey(self._key), reader_context(record))
         return Item(siblings(record), context)
 
     async def change(self, changes: Sequence[Change], seen: Item | None) -> None:

@@ -16,8 +16,8 @@ import pytest
 from dynamo.testing.cluster.cluster import Cluster
 from dynamo.testing.cluster.network import DIALER, Connection, Messages
 from dynamo.testing.cluster.world import World
-from dynamo.testing.faults.scheduler import KINDS, Faults
-from dynamo.testing.runner.scenario import STEP_MS, ScenarioConfig, config_of
+from dynamo.testing.faults.scheduler import KINDS, FaultScheduler
+from dynamo.testing.runner.scenario import STEP_MS, ScenarioConfig, build_cluster_config
 from dynamo.wire import Callbacks, Hello, Link, LinkLimits
 from dynamo_client import Database, connect
 from dynamo_client._cluster.connections import JITTER
@@ -37,9 +37,9 @@ class Simulation:
         self.world = World(seed)
         self.world.run_until(begins_ms)
         self._until_ms = begins_ms + shape.limit_ms
-        config = config_of(shape, shape.nodes + shape.spares)
+        config = build_cluster_config(shape, shape.nodes + shape.spares)
         self.cluster = Cluster(self.world, config, self, shape.options, shape.spares)
-        self.faults = Faults(self.cluster, shape.tracks, shape.kinds, shape.gap_ms)
+        self.faults = FaultScheduler(self.cluster, shape.tracks, shape.kinds, shape.gap_ms)
         self.links: dict[Link, None] = {}
 
     def told(self, *_: object) -> None:

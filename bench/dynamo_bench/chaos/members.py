@@ -14,7 +14,7 @@ from collections.abc import AsyncIterator, Coroutine, Iterable, Mapping, Sequenc
 from contextlib import asynccontextmanager, suppress
 from typing import Any, NamedTuple
 
-from dynamo.membership.reconfiguration.plan import Join, Leave, plan_of
+from dynamo.membership.reconfiguration.plan import Join, Leave, plan_change
 from dynamo.model.types import NodeId
 from dynamo.ring import Member, Ring
 from dynamo.ring.placement import slots_of
@@ -104,7 +104,7 @@ class MembershipChanger:
         try:
             await self._wait_healthy()
             monitor.epoch = (before := await self._agreed_ring(self._nodes.names)).epoch
-            planned = (await asyncio.to_thread(plan_of, request, before)).copies
+            planned = (await asyncio.to_thread(plan_change, request, before)).copies
             commit = ("commit", *arguments, "--epoch", str(before.epoch), "--wait")
             async with self._kill_during(
                 fault.node if what == fault.interrupted_change else None, monitor

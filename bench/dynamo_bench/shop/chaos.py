@@ -14,7 +14,7 @@ from dynamo_bench.shop.buyers import Buyers
 from dynamo_bench.shop.calls import Retrier, channel
 from dynamo_bench.shop.checks import Inspector
 from dynamo_bench.shop.kill_schedule import SEPARATE_SERVICES, Kill, draw_kills, kill_all
-from dynamo_bench.shop.process import OpenShop
+from dynamo_bench.shop.process import ShopProcess
 from dynamo_bench.shop.stubs import Stubs
 from dynamo_bench.shop.verdicts import build_verdicts
 from dynamo_protos.shop import provider_pb2_grpc, vault_pb2_grpc
@@ -54,11 +54,11 @@ async def run(plan: ShopChaosPlan, directory: Path | None, log: Log) -> ShopChao
     """Start a shop and run the plan. Raises CannotMeasure."""
     log("starting the shop")
     apart = [word for name in SEPARATE_SERVICES for word in ("--apart", name)]
-    async with OpenShop("--stock", str(plan.units), *apart, directory=directory) as shop:
+    async with ShopProcess("--stock", str(plan.units), *apart, directory=directory) as shop:
         return await sell_out(plan, shop, log)
 
 
-async def sell_out(plan: ShopChaosPlan, shop: OpenShop, log: Log) -> ShopChaosResult:
+async def sell_out(plan: ShopChaosPlan, shop: ShopProcess, log: Log) -> ShopChaosResult:
     """Run the plan on a shop with `plan.units` in stock and a second checkout process."""
     async with AsyncExitStack() as stack:
         one, other, vault, provider = [
@@ -85,7 +85,7 @@ async def sell_out(plan: ShopChaosPlan, shop: OpenShop, log: Log) -> ShopChaosRe
 
 
 async def _sell(
-    plan: ShopChaosPlan, shop: OpenShop, buyers: Buyers, retrier: Retrier, log: Log
+    plan: ShopChaosPlan, shop: ShopProcess, buyers: Buyers, retrier: Retrier, log: Log
 ) -> list[Kill]:
 
     async def start_later(number: int, act: Callable[[int], Awaitable[None]]) -> None:

@@ -16,7 +16,7 @@ from dynamo_bench.shop import latency
 from dynamo_bench.shop.boutique import VisitTotals, run_visits
 from dynamo_bench.shop.calls import channel
 from dynamo_bench.shop.chaos import ShopChaosPlan, ShopChaosResult, run
-from dynamo_bench.shop.process import OpenShop
+from dynamo_bench.shop.process import ShopProcess
 
 SEED_MAX = 1 << 32
 
@@ -111,7 +111,10 @@ def boutique(
 
     async def visit() -> VisitTotals:
         out.print("starting the shop", style="dim")
-        async with OpenShop(directory=directory) as shop, channel(shop.facts["shop"]) as services:
+        async with (
+            ShopProcess(directory=directory) as shop,
+            channel(shop.facts["shop"]) as services,
+        ):
             out.print(f"{at_once} visitors, {purchases:,} purchases", style="dim")
             return await run_visits(services, purchases, at_once)
 

@@ -14,7 +14,7 @@ from typing import NamedTuple
 from dynamo_bench.chaos.load.arrivals import arrivals, open_loop
 from dynamo_bench.harness.measure import LatencyStats
 from dynamo_bench.shop.calls import Retrier, channel
-from dynamo_bench.shop.process import NODES, OpenShop
+from dynamo_bench.shop.process import NODES, ShopProcess
 from dynamo_bench.shop.shoppers import ACTIONS, Shoppers
 from dynamo_bench.shop.stubs import Stubs
 from dynamo_bench.suites.scale import Check
@@ -64,7 +64,7 @@ async def measure(
     """Return results in measurement order, starting at `plan.rate`. Raises CannotMeasure."""
     log("starting the shop")
     async with (
-        OpenShop(directory=directory) as shop,
+        ShopProcess(directory=directory) as shop,
         channel(shop.facts["shop"]) as services,
         channel(shop.facts["vault"]) as vault,
     ):
@@ -95,7 +95,7 @@ async def search_max_rate(plan: LatencyPlan, try_rate: Callable[[float], Awaitab
 
 
 async def _run(
-    shop: OpenShop, shoppers: Shoppers, retrier: Retrier, rate: float, seconds: float, node: str
+    shop: ShopProcess, shoppers: Shoppers, retrier: Retrier, rate: float, seconds: float, node: str
 ) -> None:
     await shoppers.load_products()
     begin_s = time.monotonic()

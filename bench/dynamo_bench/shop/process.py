@@ -23,7 +23,7 @@ ATTEMPTS = 5
 PORT_CONFLICT_MESSAGES = ("is in use", "cannot be used for")
 
 
-class OpenShop:
+class ShopProcess:
     """A supervised shop. Leaving the context stops it and deletes its data."""
 
     def __init__(self, *options: str, directory: Path | None = None) -> None:
@@ -33,7 +33,7 @@ class OpenShop:
         self.facts: dict[str, Any] = {}
         """The content of the ready file."""
 
-    async def __aenter__(self) -> "OpenShop":
+    async def __aenter__(self) -> "ShopProcess":
         self._path = Path(tempfile.mkdtemp(prefix="dynamo-shop-", dir=self._parent))
         try:
             for _ in range(ATTEMPTS):

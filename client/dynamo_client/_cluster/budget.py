@@ -8,7 +8,7 @@ RECOVERY_TOKENS: Final = 4.0
 """The retries that each successful retry allows, so that a backlog drains exponentially."""
 
 
-class Budget:
+class TokenBucket:
     """`earn` adds `share` of a token, up to `burst`; `spend` takes a whole token.
 
     This keeps a client's retries and hedges from amplifying an overload.

@@ -20,7 +20,7 @@ from dynamo.errors import Code, Failure, ProtocolViolation
 from dynamo.messages.membership import NEW_EPOCH
 from dynamo.util.timers import TimerWheel
 from dynamo.wire import Message
-from dynamo_client._cluster.budget import Budget
+from dynamo_client._cluster.budget import TokenBucket
 from dynamo_client._cluster.hedging import Hedging
 from dynamo_client._cluster.peer import Peer
 from dynamo_client._cluster.scheduler import Future, Scheduler, Timer
@@ -81,7 +81,7 @@ class Calls:
         self._wheel: TimerWheel[int] = TimerWheel(TIMER_RESOLUTION_MS)
         self._armed_ms = inf
         self._timer: Timer | None = None
-        self.retries = Budget(RETRY_SHARE, RETRY_BURST)
+        self.retries = TokenBucket(RETRY_SHARE, RETRY_BURST)
         self.large_write_bytes = 0
         """The size of the large values that single writes have in flight."""
         self.hedging = Hedging()

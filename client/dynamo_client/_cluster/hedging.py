@@ -3,7 +3,7 @@
 A read goes to one more replica after the 95th percentile of latency, for at most 5 % of reads.
 """
 
-from dynamo_client._cluster.budget import Budget
+from dynamo_client._cluster.budget import TokenBucket
 
 QUANTILE = 0.95
 DELAY_MS_MIN = 2.0
@@ -23,7 +23,7 @@ class Hedging:
     __slots__ = ("_quantile_ms", "budget", "delay_ms", "hedges")
 
     def __init__(self) -> None:
-        self.budget = Budget(SHARE, BURST)
+        self.budget = TokenBucket(SHARE, BURST)
         self.hedges = 0
         """The number of hedged requests sent."""
         self._quantile_ms = self.delay_ms = DELAY_MS_MIN

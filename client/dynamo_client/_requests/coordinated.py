@@ -8,7 +8,6 @@ list, so that one node orders a key's writes; reads prefer the least busy one.
 from math import inf
 from typing import Any, Final
 
-from dynamo.coordination.overload import Backoff, is_transient_overload
 from dynamo.coordination.writes.write_window import LARGE_WRITE_BYTES
 from dynamo.errors import Code, Failure
 from dynamo.messages.kv import FAILED, Failed, failure_of
@@ -16,6 +15,7 @@ from dynamo.messages.registry import parse
 from dynamo.messages.strong import STRONG_RESPONSE
 from dynamo.model.hlc import STAMP_AHEAD
 from dynamo.model.types import NodeId, PartitionId
+from dynamo.operations.overload import Backoff, is_transient_overload
 from dynamo.operations.retries import Attempts, RetryStep, late_after
 from dynamo.wire import Message
 from dynamo_client._cluster.peer import IN_FLIGHT_MAX, Peer

@@ -9,14 +9,14 @@ from dynamo.crdt.entries import (
     Entry,
     Kind,
     Removal,
-    lies_at,
-    packed,
-    packed_as_one,
+    encode_change,
+    encode_changes,
+    has_address,
 )
 from dynamo.errors import Unavailable
-from dynamo.records.codec import decode_shown
+from dynamo.records.codec import decode_document_value
 from dynamo_client._requests.item_operations import ItemOperations
-from dynamo_client._requests.operations import Handle, Within
+from dynamo_client._requests.operations import TableHandle, TimeLimit
 from dynamo_client._requests.ttl import Ttl
 from dynamo_client.codecs import Codec
 from dynamo_client.errors import OutcomeUnknown
@@ -67,7 +67,7 @@ class Document:
     def __init__(
         self,
         operations: ItemOperations,
-        handle: Handle,
+        handle: TableHandle,
         key: str | bytes,
         timeout_ms: float,
         options: Options,
@@ -80,26 +80,26 @@ class Document:
         self._timeout_ms = options.get("timeout_ms", timeout_ms)
 
     async def read(self) -> Item:
-        return await self._read(Within(self._timeout_ms))
+        return await self._read(TimeLimit(self._timeout_ms))
 
     async def add(self, entry: Entry) -> None:
         await self.change([entry], None)
 
     async def change(self, changes: Sequence[Change], observed: Item | None) -> None:
         if changes:
-            await self._write(changes, observed, Within(self._timeout_ms))
+            await self._write(changes, observed, TimeLimit(self._timeout_ms))
 
     async def remove(self, removal: Removal) -> None:
         operations, prefix = self._operations, removal.where()
         deadline_ms = operations.deadline_ms(self._timeout_ms)
         while True:
-            found = await self._read(Within(0.0, deadline_ms))
+            found = await self._read(TimeLimit(0.0, deadline_ms))
             if not _has_entries(found, prefix):
                 return
             # Keep time for a new read: the only node with the observed entries may have failed.
             half_ms = deadline_ms - operations.left_ms(deadline_ms) / 2
             try:
-                await self._write([removal], found, Within(0.0, half_ms))
+                await self._write([removal], found, TimeLimit(0.0, half_ms))
                 return
             except OutcomeUnknown:
                 raise
@@ -108,15 +108,15 @@ class Document:
                     raise
             await asyncio.sleep(PAUSE_MS / 1000)
 
-    async def _read(self, time_limit: Within) -> Item:
+    async def _read(self, time_limit: TimeLimit) -> Item:
         return await self._operations.get(
             self._handle, self._key, self._sort_key, self._r, time_limit
         )
 
     async def _write(
-        self, changes: Sequence[Change], observed: Item | None, time_limit: Within
+        self, changes: Sequence[Change], observed: Item | None, time_limit: TimeLimit
     ) -> None:
-        packed_as_one(changes)  # validate first, so that errors are not wrapped in CannotEncode
+        encode_changes(changes)  # validate first, so that errors are not wrapped in CannotEncode
         # Another coordinator could count a resent increment twice.
         counts = any(isinstance(each, Entry) and each.kind is Kind.COUNTER for each in changes)
         handle, context = (
@@ -143,7 +143,7 @@ class ChangeBuffer:
         return self._observed
 
     async def add(self, entry: Entry) -> None:
-        packed(entry)  # validates it
+        encode_change(entry)  # validates it
         self.waiting.append(entry)
 
     async def remove(self, removal: Removal) -> None:
@@ -152,7 +152,7 @@ class ChangeBuffer:
         self.waiting = [
             each
             for each in self.waiting
-            if isinstance(each, Removal) or not lies_at(packed(each), prefix)
+            if isinstance(each, Removal) or not has_address(encode_change(each), prefix)
         ]
         if _has_entries(await self.read(), prefix):
             self.waiting.append(removal)
@@ -167,8 +167,8 @@ class ChangeBuffer:
 
 
 def _has_entries(found: Item, prefix: bytes) -> bool:
-    return any(lies_at(value.payload, prefix) for value in found.values)
+    return any(has_address(value.payload, prefix) for value in found.values)
 
 
-CHANGES = Codec("document", packed_as_one, decode_shown)
+CHANGES = Codec("document", encode_changes, decode_document_value)
 """Encodes changes and decodes entries."""

@@ -7,9 +7,9 @@ from dynamo.messages.query import QueryResponse
 from dynamo.messages.stream import WatchResponse
 from dynamo.model.ranges import KeyRange, RangeScan
 from dynamo.model.types import ItemKey, NodeId
-from dynamo_client._requests.batch.items import Found
-from dynamo_client._requests.batch.operations import Write, Written
-from dynamo_client._requests.operations import Handle, Wanted, Within
+from dynamo_client._requests.batch.items import ReadResult
+from dynamo_client._requests.batch.operations import Write, WriteResult
+from dynamo_client._requests.operations import RangeSelection, TableHandle, TimeLimit
 from dynamo_client.item import Item
 
 
@@ -23,52 +23,56 @@ class ItemOperations(Protocol):
         """Return the deadline of an operation that starts now."""
 
     def get(
-        self, handle: Handle, key: object, sort_key: object, r: object, time_limit: Within
+        self, handle: TableHandle, key: object, sort_key: object, r: object, time_limit: TimeLimit
     ) -> Coroutine[Any, Any, Item]:
         """Read an item from R replicas."""
 
     def put(
         self,
-        handle: Handle,
+        handle: TableHandle,
         key: object,
         sort_key: object,
         value: object,
         context: object,
         w: object,
-        time_limit: Within,
+        time_limit: TimeLimit,
     ) -> Coroutine[Any, Any, bytes]:
         """Write an item and return its new context."""
 
     def get_batch(
-        self, handle: Handle, keys: Sequence[tuple[object, object]], r: object, time_limit: Within
-    ) -> Coroutine[Any, Any, list[Found]]:
+        self,
+        handle: TableHandle,
+        keys: Sequence[tuple[object, object]],
+        r: object,
+        time_limit: TimeLimit,
+    ) -> Coroutine[Any, Any, list[ReadResult]]:
         """Read many items."""
 
     def put_batch(
-        self, handle: Handle, writes: Sequence[Write], w: object, time_limit: Within
-    ) -> Coroutine[Any, Any, list[Written]]:
+        self, handle: TableHandle, writes: Sequence[Write], w: object, time_limit: TimeLimit
+    ) -> Coroutine[Any, Any, list[WriteResult]]:
         """Write many items."""
 
     def touch(
-        self, handle: Handle, key: object, sort_key: object, w: object, time_limit: Within
+        self, handle: TableHandle, key: object, sort_key: object, w: object, time_limit: TimeLimit
     ) -> Coroutine[Any, Any, bool]:
         """Extend an item's expiry and return whether it exists."""
 
-    def walk(self, handle: Handle, selection: Wanted) -> RangeScan:
+    def walk(self, handle: TableHandle, selection: RangeSelection) -> RangeScan:
         """Return the starting position of a query or scan."""
 
     def page(
-        self, handle: Handle, span: KeyRange, limit: int, r: Any, time_limit: Within
+        self, handle: TableHandle, span: KeyRange, limit: int, r: Any, time_limit: TimeLimit
     ) -> Coroutine[Any, Any, QueryResponse]:
         """Read the first items of a key range."""
 
     def changed(
-        self, handle: Handle, cursor: bytes, tried: list[NodeId], waits: bool
+        self, handle: TableHandle, cursor: bytes, tried: list[NodeId], waits: bool
     ) -> Coroutine[Any, Any, WatchResponse]:
         """Fetch the keys written after a cursor."""
 
     def current(
-        self, handle: Handle, key: ItemKey, time_limit: Within
+        self, handle: TableHandle, key: ItemKey, time_limit: TimeLimit
     ) -> Coroutine[Any, Any, Item]:
         """Read a changed item without decoding it."""
 

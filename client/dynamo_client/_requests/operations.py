@@ -11,7 +11,6 @@ from functools import partial
 from typing import Any, Final, Literal, NamedTuple, TypeAlias, get_args
 
 from dynamo.config import TableConfig
-from dynamo.coordination.overload import is_transient_overload
 from dynamo.coordination.reads.quorum_read import QuorumRead
 from dynamo.errors import (
     Code,
@@ -27,14 +26,15 @@ from dynamo.messages.query import QUERY, QUERY_KEYS, QueryResponse
 from dynamo.messages.stream import WATCH, WATCH_RESPONSE, WatchResponse
 from dynamo.messages.ttl import TOUCH
 from dynamo.model.keys import item_key, parse_item_key, partition_of_key
-from dynamo.model.ranges import KeyRange, RangeScan, query_of, scan_of
+from dynamo.model.ranges import KeyRange, RangeScan, build_query_range, build_scan_range
 from dynamo.model.types import ItemKey, NodeId, OperationId, PartitionId, TableId
-from dynamo.records.codec import decode_record, encode_context, payloads_of
+from dynamo.operations.overload import is_transient_overload
+from dynamo.records.codec import decode_record, encode_context, live_payloads
 from dynamo.records.operation_token import encode_operation
-from dynamo.records.record import Record, highest_stamp, seen_by_reader
+from dynamo.records.record import Record, highest_stamp, reader_context
 from dynamo.records.restamping import compute_value_stamp, raise_stamp, required_stamp, restamp
 from dynamo.ring import partition_of, token_of
-from dynamo.util.tuples import made
+from dynamo.util.tuples import new_tuple
 from dynamo_client._cluster.router import Router
 from dynamo_client._requests.arguments import as_context, as_flag, as_key, as_quorum
 from dynamo_client._requests.coordinated import CoordinatedCall
@@ -77,7 +77,7 @@ ALL_KEYS: Final = object()
 """The key that makes a query a scan."""
 
 
-class Handle(NamedTuple):
+class TableHandle(NamedTuple):
     """An open table and the options of one request."""
 
     table: TableId
@@ -92,7 +92,7 @@ class Handle(NamedTuple):
     """Not yet validated; see `ttl.Ttl`."""
 
 
-class Within(NamedTuple):
+class TimeLimit(NamedTuple):
     """An absolute deadline or, if that is zero, a relative timeout."""
 
     timeout_ms: Any
@@ -104,7 +104,7 @@ PreviousAttempt: TypeAlias = tuple[OperationId, bool]
 """An earlier attempt's operation id, and whether it may have been applied."""
 
 
-class Place(NamedTuple):
+class ItemLocation(NamedTuple):
     """An item's table, keys and partition."""
 
     table: TableConfig
@@ -115,7 +115,7 @@ class Place(NamedTuple):
     """Disables fallback nodes."""
 
 
-class Wanted(NamedTuple):
+class RangeSelection(NamedTuple):
     """The unvalidated arguments of a query or scan. mypyc does not allow `object` fields."""
 
     key: Any = ALL_KEYS
@@ -137,7 +137,7 @@ class Operations:
 
     def place(
         self, id: TableId, raw_key: object, raw_sort_key: object, *, strict: bool = False
-    ) -> Place:
+    ) -> ItemLocation:
         """Validate an item's keys and find its partition. Raises KeyTooLarge, InvalidRequest."""
         view = self._router.view
         key, sort_key = as_key(raw_key), as_key(raw_sort_key)
@@ -150,10 +150,15 @@ class Operations:
             size_max = limits.sort_key_bytes_max
             raise KeyTooLarge(f"the sort key has {len(sort_key)} bytes, at most {size_max}")
         partition = partition_of(token_of(id, key), view.ring.partitions)
-        return made(Place, (view.table_by_id(id), key, sort_key, partition, strict))
+        return new_tuple(ItemLocation, (view.table_by_id(id), key, sort_key, partition, strict))
 
     async def get(
-        self, handle: Handle, raw_key: object, raw_sort_key: object, r: object, time_limit: Within
+        self,
+        handle: TableHandle,
+        raw_key: object,
+        raw_sort_key: object,
+        r: object,
+        time_limit: TimeLimit,
     ) -> Item:
         """Read an item from R replicas. Raises DynamoError."""
         place = self.place(handle.table, raw_key, raw_sort_key, strict=handle.strict)
@@ -172,7 +177,7 @@ class Operations:
             return self._resolve_read(place, handle.codec, read.key, response)
         if response.code is Code.WRONG_RING:
             # The ring changed during the read; repeat it on the new ring.
-            return await self.get(handle, raw_key, raw_sort_key, r, Within(0.0, deadline_ms))
+            return await self.get(handle, raw_key, raw_sort_key, r, TimeLimit(0.0, deadline_ms))
         if response.code is Code.QUORUM_NOT_REACHED and self._router.may_reach_any():
             # This client cannot reach R owners; perhaps a node can.
             return await self._get_from_coordinator(place, handle.codec, r, deadline_ms)
@@ -180,13 +185,13 @@ class Operations:
 
     async def put(
         self,
-        handle: Handle,
+        handle: TableHandle,
         raw_key: object,
         raw_sort_key: object,
         value: object,
         context: object,
         w: object,
-        time_limit: Within,
+        time_limit: TimeLimit,
         previous: PreviousAttempt | None = None,
     ) -> bytes:
         """Write or delete (`REMOVED`) an item and return its new context. Raises DynamoError.
@@ -244,17 +249,17 @@ class Operations:
             operation = self._clock.operation(self._calls.now_ms(), ahead_ms, item)
             previous = restamp(operation, required_stamp(response.message)), False
 
-    def walk(self, handle: Handle, selection: Wanted) -> RangeScan:
+    def walk(self, handle: TableHandle, selection: RangeSelection) -> RangeScan:
         """Return the starting position of a query or scan. Raises InvalidRequest."""
         view = self._router.view
         as_flag("reverse", selection.reverse)
         if selection.key is ALL_KEYS:
-            walk = scan_of(handle.table, view.ring.partitions)
+            walk = build_scan_range(handle.table, view.ring.partitions)
         else:
             _, key, start, partition, _ = self.place(handle.table, selection.key, selection.start)
             stop = None if selection.stop is None else as_key(selection.stop)
             prefix = self.place(handle.table, selection.key, selection.prefix).sort_key
-            walk = query_of(
+            walk = build_query_range(
                 partition,
                 handle.table,
                 key,
@@ -271,13 +276,13 @@ class Operations:
         return walk.resumed(selection.after)
 
     async def page(
-        self, handle: Handle, span: KeyRange, limit: int, r: Any, time_limit: Within
+        self, handle: TableHandle, span: KeyRange, limit: int, r: Any, time_limit: TimeLimit
     ) -> QueryResponse:
         """Read the first items of a key range through a coordinator. Raises DynamoError."""
         table, partition = self._router.view.table_by_id(handle.table), partition_of_key(span.after)
         deadline_ms = time_limit.deadline_ms or self.deadline_ms(time_limit.timeout_ms)
         quorum = as_quorum("R", r, table)
-        place = Place(table, b"", b"", partition)
+        place = ItemLocation(table, b"", b"", partition)
         response: QueryResponse = await self._request_coordinator(
             QUERY, (*span, limit, 0 if r is None else quorum), place, quorum, deadline_ms
         )
@@ -288,7 +293,9 @@ class Operations:
         self, id: TableId, span: KeyRange, limit: int, deadline_ms: float
     ) -> QueryResponse:
         """Return a page of a strong table; some items may be unresolved. Raises DynamoError."""
-        place = Place(self._router.view.table_by_id(id), b"", b"", partition_of_key(span.after))
+        place = ItemLocation(
+            self._router.view.table_by_id(id), b"", b"", partition_of_key(span.after)
+        )
         body, needed = (*span, limit), place.table.r
         response: QueryResponse = await self._request_coordinator(
             QUERY_KEYS, body, place, needed, deadline_ms
@@ -296,7 +303,7 @@ class Operations:
         return response
 
     async def _was_applied(
-        self, place: Place, operation: OperationId, failure: Failure, deadline_ms: float
+        self, place: ItemLocation, operation: OperationId, failure: Failure, deadline_ms: float
     ) -> bool:
         """Poll a write's outcome until it is final. Raises OutcomeUnknown at the deadline."""
         while self.left_ms(deadline_ms) > PAUSE_MS:
@@ -308,7 +315,7 @@ class Operations:
         raise write_error(failure, place, operation)
 
     async def changed(
-        self, handle: Handle, cursor: bytes, tried: list[NodeId], waits: bool
+        self, handle: TableHandle, cursor: bytes, tried: list[NodeId], waits: bool
     ) -> WatchResponse:
         """Fetch the keys written after a cursor (empty: from now). Raises DynamoError.
 
@@ -334,7 +341,7 @@ class Operations:
             tried.remove(peer.node)
         return changes
 
-    async def current(self, handle: Handle, key: ItemKey, time_limit: Within) -> Item:
+    async def current(self, handle: TableHandle, key: ItemKey, time_limit: TimeLimit) -> Item:
         """Read an item's raw values, monotonically across all such reads. Raises DynamoError."""
         _, id, partition_key, sort_key = parse_item_key(key)
         table = self._router.view.table_by_id(id)
@@ -343,7 +350,12 @@ class Operations:
         return await self.get(handle, partition_key, sort_key, r, time_limit)
 
     async def touch(
-        self, handle: Handle, raw_key: object, raw_sort_key: object, w: object, time_limit: Within
+        self,
+        handle: TableHandle,
+        raw_key: object,
+        raw_sort_key: object,
+        w: object,
+        time_limit: TimeLimit,
     ) -> bool:
         """Extend an item's expiry and return whether it exists. A failure's outcome is unknown."""
         place = self.place(handle.table, raw_key, raw_sort_key)
@@ -357,7 +369,7 @@ class Operations:
         found: bool = response.found
         return found
 
-    async def outcome(self, place: Place, operation: OperationId, deadline_ms: float) -> str:
+    async def outcome(self, place: ItemLocation, operation: OperationId, deadline_ms: float) -> str:
         """Return `applied`, `not applied` or `unknown`. Raises DynamoError."""
         body = (place.table.id, place.key, place.sort_key, operation)
         response = await self._request_coordinator(OUTCOME_REQUEST, body, place, 1, deadline_ms)
@@ -377,7 +389,7 @@ class Operations:
     def left_ms(self, deadline_ms: float) -> float:
         return deadline_ms - self._calls.now_ms()
 
-    def _start_read(self, place: Place, r: object, deadline_ms: float) -> ReplicaRead:
+    def _start_read(self, place: ItemLocation, r: object, deadline_ms: float) -> ReplicaRead:
         table, key, sort_key, partition, _ = place
         quorum, calls = as_quorum("R", r, table) + table.extra, self._calls
         calls.hedging.budget.earn()
@@ -386,7 +398,9 @@ class Operations:
         calls.begin(read, calls.now_ms())
         return read
 
-    def _resolve_read(self, place: Place, codec: Codec, key: ItemKey, read: QuorumRead) -> Item:
+    def _resolve_read(
+        self, place: ItemLocation, codec: Codec, key: ItemKey, read: QuorumRead
+    ) -> Item:
         """Merge the replicas' records, with a fast path for identical single-value records."""
         now_ms = self._calls.now_ms()
         wall_ms, rule = self._clock.wall_ms(now_ms), place.table.conflict_rule
@@ -399,11 +413,11 @@ class Operations:
         if stale:
             self._request_read_repair(place, key)
         self._clock.observe(highest_stamp(record), now_ms)
-        payloads = payloads_of(record, rule, wall_ms)
+        payloads = live_payloads(record, rule, wall_ms)
         return build_item(codec, payloads, partial(_context_of, key, record))
 
     async def _get_from_coordinator(
-        self, place: Place, codec: Codec, r: object, deadline_ms: float, repair: bool = False
+        self, place: ItemLocation, codec: Codec, r: object, deadline_ms: float, repair: bool = False
     ) -> Item:
         """With `repair`, the coordinator first makes the result durable on W owners."""
         quorum = as_quorum("R", r, place.table)
@@ -415,7 +429,7 @@ class Operations:
 
     def _start_write(
         self,
-        place: Place,
+        place: ItemLocation,
         payload: bytes | None,
         covered: bytes | None,
         w: object,
@@ -440,18 +454,18 @@ class Operations:
         self._calls.begin(call, now_ms)
         return call, operation
 
-    def _finish_write(self, place: Place, response: Any, now_ms: float) -> bytes:
+    def _finish_write(self, place: ItemLocation, response: Any, now_ms: float) -> bytes:
         """Record an acknowledged write's timestamp and return its context."""
         table, key, sort_key, _, _ = place
         self._clock.wrote((table.id, key, sort_key), response.stamp, now_ms)
         context: bytes = response.context
         return context
 
-    def _future_stamp(self, place: Place) -> int:
+    def _future_stamp(self, place: ItemLocation) -> int:
         item = place.table.id, place.key, place.sort_key
         return self._clock.future_stamp(item, self._calls.now_ms())
 
-    def _order_after_future(self, place: Place, context: bytes | None) -> bytes | None:
+    def _order_after_future(self, place: ItemLocation, context: bytes | None) -> bytes | None:
         """Return the context with which a write follows the item's future stamp, if it has one."""
         stamp = self._future_stamp(place)
         if not stamp:
@@ -459,7 +473,9 @@ class Operations:
         key = item_key(place.partition, place.table.id, place.key, place.sort_key)
         return raise_stamp(key, context, stamp)
 
-    def _lost_to_future(self, place: Place, operation: OperationId, context: bytes | None) -> bool:
+    def _lost_to_future(
+        self, place: ItemLocation, operation: OperationId, context: bytes | None
+    ) -> bool:
         """Whether an acknowledged `lww` write lost to a value with a future stamp."""
         if not self._clock.has_items_ahead() or place.table.conflict_rule != "lww":
             return False
@@ -467,7 +483,7 @@ class Operations:
         return stamp > 0 and stamp > compute_value_stamp(operation, context)
 
     async def _request_coordinator(
-        self, kind: int, body: tuple[Any, ...], place: Place, needed: int, deadline_ms: float
+        self, kind: int, body: tuple[Any, ...], place: ItemLocation, needed: int, deadline_ms: float
     ) -> Any:
         n, partition = place.table.n, place.partition
         call = CoordinatedCall(self._router, kind, body, partition, n, deadline_ms, needed)
@@ -476,7 +492,7 @@ class Operations:
             raise response.error()
         return response
 
-    def _request_read_repair(self, place: Place, key: ItemKey) -> None:
+    def _request_read_repair(self, place: ItemLocation, key: ItemKey) -> None:
         for peer in self._router.owners(place.partition, place.table.n):
             if peer.link is not None:
                 peer.link.send((REPAIR_REQUEST, key))
@@ -485,7 +501,7 @@ class Operations:
     async def asked(
         self,
         kind: int,
-        place: Place,
+        place: ItemLocation,
         body: tuple[Any, ...],
         deadline_ms: float,
         *,
@@ -512,7 +528,7 @@ class Operations:
         """Return a new operation id. `ahead_ms` advances it past an item's low watermark."""
         return self._clock.operation(self._calls.now_ms(), ahead_ms)
 
-    def check(self, place: Place, payload: bytes | None) -> None:
+    def check(self, place: ItemLocation, payload: bytes | None) -> None:
         """Raise ValueTooLarge if the payload exceeds the table's limit."""
         if payload is not None:
             size_max = place.table.value_bytes_max or self._router.view.limits.value_bytes_max
@@ -532,14 +548,14 @@ def build_item(codec: Codec, payloads: Sequence[bytes], context: Context) -> Ite
 
 
 def _context_of(key: ItemKey, record: Record) -> bytes:
-    return encode_context(key, seen_by_reader(record))
+    return encode_context(key, reader_context(record))
 
 
 def _context_of_bytes(key: ItemKey, data: bytes) -> bytes:
     return _context_of(key, decode_record(data))
 
 
-def write_error(failure: Failure, place: Place, operation: OperationId) -> DynamoError:
+def write_error(failure: Failure, place: ItemLocation, operation: OperationId) -> DynamoError:
     """Return a failed write's error: OutcomeUnknown if it may have been applied."""
     if not failure.unknown:
         return failure.error()

@@ -10,7 +10,7 @@ from dynamo_client.backups import restorer
 from dynamo_client.backups.manifest import Manifest
 from dynamo_client.backups.progress import Progress
 from dynamo_client.backups.restorer import Restored
-from dynamo_client.backups.snapshot_writer import take
+from dynamo_client.backups.snapshot_writer import take_snapshot
 from dynamo_client.backups.transfer.exporter import export_file
 from dynamo_client.backups.transfer.importer import import_file
 from dynamo_client.backups.transfer.reader import ImportOptions
@@ -19,7 +19,7 @@ from dynamo_client.database import Database
 
 async def snapshot(db: Database, directory: str | Path) -> Manifest:
     """Write an online snapshot of the whole cluster to a new directory."""
-    return await take(db, str(directory), _silent_progress())
+    return await take_snapshot(db, str(directory), _silent_progress())
 
 
 async def restore(db: Database, directory: str | Path) -> Restored:

@@ -69,14 +69,14 @@ async def restore(db: Database, name: str, progress: Progress) -> Restored:
         progress.add(len(batch))
     differing: set[int] = set()
     for node in view.rings.members:
-        for place, digest in (await digests(db, node)).items():
+        for place, digest in (await fetch_digests(db, node)).items():
             if expected.get(place, 0) != digest:
                 differing.add(place[0])
     await _broadcast(db, END_RESTORE)
     return Restored(manifest, sorted(differing))
 
 
-async def digests(db: Database, node: NodeId) -> Digests:
+async def fetch_digests(db: Database, node: NodeId) -> Digests:
     """Fetch a node's Merkle roots once it has built its trees. Raises Unavailable."""
     deadline_s = asyncio.get_running_loop().time() + TRANSFER_TIMEOUT_MS / 1000
     while True:

@@ -30,10 +30,10 @@ from dynamo.messages.snapshot import (
 )
 from dynamo.model.keys import register_key, table_of_key
 from dynamo.model.types import ItemKey, NodeId
-from dynamo.records.codec import decode_record, encode_record, verified
+from dynamo.records.codec import decode_record, encode_record, has_valid_digest
 from dynamo.records.record import RetryWindow, merge
 from dynamo.repair.handoff.hints import PREFIX, hint_key
-from dynamo.strong.acceptor import as_first
+from dynamo.strong.acceptor import build_restored_state
 from dynamo_client.backups.manifest import Manifest, new_snapshot
 from dynamo_client.backups.progress import Progress
 from dynamo_client.database import Database
@@ -127,7 +127,7 @@ class SortedRun:
         return taken
 
 
-async def take(db: Database, name: str, progress: Progress) -> Manifest:
+async def take_snapshot(db: Database, name: str, progress: Progress) -> Manifest:
     """Write a snapshot to a new directory. Raises DynamoError."""
     view, nodes = db.view(), SnapshotSources(db)
     begun = await asyncio.gather(*map(nodes.begin, view.rings.members))
@@ -178,8 +178,8 @@ async def _merge_runs(runs: Sequence[SortedRun]) -> AsyncIterator[tuple[ItemKey,
 def _merge_copies(copies: Sequence[bytes], table: TableConfig, window: RetryWindow) -> bytes:
     """Merge an item's replicas into one record. Raises CorruptData."""
     if table.is_strong:
-        return as_first(copies)
-    if not all(map(verified, copies)):
+        return build_restored_state(copies)
+    if not all(map(has_valid_digest, copies)):
         raise CorruptData("a node sent a record with a wrong digest; run `dynamo-node verify`")
     if len(copies) == 1:
         return copies[0]

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from typing import Any
 
 from dynamo.errors import Code, Failure
-from dynamo_client.cli.output import DONE, NOT_APPLIED, tell
+from dynamo_client.cli.output import DONE, NOT_APPLIED, print_text
 from dynamo_client.cli.result import CommandResult
 from dynamo_client.database import Database
 
@@ -109,7 +109,7 @@ async def _wait_for_completion(db: Database) -> None:
                     console.print(line, highlight=False)
             if not is_terminal and time.monotonic() - reported_s >= REPORT_INTERVAL_S:
                 reported_s = time.monotonic()
-                tell((), [*_format_progress(change), *unreachable])
+                print_text((), [*_format_progress(change), *unreachable])
             await asyncio.sleep(POLL_S)
 
 

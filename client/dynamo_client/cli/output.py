@@ -43,7 +43,7 @@ def print_json(value: dict[str, Any]) -> None:
     print_line(json.dumps(to_json_types(value), ensure_ascii=False, indent=2, allow_nan=False))
 
 
-def tell(lines: Iterable[str], notes: Iterable[str] = ()) -> None:
+def print_text(lines: Iterable[str], notes: Iterable[str] = ()) -> None:
     """Print result lines to stdout and notes to stderr."""
     for line in lines:
         print_line(line)
@@ -113,7 +113,7 @@ def report_error(error: DynamoError, use_json: bool, is_write: bool) -> int:
     if use_json:
         print_json(error_json(error))
     else:
-        tell((), _format_error(error, is_write))
+        print_text((), _format_error(error, is_write))
     return exit_status(error)
 
 

@@ -57,7 +57,7 @@ def run(
     if options.json:
         output.print_json(result.json)
     else:
-        output.tell(result.lines, result.notes)
+        output.print_text(result.lines, result.notes)
     raise typer.Exit(result.status)
 
 
@@ -72,4 +72,4 @@ def exit_on_error(context: typer.Context, is_write: bool = False) -> Iterator[No
 
 def progress_reporter(context: typer.Context) -> Callable[[str], None]:
     """Return a function that prints progress to stderr, unless --json is set."""
-    return lambda line: None if context.obj.json else output.tell((), (line,))
+    return lambda line: None if context.obj.json else output.print_text((), (line,))

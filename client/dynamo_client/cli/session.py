@@ -7,7 +7,7 @@ from pathlib import Path
 
 from dynamo.errors import InvalidRequest
 from dynamo.records.sessions import TOKEN_BYTES_MAX
-from dynamo_client.cli.output import tell
+from dynamo_client.cli.output import print_text
 
 
 def load_token(file: Path) -> bytes:
@@ -25,4 +25,4 @@ def save_token(file: Path, token: bytes) -> None:
     try:
         file.write_bytes(token)
     except OSError as error:
-        tell((), (f"cannot save the session to {file}: {error.strerror}",))
+        print_text((), (f"cannot save the session to {file}: {error.strerror}",))

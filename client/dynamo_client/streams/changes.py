@@ -18,7 +18,7 @@ from dynamo.operations.changes import Backfill, ChangeStream, Poll, digest_conte
 from dynamo.operations.scheduler import AsyncioScheduler
 from dynamo_client._cluster.connections import JITTER
 from dynamo_client._requests.item_operations import ItemOperations
-from dynamo_client._requests.operations import Handle, Operations, Within
+from dynamo_client._requests.operations import Operations, TableHandle, TimeLimit
 from dynamo_client.item import Entry
 from dynamo_client.streams.entries import Decode
 
@@ -98,8 +98,8 @@ class Changes(ChangeIterator[Change]):
 
 def open_stream(
     operations: ItemOperations,
-    handle: Handle,
-    timeout: Within,
+    handle: TableHandle,
+    timeout: TimeLimit,
     cursor: bytes | None,
     existing: RangeScan | None,
     retry_ms: float,
@@ -123,7 +123,7 @@ def open_stream(
     )
 
 
-def build_poll(operations: ItemOperations | Operations, handle: Handle) -> Poll:
+def build_poll(operations: ItemOperations | Operations, handle: TableHandle) -> Poll:
     """Return a poll that moves on to another node when one fails or reports nothing."""
     tried: list[NodeId] = []
     return lambda cursor, wait: operations.changed(handle, cursor, tried, wait)

@@ -20,9 +20,9 @@ from dynamo.model.types import ItemKey
 from dynamo_client.codecs import MSGPACK, Codec
 from dynamo_client.errors import OutcomeUnknown
 from dynamo_client.streams.group_state import (
+    GroupState,
     LeaseMonitor,
     Slice,
-    State,
     apply_heartbeat,
     create_group,
 )
@@ -229,14 +229,14 @@ class Group(Generic[T]):
             if index not in self._readers:
                 self._open_slice(index, slice_.cursor)
 
-    async def _update(self, progress: dict[int, Slice], *, leaves: bool) -> State:
+    async def _update(self, progress: dict[int, Slice], *, leaves: bool) -> GroupState:
         lease_ms = self._lease_ms
 
         async def propose(stored: dict[str, Any] | None) -> dict[str, Any]:
             if stored is None:
                 state = create_group(self._slices, await self._fetch_initial_cursor())
             else:
-                state = State.read(stored)
+                state = GroupState.read(stored)
             expired = self._monitor.find_expired(state.members, _clock_ms())
             self._proposed = apply_heartbeat(
                 state, self._me, progress, expired, 0 if leaves else lease_ms
@@ -247,7 +247,7 @@ class Group(Generic[T]):
         item = await self._leases.update(
             self._key, propose, sort_key=self._name, timeout_ms=timeout_ms
         )
-        return State.read(item.value)
+        return GroupState.read(item.value)
 
     async def _fetch_initial_cursor(self) -> bytes | None:
         if self._existing:

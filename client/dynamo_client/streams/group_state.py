@@ -32,7 +32,7 @@ class Heartbeat(NamedTuple):
     lease_ms: float
 
 
-class State(NamedTuple):
+class GroupState(NamedTuple):
     """A group's members and slices."""
 
     beats: int
@@ -57,14 +57,18 @@ class State(NamedTuple):
         return {index: each for index, each in enumerate(self.slices) if each.holder == member}
 
 
-def create_group(slices: int, cursor: bytes | None) -> State:
+def create_group(slices: int, cursor: bytes | None) -> GroupState:
     """Return a group without members whose slices all start at `cursor`."""
-    return State(0, {}, (Slice(cursor=cursor),) * slices)
+    return GroupState(0, {}, (Slice(cursor=cursor),) * slices)
 
 
 def apply_heartbeat(
-    state: State, me: str, progress: Mapping[int, Slice], expired: Collection[str], lease_ms: float
-) -> State:
+    state: GroupState,
+    me: str,
+    progress: Mapping[int, Slice],
+    expired: Collection[str],
+    lease_ms: float,
+) -> GroupState:
     """Commit a member's `progress` and rebalance its slices. A `lease_ms` of 0 leaves the group."""
     beats = state.beats + 1
     members = {name: last for name, last in state.members.items() if name not in (*expired, me)}
@@ -81,7 +85,7 @@ def apply_heartbeat(
         slices[index] = slices[index]._replace(holder="")
     for index in free[: max(0, share - len(held))]:
         slices[index] = slices[index]._replace(holder=me)
-    return State(beats, members, tuple(slices))
+    return GroupState(beats, members, tuple(slices))
 
 
 def compute_share(me: str, members: Collection[str], slices: int) -> int:

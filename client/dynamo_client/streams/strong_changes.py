@@ -14,7 +14,7 @@ from dynamo.operations.changes import Backfill, ChangeStream, PendingRead, read_
 from dynamo.operations.scheduler import AsyncioScheduler
 from dynamo.operations.watch_position import WatchPosition
 from dynamo_client._cluster.connections import JITTER
-from dynamo_client._requests.operations import Handle, Operations
+from dynamo_client._requests.operations import Operations, TableHandle
 from dynamo_client.streams.changes import ChangeIterator, build_poll
 from dynamo_client.streams.strong_entries import StrongEntry
 
@@ -43,7 +43,7 @@ class StrongChanges(ChangeIterator[StrongChange]):
 
 def open_strong_stream(
     operations: Operations,
-    handle: Handle,
+    handle: TableHandle,
     get: Callable[[ItemKey, float], Awaitable[tuple[bytes | None, int]]],
     *,
     timeout_ms: float,

@@ -17,7 +17,6 @@ With blocking repair (Attiya, Bar-Noy and Dolev, "Sharing memory robustly", 1995
 from typing import NamedTuple
 
 from dynamo.component import Component, Decision, NeedsRepair
-from dynamo.coordination.decisions import DURABLE_GETS, GETS, RequestIds
 from dynamo.coordination.failures import (
     UNEXPECTED_SAME,
     UNREACHABLE,
@@ -25,6 +24,7 @@ from dynamo.coordination.failures import (
     read_failure,
 )
 from dynamo.coordination.reads.quorum_read import QuorumRead
+from dynamo.coordination.request_ids import DURABLE_GETS, GETS, RequestIds
 from dynamo.coordination.state import TIMER_GRAIN_MS, CoordinatorState
 from dynamo.coordination.writes.non_owner import HintStore
 from dynamo.errors import Code, CorruptData
@@ -42,8 +42,8 @@ from dynamo.messages.kv import (
 from dynamo.model.keys import partition_of_key
 from dynamo.model.types import Instant, ItemKey, NodeId, Stamp
 from dynamo.ports import CORRUPT
-from dynamo.records.codec import DIGEST_BYTES, encode_context, encode_record, payloads_of
-from dynamo.records.record import Record, seen_by_reader
+from dynamo.records.codec import DIGEST_BYTES, encode_context, encode_record, live_payloads
+from dynamo.records.record import Record, reader_context
 from dynamo.util.timers import TimerWheel
 
 
@@ -327,9 +327,9 @@ class GetCoordinator(Component):
         del self._open[id]
         state.gate.leave(get.source)
         state.metrics.get_ok.observe(now_ms - get.started_ms)
-        payloads = payloads_of(record, table.conflict_rule, get.wall_ms)
+        payloads = live_payloads(record, table.conflict_rule, get.wall_ms)
         state.metrics.siblings.observe(len(payloads))
-        seen = seen_by_reader(record)
+        seen = reader_context(record)
         context = encode_context(get.key, seen)
         response = GetResponse(GET_RESPONSE, get.request_id, payloads, context, Stamp(seen.stamp))
         if (behind or get.damaged) and not (get.fallbacks_added and self._is_non_owner(get)):

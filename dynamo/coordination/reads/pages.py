@@ -17,13 +17,13 @@ from dynamo.config import ConflictRule
 from dynamo.coordination.reads.quorum_read import QuorumRead
 from dynamo.messages.query import NO_VOTE, PageItem, VoteCodec, strong_item
 from dynamo.model.types import ItemKey, NodeId
-from dynamo.records.codec import encode_context, payloads_of
-from dynamo.records.record import Record, RetryWindow, seen_by_reader
+from dynamo.records.codec import encode_context, live_payloads
+from dynamo.records.record import Record, RetryWindow, reader_context
 
 NO_KEY = ItemKey(b"")
 
 
-class Answer(NamedTuple):
+class RangeResponse(NamedTuple):
     """One replica's records for a prefix of the range."""
 
     items: tuple[tuple[ItemKey, bytes], ...]
@@ -43,7 +43,7 @@ class Page(NamedTuple):
 
 
 def merged_page(
-    answers: Sequence[tuple[NodeId, Answer]],
+    answers: Sequence[tuple[NodeId, RangeResponse]],
     rule: ConflictRule,
     window: RetryWindow,
     *,
@@ -70,7 +70,7 @@ def merged_page(
 
 
 def tally_votes(
-    answers: Sequence[Answer], quorum: int, *, reverse: bool
+    answers: Sequence[RangeResponse], quorum: int, *, reverse: bool
 ) -> tuple[list[tuple[ItemKey, bytes]], ItemKey]:
     """Return each strong item with the vote that `quorum` replicas share, and the page's end.
 
@@ -113,7 +113,7 @@ def strong_items(votes: Sequence[tuple[ItemKey, bytes]], codec: VoteCodec) -> tu
     return tuple(items)
 
 
-def _find_page_end(answers: Sequence[tuple[NodeId, Answer]], *, reverse: bool) -> ItemKey:
+def _find_page_end(answers: Sequence[tuple[NodeId, RangeResponse]], *, reverse: bool) -> ItemKey:
     ends = [answer.items[-1][0] for _, answer in answers if answer.more]
     return (max(ends) if reverse else min(ends)) if ends else NO_KEY
 
@@ -133,16 +133,16 @@ class VisiblePage(NamedTuple):
     """The highest operation stamp in the page."""
 
 
-def shown(
+def select_visible(
     page: Page, items_max: int, bytes_max: int, rule: ConflictRule, wall_ms: int = 0
 ) -> VisiblePage:
     """Return up to `items_max` live items of a page; the last may exceed `bytes_max`."""
     found: list[tuple[ItemKey, tuple[bytes, ...], bytes]] = []
     size = stamp = 0
     for key, record in page.items:
-        seen = seen_by_reader(record)
+        seen = reader_context(record)
         stamp = max(stamp, seen.stamp)
-        payloads = payloads_of(record, rule, wall_ms)
+        payloads = live_payloads(record, rule, wall_ms)
         if not payloads:
             continue
         if len(found) >= items_max or size >= bytes_max:

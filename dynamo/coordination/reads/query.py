@@ -14,7 +14,6 @@ owners are asked; what is still unresolved then is left to the caller (decision 
 from typing import Any
 
 from dynamo.component import Component, Decision, Handler, NeedsRepair
-from dynamo.coordination.decisions import QUERIES, RequestIds
 from dynamo.coordination.failures import (
     UNEXPECTED_SAME,
     UNREACHABLE,
@@ -22,8 +21,15 @@ from dynamo.coordination.failures import (
     read_failure,
 )
 from dynamo.coordination.peers import SUSPECT_AFTER_MS
-from dynamo.coordination.reads.pages import Answer, merged_page, shown, strong_items, tally_votes
+from dynamo.coordination.reads.pages import (
+    RangeResponse,
+    merged_page,
+    select_visible,
+    strong_items,
+    tally_votes,
+)
 from dynamo.coordination.reads.quorum_read import QuorumRead
+from dynamo.coordination.request_ids import QUERIES, RequestIds
 from dynamo.coordination.state import TIMER_GRAIN_MS, CoordinatorState
 from dynamo.errors import Code, CorruptData, Failure
 from dynamo.messages.events import Disconnect, Send, Source
@@ -75,7 +81,7 @@ class _PendingQuery:
     def __init__(self, source: Source, request: Query, read: QuorumRead, now: Instant) -> None:
         self.source, self.request, self.read = source, request, read
         self.key_range = KeyRange(request.after, request.until, request.reverse)
-        self.answers: list[tuple[NodeId, Answer]] = []
+        self.answers: list[tuple[NodeId, RangeResponse]] = []
         self.owners: tuple[NodeId, ...] = ()
         self.candidates: list[NodeId] = []
         """Owners that can still be asked."""
@@ -230,11 +236,11 @@ class QueryCoordinator(Component):
             return [
                 Disconnect(source, "ReplicaRange has keys outside the requested range or order")
             ]
-        answer = Answer(message.items, message.more)
+        answer = RangeResponse(message.items, message.more)
         return self._count_response(source, message.id, answer, now.monotonic_ms)
 
     def _count_response(
-        self, node: NodeId, id: int, answer: Answer, now_ms: float
+        self, node: NodeId, id: int, answer: RangeResponse, now_ms: float
     ) -> list[Decision]:
         query = self._open[id]
         if node not in query.read.pending:
@@ -260,7 +266,9 @@ class QueryCoordinator(Component):
             return self._fail(id, Code.CORRUPT_DATA, now_ms, str(error))
         self._close(id)
         state.metrics.query_ok.observe(now_ms - query.started_ms)
-        items, upto, stamp = shown(page, request.limit, PAGE_BYTES_MAX, rule, query.wall_ms)
+        items, upto, stamp = select_visible(
+            page, request.limit, PAGE_BYTES_MAX, rule, query.wall_ms
+        )
         response = QueryResponse(QUERY_RESPONSE, request.id, items, upto, Stamp(stamp))
         if state.me in query.owners:
             return [Send(query.source, response), *map(NeedsRepair, page.differing)]

@@ -12,7 +12,7 @@ from dynamo.config import ConflictRule
 from dynamo.model.types import NodeId
 from dynamo.records.codec import DIGEST_BYTES, decode_record
 from dynamo.records.record import (
-    NOTHING,
+    EMPTY_RECORD,
     Record,
     RetryWindow,
     merge,
@@ -110,13 +110,14 @@ class QuorumRead:
         for _, data in self.answers:
             if data != first:
                 return self._merge_divergent(rule, window)
-        return MergedRead(NOTHING if first is None else decode_record(first), ())
+        return MergedRead(EMPTY_RECORD if first is None else decode_record(first), ())
 
     def _merge_divergent(self, rule: ConflictRule, window: RetryWindow) -> MergedRead:
         records = [
-            (node, NOTHING if data is None else decode_record(data)) for node, data in self.answers
+            (node, EMPTY_RECORD if data is None else decode_record(data))
+            for node, data in self.answers
         ]
-        joined = NOTHING
+        joined = EMPTY_RECORD
         for _, record in records:
             joined = merge(joined, record, rule, window)
         behind = tuple(node for node, record in records if not supersedes(record, joined))

@@ -14,8 +14,8 @@ after the request timeout.
 from typing import NamedTuple
 
 from dynamo.component import Component, Decision
-from dynamo.coordination.decisions import REPAIRS, RequestIds
 from dynamo.coordination.reads.quorum_read import QuorumRead
+from dynamo.coordination.request_ids import REPAIRS, RequestIds
 from dynamo.coordination.state import CoordinatorState
 from dynamo.errors import CorruptData
 from dynamo.messages.events import Broadcast

@@ -16,8 +16,8 @@ from typing import Any
 from dynamo.component import Component, Decision, Handler
 from dynamo.config import TableConfig
 from dynamo.coordination.admission import overloaded
-from dynamo.coordination.decisions import STREAMS, RequestIds
 from dynamo.coordination.failures import ARRIVED_LATE, RING_CHANGED
+from dynamo.coordination.request_ids import STREAMS, RequestIds
 from dynamo.coordination.state import TIMER_GRAIN_MS, CoordinatorState
 from dynamo.errors import Code, Failure, InvalidRequest
 from dynamo.messages.events import Send, Source
@@ -33,13 +33,13 @@ from dynamo.messages.stream import (
 from dynamo.messages.strong import BallotFields
 from dynamo.model.cursors import (
     Cursor,
+    CursorProblem,
     MemberChanges,
-    Missing,
-    Owning,
-    advanced,
+    TableOwnership,
+    advance_cursor,
     decode_cursor,
     encode_cursor,
-    number_in,
+    find_position,
 )
 from dynamo.model.types import Instant, ItemKey, NodeId, PartitionId, TableId
 from dynamo.ring.ring import Ring
@@ -91,7 +91,7 @@ class WatchCoordinator(Component):
         self._ids = RequestIds(STREAMS, state.identity.first_request())
         self._open: dict[int, _PendingWatch] = {}
         self._timers: TimerWheel[int] = TimerWheel(TIMER_GRAIN_MS)
-        self._build_ownership: dict[TableId, Owning] = {}
+        self._build_ownership: dict[TableId, TableOwnership] = {}
         """Cached replica layout of each watched table."""
 
     def handlers(self) -> dict[type[Any], Handler]:
@@ -176,7 +176,9 @@ class WatchCoordinator(Component):
         return [
             Send(
                 node,
-                ChangesRequest(CHANGES_REQUEST, id, table, *number_in(watch.cursor, node), wait_ms),
+                ChangesRequest(
+                    CHANGES_REQUEST, id, table, *find_position(watch.cursor, node), wait_ms
+                ),
             )
             for node in sorted(watch.pending)
         ]
@@ -213,14 +215,14 @@ class WatchCoordinator(Component):
     def _finish(self, id: int, watch: _PendingWatch) -> list[Decision]:
         state, request = self._state, watch.request
         if not watch.answers:
-            return self._fail(id, Failure(Code.NOT_SERVING, Missing.UNREACHED.value))
+            return self._fail(id, Failure(Code.NOT_SERVING, CursorProblem.UNREACHED.value))
         changes = {node: MemberChanges(*answer[3:7]) for node, answer in watch.answers.items()}
         if (owning := self._build_ownership.get(request.table)) is None:
             owning = _build_ownership(state.ring, state.tables[request.table])
             self._build_ownership[request.table] = owning
-        cursor = advanced(watch.cursor, changes, state.rings.members, owning)
-        if isinstance(cursor, Missing):
-            too_old = cursor is Missing.TOO_OLD
+        cursor = advance_cursor(watch.cursor, changes, state.rings.members, owning)
+        if isinstance(cursor, CursorProblem):
+            too_old = cursor is CursorProblem.TOO_OLD
             code = Code.CURSOR_TOO_OLD if too_old else Code.NOT_SERVING
             return self._fail(id, Failure(code, cursor.value))
         del self._open[id]
@@ -246,7 +248,7 @@ def _merge_changes(answers: Iterable[ChangesResponse]) -> dict[ItemKey, BallotFi
     return dict(sorted(marks.items()))
 
 
-def _build_ownership(ring: Ring, table: TableConfig) -> Owning:
+def _build_ownership(ring: Ring, table: TableConfig) -> TableOwnership:
     """Summarize a table's replica sets; many partitions share the same one."""
     lists = [ring.preference_list(PartitionId(each), table.n) for each in range(ring.partitions)]
     groups = set(map(frozenset, lists))
@@ -256,4 +258,4 @@ def _build_ownership(ring: Ring, table: TableConfig) -> Owning:
 
     n = len(lists[0])
     quorum = table.r_whole + table.extra
-    return Owning(ring.epoch, n, quorum, fewest, quorum if table.is_strong else 1)
+    return TableOwnership(ring.epoch, n, quorum, fewest, quorum if table.is_strong else 1)

@@ -16,7 +16,7 @@ from typing import NamedTuple
 import mmh3
 
 from dynamo.coordination.writes.counters import is_share, select_foldable, share_id
-from dynamo.crdt.changes import ChangeEffect, applied, counts
+from dynamo.crdt.changes import ChangeEffect, is_counter_change, plan_effect
 from dynamo.crdt.entries import (
     INTEGER_MAX,
     Change,
@@ -25,13 +25,18 @@ from dynamo.crdt.entries import (
     Removal,
     address,
     decode_entry,
-    lies_at,
-    packed,
+    encode_change,
+    has_address,
 )
 from dynamo.model.causal_history import COUNTER_INFINITY, EMPTY, Dot, History
 from dynamo.model.hlc import LOGICAL_BITS
 from dynamo.model.types import Actor, OperationId, Stamp
-from dynamo.records.expiry import ended, ending_together, extended, judged_at
+from dynamo.records.expiry import (
+    align_expiries,
+    evaluation_time_ms,
+    expired_operations,
+    extend_expiries,
+)
 from dynamo.records.expiry_times import NEVER
 from dynamo.records.idempotency import flag_increment, is_keyed, keyed_operation, write_identity
 from dynamo.records.record import (
@@ -40,9 +45,9 @@ from dynamo.records.record import (
     Record,
     RetryWindow,
     Value,
+    apply_write,
     highest_stamp,
     operation_stamp,
-    written,
 )
 
 ENTRIES_MAX = 1000
@@ -53,7 +58,7 @@ SKEWS_MIN = 4
 document can expire."""
 
 
-class Behind(Exception):
+class StaleRecord(Exception):
     """The local record lacks writes that a removal's context covers.
 
     It must be repaired first: without them, the entries that they replaced cannot be identified.
@@ -82,7 +87,7 @@ class DocumentExpiry(NamedTuple):
     """The expiry of new entries, and the minimum to which live ones are extended."""
 
 
-def life_of(now_ms: int, skew_ms: int, ttl_ms: int) -> DocumentExpiry:
+def compute_expiry(now_ms: int, skew_ms: int, ttl_ms: int) -> DocumentExpiry:
     """Return the expiry bounds for a change made now.
 
     The expiry is rounded up by at most 1/64 of the TTL, so most changes leave the other entries
@@ -97,7 +102,7 @@ def life_of(now_ms: int, skew_ms: int, ttl_ms: int) -> DocumentExpiry:
 
 def may_count_twice(changes: Sequence[Change], retried: bool) -> bool:
     """Return whether this is a retried increment, which another node may have applied."""
-    return retried and any(map(counts, changes))
+    return retried and any(map(is_counter_change, changes))
 
 
 def derive_operation_ids(
@@ -112,11 +117,11 @@ def derive_operation_ids(
     operations = [operation]
     for number, entry in enumerate([each for each in changes if isinstance(each, Entry)]):
         part = _part_of(operation, number)
-        operations.append(flag_increment(part) if counts(entry) else part)
+        operations.append(flag_increment(part) if is_counter_change(entry) else part)
     return tuple(operations)
 
 
-def changed(
+def apply_changes(
     record: Record,
     seen: CausalContext,
     changes: Sequence[Change],
@@ -133,23 +138,23 @@ def changed(
 
     `write` carries the first dot, the id and the stamp; `new_dot` issues further dots. Removals
     affect only what `seen` covers. This node's increments are confirmed up to the dot counter
-    `confirmed`. Raises InvalidRequest on a type conflict, `Behind` and `AboutToExpire`.
+    `confirmed`. Raises InvalidRequest on a type conflict, `StaleRecord` and `AboutToExpire`.
     """
     removals = [change for change in changes if isinstance(change, Removal)]
     entries = [change for change in changes if isinstance(change, Entry)]
     if removals and not record.history.descends(seen.history):
-        raise Behind
+        raise StaleRecord
     operations = derive_operation_ids(write.operation, changes)
     if record.expiries or expiry.until_ms < NEVER:
-        record = ending_together(record)
+        record = align_expiries(record)
         expiry = _check_expiry(record, expiry)
-        record = extended(record, expiry.after_ms, expiry.until_ms)
+        record = extend_expiries(record, expiry.after_ms, expiry.until_ms)
         write = write._replace(stamp=_stamp_after_expired(record, expiry, write.stamp))
     is_single = len(changes) == 1
     if removals or not is_single:
         payloads = [value.payload or b"" for value in record.values]
         were_seen = [_is_covered(value, seen) for value in record.values]
-        removed = {i for each in removals for i in applied(each, payloads, were_seen).replaced}
+        removed = {i for each in removals for i in plan_effect(each, payloads, were_seen).replaced}
         removal = ChangeEffect(tuple(sorted(removed)), None)
         record = _apply_step(record, removal, write, expiry, window, forgotten_up_to, retried)
     for entry, operation in zip(entries, operations[-len(entries) :], strict=False):
@@ -157,7 +162,7 @@ def changed(
             write = write._replace(counter=new_dot(write.counter).counter, operation=operation)
         addition = _plan_addition(record, entry, expiry)
         record = _apply_step(record, addition, write, expiry, window, forgotten_up_to, retried)
-        if counts(entry):
+        if is_counter_change(entry):
             fold = _plan_fold(record, entry, write, expiry, forgotten_up_to, confirmed)
             if fold is not None:
                 dot = new_dot(write.counter)
@@ -203,7 +208,7 @@ def _check_expiry(record: Record, expiry: DocumentExpiry) -> DocumentExpiry:
         now:  … extend ───┼─ wait ─────────┼─ new generation …
                   expiry - 2 × skew   expiry - skew
     """
-    after_ms = judged_at(record, expiry.after_ms)
+    after_ms = evaluation_time_ms(record, expiry.after_ms)
     skew_ms = expiry.after_ms - expiry.now_ms
     for end_ms in record.expiries.values():
         if after_ms < end_ms <= expiry.after_ms + skew_ms:
@@ -219,11 +224,11 @@ def _stamp_after_expired(record: Record, expiry: DocumentExpiry, stamp: Stamp) -
 
 def _plan_addition(record: Record, entry: Entry, expiry: DocumentExpiry) -> ChangeEffect:
     """Plan an entry's effect, ignoring expired entries."""
-    expired = ended(record, expiry.after_ms)
+    expired = expired_operations(record, expiry.after_ms)
     payloads = [
         b"" if value.operation in expired else value.payload or b"" for value in record.values
     ]
-    return applied(entry, payloads, ())
+    return plan_effect(entry, payloads, ())
 
 
 def _plan_fold(
@@ -238,18 +243,21 @@ def _plan_fold(
 
     Raises InvalidRequest if `increment` takes this node's total beyond 64 bits.
     """
-    where, expired = address(increment.path, Kind.COUNTER), ended(record, expiry.after_ms)
+    where, expired = (
+        address(increment.path, Kind.COUNTER),
+        expired_operations(record, expiry.after_ms),
+    )
     entries = [
         value
         for value in record.values
-        if lies_at(value.payload or b"", where) and value.operation not in expired
+        if has_address(value.payload or b"", where) and value.operation not in expired
     ]
     since = Dot(write.actor, _knows_since(record.history, write.actor, forgotten_up_to))
     own = {
         v: int(decode_entry(v.payload).content)
         for v in select_foldable(entries, since, COUNTER_INFINITY)
     }
-    packed(increment._replace(content=sum(own.values())))  # validates the range
+    encode_change(increment._replace(content=sum(own.values())))  # validates the range
     if len(record.values) > ENTRIES_MAX:
         confirmed = write.counter - 1  # a full document has no room for pending increments
     folded = set(select_foldable(entries, since, confirmed))
@@ -257,7 +265,7 @@ def _plan_fold(
     if len(folded) < 2 or abs(total) > INTEGER_MAX:
         return None
     indexes = tuple(index for index, value in enumerate(record.values) if value in folded)
-    return ChangeEffect(indexes, packed(increment._replace(content=total)))
+    return ChangeEffect(indexes, encode_change(increment._replace(content=total)))
 
 
 def _may_replace(write: Value, old: Value) -> bool:
@@ -285,7 +293,7 @@ def _apply_step(
     removed = CausalContext(
         EMPTY, stamp, tuple([old.operation for old in replaced if _may_replace(write, old)])
     )
-    return written(
+    return apply_write(
         record,
         removed,
         write,

@@ -14,12 +14,17 @@ from collections.abc import Callable
 from typing import NamedTuple, TypeAlias
 
 from dynamo.component import AllAgree, Decision, NeedsRepair, OnDurable
-from dynamo.coordination.decisions import BATCHES, RequestIds
 from dynamo.coordination.failures import TIMED_OUT
 from dynamo.coordination.peers import SILENT_AFTER_MS
+from dynamo.coordination.request_ids import BATCHES, RequestIds
 from dynamo.coordination.state import TIMER_GRAIN_MS, CoordinatorState
 from dynamo.coordination.writes.put import GAPS_MAX
-from dynamo.coordination.writes.record_builder import BuiltRecord, Usual, composed, refusal
+from dynamo.coordination.writes.record_builder import (
+    BatchPutLimits,
+    BuiltRecord,
+    build_record,
+    check_put,
+)
 from dynamo.errors import Code, Failure
 from dynamo.messages.batch import BYTES_AT_ONCE_TARGET, REPLICA_PUTS, ReplicaPuts
 from dynamo.messages.events import Broadcast, Source
@@ -131,7 +136,7 @@ class GroupedPuts:
         table = state.tables.get(puts[0].table)
         if table is None or not self._can_group(puts[0]):
             return [SinglePut(batch, put) for put in puts]
-        usual = Usual(state, table, now.wall_ms)
+        usual = BatchPutLimits(state, table, now.wall_ms)
         needed, now_ms = puts[0].w or table.w, now.monotonic_ms
         until_ms = now_ms + state.timeout_ms(puts[0].deadline_ms)
         reachable: dict[tuple[NodeId, ...], tuple[NodeId, ...]] = {}
@@ -273,17 +278,17 @@ class GroupedPuts:
         return present
 
     def _build_and_store(
-        self, put: Put, partition: PartitionId, key: ItemKey, now: Instant, usual: Usual
+        self, put: Put, partition: PartitionId, key: ItemKey, now: Instant, usual: BatchPutLimits
     ) -> BuiltRecord | None:
         """Admit the item and store its record. Return None to leave it to a single put."""
         state = self._state
         if is_keyed(put.operation):
             return None  # needs a lookup first (dynamo.coordination.writes.keyed_puts)
-        if not usual.covers(put) and refusal(state, put, now.wall_ms) is not None:
+        if not usual.covers(put) and check_put(state, put, now.wall_ms) is not None:
             return None
         if state.gate.enter(state.me) is not None:
             return None
-        built = composed(state, put, partition, key, now.wall_ms)
+        built = build_record(state, put, partition, key, now.wall_ms)
         if isinstance(built, Failure):
             state.gate.leave(state.me)
             return None

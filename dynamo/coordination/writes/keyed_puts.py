@@ -10,12 +10,12 @@ from dataclasses import dataclass
 from typing import Protocol
 
 from dynamo.component import Component, Decision
-from dynamo.coordination.decisions import SHARED
 from dynamo.coordination.failures import RING_CHANGED, TIMED_OUT, UNREACHABLE, quorum_error_code
 from dynamo.coordination.reads.quorum_read import QuorumRead
+from dynamo.coordination.request_ids import SHARED
 from dynamo.coordination.state import TIMER_GRAIN_MS, CoordinatorState
 from dynamo.coordination.writes.put import PutCoordinator
-from dynamo.coordination.writes.record_builder import is_future_stamp, refusal
+from dynamo.coordination.writes.record_builder import check_put, is_future_stamp
 from dynamo.crdt.changes import increments_counter
 from dynamo.errors import Code, CorruptData, Failure
 from dynamo.messages.events import Broadcast, Effect, Send, Source
@@ -24,7 +24,7 @@ from dynamo.messages.registry import Message
 from dynamo.model.types import Instant, ItemKey, NodeId
 from dynamo.records.codec import encode_record
 from dynamo.records.idempotency import flag_increment
-from dynamo.records.record import fate, resolve_operation
+from dynamo.records.record import operation_state, resolve_operation
 from dynamo.records.restamping import newest_stamp, restamp
 from dynamo.util.timers import TimerWheel
 
@@ -70,7 +70,7 @@ class KeyedPuts(Component):
     def begin(self, source: Source, request: Put, now: Instant) -> list[Decision]:
         """Ask the reachable owners for the item."""
         state = self._state
-        if (failure := refusal(state, request, now.wall_ms)) is not None:
+        if (failure := check_put(state, request, now.wall_ms)) is not None:
             return self._fail(source, request, failure)
         table = state.tables[request.table]
         partition, key = state.place(request.table, request.key, request.sort_key)
@@ -159,7 +159,7 @@ class KeyedPuts(Component):
         except CorruptData as error:
             return self._fail(source, request, Failure(Code.CORRUPT_DATA, str(error)))
         operation = resolve_operation(record, request.operation)
-        is_repeat, newest = fate(record, operation) is not None, newest_stamp(record)
+        is_repeat, newest = operation_state(record, operation) is not None, newest_stamp(record)
         is_ahead = is_future_stamp(state, newest, now.wall_ms)
         if is_ahead and not is_repeat:
             # With a current stamp the key would be the item's oldest id and be forgotten first.

@@ -26,7 +26,7 @@ from dynamo.model.hlc import stamp_ms
 from dynamo.model.types import ItemKey, NodeId, OperationId
 from dynamo.records.record import operation_stamp
 
-DENIED_MAX = 8192
+FENCED_KEYS_MAX = 8192
 """Items whose last outcome lookup is remembered; an evicted time applies to all items. Raising it:
 about 200 bytes each; lowering it: lookups delay non-owner writes to unrelated items."""
 
@@ -70,7 +70,7 @@ class FencedKeys:
         """Record an outcome lookup for this item."""
         self._by_key[key] = max(self._by_key.get(key, 0), wall_ms)
         self._by_key.move_to_end(key)
-        if len(self._by_key) > DENIED_MAX:
+        if len(self._by_key) > FENCED_KEYS_MAX:
             _, oldest_ms = self._by_key.popitem(last=False)
             self._since_ms = max(self._since_ms, oldest_ms)
 

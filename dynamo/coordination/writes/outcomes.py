@@ -18,12 +18,12 @@ from a removed node, which the lookup does not read.
 from collections.abc import Callable
 
 from dynamo.component import Component, Decision
-from dynamo.coordination.decisions import OUTCOMES, RequestIds
 from dynamo.coordination.failures import RING_CHANGED
 from dynamo.coordination.reads.quorum_read import QuorumRead
+from dynamo.coordination.request_ids import OUTCOMES, RequestIds
 from dynamo.coordination.state import TIMER_GRAIN_MS, CoordinatorState
 from dynamo.coordination.writes.non_owner import is_old
-from dynamo.coordination.writes.record_builder import wrong_operation
+from dynamo.coordination.writes.record_builder import check_operation_id
 from dynamo.errors import CorruptData
 from dynamo.messages.events import Broadcast, Send, Source
 from dynamo.messages.kv import (
@@ -40,13 +40,13 @@ from dynamo.model.types import Instant, ItemKey, NodeId, PartitionId
 from dynamo.ports import NO_HINT
 from dynamo.records.codec import decode_record, encode_record
 from dynamo.records.record import (
+    FENCED,
     OVERWRITTEN,
-    VOID,
     Record,
-    fate,
+    add_fence,
     may_be_forgotten,
+    operation_state,
     resolve_operation,
-    voided,
 )
 from dynamo.util.timers import TimerWheel
 
@@ -117,7 +117,7 @@ class OutcomeCoordinator(Component):
         """Start a lookup. `ready`: whether the local copy counts for reads."""
         state = self._state
         failure = state.refusal(request.table, request.key, request.sort_key, 0)
-        failure = failure or wrong_operation(state, request, now.wall_ms)
+        failure = failure or check_operation_id(state, request, now.wall_ms)
         failure = failure or state.gate.enter(source)
         self._now_ms = now.monotonic_ms
         if failure is not None:
@@ -239,10 +239,10 @@ class OutcomeCoordinator(Component):
             record, _ = read.merged(table.conflict_rule, state.window)
         except CorruptData:
             return self._close(id, UNKNOWN)
-        status = fate(record, resolve_operation(record, operation))
-        if status == VOID and read.reached and lookup.may_fence:
+        status = operation_state(record, resolve_operation(record, operation))
+        if status == FENCED and read.reached and lookup.may_fence:
             return self._replicate(id, lookup, record, NOT_APPLIED, len(lookup.owners))
-        if status not in (VOID, None):
+        if status not in (FENCED, None):
             needed = state.needed(lookup.partition, table, table.w)
             return self._replicate(id, lookup, record, APPLIED, needed)
         # While N is changing, an owner may not know the watermark of collected tombstones.
@@ -258,7 +258,7 @@ class OutcomeCoordinator(Component):
         above = record.history.vector.get(state.identity.actor, 0)
         dot = state.identity.next_dot(lookup.partition, above)
         forgotten_up_to = state.identity.forgotten_up_to(lookup.partition)
-        fence = voided(record, operation, dot.actor, dot.counter, state.window, forgotten_up_to)
+        fence = add_fence(record, operation, dot.actor, dot.counter, state.window, forgotten_up_to)
         return self._replicate(id, lookup, fence, NOT_APPLIED, len(lookup.owners))
 
     def _replicate(
@@ -298,8 +298,8 @@ class OutcomeCoordinator(Component):
             kept = decode_record(record)
         except CorruptData:
             return True
-        status = fate(kept, resolve_operation(kept, operation))
-        return status not in (None, VOID) or may_be_forgotten(kept, operation)
+        status = operation_state(kept, resolve_operation(kept, operation))
+        return status not in (None, FENCED) or may_be_forgotten(kept, operation)
 
     def _was_applied(self, lookup: _PendingLookup, record: bytes) -> bool:
         """Return whether an owner's merged record contradicts a `not applied` verdict."""
@@ -307,7 +307,7 @@ class OutcomeCoordinator(Component):
             held = decode_record(record)
         except CorruptData:
             return True  # An unreadable record may contain the write.
-        known = fate(held, resolve_operation(held, lookup.request.operation))
+        known = operation_state(held, resolve_operation(held, lookup.request.operation))
         return lookup.verdict == NOT_APPLIED and known in (0, OVERWRITTEN)
 
     def _close(self, id: int, status: str) -> list[Decision]:

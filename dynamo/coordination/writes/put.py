@@ -16,7 +16,6 @@ of a dot whose gap the owners, including this node, could agree to close (decisi
 from typing import Final
 
 from dynamo.component import AllAgree, Component, Decision, NeedsRepair
-from dynamo.coordination.decisions import PUTS, RequestIds
 from dynamo.coordination.failures import (
     EPOCH_MISMATCH,
     NO_OWNER,
@@ -25,14 +24,15 @@ from dynamo.coordination.failures import (
     quorum_error_code,
 )
 from dynamo.coordination.peers import NOTICED_AFTER_MS, SILENT_AFTER_MS
+from dynamo.coordination.request_ids import PUTS, RequestIds
 from dynamo.coordination.state import TIMER_GRAIN_MS, CoordinatorState
 from dynamo.coordination.writes.fallbacks import Fallbacks
 from dynamo.coordination.writes.non_owner import HintStore, assign_non_owner_slots, is_old
 from dynamo.coordination.writes.record_builder import (
-    BEHIND,
+    STALE_FOR_REMOVAL,
     BuiltRecord,
-    composed,
-    refusal,
+    build_record,
+    check_put,
     report_future_stamp,
 )
 from dynamo.errors import Code, CorruptData, Failure
@@ -43,7 +43,7 @@ from dynamo.model.keys import partition_of_key, table_of_key
 from dynamo.model.types import Instant, ItemKey, NodeId
 from dynamo.ports import OTHER_BASE, UNSURE
 from dynamo.records.codec import decode_record
-from dynamo.records.record import NOTHING, VOID, Record, fate, resolve_operation
+from dynamo.records.record import EMPTY_RECORD, FENCED, Record, operation_state, resolve_operation
 from dynamo.util.timers import TimerWheel
 
 GAPS_MAX: Final = 2
@@ -78,14 +78,14 @@ class _PendingPut:
         request_id: int,
         needed: int,
         key: ItemKey,
-        composed: BuiltRecord,
+        build_record: BuiltRecord,
         now_ms: float,
         sloppy: bool,
     ) -> None:
         """`sloppy`: whether fallbacks may replace owners."""
         self.source, self.request_id, self.needed, self.key = source, request_id, needed, key
         self.sloppy = sloppy
-        self.composed, self.started_ms = composed, now_ms
+        self.composed, self.started_ms = build_record, now_ms
         self.pending: list[NodeId] = []
         self.causes: list[tuple[NodeId, str]] = []
         self.asked = self.acknowledged = 0
@@ -114,7 +114,7 @@ class PutCoordinator(Component):
 
     def begin(self, source: Source, request: Put, now: Instant) -> list[Decision]:
         """Start a client's write, or reject it without writing anything."""
-        failure = refusal(self._state, request, now.wall_ms)
+        failure = check_put(self._state, request, now.wall_ms)
         prepared = failure or self._prepare(source, request, now)
         if isinstance(prepared, Failure):
             if self._is_open(source, request.id):
@@ -123,7 +123,7 @@ class PutCoordinator(Component):
             self._state.count_refusal(prepared)
             unknown = prepared.unknown or self.is_applied_locally(request)
             answer = Send(source, failed(request.id, prepared._replace(unknown=unknown)))
-            if prepared.code is not Code.CORRUPT_DATA and prepared is not BEHIND:
+            if prepared.code is not Code.CORRUPT_DATA and prepared is not STALE_FOR_REMOVAL:
                 return [answer]
             _, key = self._state.place(request.table, request.key, request.sort_key)
             return [answer, NeedsRepair(key)]
@@ -232,7 +232,7 @@ class PutCoordinator(Component):
 
     def _local_record(self, key: ItemKey) -> Record:
         data = self._state.store.get(key)
-        return NOTHING if data is None else decode_record(data)
+        return EMPTY_RECORD if data is None else decode_record(data)
 
     def is_applied_locally(self, request: Put) -> bool:
         """Return whether the local record shows that another attempt of this write was applied."""
@@ -245,7 +245,10 @@ class PutCoordinator(Component):
             )
         except CorruptData:
             return False
-        return fate(record, resolve_operation(record, request.operation)) not in (None, VOID)
+        return operation_state(record, resolve_operation(record, request.operation)) not in (
+            None,
+            FENCED,
+        )
 
     def _is_open(self, source: Source, request_id: int) -> bool:
         """Return whether this request is in flight. Batch items are never duplicated."""
@@ -275,7 +278,7 @@ class PutCoordinator(Component):
             return Failure(Code.QUORUM_NOT_REACHED, "", needed, 0, candidates, causes)
         if (full := state.gate.enter(source)) is not None:
             return full
-        built = composed(state, request, partition, key, now.wall_ms)
+        built = build_record(state, request, partition, key, now.wall_ms)
         if isinstance(built, Failure):
             state.gate.leave(source)
             return built
@@ -308,10 +311,10 @@ class PutCoordinator(Component):
         record, error = hints.everything(key)
         if error:
             return no_owner._replace(message=f"{no_owner.message}; this node: {error}")
-        built = composed(state, request, partition, key, now.wall_ms, lambda _: record)
+        built = build_record(state, request, partition, key, now.wall_ms, lambda _: record)
         if isinstance(built, Failure):
             # A fallback cannot repair its copy, so the client should try another node.
-            lacking = built.code is Code.CORRUPT_DATA or built is BEHIND
+            lacking = built.code is Code.CORRUPT_DATA or built is STALE_FOR_REMOVAL
             return built._replace(code=Code.NOT_SERVING) if lacking else built
         if cause := hints.refuses(owners[0], key, len(built.data)):
             return no_owner._replace(message=f"{no_owner.message}; this node: {cause}")

@@ -9,21 +9,21 @@ from dynamo.coordination.state import CoordinatorState
 from dynamo.coordination.writes.documents import (
     ENTRIES_MAX,
     AboutToExpire,
-    Behind,
     DocumentExpiry,
-    changed,
+    StaleRecord,
+    apply_changes,
+    compute_expiry,
     count_entries,
     derive_operation_ids,
     document_writer_context,
-    life_of,
     may_count_twice,
 )
 from dynamo.coordination.writes.record_cache import CachedRecord
 from dynamo.crdt.changes import increments_counter
-from dynamo.crdt.entries import changes_of
+from dynamo.crdt.entries import decode_changes
 from dynamo.errors import Code, CorruptData, Failure, InvalidContext, InvalidRequest
 from dynamo.messages.kv import OutcomeRequest, Put
-from dynamo.messages.ttl import wrong_ttl
+from dynamo.messages.ttl import validate_ttl
 from dynamo.model.causal_history import Dot
 from dynamo.model.hlc import IMPLAUSIBLE_AHEAD_MS, LOGICAL_BITS, STAMP_AHEAD, stamp_ms
 from dynamo.model.keys import table_of_key
@@ -40,26 +40,26 @@ from dynamo.records.idempotency import is_keyed
 from dynamo.records.overwrite import decode_single_value
 from dynamo.records.patch import make_patch
 from dynamo.records.record import (
+    EMPTY_CONTEXT,
+    FENCED,
     OPERATION_BYTES,
-    UNSEEN,
-    VOID,
     CausalContext,
     Record,
     RetryWindow,
     Value,
-    fate,
-    forgotten,
+    apply_write,
     highest_stamp,
+    is_below_watermark,
+    mark_retried,
     operation_stamp,
+    operation_state,
+    reader_context,
     resolve_operation,
-    seen_by_reader,
-    seen_by_writer,
     siblings,
-    tried_again,
-    written,
+    writer_context,
 )
 from dynamo.records.restamping import newest_stamp, refuse_old_write
-from dynamo.util.tuples import made
+from dynamo.util.tuples import new_tuple
 
 COUNTER_MAX: Final = 1 << 62
 """A dot counter this high would take 2**30 restarts, so it must be forged."""
@@ -72,7 +72,7 @@ _INCREMENT_IN_DOUBT: Final = (
     "new operation id if it was not"
 )
 
-BEHIND: Final = Failure(
+STALE_FOR_REMOVAL: Final = Failure(
     Code.NOT_SERVING,
     "this node lacks writes that the removal's context covers; retry after it is repaired",
     retry_after_ms=30,
@@ -95,7 +95,7 @@ class BuiltRecord:
         """This node's newest dot counter if the write increments a counter, otherwise 0."""
 
 
-def refusal(scope: CoordinatorState, request: Put, wall_ms: int) -> Failure | None:
+def check_put(scope: CoordinatorState, request: Put, wall_ms: int) -> Failure | None:
     """Return why the put must be rejected before building its record, or None."""
     failure = scope.refusal(request.table, request.key, request.sort_key, request.w)
     if failure is not None:
@@ -105,9 +105,9 @@ def refusal(scope: CoordinatorState, request: Put, wall_ms: int) -> Failure | No
     if size > limit:
         return Failure(Code.VALUE_TOO_LARGE, f"the value has {size} bytes, at most {limit}")
     ttl_ms = request.ttl_ms
-    if ttl_ms and (failure := wrong_ttl(ttl_ms)) is not None:
+    if ttl_ms and (failure := validate_ttl(ttl_ms)) is not None:
         return failure
-    if (failure := wrong_operation(scope, request, wall_ms)) is not None:
+    if (failure := check_operation_id(scope, request, wall_ms)) is not None:
         return failure
     cause = scope.store.refusal()
     if cause == MEMORY_FULL or (cause is not None and request.payload is not None):
@@ -116,7 +116,7 @@ def refusal(scope: CoordinatorState, request: Put, wall_ms: int) -> Failure | No
     return None
 
 
-class Usual:
+class BatchPutLimits:
     """Limits looked up once per batch, so that ordinary puts can skip full validation."""
 
     __slots__ = ("_key_bytes", "_sort_key_bytes", "_stamp", "_value_bytes")
@@ -140,7 +140,7 @@ class Usual:
         )
 
 
-def wrong_operation(
+def check_operation_id(
     scope: CoordinatorState, request: Put | OutcomeRequest, wall_ms: int
 ) -> Failure | None:
     """Return why the operation id is unacceptable, or None.
@@ -205,7 +205,7 @@ def report_future_stamp(
         built.stamp = stamp
 
 
-def composed(
+def build_record(
     scope: CoordinatorState,
     request: Put,
     partition: PartitionId,
@@ -235,9 +235,9 @@ def composed(
     if request.retried and is_keyed(operation):
         operation = resolve_operation(record, operation)
         request = request._replace(operation=operation)
-    state = fate(record, operation)
+    state = operation_state(record, operation)
     base = b"" if data is None else data[:DIGEST_BYTES]
-    if state is None and not forgotten(record, operation):
+    if state is None and not is_below_watermark(record, operation):
         if table.conflict_rule == "lww" and _loses_to_future(
             scope, record, operation, seen, wall_ms
         ):
@@ -252,12 +252,12 @@ def composed(
         return after
     if data is None or state is None:
         return refuse_old_write("the operation is too old to deduplicate", newest_stamp(record))
-    if state == VOID:
+    if state == FENCED:
         problem = "the operation was reported as not applied; use a new operation id"
         return Failure(Code.WRITE_TOO_OLD, problem)
     if request.retried and operation not in record.retried:
         for each in _operation_ids(table, request):
-            record = tried_again(record, each, scope.window)
+            record = mark_retried(record, each, scope.window)
         data = encode_record(record)
     return _finish_record(scope, table, request, key, record, seen, data, base)
 
@@ -342,14 +342,16 @@ def _apply_put(
     identity = scope.identity
     _, _, _, _, _, _, _, _, payload, operation, _, _, retried, ttl_ms = request
     actor, counter = identity.next_dot(partition, record.history.vector.get(identity.actor, 0))
-    value = made(Value, (actor, counter, _value_stamp(operation, seen.stamp), operation, payload))
+    value = new_tuple(
+        Value, (actor, counter, _value_stamp(operation, seen.stamp), operation, payload)
+    )
     forgotten_up_to = identity.forgotten_up_to(partition, away=away)
     rule, window = table.conflict_rule, scope.window
     ttl_ms = ttl_ms or table.ttl_ms
     after: Record | Failure
     confirmed, increments = 0, False
     if rule == "crdt" and payload is not None:
-        expiry = life_of(wall_ms, scope.timing.skew_ms_max, ttl_ms)
+        expiry = compute_expiry(wall_ms, scope.timing.skew_ms_max, ttl_ms)
         new_dot = partial(identity.next_dot, partition)
         if increments := increments_counter(payload):
             confirmed = scope.confirmations.confirmed_up_to(key, record, Dot(actor, counter))
@@ -370,7 +372,7 @@ def _apply_put(
     else:
         # Each attempt uses its coordinator's clock; merging keeps the latest expiry.
         expires_ms = wall_ms + ttl_ms if ttl_ms > 0 and payload is not None else 0
-        after = written(
+        after = apply_write(
             record,
             seen,
             value,
@@ -412,10 +414,10 @@ def _apply_document_put(
 ) -> Record | Failure:
     """Apply the CRDT changes in `payload`, turning exceptions into failures."""
     try:
-        changes = changes_of(payload)
+        changes = decode_changes(payload)
         if may_count_twice(changes, retried and not is_keyed(value.operation)):
             return Failure(Code.WRITE_TOO_OLD, _INCREMENT_IN_DOUBT, unknown=True)
-        return changed(
+        return apply_changes(
             record,
             seen,
             changes,
@@ -429,8 +431,8 @@ def _apply_document_put(
         )
     except InvalidRequest as error:
         return Failure(Code.INVALID_REQUEST, str(error))
-    except Behind:
-        return BEHIND
+    except StaleRecord:
+        return STALE_FOR_REMOVAL
     except AboutToExpire as ending:
         message = f"the document is about to expire; retry in {ending.wait_ms} ms"
         return Failure(Code.NOT_SERVING, message, retry_after_ms=ending.wait_ms)
@@ -452,7 +454,7 @@ def _finish_record(
             record, scope.identity.actor, _operation_ids(table, request)
         )
     else:
-        after = seen_by_writer(record, seen, request.operation)
+        after = writer_context(record, seen, request.operation)
     context = encode_context(key, after)
     scope.recent.remember(key, CachedRecord(data, record, after, context))
     gaps = record.history.gaps
@@ -464,7 +466,7 @@ def _operation_ids(table: TableConfig, request: Put) -> tuple[OperationId, ...]:
     """Return the ids under which the write is stored, tolerating a malformed repeat."""
     if table.conflict_rule == "crdt" and request.payload is not None:
         try:
-            return derive_operation_ids(request.operation, changes_of(request.payload))
+            return derive_operation_ids(request.operation, decode_changes(request.payload))
         except InvalidRequest:
             pass
     return (request.operation,)
@@ -472,7 +474,7 @@ def _operation_ids(table: TableConfig, request: Put) -> tuple[OperationId, ...]:
 
 def _adds_value(table: TableConfig, request: Put, after: Record) -> bool:
     return request.payload is not None and any(
-        fate(after, operation) == 0 for operation in _operation_ids(table, request)
+        operation_state(after, operation) == 0 for operation in _operation_ids(table, request)
     )
 
 
@@ -500,8 +502,8 @@ def _is_forged(
 def _load_context(key: ItemKey, context: bytes | None, record: Record) -> CausalContext:
     """Decode the context. If it matches the record, share its history to skip later unions."""
     if not context:
-        return UNSEEN
-    complete = seen_by_reader(record)
+        return EMPTY_CONTEXT
+    complete = reader_context(record)
     if context == encode_context(key, complete):
         return complete
     return decode_context(key, context)

@@ -11,9 +11,9 @@ from typing import Final
 from dynamo.model.types import ItemKey
 from dynamo.records.record import CausalContext, Record
 
-RECENT_MAX: Final = 8192
+CACHED_RECORDS_MAX: Final = 8192
 """Cache entries, evicted oldest first. Raising it: more memory, up to 10 KiB each."""
-RECENT_RECORD_BYTES_MAX: Final = 4096
+CACHED_RECORD_BYTES_MAX: Final = 4096
 """Larger records are not cached, since decoding is a small share of their cost. A hot item's record
 has 1.5 KiB of operation ids in addition to its value."""
 
@@ -46,11 +46,11 @@ class RecordCache:
 
     def remember(self, key: ItemKey, entry: CachedRecord) -> None:
         """Cache the item's latest record, unless it is too large."""
-        if len(entry.data) > RECENT_RECORD_BYTES_MAX:
+        if len(entry.data) > CACHED_RECORD_BYTES_MAX:
             self._entries.pop(key, None)
             return
         self._entries[key] = entry
-        if len(self._entries) > RECENT_MAX:
+        if len(self._entries) > CACHED_RECORDS_MAX:
             self._entries.popitem(last=False)
 
     def __len__(self) -> int:

@@ -17,18 +17,18 @@ from math import inf
 from typing import Any
 
 from dynamo.component import Component, Decision, Handler
-from dynamo.coordination.decisions import EXPIRY, RequestIds
 from dynamo.coordination.failures import TIMED_OUT, UNREACHABLE, quorum_error_code
 from dynamo.coordination.reads.quorum_read import QuorumRead
+from dynamo.coordination.request_ids import EXPIRY, RequestIds
 from dynamo.coordination.state import TIMER_GRAIN_MS, CoordinatorState
 from dynamo.errors import Code, CorruptData, Failure
 from dynamo.messages.events import Broadcast, Send, Source
 from dynamo.messages.kv import REPLICA_GET, REPLICA_PUT, ReplicaGet, ReplicaPut, failed
-from dynamo.messages.ttl import TOUCH_RESPONSE, Touch, TouchResponse, wrong_touch
+from dynamo.messages.ttl import TOUCH_RESPONSE, Touch, TouchResponse, validate_touch_ttl
 from dynamo.model.types import Instant, ItemKey, NodeId, PartitionId
 from dynamo.ports import CORRUPT
 from dynamo.records.codec import DIGEST_BYTES, encode_record
-from dynamo.records.expiry import ending_together, extended, judged_at, living
+from dynamo.records.expiry import align_expiries, evaluation_time_ms, extend_expiries, live_values
 from dynamo.records.expiry_times import NEVER
 from dynamo.util.timers import TimerWheel
 
@@ -175,7 +175,7 @@ class TouchCoordinator(Component):
         failure = failure or state.refusal(request.table, request.key, request.sort_key, request.w)
         if failure is not None:
             return failure
-        wrong = wrong_touch(request.ttl_ms, state.tables[request.table].ttl_ms)
+        wrong = validate_touch_ttl(request.ttl_ms, state.tables[request.table].ttl_ms)
         return wrong or state.gate.enter(source)
 
     def _read_local(self, touch: _PendingTouch, partition: PartitionId) -> None:
@@ -209,15 +209,15 @@ class TouchCoordinator(Component):
         after_ms = cutoff_ms = wall_ms + state.timing.skew_ms_max
         if table.conflict_rule == "crdt":
             after_ms += state.timing.skew_ms_max  # An update this near expiry restarts the CRDT.
-            record = ending_together(record)
-            cutoff_ms = judged_at(record, after_ms)
-        alive = living(record, cutoff_ms)
+            record = align_expiries(record)
+            cutoff_ms = evaluation_time_ms(record, after_ms)
+        alive = live_values(record, cutoff_ms)
         if not alive:
             return self._close(id, found=False, now_ms=now_ms)
         first_end = min(record.expiries.get(value.operation, NEVER) for value in alive)
         touch.ack_deadline_ms = now_ms + first_end - after_ms
         ttl_ms = request.ttl_ms or table.ttl_ms
-        later = extended(record, cutoff_ms, wall_ms + ttl_ms if ttl_ms > 0 else NEVER)
+        later = extend_expiries(record, cutoff_ms, wall_ms + ttl_ms if ttl_ms > 0 else NEVER)
         to = [node for node in touch.owners if node in state.peers.up or node == state.me]
         if len(to) < touch.needed:
             return self._fail(id, Code.QUORUM_NOT_REACHED, now_ms)

@@ -21,13 +21,13 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from typing import Any, Literal, NamedTuple, TypeAlias
 
 from dynamo.membership.reconfiguration.paxos import Voter
-from dynamo.membership.topology import Topology, final, forced
+from dynamo.membership.topology import Topology, finish_change, force_epoch
 from dynamo.model.types import NodeId, PartitionId
 from dynamo.ring.joint import leaving
 
 Phase: TypeAlias = Literal["holding", "copying", "ready"]
 
-LEAVER_PATIENCE_MS = 30_000.0
+LEAVER_TIMEOUT_MS = 30_000.0
 """How long to wait for a disconnected leaving member that has hints. Raising it lets a dead node
 block the change longer; lowering it lets a mere restart cost writes one copy."""
 
@@ -43,7 +43,7 @@ class Quorum(NamedTuple):
         return min(self.r, self.w) if self.r + self.w > self.n else self.w
 
 
-class Report(NamedTuple):
+class ProgressReport(NamedTuple):
     """A member's progress in a ring change or quorum transition."""
 
     epoch: int
@@ -71,7 +71,7 @@ class ForcedChange(NamedTuple):
     """A description of each possible data loss."""
 
 
-class Change:
+class RingChange:
     """The progress of one joint epoch."""
 
     __slots__ = ("_absent_ms", "_leaving", "_moving", "_quorums", "_reports", "topology")
@@ -80,7 +80,7 @@ class Change:
         assert topology.is_joint, "no change is under way"
         self.topology = topology
         self._quorums = tuple(sorted(set(quorums)))
-        self._reports: dict[NodeId, Report] = {}
+        self._reports: dict[NodeId, ProgressReport] = {}
         self._absent_ms: dict[NodeId, float] = {}
         self._leaving = leaving(topology.ring, topology.target)
         self._moving = tuple(
@@ -89,7 +89,7 @@ class Change:
             if any(True for _ in self._owner_changes(partition))
         )
 
-    def heard(self, node: NodeId, report: Report) -> None:
+    def heard(self, node: NodeId, report: ProgressReport) -> None:
         """Record a member's report. Only reports for this epoch count as progress."""
         self._reports[node] = report
         self._absent_ms.pop(node, None)
@@ -97,7 +97,7 @@ class Change:
     def expire_absent_leavers(self, up: Collection[NodeId], now_ms: float) -> None:
         """Stop waiting for the hints of leaving members that have been unreachable too long."""
         for node in [node for node, _ in self._undelivered_hints() if node not in up]:
-            if now_ms - self._absent_ms.setdefault(node, now_ms) >= LEAVER_PATIENCE_MS:
+            if now_ms - self._absent_ms.setdefault(node, now_ms) >= LEAVER_TIMEOUT_MS:
                 self._reports[node] = self._reports[node]._replace(hints=0)
 
     def moving(self) -> tuple[PartitionId, ...]:
@@ -128,14 +128,14 @@ class Change:
     def finished(self) -> Topology:
         """Return the final topology. Requires `is_ready`."""
         assert self.is_ready(), "a change was finished before it was ready"
-        return final(self.topology, self.lives())
+        return finish_change(self.topology, self.lives())
 
     def forced(self, lost: frozenset[NodeId], proposer: Voter) -> ForcedChange:
         """Build the final topology without waiting, and remove the votes of the `lost` nodes.
 
         Members may disagree about the ring until all of them have adopted it.
         """
-        topology = forced(final(self.topology, self.lives()), lost, proposer)
+        topology = force_epoch(finish_change(self.topology, self.lives()), lost, proposer)
         return ForcedChange(topology, tuple(self._describe_losses(lost)))
 
     def lives(self) -> dict[NodeId, str]:

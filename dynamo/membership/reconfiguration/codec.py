@@ -28,7 +28,7 @@ def decode_message(step: int, fields: Any) -> PaxosMessage:
         raise InvalidRequest(f"malformed epoch message: {error}") from error
 
 
-def as_fields(message: PaxosMessage) -> tuple[int, tuple[Any, ...]]:
+def encode_message(message: PaxosMessage) -> tuple[int, tuple[Any, ...]]:
     return _NUMBERS[type(message)], _to_plain_tuples(message)
 
 

@@ -36,11 +36,11 @@ from dynamo.membership.reconfiguration.paxos import (
     Proposer,
     Voter,
 )
-from dynamo.membership.topology import Topology, is_valid_successor, sworn_in
+from dynamo.membership.topology import Topology, is_valid_successor, with_voter
 from dynamo.model.types import NodeId
 
-STATE = "epochs"
-"""Metadata name of the persisted `State`."""
+EPOCH_STATE = "epochs"
+"""Metadata name of the persisted `EpochState`."""
 ATTEMPT_MS = 200.0
 """Timeout of the first voter's first attempt. Raising it makes a lost message cost more time;
 lowering it makes proposers interrupt each other more."""
@@ -55,7 +55,7 @@ DOUBLINGS = 4
 Verdict: TypeAlias = Literal["won", "lost", "open", "busy"]
 
 
-class State(NamedTuple):
+class EpochState(NamedTuple):
     """The Paxos state that must survive a crash."""
 
     topology: Topology
@@ -73,25 +73,25 @@ class State(NamedTuple):
         return packed
 
     @staticmethod
-    def decoded(data: bytes) -> "State":
+    def decoded(data: bytes) -> "EpochState":
         """Decode bytes whose checksum the store has verified."""
         topology, founder, (promised, accepted, value) = msgpack.unpackb(data)
         acceptor = Acceptor(Ballot(*promised), Ballot(*accepted), value)
-        return State(Topology.decoded(topology), founder, acceptor)
+        return EpochState(Topology.decoded(topology), founder, acceptor)
 
 
-class Say(NamedTuple):
+class SendPaxos(NamedTuple):
     """Send a message to a node, possibly this one."""
 
     to: NodeId
     word: PaxosMessage
 
 
-class Keep(NamedTuple):
+class PersistState(NamedTuple):
     """Persist `state`, and only then send the messages in `then`."""
 
-    state: State
-    then: tuple[Say, ...]
+    state: EpochState
+    then: tuple[SendPaxos, ...]
 
 
 class Adopted(NamedTuple):
@@ -100,7 +100,7 @@ class Adopted(NamedTuple):
     topology: Topology
 
 
-class Told(NamedTuple):
+class ProposalResult(NamedTuple):
     """The outcome of a client's proposal."""
 
     ticket: int
@@ -110,7 +110,7 @@ class Told(NamedTuple):
     topology: Topology
 
 
-Decision: TypeAlias = Say | Keep | Adopted | Told
+EpochEffect: TypeAlias = SendPaxos | PersistState | Adopted | ProposalResult
 
 
 class _Proposal(NamedTuple):
@@ -121,13 +121,13 @@ class _Proposal(NamedTuple):
     retry_ms: float
 
 
-class Epochs:
+class EpochPaxos:
     """The current topology, the vote on the next one, and at most one local proposal."""
 
     def __init__(
         self,
         me: Voter,
-        state: State,
+        state: EpochState,
         may_follow: Callable[[Topology, Topology], bool] = is_valid_successor,
     ) -> None:
         """`may_follow(before, after)` checks that a topology is a valid successor."""
@@ -159,25 +159,25 @@ class Epochs:
 
     def propose(
         self, ticket: int, topology: Topology, until_ms: float, now_ms: float
-    ) -> list[Decision]:
-        """Propose the next epoch. A `Told` with this ticket reports the outcome."""
+    ) -> list[EpochEffect]:
+        """Propose the next epoch. A `ProposalResult` with this ticket reports the outcome."""
         if self._proposal is not None:
-            return [Told(ticket, "busy", self.topology)]
+            return [ProposalResult(ticket, "busy", self.topology)]
         if topology.epoch != self.topology.epoch + 1:
-            return [Told(ticket, "lost", self.topology)]
+            return [ProposalResult(ticket, "lost", self.topology)]
         self._proposal = _Proposal(ticket, topology.encoded(), until_ms, 0, now_ms)
         return self._attempt(now_ms)
 
-    def force(self, ticket: int, topology: Topology) -> list[Decision]:
+    def force(self, ticket: int, topology: Topology) -> list[EpochEffect]:
         """Adopt and announce a topology without consensus. Unsafe until all members have it."""
         effects = self._on_decided(Decided(topology.epoch, topology.encoded()))
-        return [*effects, Told(ticket, "won" if effects else "lost", self.topology)]
+        return [*effects, ProposalResult(ticket, "won" if effects else "lost", self.topology)]
 
     def current_decision(self) -> Decided:
         """Return the current epoch as a message for a lagging node."""
         return Decided(self.topology.epoch, self.topology.encoded())
 
-    def linked(self, node: NodeId) -> list[Decision]:
+    def linked(self, node: NodeId) -> list[EpochEffect]:
         """Announce the epoch on a new link. A non-voter also retries for its vote at once."""
         if not self._is_voter:
             self._recovery_ms = 0.0
@@ -185,7 +185,7 @@ class Epochs:
                 self._proposal = self._proposal._replace(retry_ms=0.0)
         return self._announce_epoch(node)
 
-    def handle(self, source: NodeId, message: PaxosMessage, now_ms: float) -> list[Decision]:
+    def handle(self, source: NodeId, message: PaxosMessage, now_ms: float) -> list[EpochEffect]:
         """Handle a Paxos message. Raises InvalidRequest if it carries an invalid topology."""
         match message:
             case Prepare() | Accept():
@@ -203,7 +203,7 @@ class Epochs:
                 return self._on_holds(source, message.epoch)
         assert_never(message)
 
-    def expire(self, now_ms: float) -> list[Decision]:
+    def expire(self, now_ms: float) -> list[EpochEffect]:
         """Retry or abandon the proposal, or start a recovery proposal."""
         proposal = self._proposal
         if proposal is None:
@@ -227,15 +227,15 @@ class Epochs:
         if self._proposer is not None:
             assert self._proposer.epoch == self.topology.epoch + 1, "a proposal is out of date"
 
-    def _propose_recovery(self, now_ms: float) -> list[Decision]:
+    def _propose_recovery(self, now_ms: float) -> list[EpochEffect]:
         """Propose the accepted value to force a decision; without one, propose this node's vote."""
         if not self.needs_recovery or now_ms < self._recovery_ms:
             return []
-        value = self._state.acceptor.value or sworn_in(self.topology, self._me).encoded()
+        value = self._state.acceptor.value or with_voter(self.topology, self._me).encoded()
         self._proposal = _Proposal(NO_TICKET, value, now_ms + RECOVERY_MS, 0, now_ms)
         return self._attempt(now_ms)
 
-    def _attempt(self, now_ms: float) -> list[Decision]:
+    def _attempt(self, now_ms: float) -> list[EpochEffect]:
         """Start phase 1. The ballot is persisted first, so a crash cannot lead to its reuse."""
         proposal, voters = self._proposal, self.topology.voters
         assert proposal is not None, "no proposal"
@@ -250,18 +250,20 @@ class Epochs:
         request = self._proposer.prepare()
         acceptor, _ = self._state.acceptor.prepare(request, self._state.lives(self._me))
         self._state = self._state._replace(acceptor=acceptor)
-        return [Keep(self._state, tuple(Say(voter.node, request) for voter in voters))]
+        return [
+            PersistState(self._state, tuple(SendPaxos(voter.node, request) for voter in voters))
+        ]
 
     def _on_request(
         self, source: NodeId, message: Prepare | Accept, now_ms: float
-    ) -> list[Decision]:
+    ) -> list[EpochEffect]:
         epoch = self.topology.epoch
         if message.epoch <= epoch:
-            return [Say(source, Decided(epoch, self.topology.encoded()))]
+            return [SendPaxos(source, Decided(epoch, self.topology.encoded()))]
         if message.epoch > epoch + 1:
             return self._announce_epoch(source)
         if isinstance(message, Accept) and not self._is_valid_successor(message):
-            return [Say(source, self.current_decision())]
+            return [SendPaxos(source, self.current_decision())]
         before = self._state.acceptor
         response: Promise | Accepted | BallotRejected
         if isinstance(message, Prepare):
@@ -271,31 +273,31 @@ class Epochs:
             self._recovery_ms = now_ms + RECOVERY_MS * (1 + self._rank())
         self._counter = max(self._counter, message.ballot.counter)
         self._state = self._state._replace(acceptor=acceptor)
-        effects: list[Decision] = []
+        effects: list[EpochEffect] = []
         if self._is_voter and Voter(*message.ballot[1:]) not in self.topology.voters:
             # A new incarnation may not know the current ring.
-            effects.append(Say(source, self.current_decision()))
+            effects.append(SendPaxos(source, self.current_decision()))
         if isinstance(response, BallotRejected):
-            return [*effects, Say(source, response)]
-        return [*effects, Keep(self._state, (Say(source, response),))]
+            return [*effects, SendPaxos(source, response)]
+        return [*effects, PersistState(self._state, (SendPaxos(source, response),))]
 
     def _is_valid_successor(self, message: Accept) -> bool:
         return self._may_follow(self.topology, Topology.decoded(message.value))
 
-    def _on_promise(self, message: Promise) -> list[Decision]:
+    def _on_promise(self, message: Promise) -> list[EpochEffect]:
         if self._proposer is None or message.epoch != self._proposer.epoch:
             return []
         request = self._proposer.promised(message)
         self.is_sure |= self._proposer.proves_undecided()
         return [] if request is None else self._send_to_voters(request)
 
-    def _on_accepted(self, message: Accepted) -> list[Decision]:
+    def _on_accepted(self, message: Accepted) -> list[EpochEffect]:
         if self._proposer is None or message.epoch != self._proposer.epoch:
             return []
         decided = self._proposer.accepted(message)
         return [] if decided is None else self._on_decided(decided)
 
-    def _on_decided(self, message: Decided) -> list[Decision]:
+    def _on_decided(self, message: Decided) -> list[EpochEffect]:
         """Adopt a newly decided epoch, and announce it once it is durable."""
         # A non-voter may have derived its epoch from a cluster.yml that was edited since.
         if message.epoch < (self.topology.epoch + 1 if self._is_voter else self.topology.epoch):
@@ -309,17 +311,17 @@ class Epochs:
             )
         before = self.topology
         was_sure = self.is_sure and self._is_member()
-        self._state = State(decided, self._state.founder, Acceptor())
+        self._state = EpochState(decided, self._state.founder, Acceptor())
         self._is_voter, self._recovery_ms = self.has_vote(), 0.0
         self.is_sure = was_sure or self._is_voter
         results = self._resolve_proposal(message)
         self._proposal = self._proposer = None
         others = dict.fromkeys((*before.members, *decided.members))
         others.pop(self._me.node, None)
-        announcements = tuple(Say(node, Holds(message.epoch)) for node in others)
-        return [Keep(self._state, announcements), Adopted(decided), *results]
+        announcements = tuple(SendPaxos(node, Holds(message.epoch)) for node in others)
+        return [PersistState(self._state, announcements), Adopted(decided), *results]
 
-    def _resolve_proposal(self, message: Decided) -> list[Decision]:
+    def _resolve_proposal(self, message: Decided) -> list[EpochEffect]:
         """Report how a decision settles the local proposal."""
         proposal, proposer = self._proposal, self._proposer
         if proposal is None or proposer is None:
@@ -329,23 +331,23 @@ class Epochs:
             verdict = "open"
         return self._report_result(proposal, verdict)
 
-    def _report_result(self, proposal: _Proposal, verdict: Verdict) -> list[Decision]:
-        result = Told(proposal.ticket, verdict, self.topology)
+    def _report_result(self, proposal: _Proposal, verdict: Verdict) -> list[EpochEffect]:
+        result = ProposalResult(proposal.ticket, verdict, self.topology)
         return [] if proposal.ticket == NO_TICKET else [result]
 
-    def _on_holds(self, source: NodeId, epoch: int) -> list[Decision]:
+    def _on_holds(self, source: NodeId, epoch: int) -> list[EpochEffect]:
         """Send a lagging peer the topology, or prompt a peer that is ahead to send its own."""
         mine = self.topology.epoch
         if epoch < mine:
-            return [Say(source, Decided(mine, self.topology.encoded()))]
+            return [SendPaxos(source, Decided(mine, self.topology.encoded()))]
         return self._announce_epoch(source) if epoch > mine else []
 
-    def _announce_epoch(self, node: NodeId) -> list[Decision]:
+    def _announce_epoch(self, node: NodeId) -> list[EpochEffect]:
         """Announce the epoch only once it is durable, because the barrier relies on it."""
-        return [Keep(self._state, (Say(node, Holds(self.topology.epoch)),))]
+        return [PersistState(self._state, (SendPaxos(node, Holds(self.topology.epoch)),))]
 
-    def _send_to_voters(self, message: PaxosMessage) -> list[Decision]:
-        return [Say(voter.node, message) for voter in self.topology.voters]
+    def _send_to_voters(self, message: PaxosMessage) -> list[EpochEffect]:
+        return [SendPaxos(voter.node, message) for voter in self.topology.voters]
 
     @property
     def is_voter(self) -> bool:
@@ -368,10 +370,10 @@ class Epochs:
         return names.index(self._me.node) if self._me.node in names else len(names)
 
 
-def stored_state(data: bytes | None, first: Topology, founder: bool) -> State:
+def load_epoch_state(data: bytes | None, first: Topology, founder: bool) -> EpochState:
     """Return the persisted state, or the state of the `first` epoch if there is none.
 
     After a disk loss the node has forgotten its promises: `founder` must be False, and `data` must
     not come from an earlier incarnation.
     """
-    return State(first, founder, Acceptor()) if data is None else State.decoded(data)
+    return EpochState(first, founder, Acceptor()) if data is None else EpochState.decoded(data)

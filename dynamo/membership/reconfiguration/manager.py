@@ -20,20 +20,20 @@ from typing import Any
 from dynamo.component import Component, Handler, OnDurable
 from dynamo.errors import Code, Failure, InvalidRequest, Unavailable
 from dynamo.limits import Limits
-from dynamo.membership.reconfiguration.change import Change, Quorum, Report
-from dynamo.membership.reconfiguration.codec import as_fields, decode_message
+from dynamo.membership.reconfiguration.change import ProgressReport, Quorum, RingChange
+from dynamo.membership.reconfiguration.codec import decode_message, encode_message
 from dynamo.membership.reconfiguration.epochs import (
+    EPOCH_STATE,
     NO_TICKET,
-    STATE,
     Adopted,
-    Decision,
-    Epochs,
-    Keep,
-    Say,
-    State,
-    Told,
+    EpochEffect,
+    EpochPaxos,
+    EpochState,
+    PersistState,
+    ProposalResult,
+    SendPaxos,
 )
-from dynamo.membership.reconfiguration.member_commands import wanted
+from dynamo.membership.reconfiguration.member_commands import plan_member_command
 from dynamo.membership.reconfiguration.paxos import Holds, PaxosMessage, Voter
 from dynamo.membership.reconfiguration.quorum_transition import QuorumTransition
 from dynamo.membership.reconfiguration.table_commands import TABLE_COMMANDS, plan_table_command
@@ -81,7 +81,7 @@ class ReconfigurationManager(Component):
     def __init__(
         self,
         me: Voter,
-        state: State,
+        state: EpochState,
         store: RecordStore,
         limits: Limits,
         addresses: Addresses,
@@ -89,7 +89,7 @@ class ReconfigurationManager(Component):
     ) -> None:
         """`addresses` are those in this node's own configuration."""
         self._me, self._store, self._limits = me, store, limits
-        self._epochs = Epochs(me, state)
+        self._epochs = EpochPaxos(me, state)
         self._configured = addresses
         self.announced: Addresses = {}
         """What members announced in their handshakes; it overrides the ring and cluster.yml."""
@@ -103,7 +103,7 @@ class ReconfigurationManager(Component):
         self._up: set[NodeId] = set()
         self._pending_commands: dict[int, tuple[Source, int]] = {}
         self._tickets = count(NO_TICKET + 1)
-        self._change: Change | None = None
+        self._change: RingChange | None = None
         self._transition: QuorumTransition | None = None
         self._start_tracking()
         self.is_sure = self._epochs.is_sure
@@ -118,7 +118,7 @@ class ReconfigurationManager(Component):
         """Returns whether anti-entropy has matched all co-owners since the given time."""
         self._hints_ended_ms: float | None = None
         self._in_sync = False
-        self.adopted: Keep | None = None
+        self.adopted: PersistState | None = None
         """A decided epoch that NodeCore has yet to persist and switch to."""
 
     @property
@@ -134,7 +134,7 @@ class ReconfigurationManager(Component):
         """Return whether requests from this source must be checked before they are served."""
         return self._barrier > 1 and self._announced_epochs.get(source, 1) < self._barrier
 
-    def asks_by_older(self, source: Source) -> bool:
+    def is_behind_barrier(self, source: Source) -> bool:
         """Return whether the source has not announced the barrier epoch."""
         return self._announced_epochs.get(source, 1) < self._barrier_epoch()
 
@@ -156,11 +156,11 @@ class ReconfigurationManager(Component):
         """Drop the state of a disconnected client."""
         self._announced_epochs.pop(source, None)
 
-    def told_of_epoch(self) -> EpochMessage:
+    def current_epoch_message(self) -> EpochMessage:
         """Return the current epoch as a message for a lagging peer."""
         return _encode(self._epochs.current_decision())
 
-    def keep(self, keep: Keep) -> list[Effect]:
+    def keep(self, keep: PersistState) -> list[Effect]:
         """Persist the Paxos state, then send its messages.
 
         An epoch that is already durable is announced at once, to be first on a new link.
@@ -169,7 +169,7 @@ class ReconfigurationManager(Component):
         if epoch <= self._durable_epoch and all(isinstance(send.word, Holds) for send in keep.then):
             return [_to_send(send) for send in keep.then]
         then = partial(self._on_persisted, epoch, keep.then)
-        self._store.put_meta(STATE, keep.state.encoded(), OnDurable(then))
+        self._store.put_meta(EPOCH_STATE, keep.state.encoded(), OnDurable(then))
         return []
 
     def handlers(self) -> dict[type[Any], Handler]:
@@ -229,19 +229,19 @@ class ReconfigurationManager(Component):
             epochs[source] = max(decoded.epoch, epochs.get(source, 0))
         return self._apply(effects)
 
-    def _apply(self, decisions: list[Decision]) -> list[Effect]:
+    def _apply(self, decisions: list[EpochEffect]) -> list[Effect]:
         """Carry out Paxos effects. An adopted epoch is left in `adopted` for NodeCore."""
         adopts = any(isinstance(decision, Adopted) for decision in decisions)
         effects: list[Effect] = []
         for decision in decisions:
-            if isinstance(decision, Say):
+            if isinstance(decision, SendPaxos):
                 effects.append(_to_send(decision))
-            elif isinstance(decision, Keep):
+            elif isinstance(decision, PersistState):
                 if adopts:
                     self.adopted = decision
                 else:
                     effects += self.keep(decision)
-            elif isinstance(decision, Told):
+            elif isinstance(decision, ProposalResult):
                 effects += self._reply(decision)
             else:
                 self._start_tracking()
@@ -268,7 +268,7 @@ class ReconfigurationManager(Component):
             node: epoch for node, epoch in epochs.items() if node not in members
         }
 
-    def _on_persisted(self, epoch: int, then: tuple[Say, ...], now_ms: float) -> list[Effect]:
+    def _on_persisted(self, epoch: int, then: tuple[SendPaxos, ...], now_ms: float) -> list[Effect]:
         self._durable_epoch = max(self._durable_epoch, epoch)
         return [_to_send(send) for send in then]
 
@@ -290,7 +290,7 @@ class ReconfigurationManager(Component):
         if topology.is_joint:
             tables = schema.in_force()
             quorums = [Quorum(t.n, t.r + t.extra, t.w + t.extra) for t in tables]
-            self._change = Change(topology, quorums)
+            self._change = RingChange(topology, quorums)
         elif schema.before:
             self._transition = QuorumTransition(topology)
 
@@ -301,7 +301,8 @@ class ReconfigurationManager(Component):
         self._report_ms = now_ms + REPORT_MS
         incarnation, lacking, hints = self._me.incarnation, self.lacking(), self.hints()
         tracker.heard(
-            self._me.node, Report(self._durable_epoch, incarnation, lacking, hints, self._in_sync)
+            self._me.node,
+            ProgressReport(self._durable_epoch, incarnation, lacking, hints, self._in_sync),
         )
         others = tuple(sorted(self._up & {*self.topology.members} - {self._me.node}))
         report = EpochReport(
@@ -343,7 +344,7 @@ class ReconfigurationManager(Component):
                 for partition in _unpack_partitions(packed)
             }
             _, epoch, incarnation, _, hints, in_sync = message
-            tracker.heard(source, Report(epoch, incarnation, lacking, hints, in_sync))
+            tracker.heard(source, ProgressReport(epoch, incarnation, lacking, hints, in_sync))
         return []
 
     def _finalize_if_ready(self, now_ms: float) -> list[Effect]:
@@ -401,13 +402,15 @@ class ReconfigurationManager(Component):
     def _plan_command(self, command: AdminRequest) -> Topology:
         """Return the topology to propose. Raises InvalidRequest or Unavailable."""
         if command.action not in TABLE_COMMANDS:
-            return wanted(command, self.topology, self._change, self.addresses(), self._me)
+            return plan_member_command(
+                command, self.topology, self._change, self.addresses(), self._me
+            )
         if not self.is_voter:
             reason = f"{self._me.node} has lost its disk and has no vote yet; try again"
             raise Failure(Code.NOT_SERVING, reason).error()
         return plan_table_command(command, self.topology, self._limits)
 
-    def _reply(self, result: Told) -> list[Effect]:
+    def _reply(self, result: ProposalResult) -> list[Effect]:
         pending = self._pending_commands.pop(result.ticket, None)
         if pending is None:
             return []
@@ -422,12 +425,12 @@ class ReconfigurationManager(Component):
         return [Send(source, AdminResponse(ADMIN_RESPONSE, id, result.verdict, epoch, text))]
 
 
-def _to_send(send: Say) -> Send:
+def _to_send(send: SendPaxos) -> Send:
     return Send(send.to, _encode(send.word))
 
 
 def _encode(message: PaxosMessage) -> EpochMessage:
-    return EpochMessage(EPOCH_MESSAGE, *as_fields(message))
+    return EpochMessage(EPOCH_MESSAGE, *encode_message(message))
 
 
 def _pack_partitions(lacking: dict[PartitionId, str]) -> tuple[tuple[str, bytes], ...]:

@@ -10,18 +10,24 @@ from typing import Any
 
 from dynamo.errors import InvalidRequest
 from dynamo.limits import ConfigError, check_name
-from dynamo.membership.reconfiguration.change import Change
+from dynamo.membership.reconfiguration.change import RingChange
 from dynamo.membership.reconfiguration.paxos import Voter
-from dynamo.membership.reconfiguration.plan import Change as Wish
 from dynamo.membership.reconfiguration.plan import (
     Join,
     Leave,
     Replace,
     Weight,
     describe_difference,
-    plan_of,
+    plan_change,
 )
-from dynamo.membership.topology import Topology, cancelled, forced, joint, retarget_change
+from dynamo.membership.reconfiguration.plan import MemberChange as Wish
+from dynamo.membership.topology import (
+    Topology,
+    begin_change,
+    cancel_change,
+    force_epoch,
+    retarget_change,
+)
 from dynamo.messages.membership import AdminRequest
 from dynamo.model.types import NodeId
 from dynamo.ring.ring import Member
@@ -29,10 +35,10 @@ from dynamo.ring.ring import Member
 Addresses = dict[NodeId, tuple[str, int]]
 
 
-def wanted(
+def plan_member_command(
     command: AdminRequest,
     topology: Topology,
-    change: Change | None,
+    change: RingChange | None,
     addresses: Addresses,
     proposer: Voter,
 ) -> Topology:
@@ -46,7 +52,7 @@ def wanted(
     if command.action == "cancel":
         if change is None:
             raise InvalidRequest("no change is under way")
-        return cancelled(topology, change.lives())
+        return cancel_change(topology, change.lives())
     requested, known = _parse_change(command), dict(addresses)
     if topology.is_joint and not isinstance(requested, Replace):
         raise InvalidRequest(f"a change is under way ({topology.change}); cancel it, or wait")
@@ -59,13 +65,13 @@ def wanted(
                     f"{node} already uses {address[0]}:{address[1]}; use another port"
                 )
     listed = tuple((node, *known[node]) for node in sorted(known))
-    target = plan_of(requested, topology.ring, topology.target).target
-    build = retarget_change if topology.is_joint else joint
+    target = plan_change(requested, topology.ring, topology.target).target
+    build = retarget_change if topology.is_joint else begin_change
     return build(topology, target, describe_difference(topology.ring, target), listed)
 
 
 def _plan_forced(
-    lost: frozenset[NodeId], topology: Topology, change: Change | None, proposer: Voter
+    lost: frozenset[NodeId], topology: Topology, change: RingChange | None, proposer: Voter
 ) -> Topology:
     """Force the current change to end or, without one, remove the lost voters."""
     voters = [voter.node for voter in topology.voters]
@@ -75,7 +81,7 @@ def _plan_forced(
         return change.forced(lost, proposer).topology
     if not lost:
         raise InvalidRequest("no change is under way; name the members whose votes are lost")
-    return forced(topology, lost, proposer)
+    return force_epoch(topology, lost, proposer)
 
 
 def _parse_change(command: AdminRequest) -> Wish:

@@ -40,7 +40,7 @@ class Weight(NamedTuple):
     weight: float
 
 
-Change: TypeAlias = Join | Leave | Replace | Weight
+MemberChange: TypeAlias = Join | Leave | Replace | Weight
 
 
 class PartitionMove(NamedTuple):
@@ -64,7 +64,7 @@ class PartitionMove(NamedTuple):
 class ChangePlan(NamedTuple):
     """A membership change and the moves that it causes."""
 
-    change: Change
+    change: MemberChange
     before: Ring
     target: Ring
     moves: tuple[PartitionMove, ...]
@@ -97,7 +97,7 @@ class ChangePlan(NamedTuple):
             yield f"  {node:<12}{counts}takes {takes.count(node)}, gives {gives.count(node)}"
 
 
-def plan_of(change: Change, ring: Ring, target: Ring | None = None) -> ChangePlan:
+def plan_change(change: MemberChange, ring: Ring, target: Ring | None = None) -> ChangePlan:
     """Plan a change to the current ring.
 
     `target` is the target of a change in progress: a Replace applies to its members, and moves are
@@ -134,7 +134,7 @@ def moves_between(before: Ring, after: Ring) -> tuple[PartitionMove, ...]:
     )
 
 
-def describe_change(change: Change) -> str:
+def describe_change(change: MemberChange) -> str:
     """Return a summary such as `leave n4`."""
     match change:
         case Join(member):
@@ -155,7 +155,7 @@ def describe_difference(ring: Ring, target: Ring) -> str:
     removed = [node for node in before if node not in after]
     added = [member for node, member in after.items() if node not in before]
     replacements = min(len(removed), len(added))
-    changes: list[Change] = [*map(Replace, removed[:replacements], added[:replacements])]
+    changes: list[MemberChange] = [*map(Replace, removed[:replacements], added[:replacements])]
     changes += [*map(Leave, removed[replacements:]), *map(Join, added[replacements:])]
     changes += [
         Weight(node, member.weight)
@@ -170,7 +170,7 @@ def _describe_member(member: Member) -> str:
     return f"{member.node} (host {member.host}{zone}, weight {member.weight:g})"
 
 
-def _members_after(change: Change, members: Sequence[Member]) -> list[Member]:
+def _members_after(change: MemberChange, members: Sequence[Member]) -> list[Member]:
     match change:
         case Join(member):
             return [*members, _require_new_name(member, members)]

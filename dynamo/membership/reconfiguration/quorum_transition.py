@@ -11,7 +11,7 @@ An unreachable member delays the switch. That is safe: the stricter quorums appl
 
 from collections.abc import Iterator
 
-from dynamo.membership.reconfiguration.change import Report
+from dynamo.membership.reconfiguration.change import ProgressReport
 from dynamo.membership.topology import Topology
 from dynamo.model.types import NodeId
 
@@ -24,11 +24,11 @@ class QuorumTransition:
     def __init__(self, topology: Topology) -> None:
         assert topology.schema.before, "no table is in transition"
         self.topology = topology
-        self._reports: dict[NodeId, Report] = {}
+        self._reports: dict[NodeId, ProgressReport] = {}
         self._hints_delivered: set[NodeId] = set()
         """Members that have reported zero hints at least once in this epoch."""
 
-    def heard(self, node: NodeId, report: Report) -> None:
+    def heard(self, node: NodeId, report: ProgressReport) -> None:
         """Record a member's report if it is for this epoch."""
         if report.epoch == self.topology.epoch:
             self._reports[node] = report

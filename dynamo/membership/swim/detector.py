@@ -27,7 +27,7 @@ from dynamo.membership.swim.member_state import (
     MemberStates,
     is_valid_state,
 )
-from dynamo.membership.swim.peer_health import PeerHealth, PeerView, Signs
+from dynamo.membership.swim.peer_health import PeerHealth, PeerSignals, PeerView
 from dynamo.messages.events import Send
 from dynamo.messages.gossip import (
     PROBE,
@@ -51,7 +51,7 @@ peer more often; lowering it sends fewer messages."""
 RELAYS = 3
 """Peers used for an indirect probe. Raising it gives fewer false suspicions on a lossy network;
 lowering it sends fewer messages."""
-ERRANDS_MAX = 256
+RELAYED_PROBES_MAX = 256
 """Outstanding probes on behalf of other nodes. At the limit the oldest is dropped."""
 FLAPS_TOLERATED = 2.5
 """Suspicions within about a minute before a peer counts as flapping. Raising it keeps routing to a
@@ -67,7 +67,7 @@ class FailureDetector:
         self,
         me: NodeId,
         states: MemberStates,
-        signals: Signs,
+        signals: PeerSignals,
         timing: Timing,
         rng: SeededRng,
         metrics: Metrics,
@@ -132,7 +132,7 @@ class FailureDetector:
         """Probe a target on behalf of a peer that cannot reach it."""
         if message.target not in self._linked or message.target == source:
             return []
-        if len(self._relayed) >= ERRANDS_MAX:
+        if len(self._relayed) >= RELAYED_PROBES_MAX:
             del self._relayed[next(iter(self._relayed))]
         id = self._next_id()
         self._relayed[id] = (source, message.id)
@@ -221,7 +221,7 @@ class FailureDetector:
         self._states.validate()
         words, silent, held = self._signals
         assert held <= self._peers.keys(), "a non-member is held"
-        assert len(self._relayed) <= ERRANDS_MAX, "too many relayed probes"
+        assert len(self._relayed) <= RELAYED_PROBES_MAX, "too many relayed probes"
         for node, peer in self._peers.items():
             assert peer.reached or peer.awaited_ms is not None, "suspected without a probe"
             if peer.status == LEFT:
@@ -324,7 +324,7 @@ class FailureDetector:
         if peer.reached or peer.status == DEAD:
             return
         others = [other for other in self.reachable() if other != node]
-        for other in self._rng.some_of(others, RELAYS):
+        for other in self._rng.sample(others, RELAYS):
             self._metrics.probes += 1
             effects.append(Send(other, ProbeFor(PROBE_FOR, self._next_id(), node)))
 

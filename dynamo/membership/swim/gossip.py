@@ -1,7 +1,7 @@
 """Push-pull gossip of member states and the ring epoch, with one random peer per interval.
 
 Each update is retransmitted about 3 x log2(n) times and reaches n members in O(log n) rounds
-(Demers et al. 1987; SWIM section 4.1). Updates that exceed `NEWS_BYTES_MAX` wait for the next
+(Demers et al. 1987; SWIM section 4.1). Updates that exceed `UPDATES_BYTES_MAX` wait for the next
 message. If the digests differ and no update is pending, messages carry all states round-robin, so
 nodes converge even after lost updates. Nodes that agree exchange about thirty bytes.
 """
@@ -15,7 +15,7 @@ from dynamo.messages.gossip import GOSSIP_PULL, GOSSIP_PUSH, GossipPull, GossipP
 from dynamo.model.types import NodeId
 from dynamo.util.rng import SeededRng
 
-NEWS_BYTES_MAX = 1024
+UPDATES_BYTES_MAX = 1024
 """Bytes of states per message: 13 with the longest names, about 60 with short ones. Raising it
 spreads bursts of updates faster; lowering it shrinks messages."""
 STATE_BYTES: Final = 14
@@ -115,7 +115,7 @@ class Gossip:
 
     def _select_updates(self, first: list[NodeId], known: set[NodeId]) -> tuple[Rumour, ...]:
         """Pick the peer's outdated states `first`, then updates: least sent, then newest."""
-        news, free_bytes = self._states.news, NEWS_BYTES_MAX
+        news, free_bytes = self._states.news, UPDATES_BYTES_MAX
         latest_first = list(reversed(news))
         fresh = sorted(latest_first, key=news.__getitem__)
         chosen: dict[NodeId, None] = {}

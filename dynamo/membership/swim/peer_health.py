@@ -12,7 +12,7 @@ FLAP_HALF_LIFE_MS = 60_000.0
 trusts the peer sooner."""
 
 
-class Signs(NamedTuple):
+class PeerSignals(NamedTuple):
     """Sets that both the detector and the coordinators read and update."""
 
     words: set[NodeId]

@@ -8,7 +8,7 @@ from dynamo.limits import Timing
 from dynamo.membership.swim.detector import FailureDetector
 from dynamo.membership.swim.gossip import Gossip
 from dynamo.membership.swim.member_state import ALIVE, MemberState, MemberStates, first_incarnation
-from dynamo.membership.swim.peer_health import PeerView, Signs
+from dynamo.membership.swim.peer_health import PeerSignals, PeerView
 from dynamo.messages.events import Effect, Send
 from dynamo.messages.gossip import (
     GossipPull,
@@ -36,7 +36,7 @@ class SwimService(Component):
         ring_epoch: int,
         start: int,
         seed: int,
-        signs: Signs,
+        signs: PeerSignals,
         timing: Timing,
         metrics: Metrics,
         clocks: ClockSkew | None = None,

@@ -28,9 +28,9 @@ from dynamo.messages.kv import REPLICA_PUT, ReplicaPage, ReplicaPut
 from dynamo.metrics import Metrics
 from dynamo.model.keys import partition_bounds
 from dynamo.model.types import Actor, ItemKey
-from dynamo.records.codec import decode_record, verified
+from dynamo.records.codec import decode_record, has_valid_digest
 from dynamo.records.fingerprint import fingerprint
-from dynamo.repair.anti_entropy.trees import TreeName, Trees
+from dynamo.repair.anti_entropy.trees import MerkleStore, TreeName
 from dynamo.repair.gc.stable_vectors import StableVectors, is_removed
 
 FEW_LEAVES = 64
@@ -77,7 +77,7 @@ TreeNode: TypeAlias = tuple[TreeName, int]
 class MerkleDiff(NamedTuple):
     """One comparison with one peer."""
 
-    trees: Trees
+    trees: MerkleStore
     settled: StableVectors
     absorb: Callable[[ItemKey, bytes], bool]
     """Merges a record locally and returns whether anything changed. Raises CorruptData."""
@@ -225,7 +225,7 @@ class MerkleDiff(NamedTuple):
         for key in requested:
             if (record := records.get(key)) is None:
                 continue
-            if not verified(record):
+            if not has_valid_digest(record):
                 raise CorruptData("record digest mismatch")
             self.metrics.exchange_bytes += len(record)
             try:

@@ -111,7 +111,7 @@ class AntiEntropy(Component):
         for peer in self._in_sync.co_owners():
             if peer in up:
                 self._due_ms.setdefault(peer, now_ms + self._follow_up_ms[peer])
-        if self._trees.ungrown() and now_ms >= self._build_ms:
+        if self._trees.unbuilt_count() and now_ms >= self._build_ms:
             self._trees.grow()
             self._build_ms = now_ms + self._pause_ms
             return []
@@ -133,7 +133,7 @@ class AntiEntropy(Component):
         return []
 
     def deadline(self) -> float | None:
-        deadlines = [self._build_ms] if self._trees.ungrown() else []
+        deadlines = [self._build_ms] if self._trees.unbuilt_count() else []
         if self._session is None:
             free_ms = self._responder.free_ms()
             if not deadlines:
@@ -146,7 +146,7 @@ class AntiEntropy(Component):
 
     def status(self, now_ms: float) -> dict[str, Any]:
         return {
-            "trees_growing": self._trees.ungrown(),
+            "trees_growing": self._trees.unbuilt_count(),
             "in_sync": self._in_sync.progress_since_request(),
             "in_sync_age_ms": round(self._in_sync.age_ms(now_ms)),
         }
@@ -187,7 +187,7 @@ class AntiEntropy(Component):
 
     def _begin(self, now_ms: float) -> list[Effect]:
         """Start the most overdue session, once all trees are built."""
-        if self._trees.ungrown() or self._responder.current_peer(now_ms) or not self._due_ms:
+        if self._trees.unbuilt_count() or self._responder.current_peer(now_ms) or not self._due_ms:
             return []
         peer = min(self._due_ms, key=lambda peer: (self._due_ms[peer], peer))
         names = [name for name in self._in_sync.names(peer) if name[0] in self._ready]

@@ -15,8 +15,8 @@ from dynamo.errors import CorruptData
 from dynamo.merkle.tree import HashTree, leaf_of
 from dynamo.model.keys import partition_bounds, partition_of_key, table_of_key
 from dynamo.model.types import ItemKey, NodeId, PartitionId
-from dynamo.ports import DAMAGED_KEYS_MAX, Changed, Pinned, RecordStore, Written
-from dynamo.records.codec import MARK_AT, MARK_BYTES, decode_record, mark_of
+from dynamo.ports import DAMAGED_KEYS_MAX, ChangeLogPage, KeyWrites, Pinned, RecordStore
+from dynamo.records.codec import MARK_AT, MARK_BYTES, compute_mark, decode_record
 from dynamo.records.fingerprint import fingerprint
 from dynamo.ring.ring import Ring
 
@@ -31,7 +31,7 @@ TreeName = tuple[PartitionId, int]
 _NO_KEY: Final = ItemKey(b"")
 
 
-class Trees:
+class MerkleStore:
     """A `RecordStore` that hashes every write."""
 
     def __init__(
@@ -105,10 +105,10 @@ class Trees:
     def pinned(self) -> Pinned:
         return self._store.pinned()
 
-    def changed(self, position: int, limit: int) -> Changed:
+    def changed(self, position: int, limit: int) -> ChangeLogPage:
         return self._store.changed(position, limit)
 
-    def written(self, key: ItemKey, position: int) -> Written:
+    def written(self, key: ItemKey, position: int) -> KeyWrites:
         return self._store.written(key, position)
 
     def compact(self) -> None:
@@ -146,7 +146,7 @@ class Trees:
         """Return the names of all local trees, built or not."""
         return self._trees.keys()
 
-    def ungrown(self) -> int:
+    def unbuilt_count(self) -> int:
         """Return the number of partitions still to scan."""
         return len(self._unbuilt)
 
@@ -205,7 +205,7 @@ class Trees:
                 fresh = HashTree()
                 for key, record in self._store.scan(*partition_bounds(partition), 1 << 30):
                     mark = record[MARK_AT : MARK_AT + MARK_BYTES]
-                    assert mark == mark_of(decode_record(record)), "wrong stored hash"
+                    assert mark == compute_mark(decode_record(record)), "wrong stored hash"
                     if self.copies.get(table_of_key(key)) == n:
                         fresh.change(leaf_of(key), 0, fingerprint(key, record))
                 assert fresh == tree, f"the tree of partition {partition}, N={n} is stale"

@@ -31,7 +31,7 @@ from dynamo.messages.snapshot import (
 )
 from dynamo.model.types import Actor, Instant, ItemKey, NodeId, PartitionId
 from dynamo.ports import Pinned
-from dynamo.repair.anti_entropy.trees import Trees
+from dynamo.repair.anti_entropy.trees import MerkleStore
 
 PAGE_ITEMS_MAX = 256
 """Records per page. Raising it saves requests; lowering it shortens event loop pauses."""
@@ -49,12 +49,12 @@ BEGINNING = "a snapshot begins"
 """Refusal cause for handoffs while the nodes are pinning their stores."""
 
 
-class Snapshots(Component):
+class SnapshotService(Component):
     kind = "snapshot"
 
     def __init__(
         self,
-        store: Trees,
+        store: MerkleStore,
         epoch: int,
         actor: Actor,
         ready: AbstractSet[PartitionId],
@@ -175,5 +175,5 @@ class Snapshots(Component):
     def _digests(self, source: Source, request: DigestsRequest, now: Instant) -> list[Effect]:
         trees = [(name, self._store.tree(name)) for name in sorted(self._store.names())]
         digests = tuple((*name, tree.hash(ROOT)) for name, tree in trees if tree is not None)
-        growing = self._store.ungrown()
+        growing = self._store.unbuilt_count()
         return [Send(source, DigestsResponse(DIGESTS_RESPONSE, request.id, digests, growing))]

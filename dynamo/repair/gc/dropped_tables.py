@@ -19,7 +19,7 @@ from dynamo.model.keys import (
 from dynamo.model.schema import Schema
 from dynamo.model.types import ItemKey, NodeId, PartitionId, TableId
 from dynamo.ports import MEMORY_FULL, RecordStore
-from dynamo.repair.handoff.hints import Hints
+from dynamo.repair.handoff.hints import HintStore
 
 ROWS_AT_ONCE = 32
 """Rows deleted per step. They must be read first and may be large."""
@@ -34,7 +34,9 @@ RETRY_MS = 1000.0
 class DroppedTableCleanup(Component):
     kind = "dropped tables"
 
-    def __init__(self, store: RecordStore, hints: Hints, schema: Schema, partitions: int) -> None:
+    def __init__(
+        self, store: RecordStore, hints: HintStore, schema: Schema, partitions: int
+    ) -> None:
         """`store` must be the wrapper that maintains the Merkle trees."""
         self._store, self._hints, self._schema = store, hints, schema
         self._key_ranges = [

@@ -55,15 +55,15 @@ class GapCompaction(Component):
         next_id: Callable[[], int],
         up: AbstractSet[NodeId],
         everything: Callable[[ItemKey], LocalCopies],
-        make_whole: Callable[[ItemKey, bytes], object],
+        close_gaps: Callable[[ItemKey, bytes], object],
     ) -> None:
         """`tag` is that of the ids from `next_id`. `up` is the live set of linked peers.
-        `everything` merges all local copies of an item. `make_whole` closes a record's gaps unless
+        `everything` merges all local copies of an item. `close_gaps` closes a record's gaps unless
         it has changed."""
         self.tag = tag
         self._me, self._rings, self._tables = me, rings, tables
         self._next_id, self._up = next_id, up
-        self._everything, self._close_gaps = everything, make_whole
+        self._everything, self._close_gaps = everything, close_gaps
         self._open: dict[int, _GapCheck] = {}
 
     def begin(self, key: ItemKey, record: bytes) -> list[Broadcast]:

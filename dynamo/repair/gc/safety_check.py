@@ -23,9 +23,9 @@ from dynamo.messages.anti_entropy import (
 from dynamo.messages.events import Send
 from dynamo.model.keys import table_bounds
 from dynamo.model.types import Actor, NodeId, PartitionId, TableId
-from dynamo.repair.anti_entropy.trees import TreeName, Trees
+from dynamo.repair.anti_entropy.trees import MerkleStore, TreeName
 from dynamo.repair.gc.stable_vectors import ALL_DOTS, SeenVector
-from dynamo.repair.handoff.hints import Hints
+from dynamo.repair.handoff.hints import HintStore
 from dynamo.repair.state import Writer
 from dynamo.ring.joint import Rings
 
@@ -40,8 +40,8 @@ class GcSafetyCheck:
         self,
         me: Writer,
         rings: Rings,
-        trees: Trees,
-        hints: Hints,
+        trees: MerkleStore,
+        hints: HintStore,
         tables: Mapping[TableId, TableConfig],
     ) -> None:
         self._me, self._rings, self._trees, self._hints = me, rings, trees, hints

@@ -31,7 +31,7 @@ from dynamo.model.causal_history import History
 from dynamo.model.keys import partition_of_key, table_of_key
 from dynamo.model.types import Actor, ItemKey, NodeId, PartitionId, TableId
 from dynamo.ports import RecordStore
-from dynamo.records.record import OVERWRITTEN, Record, operation_stamp, reduced
+from dynamo.records.record import OVERWRITTEN, Record, operation_stamp, restrict_record
 from dynamo.repair.anti_entropy.trees import TreeName
 
 SeenVector: TypeAlias = Mapping[Actor, int]
@@ -124,7 +124,7 @@ class StableVectors:
     def take(self, name: TreeName, more: SeenVector) -> None:
         """Add dots to the local seen vector."""
         state = self._partitions[name]
-        seen = joined(state.seen, more)
+        seen = merge_vectors(state.seen, more)
         if seen != state.seen:
             state.seen = seen
             self._persist(name, state)
@@ -195,7 +195,7 @@ class StableVectors:
             **record.operations,
             **{op: overwritten[op] for op in overwritten if op not in kept},
         }
-        return reduced(record, values, operations)
+        return restrict_record(record, values, operations)
 
     def _name(self, key: ItemKey) -> TreeName:
         return partition_of_key(key), self._copies.get(table_of_key(key), 0)
@@ -261,7 +261,7 @@ def is_removed(seen: SeenVector, record: Record) -> bool:
     return not live and bool(seen) and covers(seen, record.history)
 
 
-def joined(one: SeenVector, other: SeenVector) -> SeenVector:
+def merge_vectors(one: SeenVector, other: SeenVector) -> SeenVector:
     """Return the pointwise maximum; `one` itself if it is unchanged."""
     more = {actor: at for actor, at in other.items() if at > one.get(actor, 0)}
     return {**one, **more} if more else one

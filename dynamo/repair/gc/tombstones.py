@@ -22,9 +22,9 @@ from dynamo.messages.anti_entropy import (
     CLAIMS_AT_ONCE_MAX,
     STABLE_VECTOR_REQUEST,
     STABLE_VECTOR_RESPONSE,
-    Claim,
     GcSafetyRequest,
     GcSafetyResponse,
+    StableVectorEntry,
     StableVectorRequest,
     StableVectorResponse,
 )
@@ -202,7 +202,7 @@ class TombstoneGc(Component):
                     )
         return effects
 
-    def _build_claim(self, name: TreeName) -> Claim:
+    def _build_claim(self, name: TreeName) -> StableVectorEntry:
         """Return a tree's root and vectors. A counter of 0 requests that writer's dots."""
         if not self._is_enabled():
             return (*name, self._root(name), {}, {})
@@ -247,7 +247,7 @@ class TombstoneGc(Component):
         self, source: NodeId, request: StableVectorRequest, now: Instant
     ) -> list[Decision]:
         """Respond with the local vectors, and merge the co-owner's where the roots match."""
-        answers: list[Claim] = []
+        answers: list[StableVectorEntry] = []
         for partition, n, root, taken, durable in request.claims:
             name = PartitionId(partition), n
             if not self._ttl_reaper.may_delete() or name not in self._in_sync.names(source):

@@ -21,10 +21,10 @@ from dynamo.model.keys import partition_of_key, table_of_key
 from dynamo.model.types import Actor, ItemKey, NodeId, PartitionId, TableId
 from dynamo.ports import MEMORY_FULL
 from dynamo.records.codec import DIGEST_BYTES, EXPIRING_FORMAT, decode_record, encode_record
-from dynamo.records.expiry import buried, ended, ending_together
+from dynamo.records.expiry import align_expiries, delete_expired, expired_operations
 from dynamo.records.record import RetryWindow, operation_id
 from dynamo.repair.anti_entropy.sync_status import SyncStatus
-from dynamo.repair.anti_entropy.trees import TreeName, Trees
+from dynamo.repair.anti_entropy.trees import MerkleStore, TreeName
 
 NO_REQUEST_ID = 0
 """Acknowledgements are ignored; anti-entropy repairs a lost delete."""
@@ -48,7 +48,7 @@ class DotIssuer(Protocol):
 class TtlReaper:
     def __init__(
         self,
-        trees: Trees,
+        trees: MerkleStore,
         in_sync: SyncStatus,
         issuer: DotIssuer,
         tables: Mapping[TableId, TableConfig],
@@ -66,7 +66,7 @@ class TtlReaper:
         self._mine = frozenset([name for name in trees.names() if self._is_responsible(name)])
         self._awaiting_match: set[TreeName] = set()
         """Trees with a value that expired after the owners last matched."""
-        self._alike_ms: dict[TreeName, int] = {}
+        self._matched_ms: dict[TreeName, int] = {}
         self._round_started_ms = 0
         self._effects: list[Effect] = []
 
@@ -79,7 +79,7 @@ class TtlReaper:
 
     def mark_matched(self, name: TreeName) -> None:
         """Record that all owners matched in this round."""
-        self._alike_ms[name] = self._round_started_ms
+        self._matched_ms[name] = self._round_started_ms
         self._awaiting_match.discard(name)
 
     def look(self, key: ItemKey, data: bytes, up: set[NodeId]) -> None:
@@ -98,22 +98,22 @@ class TtlReaper:
             return
         rule = self._tables[table_of_key(key)].conflict_rule
         if rule == "crdt":
-            record = ending_together(record)
-        if expired := ended(record, self._alike_ms.get(name, 0)):
+            record = align_expiries(record)
+        if expired := expired_operations(record, self._matched_ms.get(name, 0)):
             partition, issuer = partition_of_key(key), self._issuer
             dot = issuer.next_dot(partition, record.history.vector.get(issuer.actor, 0))
             stamp = self._over_ms() << LOGICAL_BITS
             operation = operation_id(stamp, NO_SESSION, dot.counter & 0xFFFFFFFF)
             forgotten = issuer.forgotten_up_to(partition)
             after = encode_record(
-                buried(record, expired, dot, operation, rule, self._window, forgotten)
+                delete_expired(record, expired, dot, operation, rule, self._window, forgotten)
             )
             self._trees.put(key, after, None)
             self._metrics.values_expired += len(expired)
             owners = tuple(node for node in self._in_sync.co_owners_of(name) if node in up)
             put = ReplicaPut(REPLICA_PUT, NO_REQUEST_ID, key, after, data[:DIGEST_BYTES])
             self._effects.append(Broadcast(owners, put))
-        elif ended(record, self._over_ms()):
+        elif expired_operations(record, self._over_ms()):
             self._awaiting_match.add(name)
 
     def take_effects(self) -> list[Effect]:

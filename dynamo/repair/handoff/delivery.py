@@ -16,7 +16,7 @@ from dynamo.component import Component, Handler
 from dynamo.messages.events import Effect, Send, Source
 from dynamo.messages.kv import REPLICA_PUT, HintPut, ReplicaPut
 from dynamo.model.types import Instant, ItemKey, NodeId
-from dynamo.repair.handoff.hints import Hint, Hints
+from dynamo.repair.handoff.hints import Hint, HintStore
 
 WINDOW_MIN, WINDOW_MAX = 4, 64
 """Hints in flight per owner. Raising them speeds up handoff at the expense of the owner's clients;
@@ -81,7 +81,7 @@ class _Delivery:
             self.cut_ms = now_ms
 
 
-class Handoff(Component):
+class HintDelivery(Component):
     """Runs one delivery per linked owner that has hints."""
 
     kind = "handoff"
@@ -89,7 +89,7 @@ class Handoff(Component):
 
     def __init__(
         self,
-        hints: Hints,
+        hints: HintStore,
         tag: int,
         next_id: Callable[[], int],
         up: AbstractSet[NodeId],
@@ -133,7 +133,7 @@ class Handoff(Component):
         for owner, delivery in list(self._deliveries.items()):
             if _has_timed_out(delivery, now_ms):
                 self._pause(delivery, now_ms)
-            effects += self._filled(owner, delivery, now_ms)
+            effects += self._fill_window(owner, delivery, now_ms)
         return effects
 
     def acknowledged(
@@ -146,7 +146,7 @@ class Handoff(Component):
             return []
         self._hints.delivered(sent.hint)
         delivery.adjust_window(sent.sent_ms, now_ms)
-        return self._filled(owner, delivery, now_ms)
+        return self._fill_window(owner, delivery, now_ms)
 
     def refused(self, node: NodeId, id: int, cause: str, now_ms: float) -> list[Effect]:
         """Shrink the window and restart after a pause."""
@@ -186,7 +186,7 @@ class Handoff(Component):
             in_flight = _bytes(sent.hint for sent in delivery.in_flight.values())
             assert delivery.bytes == in_flight, "wrong count of bytes in flight"
 
-    def _filled(self, owner: NodeId, delivery: _Delivery, now_ms: float) -> list[Effect]:
+    def _fill_window(self, owner: NodeId, delivery: _Delivery, now_ms: float) -> list[Effect]:
         """Send hints until the window is full or the pass ends."""
         effects: list[Effect] = []
         while now_ms >= delivery.resume_ms and delivery.may_send(self._share):

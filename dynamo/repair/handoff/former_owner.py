@@ -25,7 +25,7 @@ from dynamo.model.keys import partition_of_key, table_bounds
 from dynamo.model.types import ItemKey, NodeId, PartitionId, TableId
 from dynamo.ports import MEMORY_FULL
 from dynamo.records.codec import DIGEST_BYTES
-from dynamo.repair.anti_entropy.trees import Trees
+from dynamo.repair.anti_entropy.trees import MerkleStore
 from dynamo.repair.recovery.boot import FORGOT
 from dynamo.ring.joint import Rings
 
@@ -65,7 +65,7 @@ class FormerOwnerHandoff(Component):
         self,
         me: NodeId,
         rings: Rings,
-        trees: Trees,
+        trees: MerkleStore,
         tag: int,
         next_id: Callable[[], int],
         interval_ms: float,

@@ -33,7 +33,7 @@ from dynamo.metrics import Metrics
 from dynamo.model.keys import partition_bounds, partition_of_key, table_of_key
 from dynamo.model.types import ItemKey, NodeId, PartitionId, TableId
 from dynamo.ports import CORRUPT, DISK_FULL, NO_HINT, RecordStore
-from dynamo.records.codec import DIGEST_BYTES, decode_record, encode_record, verified
+from dynamo.records.codec import DIGEST_BYTES, decode_record, encode_record, has_valid_digest
 from dynamo.records.record import RetryWindow, merge
 from dynamo.repair.recovery.boot import FORGOT
 from dynamo.ring.joint import Rings, leaving
@@ -74,7 +74,7 @@ class HintUsage(NamedTuple):
 NO_USAGE = HintUsage(0, 0)
 
 
-class Hints:
+class HintStore:
     def __init__(
         self,
         me: NodeId,
@@ -122,7 +122,7 @@ class Hints:
     def keep(self, source: Source, message: HintPut, now_ms: float) -> list[Effect]:
         """Store a coordinator's hint, to be acknowledged when it is durable."""
         _, id, key, record, base, owner = message
-        if not verified(record):
+        if not has_valid_digest(record):
             return [Disconnect(source, "record digest mismatch")]
         if table_of_key(key) not in self._tables or owner not in self._members:
             return self._refuse(source, id, "unknown table or owner")

@@ -30,7 +30,7 @@ def start_number(epoch: int, wall_ms: int) -> int:
     return epoch << STARTED_BITS | wall_ms & (1 << STARTED_BITS) - 1
 
 
-class Lives(NamedTuple):
+class KnownBoots(NamedTuple):
     """One peer's latest boot and its replaced incarnations."""
 
     incarnation: str
@@ -38,7 +38,7 @@ class Lives(NamedTuple):
     """The highest `Boot.number` seen for this incarnation."""
     former: tuple[str, ...] = ()
 
-    def shows_old_copy(self, incarnation: str, number: int, history: tuple[int, ...] = ()) -> bool:
+    def is_rolled_back(self, incarnation: str, number: int, history: tuple[int, ...] = ()) -> bool:
         """Return whether this start is that of a rolled-back disk.
 
         `history` lists the disk's earlier starts. Only a conflicting entry is evidence. A missing
@@ -53,21 +53,21 @@ class Lives(NamedTuple):
             for each in history
         )
 
-    def after(self, incarnation: str, number: int) -> "Lives":
+    def after(self, incarnation: str, number: int) -> "KnownBoots":
         """Return the state after a valid boot."""
-        assert not self.shows_old_copy(incarnation, number), "rolled-back boot"
+        assert not self.is_rolled_back(incarnation, number), "rolled-back boot"
         if incarnation == self.incarnation:
             return self._replace(number=number)
-        return Lives(incarnation, number, (*self.former, self.incarnation)[-FORMER_MAX:])
+        return KnownBoots(incarnation, number, (*self.former, self.incarnation)[-FORMER_MAX:])
 
 
-def met(
-    known: Lives | None, incarnation: str, number: int, history: tuple[int, ...] = ()
-) -> Lives | None:
+def observe_boot(
+    known: KnownBoots | None, incarnation: str, number: int, history: tuple[int, ...] = ()
+) -> KnownBoots | None:
     """Return the updated state, or None if the boot reveals a rollback."""
     if known is None:
-        return Lives(incarnation, number)
-    if known.shows_old_copy(incarnation, number, history):
+        return KnownBoots(incarnation, number)
+    if known.is_rolled_back(incarnation, number, history):
         return None
     return known.after(incarnation, number)
 
@@ -76,13 +76,13 @@ def _boot_count(number: int) -> int:
     return number >> STARTED_BITS
 
 
-def encode_lives(by_peer: dict[str, Lives]) -> bytes:
+def encode_known_boots(by_peer: dict[str, KnownBoots]) -> bytes:
     packed: bytes = msgpack.packb({name: tuple(known) for name, known in by_peer.items()})
     return packed
 
 
-def decode_lives(value: bytes | None) -> dict[str, Lives]:
+def decode_known_boots(value: bytes | None) -> dict[str, KnownBoots]:
     if not value:
         return {}
     found = msgpack.unpackb(value, use_list=False)
-    return {name: Lives(*known) for name, known in found.items()}
+    return {name: KnownBoots(*known) for name, known in found.items()}

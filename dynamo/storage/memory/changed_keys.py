@@ -18,7 +18,7 @@ import msgpack
 
 from dynamo.model.keys import REGISTERS
 from dynamo.model.types import ItemKey
-from dynamo.ports import Changed, Written
+from dynamo.ports import ChangeLogPage, KeyWrites
 from dynamo.storage.memory.register_writes import RegisterWrites
 from dynamo.storage.wal.segment import Writes
 
@@ -62,13 +62,13 @@ class ChangedKeys:
         if len(self._fresh) >= FRESH_MAX or self._fresh_bytes > FRESH_BYTES_MAX:
             self._index_buffered()
 
-    def behind(self, position: int, durable: int, limit: int) -> Changed:
+    def behind(self, position: int, durable: int, limit: int) -> ChangeLogPage:
         """Return up to `limit` keys after a position, from groups up to `durable`."""
         self._index_buffered()
         number, offset = position >> PLACE_BITS, position & _OFFSET_MASK
         last = min(durable, self._first + len(self._ends) - 1)
         if not self._first <= number <= last + 1:
-            return Changed((), last + 1 << PLACE_BITS, 0, reaches=False)
+            return ChangeLogPage((), last + 1 << PLACE_BITS, 0, reaches=False)
         begin, end = self._end(number - 1) + offset, self._end(last)
         upto = min(begin + limit, end)
         keys: list[ItemKey] = self._keys[begin - self._evicted : upto - self._evicted]  # type: ignore[assignment]
@@ -77,14 +77,14 @@ class ChangedKeys:
             next_position = number << PLACE_BITS | upto - self._end(number - 1)
         else:
             next_position = last + 1 << PLACE_BITS
-        return Changed(tuple(keys), next_position, end - upto, reaches=True)
+        return ChangeLogPage(tuple(keys), next_position, end - upto, reaches=True)
 
-    def written(self, key: ItemKey, position: int, durable: int) -> Written:
+    def written(self, key: ItemKey, position: int, durable: int) -> KeyWrites:
         """Return a register's records after a position, from groups up to `durable`."""
         self._index_buffered()
         number, registers = max(1, position >> PLACE_BITS), self._registers
         reaches = registers.since <= number <= self._first + len(self._ends)
-        return Written(registers.behind(key, number, durable), reaches)
+        return KeyWrites(registers.behind(key, number, durable), reaches)
 
     def packed(self) -> bytes:
         """Serialize the newest entries for a checkpoint."""

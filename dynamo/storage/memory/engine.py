@@ -8,7 +8,7 @@ from itertools import islice
 from typing import Any
 
 from dynamo.model.types import ItemKey
-from dynamo.ports import COPIED, MEMORY_FULL, Changed, Written
+from dynamo.ports import COPIED, MEMORY_FULL, ChangeLogPage, KeyWrites
 from dynamo.storage.memory.changed_keys import ChangedKeys
 from dynamo.storage.memory.key_index import KeyIndex
 from dynamo.storage.memory.layers import PinnedLayers
@@ -105,10 +105,10 @@ class MemoryEngine:
             writes.put(key, record)
         return PinnedLayers((writes,), PinnedMemoryTable({}))
 
-    def changed(self, position: int, limit: int) -> Changed:
+    def changed(self, position: int, limit: int) -> ChangeLogPage:
         return self._changed.behind(position, self._number, limit)
 
-    def written(self, key: ItemKey, position: int) -> Written:
+    def written(self, key: ItemKey, position: int) -> KeyWrites:
         return self._changed.written(key, position, self._number)
 
     def refusal(self) -> str | None:

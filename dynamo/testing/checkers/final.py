@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterator
 
 from dynamo.model.types import ItemKey, NodeId
 from dynamo.records.codec import decode_record
-from dynamo.records.record import NOTHING, Record, may_be_forgotten
+from dynamo.records.record import EMPTY_RECORD, Record, may_be_forgotten
 from dynamo.testing.checkers.guarantees import alike, check_context, check_final, check_record
 from dynamo.testing.checkers.history import KeyHistory, Write
 from dynamo.testing.cluster.cluster import Cluster
@@ -132,7 +132,7 @@ class FinalChecks:
             process = self._cluster.machines[node].process
             assert process is not None, "every node is up"
             data = process.store.engine.get(item)
-            records[node] = NOTHING if data is None else decode_record(data)
+            records[node] = EMPTY_RECORD if data is None else decode_record(data)
         return records
 
     def _check_converged(self, history: KeyHistory, records: dict[NodeId, Record]) -> None:
@@ -174,4 +174,4 @@ def _wait_step(wait_ms: float) -> ClientStep:
 def _is_removed(one: Record, other: Record) -> bool:
     """Return whether the records differ only by a garbage-collected tombstone."""
     values = (*one.values, *other.values)
-    return NOTHING in (one, other) and all(value.payload is None for value in values)
+    return EMPTY_RECORD in (one, other) and all(value.payload is None for value in values)

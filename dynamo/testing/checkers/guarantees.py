@@ -24,15 +24,15 @@ from collections.abc import Iterable
 from functools import lru_cache
 
 from dynamo.model.types import ItemKey, OperationId
-from dynamo.records.codec import decode_record, encode_context, payloads_of
+from dynamo.records.codec import decode_record, encode_context, live_payloads
 from dynamo.records.record import (
+    FENCED,
     OVERWRITTEN,
-    VOID,
     Record,
-    fate,
-    forgotten,
+    is_below_watermark,
+    operation_state,
+    reader_context,
     resolve_operation,
-    seen_by_reader,
     supersedes,
 )
 from dynamo.testing.checkers.history import KeyHistory, Read, Write, found_changes, numbers
@@ -131,7 +131,7 @@ def check_gone(
 
 def check_record(history: KeyHistory, read: Read, record: Record, where: str) -> int:
     """Check a replica's final record as if a read had returned it."""
-    payloads = payloads_of(record, history.rule)
+    payloads = live_payloads(record, history.rule)
     stamp = max((value.stamp for value in record.values), default=0)
     return check_read(history, read, payloads, stamp, where)
 
@@ -159,7 +159,7 @@ def check_final(history: KeyHistory, found: int, record: Record | None = None) -
 
 def check_context(history: KeyHistory, record: Record) -> None:
     """Check that context size depends on incarnations and siblings, not on writes (P4)."""
-    context = encode_context(ItemKey(b""), seen_by_reader(record))
+    context = encode_context(ItemKey(b""), reader_context(record))
     if len(context) > HISTORY_BYTES_MAX + OPERATION_BYTES * len(record.values):
         raise Violation(f"the context of {history.name} has {len(context)} bytes")
 
@@ -167,7 +167,7 @@ def check_context(history: KeyHistory, record: Record) -> None:
 def _is_late_retry(record: Record, write: Write) -> bool:
     """Return whether the write was repeated and the record has forgotten its operation id."""
     is_repeated = write.duplicated or write.operation in record.retried
-    return is_repeated and forgotten(record, write.operation)
+    return is_repeated and is_below_watermark(record, write.operation)
 
 
 def _select_newer(history: KeyHistory, missing: int, found: int, stamp: int) -> int:
@@ -195,10 +195,10 @@ _decoded = lru_cache(maxsize=256)(decode_record)
 
 
 def _look_up_outcome(record: Record, operation: OperationId) -> int | None:
-    return fate(record, resolve_operation(record, operation))
+    return operation_state(record, resolve_operation(record, operation))
 
 
 def _knows(record: bytes, operation: OperationId) -> bool:
     decoded = _decoded(record)
     known = _look_up_outcome(decoded, operation)
-    return known in (0, OVERWRITTEN, VOID) or forgotten(decoded, operation)
+    return known in (0, OVERWRITTEN, FENCED) or is_below_watermark(decoded, operation)

@@ -13,10 +13,10 @@ from collections.abc import Iterable
 from typing import Literal, NamedTuple
 
 from dynamo.config import ConflictRule
-from dynamo.crdt.documents import plain
-from dynamo.crdt.entries import Entry, Kind, Removal, changes_of, packed_as_one
+from dynamo.crdt.documents import read_as_python
+from dynamo.crdt.entries import Entry, Kind, Removal, decode_changes, encode_changes
 from dynamo.model.types import OperationId
-from dynamo.records.codec import decode_shown
+from dynamo.records.codec import decode_document_value
 from dynamo.records.record import operation_stamp
 
 Status = Literal["open", "acknowledged", "not applied", "unknown"]
@@ -89,7 +89,7 @@ class Write:
     def __repr__(self) -> str:
         what = "delete" if self.payload is None else self.payload[:24].decode(errors="replace")
         if self.key.rule == "crdt" and self.payload is not None:
-            what = " and ".join(map(str, changes_of(self.payload)))
+            what = " and ".join(map(str, decode_changes(self.payload)))
         return f"<{self.key.name} #{self.number} {what} {self.status} {self.invoked_ms:.1f}>"
 
 
@@ -213,7 +213,7 @@ def found_changes(payloads: Iterable[bytes]) -> list[bytes]:
     A partly applied compound change yields a payload that matches no write.
     """
     found: list[list[Entry]] = []
-    document = plain(map(decode_shown, payloads), (), bytes) or {}
+    document = read_as_python(map(decode_document_value, payloads), (), bytes) or {}
     for name, value in document.items():
         if isinstance(value, set):
             found += [[Entry((name,), Kind.SET, element)] for element in sorted(value)]
@@ -223,7 +223,7 @@ def found_changes(payloads: Iterable[bytes]) -> list[bytes]:
         for bit in [1 << index for index in range(value.bit_length()) if value >> index & 1]:
             counts = [(name,), (TWIN + name,)] if other & bit else [(name,)]
             found.append([Entry(path, Kind.COUNTER, bit) for path in counts])
-    return list(map(packed_as_one, found))
+    return list(map(encode_changes, found))
 
 
 TWIN = "twin "
@@ -233,7 +233,7 @@ TWIN = "twin "
 def _parse_effect(rule: ConflictRule, payload: bytes | None) -> tuple[bytes | None, bool]:
     if payload is None or rule != "crdt":
         return payload, payload is None
-    changes = changes_of(payload)
+    changes = decode_changes(payload)
     added = [change for change in changes if isinstance(change, Entry)]
     removes = any(isinstance(change, Removal) for change in changes)
-    return (packed_as_one(added) if added else None), removes
+    return (encode_changes(added) if added else None), removes

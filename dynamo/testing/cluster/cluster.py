@@ -5,7 +5,7 @@ from random import Random
 
 from dynamo.config import ClusterConfig, TableConfig
 from dynamo.kernel.node_core import build_initial_topology
-from dynamo.membership.reconfiguration.epochs import STATE, State
+from dynamo.membership.reconfiguration.epochs import EPOCH_STATE, EpochState
 from dynamo.membership.reconfiguration.paxos import Voter
 from dynamo.membership.topology import Topology
 from dynamo.model.keys import item_key, partition_of_key, table_of_key
@@ -129,12 +129,12 @@ class Machine:
         A disk that is being rebuilt, rolled back or corrupt is not intact.
         """
         disk = self.disk
-        state = disk.durable.get(STATE)
+        state = disk.durable.get(EPOCH_STATE)
         if IDENTITY not in disk.durable or disk.durable.get(MISSING) or state is None:
             return False
         if disk.is_rolled_back or disk.damaged:
             return False
-        known, voters = State.decoded(state), self.cluster.topology.voters
+        known, voters = EpochState.decoded(state), self.cluster.topology.voters
         me = Voter(self.name, decode_identity(disk.durable[IDENTITY])[0])
         votes = any(voter in voters for voter in known.lives(me))
         return votes and known.topology.epoch == self.cluster.topology.epoch

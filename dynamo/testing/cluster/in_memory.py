@@ -14,7 +14,7 @@ from dynamo.config import ClusterConfig, NodeConfig
 from dynamo.coordination.identity import Identity
 from dynamo.errors import Code
 from dynamo.kernel.node_core import NodeCore, build_initial_topology, load_membership
-from dynamo.membership.reconfiguration.epochs import STATE
+from dynamo.membership.reconfiguration.epochs import EPOCH_STATE
 from dynamo.membership.topology import Topology
 from dynamo.messages.events import (
     Broadcast,
@@ -108,8 +108,8 @@ class InMemoryCluster:
             config = replace(config, nodes=(*config.nodes, NodeConfig(name, address_of(name)[1])))
         membership = load_membership(store.get_meta, first or self.first, founder)
         if lost_state:
-            membership = membership.in_another_life()
-        store.put_meta(STATE, membership.state.encoded())
+            membership = membership.for_new_incarnation()
+        store.put_meta(EPOCH_STATE, membership.state.encoded())
         metrics = metrics or Metrics()
         self.stores[name] = store
         self.cores[name] = NodeCore(config, identity, store, metrics, membership, missing)

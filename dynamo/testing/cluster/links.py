@@ -16,7 +16,12 @@ from dynamo.kernel.node_core import NodeCore
 from dynamo.messages.events import ClientGone, Event, PeerDown, PeerUp, Source
 from dynamo.model.types import NodeId
 from dynamo.repair.recovery.boot import ROLLED_BACK, Boot
-from dynamo.repair.recovery.rollback_detection import Lives, decode_lives, encode_lives, met
+from dynamo.repair.recovery.rollback_detection import (
+    KnownBoots,
+    decode_known_boots,
+    encode_known_boots,
+    observe_boot,
+)
 from dynamo.testing.cluster.network import ACCEPTOR, DIALER, Connection, Endpoint, Messages, Network
 from dynamo.testing.cluster.store import Store
 from dynamo.testing.cluster.world import World
@@ -144,7 +149,7 @@ class Links:
             return
         known = self._load_peer_boots().get(name)
         start = peer_boot.incarnation, peer_boot.number, peer_boot.history
-        rolled_back = known is not None and known.shows_old_copy(*start)
+        rolled_back = known is not None and known.is_rolled_back(*start)
         answer = (HELLO, own_boot.incarnation, own_boot.number, own_boot.history, rolled_back)
         connection.send(ACCEPTOR, (answer,), reliable=True)
         self._open(connection, ACCEPTOR, name, start)
@@ -221,14 +226,14 @@ class Links:
     ) -> None:
         """Register a peer link in place of any older one, unless the peer was rolled back."""
         peer_boots = self._load_peer_boots()
-        known = met(peer_boots.get(name), *start)
+        known = observe_boot(peer_boots.get(name), *start)
         if known is None:
             if side == DIALER:
                 self._rolled_back_peers.add(name)
             connection.close(side, f"the disk of {name} was rolled back")
             return
         if known != peer_boots.get(name):
-            value = encode_lives({**peer_boots, name: known})
+            value = encode_known_boots({**peer_boots, name: known})
             self._owner.store.engine.put_meta(PEER_BOOTS, value)
         older = self._by_source.get(name)
         if older is not None:
@@ -248,5 +253,5 @@ class Links:
         self._by_source[source] = (connection, side)
         self._sources[connection] = source
 
-    def _load_peer_boots(self) -> dict[str, Lives]:
-        return decode_lives(self._owner.store.engine.get_meta(PEER_BOOTS))
+    def _load_peer_boots(self) -> dict[str, KnownBoots]:
+        return decode_known_boots(self._owner.store.engine.get_meta(PEER_BOOTS))

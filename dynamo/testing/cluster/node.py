@@ -22,7 +22,7 @@ from dynamo.kernel.node_core import (
     build_initial_topology,
     load_membership,
 )
-from dynamo.membership.reconfiguration.epochs import STATE
+from dynamo.membership.reconfiguration.epochs import EPOCH_STATE
 from dynamo.membership.topology import Topology
 from dynamo.messages.batch import BATCH_PUT, BatchResponse
 from dynamo.messages.events import (
@@ -166,8 +166,8 @@ class Process:
         partitions = ring.primaries_of(self.name, ring.n_max)
         self.boot = decided = boot(disk_state, partitions, bootstrap, self.clock.wall_ms())
         if lost:
-            membership = membership.in_another_life()
-        for name, value in {**decided.meta(), STATE: membership.state.encoded()}.items():
+            membership = membership.for_new_incarnation()
+        for name, value in {**decided.meta(), EPOCH_STATE: membership.state.encoded()}.items():
             engine.put_meta(name, value)
         self.store.write_through()
         self.disk.is_rolled_back &= not disk_state.rolled_back

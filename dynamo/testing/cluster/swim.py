@@ -11,7 +11,7 @@ from random import Random
 from typing import Any
 
 from dynamo.limits import PRESETS, Timing
-from dynamo.membership.swim.peer_health import Signs
+from dynamo.membership.swim.peer_health import PeerSignals
 from dynamo.membership.swim.service import SwimService
 from dynamo.messages.events import Send
 from dynamo.metrics import Metrics
@@ -24,7 +24,7 @@ RESEND_MS = 200.0
 class SwimNode:
     def __init__(self, name: NodeId, members: list[NodeId], timing: Timing, start: int) -> None:
         self.name = name
-        self.signs = Signs(set(), set(), set())
+        self.signs = PeerSignals(set(), set(), set())
         self.metrics = Metrics()
         self.up: set[NodeId] = set()
         seed = int.from_bytes(name.encode(), "big") << 20 | start << 12
@@ -35,7 +35,7 @@ class SwimNode:
         self.logged_states: dict[NodeId, str] = {}
 
 
-class Neighbourhood:
+class SwimCluster:
     """Fully connected SWIM nodes."""
 
     def __init__(

@@ -10,7 +10,7 @@ from random import Random
 from typing import Any
 
 from dynamo.model.types import Instant
-from dynamo.util.tuples import made
+from dynamo.util.tuples import new_tuple
 
 START_WALL_MS = 1_700_000_000_000
 
@@ -70,4 +70,4 @@ class WallClock:
     def instant(self) -> Instant:
         """Read the monotonic and wall clocks together."""
         now = self._world.now
-        return made(Instant, (now, START_WALL_MS + int(now * self.rate + self.offset_ms)))
+        return new_tuple(Instant, (now, START_WALL_MS + int(now * self.rate + self.offset_ms)))

@@ -16,7 +16,7 @@ from dynamo.model.keys import is_register_key, item_of_register, partition_of_ke
 from dynamo.model.types import ItemKey
 from dynamo.repair.handoff.hints import is_hint_key
 from dynamo.repair.recovery.boot import IDENTITY
-from dynamo.repair.recovery.rollback_detection import decode_lives, start_number
+from dynamo.repair.recovery.rollback_detection import decode_known_boots, start_number
 from dynamo.testing.cluster.cluster import Cluster, Machine
 from dynamo.testing.cluster.links import PEER_BOOTS
 from dynamo.testing.cluster.store import DISK_BYTES, Image
@@ -154,8 +154,8 @@ class DiskFaults:
         incarnation, epoch, _ = image.identity()
         start = start_number(epoch + 1, 0)
         for other in self._cluster.members():
-            known = decode_lives(other.disk.durable.get(PEER_BOOTS)).get(machine.name)
-            if other is machine or (known is not None and known.shows_old_copy(incarnation, start)):
+            known = decode_known_boots(other.disk.durable.get(PEER_BOOTS)).get(machine.name)
+            if other is machine or (known is not None and known.is_rolled_back(incarnation, start)):
                 continue
             return False
         return True

@@ -33,7 +33,7 @@ DEATH_MS = 1500.0
 Injector = NetworkFaults | MachineFaults | DiskFaults | MemberFaults | DeadNodes
 
 
-class Faults:
+class FaultScheduler:
     """Injects random or scripted faults until stopped, and counts them."""
 
     def __init__(

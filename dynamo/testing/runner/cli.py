@@ -10,7 +10,7 @@ import typer
 from dynamo.testing.runner.runs import RunSummary, run_seeds
 from dynamo.testing.runner.scenario import Scenario
 from dynamo.testing.runner.shrink import format_transcript, shrink
-from dynamo.testing.runner.swarm import describe_config, drawn
+from dynamo.testing.runner.swarm import describe_config, draw_config
 
 app = typer.Typer(add_completion=False, help=__doc__)
 
@@ -31,7 +31,7 @@ def simulate(
     if seed is not None and shortest:
         _print_shortest(seed)
     if seed is not None:
-        config = drawn(seed)
+        config = draw_config(seed)
         print(f"seed {seed}: {describe_config(config)}")
         summary.add(Scenario(seed, config, print if trace else None).run())
     else:
@@ -45,7 +45,7 @@ def simulate(
 
 
 def _print_shortest(seed: int) -> None:
-    shrunk = shrink(seed, drawn(seed))
+    shrunk = shrink(seed, draw_config(seed))
     if shrunk is None:
         return
     for line in format_transcript(seed, shrunk):

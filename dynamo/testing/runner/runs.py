@@ -8,7 +8,7 @@ from multiprocessing import get_context
 
 from dynamo.testing.faults.scheduler import KINDS
 from dynamo.testing.runner.scenario import RunResult, Scenario
-from dynamo.testing.runner.swarm import drawn
+from dynamo.testing.runner.swarm import draw_config
 
 RUNS_PER_GC = 8
 """Each finished run leaves about 20 MB of cyclic garbage."""
@@ -20,7 +20,7 @@ def run_seed(seed: int) -> RunResult:
     """Run one seed with the garbage collector off, which saves a sixth of the time."""
     gc.disable()
     try:
-        return Scenario(seed, drawn(seed)).run()
+        return Scenario(seed, draw_config(seed)).run()
     finally:
         gc.enable()
         if next(_runs) % RUNS_PER_GC == 0:

@@ -23,7 +23,7 @@ from dynamo.testing.checkers.history import KeyHistory
 from dynamo.testing.cluster.cluster import Cluster
 from dynamo.testing.cluster.store import OPTIONS, Violation
 from dynamo.testing.cluster.world import Trace, World
-from dynamo.testing.faults.scheduler import GAP_MS, KINDS, Faults
+from dynamo.testing.faults.scheduler import GAP_MS, KINDS, FaultScheduler
 from dynamo.testing.faults.schema import SchemaChanges, has_dropped_records
 from dynamo.testing.runner.script import Script
 from dynamo.testing.workloads import documents
@@ -149,7 +149,7 @@ class Scenario:
         self.world = World(seed, trace)
         rng = self.world.rng("shape")
         nodes = config.nodes or rng.choice((3, 3, 4, 5))
-        cluster_config = config_of(config, nodes + config.spares)
+        cluster_config = build_cluster_config(config, nodes + config.spares)
         self.cluster = Cluster(self.world, cluster_config, self, config.options, config.spares)
         self.counts: Counter[str] = Counter()
         self.histories = [
@@ -209,7 +209,7 @@ class Scenario:
         )
         unwatched = config.tables[1:] if config.watchers else config.tables
         self.replays = Replays(self.cluster, unwatched, self.counts)
-        self.faults = Faults(
+        self.faults = FaultScheduler(
             self.cluster, config.tracks, config.kinds, config.gap_ms, config.deaths
         )
 
@@ -366,7 +366,7 @@ def _build_ttl_clients(
     return [*values, *crdts]
 
 
-def config_of(config: ScenarioConfig, nodes: int) -> ClusterConfig:
+def build_cluster_config(config: ScenarioConfig, nodes: int) -> ClusterConfig:
     """Build the cluster configuration for `nodes` machines, including spares."""
     members = tuple(
         NodeConfig(

@@ -18,9 +18,9 @@ from dynamo.testing.checkers.register_model import INITIAL_STATE, step
 from dynamo.testing.cluster.cluster import Cluster
 from dynamo.testing.cluster.store import Violation
 from dynamo.testing.cluster.world import Trace, World
-from dynamo.testing.faults.scheduler import Faults
-from dynamo.testing.runner.scenario import STEP_MS, ScenarioConfig, config_of
-from dynamo.testing.runner.swarm import drawn
+from dynamo.testing.faults.scheduler import FaultScheduler
+from dynamo.testing.runner.scenario import STEP_MS, ScenarioConfig, build_cluster_config
+from dynamo.testing.runner.swarm import draw_config
 from dynamo.testing.workloads.strong import ItemHistory, StrongClient
 from dynamo.testing.workloads.strong_watch import StrongWatcher
 
@@ -47,7 +47,7 @@ class StrongResult(NamedTuple):
 
 def draw_strong_config(seed: int) -> ScenarioConfig:
     """Draw a configuration with one strong table and `fsync` durability."""
-    config = drawn(seed, ScenarioConfig(tables=TABLES, keys=KEYS))
+    config = draw_config(seed, ScenarioConfig(tables=TABLES, keys=KEYS))
     options = config.options._replace(durability="fsync")
     return config._replace(options=options, watchers=WATCHERS)
 
@@ -60,7 +60,7 @@ class StrongScenario:
         self._config = config = config or draw_strong_config(seed)
         self._world = World(seed, trace)
         nodes = config.nodes or 3
-        cluster_config = config_of(config, nodes + config.spares)
+        cluster_config = build_cluster_config(config, nodes + config.spares)
         self._cluster = Cluster(self._world, cluster_config, self, config.options, config.spares)
         self.histories = [ItemHistory(LEDGER, b"k%d" % number) for number in range(config.keys)]
         self._counts: Counter[str] = Counter()
@@ -72,7 +72,7 @@ class StrongScenario:
             StrongWatcher(self._cluster, number, self.histories, self._counts)
             for number in range(config.watchers)
         ]
-        self._faults = Faults(self._cluster, config.tracks, config.kinds, config.gap_ms)
+        self._faults = FaultScheduler(self._cluster, config.tracks, config.kinds, config.gap_ms)
 
     def told(self, scope: CoordinatorState, request: Put | OutcomeRequest, applied: bool) -> None:
         raise Violation(f"{scope.me} responded to {request}, which no client sent")

@@ -24,7 +24,7 @@ ALL_KINDS_SHARE = 0.25
 KINDS_MIN = 4
 
 
-def drawn(seed: int, base: ScenarioConfig = DEFAULT) -> ScenarioConfig:
+def draw_config(seed: int, base: ScenarioConfig = DEFAULT) -> ScenarioConfig:
     """Draw the seed's configuration; non-default fields of `base` override it."""
     rng = Random(f"{seed} swarm")
     nodes = rng.choice((3, 3, 3, 4, 4, 6))

@@ -37,9 +37,9 @@ from dynamo.model.hlc import HybridClock
 from dynamo.model.keys import partition_of_key
 from dynamo.model.ranges import KeyRange
 from dynamo.model.types import ItemKey, NodeId, OperationId, TableId
-from dynamo.records.codec import encode_context, payloads_of
+from dynamo.records.codec import encode_context, live_payloads
 from dynamo.records.idempotency import is_keyed, keyed_operation
-from dynamo.records.record import RetryWindow, operation_id, seen_by_reader
+from dynamo.records.record import RetryWindow, operation_id, reader_context
 from dynamo.ring.joint import Rings
 from dynamo.testing.checkers.guarantees import check_read
 from dynamo.testing.checkers.history import Context, KeyHistory, Read, Write
@@ -322,8 +322,8 @@ class Client:
             record, behind = quorum.merged(history.rule, self._window)
             if behind:
                 self._calls.tell(self.rng.choice(behind), RepairRequest(REPAIR_REQUEST, key))
-            payloads = payloads_of(record, history.rule)
-            seen = seen_by_reader(record)
+            payloads = live_payloads(record, history.rule)
+            seen = reader_context(record)
             self.counts["replica get ok"] += 1
             then(self.verify_read(history, read, payloads, seen.stamp, encode_context(key, seen)))
 

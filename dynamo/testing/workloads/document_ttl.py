@@ -10,10 +10,10 @@ from typing import Any
 
 from dynamo.config import TableConfig
 from dynamo.crdt.documents import read
-from dynamo.crdt.entries import Entry, Kind, packed
+from dynamo.crdt.entries import Entry, Kind, encode_change
 from dynamo.messages.kv import GET, PUT, Get, Put
 from dynamo.model.types import TableId
-from dynamo.records.codec import decode_shown
+from dynamo.records.codec import decode_document_value
 from dynamo.testing.cluster.cluster import Cluster
 from dynamo.testing.cluster.store import Violation
 from dynamo.testing.workloads.ttl import OFFSET_MS, TTL_MS, TTL_SKEW_MS, TtlClient
@@ -68,7 +68,7 @@ class DocumentTtlClient(TtlClient):
             max(self._expiry_max_ms, self._latest_ms(began_ms)),
         )
         self._unanswered.add(number)
-        entry = packed(Entry((), Kind.SET, ELEMENT % number))
+        entry = encode_change(Entry((), Kind.SET, ELEMENT % number))
         written = None, entry, self._operation(), 0, True, False, ttl_ms
 
         def on_response(response: Any) -> None:
@@ -93,7 +93,9 @@ class DocumentTtlClient(TtlClient):
             if not self._record_response(response, "ttl get"):
                 self.next()
                 return
-            elements: set[bytes] = read(map(decode_shown, response.payloads), (), Kind.SET, bytes)
+            elements: set[bytes] = read(
+                map(decode_document_value, response.payloads), (), Kind.SET, bytes
+            )
             if elements:
                 if began_ms > self._expiry_max_ms or (
                     self._all_answered and began_ms > gone_ms + 2 * OFFSET_MS

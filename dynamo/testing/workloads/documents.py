@@ -12,7 +12,7 @@ from collections import Counter
 from collections.abc import Sequence
 
 from dynamo.config import TableConfig
-from dynamo.crdt.entries import Change, Entry, Kind, Removal, changes_of, packed_as_one
+from dynamo.crdt.entries import Change, Entry, Kind, Removal, decode_changes, encode_changes
 from dynamo.model.types import TableId
 from dynamo.testing.checkers.history import BLIND, TWIN, Context, KeyHistory, Write, numbers
 from dynamo.testing.cluster.cluster import Cluster
@@ -109,7 +109,7 @@ class DocumentWorkload:
         self, client: Client, history: KeyHistory, changes: Sequence[Change], context: Context
     ) -> None:
         client.write(
-            history, packed_as_one(changes), context, lambda _: self._schedule_next(client)
+            history, encode_changes(changes), context, lambda _: self._schedule_next(client)
         )
 
 
@@ -119,7 +119,7 @@ def _new_element(history: KeyHistory) -> Entry:
 
 def _element(write: Write) -> bytes | None:
     """Return the set element that a write added, if any."""
-    for change in changes_of(write.payload or b""):
+    for change in decode_changes(write.payload or b""):
         if isinstance(change, Entry) and isinstance(change.content, bytes):
             return change.content
     return None

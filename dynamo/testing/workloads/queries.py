@@ -8,7 +8,7 @@ from random import Random
 
 from dynamo.messages.query import QueryResponse
 from dynamo.model.keys import partition_of_key
-from dynamo.model.ranges import RangeScan, query_of
+from dynamo.model.ranges import RangeScan, build_query_range
 from dynamo.model.types import ItemKey, TableId
 from dynamo.testing.checkers.history import BLIND, Context, KeyHistory, Read
 from dynamo.testing.cluster.store import Violation
@@ -86,7 +86,7 @@ class _Query:
         self._reads: dict[ItemKey, tuple[KeyHistory, Read]] = {
             client.item(history): (history, history.begin_read(now)) for history in in_range
         }
-        self._scan = query_of(
+        self._scan = build_query_range(
             partition_of_key(client.item(histories[0])),
             TableId(histories[0].table),
             histories[0].key,

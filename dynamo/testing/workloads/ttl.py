@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from typing import Any
 
 from dynamo.config import TableConfig
-from dynamo.coordination.deadlines import OLD_MS
+from dynamo.coordination.deadlines import AGE_CHECK_MIN_MS
 from dynamo.messages.kv import FAILED, GET, PUT, Get, Put
 from dynamo.messages.ttl import TOUCH, Touch
 from dynamo.model.types import OperationId, TableId
@@ -193,7 +193,7 @@ class TtlClient(Client):
 
     def _latest_ms(self, began_ms: float) -> float:
         """Return the latest expiry that a request sent at `began_ms` can set."""
-        return began_ms + DEADLINE_MS + OLD_MS + self._ttl_ms + 2 * OFFSET_MS
+        return began_ms + DEADLINE_MS + AGE_CHECK_MIN_MS + self._ttl_ms + 2 * OFFSET_MS
 
     def _record_response(self, response: Any, kind: str) -> bool:
         failed = response in (LOST, UNREACHABLE) or response.kind == FAILED

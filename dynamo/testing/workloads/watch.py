@@ -12,7 +12,7 @@ from dynamo.errors import Code
 from dynamo.messages.stream import WatchResponse
 from dynamo.model.causal_history import EMPTY, History
 from dynamo.model.types import ItemKey, NodeId, TableId
-from dynamo.records.codec import opened_context
+from dynamo.records.codec import parse_context
 from dynamo.records.record import Record
 from dynamo.testing.checkers.history import Context, KeyHistory
 from dynamo.testing.cluster.store import Violation
@@ -74,7 +74,7 @@ class Watcher:
             return
         item = self._pending.popleft()
         if context.token:
-            self._delivered[item] = opened_context(context.token).history
+            self._delivered[item] = parse_context(context.token).history
         self._advance()
 
     def _on_page(self, response: WatchResponse | Code | None) -> None:

@@ -18,13 +18,13 @@ from dynamo.messages.batch import (
     BatchGet,
     BatchPut,
     BatchResponse,
-    WriteOfBatch,
-    runs_of,
+    BatchWriteFields,
+    split_into_messages,
 )
 from dynamo.messages.kv import GET, PUT, Get, GetResponse, Put, PutResponse, failed
 from dynamo.operations.scheduler import ASYNCIO
 from dynamo.operations.session_reads import catch_up_batch
-from dynamo.records.sessions import SessionReadCheck, first_r
+from dynamo.records.sessions import SessionReadCheck, choose_batch_r
 from dynamo_node.api.errors import to_error, to_failure
 from dynamo_node.api.operation_ids import WriteId
 from dynamo_node.api.service import (
@@ -86,12 +86,12 @@ class BatchService:
         checks = []
         if session is not None:
             checks = [SessionReadCheck(session, (table.id, *key), table, r) for key in keys]
-        r = encode_quorum("r", first_r(checks, r), table)
+        r = encode_quorum("r", choose_batch_r(checks, r), table)
         messages = [
             BatchGet(
                 BATCH_GET, 0, timeout_ms, 0, table.id, tuple(keys[start:end]), r, strict, repair
             )
-            for start, end in runs_of([0] * len(keys))
+            for start, end in split_into_messages([0] * len(keys))
         ]
         budget = ResponseBudget()
         results: list[StoredItem | DynamoError] = []
@@ -139,7 +139,9 @@ class BatchService:
         rows = tuple(_encode_write(writes[index], write_id) for index, write_id in ids.items())
         messages = [
             BatchPut(BATCH_PUT, 0, timeout_ms, 0, table.id, rows[start:end], w, options.strict)
-            for start, end in runs_of([len(writes[index].payload or b"") for index in ids])
+            for start, end in split_into_messages(
+                [len(writes[index].payload or b"") for index in ids]
+            )
         ]
         responses = await self._send_all(messages, left_ms)
         too_old: list[int] = []
@@ -222,7 +224,7 @@ def check_writes(writes: Sequence[tuple[Hashable, bytes | None]]) -> None:
         raise InvalidRequest("the batch writes an item twice; send one write per item")
 
 
-def _encode_write(write: ItemWrite, write_id: WriteId) -> WriteOfBatch:
+def _encode_write(write: ItemWrite, write_id: WriteId) -> BatchWriteFields:
     return (
         write.key,
         write.sort_key,

@@ -48,7 +48,7 @@ Success: TypeAlias = (
     | VersionsResponse
     | AdminResponse
 )
-Answer: TypeAlias = Success | Failed
+Response: TypeAlias = Success | Failed
 
 
 class NodeApi(Protocol):
@@ -56,7 +56,7 @@ class NodeApi(Protocol):
 
     config: ClusterConfig
 
-    async def call(self, message: Request, deadline_ms: int) -> Answer:
+    async def call(self, message: Request, deadline_ms: int) -> Response:
         """Return the node's response, which may be `Failed`. The node assigns the message id.
 
         `deadline_ms` is the caller's remaining time. If the call is cancelled, work that the node

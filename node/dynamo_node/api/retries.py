@@ -9,24 +9,24 @@ from collections.abc import Awaitable, Callable
 from itertools import count
 from typing import Any
 
-from dynamo.coordination.overload import Backoff, is_transient_overload
 from dynamo.errors import Code
-from dynamo.messages.batch import BatchPut, BatchResponse, WriteOfBatch
+from dynamo.messages.batch import BatchPut, BatchResponse, BatchWriteFields
 from dynamo.messages.kv import Failed, Put, failure_of
 from dynamo.messages.stream import Watch
 from dynamo.messages.strong import StrongPut
-from dynamo_node.api.node_api import Answer, Request
+from dynamo.operations.overload import Backoff, is_transient_overload
+from dynamo_node.api.node_api import Request, Response
 
 RETRY_MS = 20
 """The pause after a ring change."""
 
-SendRequest = Callable[[Request, int], Awaitable[Answer]]
+SendRequest = Callable[[Request, int], Awaitable[Response]]
 """(message, deadline_ms) -> the node's response."""
 
 _jitter_seeds = count()
 
 
-async def asked_through(send_once: SendRequest, message: Request, deadline_ms: int) -> Answer:
+async def send_with_retries(send_once: SendRequest, message: Request, deadline_ms: int) -> Response:
     """Return the node's response, retrying for up to `deadline_ms`."""
     retries = _Retries(send_once, deadline_ms)
     response = await retries.send(message)
@@ -44,7 +44,7 @@ class _Retries:
         self._until_s = self._now_s() + deadline_ms / 1000
         self._backoff = Backoff(next(_jitter_seeds))
 
-    async def send(self, message: Request) -> Answer:
+    async def send(self, message: Request) -> Response:
         """Send the message until it succeeds, fails permanently or runs out of time."""
         unknown = False
         while True:
@@ -95,6 +95,6 @@ def _is_overload(response: object) -> bool:
     return isinstance(response, Failed) and is_transient_overload(failure_of(response))
 
 
-def _mark_retry(write: WriteOfBatch, previous: Failed) -> WriteOfBatch:
+def _mark_retry(write: BatchWriteFields, previous: Failed) -> BatchWriteFields:
     key, sort_key, context, payload, operation, retried, ttl_ms = write
     return key, sort_key, context, payload, operation, retried or previous.unknown, ttl_ms

@@ -12,9 +12,9 @@ from dynamo_node.observability.metrics import (
     EngineState,
     LinkState,
     MemberState,
+    MetricSources,
     NodeState,
-    Sources,
-    registry_of,
+    build_registry,
 )
 from dynamo_node.runtime.node import Node
 
@@ -22,13 +22,13 @@ GRPC_GRACE_S = 5.0
 
 
 @asynccontextmanager
-async def open_edges(node: Node, me: NodeConfig) -> AsyncIterator[None]:
+async def run_servers(node: Node, me: NodeConfig) -> AsyncIterator[None]:
     """Run both servers within the context. Raises CannotStart if a port is in use."""
     gauges = NodeGauges(node, me)
-    sources = Sources(
+    sources = MetricSources(
         gauges.node, gauges.engine, gauges.links, gauges.members, lambda: node.journeys
     )
-    registry = registry_of(node.metrics, sources)
+    registry = build_registry(node.metrics, sources)
     budget = budget_of(node)
     async with AsyncExitStack() as stack:
         http = await start_metrics_http(

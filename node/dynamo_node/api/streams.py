@@ -16,7 +16,13 @@ from dynamo.messages.stream import WATCH, Watch, WatchResponse
 from dynamo.messages.strong import STRONG_GET, BallotFields, StrongGet, StrongResponse
 from dynamo.messages.versions import STRONG_VERSIONS, StrongVersions, VersionsResponse
 from dynamo.model.keys import parse_item_key
-from dynamo.model.ranges import KeyRange, RangeScan, encode_cursor, query_of, scan_of
+from dynamo.model.ranges import (
+    KeyRange,
+    RangeScan,
+    build_query_range,
+    build_scan_range,
+    encode_cursor,
+)
 from dynamo.model.types import ItemKey
 from dynamo.operations.changes import ChangeStream, PendingRead, read_history, read_latest
 from dynamo.operations.scheduler import ASYNCIO
@@ -64,7 +70,7 @@ class TableStream:
                 f"the key has {len(key)} bytes; use 1 to {config.limits.key_bytes_max}"
             )
         partition = partition_of(token_of(self.table.id, key), config.partitions)
-        return query_of(
+        return build_query_range(
             partition,
             self.table.id,
             key,
@@ -77,7 +83,7 @@ class TableStream:
 
     def plan_scan(self) -> RangeScan:
         """Return the range of the whole table."""
-        return scan_of(self.table.id, self._api.node.config.partitions)
+        return build_scan_range(self.table.id, self._api.node.config.partitions)
 
     async def read_range(
         self, scan: RangeScan, after: bytes, limit: int, r: int | None

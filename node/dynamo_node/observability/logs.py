@@ -19,9 +19,9 @@ LogFormat = Literal["auto", "json", "text"]
 LogLevel = Literal["info", "warning"]
 
 PERIOD_S = 10.0
-SAME_MAX = 20
+REPEATS_MAX = 20
 """How often one event is logged per period, so that a repeating error cannot fill the disk."""
-OF_CLIENT_MAX, CLIENT_PERIOD_S = 1, 60.0
+CLIENT_REPEATS_MAX, CLIENT_PERIOD_S = 1, 60.0
 """The same for client errors, per client host. It is stricter because anyone can connect."""
 KINDS_MAX = 1000
 """Distinct events tracked by the rate limiter; each client host counts separately."""
@@ -66,10 +66,10 @@ class RateLimiter:
 
     def __call__(self, logger: object, method: str, event: EventDict) -> EventDict:
         """Act as a structlog processor. An event with a `client` address is limited per host."""
-        name, limit, period_s = str(event.get("event", "")), SAME_MAX, PERIOD_S
+        name, limit, period_s = str(event.get("event", "")), REPEATS_MAX, PERIOD_S
         if "client" in event:
             name = f"{name} {str(event['client']).rpartition(':')[0]}"
-            limit, period_s = OF_CLIENT_MAX, CLIENT_PERIOD_S
+            limit, period_s = CLIENT_REPEATS_MAX, CLIENT_PERIOD_S
         now_s = self._clock_s()
         period_start_s, count = self._counts.get(name, (now_s, 0))
         if now_s - period_start_s >= period_s:

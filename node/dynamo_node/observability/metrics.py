@@ -78,7 +78,7 @@ class MemberState(NamedTuple):
     clock_ahead_ms: int = 0
 
 
-class Sources(NamedTuple):
+class MetricSources(NamedTuple):
     """Callbacks that read the node's state. Each runs once per scrape and must be fast."""
 
     node: Callable[[], NodeState] = NodeState
@@ -91,7 +91,7 @@ class Sources(NamedTuple):
 class NodeCollector(Collector):
     """Collects every metric in the catalog, also under its deprecated name."""
 
-    def __init__(self, metrics: Metrics, sources: Sources) -> None:
+    def __init__(self, metrics: Metrics, sources: MetricSources) -> None:
         self._metrics = metrics
         self._sources = sources
         self._repair_rate = RepairRate(metrics)
@@ -127,7 +127,7 @@ class NodeCollector(Collector):
         }
 
 
-def registry_of(metrics: Metrics, sources: Sources) -> CollectorRegistry:
+def build_registry(metrics: Metrics, sources: MetricSources) -> CollectorRegistry:
     """Build a registry with the node's metrics and the standard process metrics."""
     registry = CollectorRegistry()
     registry.register(NodeCollector(metrics, sources))

@@ -11,7 +11,7 @@ import msgpack
 
 from dynamo.config import TableConfig
 from dynamo.kernel.node_core import WAS_MEMBER
-from dynamo.membership.reconfiguration.epochs import STATE, State
+from dynamo.membership.reconfiguration.epochs import EPOCH_STATE, EpochState
 from dynamo.membership.reconfiguration.paxos import Acceptor, Voter
 from dynamo.membership.topology import FORCED_STEP, Topology, with_schema
 from dynamo.model.types import NodeId, PartitionId
@@ -29,7 +29,7 @@ class NodeMetadata(NamedTuple):
 
     node: NodeId
     identity: bytes
-    state: State
+    state: EpochState
     missing: Partitions
 
     @property
@@ -55,20 +55,22 @@ class NodeMetadata(NamedTuple):
         """Return the values to store."""
         return {
             IDENTITY: self.identity,
-            STATE: self.state.encoded(),
+            EPOCH_STATE: self.state.encoded(),
             MISSING: encode_partitions(tuple(sorted(self.missing))),
         }
 
 
 def read_metadata(node: NodeId, get_meta: GetMeta) -> NodeMetadata | None:
     """Return a store's metadata, or None if its ring is unknown."""
-    state, missing = get_meta(STATE), get_meta(MISSING)
+    state, missing = get_meta(EPOCH_STATE), get_meta(MISSING)
     if state is None:
         return None
     identity = get_meta(IDENTITY) or msgpack.packb(decode_identity(None))
-    found = NodeMetadata(node, identity, State.decoded(state), decode_partitions(missing or b""))
+    found = NodeMetadata(
+        node, identity, EpochState.decoded(state), decode_partitions(missing or b"")
+    )
     if missing is None or get_meta(ROLLED_BACK):
-        state_without_vote = State(found.topology, False, Acceptor())
+        state_without_vote = EpochState(found.topology, False, Acceptor())
         return found._replace(state=state_without_vote, missing=found.owned())
     return found
 
@@ -90,12 +92,14 @@ def merge_metadata(current: NodeMetadata, old: NodeMetadata, *, is_complete: boo
     if current.started_over():
         topology = _add_lost_tables(current.topology, old.topology)
         if topology != current.topology:
-            current = current._replace(state=State(topology, current.state.founder, Acceptor()))
+            current = current._replace(
+                state=EpochState(topology, current.state.founder, Acceptor())
+            )
         return current
     was_behind = current.topology.epoch < old.topology.epoch
     if was_behind:
         current = current._replace(
-            state=State(old.topology, False, Acceptor()), missing=old.owned()
+            state=EpochState(old.topology, False, Acceptor()), missing=old.owned()
         )
     if not is_complete:
         return current
@@ -143,7 +147,7 @@ def _restore_vote(
     if old.topology.epoch == current.topology.epoch:
         promised = max(acceptor.promised, old.state.acceptor.promised)
         acceptor = old.state.acceptor._replace(promised=promised)
-    restored = current._replace(state=State(current.topology, old.state.founder, acceptor))
+    restored = current._replace(state=EpochState(current.topology, old.state.founder, acceptor))
     if restored.votes_in(current.topology):
         return restored
     return restored._replace(identity=old.identity) if may_resume_identity else current

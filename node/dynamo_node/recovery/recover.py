@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from dynamo.errors import StorageFailed
-from dynamo.membership.reconfiguration.epochs import State
+from dynamo.membership.reconfiguration.epochs import EpochState
 from dynamo.membership.reconfiguration.paxos import Acceptor
 from dynamo.model.types import NodeId
 from dynamo.repair.recovery.boot import IDENTITY, DiskState, boot
@@ -133,7 +133,7 @@ class _Merger:
             fresh=False, clean=False, damaged=True, identity=None, missing=None, rolled_back=False
         )
         identity = boot(found, (), False, time.time_ns() // 1_000_000).meta()[IDENTITY]
-        state = State(old.topology, False, Acceptor())
+        state = EpochState(old.topology, False, Acceptor())
         current = NodeMetadata(self._node, identity, state, old.owned())
         self._put(current.encode())
         return current

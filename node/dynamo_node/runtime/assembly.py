@@ -24,7 +24,7 @@ from dynamo.kernel.node_core import (
     build_initial_topology,
     load_membership,
 )
-from dynamo.membership.reconfiguration.epochs import STATE
+from dynamo.membership.reconfiguration.epochs import EPOCH_STATE
 from dynamo.membership.topology import Topology
 from dynamo.metrics import Metrics
 from dynamo.model.types import NodeId
@@ -136,7 +136,7 @@ async def _open_core(
     loop = asyncio.get_running_loop()
     store, recovery = await loop.run_in_executor(None, open_store, me, engine)
     try:
-        if joins is None or store.get_meta(STATE) is not None:
+        if joins is None or store.get_meta(EPOCH_STATE) is not None:
             initial = build_initial_topology(build_initial_ring(config), config)
         else:
             initial = await joins()
@@ -180,8 +180,8 @@ def _persist_boot(
     owned = ring.primaries_of(me, ring.n_max)
     this_boot = boot(disk, owned, bootstrap, time.time_ns() // 1_000_000)
     if lost_data:
-        stored = stored.in_another_life()
-    for name, value in {**this_boot.meta(), STATE: stored.state.encoded()}.items():
+        stored = stored.for_new_incarnation()
+    for name, value in {**this_boot.meta(), EPOCH_STATE: stored.state.encoded()}.items():
         engine.put_meta(name, value, None)
     while (group := engine.take_group()) is not None:
         group.run()

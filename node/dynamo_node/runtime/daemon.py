@@ -13,7 +13,7 @@ import structlog
 
 from dynamo.config import ClusterConfig, NodeConfig
 from dynamo.process.signals import stop_signal
-from dynamo_node.api.servers import open_edges
+from dynamo_node.api.servers import run_servers
 from dynamo_node.network import descriptors
 from dynamo_node.runtime.assembly import running_node
 from dynamo_node.runtime.directory import HasLeft
@@ -56,7 +56,7 @@ async def serve(
     joins = None if join is None else partial(fetch_topology, join, config)
     async with (
         running_node(config, name, bootstrap=bootstrap, joins=joins) as node,
-        open_edges(node, me),
+        run_servers(node, me),
     ):
         _warn_of_reduced_budget(node, me)
         await _wait_for_peers(node, stop)

@@ -44,17 +44,17 @@ from dynamo.messages.snapshot import SnapshotPage
 from dynamo.messages.stream import ChangesResponse, WatchResponse
 from dynamo.messages.strong import AcceptorStateResponse, StrongResponse
 from dynamo.messages.versions import ReplicaVersionsResponse, VersionsResponse
-from dynamo.metrics import JOURNEY_BOUNDS_MS, Histogram, Metrics
+from dynamo.metrics import TRANSIT_BOUNDS_MS, Histogram, Metrics
 from dynamo.model.types import Instant, NodeId
 from dynamo.protocol import PROTOCOL_MIN
 from dynamo.repair.recovery.boot import ROLLED_BACK, Boot
 from dynamo.storage.port import Engine
-from dynamo.util.tuples import made
+from dynamo.util.tuples import new_tuple
 from dynamo.wire.frames import pack_message
 from dynamo.wire.handshake import Hello
 from dynamo.wire.link import Link
-from dynamo_node.api.node_api import Answer, Request
-from dynamo_node.api.retries import asked_through
+from dynamo_node.api.node_api import Request, Response
+from dynamo_node.api.retries import send_with_retries
 from dynamo_node.runtime.peer_boots import PeerBoots
 from dynamo_node.runtime.storage_driver import StorageDriver
 
@@ -91,7 +91,7 @@ class Node:
         self.journeys: dict[NodeId, Histogram] = {}
         """One-way transit times of frames from each member, in ms."""
         self._client_ids = count(1)
-        self._calls: dict[int, asyncio.Future[Answer]] = {}
+        self._calls: dict[int, asyncio.Future[Response]] = {}
         self._call_ids = count(1)
         # The rest of a link's send buffer is for small writes, reads and repair.
         self._window = WriteWindow(config.node(me).limits.link_bytes_max // 3)
@@ -160,7 +160,7 @@ class Node:
             part = messages
             if len(messages) > MESSAGES_AT_ONCE_MAX:
                 part = messages[first : first + MESSAGES_AT_ONCE_MAX]
-            self.feed(made(Received, (link.tag, part, link.age_ms)))
+            self.feed(new_tuple(Received, (link.tag, part, link.age_ms)))
 
     def lost(self, link: Link, reason: str | None) -> None:
         """Unregister a closed link and notify the core."""
@@ -206,7 +206,7 @@ class Node:
             if self._drained is not None:
                 self._drained.set()
             return
-        now = made(Instant, (time.monotonic() * 1000, time.time_ns() // 1_000_000))
+        now = new_tuple(Instant, (time.monotonic() * 1000, time.time_ns() // 1_000_000))
         try:
             self._handle(event, now)
         except (CorruptData, StorageFailed, RejoinRequired) as error:
@@ -242,14 +242,14 @@ class Node:
         self.feed(Tick())
         await self._drained.wait()
 
-    async def call(self, message: Request, deadline_ms: int) -> Answer:
+    async def call(self, message: Request, deadline_ms: int) -> Response:
         """Send a request to this node's own core, which enforces the deadline."""
         deadline_ms = deadline_ms or self.config.timing.request_timeout_ms
-        return await asked_through(self._call, message, deadline_ms)
+        return await send_with_retries(self._call, message, deadline_ms)
 
-    async def _call(self, message: Request, deadline_ms: int) -> Answer:
+    async def _call(self, message: Request, deadline_ms: int) -> Response:
         id = next(self._call_ids)
-        answer: asyncio.Future[Answer] = self._loop.create_future()
+        answer: asyncio.Future[Response] = self._loop.create_future()
         self._calls[id] = answer
         try:
             request: Any = message
@@ -262,7 +262,7 @@ class Node:
         finally:
             del self._calls[id]
 
-    def part_with_strangers(self) -> None:
+    def disconnect_former_members(self) -> None:
         """Close links to nodes that are no longer members."""
         members = self.core.topology.members
         self.unreachable.intersection_update(members)
@@ -355,7 +355,7 @@ class Node:
         node = NodeId(hello.name)
         if node == self.me or not self.core.admits(node, hello.epoch):
             if self._missed_own_removal(hello):
-                link.send(self.core.reconfiguration.told_of_epoch())
+                link.send(self.core.reconfiguration.current_epoch_message())
             link.close(f"{node} is not another member of this cluster")
             return
         if hello.boot_remembered is not None and hello.boot_remembered > self._boot.number:
@@ -382,7 +382,7 @@ class Node:
             return
         older = self._links.get(node)
         link.tag = node
-        link.journeys = self.journeys.setdefault(node, Histogram(JOURNEY_BOUNDS_MS))
+        link.journeys = self.journeys.setdefault(node, Histogram(TRANSIT_BOUNDS_MS))
         self._links[node] = link
         if older is not None:
             older.abort("replaced by a newer link")

@@ -4,7 +4,11 @@ A node on a restored disk image would reuse dots. Its peers report a later boot 
 and it restarts as a new incarnation. The rules are in `dynamo.repair.recovery.rollback_detection`.
 """
 
-from dynamo.repair.recovery.rollback_detection import decode_lives, encode_lives, met
+from dynamo.repair.recovery.rollback_detection import (
+    decode_known_boots,
+    encode_known_boots,
+    observe_boot,
+)
 from dynamo.storage.port import Engine
 from dynamo.wire.handshake import Hello
 
@@ -16,12 +20,12 @@ class PeerBoots:
 
     def __init__(self, engine: Engine) -> None:
         self._engine = engine
-        self._known = decode_lives(engine.get_meta(_META_NAME))
+        self._known = decode_known_boots(engine.get_meta(_META_NAME))
 
     def later_boot(self, hello: Hello) -> int | None:
         """Return a boot number above the peer's if its disk was rolled back, otherwise None."""
         known = self._known.get(hello.name)
-        if known is None or not known.shows_old_copy(
+        if known is None or not known.is_rolled_back(
             hello.incarnation, hello.boot, hello.boot_history
         ):
             return None
@@ -30,10 +34,10 @@ class PeerBoots:
     def remember(self, hello: Hello) -> bool:
         """Record the boot with the next log group. Return False if it shows a rollback."""
         known = self._known.get(hello.name)
-        updated = met(known, hello.incarnation, hello.boot, hello.boot_history)
+        updated = observe_boot(known, hello.incarnation, hello.boot, hello.boot_history)
         if updated is None:
             return False
         if updated != known:
             self._known[hello.name] = updated
-            self._engine.put_meta(_META_NAME, encode_lives(self._known), None)
+            self._engine.put_meta(_META_NAME, encode_known_boots(self._known), None)
         return True

@@ -51,7 +51,9 @@ async def keep_linked(node: Node, links: LinkSet, discovery: Discovery, timing: 
             await node.members_changed.wait()
             if disconnect_timer is not None:
                 disconnect_timer.cancel()
-            disconnect_timer = loop.call_later(FORMER_MEMBER_GRACE_S, node.part_with_strangers)
+            disconnect_timer = loop.call_later(
+                FORMER_MEMBER_GRACE_S, node.disconnect_former_members
+            )
 
 
 async def _dial_forever(node: Node, dial: Dial, peer: NodeId, timing: Timing) -> None:

@@ -11,21 +11,21 @@ BATCHES: tuple[Bound, ...] = (
         ("dynamo.messages.batch:ITEMS_AT_ONCE_MAX",),
         "a longer one breaks the protocol; clients send several",
         "",
-        f"{_BATCHES_TEST}::test_more_items_than_a_message_may_hold",
+        f"{_BATCHES_TEST}::test_an_oversized_message_disconnects_the_client",
     ),
     Bound(
         "values in the answer to one message of a batch",
         ("dynamo.messages.batch:ANSWERS_BYTES_MAX",),
         "an item that does not fit is refused; it can be read alone",
         "",
-        f"{_BATCHES_TEST}::test_values_that_fit_in_no_answer_are_to_be_read_alone",
+        f"{_BATCHES_TEST}::test_items_over_the_response_limit_fail",
     ),
     Bound(
         "items and bytes of one batch",
         ("dynamo.messages.batch:BATCH_ITEMS_MAX", "dynamo.messages.batch:BATCH_BYTES_MAX"),
         "a larger one is refused, nothing is asked; of a read, what is beyond is to be read alone",
         "",
-        f"{_CLIENT_BATCHES_TEST}::test_what_is_wrong_is_told_before_anything_is_written",
+        f"{_CLIENT_BATCHES_TEST}::test_invalid_batch_writes_nothing",
     ),
     Bound(
         "items of batches that a client, or gRPC's callers together, have coordinators work on",
@@ -35,7 +35,7 @@ BATCHES: tuple[Bound, ...] = (
         ),
         "batches wait, first come first served, until their deadline",
         "",
-        f"{_CLIENT_BATCHES_TEST}::test_a_batch_that_finds_no_room_writes_nothing",
+        f"{_CLIENT_BATCHES_TEST}::test_batch_that_times_out_in_the_queue_writes_nothing",
     ),
     Bound(
         "values of 4 KiB or more that a client's single writes have in flight",

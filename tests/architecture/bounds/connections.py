@@ -10,7 +10,7 @@ _GRPC = "dynamo_node.api.grpc.server:GrpcOptions"
 _LINK_TEST = "unit/dynamo/wire/test_link.py"
 _LINK_BOUNDS_TEST = "unit/dynamo/wire/test_link_bounds.py"
 _FRAMES_TEST = "unit/dynamo/wire/test_frames.py"
-_GRPC_TEST = "unit/dynamo_node/test_grpc_edge.py"
+_GRPC_TEST = "unit/dynamo_node/test_grpc_server.py"
 _METRICS_TEST = "unit/dynamo_node/test_metrics.py"
 
 CONNECTIONS: tuple[Bound, ...] = (
@@ -19,14 +19,14 @@ CONNECTIONS: tuple[Bound, ...] = (
         (f"{_NODE}.link_bytes_max", f"{_WIRE}.outgoing_bytes_max"),
         "it is cut: a slow peer counts as failed, a client reconnects",
         "dynamo_link_queued_bytes",
-        f"{_LINK_TEST}::test_who_never_reads_is_cut_at_the_budget",
+        f"{_LINK_TEST}::test_peer_that_never_reads_is_disconnected",
     ),
     Bound(
         "messages of one tick on a link",
         ("dynamo.wire.sender:OUTBOX_MAX",),
         "they are written at once, as a frame of their own; so is what is heavy",
         "",
-        f"{_LINK_BOUNDS_TEST}::test_heavy_messages_of_one_tick_are_cut_at_the_budget",
+        f"{_LINK_BOUNDS_TEST}::test_weighted_messages_count_against_the_send_limit",
     ),
     Bound(
         "answers to one long frame",
@@ -40,7 +40,7 @@ CONNECTIONS: tuple[Bound, ...] = (
         (f"{_NODE}.clients_bytes_max", f"{_WIRE}.clients_bytes_max"),
         "the client that holds most is cut off until it is less",
         "dynamo_client_queued_bytes",
-        f"{_LINK_BOUNDS_TEST}::test_of_many_clients_the_one_that_holds_most_goes",
+        f"{_LINK_BOUNDS_TEST}::test_client_with_the_largest_buffer_is_shed",
     ),
     Bound(
         "connections to the frames port",
@@ -52,7 +52,7 @@ CONNECTIONS: tuple[Bound, ...] = (
         "the next client is refused with `too many connections`, and the oldest unfinished "
         "handshake is reset; peers are always admitted. A low open-files limit lowers these",
         "dynamo_clients",
-        f"{_LINK_TEST}::test_one_connection_too_many_is_told_so",
+        f"{_LINK_TEST}::test_connection_over_the_limit_is_refused",
     ),
     Bound(
         "addresses that other members report for a member",
@@ -70,7 +70,7 @@ CONNECTIONS: tuple[Bound, ...] = (
         ),
         "a longer one ends the link with the reason; what is larger is not sent: ValueTooLarge",
         "",
-        f"{_FRAMES_TEST}::test_the_malformed_is_refused_with_a_sentence",
+        f"{_FRAMES_TEST}::test_malformed_frame_is_rejected",
     ),
     Bound(
         "elements that a frame may claim",
@@ -88,7 +88,7 @@ CONNECTIONS: tuple[Bound, ...] = (
         ),
         "a longer one is refused; a reason is cut to its size",
         "",
-        "unit/dynamo/wire/test_handshake.py::test_a_refusal_carries_its_reason_cut_to_size",
+        "unit/dynamo/wire/test_handshake.py::test_refusal_reason_is_truncated",
     ),
     Bound(
         "gRPC calls",
@@ -123,7 +123,7 @@ CONNECTIONS: tuple[Bound, ...] = (
         ),
         "the oldest connection gives way; a longer head is answered 431",
         "",
-        f"{_METRICS_TEST}::test_at_the_bound_the_oldest_connection_gives_way",
+        f"{_METRICS_TEST}::test_oldest_connection_is_evicted_at_the_limit",
     ),
     Bound(
         "a line that a node writes to `up`",
@@ -138,25 +138,23 @@ CONNECTIONS: tuple[Bound, ...] = (
 LOGS: tuple[Bound, ...] = (
     Bound(
         "lines of one event in a node's log, in ten seconds",
-        ("dynamo_node.observability.logs:SAME_MAX",),
+        ("dynamo_node.observability.logs:REPEATS_MAX",),
         "more are left out; the next line of that event says how many",
         "",
-        "unit/dynamo_node/test_node_cli.py::"
-        "test_an_event_that_repeats_itself_is_logged_so_often_and_then_counted",
+        "unit/dynamo_node/test_node_cli.py::test_repeated_events_are_dropped_and_counted",
     ),
     Bound(
         "lines of one event that clients at one address cause by what they say, in a minute",
-        ("dynamo_node.observability.logs:OF_CLIENT_MAX",),
+        ("dynamo_node.observability.logs:CLIENT_REPEATS_MAX",),
         "the same",
         "",
-        "unit/dynamo_node/test_node_cli.py::"
-        "test_what_clients_do_wrong_is_logged_once_a_minute_for_each_address",
+        "unit/dynamo_node/test_node_cli.py::test_client_errors_are_limited_per_host",
     ),
     Bound(
         "events whose lines are counted",
         ("dynamo_node.observability.logs:KINDS_MAX",),
         "all counts begin anew",
         "",
-        "unit/dynamo_node/test_node_cli.py::test_no_more_kinds_of_events_are_counted_than_that",
+        "unit/dynamo_node/test_node_cli.py::test_tracked_events_are_bounded",
     ),
 )

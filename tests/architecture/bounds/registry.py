@@ -18,9 +18,9 @@ from bounds.streams import STREAMS
 
 _LIMITS, _WIRE = "dynamo.limits:Limits", "dynamo.wire.limits:LinkLimits"
 _NODE, _ENGINE = "dynamo.limits:NodeLimits", "dynamo.storage.port:EngineOptions"
-_KERNEL_TEST = "unit/dynamo/test_bounds_of_kernel.py"
+_KERNEL_TEST = "unit/dynamo/kernel/test_kernel_bounds.py"
 _QUERIES_TEST = "unit/dynamo/coordination/test_queries.py"
-_EXCHANGE_TEST = "unit/dynamo/repair/test_exchange.py"
+_EXCHANGE_TEST = "unit/dynamo/repair/test_anti_entropy_service.py"
 _ENGINE_TEST = "unit/dynamo/storage/test_engine_contract.py"
 
 OPERATIONS: tuple[Bound, ...] = (
@@ -50,31 +50,31 @@ OPERATIONS: tuple[Bound, ...] = (
         ("dynamo.coordination.writes.put:SETTLING_MAX",),
         "the oldest is watched no more; a later read finds and repairs a difference",
         "",
-        f"{_KERNEL_TEST}::test_puts_that_settle",
+        f"{_KERNEL_TEST}::test_tracked_acknowledged_puts_are_bounded",
     ),
     Bound(
         "strong items that a node proposed for last",
-        ("dynamo.strong.proposers:LED_MAX",),
+        ("dynamo.strong.proposers:PREPARED_MAX",),
         "the oldest is forgotten: its next change takes two round trips",
         "",
-        "unit/dynamo/strong/test_proposers.py::test_only_so_many_items_are_remembered",
+        "unit/dynamo/strong/test_proposers.py::test_ballot_cache_is_bounded",
     ),
     Bound(
         "strong items that owners are to accept anew: damaged, or ended",
-        ("dynamo.strong.service:MENDING_MAX",),
+        ("dynamo.strong.service:REPAIRS_MAX",),
         "the others are when they are met again",
         "",
-        "unit/dynamo/strong/test_mended_registers.py::test_only_so_many_wait_to_be_mended",
+        "unit/dynamo/strong/test_corrupt_registers.py::test_pending_repairs_are_bounded",
     ),
     Bound(
         "records kept decoded for their next writer",
         (
-            "dynamo.coordination.writes.record_cache:RECENT_MAX",
-            "dynamo.coordination.writes.record_cache:RECENT_RECORD_BYTES_MAX",
+            "dynamo.coordination.writes.record_cache:CACHED_RECORDS_MAX",
+            "dynamo.coordination.writes.record_cache:CACHED_RECORD_BYTES_MAX",
         ),
         "the oldest is forgotten, larger records are not kept: they are decoded again",
         "",
-        "unit/dynamo/coordination/test_recent.py::test_it_is_bounded_in_number_and_in_bytes",
+        "unit/dynamo/coordination/test_record_cache.py::test_the_cache_bounds_entry_count_and_size",
     ),
     Bound(
         "items that a client's session remembers, and for how long",
@@ -96,50 +96,49 @@ OPERATIONS: tuple[Bound, ...] = (
         ("dynamo.coordination.hot_keys:COUNTERS_MAX", "dynamo.coordination.hot_keys:SHOWN_MAX"),
         "a new one takes the place of the rarest, with its count",
         "dynamo_hottest_key_share",
-        "unit/dynamo/coordination/test_hottest.py::test_keys_without_end",
+        "unit/dynamo/coordination/test_hot_keys.py::test_the_counters_are_bounded",
     ),
     Bound(
         "when this node last said that it has nothing of an item",
-        ("dynamo.coordination.writes.non_owner:DENIED_MAX",),
+        ("dynamo.coordination.writes.non_owner:FENCED_KEYS_MAX",),
         "the oldest word is taken to have been about all items: older writes wait for an owner",
         "",
-        "unit/dynamo/coordination/test_away.py"
-        "::test_beyond_the_bound_a_word_is_taken_to_have_been_about_all",
+        "unit/dynamo/coordination/test_non_owner.py::test_an_evicted_lookup_covers_all_items",
     ),
     Bound(
         "tables of a cluster",
         ("dynamo.model.schema:TABLES_MAX",),
         "no more are created; dropped ones make room",
         "",
-        "properties/test_schema_laws.py::test_tables_have_a_bound",
+        "properties/test_schema_properties.py::test_table_count_is_limited",
     ),
     Bound(
         "timers of requests",
         ("dynamo.coordination.state:DEADLINE_MS_MAX", "dynamo_node.api.service:DEADLINE_MS_MAX"),
         "a longer deadline is cut to this, so timers are at most so old",
         "",
-        "unit/dynamo/test_kernel_input.py::test_an_endless_deadline_has_an_end",
+        "unit/dynamo/kernel/test_kernel_input.py::test_the_timeout_is_capped",
     ),
     Bound(
         "extra reads saved up for hedging",
         ("dynamo.coordination.peers:HEDGE_BURST",),
         "no more are saved; without any left a slow read waits",
         "dynamo_hedges_total",
-        "unit/dynamo/coordination/test_peers.py::test_savings_are_bounded",
+        "unit/dynamo/coordination/test_peers.py::test_the_hedge_budget_is_bounded",
     ),
     Bound(
         "read repairs that wait",
         (f"{_NODE}.repairs_queued_max",),
         "new ones are dropped and counted; a later read finds the difference again",
         "dynamo_repairs_queued",
-        f"{_KERNEL_TEST}::test_repairs_that_wait",
+        f"{_KERNEL_TEST}::test_queued_repairs_are_bounded",
     ),
     Bound(
         "read repairs that read",
         ("dynamo.coordination.reads.read_repair:RUNNING_MAX",),
         "the others wait their turn",
         "",
-        f"{_KERNEL_TEST}::test_repairs_that_run",
+        f"{_KERNEL_TEST}::test_running_repairs_are_bounded",
     ),
     Bound(
         "scans of a rebuilding node",
@@ -153,17 +152,17 @@ OPERATIONS: tuple[Bound, ...] = (
         ("dynamo.replica.replica:PAGE_ITEMS_MAX", "dynamo.replica.replica:PAGE_BYTES_MAX"),
         "the page ends after the item that reaches it; the next follows when asked for",
         "",
-        f"{_KERNEL_TEST}::test_a_page",
+        f"{_KERNEL_TEST}::test_scan_pages_are_bounded",
     ),
     Bound(
         "a replica's answer about items in order",
         (
-            "dynamo.replica.range_reader:SPAN_ITEMS_MAX",
-            "dynamo.replica.range_reader:SPAN_BYTES_MAX",
+            "dynamo.replica.range_reader:RANGE_ITEMS_MAX",
+            "dynamo.replica.range_reader:RANGE_BYTES_MAX",
         ),
         "it ends there, and with it the page; one record always fits",
         "",
-        f"{_QUERIES_TEST}::test_a_replicas_answer_has_a_bound_in_number_and_in_bytes",
+        f"{_QUERIES_TEST}::test_a_replica_response_is_bounded_in_items_and_bytes",
     ),
     Bound(
         "a page of a query or scan",
@@ -177,7 +176,7 @@ OPERATIONS: tuple[Bound, ...] = (
         (),
         "one at a time, begun by either side; others are told `busy` and try again",
         "dynamo_in_sync_age_seconds",
-        f"{_EXCHANGE_TEST}::test_who_compares_with_another_is_busy",
+        f"{_EXCHANGE_TEST}::test_responder_serves_one_peer_at_a_time",
     ),
     Bound(
         "a message of a comparison",
@@ -188,7 +187,7 @@ OPERATIONS: tuple[Bound, ...] = (
         ),
         "the rest follows in the next; a longer one is refused",
         "",
-        "unit/dynamo/test_message_shapes.py::test_what_types_alone_do_not_say_is_checked_too",
+        "unit/dynamo/messages/test_message_shapes.py::test_what_types_alone_do_not_say_is_checked_too",
     ),
     Bound(
         "records that a comparison moves before the other side is heard",
@@ -210,14 +209,14 @@ OPERATIONS: tuple[Bound, ...] = (
         "others stay in the store and are found by a later sweep; more partitions go in the next "
         "message",
         "dynamo_tombstones_waiting",
-        "guarantees/test_p6_deletes.py::test_so_many_tombstones_wait_in_memory",
+        "guarantees/permanent_deletes/test_deletes_and_gc.py::test_gc_candidates_are_bounded",
     ),
     Bound(
         "damaged records that a slice of the sweep has repaired",
         ("dynamo.repair.gc.tombstones:DAMAGED_AT_ONCE_MAX",),
         "the next slice asks for others; repairs that wait have their own bound",
         "dynamo_damaged_keys",
-        "guarantees/test_p1_damaged_value.py::test_so_many_damaged_values_are_asked_for_at_once",
+        "guarantees/durability/test_corrupt_record_repair.py::test_concurrent_corruption_repairs_are_bounded",
     ),
     Bound(
         "hints under way to a returned owner",
@@ -227,7 +226,7 @@ OPERATIONS: tuple[Bound, ...] = (
         ),
         "the next goes when one of them is acknowledged; one is always under way",
         "",
-        "unit/dynamo/repair/test_handoff.py::test_a_window_has_a_bound_in_number_and_in_bytes",
+        "unit/dynamo/repair/test_hint_delivery.py::test_window_is_bounded_in_count_and_bytes",
     ),
     Bound(
         "records that a former owner asks a present one about",
@@ -237,7 +236,7 @@ OPERATIONS: tuple[Bound, ...] = (
         ),
         "the next page comes when these are dropped; one record always fits",
         "",
-        "unit/dynamo/repair/test_strays.py::test_a_page_has_a_bound_in_number_and_in_bytes",
+        "unit/dynamo/repair/test_former_owner.py::test_page_is_bounded_in_count_and_bytes",
     ),
     Bound(
         "starts in a node's boot history",
@@ -251,21 +250,21 @@ OPERATIONS: tuple[Bound, ...] = (
         ("dynamo.repair.recovery.rollback_detection:FORMER_MAX",),
         "the oldest is forgotten",
         "",
-        "unit/dynamo/repair/test_lives.py::test_only_so_many_lost_disks_are_remembered",
+        "unit/dynamo/repair/test_rollback_detection.py::test_former_incarnations_are_bounded",
     ),
     Bound(
         "questions asked for peers that do not hear another",
-        ("dynamo.membership.swim.detector:ERRANDS_MAX",),
+        ("dynamo.membership.swim.detector:RELAYED_PROBES_MAX",),
         "the oldest is given up; who asked asks again",
         "",
-        "unit/dynamo/membership/test_detector.py::test_errands_are_bounded",
+        "unit/dynamo/membership/test_detector.py::test_relayed_probes_are_bounded",
     ),
     Bound(
         "claims in one message of gossip",
-        ("dynamo.membership.swim.gossip:NEWS_BYTES_MAX",),
+        ("dynamo.membership.swim.gossip:UPDATES_BYTES_MAX",),
         "the others go with the next one",
         "",
-        "unit/dynamo/membership/test_gossip.py::test_a_message_is_bounded_whatever_happens_at_once",
+        "unit/dynamo/membership/test_gossip.py::test_message_size_is_bounded",
     ),
 )
 """In the core."""
@@ -276,14 +275,14 @@ ITEMS: tuple[Bound, ...] = (
         (f"{_LIMITS}.key_bytes_max", f"{_LIMITS}.sort_key_bytes_max"),
         "the request is refused: KeyTooLarge",
         "",
-        "unit/dynamo/test_kernel_input.py::test_a_wrong_put_changes_nothing_and_says_why",
+        "unit/dynamo/kernel/test_kernel_input.py::test_an_invalid_put_is_rejected_without_writing",
     ),
     Bound(
         "a value",
         (f"{_LIMITS}.value_bytes_max", "dynamo.config:TableConfig.value_bytes_max"),
         "the put is refused: ValueTooLarge",
         "",
-        "unit/dynamo/test_kernel_input.py::test_a_wrong_put_changes_nothing_and_says_why",
+        "unit/dynamo/kernel/test_kernel_input.py::test_an_invalid_put_is_rejected_without_writing",
     ),
     Bound(
         "siblings of an item",
@@ -297,15 +296,15 @@ ITEMS: tuple[Bound, ...] = (
         ("dynamo.coordination.writes.documents:ENTRIES_MAX", "dynamo.crdt.entries:CHANGES_MAX"),
         "the change that adds one is refused: ValueTooLarge; merges and removals never are",
         "",
-        "guarantees/test_p4_documents.py::test_a_document_has_a_bound_that_removals_may_pass",
+        "guarantees/exact_siblings/test_crdt_writes.py::test_entry_limit_does_not_block_removals",
     ),
     Bound(
         "a record",
         (f"{_LIMITS}.record_bytes_max",),
         "the put is refused: ValueTooLarge; merges and deletes never are",
         "",
-        "unit/dynamo/coordination/test_composing.py"
-        "::test_a_record_over_its_limit_takes_deletes_only",
+        "unit/dynamo/coordination/test_record_builder.py"
+        "::test_oversized_record_accepts_only_deletes",
     ),
     Bound(
         "operation ids that a record remembers",
@@ -319,50 +318,50 @@ ITEMS: tuple[Bound, ...] = (
         ("dynamo.records.record:RETRIED_MAX",),
         "the oldest are remembered like others, and go with them",
         "",
-        "unit/dynamo/records/test_retried.py::test_no_more_are_kept_than_the_bound",
+        "unit/dynamo/records/test_retried.py::test_retried_ids_are_bounded",
     ),
     Bound(
         "unconfirmed increments of one counter at one coordinator",
         ("dynamo.coordination.writes.counters:PENDING_MAX",),
         "the oldest are summed; a duplicate of one that is still undetected may count twice",
         "",
-        "guarantees/test_repeated_writes.py::test_pending_increments_are_bounded",
+        "guarantees/exact_siblings/test_repeated_writes.py::test_pending_increments_are_bounded",
     ),
     Bound(
         "items with unconfirmed increments that a node tracks",
         ("dynamo.coordination.writes.counters:TRACKED_MAX",),
         "the oldest is evicted; its partition's counters are compacted one write later",
         "",
-        "guarantees/test_repeated_writes.py::test_an_evicted_item_stays_unconfirmed",
+        "guarantees/exact_siblings/test_repeated_writes.py::test_an_evicted_item_stays_unconfirmed",
     ),
     Bound(
         "bytes of an idempotency key",
         ("dynamo_node.api.operation_ids:IDEMPOTENCY_KEY_BYTES_MAX",),
         "the request is refused",
         "",
-        "unit/dynamo_node/test_grpc_edge.py::test_invalid_request_never_reaches_the_node",
+        "unit/dynamo_node/test_grpc_server.py::test_invalid_request_never_reaches_the_node",
     ),
     Bound(
         "gaps of one writer in a record",
         ("dynamo.coordination.writes.put:GAPS_MAX",),
         "they are closed as soon as all owners agree on the record and no other member keeps more",
         "",
-        "guarantees/test_p4_causality.py"
-        "::test_a_hundred_crashes_of_coordinators_leave_a_context_no_larger_than_a_few",
+        "guarantees/exact_siblings/test_causality.py"
+        "::test_context_stays_bounded_across_coordinator_crashes",
     ),
     Bound(
         "records that other members are asked about before their gaps are closed",
         ("dynamo.repair.gc.history_gaps:OPEN_MAX",),
         "others keep their gaps until a later write",
         "",
-        "unit/dynamo/repair/test_closing.py::test_no_more_are_asked_about_than_the_bound",
+        "unit/dynamo/repair/test_history_gaps.py::test_open_checks_are_bounded",
     ),
     Bound(
         "a context",
         ("dynamo.records.codec:CONTEXT_BYTES_MAX",),
         "it is refused unread: InvalidContext",
         "",
-        "unit/dynamo/test_kernel_input.py::test_a_wrong_put_changes_nothing_and_says_why",
+        "unit/dynamo/kernel/test_kernel_input.py::test_an_invalid_put_is_rejected_without_writing",
     ),
 )
 """In records."""
@@ -377,7 +376,7 @@ STORE: tuple[Bound, ...] = (
         ),
         "the rest is in the next page; one client at a time, others are refused: Overloaded",
         "",
-        "unit/dynamo/repair/test_snapshot_parts.py::test_pages_are_of_one_moment_and_have_bounds",
+        "unit/dynamo/repair/test_backup_services.py::test_pages_are_point_in_time_and_bounded",
     ),
     Bound(
         "writes that no checkpoint has covered, and those that wait for the log",
@@ -402,7 +401,7 @@ STORE: tuple[Bound, ...] = (
         (f"{_ENGINE}.log_bytes_max", "dynamo.storage.engine:SEGMENTS_MAX"),
         "a checkpoint is due; its segments are used again",
         "dynamo_log_bytes",
-        "unit/dynamo/storage/test_log_bound.py::test_overwriting_for_ever_does_not_grow_the_log",
+        "unit/dynamo/storage/test_log_bound.py::test_overwrites_do_not_grow_the_log",
     ),
     Bound(
         "hints kept for owners that are away",
@@ -411,21 +410,21 @@ STORE: tuple[Bound, ...] = (
         "is never refused for it, a later read repairs what is missing; when owners change, what "
         "is kept for a former one is kept for each of the N present ones, also beyond the bound",
         "dynamo_hints_bytes",
-        "unit/dynamo/repair/test_hints.py::test_at_the_bound_hints_are_refused_and_counted",
+        "unit/dynamo/repair/test_hints.py::test_size_limit_refuses_hints",
     ),
     Bound(
         "the disk",
         (f"{_NODE}.disk_reserve_bytes", f"{_ENGINE}.disk_reserve_bytes"),
         "below the reserve puts are refused (Overloaded, `disk full`); deletes and gets go on",
         "dynamo_disk_free_bytes",
-        "integration/test_sick_disk.py::test_a_full_disk_refuses_puts_and_goes_on",
+        "integration/test_faulty_disk.py::test_full_disk_refuses_puts_but_serves_gets_and_deletes",
     ),
     Bound(
         "keys noted as damaged",
         ("dynamo.ports:DAMAGED_KEYS_MAX",),
         "no more are noted; they are found again when they are read",
         "dynamo_damaged_keys",
-        "unit/dynamo/storage/test_damaged_keys.py::test_only_so_many_are_noted",
+        "unit/dynamo/storage/test_damaged_keys.py::test_damaged_keys_are_bounded",
     ),
 )
 """In the engine."""
@@ -436,35 +435,35 @@ CLIENT: tuple[Bound, ...] = (
         ("dynamo_client._cluster.calls:OPEN_MAX", "dynamo_client._cluster.peer:IN_FLIGHT_MAX"),
         "more wait for a slot, first come first served, until their deadline",
         "",
-        "unit/dynamo_client/test_calls.py::test_more_calls_than_slots_wait_their_turn",
+        "unit/dynamo_client/test_calls.py::test_calls_beyond_the_limit_are_queued",
     ),
     Bound(
         "a line of an import",
         ("dynamo.inputs.source:RECORD_CHARS_MAX",),
         "the import stops there; no legal record makes so long a line",
         "",
-        "unit/dynamo_client/test_cli_export.py::test_a_line_without_end_is_refused",
+        "unit/dynamo_client/test_cli_export.py::test_oversized_line_is_rejected",
     ),
     Bound(
         "retries that may be made",
         ("dynamo_client._cluster.calls:RETRY_BURST",),
         "no more are saved up; without any left a failure is told instead of tried again",
         "",
-        "unit/dynamo_client/test_attempts.py::test_a_budget_saves_a_share_up_to_its_burst",
+        "unit/dynamo_client/test_attempts.py::test_budget_accumulates_up_to_its_burst",
     ),
     Bound(
         "items whose stamp is ahead of the clock",
         ("dynamo_client._cluster.clock:ITEMS_AHEAD_MAX",),
         "the oldest is forgotten",
         "",
-        "unit/dynamo_client/test_cluster_clock.py::test_only_so_many_items_are_remembered",
+        "unit/dynamo_client/test_cluster_clock.py::test_ballot_cache_is_bounded",
     ),
     Bound(
         "seeds",
         ("dynamo_client._cluster.seeds:SEEDS_MAX",),
         "more are refused: InvalidRequest",
         "",
-        "unit/dynamo_client/test_connecting.py::test_wrong_seeds_are_refused",
+        "unit/dynamo_client/test_connecting.py::test_invalid_seeds_are_rejected",
     ),
 )
 """In a client."""

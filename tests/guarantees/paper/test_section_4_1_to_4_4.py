@@ -4,23 +4,23 @@ from collections import Counter
 
 import mmh3
 import pytest
-from kernel_cluster import CART, KernelCluster, done
+from disk_cluster import CART, DiskCluster, done
 
 from dynamo.model.causal_history import NO_GAPS, History
 from dynamo.model.types import Actor, NodeId, PartitionId, Stamp, Token
-from dynamo.records.codec import opened_context
+from dynamo.records.codec import parse_context
 from dynamo.records.record import (
-    NOTHING,
-    UNSEEN,
+    EMPTY_CONTEXT,
+    EMPTY_RECORD,
     CausalContext,
     Record,
     RetryWindow,
     Value,
+    apply_write,
     merge,
     operation_id,
-    seen_by_reader,
+    reader_context,
     supersedes,
-    written,
 )
 from dynamo.ring.hashing import TOKEN_BITS, partition_of, token_of
 from dynamo.ring.placement import plan, shares_of, slots_of
@@ -39,7 +39,7 @@ def members(count: int, **weights: float) -> list[Member]:
 
 
 def test_4_1_get_returns_one_value_or_all_conflicting_ones_with_a_context() -> None:
-    cluster = KernelCluster()
+    cluster = DiskCluster()
     assert cluster.get("n1", KEY).payloads == ()
     done(cluster.put("n1", KEY, b"one"))
     assert cluster.get("n1", KEY).payloads == (b"one",)
@@ -50,14 +50,14 @@ def test_4_1_get_returns_one_value_or_all_conflicting_ones_with_a_context() -> N
 
 
 def test_4_1_put_takes_the_context_of_what_it_updates() -> None:
-    cluster = KernelCluster()
+    cluster = DiskCluster()
     done(cluster.put("n1", KEY, b"one"))
     done(cluster.put("n2", KEY, b"two", cluster.get("n3", KEY).context))
     assert cluster.values("n1", KEY) == [b"two"]
 
 
 def test_4_1_the_context_is_opaque_and_checked() -> None:
-    cluster = KernelCluster()
+    cluster = DiskCluster()
     context = done(cluster.put("n1", KEY, b"one"))
     assert isinstance(context, bytes)
     altered = bytes([context[0], context[1] ^ 1]) + context[2:]
@@ -68,7 +68,7 @@ def test_4_1_keys_and_values_are_opaque_and_keys_are_hashed() -> None:
     """The paper uses MD5; the token here is the first half of a 128-bit MurmurHash3."""
     key = bytes(range(256))
     assert token_of(CART, key) == mmh3.hash64(key, CART, x64arch=True, signed=False)[0]
-    cluster = KernelCluster()
+    cluster = DiskCluster()
     done(cluster.put("n1", key, b"\x00\xff"))
     assert cluster.values("n2", key) == [b"\x00\xff"]
 
@@ -144,7 +144,7 @@ def test_4_3_every_node_computes_the_same_preference_list(ring: Ring) -> None:
 
 
 def test_4_3_the_coordinator_stores_locally_and_replicates_to_the_others() -> None:
-    cluster = KernelCluster()
+    cluster = DiskCluster()
     done(cluster.put("n2", KEY, b"v"))
     for name in ("n1", "n2", "n3"):
         assert [value.payload for value in cluster.record(name, KEY).values] == [b"v"]
@@ -155,7 +155,7 @@ def test_4_3_the_coordinator_stores_locally_and_replicates_to_the_others() -> No
 
 
 def test_4_4_asynchronous_replication_allows_stale_reads() -> None:
-    cluster = KernelCluster()
+    cluster = DiskCluster()
     done(cluster.put("n1", KEY, b"old"))
     cluster.hold("n1", "n3")
     done(cluster.put("n1", KEY, b"new", cluster.get("n1", KEY).context))
@@ -166,7 +166,7 @@ def test_4_4_asynchronous_replication_allows_stale_reads() -> None:
 
 def test_4_4_add_to_cart_is_never_forgotten_or_rejected() -> None:
     """An update of a stale version becomes a sibling and is merged later."""
-    cluster = KernelCluster()
+    cluster = DiskCluster()
     done(cluster.put("n1", KEY, b"a"))
     older = cluster.get("n1", KEY).context
     done(cluster.put("n2", KEY, b"a,b", older))
@@ -182,19 +182,19 @@ class Figure3:
 
     def __init__(self) -> None:
         self.counters: Counter[str] = Counter()
-        self.d1 = self.write("Sx", NOTHING, UNSEEN, "D1")
-        self.d2 = self.write("Sx", self.d1, seen_by_reader(self.d1), "D2")
-        self.d3 = self.write("Sy", self.d2, seen_by_reader(self.d2), "D3")
-        self.d4 = self.write("Sz", self.d2, seen_by_reader(self.d2), "D4")
+        self.d1 = self.write("Sx", EMPTY_RECORD, EMPTY_CONTEXT, "D1")
+        self.d2 = self.write("Sx", self.d1, reader_context(self.d1), "D2")
+        self.d3 = self.write("Sy", self.d2, reader_context(self.d2), "D3")
+        self.d4 = self.write("Sz", self.d2, reader_context(self.d2), "D4")
         self.both = merge(self.d3, self.d4, "siblings", WINDOW)
-        self.d5 = self.write("Sx", self.d2, seen_by_reader(self.both), "D5")
+        self.d5 = self.write("Sx", self.d2, reader_context(self.both), "D5")
 
     def write(self, at: str, record: Record, seen: CausalContext, name: str) -> Record:
         self.counters[at] += 1
         operation = operation_id(1000 << 16, 1, sum(self.counters.values()))
         dot = Actor(at), self.counters[at]
         value = Value(*dot, Stamp(1000 << 16), operation, name.encode())
-        return written(record, seen, value, "siblings", WINDOW)
+        return apply_write(record, seen, value, "siblings", WINDOW)
 
 
 def clock(**counters: int) -> History:
@@ -232,7 +232,7 @@ def test_4_4_figure_3_d3_and_d4_are_siblings() -> None:
     assert not supersedes(figure.d3, figure.d4)
     assert not supersedes(figure.d4, figure.d3)
     assert payloads(figure.both) == {b"D3", b"D4"}
-    context = seen_by_reader(figure.both).history
+    context = reader_context(figure.both).history
     assert context == clock(Sx=2, Sy=1, Sz=1), "the context covers both clocks"
 
 
@@ -246,17 +246,17 @@ def test_4_4_figure_3_d5_supersedes_all_versions() -> None:
 
 def test_4_4_vector_clock_has_one_entry_per_coordinator() -> None:
     """The paper truncates clocks at ten entries; here they grow only with node incarnations."""
-    cluster = KernelCluster()
+    cluster = DiskCluster()
     context = None
     for number in range(60):
         context = done(cluster.put(f"n{number % 3 + 1}", KEY, b"v", context))
-    history = opened_context(context).history
+    history = parse_context(context).history
     assert len(history.vector) == 3
     assert not history.gaps
 
 
 def test_4_4_syntactic_reconciliation_needs_no_client() -> None:
-    cluster = KernelCluster()
+    cluster = DiskCluster()
     cluster.hold("n1", "n3")
     cluster.hold("n2", "n3")
     done(cluster.put("n1", KEY, b"old"))

@@ -4,7 +4,7 @@ from dataclasses import replace
 from itertools import combinations
 
 import pytest
-from kernel_cluster import CART, CLIENT, KernelCluster, done
+from disk_cluster import CART, CLIENT, DiskCluster, done
 
 from dynamo.config import PRESETS, builtin
 from dynamo.coordination.reads.quorum_read import QuorumRead
@@ -32,19 +32,19 @@ from dynamo.ring.ring import Member, Ring
 KEY = b"alice"
 
 
-def with_quorum(n: int, r: int, w: int, nodes: int = 3) -> KernelCluster:
+def with_quorum(n: int, r: int, w: int, nodes: int = 3) -> DiskCluster:
     """Start a cluster whose cart table has this N, R and W."""
     config = replace(builtin(nodes), partitions=32, timing=PRESETS["test"])
     cart = replace(config.tables[0], n=n, r=r, w=w)
-    return KernelCluster(nodes, replace(config, tables=(cart, *config.tables[1:])))
+    return DiskCluster(nodes, replace(config, tables=(cart, *config.tables[1:])))
 
 
-def stop_disks(cluster: KernelCluster, *names: str) -> None:
+def stop_disks(cluster: DiskCluster, *names: str) -> None:
     for name in names:
         cluster.machines[name].disk_stopped = True
 
 
-def start_disks(cluster: KernelCluster) -> None:
+def start_disks(cluster: DiskCluster) -> None:
     for machine in cluster.machines.values():
         machine.disk_stopped = False
 
@@ -123,7 +123,7 @@ def test_4_5_non_overlapping_quorums_can_miss_a_write() -> None:
 
 
 def test_4_5_slowest_replica_matters_only_when_w_equals_n() -> None:
-    cluster = KernelCluster()
+    cluster = DiskCluster()
     stop_disks(cluster, "n3")
     done(cluster.put("n1", KEY, b"v"))
     id = cluster.begin_put("n1", KEY, b"w", w=3, settle=True)
@@ -134,7 +134,7 @@ def test_4_5_slowest_replica_matters_only_when_w_equals_n() -> None:
 
 
 def test_4_5_replicas_store_the_coordinators_version() -> None:
-    cluster = KernelCluster()
+    cluster = DiskCluster()
     done(cluster.put("n2", KEY, b"v"))
     records = [cluster.record(name, KEY) for name in cluster.machines]
     assert records[0] == records[1] == records[2]
@@ -154,7 +154,7 @@ def test_4_5_w_of_one_needs_only_one_node() -> None:
 
 
 def test_4_6_write_survives_a_lost_disk() -> None:
-    cluster = KernelCluster()
+    cluster = DiskCluster()
     done(cluster.put("n1", KEY, b"v"))
     cluster.lose_disk("n1")
     cluster.start("n1")
@@ -165,7 +165,7 @@ def test_4_6_write_survives_a_lost_disk() -> None:
 
 
 def test_4_6_restarted_node_catches_up() -> None:
-    cluster = KernelCluster()
+    cluster = DiskCluster()
     cluster.stop("n3")
     done(cluster.put("n1", KEY, b"v"))
     cluster.start("n3")
@@ -178,7 +178,7 @@ def test_4_6_restarted_node_catches_up() -> None:
 
 
 def test_5_request_times_out_without_a_quorum() -> None:
-    cluster = KernelCluster()
+    cluster = DiskCluster()
     for name in ("n2", "n3"):
         cluster.hold("n1", name)
     cluster.hear("n1", Get(GET, 78, 200, 0, CART, KEY, b"", 0))
@@ -191,7 +191,7 @@ def test_5_request_times_out_without_a_quorum() -> None:
 
 
 def test_5_read_omits_superseded_versions() -> None:
-    cluster = KernelCluster()
+    cluster = DiskCluster()
     cluster.hold("n1", "n3")
     cluster.hold("n2", "n3")
     done(cluster.put("n1", KEY, b"old"))
@@ -202,7 +202,7 @@ def test_5_read_omits_superseded_versions() -> None:
 
 
 def test_5_read_repair_follows_the_response() -> None:
-    cluster = KernelCluster()
+    cluster = DiskCluster()
     cluster.hold("n1", "n3")
     done(cluster.put("n1", KEY, b"v"))
     cluster.wires.clear()
@@ -216,7 +216,7 @@ def test_5_read_repair_follows_the_response() -> None:
 
 
 def test_5_read_repair_writes_only_to_stale_replicas() -> None:
-    cluster = KernelCluster()
+    cluster = DiskCluster()
     cluster.hold("n1", "n3")
     done(cluster.put("n1", KEY, b"v"))
     cluster.wires.clear()
@@ -235,7 +235,7 @@ def test_5_read_repair_writes_only_to_stale_replicas() -> None:
 
 def test_6_1_a_buffered_write_is_not_acknowledged_before_it_is_on_disk() -> None:
     """Unlike the paper's write buffer, group commit does not give up durability."""
-    cluster = KernelCluster()
+    cluster = DiskCluster()
     stop_disks(cluster, "n1", "n2", "n3")
     ids = [cluster.begin_put("n1", b"key %d" % number, b"v", settle=True) for number in range(10)]
     assert not cluster.answers
@@ -245,7 +245,7 @@ def test_6_1_a_buffered_write_is_not_acknowledged_before_it_is_on_disk() -> None
 
 
 def test_6_1_no_acknowledged_write_is_lost_when_all_nodes_crash_at_once() -> None:
-    cluster = KernelCluster()
+    cluster = DiskCluster()
     for number in range(30):
         done(cluster.put(f"n{number % 3 + 1}", b"key %d" % number, b"%d" % number))
     for name in cluster.machines:
@@ -285,7 +285,7 @@ def test_6_2_membership_changes_move_whole_partitions() -> None:
 # 6.4 Client-driven or server-driven coordination
 
 
-def count_hops(cluster: KernelCluster, *requests: tuple[str, Get | ReplicaGet]) -> int:
+def count_hops(cluster: DiskCluster, *requests: tuple[str, Get | ReplicaGet]) -> int:
     """Count the sequential network hops from the requests to the last response."""
     cluster.rounds = 0
     for at, request in requests:
@@ -313,16 +313,14 @@ def test_6_4_client_coordination_saves_hops_and_messages() -> None:
     assert all(isinstance(cluster.answers[id], ReplicaRecord) for id in (91, 92))
 
 
-def measure_read(
-    cluster: KernelCluster, *requests: tuple[str, Get | ReplicaGet]
-) -> tuple[int, int]:
+def measure_read(cluster: DiskCluster, *requests: tuple[str, Get | ReplicaGet]) -> tuple[int, int]:
     """Return the hops and the peer messages of one read."""
     cluster.sent.clear()
     return count_hops(cluster, *requests), sum(cluster.sent.values())
 
 
 def test_6_4_clients_learn_the_ring_from_any_node() -> None:
-    cluster = KernelCluster()
+    cluster = DiskCluster()
     for number, name in enumerate(cluster.machines):
         cluster.hear(name, ClusterRequest(CLUSTER_REQUEST, 95 + number), CLIENT)
         cluster.settle()

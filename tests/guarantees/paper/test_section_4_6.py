@@ -2,7 +2,7 @@
 
 from dataclasses import replace
 
-from kernel_cluster import KernelCluster, done, small
+from disk_cluster import DiskCluster, done, small
 
 from dynamo.messages.kv import Failed
 from dynamo.model.types import NodeId
@@ -10,19 +10,19 @@ from dynamo.model.types import NodeId
 KEY = b"alice"
 
 
-def cluster_of(nodes: int, n: int = 3, r: int = 2, w: int = 2) -> KernelCluster:
+def cluster_of(nodes: int, n: int = 3, r: int = 2, w: int = 2) -> DiskCluster:
     """Start a cluster whose sloppy cart table has this N, R and W."""
     config = small(nodes)
     cart = replace(config.tables[0], n=n, r=r, w=w)
-    return KernelCluster(nodes, replace(config, tables=(cart, *config.tables[1:])))
+    return DiskCluster(nodes, replace(config, tables=(cart, *config.tables[1:])))
 
 
-def preference_order(cluster: KernelCluster) -> list[NodeId]:
+def preference_order(cluster: DiskCluster) -> list[NodeId]:
     """Return the key's owners, then its fallback nodes."""
     return list(cluster.ring.owners[cluster.place(KEY)[0]])
 
 
-def hints_at(cluster: KernelCluster, node: str) -> dict[str, int]:
+def hints_at(cluster: DiskCluster, node: str) -> dict[str, int]:
     kept: dict[str, int] = cluster.kernel(node).status()["hints"]
     return kept
 

@@ -1,6 +1,6 @@
 """The Dynamo paper, section 4.7: anti-entropy with Merkle trees."""
 
-from exchange_world import ExchangeWorld
+from anti_entropy_replicas import AntiEntropyReplicas
 
 from dynamo.merkle.tree import LEAVES, ROOT, leaf_of
 from dynamo.messages.anti_entropy import CompareNodes, ListItems, ListItemsResponse, NodesDiffer
@@ -8,8 +8,8 @@ from dynamo.messages.anti_entropy import CompareNodes, ListItems, ListItemsRespo
 KEYS = [b"key-%d" % number for number in range(400)]
 
 
-def start_replicas(nodes: int = 2, n: int = 0) -> ExchangeWorld:
-    world = ExchangeWorld(nodes, n=n)
+def start_replicas(nodes: int = 2, n: int = 0) -> AntiEntropyReplicas:
+    world = AntiEntropyReplicas(nodes, n=n)
     world.put_everywhere(KEYS)
     world.grow()
     return world

@@ -7,17 +7,17 @@ to discover a failure.
 from math import log2
 
 import pytest
-from kernel_cluster import KernelCluster, done
+from disk_cluster import DiskCluster, done
 
 from dynamo.model.types import NodeId
-from dynamo.testing.cluster.swim import Neighbourhood
-from dynamo.testing.gossip import Crowd, spread
+from dynamo.testing.cluster.swim import SwimCluster
+from dynamo.testing.gossip import GossipCluster, measure_convergence
 
 KEY = b"alice"
 N1, N2 = NodeId("n1"), NodeId("n2")
 
 
-def count_replica_reads(cluster: KernelCluster, count: int) -> int:
+def count_replica_reads(cluster: DiskCluster, count: int) -> int:
     """Run `count` reads at n1 and return the number of replica reads they cause."""
     before = cluster.sent["ReplicaGet"]
     for _ in range(count):
@@ -26,7 +26,7 @@ def count_replica_reads(cluster: KernelCluster, count: int) -> int:
 
 
 def test_4_8_3_failure_detection_is_local() -> None:
-    cluster = Neighbourhood(3)
+    cluster = SwimCluster(3)
     cluster.run(3000)
     cluster.cut |= {(N1, N2), (N2, N1)}
     cluster.run(3000)
@@ -36,7 +36,7 @@ def test_4_8_3_failure_detection_is_local() -> None:
 
 
 def test_4_8_3_unresponsive_node_is_bypassed() -> None:
-    cluster = KernelCluster()
+    cluster = DiskCluster()
     done(cluster.put("n1", KEY, b"v"))
     cluster.pass_ms(500)
     cluster.hold("n1", "n3")
@@ -50,7 +50,7 @@ def test_4_8_3_unresponsive_node_is_bypassed() -> None:
 
 
 def test_4_8_3_probes_detect_recovery() -> None:
-    cluster = KernelCluster()
+    cluster = DiskCluster()
     cluster.hold("n1", "n3")
     cluster.hold("n3", "n1")
     cluster.pass_ms(1500)
@@ -62,7 +62,7 @@ def test_4_8_3_probes_detect_recovery() -> None:
 
 
 def test_4_8_3_regular_traffic_replaces_probes() -> None:
-    cluster = KernelCluster()
+    cluster = DiskCluster()
     for _ in range(50):
         done(cluster.put("n1", KEY, b"v"))
         cluster.pass_ms(20)
@@ -73,7 +73,7 @@ def test_4_8_3_regular_traffic_replaces_probes() -> None:
 
 def test_4_8_3_failure_does_not_move_data() -> None:
     """A dead node keeps its partitions until an operator removes it."""
-    cluster = KernelCluster()
+    cluster = DiskCluster()
     done(cluster.put("n1", KEY, b"v"))
     owners = cluster.ring.preference_list(cluster.place(KEY)[0], 3)
     cluster.crash("n3")
@@ -86,11 +86,11 @@ def test_4_8_3_failure_does_not_move_data() -> None:
 
 @pytest.mark.parametrize("members", [10, 100])
 def test_4_8_1_gossip_spreads_in_logarithmic_rounds(members: int) -> None:
-    assert spread(members, 1, seed=4).rounds <= 2 * log2(members) + 2
+    assert measure_convergence(members, 1, seed=4).rounds <= 2 * log2(members) + 2
 
 
 def test_4_8_1_gossip_traffic_is_constant_once_converged() -> None:
-    cluster = Crowd(10, seed=1)
+    cluster = GossipCluster(10, seed=1)
     cluster.pass_round()
     quiet = cluster.bytes
     cluster.pass_round()

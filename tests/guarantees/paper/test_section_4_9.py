@@ -7,7 +7,7 @@ N-W+1 former owners.
 
 from collections import Counter
 
-from brain_cluster import KEYS, N1, N2, N4, BrainCluster, written_cluster
+from membership_cluster import KEYS, N1, N2, N4, MembershipCluster, populated_cluster
 
 from dynamo.messages.events import Event, Received
 from dynamo.messages.kv import REPLICA_SCAN
@@ -18,21 +18,21 @@ N, W = 3, 2
 LONG_MS = 10_000
 
 
-def owners(cluster: BrainCluster) -> list[set[NodeId]]:
+def owners(cluster: MembershipCluster) -> list[set[NodeId]]:
     """Return the owners of each partition."""
     ring: Ring = cluster.cores[N1].topology.ring
     return [set(ring.preference_list(number, N)) for number in range(ring.partitions)]
 
 
-def holders(cluster: BrainCluster, key: bytes) -> set[NodeId]:
+def holders(cluster: MembershipCluster, key: bytes) -> set[NodeId]:
     """Return the nodes that store the item."""
-    item = cluster.key_of(key)[1]
+    item = cluster.place(key)[1]
     return {node for node, store in cluster.stores.items() if store.get(item) is not None}
 
 
-def join_fourth_node() -> tuple[BrainCluster, list[set[NodeId]]]:
+def join_fourth_node() -> tuple[MembershipCluster, list[set[NodeId]]]:
     """Return the four-member cluster and the owners before the join."""
-    cluster = written_cluster()
+    cluster = populated_cluster()
     before = owners(cluster)
     cluster.join(N2, N4)
     cluster.pass_ms(LONG_MS)
@@ -59,11 +59,11 @@ def test_4_9_former_owner_hands_off_and_deletes_its_copy() -> None:
     cluster, _ = join_fourth_node()
     now = owners(cluster)
     for key in KEYS:
-        assert holders(cluster, key) == now[cluster.key_of(key)[0]]
+        assert holders(cluster, key) == now[cluster.place(key)[0]]
 
 
 def test_4_9_no_source_sends_a_partition_twice() -> None:
-    cluster = written_cluster()
+    cluster = populated_cluster()
     scans: Counter[tuple[NodeId, PartitionId, bytes]] = Counter()
     feed = cluster.feed
 
@@ -84,10 +84,10 @@ def test_4_9_no_source_sends_a_partition_twice() -> None:
 
 def test_4_9_leaving_node_returns_its_partitions() -> None:
     cluster, before = join_fourth_node()
-    cluster.order(N2, "leave", N4)
+    cluster.admin(N2, "leave", N4)
     cluster.pass_ms(LONG_MS)
     cluster.stop(N4)
     assert owners(cluster) == before
     for key in KEYS:
         assert cluster.read(N2, key) == (b"old",)
-        assert holders(cluster, key) - {N4} == before[cluster.key_of(key)[0]]
+        assert holders(cluster, key) - {N4} == before[cluster.place(key)[0]]

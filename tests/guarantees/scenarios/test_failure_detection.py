@@ -6,20 +6,20 @@ Each line is a simulated time in ms and a fault or a change in one node's view.
 from textwrap import dedent
 
 from dynamo.model.types import NodeId
-from dynamo.testing.cluster.swim import Neighbourhood
+from dynamo.testing.cluster.swim import SwimCluster
 
 N1, N2 = NodeId("n1"), NodeId("n2")
 
 
-def start_cluster(nodes: int = 4) -> Neighbourhood:
+def start_cluster(nodes: int = 4) -> SwimCluster:
     """Return a cluster that has run without faults for ten seconds."""
-    cluster = Neighbourhood(nodes, seed=1)
+    cluster = SwimCluster(nodes, seed=1)
     cluster.run(10_000)
     assert cluster.story == []
     return cluster
 
 
-def matches_transcript(cluster: Neighbourhood, story: str) -> bool:
+def matches_transcript(cluster: SwimCluster, story: str) -> bool:
     actual = "\n".join(line.strip() for line in cluster.story)
     assert actual == dedent(story).strip(), f"\n{actual}"
     return True

@@ -5,14 +5,14 @@ for that key must not cover the lost one.
 """
 
 import pytest
-from kernel_cluster import KernelCluster, done
+from disk_cluster import DiskCluster, done
 
 from dynamo.messages.kv import PutResponse
 
 KEY = b"cart of alice"
 
 
-def replicate_and_crash(cluster: KernelCluster, value: bytes | None, *, lose_disk: bool) -> None:
+def replicate_and_crash(cluster: DiskCluster, value: bytes | None, *, lose_disk: bool) -> None:
     """Make a write durable on n2 and n3 only, then restart its coordinator n1."""
     context = cluster.get("n1", KEY).context if value is None else None
     cluster.machines["n1"].disk_stopped = True
@@ -25,12 +25,12 @@ def replicate_and_crash(cluster: KernelCluster, value: bytes | None, *, lose_dis
     cluster.hold("n2", "n1")
     cluster.hold("n3", "n1")
     cluster.start("n1")
-    cluster.say("n2", "n1")  # Peer contact rules out a disk rollback and enables writes.
+    cluster.show_alive("n2", "n1")  # Peer contact rules out a disk rollback and enables writes.
 
 
 @pytest.mark.parametrize("lose_disk", [False, True], ids=["crash", "lost disk"])
 def test_next_write_does_not_supersede_the_lost_one(lose_disk: bool) -> None:
-    cluster = KernelCluster()
+    cluster = DiskCluster()
     done(cluster.put("n2", KEY, b"old"))
     replicate_and_crash(cluster, b"forgotten", lose_disk=lose_disk)
     cluster.begin_put("n1", KEY, b"next", settle=True)
@@ -43,7 +43,7 @@ def test_next_write_does_not_supersede_the_lost_one(lose_disk: bool) -> None:
 
 @pytest.mark.parametrize("lose_disk", [False, True], ids=["crash", "lost disk"])
 def test_next_write_does_not_undo_a_lost_delete(lose_disk: bool) -> None:
-    cluster = KernelCluster()
+    cluster = DiskCluster()
     done(cluster.put("n2", KEY, b"old"))
     replicate_and_crash(cluster, None, lose_disk=lose_disk)
     cluster.begin_put("n1", KEY, b"next", settle=True)
@@ -55,7 +55,7 @@ def test_next_write_does_not_undo_a_lost_delete(lose_disk: bool) -> None:
 @pytest.mark.parametrize("lose_disk", [False, True], ids=["crash", "lost disk"])
 def test_lost_write_to_a_deleted_key_survives(lose_disk: bool) -> None:
     """Only the tombstone's history is left to prevent the reuse of a dot."""
-    cluster = KernelCluster()
+    cluster = DiskCluster()
     context = done(cluster.put("n1", KEY, b"old"))
     done(cluster.put("n1", KEY, None, context))
     replicate_and_crash(cluster, b"forgotten", lose_disk=lose_disk)
@@ -66,7 +66,7 @@ def test_lost_write_to_a_deleted_key_survives(lose_disk: bool) -> None:
 
 
 def test_crashes_of_all_coordinators_in_turn_lose_nothing() -> None:
-    cluster = KernelCluster()
+    cluster = DiskCluster()
     expected = set()
     for round_ in range(6):
         name = f"n{round_ % 3 + 1}"

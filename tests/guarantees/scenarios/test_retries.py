@@ -1,13 +1,13 @@
 """A retry through another coordinator gives a write a second dot; all its dots are one event."""
 
-from kernel_cluster import SESSION, KernelCluster, done
+from disk_cluster import SESSION, DiskCluster, done
 
 KEY = b"cart of alice"
 
 
 def test_blind_put_context_covers_no_dot_of_an_unseen_sibling() -> None:
     """n1 holds a sibling under two dots, n3 under one. Covering either could delete it on n3."""
-    cluster = KernelCluster()
+    cluster = DiskCluster()
     cluster.hold("n1", "n2")
     cluster.hold("n1", "n3")
     operation = cluster.operation()
@@ -23,7 +23,7 @@ def test_blind_put_context_covers_no_dot_of_an_unseen_sibling() -> None:
 
 def test_context_supersedes_a_retry_after_the_first_dot_is_lost() -> None:
     """The first attempt is read at n3 and then lost with n3's disk."""
-    cluster = KernelCluster()
+    cluster = DiskCluster()
     cluster.hold("n3", "n1")
     cluster.hold("n3", "n2")
     operation = cluster.operation()
@@ -40,7 +40,7 @@ def test_context_supersedes_a_retry_after_the_first_dot_is_lost() -> None:
 
 def test_lww_retry_and_competing_write_do_not_erase_each_other() -> None:
     """With a new stamp the retry would beat the competing write, which beats the first attempt."""
-    cluster = KernelCluster()
+    cluster = DiskCluster()
     cluster.hold("n1", "n2")
     cluster.hold("n1", "n3")
     operation = cluster.operation()

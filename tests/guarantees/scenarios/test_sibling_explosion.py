@@ -4,7 +4,7 @@ With plain version vectors, alternating puts accumulate each other's old values.
 exactly what its context covers, leaving at most one sibling per writer.
 """
 
-from kernel_cluster import KernelCluster, done
+from disk_cluster import DiskCluster, done
 
 from dynamo.records.codec import decode_record
 from dynamo.records.record import siblings
@@ -16,7 +16,7 @@ PUTS_ONLY = Mix(*(0.0 for _ in Mix._fields))._replace(put_newest=1.0)
 
 
 def test_alternating_writers_with_their_own_put_contexts() -> None:
-    cluster = KernelCluster()
+    cluster = DiskCluster()
     contexts: dict[str, bytes | None] = {"alice": None, "bob": None}
     for number in range(40):
         for client in contexts:
@@ -28,7 +28,7 @@ def test_alternating_writers_with_their_own_put_contexts() -> None:
 
 
 def test_alternating_writers_with_stale_read_contexts() -> None:
-    cluster = KernelCluster()
+    cluster = DiskCluster()
     done(cluster.put("n1", KEY, b"start"))
     stale = {client: cluster.get("n1", KEY).context for client in ("alice", "bob")}
     for number in range(40):

@@ -6,10 +6,10 @@ from typing import Any
 
 from dynamo.component import AllAgree
 from dynamo.config import ConflictRule
-from dynamo.coordination.decisions import REPAIRS, TAG_MASK
 from dynamo.coordination.identity import Identity
 from dynamo.coordination.reads import query
-from dynamo.coordination.reads.pages import Answer, Page, merged_page
+from dynamo.coordination.reads.pages import Page, RangeResponse, merged_page
+from dynamo.coordination.request_ids import REPAIRS, TAG_MASK
 from dynamo.coordination.writes import record_builder
 from dynamo.coordination.writes.outcomes import NOT_APPLIED, OutcomeCoordinator
 from dynamo.coordination.writes.put import PutCoordinator
@@ -24,8 +24,8 @@ from dynamo.records.record import CausalContext, Record, RetryWindow, Value
 from dynamo.repair.gc import tombstones
 from dynamo.repair.gc.stable_vectors import StableVectors
 from dynamo.repair.gc.tombstones import TombstoneGc
-from dynamo.repair.handoff.delivery import Handoff
-from dynamo.repair.handoff.hints import Hint, Hints, hint_key
+from dynamo.repair.handoff.delivery import HintDelivery
+from dynamo.repair.handoff.hints import Hint, HintStore, hint_key
 from dynamo.repair.handoff.transfers import Transfers
 from dynamo.repair.recovery.boot import Boot, boot
 from dynamo.repair.recovery.rebuild import Rebuild
@@ -41,7 +41,7 @@ from dynamo.testing.workloads.client import Client
 from dynamo.testing.workloads.workload import Mix
 from mutations import batches, documents, reads, repairs, tables, ttl, watches
 from mutations.mutation import READ_ONE, SLOW_REPAIR, SMALL, Mutation
-from mutations.mutation import planted as planted
+from mutations.mutation import apply_mutation as apply_mutation
 
 # durability
 
@@ -112,7 +112,7 @@ def _one_source(self: Rebuild, *arguments: Any) -> None:
 
 # replication
 
-_written = records.written
+_written = records.apply_write
 
 
 def _bare_dot(
@@ -139,7 +139,7 @@ def _repair_overwrites(
 
 
 def _put_sees_all(record: Record, seen: CausalContext, operation: Any) -> CausalContext:
-    return records.seen_by_reader(record)
+    return records.reader_context(record)
 
 
 def _no_operations(one: Any, other: Any) -> dict[Any, int]:
@@ -202,36 +202,40 @@ def _always_equal(self: TombstoneGc, name: Any) -> int:
 
 # hints
 
-_fill = Handoff._filled
-_hinted_answer = Hints.get
+_fill = HintDelivery._fill_window
+_hinted_answer = HintStore.get
 
 
-def _drop_at_once(self: Handoff, owner: Any, round_: Any, now_ms: float) -> list[Any]:
+def _drop_at_once(self: HintDelivery, owner: Any, round_: Any, now_ms: float) -> list[Any]:
     effects: list[Any] = _fill(self, owner, round_, now_ms)
     for sent in round_.in_flight.values():
         self._hints.delivered(sent.hint)
     return effects
 
 
-def _answer_without_hint(self: Hints, source: Source, message: Any) -> Send | None:
+def _answer_without_hint(self: HintStore, source: Source, message: Any) -> Send | None:
     answer = _hinted_answer(self, source, message)
     if answer is not None and isinstance(answer.message, ReplicaRefused):
         return Send(source, ReplicaRecord(REPLICA_RECORD, message.id, None))
     return answer
 
 
-def _drop_current_hint(self: Hints, hint: Hint) -> bool:
+def _drop_current_hint(self: HintStore, hint: Hint) -> bool:
     newest = self._store.get(hint_key(hint.owner, hint.key))
     return newest is not None and _delivered(self, hint._replace(record=newest))
 
 
-_delivered = Hints.delivered
+_delivered = HintStore.delivered
 
 # queries
 
 
 def _furthest_end(
-    answers: list[tuple[NodeId, Answer]], rule: ConflictRule, window: RetryWindow, *, reverse: bool
+    answers: list[tuple[NodeId, RangeResponse]],
+    rule: ConflictRule,
+    window: RetryWindow,
+    *,
+    reverse: bool,
 ) -> Page:
     ends = [answer.items[-1][0] for _, answer in answers if answer.more]
     whole = [(node, answer._replace(more=False)) for node, answer in answers]
@@ -341,7 +345,7 @@ MUTATIONS = {
     ),
     "bare dot shipped": Mutation(
         "The history is replicated without the siblings that it covers, so they vanish.",
-        ((record_builder, "written", _bare_dot),),
+        ((record_builder, "apply_write", _bare_dot),),
     ),
     "replica overwrites": Mutation(
         "The last record to arrive wins, instead of being merged.",
@@ -354,7 +358,7 @@ MUTATIONS = {
     ),
     "put returns a context of unseen siblings": Mutation(
         "The writer's next put replaces what it never saw.",
-        ((record_builder, "seen_by_writer", _put_sees_all),),
+        ((record_builder, "writer_context", _put_sees_all),),
     ),
     "merge forgets operations": Mutation(
         "A retry is applied twice, also after its value was replaced.",
@@ -408,18 +412,18 @@ MUTATIONS = {
     ),
     "hint dropped before its owner has it": Mutation(
         "If the owner crashes, an acknowledged copy is lost.",
-        ((Handoff, "_filled", _drop_at_once),),
+        ((HintDelivery, "_fill_window", _drop_at_once),),
     ),
     "newer hint dropped with the delivered one": Mutation(
         "A write merged into a hint during its delivery is deleted with it.",
-        ((Hints, "delivered", _drop_current_hint),),
+        ((HintStore, "delivered", _drop_current_hint),),
         SMALL._replace(
             nodes=4, keys=2, tables=TABLES[2:3], tracks=5, kinds=("flapping", "loss", "slow disk")
         ),
     ),
     "fallback without a hint counts for reads": Mutation(
         "A fallback node reports not found for an item that the owner has.",
-        ((Hints, "get", _answer_without_hint),),
+        ((HintStore, "get", _answer_without_hint),),
         SMALL._replace(
             nodes=5,
             operations=1500,

@@ -28,7 +28,7 @@ class Mutation(NamedTuple):
 
 
 @contextmanager
-def planted(mutation: Mutation) -> Iterator[None]:
+def apply_mutation(mutation: Mutation) -> Iterator[None]:
     """Apply the patches temporarily. Raises AttributeError if a patched name no longer exists."""
     originals = [(target, name, getattr(target, name)) for target, name, _ in mutation.patches]
     try:

@@ -16,7 +16,7 @@ from dynamo.messages.events import Source
 from dynamo.records import record as records
 from dynamo.records.record import CausalContext, Record, Value
 from dynamo.repair.anti_entropy.service import AntiEntropy
-from dynamo.repair.anti_entropy.trees import Trees
+from dynamo.repair.anti_entropy.trees import MerkleStore
 from dynamo.storage import engine
 from dynamo.storage.files import DiskFull
 from dynamo.testing.runner.scenario import TIMING, ScenarioConfig
@@ -25,14 +25,14 @@ from mutations.mutation import FREQUENT_CHECKPOINTS, READ_ONE, SLOW_REPAIR, SMAL
 
 # writes
 
-_written = records.written
+_written = records.apply_write
 
 
 def _delete_forgets(
     record: Record, seen: CausalContext, value: Value, *rest: Any, **named: Any
 ) -> Record:
     if value.payload is None:
-        return records.NOTHING
+        return records.EMPTY_RECORD
     return _written(record, seen, value, *rest, **named)
 
 
@@ -44,7 +44,7 @@ def _no_exchange(self: AntiEntropy, up: Any, now_ms: float) -> list[Any]:
     return []
 
 
-def _put_unhashed(self: Trees, key: Any, record: bytes, token: Any) -> None:
+def _put_unhashed(self: MerkleStore, key: Any, record: bytes, token: Any) -> None:
     self._store.put(key, record, token)
 
 
@@ -58,10 +58,10 @@ def _ignore_full_disk(self: engine.Group) -> None:
         _run_group(self)
 
 
-_trees_get = Trees.get
+_trees_get = MerkleStore.get
 
 
-def _damaged_is_missing(self: Trees, key: Any) -> bytes | None:
+def _damaged_is_missing(self: MerkleStore, key: Any) -> bytes | None:
     try:
         return _trees_get(self, key)
     except CorruptData:
@@ -133,7 +133,7 @@ _CUT_OFF = ScenarioConfig(
 MUTATIONS = {
     "delete forgets the history": Mutation(
         "A record that is removed at once comes back from a replica that has missed the delete.",
-        ((record_builder, "written", _delete_forgets),),
+        ((record_builder, "apply_write", _delete_forgets),),
     ),
     "refusal counted as an acknowledgement": Mutation(
         "A write that a full replica refused counts towards W.",
@@ -160,7 +160,7 @@ MUTATIONS = {
     ),
     "corrupt record treated as absent": Mutation(
         "A replica reports a corrupt record as not found.",
-        ((Trees, "get", _damaged_is_missing),),
+        ((MerkleStore, "get", _damaged_is_missing),),
         SMALL._replace(
             tables=READ_ONE,
             kinds=("damaged value",),
@@ -196,7 +196,7 @@ MUTATIONS = {
     ),
     "Merkle trees ignore puts": Mutation(
         "Different replicas appear in sync.",
-        ((Trees, "put", _put_unhashed),),
+        ((MerkleStore, "put", _put_unhashed),),
     ),
     "repairs without a bound": Mutation(
         "The read repair queue grows until memory runs out.",

@@ -10,11 +10,11 @@ from dynamo.model.types import ItemKey, NodeId, PartitionId
 from dynamo.records.record import RetryWindow
 from dynamo.replica.replica import PAGE_ITEMS_MAX, Replica
 from dynamo.strong import proposers, service
-from dynamo.strong.acceptor import UNTOUCHED, Acceptor, Ballot
-from dynamo.strong.acceptor_store import Acceptors
-from dynamo.strong.ballot_round import ReadRound, Round, VoterSet
-from dynamo.strong.chain import Chain
-from dynamo.strong.register import Change, Decided, Register, decide, lived_out
+from dynamo.strong.acceptor import INITIAL_ACCEPTOR, Acceptor, Ballot
+from dynamo.strong.acceptor_store import AcceptorStore
+from dynamo.strong.ballot_round import ReadRound, VoterSet, WriteRound
+from dynamo.strong.chain import VersionChain
+from dynamo.strong.register import ChangeOutcome, Register, RegisterChange, apply_expiry, decide
 from dynamo.strong.requests import read
 from dynamo.testing.runner.scenario import ScenarioConfig
 from dynamo.testing.runner.strong_scenario import TABLES
@@ -33,23 +33,23 @@ def _trust_first_response(
 
 
 def _vote_before_sync(
-    self: Acceptors, key: ItemKey, after: Acceptor, answer: OnDurable, *, is_change: bool
+    self: AcceptorStore, key: ItemKey, after: Acceptor, answer: OnDurable, *, is_change: bool
 ) -> list[Any]:
     self._store.put(register_key(key), after.encoded(), None)
     return answer.then(0.0)
 
 
 def _vote_always(
-    self: Acceptors, source: Any, message: Any, epoch: int, *, writes: bool = True
+    self: AcceptorStore, source: Any, message: Any, epoch: int, *, writes: bool = True
 ) -> tuple[Acceptor, list[Any]]:
     return self.held(message.key), []
 
 
-_read = Acceptors._read
+_read = AcceptorStore._read
 
 
-def _damaged_is_none(self: Acceptors, key: ItemKey) -> Acceptor:
-    return _read(self, key) or UNTOUCHED
+def _damaged_is_none(self: AcceptorStore, key: ItemKey) -> Acceptor:
+    return _read(self, key) or INITIAL_ACCEPTOR
 
 
 def _first_side(self: VoterSet, nodes: Any) -> bool:
@@ -68,32 +68,32 @@ _decide = decide
 
 
 def _decide_without_deduplication(
-    register: Register, change: Change, window: RetryWindow
-) -> tuple[Register, Decided]:
+    register: Register, change: RegisterChange, window: RetryWindow
+) -> tuple[Register, ChangeOutcome]:
     return _decide(register._replace(fates=(), floor=0), change, window)
 
 
-_promised = Round.promised
+_promised = WriteRound.promised
 
 
 def _assume_decided(
-    self: Round, node: NodeId, accepted: Ballot, value: bytes, *, voted: bool = True
+    self: WriteRound, node: NodeId, accepted: Ballot, value: bytes, *, voted: bool = True
 ) -> bool:
-    is_enough = _promised(self, node, accepted, value, voted=voted)
-    if is_enough:
+    is_quorum = _promised(self, node, accepted, value, voted=voted)
+    if is_quorum:
         self.decided = self._newest
-    return is_enough
+    return is_quorum
 
 
 _expired: list[Register] = []
 
 
 def _expire_locally(register: Register, wall_ms: Callable[[], int]) -> Register:
-    _expired[:] = [] if lived_out(register, wall_ms) is register else [register]
+    _expired[:] = [] if apply_expiry(register, wall_ms) is register else [register]
     return register
 
 
-def _read_local_expiry(version: int, payload: bytes | None) -> Decided:
+def _read_local_expiry(version: int, payload: bytes | None) -> ChangeOutcome:
     return read(0, None) if _expired else read(version, payload)
 
 
@@ -118,7 +118,7 @@ MUTATIONS: dict[str, Mutation] = {
     ),
     "vote sent before fsync": Mutation(
         "Power fails, and an owner forgets what it voted for.",
-        ((Acceptors, "_keep", _vote_before_sync),),
+        ((AcceptorStore, "_keep", _vote_before_sync),),
         _ONE_REPLICA._replace(kinds=("crash", "slow disk")),
     ),
     "strong retry is not deduplicated": Mutation(
@@ -128,7 +128,7 @@ MUTATIONS: dict[str, Mutation] = {
     ),
     "joint consensus ignores the new owners": Mutation(
         "During a ring change, the old owners decide alone.",
-        ((VoterSet, "is_enough", _first_side),),
+        ((VoterSet, "is_quorum", _first_side),),
         _MOVES,
     ),
     "partition copy omits registers": Mutation(
@@ -138,7 +138,7 @@ MUTATIONS: dict[str, Mutation] = {
     ),
     "corrupt register treated as absent": Mutation(
         "An owner votes although it has lost its earlier votes.",
-        ((Acceptors, "_read", _damaged_is_none),),
+        ((AcceptorStore, "_read", _damaged_is_none),),
         _SMALL._replace(
             keys=8,
             tracks=6,
@@ -148,24 +148,24 @@ MUTATIONS: dict[str, Mutation] = {
     ),
     "accepted value assumed decided": Mutation(
         "A version stays on one disk, so streams may miss it.",
-        ((Round, "promised", _assume_decided),),
+        ((WriteRound, "promised", _assume_decided),),
         _SMALL._replace(keys=2, watchers=2, kinds=("flapping", "delay"), tracks=6),
     ),
     "missing version assumed delivered": Mutation(
         "A stream skips a version that a stale owner lacks.",
-        ((Chain, "_was_told", lambda *_: True),),
+        ((VersionChain, "_precedes_cursor", lambda *_: True),),
         _SMALL._replace(keys=2, watchers=4, kinds=("flapping",), tracks=2),
     ),
     "rebuilding node votes": Mutation(
         "An owner that lost its disk reports that it accepted nothing.",
-        ((Acceptors, "_voting", _vote_always),),
+        ((AcceptorStore, "_load_if_voter", _vote_always),),
         _LOSSES,
         seed=3,
     ),
     "expiry without consensus": Mutation(
         "One reader sees a lock as free, and the next sees it held.",
         (
-            (service, "lived_out", _expire_locally),
+            (service, "apply_expiry", _expire_locally),
             (service, "read", _read_local_expiry),
             (ClockSkew, "earliest_ms", lambda _, wall_ms: wall_ms),
         ),

@@ -18,11 +18,11 @@ _look = TtlReaper.look
 
 
 def _reap_without_comparing(self: TtlReaper, key: Any, data: bytes, up: Any) -> None:
-    self._alike_ms = dict.fromkeys(self._mine, self._over_ms())
+    self._matched_ms = dict.fromkeys(self._mine, self._over_ms())
     _look(self, key, data, up)
 
 
-_mark_of = codec.mark_of
+_mark_of = codec.compute_mark
 
 
 def _hash_without_expiries(record: Record) -> bytes:
@@ -73,12 +73,12 @@ MUTATIONS = {
     ),
     "last received expiry wins": Mutation(
         "A repair from an owner that missed a touch undoes it.",
-        ((records, "last_as_long", lambda *_: True),),
+        ((records, "expires_no_earlier", lambda *_: True),),
         _VALUES,
     ),
     "Merkle trees ignore expiries": Mutation(
         "An owner that missed a touch appears in sync, and deletes the value.",
-        ((codec, "mark_of", _hash_without_expiries),),
+        ((codec, "compute_mark", _hash_without_expiries),),
         _MISSED_TOUCHES,
     ),
     "touch reads one replica": Mutation(
@@ -88,14 +88,14 @@ MUTATIONS = {
     ),
     "touch revives an expired value": Mutation(
         "An expired session becomes valid again.",
-        ((touch, "living", _include_expired), (touch, "extended", _extend_expired)),
+        ((touch, "live_values", _include_expired), (touch, "extend_expiries", _extend_expired)),
         _VALUES,
     ),
     "document entries expire separately": Mutation(
         "A read returns only part of a document.",
         (
-            (codec, "ending_together", lambda record: record),
-            (documents, "ending_together", lambda record: record),
+            (codec, "align_expiries", lambda record: record),
+            (documents, "align_expiries", lambda record: record),
         ),
         _DOCUMENTS,
     ),

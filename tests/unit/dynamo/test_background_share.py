@@ -1,11 +1,11 @@
 """The background throttle inside a node."""
 
-from kernel_cluster import KernelCluster
+from disk_cluster import DiskCluster
 
 STEP_MS = 100
 
 
-def load(cluster: KernelCluster, ms: int, disk_ms: int) -> None:
+def load(cluster: DiskCluster, ms: int, disk_ms: int) -> None:
     """Send ten puts every 100 ms to disks with this latency."""
     for _ in range(ms // STEP_MS):
         for machine in cluster.machines.values():
@@ -20,13 +20,13 @@ def load(cluster: KernelCluster, ms: int, disk_ms: int) -> None:
         cluster.pass_ms(STEP_MS - disk_ms)
 
 
-def shares(cluster: KernelCluster, at: str = "n1") -> dict[str, float]:
+def shares(cluster: DiskCluster, at: str = "n1") -> dict[str, float]:
     found: dict[str, float] = cluster.kernel(at).status()["background_share"]
     return found
 
 
 def test_the_share_falls_within_two_seconds_and_returns() -> None:
-    cluster = KernelCluster()
+    cluster = DiskCluster()
     load(cluster, 3000, 0)
     assert set(shares(cluster).values()) == {1.0}
     load(cluster, 2000, 60)

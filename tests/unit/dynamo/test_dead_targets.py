@@ -1,17 +1,17 @@
 """Replacing a node that dies during a ring change, without cancelling the change."""
 
 import pytest
-from brain_cluster import (
+from membership_cluster import (
     KEYS,
     N1,
     N2,
     N3,
     N4,
     N5,
-    BrainCluster,
+    MembershipCluster,
+    address_of,
     joining_cluster,
-    place_of,
-    written_cluster,
+    populated_cluster,
 )
 
 from dynamo.messages.membership import AdminResponse
@@ -20,14 +20,14 @@ from dynamo.model.types import NodeId
 COPY_MS = 2000.0
 
 
-def replace_member(cluster: BrainCluster, dead: NodeId, newcomer: NodeId) -> AdminResponse:
+def replace_member(cluster: MembershipCluster, dead: NodeId, newcomer: NodeId) -> AdminResponse:
     """An operator's `member commit replace`, decided."""
-    answer = cluster.order(N1, "replace", dead, newcomer, "", "", 1.0, *place_of(newcomer))
+    answer = cluster.admin(N1, "replace", dead, newcomer, "", "", 1.0, *address_of(newcomer))
     assert answer is not None
     return answer
 
 
-def transfer_progress(cluster: BrainCluster, node: NodeId) -> dict[str, int]:
+def transfer_progress(cluster: MembershipCluster, node: NodeId) -> dict[str, int]:
     progress: dict[str, int] = cluster.cores[node].kernel.status()["transfers"]
     return progress
 
@@ -39,7 +39,7 @@ def test_dead_joining_node_is_replaced() -> None:
     assert transfer_progress(cluster, N4)["of"] > 3, "it died half way"
     cluster.stop(N4)
     for key in KEYS:
-        cluster.written(N2, key, b"without n4")
+        cluster.put_ok(N2, key, b"without n4")
     cluster.add(N5)
     answer = replace_member(cluster, N4, N5)
     assert (answer.verdict, answer.epoch) == ("won", 3)
@@ -59,7 +59,7 @@ def test_retargeting_restarts_transfers() -> None:
     cluster.pass_ms(COPY_MS)  # four members
     cluster.add(N5)
     cluster.hold(N3)  # so that the change does not end
-    answer = cluster.order(N1, "leave", N1)
+    answer = cluster.admin(N1, "leave", N1)
     assert answer is not None
     assert answer.verdict == "won"
     cluster.pass_ms(COPY_MS)
@@ -116,7 +116,7 @@ def test_only_target_members_can_be_replaced(dead: NodeId, newcomer: NodeId, rea
 
 
 def test_replaced_node_rejoins_with_an_empty_store() -> None:
-    cluster = written_cluster()
+    cluster = populated_cluster()
     cluster.join(N2, N4)
     cluster.add(N5)
     assert replace_member(cluster, N4, N5).verdict == "won"

@@ -1,9 +1,9 @@
 """Replica writes, reads and scans."""
 
 import pytest
-from kernel_cluster import CART, KernelCluster, done
+from disk_cluster import CART, DiskCluster, done
 
-from dynamo.coordination.decisions import STRAYS, TAG_BITS
+from dynamo.coordination.request_ids import FORMER_OWNER_HANDOFF, TAG_BITS
 from dynamo.messages.events import Disconnect, Received
 from dynamo.messages.kv import (
     REPLICA_GET,
@@ -26,15 +26,15 @@ from dynamo.ports import OTHER_BASE
 from dynamo.records.codec import DIGEST_BYTES, decode_record, encode_record
 from dynamo.records.patch import encode_patch
 from dynamo.records.record import (
-    NOTHING,
-    UNSEEN,
+    EMPTY_CONTEXT,
+    EMPTY_RECORD,
     Record,
     RetryWindow,
     Value,
+    add_fence,
+    apply_write,
     operation_id,
-    seen_by_reader,
-    voided,
-    written,
+    reader_context,
 )
 from dynamo.replica.replica import PAGE_BYTES_MAX, PAGE_ITEMS_MAX
 
@@ -47,7 +47,7 @@ class World:
     """Replica n1; n2 is played by the test."""
 
     def __init__(self) -> None:
-        self.cluster = KernelCluster()
+        self.cluster = DiskCluster()
         self.key = self.cluster.place(KEY)[1]
 
     def ask(self, message: object) -> object:
@@ -75,11 +75,11 @@ def with_write(record: Record, name: str, counter: int, *, blind: bool = False) 
     value = Value(
         Actor(name), counter, stamp, operation_id(stamp, ord(name), counter), name.encode()
     )
-    seen = UNSEEN if blind else seen_by_reader(record)
-    return written(record, seen, value, "siblings", WINDOW)
+    seen = EMPTY_CONTEXT if blind else reader_context(record)
+    return apply_write(record, seen, value, "siblings", WINDOW)
 
 
-OLD = with_write(NOTHING, "a", 1)
+OLD = with_write(EMPTY_RECORD, "a", 1)
 NEW = with_write(OLD, "a", 2)
 CONCURRENT = with_write(OLD, "b", 1)
 
@@ -144,9 +144,9 @@ def test_fenced_write_from_a_former_owner_overwrites_nothing() -> None:
     world = World()
     fenced = with_write(OLD, "b", 1)
     (value,) = fenced.values
-    world.put(voided(OLD, value.operation, Actor("c"), 1, WINDOW))
+    world.put(add_fence(OLD, value.operation, Actor("c"), 1, WINDOW))
     concurrent = with_write(fenced, "d", 1, blind=True)
-    world.put(concurrent, id=1 << TAG_BITS | STRAYS)
+    world.put(concurrent, id=1 << TAG_BITS | FORMER_OWNER_HANDOFF)
     assert {each.payload for each in world.held.values} == {b"a", b"d"}
 
 

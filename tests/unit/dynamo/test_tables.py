@@ -2,7 +2,7 @@
 
 from typing import Any
 
-from brain_cluster import (
+from membership_cluster import (
     CART,
     CLIENT,
     KEYS,
@@ -10,9 +10,9 @@ from brain_cluster import (
     N2,
     N3,
     N4,
-    BrainCluster,
+    MembershipCluster,
     is_ring_error,
-    written_cluster,
+    populated_cluster,
 )
 
 from dynamo.config import TableConfig, builtin
@@ -27,32 +27,34 @@ NEW = TableId(max(table.id for table in builtin().tables) + 1)
 """Of the first table that is created."""
 
 
-def run_command(cluster: BrainCluster, node: NodeId, action: str, name: str, **options: Any) -> str:
+def run_command(
+    cluster: MembershipCluster, node: NodeId, action: str, name: str, **options: Any
+) -> str:
     """Return the verdict of a table command, or the reason if it was refused."""
     fields = (name,) if action == "drop" else (name, options)
-    answer = cluster.order(node, f"{action} table", *fields)
+    answer = cluster.admin(node, f"{action} table", *fields)
     assert answer is not None
     return answer.text if answer.verdict == "refused" else answer.verdict
 
 
-def table(cluster: BrainCluster, node: NodeId, name: str) -> TableConfig:
+def table(cluster: MembershipCluster, node: NodeId, name: str) -> TableConfig:
     """Return a node's effective configuration of a table."""
     found = cluster.cores[node].config.table(name)
     assert found is not None, name
     return found
 
 
-def put_in(cluster: BrainCluster, node: NodeId, id: TableId, key: bytes, value: bytes) -> Any:
+def put_in(cluster: MembershipCluster, node: NodeId, id: TableId, key: bytes, value: bytes) -> Any:
     message: Put = cluster.put_message(key, value)._replace(table=id)
     return cluster.ask(node, message)
 
 
-def get_from(cluster: BrainCluster, node: NodeId, id: TableId, key: bytes, r: int = 0) -> Any:
+def get_from(cluster: MembershipCluster, node: NodeId, id: TableId, key: bytes, r: int = 0) -> Any:
     message = cluster.get_message(key)._replace(table=id, r=r)
     return cluster.ask(node, message)
 
 
-def rows_of(cluster: BrainCluster, id: TableId) -> int:
+def rows_of(cluster: MembershipCluster, id: TableId) -> int:
     """Records and hints of a table on all disks."""
     return sum(
         table_of_key(key) == id
@@ -62,7 +64,7 @@ def rows_of(cluster: BrainCluster, id: TableId) -> int:
 
 
 def test_new_table_is_usable_and_ids_are_not_reused() -> None:
-    cluster = BrainCluster()
+    cluster = MembershipCluster()
     assert run_command(cluster, N2, "create", "orders", conflict_rule="lww") == "won"
     for node in (N1, N2, N3):
         orders = table(cluster, node, "orders")
@@ -75,7 +77,7 @@ def test_new_table_is_usable_and_ids_are_not_reused() -> None:
 
 
 def test_invalid_commands_are_refused() -> None:
-    cluster = written_cluster()
+    cluster = populated_cluster()
     assert "table cart already exists" in run_command(cluster, N1, "create", "cart")
     assert "above the 3 nodes" in run_command(cluster, N1, "create", "wide", n=4)
     assert "no table is called 'none'" in run_command(cluster, N1, "drop", "none")
@@ -89,7 +91,7 @@ def test_invalid_commands_are_refused() -> None:
 
 
 def test_clients_are_notified_of_a_new_epoch() -> None:
-    cluster = BrainCluster()
+    cluster = MembershipCluster()
     cluster.feed(N1, Received(CLIENT, ((CLIENT_EPOCH, 1),)))
     assert run_command(cluster, N2, "create", "orders") == "won"
     notification = cluster.answers[0]
@@ -97,10 +99,10 @@ def test_clients_are_notified_of_a_new_epoch() -> None:
 
 
 def test_one_lagging_node_does_not_fail_writes() -> None:
-    cluster = BrainCluster()
+    cluster = MembershipCluster()
     cluster.hold(N2)
     cluster.hold(N3)
-    answer = cluster.order(N1, "create table", "orders", {})
+    answer = cluster.admin(N1, "create table", "orders", {})
     assert answer is None
     cluster.release(N2)
     assert cluster.epochs() == {N1: 2, N2: 2, N3: 1}
@@ -114,7 +116,7 @@ def test_one_lagging_node_does_not_fail_writes() -> None:
 
 
 def test_drop_deletes_data_also_on_a_node_that_was_down() -> None:
-    cluster = written_cluster()
+    cluster = populated_cluster()
     assert rows_of(cluster, CART) == 3 * len(KEYS)
     cluster.stop(N3)
     assert run_command(cluster, N1, "drop", "cart") == "won"
@@ -128,7 +130,7 @@ def test_drop_deletes_data_also_on_a_node_that_was_down() -> None:
 
 
 def test_drop_deletes_registers() -> None:
-    cluster = BrainCluster()
+    cluster = MembershipCluster()
     ledger = table(cluster, N1, "ledger").id
     register = register_key(item_key(PartitionId(3), ledger, b"k", b""))
     cluster.stores[N1].put(register, b"accepted", None)
@@ -138,10 +140,10 @@ def test_drop_deletes_registers() -> None:
 
 
 def test_drop_deletes_hints() -> None:
-    cluster = BrainCluster(4)
+    cluster = MembershipCluster(4)
     cluster.stop(N3)
     for key in KEYS:
-        cluster.written(N1, key, b"v")
+        cluster.put_ok(N1, key, b"v")
     assert any(core.kernel.hints.count() for core in cluster.cores.values())
     assert run_command(cluster, N1, "drop", "cart") == "won"
     cluster.pass_ms(3000)
@@ -149,9 +151,9 @@ def test_drop_deletes_hints() -> None:
 
 
 def test_stricter_quorums_apply_until_owners_are_in_sync() -> None:
-    cluster = BrainCluster(sloppy=False)
+    cluster = MembershipCluster(sloppy=False)
     for key in KEYS:
-        cluster.written(N1, key, b"old")
+        cluster.put_ok(N1, key, b"old")
     cluster.stop(N3)
     assert run_command(cluster, N1, "alter", "cart", r=1, w=3) == "won"
     settling = table(cluster, N1, "cart")
@@ -171,19 +173,19 @@ def test_stricter_quorums_apply_until_owners_are_in_sync() -> None:
 
 
 def test_blocked_alter_can_be_reverted() -> None:
-    cluster = BrainCluster(sloppy=False)
+    cluster = MembershipCluster(sloppy=False)
     cluster.stop(N3)
     assert run_command(cluster, N1, "alter", "cart", w=3) == "won"
     assert cluster.put(N1, KEYS[0], b"v").kind == FAILED
     assert run_command(cluster, N1, "alter", "cart", w=2) == "won"
     assert table(cluster, N1, "cart").w == 2
-    cluster.written(N1, KEYS[0], b"v")
+    cluster.put_ok(N1, KEYS[0], b"v")
 
 
 def test_larger_n_is_replicated_before_it_applies() -> None:
-    cluster = BrainCluster(5, 32, sloppy=False)
+    cluster = MembershipCluster(5, 32, sloppy=False)
     for key in KEYS:
-        cluster.written(N1, key, b"old")
+        cluster.put_ok(N1, key, b"old")
     assert rows_of(cluster, CART) == 3 * len(KEYS)
     assert run_command(cluster, N1, "alter", "cart", n=5, r=3, w=3) == "won"
     now = table(cluster, N1, "cart")
@@ -192,7 +194,7 @@ def test_larger_n_is_replicated_before_it_applies() -> None:
         for key in KEYS[:5]:
             assert get_from(cluster, node, CART, key).payloads == (b"old",)
             assert get_from(cluster, node, CART, key, r=2).payloads == (b"old",)
-    cluster.written(N2, KEYS[0], b"new")
+    cluster.put_ok(N2, KEYS[0], b"new")
     cluster.pass_ms(20_000)
     assert table(cluster, N1, "cart").extra == 0
     assert rows_of(cluster, CART) == 5 * len(KEYS)
@@ -202,9 +204,9 @@ def test_larger_n_is_replicated_before_it_applies() -> None:
 
 
 def test_smaller_n_removes_extra_replicas() -> None:
-    cluster = BrainCluster(4, sloppy=False)
+    cluster = MembershipCluster(4, sloppy=False)
     for key in KEYS:
-        cluster.written(N1, key, b"old")
+        cluster.put_ok(N1, key, b"old")
     assert run_command(cluster, N1, "alter", "cart", n=1, r=1, w=1) == "won"
     cluster.pass_ms(60_000, 100)
     assert table(cluster, N1, "cart").n == 1
@@ -216,7 +218,7 @@ def test_smaller_n_removes_extra_replicas() -> None:
 
 
 def test_node_relearns_tables_after_a_disk_loss() -> None:
-    cluster = written_cluster()
+    cluster = populated_cluster()
     assert run_command(cluster, N1, "create", "orders") == "won"
     assert put_in(cluster, N1, NEW, b"k", b"v").kind == PUT_RESPONSE
     assert run_command(cluster, N1, "drop", "session") == "won"
@@ -232,11 +234,13 @@ def test_node_relearns_tables_after_a_disk_loss() -> None:
 
 def test_changing_n_resets_the_stable_vector() -> None:
     """Otherwise the table's older writes would look stale to its new owners."""
-    cluster = BrainCluster(5, 32, sloppy=False, tombstone_age_ms=1000, exchange_interval_ms=1000)
+    cluster = MembershipCluster(
+        5, 32, sloppy=False, tombstone_age_ms=1000, exchange_interval_ms=1000
+    )
     assert run_command(cluster, N1, "create", "wide", n=5) == "won"
     wide = NEW
     for key in KEYS:
-        cluster.written(N1, key, b"old")
+        cluster.put_ok(N1, key, b"old")
         context = put_in(cluster, N1, wide, key, b"to be removed").context
         gone = cluster.put_message(key, b"", context)._replace(table=wide, payload=None)
         assert cluster.ask(N1, gone).kind == PUT_RESPONSE

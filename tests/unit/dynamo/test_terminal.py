@@ -10,7 +10,7 @@ from rich.text import Text
 
 from dynamo.terminal import escape_controls
 from dynamo.terminal.console import SafeConsole
-from dynamo_client.cli.output import tell
+from dynamo_client.cli.output import print_text
 
 RAW = "[/x]:smile:\x1b[2J\x9b\u202eë"
 ESCAPED = r"[/x]:smile:\x1b[2J\u009b\u202eë"
@@ -36,5 +36,5 @@ def test_only_a_pipe_gets_raw_values(
     expected: str,
 ) -> None:
     monkeypatch.setattr(sys.stdout, "isatty", lambda: is_terminal)
-    tell([RAW], [RAW])
+    print_text([RAW], [RAW])
     assert capsys.readouterr() == (f"{expected}\n", f"{ESCAPED}\n")

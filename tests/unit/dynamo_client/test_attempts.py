@@ -5,7 +5,7 @@ import pytest
 from dynamo.errors import Code, Failure
 from dynamo.model.types import NodeId
 from dynamo.operations.retries import Attempts, RetryStep
-from dynamo_client._cluster.budget import Budget
+from dynamo_client._cluster.budget import TokenBucket
 
 N1, N2, N3 = NodeId("n1"), NodeId("n2"), NodeId("n3")
 
@@ -98,7 +98,7 @@ def test_failed_read_is_never_unknown() -> None:
 
 
 def test_budget_accumulates_up_to_its_burst() -> None:
-    budget = Budget(share=0.25, burst=2.0)
+    budget = TokenBucket(share=0.25, burst=2.0)
     assert [budget.spend() for _ in range(3)] == [True, True, False]
     for _ in range(4):
         budget.earn()

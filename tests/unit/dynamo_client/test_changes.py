@@ -10,7 +10,7 @@ from dynamo.messages.stream import WATCH_RESPONSE, WatchResponse
 from dynamo.messages.versions import VERSIONS_RESPONSE, VersionsResponse
 from dynamo.model.causal_history import NO_GAPS, History
 from dynamo.model.keys import item_key
-from dynamo.model.ranges import KeyRange, RangeScan, scan_of
+from dynamo.model.ranges import KeyRange, RangeScan, build_scan_range
 from dynamo.model.types import Actor, ItemKey, PartitionId, Stamp, TableId
 from dynamo.operations import changes
 from dynamo.operations.changes import Backfill, ChangeStream, read_history, read_latest
@@ -18,7 +18,7 @@ from dynamo.operations.scheduler import ASYNCIO, Scheduler
 from dynamo.records.codec import encode_context
 from dynamo.records.record import CausalContext
 from dynamo_client import CannotDecode, Unavailable
-from dynamo_client.codecs import JSON, all_decoded
+from dynamo_client.codecs import JSON, decode_values
 from dynamo_client.streams.changes import Changes
 
 FAILURE = Failure(Code.NOT_SERVING, "away")
@@ -78,7 +78,7 @@ class ScriptedCluster:
             retry_ms=retry_ms,
             backfill=None if existing is None else Backfill(existing, self.page),
         )
-        return Changes(stream, partial(all_decoded, JSON))
+        return Changes(stream, partial(decode_values, JSON))
 
 
 class BlockingScheduler:
@@ -127,7 +127,7 @@ async def test_failed_read_skips_no_existing_strong_item() -> None:
         partial(read_history, get, get_versions),
         cursor=None,
         retry_ms=0,
-        backfill=Backfill(scan_of(TableId(1), 1), page),
+        backfill=Backfill(build_scan_range(TableId(1), 1), page),
     )
     with pytest.raises(Unavailable):
         await stream.fill()
@@ -168,7 +168,7 @@ async def test_backfill_misses_no_concurrent_write() -> None:
     nodes = ScriptedCluster([b"new"], [b"newer"], [b"newest"])
     nodes.existing = [b"old", b"older"]
     nodes.values |= dict.fromkeys(nodes.existing, 1)
-    stream = nodes.watch(None, scan_of(TableId(1), 1))
+    stream = nodes.watch(None, build_scan_range(TableId(1), 1))
     await stream.begin()
     delivered = []
     for _ in range(4):

@@ -160,7 +160,7 @@ async def test_no_put_fails_while_one_node_is_full_and_the_budget_is_gone(
     """A third of all puts reach the full node first, which exceeds the 10 % retry budget."""
     monkeypatch.setattr(calls, "FAILOVER_MS_MIN", 1000.0)  # no failover on a loaded machine
     cluster["n1"].rule(PUT, refuse(FULL))
-    router = db._opened_router()
+    router = db._require_router()
     while router.calls.retries.spend():
         """Exhaust the retry budget."""
     cart = db.table("cart")
@@ -327,7 +327,7 @@ async def test_duplicate_response_frees_one_slot(db: Database, cluster: FakeClus
     third.rule(PUT, refuse(BUSY), times=1)
     await db.table("cart").put("alice", 1)
     assert len(late) == 2
-    assert [peer.in_flight for peer in db._opened_router().links.peers.values()] == [0, 0, 0]
+    assert [peer.in_flight for peer in db._require_router().links.peers.values()] == [0, 0, 0]
 
 
 async def test_timeout_includes_the_last_failure(db: Database, cluster: FakeCluster) -> None:

@@ -9,7 +9,7 @@ from fake_cluster import FakeCluster, fake_cluster, hang_up, refuse
 
 from dynamo.errors import Code, Failure
 from dynamo.messages.query import QUERY
-from dynamo.replica.range_reader import SPAN_ITEMS_MAX
+from dynamo.replica.range_reader import RANGE_ITEMS_MAX
 from dynamo_client import (
     RAW,
     CannotDecode,
@@ -102,12 +102,12 @@ async def test_a_scan_has_all_items_of_its_table(orders: Table, db: Database) ->
 
 async def test_pages_are_asked_for_when_they_are_needed(db: Database, cluster: FakeCluster) -> None:
     table = db.table("cart")
-    for number in range(SPAN_ITEMS_MAX + 1):
+    for number in range(RANGE_ITEMS_MAX + 1):
         await table.put("alice", number, sort_key=f"{number:04}")
     entries = table.query("alice")
     await anext(entries)
     assert sum(len(node.requests(QUERY)) for node in cluster.nodes.values()) == 1
-    assert [entry.value async for entry in entries] == list(range(1, SPAN_ITEMS_MAX + 1))
+    assert [entry.value async for entry in entries] == list(range(1, RANGE_ITEMS_MAX + 1))
     assert sum(len(node.requests(QUERY)) for node in cluster.nodes.values()) == 2
 
 

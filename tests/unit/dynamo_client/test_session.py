@@ -22,14 +22,14 @@ from dynamo.records.sessions import (
     TOKEN_ITEMS_MAX,
     SessionState,
 )
-from dynamo_client._requests.operations import REMOVED, Handle, Place, Within
+from dynamo_client._requests.operations import REMOVED, ItemLocation, TableHandle, TimeLimit
 from dynamo_client.codecs import RAW
 from dynamo_client.item import Item
 from dynamo_client.session import SessionOperations
 
 TABLE = TableConfig("cart", TableId(1), 3, 1, 2, "siblings")
-HANDLE = Handle(TABLE.id, RAW)
-TIMEOUT = Within(1000.0)
+HANDLE = TableHandle(TABLE.id, RAW)
+TIMEOUT = TimeLimit(1000.0)
 KEY = (1, b"alice", b"")
 GONE = b"gone"
 """Prefix for a scripted context whose read finds no value."""
@@ -59,8 +59,8 @@ class Replicas:
         self.quorums: list[Any] = []
         self.left = 1000.0
 
-    def place(self, id: TableId, key: Any, sort_key: Any, *, strict: bool = False) -> Place:
-        return Place(TABLE, key, sort_key, PartitionId(0), strict)
+    def place(self, id: TableId, key: Any, sort_key: Any, *, strict: bool = False) -> ItemLocation:
+        return ItemLocation(TABLE, key, sort_key, PartitionId(0), strict)
 
     def deadline_ms(self, timeout_ms: object) -> float:
         return 1000.0
@@ -68,7 +68,9 @@ class Replicas:
     def left_ms(self, deadline_ms: float) -> float:
         return self.left
 
-    async def get(self, handle: Handle, key: Any, sort_key: Any, r: Any, within: Within) -> Item:
+    async def get(
+        self, handle: TableHandle, key: Any, sort_key: Any, r: Any, within: TimeLimit
+    ) -> Item:
         self.quorums.append(r)
         if len(self.script) == 1:
             self.left = 0.0

@@ -126,7 +126,7 @@ async def test_server_driven_reads_ask_one_coordinator(cluster: FakeCluster) -> 
 async def test_client_driven_reads_ask_exactly_r_replicas(
     db: Database, cluster: FakeCluster
 ) -> None:
-    budget = db._opened_router().calls.hedging.budget
+    budget = db._require_router().calls.hedging.budget
     while budget.spend():
         pass  # a busy machine would hedge
     await db.table("cart").get("alice")

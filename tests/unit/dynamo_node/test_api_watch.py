@@ -14,7 +14,7 @@ from dynamo.model.types import ItemKey, PartitionId, Stamp
 from dynamo.operations import changes
 from dynamo_node.api import streams
 from dynamo_node.api.errors import to_failure
-from dynamo_node.api.node_api import Answer, Request
+from dynamo_node.api.node_api import Request, Response
 from dynamo_node.api.operation_ids import OperationIds
 from dynamo_node.api.service import ApiService
 from dynamo_node.api.streams import Page, TableStream, deliver
@@ -36,7 +36,7 @@ class ScriptedNode:
         self.pages: list[Page] = []
         self.api = ApiService(self, OperationIds(1, 500, lambda: 0), calls_max=1)
 
-    async def call(self, message: Request, deadline_ms: int) -> Answer:
+    async def call(self, message: Request, deadline_ms: int) -> Response:
         await asyncio.sleep(0)
         if isinstance(message, Watch):
             result = self.polls.pop(0) if self.polls else ()

@@ -8,7 +8,7 @@ import pytest
 
 from dynamo.config import ClusterConfig, builtin
 from dynamo.errors import CorruptData
-from dynamo.membership.reconfiguration.epochs import STATE
+from dynamo.membership.reconfiguration.epochs import EPOCH_STATE
 from dynamo.messages.kv import PUT, Put, PutResponse
 from dynamo.messages.strong import STRONG_PUT, StrongPut, StrongResponse
 from dynamo.model.types import TableId
@@ -85,7 +85,7 @@ async def test_reported_damage_quarantines_only_if_verified(
         damaged.write([(b"key", b"wrong checksum")], {})
         damaged.close()
     opened, recovery = open_store(config.nodes[0])
-    assert (opened.get_meta(STATE) is None) == is_real
+    assert (opened.get_meta(EPOCH_STATE) is None) == is_real
     opened.put_meta("identity", b"as every start writes it")
     opened.close_clean()
     assert (recovery.damaged, recovery.fresh) == (is_real, False)
@@ -97,7 +97,7 @@ async def test_reported_damage_quarantines_only_if_verified(
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("name", [FENCE, STATE])
+@pytest.mark.parametrize("name", [FENCE, EPOCH_STATE])
 async def test_corrupt_metadata_starts_a_new_incarnation(
     config: ClusterConfig, name: str, capsys: pytest.CaptureFixture[str]
 ) -> None:

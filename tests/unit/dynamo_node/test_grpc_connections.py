@@ -6,13 +6,13 @@ import pytest
 
 from dynamo.config import TableConfig
 from dynamo_node.api.grpc.server import GrpcOptions, start_grpc
-from dynamo_node.api.node_api import Answer, Request
+from dynamo_node.api.node_api import Request, Response
 
 
 class UnusedNode:
     """No request reaches the node in these tests."""
 
-    async def call(self, message: Request, deadline_ms: int) -> Answer:
+    async def call(self, message: Request, deadline_ms: int) -> Response:
         raise AssertionError("no request was made")
 
     def table_by_name(self, name: str) -> TableConfig | None:

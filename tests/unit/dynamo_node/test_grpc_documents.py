@@ -4,11 +4,11 @@ from typing import Any
 
 import pytest
 
-from dynamo.crdt.entries import INTEGER_MAX, Entry, Kind, Removal, changes_of, unpacked
+from dynamo.crdt.entries import INTEGER_MAX, Entry, Kind, Removal, decode_change, decode_changes
 from dynamo.errors import InvalidRequest
 from dynamo.model.types import Actor, Stamp
-from dynamo.records.codec import payloads_of
-from dynamo.records.record import NOTHING, Value, operation_id
+from dynamo.records.codec import live_payloads
+from dynamo.records.record import EMPTY_RECORD, Value, operation_id
 from dynamo_node.api.grpc.documents import pack_changes, render_fields
 from dynamo_protos import kv_pb2
 
@@ -27,7 +27,9 @@ from dynamo_protos import kv_pb2
     ],
 )
 def test_single_change_is_parsed(arguments: dict[str, Any], expected: Entry | Removal) -> None:
-    assert unpacked(pack_changes(kv_pb2.ChangeRequest(path=["a", "b"], **arguments))) == expected
+    assert (
+        decode_change(pack_changes(kv_pb2.ChangeRequest(path=["a", "b"], **arguments))) == expected
+    )
 
 
 def test_multiple_changes_are_parsed() -> None:
@@ -36,7 +38,10 @@ def test_multiple_changes_are_parsed() -> None:
         kv_pb2.PartChange(path=["orders"], count=1),
     ]
     expected = (Removal(("lines",)), Entry(("orders",), Kind.COUNTER, 1))
-    assert changes_of(pack_changes(kv_pb2.ChangeRequest(changes=several, context=b"c"))) == expected
+    assert (
+        decode_changes(pack_changes(kv_pb2.ChangeRequest(changes=several, context=b"c")))
+        == expected
+    )
     for wrong in ({}, {"context": b"c", "count": 1}, {"context": b"c", "path": ["lines"]}):
         with pytest.raises(InvalidRequest):
             pack_changes(kv_pb2.ChangeRequest(changes=several, **wrong))  # type: ignore[arg-type]
@@ -84,8 +89,8 @@ def test_every_field_is_rendered() -> None:
         )
         for number, arguments in enumerate(changes, 1)
     )
-    record = NOTHING._replace(values=values)
-    fields = render_fields(payloads_of(record, "crdt"))
+    record = EMPTY_RECORD._replace(values=values)
+    fields = render_fields(live_payloads(record, "crdt"))
     assert fields == [
         kv_pb2.Field(path=["author", "name"], register=b"Zo"),
         kv_pb2.Field(path=["best"], maximum=3),
@@ -103,5 +108,5 @@ def test_counter_is_clamped_to_64_bits(sign: int) -> None:
     values = tuple(
         Value(Actor(f"n{node}/x"), 1, Stamp(1), operation_id(node, 1, 1), share) for node in (1, 2)
     )
-    fields = render_fields(payloads_of(NOTHING._replace(values=values), "crdt"))
+    fields = render_fields(live_payloads(EMPTY_RECORD._replace(values=values), "crdt"))
     assert fields == [kv_pb2.Field(counter=sign * INTEGER_MAX)]

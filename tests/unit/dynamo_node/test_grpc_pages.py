@@ -18,7 +18,7 @@ from dynamo.model.keys import item_key
 from dynamo.model.types import ItemKey, Stamp
 from dynamo.ring.hashing import partition_of, token_of
 from dynamo_node.api.grpc.server import GrpcOptions, start_grpc
-from dynamo_node.api.node_api import Answer, Request
+from dynamo_node.api.node_api import Request, Response
 from dynamo_node.api.operation_ids import OperationIds
 from dynamo_node.api.service import ApiService
 from dynamo_node.api.streams import Page, TableStream, deliver
@@ -40,7 +40,7 @@ class PagingNode:
         self.requests: list[Query] = []
         self.failure: Failure | None = None
 
-    async def call(self, message: Request, deadline_ms: int) -> Answer:
+    async def call(self, message: Request, deadline_ms: int) -> Response:
         assert isinstance(message, Query)
         self.requests.append(message)
         if self.failure is not None and len(self.requests) > 1:

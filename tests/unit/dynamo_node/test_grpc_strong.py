@@ -16,7 +16,7 @@ from dynamo.model.types import TableId
 from dynamo.records.operation_token import encode_operation
 from dynamo.strong.register import ANY_VERSION, NEVER, NO_VALUE, Verdict
 from dynamo_node.api.grpc.server import start_grpc
-from dynamo_node.api.node_api import Answer, Request
+from dynamo_node.api.node_api import Request, Response
 from dynamo_protos import kv_pb2, strong_pb2, strong_pb2_grpc
 
 LEDGER = TableConfig("ledger", TableId(7), conflict_rule="strong")
@@ -25,9 +25,9 @@ LEDGER = TableConfig("ledger", TableId(7), conflict_rule="strong")
 class ScriptedNode:
     def __init__(self) -> None:
         self.requests: list[Any] = []
-        self.answer: Answer = StrongResponse(STRONG_RESPONSE, 0, Verdict.APPLIED, 3, None, True)
+        self.answer: Response = StrongResponse(STRONG_RESPONSE, 0, Verdict.APPLIED, 3, None, True)
 
-    async def call(self, message: Request, deadline_ms: int) -> Answer:
+    async def call(self, message: Request, deadline_ms: int) -> Response:
         self.requests.append(message)
         return self.answer
 

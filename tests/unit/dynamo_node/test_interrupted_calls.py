@@ -13,7 +13,7 @@ from dynamo.records.record import operation_id
 from dynamo_node.api.batches import BatchService
 from dynamo_node.api.grpc.errors import render_failure
 from dynamo_node.api.operation_ids import OperationIds
-from dynamo_node.api.retries import asked_through
+from dynamo_node.api.retries import send_with_retries
 from dynamo_node.api.service import ApiService, ItemWrite, WriteOptions
 from dynamo_protos import kv_pb2
 
@@ -41,7 +41,7 @@ class ScriptedNode:
 @pytest.mark.parametrize(("first", "is_unknown"), [(NOT_BEGUN, False), (INTERRUPTED, True)])
 async def test_outcome_is_unknown_if_any_attempt_is(first: Any, is_unknown: bool) -> None:
     node = ScriptedNode(first, FULL)
-    answer = await asked_through(node, PUT_ONE, 1000)
+    answer = await send_with_retries(node, PUT_ONE, 1000)
     assert answer == FULL._replace(unknown=is_unknown)
     assert [message.retried for message in node.messages] == [False, is_unknown]
 
@@ -49,12 +49,12 @@ async def test_outcome_is_unknown_if_any_attempt_is(first: Any, is_unknown: bool
 async def test_read_is_retried_unchanged() -> None:
     get = Get(GET, 0, 1000, 0, TableId(1), b"key", b"", 0)
     node = ScriptedNode(NOT_BEGUN, NOT_BEGUN, FULL)
-    assert await asked_through(node, get, 1000) == FULL
+    assert await send_with_retries(node, get, 1000) == FULL
     assert node.messages == [get] * 3
 
 
 async def test_ring_change_is_reported_at_the_deadline() -> None:
-    assert await asked_through(ScriptedNode(INTERRUPTED), PUT_ONE, 10) == INTERRUPTED
+    assert await send_with_retries(ScriptedNode(INTERRUPTED), PUT_ONE, 10) == INTERRUPTED
 
 
 async def test_interrupted_batch_item_stays_unknown() -> None:

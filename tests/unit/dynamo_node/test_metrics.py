@@ -13,7 +13,7 @@ import pytest_asyncio
 from prometheus_client import generate_latest
 from prometheus_client.parser import text_string_to_metric_families
 
-from dynamo.metrics import JOURNEY_BOUNDS_MS, Histogram, Metrics
+from dynamo.metrics import TRANSIT_BOUNDS_MS, Histogram, Metrics
 from dynamo.model.types import NodeId
 from dynamo_client import NoNodeAnswered, connect
 from dynamo_node.observability.http import HEAD_BYTES_MAX, MetricsHttp, start_metrics_http
@@ -21,19 +21,19 @@ from dynamo_node.observability.metrics import (
     EngineState,
     LinkState,
     MemberState,
+    MetricSources,
     NodeState,
-    Sources,
-    registry_of,
+    build_registry,
 )
 from dynamo_node.runtime.directory import CannotStart
 
 DOCUMENT = Path(__file__).resolve().parents[3] / "docs/reference/metrics.md"
-NOTHING = Sources()
+NOTHING = MetricSources()
 
 
-def scraped(metrics: Metrics, sources: Sources = NOTHING) -> dict[tuple[str, ...], float]:
+def scraped(metrics: Metrics, sources: MetricSources = NOTHING) -> dict[tuple[str, ...], float]:
     """{(sample, label values…): value} of one scrape."""
-    text = generate_latest(registry_of(metrics, sources)).decode()
+    text = generate_latest(build_registry(metrics, sources)).decode()
     return {
         (sample.name, *(sample.labels[label] for label in sorted(sample.labels))): sample.value
         for family in text_string_to_metric_families(text)
@@ -76,8 +76,8 @@ def test_counters_groups_and_siblings() -> None:
 def test_states_are_read_at_the_time_of_the_scrape() -> None:
     states = [NodeState(partitions_missing=9), NodeState(partitions_missing=4)]
     engine = EngineState(memory_table_bytes=5, refusing=True, checkpoints=2, checkpoint_ms=1500)
-    sources = Sources(node=lambda: states.pop(0), engine=lambda: engine)
-    registry = registry_of(Metrics(), sources._replace(node=lambda: states[0]))
+    sources = MetricSources(node=lambda: states.pop(0), engine=lambda: engine)
+    registry = build_registry(Metrics(), sources._replace(node=lambda: states[0]))
     assert b"dynamo_partitions_missing 9.0" in generate_latest(registry)
     del states[0]
     assert b"dynamo_partitions_missing 4.0" in generate_latest(registry)
@@ -88,7 +88,7 @@ def test_states_are_read_at_the_time_of_the_scrape() -> None:
 
 def test_links_are_per_peer_and_clients_are_summed() -> None:
     links = [LinkState("n2", 10, 1, 2, 3, 4), LinkState("", 5), LinkState("", 6)]
-    seen = scraped(Metrics(), Sources(links=lambda: links))
+    seen = scraped(Metrics(), MetricSources(links=lambda: links))
     assert seen["dynamo_link_queued_bytes", "n2"] == 10
     assert seen["dynamo_link_messages_total", "in", "n2"] == 1
     assert seen["dynamo_link_messages_total", "out", "n2"] == 2
@@ -97,10 +97,10 @@ def test_links_are_per_peer_and_clients_are_summed() -> None:
 
 
 def test_transit_times_are_per_peer_in_seconds() -> None:
-    journeys = Histogram(JOURNEY_BOUNDS_MS)
+    journeys = Histogram(TRANSIT_BOUNDS_MS)
     for ms in (0.04, 75.0):
         journeys.observe(ms)
-    seen = scraped(Metrics(), Sources(journeys=lambda: {NodeId("n2"): journeys}))
+    seen = scraped(Metrics(), MetricSources(journeys=lambda: {NodeId("n2"): journeys}))
     buckets = {
         key[1]: value for key, value in seen.items() if key[0].endswith("journey_seconds_bucket")
     }
@@ -114,7 +114,7 @@ def test_member_states_and_flapping() -> None:
         MemberState("n3", "dead", False),
         MemberState("n4", "suspect", True),
     ]
-    seen = scraped(Metrics(), Sources(members=lambda: members))
+    seen = scraped(Metrics(), MetricSources(members=lambda: members))
     states = {key[1:]: value for key, value in seen.items() if key[0] == "dynamo_member_state"}
     assert len(states) == 12
     assert {key for key, value in states.items() if value} == {
@@ -128,14 +128,14 @@ def test_member_states_and_flapping() -> None:
 def test_renamed_metrics_keep_their_old_names() -> None:
     metrics = Metrics()
     metrics.strays_dropped = 4
-    text = generate_latest(registry_of(metrics, Sources())).decode()
+    text = generate_latest(build_registry(metrics, MetricSources())).decode()
     assert "dynamo_unowned_records_dropped_total 4.0" in text
     assert "dynamo_strays_dropped_total 4.0" in text
     assert "# HELP dynamo_mended_share Deprecated: use dynamo_repair_ratio." in text
 
 
 def test_every_metric_is_documented_and_every_documented_one_exists() -> None:
-    text = generate_latest(registry_of(Metrics(), Sources())).decode()
+    text = generate_latest(build_registry(Metrics(), MetricSources())).decode()
     served = set(re.findall(r"^# TYPE (dynamo_\w+)", text, re.MULTILINE))
     documented = set(re.findall(r"^\| `(dynamo_\w+)", DOCUMENT.read_text(), re.MULTILINE))
     assert documented == served
@@ -150,7 +150,7 @@ class Node:
         self.http: MetricsHttp
 
     async def start(self, **bounds: Any) -> MetricsHttp:
-        registry = registry_of(self.metrics, Sources())
+        registry = build_registry(self.metrics, MetricSources())
         self.http = await start_metrics_http(
             "127.0.0.1", 0, registry, lambda: self.is_ready, **bounds
         )
@@ -268,6 +268,6 @@ async def test_stop_aborts_open_connections(node: Node) -> None:
 
 
 async def test_a_port_in_use_is_named(node: Node) -> None:
-    registry = registry_of(Metrics(), Sources())
+    registry = build_registry(Metrics(), MetricSources())
     with pytest.raises(CannotStart, match=f"127.0.0.1:{node.http.port}"):
         await start_metrics_http("127.0.0.1", node.http.port, registry, lambda: True)

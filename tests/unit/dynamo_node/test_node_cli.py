@@ -138,9 +138,9 @@ def test_repeated_library_warning_is_dropped_without_raising(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
     logs.configure("n7")
-    for _ in range(logs.SAME_MAX + 5):
+    for _ in range(logs.REPEATS_MAX + 5):
         logging.getLogger("asyncio").warning("send failed")
-    assert capsys.readouterr().err.count("send failed") == logs.SAME_MAX
+    assert capsys.readouterr().err.count("send failed") == logs.REPEATS_MAX
 
 
 def test_repeated_events_are_dropped_and_counted() -> None:
@@ -152,8 +152,8 @@ def test_repeated_events_are_dropped_and_counted() -> None:
             return dict(limiter(None, "warning", {"event": event}))
         return None
 
-    through = [passed("protocol violation") for _ in range(logs.SAME_MAX + 30)]
-    assert [*map(bool, through)] == [True] * logs.SAME_MAX + [False] * 30
+    through = [passed("protocol violation") for _ in range(logs.REPEATS_MAX + 30)]
+    assert [*map(bool, through)] == [True] * logs.REPEATS_MAX + [False] * 30
     assert passed("peer lost") == {"event": "peer lost"}
     now_s += logs.PERIOD_S
     assert passed("protocol violation") == {"event": "protocol violation", "left_out_before": 30}

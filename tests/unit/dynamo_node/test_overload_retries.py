@@ -6,7 +6,7 @@ from dynamo.errors import Code, Failure
 from dynamo.messages.batch import BATCH_PUT, BATCH_RESPONSE, BatchPut, BatchResponse
 from dynamo.messages.kv import PUT_RESPONSE, PutResponse, failed
 from dynamo.ports import MEMORY_FULL
-from dynamo_node.api.retries import asked_through
+from dynamo_node.api.retries import send_with_retries
 
 BUSY = failed(0, Failure(Code.OVERLOADED, MEMORY_FULL))
 REPLICA_BUSY = failed(
@@ -17,12 +17,12 @@ DONE = PutResponse(PUT_RESPONSE, 0, b"context", 1)
 
 async def test_a_write_is_marked_as_a_retry_once_it_may_be_applied() -> None:
     node = ScriptedNode(BUSY, REPLICA_BUSY, DONE)
-    assert await asked_through(node, PUT_ONE, 30_000) == DONE
+    assert await send_with_retries(node, PUT_ONE, 30_000) == DONE
     assert node.messages == [PUT_ONE, PUT_ONE, PUT_ONE._replace(retried=True)]
 
 
 async def test_the_overload_is_reported_at_the_deadline() -> None:
-    assert await asked_through(ScriptedNode(*[BUSY] * 10), PUT_ONE, 100) == BUSY
+    assert await send_with_retries(ScriptedNode(*[BUSY] * 10), PUT_ONE, 100) == BUSY
 
 
 async def test_only_the_overloaded_items_of_a_batch_are_sent_again() -> None:
@@ -32,7 +32,7 @@ async def test_only_the_overloaded_items_of_a_batch_are_sent_again() -> None:
         BUSY,
         BatchResponse(BATCH_RESPONSE, 0, (DONE, FULL)),
     )
-    answer = await asked_through(node, BatchPut(BATCH_PUT, 0, 0, 0, 1, writes, 0), 30_000)
+    answer = await send_with_retries(node, BatchPut(BATCH_PUT, 0, 0, 0, 1, writes, 0), 30_000)
     assert answer.answers == (DONE, DONE, FULL._replace(unknown=True))
     resent = [(write[0], write[5]) for write in node.messages[-1].writes]
     assert resent == [(b"a", False), (b"c", True)]

@@ -12,7 +12,7 @@ import structlog
 
 from dynamo.config import ClusterConfig, Shaping, builtin
 from dynamo.kernel.node_core import build_initial_topology
-from dynamo.membership.reconfiguration.epochs import STATE, stored_state
+from dynamo.membership.reconfiguration.epochs import EPOCH_STATE, load_epoch_state
 from dynamo.model.types import NodeId
 from dynamo.ring.placement import plan
 from dynamo.ring.ring import Member
@@ -81,7 +81,7 @@ async def test_node_with_outdated_config_learns_the_ring() -> None:
     members = tuple(Member(name, name, "", 1.0) for name in (NodeId("n1"), NodeId("n4")))
     present = build_initial_topology(plan(members, placed.partitions, 3).ring.at(9), placed)
     engine = MemoryEngine()
-    engine.put_meta(STATE, stored_state(None, present, founder=True).encoded())
+    engine.put_meta(EPOCH_STATE, load_epoch_state(None, present, founder=True).encoded())
     async with (
         asyncio.timeout(TIMEOUT_S),
         running_node(placed, "n4", bootstrap=False, engine=engine),
@@ -139,7 +139,7 @@ async def test_node_removed_while_down_learns_of_it(member: str, gone: str) -> N
     members = tuple(Member(NodeId(name), name, "", 1.0) for name in sorted({member, "n3"}))
     present = build_initial_topology(plan(members, placed.partitions, 3).ring.at(9), placed)
     engine = MemoryEngine()
-    engine.put_meta(STATE, stored_state(None, present, founder=True).encoded())
+    engine.put_meta(EPOCH_STATE, load_epoch_state(None, present, founder=True).encoded())
     async with (
         asyncio.timeout(TIMEOUT_S),
         running_node(placed, member, bootstrap=False, engine=engine),

@@ -27,7 +27,7 @@ from dynamo.messages.membership import CLIENT_EPOCH
 from dynamo.model.keys import item_key
 from dynamo.model.types import ItemKey, NodeId, PartitionId, TableId
 from dynamo.records.codec import decode_record
-from dynamo.records.record import NOTHING, Record, supersedes
+from dynamo.records.record import EMPTY_RECORD, Record, supersedes
 from dynamo.ring import Ring
 from dynamo.ring.hashing import partition_of, token_of
 from dynamo.testing.checkers.guarantees import alike
@@ -51,7 +51,7 @@ class ReplicaRead(NamedTuple):
     answered: float
 
     def decoded(self) -> Record:
-        return NOTHING if self.record is None else decode_record(self.record)
+        return EMPTY_RECORD if self.record is None else decode_record(self.record)
 
 
 class Auditor:

@@ -16,7 +16,7 @@ from typing import NamedTuple
 
 from dynamo.model.types import OperationId
 from dynamo.records.codec import decode_record
-from dynamo.records.record import NOTHING, Record
+from dynamo.records.record import EMPTY_RECORD, Record
 from dynamo.testing.checkers.guarantees import check_final, check_read, check_record
 from dynamo.testing.checkers.history import BLIND, Context, KeyHistory, Read, Write
 from dynamo.testing.cluster.store import Violation
@@ -218,4 +218,4 @@ class HistoryChecker:
 
 
 def _decoded(record: bytes | None) -> Record:
-    return NOTHING if record is None else decode_record(record)
+    return EMPTY_RECORD if record is None else decode_record(record)

@@ -15,7 +15,7 @@ from dynamo_bench.harness.progress import progress_bar
 from dynamo_bench.reports.terminal import create_console
 from dynamo_bench.retail.accounts import parse_orders
 from dynamo_bench.retail.dataset import read_rows
-from dynamo_bench.shop.process import OpenShop
+from dynamo_bench.shop.process import ShopProcess
 from dynamo_bench.shop.year.plan import YearPlan
 from dynamo_bench.shop.year.replay import YearReplayer, YearResult
 from dynamo_protos.shop import vault_pb2, vault_pb2_grpc
@@ -54,7 +54,7 @@ def shop_year(
 
 
 async def _run_in_temporary_shop(plan: YearPlan, at_once: int) -> YearResult:
-    async with OpenShop() as shop:
+    async with ShopProcess() as shop:
         return await _run(plan, shop.facts["shop"], shop.facts["vault"], at_once)
 
 

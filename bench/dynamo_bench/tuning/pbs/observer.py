@@ -30,7 +30,7 @@ from dynamo.messages.kv import FAILED, GET, GET_RESPONSE, PUT, PUT_RESPONSE, Get
 from dynamo.model.hlc import HybridClock
 from dynamo.model.keys import item_key
 from dynamo.model.types import ItemKey, TableId
-from dynamo.records.codec import decode_record, payloads_of
+from dynamo.records.codec import decode_record, live_payloads
 from dynamo.records.record import operation_id
 from dynamo.ring import Ring
 from dynamo.ring.hashing import partition_of, token_of
@@ -218,7 +218,7 @@ class StalenessObserver:
         """Return the newest version in a record, or 0."""
         if record is None or self._schedule.versions == 1:
             return int(record is not None)
-        return max(map(int, payloads_of(decode_record(record), "siblings")), default=0)
+        return max(map(int, live_payloads(decode_record(record), "siblings")), default=0)
 
     def _schedule_reads(self, written: ProbeItem) -> None:
         for step, ages_ms in enumerate(pairwise(self._schedule.ages_ms)):

@@ -1,6 +1,6 @@
 """The state of a batch, in parallel lists indexed by item.
 
-A `Place` is allocated only for an item that falls back to a single operation (decision 027).
+A `ItemLocation` is allocated only for an item that falls back to a single operation (decision 027).
 """
 
 from typing import Final, TypeAlias
@@ -12,13 +12,13 @@ from dynamo.model.keys import item_key
 from dynamo.model.types import ItemKey, PartitionId
 from dynamo.records.codec import DIGEST_BYTES
 from dynamo_client._cluster.peer import Peer
-from dynamo_client._requests.operations import Handle, Place
+from dynamo_client._requests.operations import ItemLocation, TableHandle
 from dynamo_client.item import Item
 
 REFUSED: Final = 1000
 """A count of missing responses that can never reach zero, which forces a single read."""
 
-Found: TypeAlias = Item | DynamoError
+ReadResult: TypeAlias = Item | DynamoError
 
 
 class BatchLocations:
@@ -30,9 +30,9 @@ class BatchLocations:
         self.sort_keys: list[bytes] = []
         self.partitions: list[PartitionId] = []
 
-    def at(self, index: int) -> Place:
+    def at(self, index: int) -> ItemLocation:
         key, sort_key = self.keys[index], self.sort_keys[index]
-        return Place(self.table, key, sort_key, self.partitions[index], self.strict)
+        return ItemLocation(self.table, key, sort_key, self.partitions[index], self.strict)
 
     def pairs(self) -> list[tuple[bytes, bytes]]:
         """Return each item's (key, sort key)."""
@@ -55,7 +55,7 @@ class BatchRead:
     """The responses and results of a batch read."""
 
     def __init__(
-        self, handle: Handle, places: BatchLocations, r: object, deadline_ms: float
+        self, handle: TableHandle, places: BatchLocations, r: object, deadline_ms: float
     ) -> None:
         self.handle, self.places, self.r, self.deadline_ms = handle, places, r, deadline_ms
         self.codec = handle.codec
@@ -64,7 +64,7 @@ class BatchRead:
         self.records: list[bytes | None] = [None] * len(self.keys)
         self.missing = [REFUSED] * len(self.keys)
         """How many more matching responses each item needs."""
-        self.found: list[Found | None] = [None] * len(self.keys)
+        self.found: list[ReadResult | None] = [None] * len(self.keys)
         self.newest = self.failures = 0
         """The highest timestamp seen, and the number of rounds in which a replica failed."""
         self.refusing: set[Peer] = set()
@@ -96,7 +96,7 @@ class BatchRead:
             if found[at] == (None if record is None else record[:DIGEST_BYTES]):
                 missing[index] -= 1
 
-    def take(self, index: int, found: Found, size: int) -> None:
+    def take(self, index: int, found: ReadResult, size: int) -> None:
         """Store an item's result, or ValueTooLarge once the batch exceeds its byte limit."""
         self._bytes += size
         if self._bytes > BATCH_BYTES_MAX:

@@ -9,7 +9,6 @@ import asyncio
 from collections.abc import Sequence
 from typing import Any, Final, NamedTuple, TypeAlias
 
-from dynamo.coordination.overload import Backoff, is_transient_overload
 from dynamo.coordination.reads.quorum_read import QuorumRead
 from dynamo.errors import (
     ERRORS,
@@ -27,19 +26,20 @@ from dynamo.messages.batch import (
     ITEMS_AT_ONCE_MAX,
     REPLICA_GETS,
     REPLICA_RECORDS,
-    WriteOfBatch,
-    runs_of,
+    BatchWriteFields,
+    split_into_messages,
 )
 from dynamo.messages.kv import GET_RESPONSE, PUT_RESPONSE, Failed, failure_of
 from dynamo.messages.registry import parse
 from dynamo.model.types import NodeId
+from dynamo.operations.overload import Backoff, is_transient_overload
 from dynamo.ring import partition_of, token_of
 from dynamo.util.tuples import has_types
 from dynamo_client._cluster.peer import SUSPECT_AFTER_MS, Peer
 from dynamo_client._cluster.router import Router, pick_available
 from dynamo_client._requests.arguments import as_context, as_flag, as_key, as_quorum
 from dynamo_client._requests.batch.fan_out import check_count, check_size
-from dynamo_client._requests.batch.items import BatchLocations, BatchRead, Found
+from dynamo_client._requests.batch.items import BatchLocations, BatchRead, ReadResult
 from dynamo_client._requests.batch.sub_batch import (
     IN_FLIGHT_ITEMS_MAX,
     InFlightLimit,
@@ -48,11 +48,11 @@ from dynamo_client._requests.batch.sub_batch import (
 )
 from dynamo_client._requests.coordinated import MARGIN_MS
 from dynamo_client._requests.operations import (
-    Handle,
+    ItemLocation,
     Operations,
-    Place,
     Reads,
-    Within,
+    TableHandle,
+    TimeLimit,
     build_item,
     build_single_item,
     write_error,
@@ -70,7 +70,7 @@ _LOST_TO_FUTURE: Final = Failure(
 """Sends a write on to `put`, which orders it after that value."""
 _PUT_RESPONSE_TYPES: Final = (int, int, bytes, int)
 
-Written: TypeAlias = bytes | DynamoError
+WriteResult: TypeAlias = bytes | DynamoError
 """A write's new context or its error."""
 
 
@@ -109,8 +109,12 @@ class BatchOperations(Operations):
         )
 
     async def get_batch(
-        self, handle: Handle, keys: Sequence[tuple[object, object]], r: object, time_limit: Within
-    ) -> list[Found]:
+        self,
+        handle: TableHandle,
+        keys: Sequence[tuple[object, object]],
+        r: object,
+        time_limit: TimeLimit,
+    ) -> list[ReadResult]:
         """Return an item or error per (key, sort key). Raises InvalidRequest before sending."""
         check_count(len(keys))
         deadline_ms = time_limit.deadline_ms or self.deadline_ms(time_limit.timeout_ms)
@@ -135,8 +139,8 @@ class BatchOperations(Operations):
         return batch.found  # type: ignore[return-value]
 
     async def put_batch(
-        self, handle: Handle, writes: Sequence[Write], w: object, time_limit: Within
-    ) -> list[Written]:
+        self, handle: TableHandle, writes: Sequence[Write], w: object, time_limit: TimeLimit
+    ) -> list[WriteResult]:
         """Return a new context or error per write. Raises InvalidRequest before sending."""
         check_count(len(writes))
         deadline_ms = time_limit.deadline_ms or self.deadline_ms(time_limit.timeout_ms)
@@ -284,13 +288,15 @@ class BatchOperations(Operations):
                     batch.take(index, response.error(), 0)
                 continue
             try:
-                found: Found = build_item(batch.handle.codec, response.payloads, response.context)
+                found: ReadResult = build_item(
+                    batch.handle.codec, response.payloads, response.context
+                )
             except DynamoError as error:
                 found = error
             batch.take(index, found, sum([len(payload) for payload in response.payloads]))
 
-    async def _get_alone(self, batch: BatchRead, index: int) -> Found:
-        at, time_limit = batch.places.at(index), Within(0.0, batch.deadline_ms)
+    async def _get_alone(self, batch: BatchRead, index: int) -> ReadResult:
+        at, time_limit = batch.places.at(index), TimeLimit(0.0, batch.deadline_ms)
         try:
             return await self.get(batch.handle, at.key, at.sort_key, batch.r, time_limit)
         except DynamoError as error:
@@ -299,7 +305,7 @@ class BatchOperations(Operations):
     # writing
 
     def _prepare_puts(
-        self, handle: Handle, writes: Sequence[Write], w: object, deadline_ms: float
+        self, handle: TableHandle, writes: Sequence[Write], w: object, deadline_ms: float
     ) -> _BatchRequest:
         """Validate and encode the writes, and give each an operation id."""
         places = self._locate_all(handle, [(write.key, write.sort_key) for write in writes])
@@ -307,7 +313,7 @@ class BatchOperations(Operations):
             raise InvalidRequest("an item appears twice in the batch; keep one write")
         id, codec, clock, now_ms = handle.table, handle.codec, self._clock, self._calls.now_ms()
         size_max = places.table.value_bytes_max or self._router.view.limits.value_bytes_max
-        items: list[WriteOfBatch] = []
+        items: list[BatchWriteFields] = []
         sizes: list[int] = []
         for at, (_, value, context, _, ttl) in enumerate(writes):
             key, sort_key, payload = (
@@ -342,7 +348,7 @@ class BatchOperations(Operations):
                 results[at] = _combine_attempts(results[at], later[at])
         return results
 
-    def _can_fail_over(self, place: Place, failure: Failure) -> bool:
+    def _can_fail_over(self, place: ItemLocation, failure: Failure) -> bool:
         """Whether a coordinator was lost or silent, or is full while another one may have room."""
         if failure.code is not Code.OVERLOADED:
             return failure.code in (Code.NOT_SERVING, Code.DEADLINE_EXCEEDED)
@@ -375,7 +381,7 @@ class BatchOperations(Operations):
 
     async def _put_alone(
         self, puts: _BatchRequest, at: int, failure: Failure, w: object, ttl: Any
-    ) -> Written:
+    ) -> WriteResult:
         """Retry a failed write as a single put with the same operation id."""
         place, deadline_ms = puts.places.at(at), puts.deadline_ms
         _, _, covered, payload, operation, _, _ = puts.items[at]
@@ -388,8 +394,8 @@ class BatchOperations(Operations):
             is_final = not (self._can_fail_over(place, failure) or self._calls.retries.spend())
         if is_final or self.left_ms(deadline_ms) <= 0:
             return write_error(failure, place, operation)
-        handle = Handle(place.table.id, RAW, place.strict, ttl=ttl)
-        time_limit, tried = Within(0.0, deadline_ms), (operation, failure.unknown)
+        handle = TableHandle(place.table.id, RAW, place.strict, ttl=ttl)
+        time_limit, tried = TimeLimit(0.0, deadline_ms), (operation, failure.unknown)
         try:
             context = await self.put(
                 handle, place.key, place.sort_key, payload, covered, w, time_limit, tried
@@ -412,7 +418,9 @@ class BatchOperations(Operations):
 
     # shared by reads and writes
 
-    def _locate_all(self, handle: Handle, keys: Sequence[tuple[object, object]]) -> BatchLocations:
+    def _locate_all(
+        self, handle: TableHandle, keys: Sequence[tuple[object, object]]
+    ) -> BatchLocations:
         """Like `place` for many items, with the table and limits looked up once."""
         id, strict, view = handle.table, handle.strict, self._router.view
         table, partitions, limits = view.table_by_id(id), view.ring.partitions, view.limits
@@ -454,7 +462,7 @@ class BatchOperations(Operations):
         head = (left_ms, router.view.ring.epoch, table.id)
         sub_batches: list[SubBatch] = []
         for peer, indexes in by_peer.items():
-            for first, end in runs_of([sizes[index] for index in indexes]):
+            for first, end in split_into_messages([sizes[index] for index in indexes]):
                 chunk = indexes[first:end]
                 body = (*head, tuple([items[index] for index in chunk]), *options)
                 kinds = (kind, BATCH_RESPONSE)
@@ -525,7 +533,7 @@ def _parse_response(response: Any, kind: int) -> Any:
     return message
 
 
-def _mark_retry(write: WriteOfBatch, failure: Failure) -> WriteOfBatch:
+def _mark_retry(write: BatchWriteFields, failure: Failure) -> BatchWriteFields:
     key, sort_key, context, payload, operation, _, ttl_ms = write
     return key, sort_key, context, payload, operation, failure.unknown, ttl_ms
 

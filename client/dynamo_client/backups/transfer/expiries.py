@@ -18,8 +18,8 @@ from dynamo.messages.strong import (
 from dynamo.model.keys import partition_of_key
 from dynamo.model.types import ItemKey
 from dynamo.protocol import PROTOCOL_10
-from dynamo.records.codec import payloads_of
-from dynamo.records.expiry import living
+from dynamo.records.codec import live_payloads
+from dynamo.records.expiry import live_values
 from dynamo.records.expiry_times import NEVER
 from dynamo.strong.acceptor import NO_BALLOT
 from dynamo.strong.register import decode_register
@@ -37,7 +37,7 @@ class LiveValues(NamedTuple):
 
 async def read_live_values(db: Database, table: TableConfig, key: ItemKey) -> LiveValues | None:
     """Read from R replicas; return None if they are unreachable or lack the item."""
-    router = db._opened_router()
+    router = db._require_router()
     calls = router.calls
     deadline_ms = calls.now_ms() + TRANSFER_TIMEOUT_MS
     while True:
@@ -57,10 +57,12 @@ async def read_live_values(db: Database, table: TableConfig, key: ItemKey) -> Li
     if not record.values:
         return None
     now_ms = router.clock.wall_ms(calls.now_ms())
-    expiries_ms = [record.expiries.get(value.operation, NEVER) for value in living(record, now_ms)]
+    expiries_ms = [
+        record.expiries.get(value.operation, NEVER) for value in live_values(record, now_ms)
+    ]
     if table.conflict_rule == "crdt":  # a document expires as a whole, with its last entry
         expiries_ms = sorted(expiries_ms)[-1:]
-    return LiveValues(payloads_of(record, table.conflict_rule, now_ms), tuple(expiries_ms))
+    return LiveValues(live_payloads(record, table.conflict_rule, now_ms), tuple(expiries_ms))
 
 
 async def read_strong_expiry(
@@ -70,7 +72,7 @@ async def read_strong_expiry(
 
     Return None if it was replaced, or if no majority of the owners can report it.
     """
-    owners = db._opened_router().owners(partition_of_key(key), table.n)
+    owners = db._require_router().owners(partition_of_key(key), table.n)
     body = (key, db.ring().epoch, tuple(NO_BALLOT))
     requests = [
         asyncio.create_task(

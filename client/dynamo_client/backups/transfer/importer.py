@@ -56,7 +56,7 @@ class _TableWriter:
             raise InvalidRequest(
                 f"cannot import into the CRDT table {name}; restore a snapshot or use another table"
             )
-        self._router = db._opened_router()
+        self._router = db._require_router()
         self._operations = Operations(self._router, "client")
         self.expired = 0
 

@@ -12,7 +12,7 @@ from dynamo_client.backups.transfer.importer import import_file
 from dynamo_client.backups.transfer.reader import ImportOptions
 from dynamo_client.cli.application import app
 from dynamo_client.cli.input import open_stdin
-from dynamo_client.cli.output import DONE, tell
+from dynamo_client.cli.output import DONE, print_text
 from dynamo_client.cli.parameters import TableName
 from dynamo_client.cli.result import CommandResult
 from dynamo_client.cli.runner import exit_on_error, progress_reporter, run
@@ -52,7 +52,7 @@ def export_(
             await export_file(db, table, file, resume, progress)
         except BaseException:
             if can_resume(file) and partial_path(file).exists():
-                tell((), (f"stopped after {progress.count:,} items; continue with --resume",))
+                print_text((), (f"stopped after {progress.count:,} items; continue with --resume",))
             raise
         return _summarize({"table": table, "file": file, "items": progress.count}, file == STDIO)
 
@@ -92,7 +92,7 @@ def import_(
             items = await import_file(db, table, file, options, progress)
         except BaseException as error:
             if progress.count or not isinstance(error, InvalidRequest):
-                tell((), (f"stopped; continue with --skip {skip + progress.count}",))
+                print_text((), (f"stopped; continue with --skip {skip + progress.count}",))
             raise
         return _summarize({"table": table, "file": file, "items": items}, False)
 

@@ -7,13 +7,13 @@ import typer
 from dynamo.errors import InvalidRequest
 from dynamo.limits import ConfigError, check_name
 from dynamo.membership.reconfiguration.plan import (
-    Change,
     ChangePlan,
     Join,
     Leave,
+    MemberChange,
     Replace,
     Weight,
-    plan_of,
+    plan_change,
 )
 from dynamo.model.types import NodeId
 from dynamo.ring import Member
@@ -207,9 +207,9 @@ def _parse_address(address: str) -> tuple[str, int]:
     return seed
 
 
-def _show_plan(context: typer.Context, change: Change) -> None:
+def _show_plan(context: typer.Context, change: MemberChange) -> None:
     async def action(db: Database) -> CommandResult:
-        change_plan = plan_of(change, db.ring(), db.target())
+        change_plan = plan_change(change, db.ring(), db.target())
         return CommandResult(DONE, _as_json(change_plan), change_plan.show())
 
     run(context, action)

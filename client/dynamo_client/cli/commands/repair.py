@@ -52,8 +52,8 @@ async def repair(db: Database, wait_ms: float, report: Callable[[str], None]) ->
         agreed = equal == trees and all("in_sync" in nodes[name] for name in nodes.keys() - silent)
         if agreed and not silent:
             return CommandResult(DONE, _as_json(nodes, True), _format_table(nodes))
-        is_enough = agreed and loop.time() >= max(silent_since.values()) + UNREACHABLE_GRACE_S
-        if is_enough or loop.time() >= deadline_s:
+        is_quorum = agreed and loop.time() >= max(silent_since.values()) + UNREACHABLE_GRACE_S
+        if is_quorum or loop.time() >= deadline_s:
             return CommandResult(
                 NOT_APPLIED,
                 _as_json(nodes, False),

@@ -6,7 +6,7 @@ import typer
 
 from dynamo_client.backups.progress import Progress
 from dynamo_client.backups.restorer import restore
-from dynamo_client.backups.snapshot_writer import take
+from dynamo_client.backups.snapshot_writer import take_snapshot
 from dynamo_client.cli.application import app
 from dynamo_client.cli.output import DONE, NOT_APPLIED
 from dynamo_client.cli.result import CommandResult
@@ -21,7 +21,7 @@ def snapshot_(context: typer.Context, directory: Directory) -> None:
     """Write an online snapshot of the cluster to a new directory."""
 
     async def action(db: Database) -> CommandResult:
-        manifest = await take(db, directory, Progress(progress_reporter(context), "items"))
+        manifest = await take_snapshot(db, directory, Progress(progress_reporter(context), "items"))
         report = {"directory": directory, "items": manifest.items, "bytes": manifest.bytes}
         notes = [
             f"incomplete data from {node}: {reason}" for node, reason in manifest.lacking.items()

@@ -16,7 +16,7 @@ from dynamo_client.cli.output import (
     lenient_codec,
     parse_context,
     print_line,
-    tell,
+    print_text,
     to_json_types,
 )
 from dynamo_client.cli.parameters import TableName
@@ -25,7 +25,7 @@ from dynamo_client.cli.runner import run
 from dynamo_client.database import Database
 from dynamo_client.streams.changes import Change, Changes
 from dynamo_client.streams.group import Group, groups_key
-from dynamo_client.streams.group_state import State
+from dynamo_client.streams.group_state import GroupState
 from dynamo_client.streams.strong_changes import StrongChange, StrongChanges
 
 DELETED = "(deleted)"
@@ -80,7 +80,7 @@ def watch(
             await _print_changes(changes, limit, as_json=context.obj.json)
         finally:
             if changes.cursor not in (None, start) and not context.obj.json:
-                tell((), (f"continue with: --cursor {format_context(changes.cursor)}",))
+                print_text((), (f"continue with: --cursor {format_context(changes.cursor)}",))
         raise typer.Exit(DONE)
 
     run(context, action)
@@ -94,7 +94,7 @@ def groups(context: typer.Context, table: TableName, leases: Leases = "ledger") 
         db.view().table(table)
         report = {}
         async for entry in db.strong(leases).query(groups_key(table)):
-            _, members, slices = State.read(entry.value)
+            _, members, slices = GroupState.read(entry.value)
             figures = len(members), len(slices), max(each.left for each in slices)
             report[format_value(entry.sort_key)] = dict(zip(FIGURES, figures, strict=True))
         rows = [(name, *map(str, each.values())) for name, each in report.items()]

@@ -2,7 +2,7 @@
 
 from collections.abc import Sequence
 
-from dynamo.crdt.documents import parts
+from dynamo.crdt.documents import list_crdts
 from dynamo.crdt.entries import (
     INTEGER_MAX,
     Change,
@@ -11,10 +11,10 @@ from dynamo.crdt.entries import (
     Kind,
     Path,
     Removal,
-    packed_as_one,
+    encode_changes,
 )
 from dynamo.errors import InvalidRequest
-from dynamo.records.codec import decode_shown
+from dynamo.records.codec import decode_document_value
 from dynamo_protos import kv_pb2
 
 _KINDS = {
@@ -36,7 +36,7 @@ def pack_changes(request: kv_pb2.ChangeRequest) -> bytes:
     changes = [_parse_change(each) for each in request.changes or [request]]
     if any(isinstance(change, Removal) for change in changes) and not request.context:
         raise InvalidRequest("`remove` and `clear` need a `context`; read the item first")
-    return packed_as_one(changes)
+    return encode_changes(changes)
 
 
 def _parse_change(message: kv_pb2.ChangeRequest | kv_pb2.PartChange) -> Change:
@@ -55,7 +55,9 @@ def _parse_change(message: kv_pb2.ChangeRequest | kv_pb2.PartChange) -> Change:
 
 def render_fields(payloads: Sequence[bytes]) -> list[kv_pb2.Field]:
     """Return every field of a CRDT item."""
-    return [_render_field(*part) for part in parts(map(decode_shown, payloads), bytes)]
+    return [
+        _render_field(*part) for part in list_crdts(map(decode_document_value, payloads), bytes)
+    ]
 
 
 def _render_field(path: Path, kind: Kind, value: object) -> kv_pb2.Field:

@@ -4,7 +4,7 @@ from itertools import islice
 from typing import Any
 
 import pytest
-from kernel_world import CART, WALL_MS, KernelWorld, sent, with_limits
+from single_node import CART, WALL_MS, SingleNode, sent, with_limits
 
 from dynamo.config import builtin
 from dynamo.coordination import batch as batches
@@ -22,7 +22,7 @@ from dynamo.messages.batch import (
     ReplicaGets,
     ReplicaPuts,
     ReplicaRecords,
-    runs_of,
+    split_into_messages,
 )
 from dynamo.messages.events import Disconnect, Effect, Received, Send
 from dynamo.messages.kv import Failed, GetResponse, PutResponse
@@ -32,7 +32,7 @@ from dynamo.records.record import operation_id
 CLIENT, OTHER = 7, 8
 
 
-def make_batch(world: KernelWorld, keys: list[bytes], id: int = 1, value: bytes = b"v") -> BatchPut:
+def make_batch(world: SingleNode, keys: list[bytes], id: int = 1, value: bytes = b"v") -> BatchPut:
     first = (WALL_MS + int(world.now_ms)) << 16
     writes = [
         (key, b"", None, value, operation_id(first, id, number), False, 0)
@@ -41,11 +41,11 @@ def make_batch(world: KernelWorld, keys: list[bytes], id: int = 1, value: bytes 
     return BatchPut(BATCH_PUT, id, 1000, 0, CART, tuple(writes), 1)
 
 
-def owned_keys(world: KernelWorld, count: int) -> list[bytes]:
+def owned_keys(world: SingleNode, count: int) -> list[bytes]:
     return [*islice(world.some_keys(), count)]
 
 
-def write_batch(world: KernelWorld, keys: list[bytes], value: bytes = b"v") -> list[Any]:
+def write_batch(world: SingleNode, keys: list[bytes], value: bytes = b"v") -> list[Any]:
     """Write a batch with W=1 and return the item responses."""
     assert not sent(world.hear(CLIENT, make_batch(world, keys, value=value)), BatchResponse)
     (done,) = sent(world.persist(), BatchResponse, CLIENT)
@@ -57,7 +57,7 @@ def is_disconnected(effects: list[Effect]) -> bool:
 
 
 def test_a_batch_completes_with_its_last_item() -> None:
-    world = KernelWorld()
+    world = SingleNode()
     world.link_all()
     keys = owned_keys(world, 3)
     effects = world.hear(CLIENT, make_batch(world, keys))
@@ -68,7 +68,7 @@ def test_a_batch_completes_with_its_last_item() -> None:
 
 
 def test_items_fail_independently() -> None:
-    world = KernelWorld()
+    world = SingleNode()
     world.link_all()
     good, failed = write_batch(world, [*owned_keys(world, 1), b""])
     assert isinstance(good, PutResponse)
@@ -78,14 +78,14 @@ def test_items_fail_independently() -> None:
 
 def test_an_empty_batch_completes_immediately() -> None:
     assert (
-        sent(KernelWorld().hear(CLIENT, make_batch(KernelWorld(), [])), BatchResponse)[0].answers
+        sent(SingleNode().hear(CLIENT, make_batch(SingleNode(), [])), BatchResponse)[0].answers
         == ()
     )
 
 
 def test_the_item_limit_is_per_client() -> None:
     config = with_limits(builtin(), operations_per_client_max=3)
-    world = KernelWorld(config=config)
+    world = SingleNode(config=config)
     world.link_all()
     keys = owned_keys(world, 6)
     assert not sent(world.hear(CLIENT, make_batch(world, keys[:2])), Failed)
@@ -98,14 +98,14 @@ def test_the_item_limit_is_per_client() -> None:
 
 
 def test_an_oversized_message_disconnects_the_client() -> None:
-    world = KernelWorld()
+    world = SingleNode()
     keys = [b"key-%d" % number for number in range(ITEMS_AT_ONCE_MAX + 1)]
     assert not is_disconnected(world.hear(CLIENT, make_batch(world, keys[1:])))
     assert is_disconnected(world.hear(CLIENT, make_batch(world, keys)))
 
 
 def test_a_duplicate_batch_gets_one_response() -> None:
-    world = KernelWorld()
+    world = SingleNode()
     world.link_all()
     batch = make_batch(world, owned_keys(world, 2))
     world.hear(CLIENT, batch, batch)
@@ -113,7 +113,7 @@ def test_a_duplicate_batch_gets_one_response() -> None:
 
 
 def test_a_late_batch_is_rejected() -> None:
-    world = KernelWorld()
+    world = SingleNode()
     late = Received(CLIENT, [tuple(make_batch(world, [b"k"]))], age_ms=2000.0)
     taken, refused = reject_late(late, world.kernel.scope)
     assert not taken.messages
@@ -124,7 +124,7 @@ def test_items_over_the_response_limit_fail(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(batches, "ANSWERS_BYTES_MAX", 250)
-    world = KernelWorld()
+    world = SingleNode()
     world.link_all()
     keys = owned_keys(world, 3)
     write_batch(world, keys, b"v" * 100)
@@ -137,7 +137,7 @@ def test_items_over_the_response_limit_fail(
     assert third.code == Code.VALUE_TOO_LARGE
 
 
-def read_replica(world: KernelWorld, brief: int, keys: list[bytes]) -> ReplicaRecords:
+def read_replica(world: SingleNode, brief: int, keys: list[bytes]) -> ReplicaRecords:
     items = tuple(world.place(key)[1] for key in keys)
     effects = world.hear(CLIENT, ReplicaGets(REPLICA_GETS, 9, brief, items))
     (answer,) = effects
@@ -147,7 +147,7 @@ def read_replica(world: KernelWorld, brief: int, keys: list[bytes]) -> ReplicaRe
 
 
 def test_a_replica_returns_digests_and_records() -> None:
-    world = KernelWorld()
+    world = SingleNode()
     world.link_all()
     there, missing = owned_keys(world, 2)
     write_batch(world, [there])
@@ -159,14 +159,14 @@ def test_a_replica_returns_digests_and_records() -> None:
 
 
 def test_a_rebuilding_replica_lists_refused_items() -> None:
-    world = KernelWorld(rebuilding=True)
+    world = SingleNode(rebuilding=True)
     answer = read_replica(world, 1, owned_keys(world, 2))
     assert answer.found == (None, None)
     assert answer.refused == (0, 1)
 
 
 def test_a_replica_truncates_a_large_response() -> None:
-    world = KernelWorld()
+    world = SingleNode()
     world.link_all()
     keys = owned_keys(world, 4)
     write_batch(world, keys, b"v" * (BYTES_AT_ONCE_TARGET // 2))
@@ -178,6 +178,11 @@ def test_a_replica_truncates_a_large_response() -> None:
 
 def test_items_are_split_by_size_and_count() -> None:
     third = 400_000
-    assert runs_of([]) == []
-    assert runs_of([third, third, third, 4 * third, 1]) == [(0, 2), (2, 3), (3, 4), (4, 5)]
-    assert runs_of([0] * 300) == [(0, 128), (128, 256), (256, 300)]
+    assert split_into_messages([]) == []
+    assert split_into_messages([third, third, third, 4 * third, 1]) == [
+        (0, 2),
+        (2, 3),
+        (3, 4),
+        (4, 5),
+    ]
+    assert split_into_messages([0] * 300) == [(0, 128), (128, 256), (256, 300)]

@@ -1,7 +1,7 @@
 """Writes that race with a new epoch are not acknowledged through fallback nodes."""
 
 import pytest
-from brain_cluster import KEYS, N1, N2, N3, N4, BrainCluster, is_ring_error
+from membership_cluster import KEYS, N1, N2, N3, N4, MembershipCluster, is_ring_error
 
 from dynamo.messages.events import Received
 from dynamo.messages.kv import PUT_RESPONSE, REPLICA_REFUSED, ReplicaPut
@@ -11,10 +11,10 @@ from dynamo.ring.hashing import partition_of, token_of
 
 def put_to_new_table(lagging):
     """Send n1 a write, owned by n1 to n3, that reaches `lagging` before the table's epoch does."""
-    cluster = BrainCluster(5, partitions=32)
+    cluster = MembershipCluster(5, partitions=32)
     for node in lagging:
         cluster.hold(node)
-    assert cluster.order(N1, "create table", "new", {"n": 3, "r": 2, "w": 2}).verdict == "won"
+    assert cluster.admin(N1, "create table", "new", {"n": 3, "r": 2, "w": 2}).verdict == "won"
     core = cluster.cores[N1]
     table = next(table for table in core.config.tables if table.name == "new")
     assert table.sloppy
@@ -42,9 +42,9 @@ def test_write_to_a_new_table_is_retried_if_the_owners_lag():
 
 @pytest.mark.parametrize("cause", [BEHIND, UNKNOWN_TABLE])
 def test_lagging_owner_gets_its_hint_only_after_the_quorum(cause):
-    cluster = BrainCluster(4)
+    cluster = MembershipCluster(4)
     ring = cluster.first.ring
-    key = next(key for key in KEYS if N4 not in ring.preference_list(cluster.key_of(key)[0], 3))
+    key = next(key for key in KEYS if N4 not in ring.preference_list(cluster.place(key)[0], 3))
     cluster.hold(N2)
     cluster.hold(N3)
     put = cluster.put_message(key, b"value")

@@ -3,7 +3,7 @@
 from itertools import islice
 from typing import Any
 
-from kernel_world import CART, WALL_MS, KernelWorld, sent
+from single_node import CART, WALL_MS, SingleNode, sent
 
 from dynamo.errors import Code
 from dynamo.messages.batch import (
@@ -30,7 +30,7 @@ CLIENT = 7
 N2, N3 = NodeId("n2"), NodeId("n3")
 
 
-def start_batch(world: KernelWorld, items: int, w: int = 2) -> ReplicaPuts:
+def start_batch(world: SingleNode, items: int, w: int = 2) -> ReplicaPuts:
     """Start a batch of items that n1 owns; return its replica request."""
     world.link_all()
     keys = islice(world.some_keys(), items)
@@ -57,7 +57,7 @@ def answers(effects: Any) -> list[Any]:
 
 
 def test_a_group_is_acknowledged_at_w_distinct_nodes() -> None:
-    world = KernelWorld()
+    world = SingleNode()
     group = start_batch(world, 3)
     assert not sent(world.hear(N2, stored(group)), BatchResponse)
     assert not sent(world.hear(N2, stored(group)), BatchResponse), "the same node again"
@@ -66,7 +66,7 @@ def test_a_group_is_acknowledged_at_w_distinct_nodes() -> None:
 
 
 def test_a_refused_item_continues_as_a_single_put() -> None:
-    world = KernelWorld()
+    world = SingleNode()
     group = start_batch(world, 3)
     assert not sent(world.persist(), BatchResponse)
     effects = world.hear(N2, stored(group, refused=(1,)))
@@ -78,7 +78,7 @@ def test_a_refused_item_continues_as_a_single_put() -> None:
 
 
 def test_merged_items_are_repaired() -> None:
-    world = KernelWorld()
+    world = SingleNode()
     group = start_batch(world, 2)
     world.persist()
     world.hear(N2, stored(group, merged=(1,)))
@@ -88,7 +88,7 @@ def test_merged_items_are_repaired() -> None:
 
 
 def test_losing_the_quorum_gives_unknown_outcomes() -> None:
-    world = KernelWorld()
+    world = SingleNode()
     start_batch(world, 2)
     world.persist()
     world.feed(PeerDown(N2, "killed"))
@@ -97,7 +97,7 @@ def test_losing_the_quorum_gives_unknown_outcomes() -> None:
 
 
 def test_a_group_without_fallbacks_survives_a_lost_owner() -> None:
-    world = KernelWorld()
+    world = SingleNode()
     group = start_batch(world, 2)
     world.persist()
     assert not world.feed(PeerDown(N3, "killed"))
@@ -112,7 +112,7 @@ def test_a_group_without_fallbacks_survives_a_lost_owner() -> None:
 
 
 def test_a_silent_owner_gets_a_fallback() -> None:
-    world = KernelWorld(nodes=4)
+    world = SingleNode(nodes=4)
     group = start_batch(world, 1, w=3)
     world.persist()
     effects = world.hear(N3, stored(group))
@@ -123,7 +123,7 @@ def test_a_silent_owner_gets_a_fallback() -> None:
 
 
 def test_a_timeout_gives_unknown_outcomes() -> None:
-    world = KernelWorld()
+    world = SingleNode()
     start_batch(world, 2)
     world.persist()
     responses = answers(world.pass_ms(1100))

@@ -1,6 +1,6 @@
 """A rejected put reports its real cause and outcome."""
 
-from kernel_world import WALL_MS, KernelWorld, sent
+from single_node import WALL_MS, SingleNode, sent
 
 from dynamo.errors import Code
 from dynamo.messages.events import PeerDown
@@ -11,14 +11,14 @@ from dynamo.records.idempotency import keyed_operation
 CLIENT, N2 = 7, NodeId("n2")
 
 
-def make_keyed_put(world: KernelWorld, key: bytes = b"order-1", w: int = 0) -> Put:
+def make_keyed_put(world: SingleNode, key: bytes = b"order-1", w: int = 0) -> Put:
     stamp = Stamp((WALL_MS + int(world.now_ms)) << 16)
     operation = keyed_operation(key=key, stamp=stamp)
     return world.put(b"item", w=w)._replace(operation=operation, strict=True)
 
 
 def test_the_fence_guard_does_not_call_recovering_owners_unreachable() -> None:
-    world = KernelWorld(rebuilding=True)
+    world = SingleNode(rebuilding=True)
     world.link_all()
     (failure,) = sent(world.hear(N2, make_keyed_put(world)), Failed, N2)
     assert (failure.code, failure.causes) == (Code.NOT_SERVING, (("n2", "recovering"),))
@@ -26,7 +26,7 @@ def test_the_fence_guard_does_not_call_recovering_owners_unreachable() -> None:
 
 
 def test_a_repeated_keyed_put_without_a_quorum_is_not_reported_as_not_applied() -> None:
-    world = KernelWorld()
+    world = SingleNode()
     world.link_all()
     for peer in world.peers:
         world.feed(PeerDown(peer, "killed"))

@@ -1,26 +1,26 @@
 """Queries and scans on an in-memory cluster: order, paging, quorums and repair."""
 
 import pytest
-from kernel_cluster import CART, KernelCluster
+from disk_cluster import CART, DiskCluster
 from records import record
 from shelf import SHELF, Shelf, code_of, sort_key_of
 
-from dynamo.coordination.reads.pages import Page, shown
+from dynamo.coordination.reads.pages import Page, select_visible
 from dynamo.coordination.reads.query import PAGE_BYTES_MAX
 from dynamo.errors import Code
 from dynamo.messages.events import Send
 from dynamo.messages.query import REPLICA_QUERY, ReplicaQuery, ReplicaRange
 from dynamo.model.keys import item_key
-from dynamo.model.ranges import query_of
+from dynamo.model.ranges import build_query_range
 from dynamo.model.types import Instant, ItemKey, NodeId, PartitionId, TableId
 from dynamo.records.codec import decode_record
-from dynamo.replica.range_reader import SPAN_BYTES_MAX, SPAN_ITEMS_MAX, RangeReader
+from dynamo.replica.range_reader import RANGE_BYTES_MAX, RANGE_ITEMS_MAX, RangeReader
 from dynamo.storage.memory.engine import MemoryEngine
 
 
 @pytest.fixture
 def shelf() -> Shelf:
-    return Shelf(KernelCluster())
+    return Shelf(DiskCluster())
 
 
 def test_items_come_in_the_order_of_their_sort_keys(shelf: Shelf) -> None:
@@ -34,19 +34,19 @@ def test_items_come_in_the_order_of_their_sort_keys(shelf: Shelf) -> None:
 
 
 def test_pages_are_bounded_and_resume_on_any_node(shelf: Shelf) -> None:
-    names = shelf.fill("n1", SPAN_ITEMS_MAX + 5)
+    names = shelf.fill("n1", RANGE_ITEMS_MAX + 5)
     first = shelf.page("n1", shelf.walk(), limit=10_000)
-    assert len(first.items) == SPAN_ITEMS_MAX
+    assert len(first.items) == RANGE_ITEMS_MAX
     rest = shelf.walk().behind(first.upto)
     assert rest is not None
-    assert shelf.names("n2", rest) == names[SPAN_ITEMS_MAX:]
+    assert shelf.names("n2", rest) == names[RANGE_ITEMS_MAX:]
     assert shelf.names("n3", limit=7) == names
 
 
 def test_a_replica_response_is_bounded_in_items_and_bytes() -> None:
     store = MemoryEngine()
     reader = RangeReader(store, {PartitionId(1)}, lambda key: True, [])
-    keys = [item_key(PartitionId(1), CART, SHELF, b"%03d" % n) for n in range(2 * SPAN_ITEMS_MAX)]
+    keys = [item_key(PartitionId(1), CART, SHELF, b"%03d" % n) for n in range(2 * RANGE_ITEMS_MAX)]
     asked = ReplicaQuery(REPLICA_QUERY, 5, ItemKey(keys[0][:6]), keys[-1], False, 1 << 20, b"")
 
     def answer() -> ReplicaRange:
@@ -57,11 +57,11 @@ def test_a_replica_response_is_bounded_in_items_and_bytes() -> None:
 
     for key in keys:
         store.put(key, b"small", None)
-    assert (len(answer().items), answer().more) == (SPAN_ITEMS_MAX, True)
+    assert (len(answer().items), answer().more) == (RANGE_ITEMS_MAX, True)
     for key in keys:
-        store.put(key, bytes(SPAN_BYTES_MAX // 3), None)
+        store.put(key, bytes(RANGE_BYTES_MAX // 3), None)
     assert (len(answer().items), answer().more) == (2, True)
-    store.put(keys[0], bytes(2 * SPAN_BYTES_MAX), None)
+    store.put(keys[0], bytes(2 * RANGE_BYTES_MAX), None)
     assert (len(answer().items), answer().more) == (1, True)
 
 
@@ -69,7 +69,7 @@ def test_a_page_has_a_bound_in_bytes() -> None:
     big = decode_record(record(1, bytes(PAGE_BYTES_MAX // 2)))
     keys = [item_key(PartitionId(1), CART, SHELF, b"%d" % number) for number in range(4)]
     page = Page([(key, big) for key in keys], ItemKey(b""), [])
-    visible = shown(page, 100, PAGE_BYTES_MAX, "siblings")
+    visible = select_visible(page, 100, PAGE_BYTES_MAX, "siblings")
     assert ([key for key, *_ in visible.items], visible.upto) == (keys[:2], keys[1])
 
 
@@ -167,7 +167,7 @@ def test_a_timeout_releases_the_admission_slot(shelf: Shelf) -> None:
 
 
 def test_a_non_owner_can_coordinate() -> None:
-    shelf = Shelf(KernelCluster(5))
+    shelf = Shelf(DiskCluster(5))
     outsider = next(name for name in shelf.cluster.machines if name not in shelf.owners)
     names = shelf.fill(shelf.owners[0], 9)
     assert shelf.names(outsider, limit=4) == names
@@ -223,6 +223,6 @@ def test_a_damaged_record_is_not_a_deleted_one(shelf: Shelf) -> None:
 def test_invalid_queries_are_rejected(
     shelf: Shelf, table: TableId, partition: int, fields: dict[str, int], code: Code
 ) -> None:
-    walk = query_of(PartitionId(partition), table, SHELF, sort_key_bytes_max=9)
+    walk = build_query_range(PartitionId(partition), table, SHELF, sort_key_bytes_max=9)
     assert code_of(shelf.answer("n1", walk, **fields)) is code
     assert shelf.cluster.kernel("n1").in_flight() == 0

@@ -7,14 +7,14 @@ from dynamo.errors import CorruptData
 from dynamo.model.types import Actor, NodeId, Stamp
 from dynamo.records.codec import DIGEST_BYTES, encode_record
 from dynamo.records.record import (
-    NOTHING,
-    UNSEEN,
+    EMPTY_CONTEXT,
+    EMPTY_RECORD,
     Record,
     RetryWindow,
     Value,
+    apply_write,
     operation_id,
-    seen_by_reader,
-    written,
+    reader_context,
 )
 
 WINDOW = RetryWindow(64, 10_000)
@@ -25,11 +25,11 @@ def apply_write(record: Record, name: str, counter: int, *, blind: bool = False)
     stamp = 1000 + counter << 16
     operation = operation_id(stamp, ord(name), counter)
     value = Value(Actor(name), counter, Stamp(stamp), operation, f"{name}{counter}".encode())
-    seen = UNSEEN if blind else seen_by_reader(record)
-    return written(record, seen, value, "siblings", WINDOW)
+    seen = EMPTY_CONTEXT if blind else reader_context(record)
+    return apply_write(record, seen, value, "siblings", WINDOW)
 
 
-OLD = apply_write(NOTHING, "a", 1)
+OLD = apply_write(EMPTY_RECORD, "a", 1)
 NEW = apply_write(OLD, "a", 2)
 CONCURRENT = apply_write(OLD, "b", 1)
 
@@ -146,7 +146,7 @@ def test_concurrent_records_are_joined_and_all_are_behind() -> None:
 
 def test_different_encodings_of_one_record_need_no_repair() -> None:
     read = start_read(2, N1, N2)
-    two = apply_write(apply_write(NOTHING, "b", 1, blind=True), "a", 1, blind=True)
+    two = apply_write(apply_write(EMPTY_RECORD, "b", 1, blind=True), "a", 1, blind=True)
     vector = dict(sorted(two.history.vector.items()))
     other = two._replace(history=two.history._replace(vector=vector))
     assert encode_record(two) != encode_record(other)

@@ -4,26 +4,26 @@ from typing import Any
 
 import msgpack
 import pytest
+from disk_cluster import CART, SESSION, DiskCluster, done, small
 from follower import Follower
-from kernel_cluster import CART, SESSION, KernelCluster, done, small
 
 from dynamo.coordination.reads import watch as watches
 from dynamo.errors import Code
 from dynamo.messages.kv import Failed
 from dynamo.messages.stream import WATCH, ChangesResponse, Watch, WatchResponse
-from dynamo.model.cursors import Cursor, encode_cursor, sealed
+from dynamo.model.cursors import Cursor, encode_cursor, wrap_cursor
 from dynamo.model.types import Actor, TableId
 from dynamo.replica import change_reader
 from dynamo.storage.memory import changed_keys
 
 
-def put(cluster: KernelCluster, at: str, *keys: bytes, value: bytes = b"value") -> None:
+def put(cluster: DiskCluster, at: str, *keys: bytes, value: bytes = b"value") -> None:
     for key in keys:
         done(cluster.put(at, key, value))
 
 
 def test_any_node_reports_each_write_once() -> None:
-    cluster = KernelCluster()
+    cluster = DiskCluster()
     follower = Follower(cluster)
     put(cluster, "n1", b"a", b"b")
     put(cluster, "n2", b"c")
@@ -36,7 +36,7 @@ def test_any_node_reports_each_write_once() -> None:
 
 
 def test_a_deletion_is_a_change() -> None:
-    cluster = KernelCluster()
+    cluster = DiskCluster()
     context = done(cluster.put("n1", b"a", b"value"))
     follower = Follower(cluster)
     done(cluster.put("n1", b"a", None, context))
@@ -45,7 +45,7 @@ def test_a_deletion_is_a_change() -> None:
 
 
 def test_a_write_completes_a_long_poll() -> None:
-    cluster = KernelCluster()
+    cluster = DiskCluster()
     follower = Follower(cluster)
     id = follower.begin("n1", 2000)
     cluster.pass_ms(1000)
@@ -59,7 +59,7 @@ def test_a_write_completes_a_long_poll() -> None:
 
 
 def test_a_coordinator_crash_loses_no_change() -> None:
-    cluster = KernelCluster()
+    cluster = DiskCluster()
     follower = Follower(cluster)
     id = follower.begin("n1", 2000)
     put(cluster, "n1", b"a")
@@ -75,7 +75,7 @@ def test_a_coordinator_crash_loses_no_change() -> None:
 
 @pytest.mark.parametrize("clean", [True, False])
 def test_a_cursor_outlives_a_restart_of_all_nodes(clean: bool) -> None:
-    cluster = KernelCluster()
+    cluster = DiskCluster()
     put(cluster, "n1", *(b"old-%d" % number for number in range(50)))
     follower = Follower(cluster)
     put(cluster, "n1", b"a")
@@ -88,7 +88,7 @@ def test_a_cursor_outlives_a_restart_of_all_nodes(clean: bool) -> None:
 
 
 def test_a_rebuilt_node_rejoins_the_stream_without_reporting_copies() -> None:
-    cluster = KernelCluster()
+    cluster = DiskCluster()
     put(cluster, "n1", *(b"old-%d" % number for number in range(20)))
     follower = Follower(cluster)
     put(cluster, "n1", b"a")
@@ -106,7 +106,7 @@ def test_a_rebuilt_node_rejoins_the_stream_without_reporting_copies() -> None:
 
 
 def test_a_strong_cursor_expires_when_only_one_owner_covers_it() -> None:
-    cluster = KernelCluster()
+    cluster = DiskCluster()
     weak, strong = Follower(cluster), Follower(cluster, table=TableId(8))
     for node in ("n1", "n2"):
         cluster.lose_disk(node)
@@ -120,7 +120,7 @@ def test_a_strong_cursor_expires_when_only_one_owner_covers_it() -> None:
 
 def test_a_hinted_write_is_reported_after_handoff() -> None:
     config = small(5)
-    cluster = KernelCluster(5, config)
+    cluster = DiskCluster(5, config)
     follower = Follower(cluster)
     owners = cluster.ring.owners[cluster.place(b"a")[0]][:3]
     away, others = owners[:2], [node for node in cluster.machines if node not in owners[:2]]
@@ -139,7 +139,7 @@ def test_a_hinted_write_is_reported_after_handoff() -> None:
 
 def test_starting_a_stream_needs_a_quorum() -> None:
     """Otherwise a write that this one owner missed could be lost to the stream."""
-    cluster = KernelCluster()
+    cluster = DiskCluster()
     for node in ("n2", "n3"):
         cluster.hold(node, "n1")
     id = cluster.next_id()
@@ -149,7 +149,7 @@ def test_starting_a_stream_needs_a_quorum() -> None:
 
 
 def test_a_cursor_expires_when_the_log_is_truncated(monkeypatch: pytest.MonkeyPatch) -> None:
-    cluster = KernelCluster()
+    cluster = DiskCluster()
     follower = Follower(cluster)
     monkeypatch.setattr(changed_keys, "KEYS_MAX", 5)
     put(cluster, "n1", *(b"%d" % number for number in range(10)))
@@ -159,11 +159,11 @@ def test_a_cursor_expires_when_the_log_is_truncated(monkeypatch: pytest.MonkeyPa
 
 
 def test_refusals() -> None:
-    cluster = KernelCluster()
+    cluster = DiskCluster()
     follower = Follower(cluster)
     for cursor, table, code in (
         (follower.cursor[:-1], CART, Code.INVALID_REQUEST),
-        (sealed(msgpack.packb([7])), CART, Code.INVALID_REQUEST),
+        (wrap_cursor(msgpack.packb([7])), CART, Code.INVALID_REQUEST),
         (encode_cursor(Cursor({Actor("n1/a"): 7}, epoch=99)), CART, Code.WRONG_RING),
         (b"", 99, Code.UNKNOWN_TABLE),
     ):
@@ -174,7 +174,7 @@ def test_refusals() -> None:
 
 
 def test_watches_per_coordinator_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
-    cluster = KernelCluster()
+    cluster = DiskCluster()
     follower = Follower(cluster)
     monkeypatch.setattr(watches, "WATCHES_MAX", 2)
     ids = [follower.begin("n1", 1000) for _ in range(3)]
@@ -183,7 +183,7 @@ def test_watches_per_coordinator_are_bounded(monkeypatch: pytest.MonkeyPatch) ->
 
 
 def test_long_polls_per_member_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
-    cluster = KernelCluster()
+    cluster = DiskCluster()
     follower = Follower(cluster)
     monkeypatch.setattr(change_reader, "WAITING_MAX", 1)
     cluster.sent.clear()
@@ -196,7 +196,7 @@ def test_long_polls_per_member_are_bounded(monkeypatch: pytest.MonkeyPatch) -> N
 
 
 def test_polls_at_one_position_share_a_log_read(monkeypatch: pytest.MonkeyPatch) -> None:
-    cluster = KernelCluster()
+    cluster = DiskCluster()
     follower = Follower(cluster)
     ids = [follower.begin("n1", 1000) for _ in range(20)]
     asked, answer = [], change_reader.ChangeReader._read_changes

@@ -4,10 +4,10 @@ from collections.abc import Iterator
 from typing import Any, NamedTuple
 
 import pytest
-from kernel_world import KernelWorld, sent
+from single_node import SingleNode, sent
 
 from dynamo.component import Component, Decision, Handler
-from dynamo.coordination.decisions import SHARED, TAG_MASK
+from dynamo.coordination.request_ids import SHARED, TAG_MASK
 from dynamo.coordination.state import CoordinatorState
 from dynamo.errors import Code
 from dynamo.kernel.recovery_guard import check_request
@@ -82,7 +82,7 @@ def declared() -> Iterator[None]:
 
 
 @pytest.fixture
-def world(declared: None, monkeypatch: pytest.MonkeyPatch) -> KernelWorld:
+def world(declared: None, monkeypatch: pytest.MonkeyPatch) -> SingleNode:
     """Edit 3: list the component, here after more components than there are tags."""
     original = Components.list_scheduled
 
@@ -91,18 +91,18 @@ def world(declared: None, monkeypatch: pytest.MonkeyPatch) -> KernelWorld:
         return [*original(self), *idle, SizeCoordinator(self.state)]
 
     monkeypatch.setattr(Components, "list_scheduled", list_scheduled)
-    world = KernelWorld()
+    world = SingleNode()
     world.link_all()
     return world
 
 
-def test_the_request_is_served(world: KernelWorld) -> None:
+def test_the_request_is_served(world: SingleNode) -> None:
     (read,) = sent(world.hear(CLIENT, REQUEST), ReplicaGet, PEER)
     effects = world.hear(PEER, ReplicaRecord(REPLICA_RECORD, read.id, b"record"))
     assert effects == [Send(CLIENT, StatusResponse(STATUS_RESPONSE, 1, {"bytes": 6}))]
 
 
-def test_field_types_are_checked(world: KernelWorld) -> None:
+def test_field_types_are_checked(world: SingleNode) -> None:
     (effect,) = world.hear(CLIENT, (SIZE_REQUEST, 1, 100, "not bytes"))
     assert isinstance(effect, Disconnect)
 
@@ -110,7 +110,7 @@ def test_field_types_are_checked(world: KernelWorld) -> None:
 @pytest.mark.parametrize(
     "raw", [REQUEST, (STRONG_VERSIONS, 1, 100, 0, 8, b"key", b"", b"", (0, 0, ""), (0, 0, ""))]
 )
-def test_a_deadline_field_is_enforced(world: KernelWorld, raw: tuple[Any, ...]) -> None:
+def test_a_deadline_field_is_enforced(world: SingleNode, raw: tuple[Any, ...]) -> None:
     (failure,) = sent(world.feed(Received(CLIENT, [raw], age_ms=150.0)), Failed, CLIENT)
     assert (failure.code, world.metrics.too_late) == (Code.DEADLINE_EXCEEDED, 1)
 
@@ -121,7 +121,7 @@ def test_the_recovery_policy_is_applied(declared: None) -> None:
 
 def test_a_request_without_a_handler_fails_at_startup(declared: None) -> None:
     with pytest.raises(AssertionError, match="SizeRequest has no handler"):
-        KernelWorld()
+        SingleNode()
 
 
 def test_invalid_declarations_are_rejected() -> None:

@@ -4,10 +4,10 @@ from dataclasses import replace
 
 import pytest
 
-from dynamo.membership.reconfiguration.change import Change, Quorum, Report
+from dynamo.membership.reconfiguration.change import ProgressReport, Quorum, RingChange
 from dynamo.membership.reconfiguration.paxos import Voter
-from dynamo.membership.reconfiguration.plan import Join, Leave, Weight, plan_of
-from dynamo.membership.topology import FORCED_STEP, Topology, founding, joint
+from dynamo.membership.reconfiguration.plan import Join, Leave, Weight, plan_change
+from dynamo.membership.topology import FORCED_STEP, Topology, begin_change, initial_topology
 from dynamo.model.types import NodeId, PartitionId
 from dynamo.ring.placement import plan
 from dynamo.ring.ring import Member
@@ -23,19 +23,21 @@ def member(name: NodeId) -> Member:
 
 
 def joining() -> Topology:
-    first = founding(plan([member(name) for name in OLD], 16, 3).ring)
-    return joint(first, plan_of(Join(member(NEW)), first.ring).target, "join n4")
+    first = initial_topology(plan([member(name) for name in OLD], 16, 3).ring)
+    return begin_change(first, plan_change(Join(member(NEW)), first.ring).target, "join n4")
 
 
 TOPOLOGY = joining()
 
 
-def report(epoch: int = 2, lacking: tuple[PartitionId, ...] = (), why: str = "copying") -> Report:
-    return Report(epoch, "life", dict.fromkeys(lacking, why))
+def report(
+    epoch: int = 2, lacking: tuple[PartitionId, ...] = (), why: str = "copying"
+) -> ProgressReport:
+    return ProgressReport(epoch, "life", dict.fromkeys(lacking, why))
 
 
-def start_change(quorums: tuple[Quorum, ...] = DEFAULT_QUORUMS) -> Change:
-    return Change(TOPOLOGY, quorums)
+def start_change(quorums: tuple[Quorum, ...] = DEFAULT_QUORUMS) -> RingChange:
+    return RingChange(TOPOLOGY, quorums)
 
 
 def test_only_partitions_whose_owners_change_are_moving() -> None:
@@ -49,8 +51,8 @@ def test_smaller_n_can_move_more_partitions() -> None:
     first, second, *rest = TOPOLOGY.ring.owners[0]
     swapped = replace(TOPOLOGY.ring, owners=((second, first, *rest), *TOPOLOGY.ring.owners[1:]))
     reordered = TOPOLOGY._replace(target=swapped)
-    assert Change(reordered, DEFAULT_QUORUMS).moving() == ()
-    assert Change(reordered, (*DEFAULT_QUORUMS, Quorum(1, 1, 1))).moving() == (0,)
+    assert RingChange(reordered, DEFAULT_QUORUMS).moving() == ()
+    assert RingChange(reordered, (*DEFAULT_QUORUMS, Quorum(1, 1, 1))).moving() == (0,)
 
 
 def test_two_of_three_old_owners_must_hold_the_joint_epoch() -> None:
@@ -145,18 +147,18 @@ def test_forcing_a_ready_change_loses_nothing() -> None:
 
 
 def test_a_change_that_moves_nothing_is_ready_at_once() -> None:
-    first = founding(plan([member(name) for name in OLD], 16, 3).ring)
-    target = plan_of(Weight(OLD[0], 2.0), first.ring).target
-    change = Change(joint(first, target, "weight"), DEFAULT_QUORUMS)
+    first = initial_topology(plan([member(name) for name in OLD], 16, 3).ring)
+    target = plan_change(Weight(OLD[0], 2.0), first.ring).target
+    change = RingChange(begin_change(first, target, "weight"), DEFAULT_QUORUMS)
     assert change.moving() == ()
     assert change.is_ready()
 
 
-def leaving(*, reported: bool = True) -> Change:
+def leaving(*, reported: bool = True) -> RingChange:
     """n4 leaves, all have copied; n4's own report may be missing."""
-    first = founding(plan([member(name) for name in (*OLD, NEW)], 16, 3).ring)
-    change = Change(
-        joint(first, plan_of(Leave(NEW), first.ring).target, "leave n4"), DEFAULT_QUORUMS
+    first = initial_topology(plan([member(name) for name in (*OLD, NEW)], 16, 3).ring)
+    change = RingChange(
+        begin_change(first, plan_change(Leave(NEW), first.ring).target, "leave n4"), DEFAULT_QUORUMS
     )
     for name in OLD:
         change.heard(name, report())

@@ -1,7 +1,12 @@
 """Probing, suspicion, refutation and flap damping in the failure detector."""
 
 from dynamo.limits import Timing
-from dynamo.membership.swim.detector import ERRANDS_MAX, PROBES_PER_CHECK, RELAYS, FailureDetector
+from dynamo.membership.swim.detector import (
+    PROBES_PER_CHECK,
+    RELAYED_PROBES_MAX,
+    RELAYS,
+    FailureDetector,
+)
 from dynamo.membership.swim.member_state import (
     ALIVE,
     DEAD,
@@ -10,7 +15,7 @@ from dynamo.membership.swim.member_state import (
     MemberState,
     MemberStates,
 )
-from dynamo.membership.swim.peer_health import Signs
+from dynamo.membership.swim.peer_health import PeerSignals
 from dynamo.messages.events import Send
 from dynamo.messages.gossip import (
     PROBE_FOR,
@@ -42,7 +47,7 @@ class DetectorHarness:
 
     def __init__(self, quiet: NodeId = N2) -> None:
         self.states = MemberStates([N1, *PEERS])
-        self.signals = Signs(set(), set(), set())
+        self.signals = PeerSignals(set(), set(), set())
         self.metrics = Metrics()
         self.detector = FailureDetector(
             N1, self.states, self.signals, TIMING, SeededRng(1), self.metrics, 100
@@ -185,7 +190,7 @@ def test_probe_response_refutes_suspicion() -> None:
     assert probe.status == SUSPECT
     subject_states = MemberStates([N1, N2])
     metrics = Metrics()
-    signals = Signs(set(), set(), set())
+    signals = PeerSignals(set(), set(), set())
     subject = FailureDetector(N2, subject_states, signals, TIMING, SeededRng(2), metrics)
     (answer,) = subject.on_probe(N1, probe)
     assert metrics.refutations == 1
@@ -336,7 +341,7 @@ def test_relayed_probes_are_bounded() -> None:
     node = DetectorHarness()
     sent = [
         effect
-        for number in range(ERRANDS_MAX + 10)
+        for number in range(RELAYED_PROBES_MAX + 10)
         for effect in node.detector.on_relay_request(N3, ProbeFor(PROBE_FOR, number, N2))
     ]
     node.detector.validate()
@@ -345,7 +350,7 @@ def test_relayed_probes_are_bounded() -> None:
         assert isinstance(probe.message, Probe)
         done = ProbeResponse(PROBE_RESPONSE, probe.message.id, 1)
         answers += node.detector.on_probe_response(N2, done, 0.0)
-    assert len(answers) == ERRANDS_MAX, "the oldest were given up"
+    assert len(answers) == RELAYED_PROBES_MAX, "the oldest were given up"
 
 
 def flap(node: DetectorHarness) -> None:
@@ -382,7 +387,7 @@ def test_flapping_peer_is_held_with_bounded_backoff() -> None:
 
 
 def test_single_node_has_no_deadline() -> None:
-    states, signals = MemberStates([N1]), Signs(set(), set(), set())
+    states, signals = MemberStates([N1]), PeerSignals(set(), set(), set())
     alone = FailureDetector(N1, states, signals, TIMING, SeededRng(1), Metrics())
     assert alone.deadline() is None
     assert alone.advance(5.0) == []
@@ -406,7 +411,12 @@ def test_membership_change_updates_the_peers() -> None:
 def test_large_cluster_probes_longest_idle_first() -> None:
     peers = [NodeId(f"p{number:02}") for number in range(3 * PROBES_PER_CHECK)]
     detector = FailureDetector(
-        N1, MemberStates([N1, *peers]), Signs(set(), set(), set()), TIMING, SeededRng(1), Metrics()
+        N1,
+        MemberStates([N1, *peers]),
+        PeerSignals(set(), set(), set()),
+        TIMING,
+        SeededRng(1),
+        Metrics(),
     )
     for peer in peers:
         detector.linked(peer, 1000.0)

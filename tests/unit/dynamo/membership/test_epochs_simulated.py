@@ -1,16 +1,16 @@
 """Epoch Paxos under message loss, duplication, delay, crashes and disk losses."""
 
 import pytest
-from epochs_world import NAMES, EpochsWorld
+from epoch_simulation import NAMES, EpochSimulation
 
 pytestmark = pytest.mark.slow
 
 SEEDS_A_BATCH = 250
 
 
-def run_scenario(seed: int) -> EpochsWorld:
+def run_scenario(seed: int) -> EpochSimulation:
     """Run two seconds of concurrent proposals and faults, then heal the cluster."""
-    world = EpochsWorld(seed, size=seed % 3 + 1)
+    world = EpochSimulation(seed, size=seed % 3 + 1)
     for _ in range(world.random.randint(3, 8)):
         world.run(world.random.uniform(0, 250))
         _inject_fault(world)
@@ -27,7 +27,7 @@ def run_scenario(seed: int) -> EpochsWorld:
     return world
 
 
-def _inject_fault(world: EpochsWorld) -> None:
+def _inject_fault(world: EpochSimulation) -> None:
     """Crash, restart or, seldom, lose a disk."""
     draw, name = world.random.random(), world.random.choice(NAMES)
     if draw < 0.3:
@@ -74,7 +74,7 @@ def test_healed_cluster_decides_and_converges() -> None:
 
 def test_sequential_disk_losses_leave_a_majority() -> None:
     for seed in range(100):
-        world = EpochsWorld(seed, size=4)
+        world = EpochSimulation(seed, size=4)
         for name in NAMES[:3]:
             world.run(world.random.uniform(0, 250))
             world.lose_disk(name)

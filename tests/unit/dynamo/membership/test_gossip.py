@@ -5,11 +5,11 @@ from math import log2
 import pytest
 from msgpack import packb
 
-from dynamo.membership.swim.gossip import NEWS_BYTES_MAX, Gossip
+from dynamo.membership.swim.gossip import UPDATES_BYTES_MAX, Gossip
 from dynamo.membership.swim.member_state import ALIVE, DEAD, SUSPECT, MemberState, MemberStates
 from dynamo.messages.gossip import GOSSIP_PUSH, GossipPull, GossipPush
 from dynamo.model.types import NodeId
-from dynamo.testing.gossip import quiet_bytes, spread
+from dynamo.testing.gossip import measure_convergence, measure_idle_bytes
 from dynamo.util.rng import SeededRng
 
 N1, N2, N3 = NodeId("n1"), NodeId("n2"), NodeId("n3")
@@ -109,7 +109,7 @@ def test_message_size_is_bounded() -> None:
     seen: set[str] = set()
     for turn in range(600):
         message = push(gossip, names[1], turn * 100.0)
-        assert len(packb(message)) <= NEWS_BYTES_MAX + 32
+        assert len(packb(message)) <= UPDATES_BYTES_MAX + 32
         seen |= {update[0] for update in message.news}
     assert seen == set(names), "the others went with later ones"
 
@@ -132,20 +132,20 @@ def test_link_loss_discards_the_pending_rtt_sample() -> None:
 
 @pytest.mark.parametrize("members", [2, 10, 100])
 def test_update_spreads_in_logarithmic_rounds(members: int) -> None:
-    worst = max(spread(members, 1, seed).rounds for seed in range(3))
+    worst = max(measure_convergence(members, 1, seed).rounds for seed in range(3))
     assert worst <= 2 * log2(members) + 2
 
 
 @pytest.mark.slow
 def test_thousand_members_converge() -> None:
-    one = spread(1000, 1, 1)
+    one = measure_convergence(1000, 1, 1)
     assert one.rounds <= 2 * log2(1000)
     assert one.bytes_per_member_round < 400
-    zone = spread(1000, 200, 1)
+    zone = measure_convergence(1000, 200, 1)
     assert zone.rounds <= 5 * log2(1000)
-    assert zone.message_bytes_max <= NEWS_BYTES_MAX + 32
-    assert zone.bytes_per_member_round <= 4 * (NEWS_BYTES_MAX + 32)
+    assert zone.message_bytes_max <= UPDATES_BYTES_MAX + 32
+    assert zone.bytes_per_member_round <= 4 * (UPDATES_BYTES_MAX + 32)
 
 
 def test_idle_traffic_is_small() -> None:
-    assert quiet_bytes(100, 1) < 100
+    assert measure_idle_bytes(100, 1) < 100

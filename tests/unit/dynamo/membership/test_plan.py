@@ -6,16 +6,16 @@ import pytest
 
 from dynamo.errors import InvalidRequest
 from dynamo.membership.reconfiguration.plan import (
-    Change,
     Join,
     Leave,
+    MemberChange,
     PartitionMove,
     Replace,
     Weight,
     describe_change,
     describe_difference,
     moves_between,
-    plan_of,
+    plan_change,
 )
 from dynamo.model.types import NodeId, PartitionId
 from dynamo.ring.placement import plan, slots_of
@@ -34,7 +34,7 @@ THREE, FOUR = ring_of("n1", "n2", "n3"), ring_of("n1", "n2", "n3", "n4")
 
 
 def test_a_fourth_node_takes_a_quarter_of_all_copies() -> None:
-    planned = plan_of(Join(member("n4")), THREE)
+    planned = plan_change(Join(member("n4")), THREE)
     assert planned.copies == 48 == 64 * 3 // 4
     assert {node for move in planned.moves for node in move.gaining} == {"n4"}
     assert set(slots_of(planned.target, 3).values()) == {48}
@@ -42,7 +42,7 @@ def test_a_fourth_node_takes_a_quarter_of_all_copies() -> None:
 
 
 def test_move_lists_old_and_new_owners() -> None:
-    planned = plan_of(Join(member("n4")), THREE)
+    planned = plan_change(Join(member("n4")), THREE)
     for move in planned.moves:
         assert move.before == THREE.preference_list(move.partition, 3)
         assert move.after == planned.target.preference_list(move.partition, 3)
@@ -50,20 +50,20 @@ def test_move_lists_old_and_new_owners() -> None:
 
 
 def test_leave_moves_only_that_members_replicas() -> None:
-    planned = plan_of(Leave(NodeId("n2")), FOUR)
+    planned = plan_change(Leave(NodeId("n2")), FOUR)
     assert planned.copies == slots_of(FOUR, 3)[NodeId("n2")]
     assert {node for move in planned.moves for node in move.losing} == {"n2"}
 
 
 def test_replacement_takes_the_dead_members_replicas() -> None:
-    planned = plan_of(Replace(NodeId("n2"), member("n9")), FOUR)
+    planned = plan_change(Replace(NodeId("n2"), member("n9")), FOUR)
     assert planned.copies == slots_of(FOUR, 3)[NodeId("n2")]
     assert {node for move in planned.moves for node in move.gaining} == {"n9"}
     assert {node for move in planned.moves for node in move.losing} == {"n2"}
 
 
 def test_weight_zero_drains() -> None:
-    planned = plan_of(Weight(NodeId("n4"), 0.0), FOUR)
+    planned = plan_change(Weight(NodeId("n4"), 0.0), FOUR)
     assert slots_of(planned.target, 3)[NodeId("n4")] == 0
     assert planned.target.holders == 3
 
@@ -83,19 +83,19 @@ def test_weight_zero_drains() -> None:
     ],
     ids=lambda value: value if isinstance(value, str) else describe_change(value),
 )
-def test_invalid_change_is_refused(change: Change, reason: str) -> None:
+def test_invalid_change_is_refused(change: MemberChange, reason: str) -> None:
     with pytest.raises(InvalidRequest, match=reason):
-        plan_of(change, THREE)
+        plan_change(change, THREE)
 
 
 def test_unmet_constraints_are_reported() -> None:
     zoned = plan([member("n1", "a"), member("n2", "b"), member("n3", "c")], 64, 3).ring
-    planned = plan_of(Replace(NodeId("n3"), member("n4", "a")), zoned)
+    planned = plan_change(Replace(NodeId("n3"), member("n4", "a")), zoned)
     assert "n = 3, but there are only 2 zones" in planned.unsatisfied
 
 
 def test_plan_format() -> None:
-    assert plan_of(Join(member("n4")), THREE).show() == [
+    assert plan_change(Join(member("n4")), THREE).show() == [
         "join n4 (host n4, weight 1): 48 of 192 copies move, in 48 of 64 partitions",
         "  n1              64 -> 48    takes 0, gives 16",
         "  n2              64 -> 48    takes 0, gives 16",
@@ -118,16 +118,16 @@ def test_equal_rings_need_no_move() -> None:
 
 
 def test_replacing_a_joining_node_equals_a_direct_join() -> None:
-    target = plan_of(Join(member("n4")), THREE).target
-    again = plan_of(Replace(NodeId("n4"), member("n5")), THREE, target)
-    assert again.target == plan_of(Join(member("n5")), THREE).target
+    target = plan_change(Join(member("n4")), THREE).target
+    again = plan_change(Replace(NodeId("n4"), member("n5")), THREE, target)
+    assert again.target == plan_change(Join(member("n5")), THREE).target
     assert again.before == THREE
     assert {node for move in again.moves for node in move.gaining} == {"n5"}
 
 
 def test_old_member_can_be_replaced_during_a_change() -> None:
-    target = plan_of(Join(member("n4")), THREE).target
-    again = plan_of(Replace(NodeId("n2"), member("n5")), THREE, target)
+    target = plan_change(Join(member("n4")), THREE).target
+    again = plan_change(Replace(NodeId("n2"), member("n5")), THREE, target)
     assert {each.node for each in again.target.members} == {"n1", "n3", "n4", "n5"}
     assert {node for move in again.moves for node in move.losing} >= {"n2"}
 
@@ -143,9 +143,9 @@ def test_old_member_can_be_replaced_during_a_change() -> None:
 def test_invalid_replacement_during_a_change_is_refused(
     dead: str, replacement: str, reason: str
 ) -> None:
-    target = plan_of(Leave(NodeId("n2")), FOUR).target
+    target = plan_change(Leave(NodeId("n2")), FOUR).target
     with pytest.raises(InvalidRequest, match=reason):
-        plan_of(Replace(NodeId(dead), member(replacement)), FOUR, target)
+        plan_change(Replace(NodeId(dead), member(replacement)), FOUR, target)
 
 
 @pytest.mark.parametrize(
@@ -158,8 +158,8 @@ def test_invalid_replacement_during_a_change_is_refused(
     ],
     ids=describe_change,
 )
-def test_ring_difference_describes_the_change(change: Change) -> None:
-    assert describe_difference(FOUR, plan_of(change, FOUR).target) == describe_change(change)
+def test_ring_difference_describes_the_change(change: MemberChange) -> None:
+    assert describe_difference(FOUR, plan_change(change, FOUR).target) == describe_change(change)
 
 
 def test_ring_difference_lists_several_changes() -> None:

@@ -8,19 +8,19 @@ import pytest
 from dynamo.config import TableConfig
 from dynamo.errors import InvalidRequest
 from dynamo.membership.reconfiguration.paxos import Voter
-from dynamo.membership.reconfiguration.plan import Join, plan_of
+from dynamo.membership.reconfiguration.plan import Join, plan_change
 from dynamo.membership.topology import (
     FORCED_STEP,
     Topology,
-    cancelled,
-    final,
-    forced,
-    founding,
+    begin_change,
+    cancel_change,
+    finish_change,
+    force_epoch,
+    initial_topology,
     is_valid_successor,
-    joint,
     retarget_change,
-    sworn_in,
     with_schema,
+    with_voter,
 )
 from dynamo.model.schema import founding_schema
 from dynamo.model.types import NodeId, TableId
@@ -33,9 +33,9 @@ def member(name: str) -> Member:
 
 
 N1, N4 = NodeId("n1"), NodeId("n4")
-FIRST = founding(plan([member("n1"), member("n2"), member("n3")], 16, 3).ring)
-JOIN = plan_of(Join(member("n4")), FIRST.ring)
-JOINT = joint(FIRST, JOIN.target, "join n4", ((N4, "127.0.0.1", 7403),))
+FIRST = initial_topology(plan([member("n1"), member("n2"), member("n3")], 16, 3).ring)
+JOIN = plan_change(Join(member("n4")), FIRST.ring)
+JOINT = begin_change(FIRST, JOIN.target, "join n4", ((N4, "127.0.0.1", 7403),))
 
 
 def test_founders_vote_in_the_first_epoch() -> None:
@@ -47,7 +47,7 @@ def test_a_join_is_a_joint_epoch_and_a_final_one() -> None:
     assert JOINT.epoch == 2
     assert JOINT.is_joint
     assert JOINT.members == ("n1", "n2", "n3", "n4")
-    ended = final(JOINT, {N4: "b", N1: "a"})
+    ended = finish_change(JOINT, {N4: "b", N1: "a"})
     assert ended.epoch == 3
     assert ended.ring == JOIN.target.at(3)
     assert ended.target is None
@@ -56,16 +56,16 @@ def test_a_join_is_a_joint_epoch_and_a_final_one() -> None:
 
 def test_voters_change_only_in_the_final_epoch() -> None:
     assert JOINT.voters == FIRST.voters
-    ended = final(JOINT, {N4: "b", N1: "a"})
+    ended = finish_change(JOINT, {N4: "b", N1: "a"})
     assert ended.voters == (("n1", "a"), ("n2", ""), ("n3", ""), ("n4", "b"))
 
 
 def test_joining_node_without_a_report_gets_no_vote() -> None:
-    assert [voter.node for voter in final(JOINT, {}).voters] == ["n1", "n2", "n3"]
+    assert [voter.node for voter in finish_change(JOINT, {}).voters] == ["n1", "n2", "n3"]
 
 
 def test_a_cancelled_change_is_the_old_ring_under_a_new_epoch() -> None:
-    back = cancelled(JOINT, {})
+    back = cancel_change(JOINT, {})
     assert back.epoch == 3
     assert back.ring == FIRST.ring.at(3)
     assert back.addresses == ()
@@ -73,7 +73,7 @@ def test_a_cancelled_change_is_the_old_ring_under_a_new_epoch() -> None:
 
 
 def test_retarget_keeps_the_old_ring() -> None:
-    other = plan_of(Join(member("n5")), FIRST.ring)
+    other = plan_change(Join(member("n5")), FIRST.ring)
     again = retarget_change(JOINT, other.target, "join n5 instead of n4")
     assert again.epoch == 3
     assert again.ring == FIRST.ring.at(3)
@@ -93,7 +93,7 @@ TABLES = with_schema(FIRST, founding_schema([CART]), "create table cart")
 
 
 @pytest.mark.parametrize(
-    "topology", [FIRST, JOINT, final(JOINT, {N4: "b"}), TABLES], ids=lambda t: t.change
+    "topology", [FIRST, JOINT, finish_change(JOINT, {N4: "b"}), TABLES], ids=lambda t: t.change
 )
 def test_encoding_round_trips(topology: Topology) -> None:
     assert Topology.decoded(topology.encoded()) == topology
@@ -141,10 +141,10 @@ def test_older_formats_are_read() -> None:
 def test_schema_and_membership_change_independently() -> None:
     assert TABLES.schema.version == TABLES.epoch == 2
     assert (TABLES.ring, TABLES.voters) == (FIRST.ring.at(2), FIRST.voters)
-    joint_too = joint(TABLES, plan_of(Join(member("n4")), TABLES.ring).target, "join n4")
-    for later in (joint_too, final(joint_too, {}), cancelled(joint_too, {})):
+    joint_too = begin_change(TABLES, plan_change(Join(member("n4")), TABLES.ring).target, "join n4")
+    for later in (joint_too, finish_change(joint_too, {}), cancel_change(joint_too, {})):
         assert later.schema == TABLES.schema
-    assert sworn_in(TABLES, Voter(N1, "b")).schema == TABLES.schema
+    assert with_voter(TABLES, Voter(N1, "b")).schema == TABLES.schema
 
 
 def test_n_max_follows_the_schema() -> None:
@@ -156,46 +156,50 @@ def test_n_max_follows_the_schema() -> None:
 
 
 def test_schema_changes_only_in_its_own_epoch() -> None:
-    edited = founding(FIRST.ring)._replace(schema=founding_schema([replace(CART, r=1)]))
+    edited = initial_topology(FIRST.ring)._replace(schema=founding_schema([replace(CART, r=1)]))
     current = FIRST._replace(schema=founding_schema([CART]))
-    assert not is_valid_successor(current, sworn_in(edited, Voter(N1, "b")))
-    assert is_valid_successor(current, sworn_in(current, Voter(N1, "b")))
+    assert not is_valid_successor(current, with_voter(edited, Voter(N1, "b")))
+    assert is_valid_successor(current, with_voter(current, Voter(N1, "b")))
     altered = with_schema(current, edited.schema, "alter table cart")
     assert is_valid_successor(current, altered)
     assert not is_valid_successor(
-        joint(current, JOIN.target, "join n4"), altered._replace(ring=FIRST.ring.at(3))
+        begin_change(current, JOIN.target, "join n4"), altered._replace(ring=FIRST.ring.at(3))
     )
 
 
 def test_join_epoch_is_recorded() -> None:
     assert FIRST.since(N1) == 0, "a founder"
     assert JOINT.since(N4) == 2
-    assert sworn_in(JOINT, Voter(N1, "b")).since(N4) == 2
-    member_now = final(JOINT, {N4: "b"})
+    assert with_voter(JOINT, Voter(N1, "b")).since(N4) == 2
+    member_now = finish_change(JOINT, {N4: "b"})
     assert (member_now.epoch, member_now.since(N4)) == (3, 2)
-    target = plan_of(Join(member("n5")), member_now.ring).target
-    assert joint(member_now, target, "join n5").entered == ((N4, 2), (NodeId("n5"), 4))
-    assert retarget_change(joint(member_now, target, "join n5"), target, "again").since(N4) == 2
+    target = plan_change(Join(member("n5")), member_now.ring).target
+    assert begin_change(member_now, target, "join n5").entered == ((N4, 2), (NodeId("n5"), 4))
     assert (
-        retarget_change(joint(member_now, target, "join n5"), target, "again").since(NodeId("n5"))
+        retarget_change(begin_change(member_now, target, "join n5"), target, "again").since(N4) == 2
+    )
+    assert (
+        retarget_change(begin_change(member_now, target, "join n5"), target, "again").since(
+            NodeId("n5")
+        )
         == 4
     )
 
 
 def test_rejoin_gets_a_new_join_epoch() -> None:
-    back = cancelled(JOINT, {})
+    back = cancel_change(JOINT, {})
     assert back.entered == ()
-    again = joint(back, JOINT.target.at(back.epoch), "join n4")  # type: ignore[union-attr]
+    again = begin_change(back, JOINT.target.at(back.epoch), "join n4")  # type: ignore[union-attr]
     assert again.since(N4) == 4
 
 
 def test_only_a_ring_change_sets_moved() -> None:
     assert not FIRST.moved
-    assert not sworn_in(FIRST, Voter(N1, "b")).moved
+    assert not with_voter(FIRST, Voter(N1, "b")).moved
     assert JOINT.moved
-    assert sworn_in(JOINT, Voter(N1, "b")).moved
-    assert cancelled(JOINT, {}).moved
-    assert final(JOINT, {}).moved
+    assert with_voter(JOINT, Voter(N1, "b")).moved
+    assert cancel_change(JOINT, {}).moved
+    assert finish_change(JOINT, {}).moved
 
 
 def test_garbage_is_refused() -> None:
@@ -207,45 +211,45 @@ def test_garbage_is_refused() -> None:
 def test_rings_must_have_equal_partition_counts() -> None:
     small = plan([member("n1"), member("n2"), member("n3")], 8, 3).ring
     with pytest.raises(InvalidRequest, match="differ in partitions"):
-        joint(FIRST, small, "shrink").validate()
+        begin_change(FIRST, small, "shrink").validate()
 
 
 def test_new_incarnation_takes_over_the_vote() -> None:
-    again = sworn_in(FIRST, Voter(NodeId("n2"), "b"))
+    again = with_voter(FIRST, Voter(NodeId("n2"), "b"))
     assert again.ring == FIRST.ring.at(2)
     assert again.voters == (("n1", ""), ("n2", "b"), ("n3", ""))
     assert again.change == "n2 has a new disk"
 
 
 def test_new_voter_preserves_a_running_change() -> None:
-    again = sworn_in(JOINT, Voter(NodeId("n2"), "b"))
+    again = with_voter(JOINT, Voter(NodeId("n2"), "b"))
     assert again.target == JOIN.target.at(3)
     assert again.change == JOINT.change
     assert again.addresses == JOINT.addresses
 
 
 def test_voters_are_in_ring_order() -> None:
-    ended = final(JOINT, {})
-    voters = sworn_in(ended, Voter(N4, "b")).voters
+    ended = finish_change(JOINT, {})
+    voters = with_voter(ended, Voter(N4, "b")).voters
     assert [voter.node for voter in voters] == ["n1", "n2", "n3", "n4"]
 
 
 def test_force_leaves_at_least_one_voter() -> None:
     proposer = Voter(N1, "c")
-    some = forced(FIRST, frozenset({N1}), proposer)
+    some = force_epoch(FIRST, frozenset({N1}), proposer)
     assert some.epoch == 1 + FORCED_STEP
     assert [voter.node for voter in some.voters] == ["n2", "n3"]
     everybody = frozenset(voter.node for voter in FIRST.voters)
-    assert forced(FIRST, everybody, proposer).voters == (proposer,)
+    assert force_epoch(FIRST, everybody, proposer).voters == (proposer,)
 
 
 def test_given_up_lasts_until_the_next_disk_loss() -> None:
     n2, n3 = NodeId("n2"), NodeId("n3")
-    after = forced(FIRST, frozenset({n2, n3}), Voter(N1, ""))
+    after = force_epoch(FIRST, frozenset({n2, n3}), Voter(N1, ""))
     assert after.given_up == (n2, n3)
-    reinstated = sworn_in(sworn_in(after, Voter(n2, "b")), Voter(n3, "b"))
+    reinstated = with_voter(with_voter(after, Voter(n2, "b")), Voter(n3, "b"))
     assert reinstated.given_up == (n2, n3), "still the disks that were given up"
     assert Topology.decoded(reinstated.encoded()) == reinstated
-    assert sworn_in(reinstated, Voter(n3, "c")).given_up == (n2,)
+    assert with_voter(reinstated, Voter(n3, "c")).given_up == (n2,)
     target = JOIN.target
-    assert cancelled(joint(reinstated, target, "join n4"), {}).given_up == (n2, n3)
+    assert cancel_change(begin_change(reinstated, target, "join n4"), {}).given_up == (n2, n3)

@@ -1,7 +1,7 @@
 """The active protocol version rises only when no member can be rolled back."""
 
 import pytest
-from brain_cluster import N1, N2, N3, N4, BrainCluster
+from membership_cluster import N1, N2, N3, N4, MembershipCluster
 
 from dynamo.errors import CorruptData, IncompatiblePeer
 from dynamo.membership.upgrade import ACTIVE_PROTOCOL, BOOTSTRAP_PROTOCOL
@@ -16,7 +16,7 @@ def active_versions(cluster):
 
 
 def upgraded_cluster(*names):
-    cluster = BrainCluster(old_release=(N1, N2, N3))
+    cluster = MembershipCluster(old_release=(N1, N2, N3))
     for name in names:
         cluster.stop(name)
         cluster.old_release.remove(name)
@@ -26,11 +26,11 @@ def upgraded_cluster(*names):
 
 
 def test_new_cluster_needs_no_finalize():
-    assert active_versions(BrainCluster()) == {PROTOCOL_MAX}
+    assert active_versions(MembershipCluster()) == {PROTOCOL_MAX}
 
 
 def test_cluster_bootstrapped_with_mixed_releases_stays_on_the_old_protocol():
-    assert active_versions(BrainCluster(old_release=(N2,))) == {PROTOCOL_MIN}
+    assert active_versions(MembershipCluster(old_release=(N2,))) == {PROTOCOL_MIN}
 
 
 def test_only_finalize_activates_the_new_protocol():
@@ -39,7 +39,7 @@ def test_only_finalize_activates_the_new_protocol():
     cluster.pass_ms(500)
     assert active_versions(cluster) == {PROTOCOL_MIN}
     for node in (N1, N2):
-        assert cluster.order(node, FINALIZE_UPGRADE).verdict == "won"
+        assert cluster.admin(node, FINALIZE_UPGRADE).verdict == "won"
         assert active_versions(cluster) == {PROTOCOL_MAX}
 
 
@@ -48,7 +48,7 @@ def test_finalize_names_the_blocking_member(is_stopped):
     cluster = upgraded_cluster(N1, N2, N3) if is_stopped else upgraded_cluster(N1, N2)
     if is_stopped:
         cluster.stop(N3)
-    answer = cluster.order(N1, FINALIZE_UPGRADE)
+    answer = cluster.admin(N1, FINALIZE_UPGRADE)
     assert answer.verdict == "refused"
     assert N3 in answer.text
     assert active_versions(cluster) == {PROTOCOL_MIN}
@@ -56,7 +56,7 @@ def test_finalize_names_the_blocking_member(is_stopped):
 
 def test_active_version_survives_restart_disk_loss_and_join():
     cluster = upgraded_cluster(N1, N2, N3)
-    cluster.order(N1, FINALIZE_UPGRADE)
+    cluster.admin(N1, FINALIZE_UPGRADE)
     cluster.stop(N2)
     cluster.start(N2)
     assert active_versions(cluster) == {PROTOCOL_MAX}
@@ -68,14 +68,14 @@ def test_active_version_survives_restart_disk_loss_and_join():
 
 
 def test_old_peer_is_disconnected_after_finalize():
-    cluster = BrainCluster()
+    cluster = MembershipCluster()
     cluster.stop(N3)
     effects = cluster.cores[N1].handle(PeerUp(N3, PROTOCOL_MIN), Instant(cluster.now_ms, 0))
     assert [effect.to for effect in effects if isinstance(effect, Disconnect)] == [N3]
 
 
 def test_data_finalized_by_a_newer_release_is_refused():
-    cluster = BrainCluster()
+    cluster = MembershipCluster()
     cluster.stop(N1)
     cluster.stores[N1].put_meta(ACTIVE_PROTOCOL, b"%d" % (PROTOCOL_MAX + 1))
     with pytest.raises(IncompatiblePeer):
@@ -93,12 +93,12 @@ def test_node_that_forgot_an_old_release_member_does_not_finalize():
     cluster.lose_disk(N3)
     cluster.settle()
     assert N4 not in cluster.cores[N3].topology.members
-    assert cluster.order(N3, FINALIZE_UPGRADE).verdict == "busy"
+    assert cluster.admin(N3, FINALIZE_UPGRADE).verdict == "busy"
     assert active_versions(cluster) == {PROTOCOL_MIN}
 
 
 def test_corrupt_bootstrap_version_does_not_prevent_a_start(monkeypatch):
-    cluster = BrainCluster()
+    cluster = MembershipCluster()
     cluster.stop(N1)
     get_meta = cluster.stores[N1].get_meta
 

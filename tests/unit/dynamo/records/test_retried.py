@@ -6,7 +6,7 @@ from dynamo.model.causal_history import NO_GAPS, History
 from dynamo.model.types import Actor, OperationId, Stamp
 from dynamo.records.codec import decode_record, encode_record
 from dynamo.records.record import (
-    NOTHING,
+    EMPTY_RECORD,
     OPERATIONS_MIN,
     OVERWRITTEN,
     RETRIED_MAX,
@@ -15,14 +15,14 @@ from dynamo.records.record import (
     Record,
     RetryWindow,
     Value,
-    fate,
-    forgotten,
+    apply_write,
+    is_below_watermark,
+    mark_retried,
     merge,
     operation_id,
-    seen_by_reader,
+    operation_state,
+    reader_context,
     supersedes,
-    tried_again,
-    written,
 )
 
 N1, N2 = Actor("n1/a"), Actor("n2/a")
@@ -43,9 +43,9 @@ def put(
 ) -> Record:
     """Replace all values through n2."""
     counter = record.history.vector.get(N2, 0) + 1
-    seen = seen_by_reader(record) if seen is None else seen
+    seen = reader_context(record) if seen is None else seen
     new = value(N2, counter, ms)
-    return written(record, seen, new, "siblings", WINDOW, retried=retried)
+    return apply_write(record, seen, new, "siblings", WINDOW, retried=retried)
 
 
 def after(record: Record, *times: int) -> Record:
@@ -57,32 +57,32 @@ def after(record: Record, *times: int) -> Record:
 def test_partitioned_first_attempt_stays_replaced() -> None:
     """n1 holds the first attempt; the retry is replaced, and twenty more writes follow."""
     hidden = Record(History({N1: 1}, NO_GAPS), 0, {}, (value(N1, 1, 5),))
-    record = after(put(NOTHING, 5, retried=True), *range(6, 26))
-    assert fate(record, operation(5)) is not None
+    record = after(put(EMPTY_RECORD, 5, retried=True), *range(6, 26))
+    assert operation_state(record, operation(5)) is not None
     assert merge(record, hidden, "siblings", WINDOW).values == record.values
-    unmarked = after(put(NOTHING, 5), *range(6, 26))
+    unmarked = after(put(EMPTY_RECORD, 5), *range(6, 26))
     assert len(merge(unmarked, hidden, "siblings", WINDOW).values) == 2, (
         "an unmarked attempt looks like a new write"
     )
 
 
 def test_retry_mark_is_replicated() -> None:
-    record = put(NOTHING, 5)
-    marked = tried_again(record, operation(5), WINDOW)
+    record = put(EMPTY_RECORD, 5)
+    marked = mark_retried(record, operation(5), WINDOW)
     assert not supersedes(record, marked)
     assert supersedes(marked, record)
     assert merge(record, marked, "siblings", WINDOW) == marked
 
 
 def test_retried_id_survives_pruning() -> None:
-    record = after(put(NOTHING, 5, retried=True), *range(6, 26))
+    record = after(put(EMPTY_RECORD, 5, retried=True), *range(6, 26))
     assert record.retried == (operation(5),)
     assert len(record.operations) == WINDOW.operations_max + 1
-    assert forgotten(record, operation(6))
+    assert is_below_watermark(record, operation(6))
 
 
 def test_retried_ids_are_bounded() -> None:
-    record = NOTHING
+    record = EMPTY_RECORD
     for ms in range(1, RETRIED_MAX + 40):
         record = put(record, ms, retried=True)
     assert len(record.retried) == RETRIED_MAX
@@ -91,25 +91,27 @@ def test_retried_ids_are_bounded() -> None:
 
 
 def test_retried_ids_expire_after_an_hour() -> None:
-    record = put(NOTHING, 5, retried=True)
+    record = put(EMPTY_RECORD, 5, retried=True)
     assert after(record, RETRIED_MS).retried == (operation(5),)
     record = after(record, *range(RETRIED_MS + 6, RETRIED_MS + 20))
     assert record.retried == ()
-    assert fate(record, operation(5)) is None
+    assert operation_state(record, operation(5)) is None
 
 
 def test_retry_marks_round_trip() -> None:
-    record = after(put(NOTHING, 5, retried=True), 6)
+    record = after(put(EMPTY_RECORD, 5, retried=True), 6)
     assert decode_record(encode_record(record)) == record
-    assert decode_record(encode_record(put(NOTHING, 5))) == put(NOTHING, 5)
+    assert decode_record(encode_record(put(EMPTY_RECORD, 5))) == put(EMPTY_RECORD, 5)
 
 
 @pytest.mark.parametrize("most", [*range(1, 13), 64])
 def test_smallest_window_keeps_the_newest_ids(most: int) -> None:
-    window, record = RetryWindow(most, 1000), NOTHING
+    window, record = RetryWindow(most, 1000), EMPTY_RECORD
     for ms in range(1, 100):
         new = value(N2, ms, ms)
         retried = ms == 1
-        record = written(record, seen_by_reader(record), new, "siblings", window, retried=retried)
+        record = apply_write(
+            record, reader_context(record), new, "siblings", window, retried=retried
+        )
         assert len(record.operations) <= max(most, OPERATIONS_MIN) + len(record.retried)
-        assert ms == 1 or fate(record, operation(ms - 1)) == OVERWRITTEN
+        assert ms == 1 or operation_state(record, operation(ms - 1)) == OVERWRITTEN

@@ -4,7 +4,7 @@ from collections.abc import Callable
 from dataclasses import replace
 
 import pytest
-from hints_world import N1, N2, N3, N10, RING, HintsWorld, key_of, record_of
+from hint_holder import N1, N2, N3, N10, RING, HintHolder, key_of, record_of
 
 from dynamo.messages.events import Ack, Disconnect, Send
 from dynamo.messages.kv import (
@@ -38,14 +38,14 @@ from dynamo.ring.joint import Rings
 
 
 def test_a_hint_is_acknowledged_when_it_is_durable() -> None:
-    world = HintsWorld()
+    world = HintHolder()
     assert world.keep(N1, key_of(b"a"), record_of("n2", 1)) is None
     assert world.tokens() == [Ack(N3, 4, None, True, 1000.0)]
     assert world.metrics.hints_kept == 1
 
 
 def test_writes_merge_into_one_hint() -> None:
-    world, key = HintsWorld(), key_of(b"a")
+    world, key = HintHolder(), key_of(b"a")
     for record in (record_of("a1", 1), record_of("b1", 1), record_of("a1", 1)):
         world.keep(N1, key, record)
     (hint,) = world.hints.page(N1, ItemKey(b""))
@@ -54,7 +54,7 @@ def test_writes_merge_into_one_hint() -> None:
 
 
 def test_matching_base_replaces_the_hint() -> None:
-    world, key = HintsWorld(), key_of(b"a")
+    world, key = HintHolder(), key_of(b"a")
     first, second = record_of("a1", 1), record_of("b1", 1)
     world.keep(N1, key, first)
     world.keep(N1, key, second, base=first[:DIGEST_BYTES])
@@ -62,7 +62,7 @@ def test_matching_base_replaces_the_hint() -> None:
 
 
 def test_older_record_does_not_resurrect_a_value() -> None:
-    world, key = HintsWorld(), key_of(b"a")
+    world, key = HintHolder(), key_of(b"a")
     world.keep(N1, key, record_of("a1", 2))
     world.keep(N1, key, record_of("a1", 1))
     held = world.hints.held(key, (N1,))
@@ -71,7 +71,7 @@ def test_older_record_does_not_resurrect_a_value() -> None:
 
 
 def test_owner_name_prefixes_do_not_collide() -> None:
-    world = HintsWorld()
+    world = HintHolder()
     world.keep(N1, key_of(b"a"), record_of("a1", 1))
     world.keep(N10, key_of(b"b"), record_of("a1", 1))
     assert [hint.key for hint in world.hints.page(N1, ItemKey(b""))] == [key_of(b"a")]
@@ -79,7 +79,7 @@ def test_owner_name_prefixes_do_not_collide() -> None:
 
 
 def test_pages_are_in_key_order() -> None:
-    world = HintsWorld()
+    world = HintHolder()
     keys = sorted(key_of(b"%d" % n, partition) for n in range(50) for partition in (0, 0xFFFF))
     for key in reversed(keys):
         world.keep(N1, key, record_of("a1", 1))
@@ -90,7 +90,7 @@ def test_pages_are_in_key_order() -> None:
 
 
 def test_delivered_hint_is_deleted_unless_changed() -> None:
-    world, key = HintsWorld(), key_of(b"a")
+    world, key = HintHolder(), key_of(b"a")
     world.keep(N1, key, record_of("a1", 1))
     (sent,) = world.hints.page(N1, ItemKey(b""))
     world.keep(N1, key, record_of("a1", 2))
@@ -105,7 +105,7 @@ def test_delivered_hint_is_deleted_unless_changed() -> None:
 
 
 def test_usage_survives_a_restart() -> None:
-    world = HintsWorld()
+    world = HintHolder()
     for number in range(70):
         world.keep(N1 if number % 2 else N2, key_of(b"%d" % number), record_of("a1", 1))
     again = world.opened()
@@ -114,7 +114,7 @@ def test_usage_survives_a_restart() -> None:
 
 
 def test_size_limit_refuses_hints() -> None:
-    world = HintsWorld(bytes_max=1000)
+    world = HintHolder(bytes_max=1000)
     answers = [world.keep(N1, key_of(b"%d" % n), record_of("a1", 1)) for n in range(30)]
     refused = [answer for answer in answers if isinstance(answer, ReplicaRefused)]
     assert answers[0] is None
@@ -130,7 +130,7 @@ def test_size_limit_refuses_hints() -> None:
 
 @pytest.mark.parametrize("cause", [MEMORY_FULL, DISK_FULL])
 def test_full_store_refuses_except_deletes_on_a_full_disk(cause: str) -> None:
-    world = HintsWorld()
+    world = HintHolder()
     world.refusal = cause
     answer = world.keep(N1, key_of(b"a"), record_of("a1", 1))
     assert isinstance(answer, ReplicaRefused)
@@ -143,16 +143,16 @@ def test_full_store_refuses_except_deletes_on_a_full_disk(cause: str) -> None:
     ("owner", "key"), [(N3, key_of(b"a")), (N1, item_key(PartitionId(0), TableId(9), b"a", b""))]
 )
 def test_unknown_owner_or_table_is_refused(owner: NodeId, key: ItemKey) -> None:
-    assert isinstance(HintsWorld().keep(owner, key, record_of("a1", 1)), ReplicaRefused)
+    assert isinstance(HintHolder().keep(owner, key, record_of("a1", 1)), ReplicaRefused)
 
 
 @pytest.mark.parametrize("damage", [lambda record: record[:-1], lambda record: b"x" * 30])
 def test_malformed_record_disconnects(damage: Callable[[bytes], bytes]) -> None:
-    assert isinstance(HintsWorld().keep(N1, key_of(b"a"), damage(record_of("a1", 1))), Disconnect)
+    assert isinstance(HintHolder().keep(N1, key_of(b"a"), damage(record_of("a1", 1))), Disconnect)
 
 
 def test_read_merges_the_hints_of_all_owners() -> None:
-    world, key = HintsWorld(), key_of(b"a")
+    world, key = HintHolder(), key_of(b"a")
     world.keep(N1, key, record_of("a1", 1))
     world.keep(N2, key, record_of("b1", 1))
     answer = world.ask(key)
@@ -162,7 +162,7 @@ def test_read_merges_the_hints_of_all_owners() -> None:
 
 
 def test_digest_reads_and_missing_hints() -> None:
-    world, key = HintsWorld(), key_of(b"a")
+    world, key = HintHolder(), key_of(b"a")
     assert world.ask(key) == ReplicaRefused(REPLICA_REFUSED, 7, NO_HINT)
     record = record_of("a1", 1)
     world.keep(N1, key, record)
@@ -172,7 +172,7 @@ def test_digest_reads_and_missing_hints() -> None:
 
 
 def test_partition_scans_exclude_hints() -> None:
-    world = HintsWorld()
+    world = HintHolder()
     world.keep(N1, key_of(b"a", 0xFFFF), record_of("a1", 1))
     for partition in (0, 0xFFFF):
         assert world.store.scan(*partition_bounds(PartitionId(partition)), 10) == []
@@ -186,7 +186,7 @@ def test_hint_key_round_trips() -> None:
 
 
 def test_usage_counts_keys_and_records() -> None:
-    world, key = HintsWorld(), key_of(b"a")
+    world, key = HintHolder(), key_of(b"a")
     record = record_of("a1", 1)
     world.keep(N1, key, record)
     assert world.hints.kept() == {N1: HintUsage(1, len(hint_key(N1, key)) + len(record))}
@@ -197,14 +197,14 @@ AS_REPLICA = Send(N10, ReplicaRecord(REPLICA_RECORD, 6, b"as a replica"))
 
 
 def get_all(
-    world: HintsWorld, key: ItemKey, known: bytes = b"another!", as_replica: Send = AS_REPLICA
+    world: HintHolder, key: ItemKey, known: bytes = b"another!", as_replica: Send = AS_REPLICA
 ) -> object:
     """Return the response to a gap check or outcome lookup."""
     return world.hints.get_all(N10, ReplicaGet(REPLICA_GET, 6, key, known), as_replica).message
 
 
 def test_only_get_all_sees_a_former_owners_record() -> None:
-    world, key, leftover = HintsWorld(), key_of(b"a"), record_of("x", 1)
+    world, key, leftover = HintHolder(), key_of(b"a"), record_of("x", 1)
     assert get_all(world, key) == ReplicaRefused(REPLICA_REFUSED, 6, NO_HINT)
     world.store.put(key, leftover, None)
     assert get_all(world, key) == ReplicaRecord(REPLICA_RECORD, 6, leftover)
@@ -213,7 +213,7 @@ def test_only_get_all_sees_a_former_owners_record() -> None:
 
 
 def test_get_all_includes_an_owners_hints() -> None:
-    world, key, hint = HintsWorld(), key_of(b"a"), record_of("x", 1)
+    world, key, hint = HintHolder(), key_of(b"a"), record_of("x", 1)
     world.keep(N1, key, hint)
     ring = replace(RING, owners=((N1, N3, N2, N10),) * RING.partitions)
     world.rings = Rings(ring)
@@ -230,7 +230,7 @@ def test_get_all_includes_an_owners_hints() -> None:
 
 
 def test_rebuilding_owner_refuses_get_all() -> None:
-    world, key = HintsWorld(), key_of(b"a")
+    world, key = HintHolder(), key_of(b"a")
     world.keep(N1, key, record_of("x", 1))
     world.rings = Rings(replace(RING, owners=((N1, N3, N2, N10),) * RING.partitions))
     world.hints = world.opened()
@@ -240,7 +240,7 @@ def test_rebuilding_owner_refuses_get_all() -> None:
 
 @pytest.mark.parametrize("damaged", [hint_key(N1, key_of(b"a")), key_of(b"a")])
 def test_corrupt_copy_refuses_get_all(damaged: bytes) -> None:
-    world, key = HintsWorld(), key_of(b"a")
+    world, key = HintHolder(), key_of(b"a")
     world.keep(N1, key, record_of("x", 1))
     world.store.put(key, record_of("y", 1), None)
     world.damage(damaged)
@@ -249,7 +249,7 @@ def test_corrupt_copy_refuses_get_all(damaged: bytes) -> None:
 
 
 def test_corrupt_hint_is_refused_and_replaced() -> None:
-    world, key = HintsWorld(), key_of(b"a")
+    world, key = HintHolder(), key_of(b"a")
     world.keep(N1, key, record_of("x", 1))
     world.damage(hint_key(N1, key))
     assert world.ask(key) == ReplicaRefused(REPLICA_REFUSED, 7, CORRUPT)
@@ -262,7 +262,7 @@ def test_corrupt_hint_is_refused_and_replaced() -> None:
 
 @pytest.mark.parametrize("noticed_before_the_start", [False, True])
 def test_corrupt_hints_are_dropped(noticed_before_the_start: bool) -> None:
-    world, key = HintsWorld(), key_of(b"a")
+    world, key = HintHolder(), key_of(b"a")
     world.keep(N1, key, record_of("x", 1))
     world.keep(N2, key, record_of("x", 1))
     world.damage(hint_key(N1, key))
@@ -276,7 +276,7 @@ def test_corrupt_hints_are_dropped(noticed_before_the_start: bool) -> None:
 
 
 def test_get_all_is_refused_while_readdressing() -> None:
-    world, key = HintsWorld(), key_of(b"a")
+    world, key = HintHolder(), key_of(b"a")
     world.keep(N1, key, record_of("x", 1))
     world.rings = Rings(RING, moved=True)
     world.hints = world.opened()
@@ -288,7 +288,7 @@ def test_get_all_is_refused_while_readdressing() -> None:
 
 
 def test_local_writes_have_the_same_limits() -> None:
-    world = HintsWorld(bytes_max=1000)
+    world = HintHolder(bytes_max=1000)
     key = key_of(b"a")
     room = 1000 - len(hint_key(N1, key))
     assert world.hints.refuses(N1, key, room) == ""
@@ -301,7 +301,7 @@ def test_local_writes_have_the_same_limits() -> None:
 
 
 def test_deleted_hints_are_reported() -> None:
-    world, key = HintsWorld(), key_of(b"a")
+    world, key = HintHolder(), key_of(b"a")
     world.keep(N1, key, record_of("x", 1))
     world.hints.delivered(Hint(N1, key, record_of("x", 2)))
     assert not world.dropped, "it holds something else"
@@ -313,7 +313,7 @@ def test_deleted_hints_are_reported() -> None:
 
 
 def test_local_write_sets_the_forgot_flag() -> None:
-    world, key = HintsWorld(), key_of(b"a")
+    world, key = HintHolder(), key_of(b"a")
     world.hints.keep_own(N1, key, record_of("x", 1), b"", 9)
     assert world.store.get_meta(FORGOT)
     assert world.tokens()[-1] == 9

@@ -14,7 +14,7 @@ from dynamo.model.keys import partition_of_key
 from dynamo.model.types import ItemKey, NodeId, PartitionId, TableId
 from dynamo.records.codec import MARK_AT
 from dynamo.records.fingerprint import fingerprint
-from dynamo.repair.anti_entropy.trees import ROWS_MAX, Trees
+from dynamo.repair.anti_entropy.trees import ROWS_MAX, MerkleStore
 from dynamo.ring.placement import plan
 from dynamo.ring.ring import Member, Ring
 from dynamo.storage.memory.engine import MemoryEngine
@@ -48,12 +48,12 @@ class DamagedEngine(MemoryEngine):
         return [row for row in rows if row[0] not in self.damaged]
 
 
-def trees_over(engine: MemoryEngine) -> Trees:
-    return Trees(engine, RING, NodeId("n1"), TABLES)
+def trees_over(engine: MemoryEngine) -> MerkleStore:
+    return MerkleStore(engine, RING, NodeId("n1"), TABLES)
 
 
-def build_all(trees: Trees) -> Trees:
-    while trees.ungrown():
+def build_all(trees: MerkleStore) -> MerkleStore:
+    while trees.unbuilt_count():
         trees.grow()
     trees.validate()
     return trees
@@ -76,7 +76,7 @@ def test_one_tree_per_owned_partition_and_n() -> None:
 
 def test_trees_are_hidden_until_built() -> None:
     trees = trees_over(filled())
-    assert trees.ungrown() == Q
+    assert trees.unbuilt_count() == Q
     assert trees.tree((PartitionId(0), 3)) is None
     build_all(trees)
     roots = [tree.hash(ROOT) for name in trees.names() if (tree := trees.tree(name))]
@@ -115,7 +115,7 @@ def test_writes_during_a_build_are_hashed_once() -> None:
         engine.put(_in_partition(5, number), record(1), None)
     trees = trees_over(engine)
     counter = 1
-    while trees.ungrown():
+    while trees.unbuilt_count():
         trees.grow()
         for _ in range(5):
             counter += 1
@@ -160,7 +160,7 @@ def test_replacing_a_corrupt_record_rebuilds_the_tree() -> None:
         trees.get(key)
     assert trees.held(key) is None
     trees.put(key, record(2), None)
-    assert trees.ungrown() == 1
+    assert trees.unbuilt_count() == 1
     assert trees.tree((partition_of_key(key), 3)) is None
     trees.put(other, record(3), None)
     build_all(trees)
@@ -172,7 +172,7 @@ def test_deleting_a_corrupt_record_rebuilds_the_tree() -> None:
     key = item(Q, KEYS[0])
     engine.damaged.add(key)
     trees.delete(key, None)
-    assert trees.ungrown() == 1
+    assert trees.unbuilt_count() == 1
     build_all(trees)
 
 
@@ -220,7 +220,7 @@ def test_foreign_keys_are_ignored() -> None:
 def test_store_calls_are_forwarded() -> None:
     config = builtin()
     engine = MemoryEngine()
-    trees = Trees(engine, RING, NodeId("n1"), config.tables)
+    trees = MerkleStore(engine, RING, NodeId("n1"), config.tables)
     trees.put_meta("name", b"value")
     assert engine.get_meta("name") == b"value"
     assert trees.refusal() is None

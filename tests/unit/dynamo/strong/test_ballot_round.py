@@ -1,22 +1,22 @@
 """Acceptor rules and vote counting."""
 
 from dynamo.model.types import NodeId
-from dynamo.strong.acceptor import NO_BALLOT, UNTOUCHED, Acceptor, Ballot
-from dynamo.strong.ballot_round import ReadRound, Round, VoterSet
+from dynamo.strong.acceptor import INITIAL_ACCEPTOR, NO_BALLOT, Acceptor, Ballot
+from dynamo.strong.ballot_round import ReadRound, VoterSet, WriteRound
 
 N1, N2, N3, N4 = (NodeId(f"n{number}") for number in range(1, 5))
 LOW, HIGH = Ballot(1, 1, "n1"), Ballot(1, 2, "n2")
 
 
 def test_acceptor_rejects_lower_ballots() -> None:
-    promised = UNTOUCHED.promise(HIGH)
+    promised = INITIAL_ACCEPTOR.promise(HIGH)
     assert promised == Acceptor(HIGH)
     assert promised.promise(LOW) is None
     assert promised.accept(LOW, b"x", 5) is None
 
 
 def test_accept_promises_the_next_ballot() -> None:
-    accepted = UNTOUCHED.accept(LOW, b"x", 5)
+    accepted = INITIAL_ACCEPTOR.accept(LOW, b"x", 5)
     assert accepted == Acceptor(Ballot(1, 5, "n1"), LOW, b"x")
     assert accepted.accept(HIGH, b"y", 6) is None
     assert accepted.accept(Ballot(1, 5, "n1"), b"y", 6) is not None
@@ -37,13 +37,13 @@ def test_copy_takes_the_newer_value_and_keeps_the_promise() -> None:
 def test_ring_change_needs_both_majorities() -> None:
     both = VoterSet([(N1, N2, N3), (N1, N2, N4)])
     assert both.nodes == (N1, N2, N3, N4)
-    assert not both.is_enough({N1, N3})
-    assert both.is_enough({N1, N2})
-    assert both.is_enough({N1, N3, N4})
+    assert not both.is_quorum({N1, N3})
+    assert both.is_quorum({N1, N2})
+    assert both.is_quorum({N1, N3, N4})
 
 
 def test_round_reports_each_transition_once() -> None:
-    votes = Round(VoterSet([(N1, N2, N3)]), HIGH)
+    votes = WriteRound(VoterSet([(N1, N2, N3)]), HIGH)
     assert [votes.promised(N1, LOW, b"old"), votes.promised(N1, LOW, b"old")] == [False, False]
     assert votes.promised(N2, NO_BALLOT, b"")
     assert votes.value == b"old"

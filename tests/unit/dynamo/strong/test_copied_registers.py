@@ -1,28 +1,34 @@
 """A register copied from another owner is not a vote."""
 
 import pytest
-from brain_cluster import BrainCluster
+from membership_cluster import MembershipCluster
 from test_votes import KEYS, LEDGER, item
 
 from dynamo.messages.kv import REPLICA_SCAN, ReplicaScan
 from dynamo.messages.strong import STRONG_GET, StrongGet
 from dynamo.model.keys import partition_of_key, register_key
 from dynamo.model.types import ItemKey, NodeId
-from dynamo.strong.acceptor import FIRST_BALLOT, UNTOUCHED, Acceptor, Ballot, as_first
+from dynamo.strong.acceptor import (
+    FIRST_BALLOT,
+    INITIAL_ACCEPTOR,
+    Acceptor,
+    Ballot,
+    build_restored_state,
+)
 from dynamo.strong.register import Register, encode_register
 
 ONE, TWO = Ballot(1, 1, "p1"), Ballot(1, 2, "p2")
 """Both were promised by a majority; then each reached one owner, and nothing was decided."""
 
 
-def read(cluster: BrainCluster, node: NodeId, key: bytes) -> bytes | None:
+def read(cluster: MembershipCluster, node: NodeId, key: bytes) -> bytes | None:
     answer = cluster.ask(node, StrongGet(STRONG_GET, cluster.next_id(), 0, 0, LEDGER, key, b""))
     payload: bytes | None = answer.payload
     return payload
 
 
 def test_copy_does_not_decide_a_minority_value() -> None:
-    cluster, key = BrainCluster(4), KEYS[0]
+    cluster, key = MembershipCluster(4), KEYS[0]
     store_key = item(cluster, key)
     ring = cluster.cores[NodeId("n1")].topology.ring
     leaving, second, third, new_owner = ring.owners[partition_of_key(store_key)]
@@ -33,7 +39,7 @@ def test_copy_does_not_decide_a_minority_value() -> None:
     }
     for node, state in left.items():
         cluster.stores[node].put(register_key(store_key), state.encoded(), None)
-    assert cluster.order(new_owner, "leave", leaving) is not None
+    assert cluster.admin(new_owner, "leave", leaving) is not None
     cluster.pass_ms(3000)
     assert not cluster.cores[new_owner].topology.is_joint
     copy = Acceptor.decoded(cluster.stores[new_owner].get(register_key(store_key)) or b"")
@@ -46,7 +52,9 @@ def test_copy_does_not_decide_a_minority_value() -> None:
 
 def test_restored_value_counts_as_a_vote() -> None:
     value = encode_register(Register(2, b"two", base=ONE[:], steps=(b"one",)))
-    restored = UNTOUCHED.copied(Acceptor.decoded(as_first([Acceptor(TWO, ONE, value).encoded()])))
+    restored = INITIAL_ACCEPTOR.copied(
+        Acceptor.decoded(build_restored_state([Acceptor(TWO, ONE, value).encoded()]))
+    )
     alone = encode_register(Register(2, b"two"))
     assert restored == Acceptor(FIRST_BALLOT, FIRST_BALLOT, alone), "no ballot means anything there"
 
@@ -55,7 +63,7 @@ def test_non_voter_is_no_source_for_a_new_owner(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """A vote in flight from a lost disk decides a value that only one other owner has."""
-    cluster, key = BrainCluster(5, 32), KEYS[0]
+    cluster, key = MembershipCluster(5, 32), KEYS[0]
     store_key = item(cluster, key)
     ring = cluster.cores[NodeId("n1")].topology.ring
     leaving, second, third, new_owner, _ = ring.owners[partition_of_key(store_key)]
@@ -73,7 +81,7 @@ def test_non_voter_is_no_source_for_a_new_owner(
     decided = Acceptor(TWO, ONE, encode_register(Register(1, b"decided")))
     cluster.stores[leaving].put(register_key(store_key), decided.encoded(), None)
     cluster.stop(leaving)
-    assert cluster.order(second, "leave", leaving) is not None
+    assert cluster.admin(second, "leave", leaving) is not None
     cluster.pass_ms(5000)
     cluster.start(leaving)
     cluster.pass_ms(5000)

@@ -1,6 +1,6 @@
 """Listing the keys of a strong table."""
 
-from brain_cluster import N1, N2, N3, BrainCluster
+from membership_cluster import N1, N2, N3, MembershipCluster
 from test_votes import KEYS, item, written
 
 from dynamo.errors import Code
@@ -10,7 +10,7 @@ from dynamo.model.keys import register_key
 from dynamo.model.types import ItemKey, NodeId
 
 
-def listed(cluster: BrainCluster, node: NodeId, key: bytes) -> object:
+def listed(cluster: MembershipCluster, node: NodeId, key: bytes) -> object:
     """Every item of the table in the partition of a key."""
     place = item(cluster, key)
     span = ItemKey(place[:6]), ItemKey(place + b"\x00")
@@ -37,7 +37,7 @@ def test_non_voter_does_not_count() -> None:
     cluster.hold(N2)
     cluster.lose_disk(N3)
     cluster.settle()
-    cluster.part(N1)
+    cluster.partition_network(N1)
     cluster.release(N2)
     answer = listed(cluster, N2, KEYS[0])
     assert isinstance(answer, Failed)

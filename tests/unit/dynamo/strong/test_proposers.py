@@ -2,26 +2,26 @@
 
 from typing import Any
 
-from brain_cluster import N1
-from kernel_world import KernelWorld
+from membership_cluster import N1
+from single_node import SingleNode
 from test_votes import written
 
 from dynamo.model.types import ItemKey, NodeId
 from dynamo.strong import proposers
 from dynamo.strong.acceptor import Ballot
-from dynamo.strong.ballot_round import Round, VoterSet
+from dynamo.strong.ballot_round import VoterSet, WriteRound
 from dynamo.strong.requests import StrongRequest
 
 
 def test_ballot_cache_is_bounded(monkeypatch: Any) -> None:
-    monkeypatch.setattr(proposers, "LED_MAX", 3)
-    world = KernelWorld()
+    monkeypatch.setattr(proposers, "PREPARED_MAX", 3)
+    world = SingleNode()
     strong = world.kernel.components.strong
     proposer = strong._proposer  # type: ignore[attr-defined]
     voter_set = VoterSet([(NodeId("n1"),)])
     for number in range(5):
         item = proposers._ItemQueue(ItemKey(b"%d" % number), voter_set)
-        item.round = Round(voter_set, Ballot(1, number, "n1"))
+        item.round = WriteRound(voter_set, Ballot(1, number, "n1"))
         proposer._remember_promise(item)
     assert list(proposer._prepared) == [b"2", b"3", b"4"]
 

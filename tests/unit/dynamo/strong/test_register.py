@@ -7,14 +7,14 @@ from dynamo.strong.register import (
     EMPTY,
     NEVER,
     NO_VALUE,
-    Change,
-    Decided,
+    ChangeOutcome,
     Register,
+    RegisterChange,
     Verdict,
+    apply_expiry,
     decide,
     decode_register,
     encode_register,
-    lived_out,
 )
 
 WINDOW = RetryWindow(operations_max=12, retry_window_ms=10_000)
@@ -24,19 +24,19 @@ def operation(number: int, at_ms: int = 1_000_000) -> OperationId:
     return operation_id(at_ms << 16 | number, 7, number)
 
 
-def apply_all(register: Register, *changes: Change) -> tuple[Register, Decided]:
+def apply_all(register: Register, *changes: RegisterChange) -> tuple[Register, ChangeOutcome]:
     for change in changes:
         register, outcome = decide(register, change, WINDOW)
     return register, outcome
 
 
-def put(number: int, payload: bytes | None = b"x", expected: int = ANY_VERSION) -> Change:
-    return Change(operation(number), expected, payload)
+def put(number: int, payload: bytes | None = b"x", expected: int = ANY_VERSION) -> RegisterChange:
+    return RegisterChange(operation(number), expected, payload)
 
 
 def test_each_change_creates_a_version() -> None:
     register, outcome = apply_all(EMPTY, put(1, b"a"), put(2, b"b"))
-    assert outcome == Decided(Verdict.APPLIED, 2)
+    assert outcome == ChangeOutcome(Verdict.APPLIED, 2)
     assert (register.version, register.payload) == (2, b"b")
 
 
@@ -44,7 +44,7 @@ def test_conflict_returns_the_current_value() -> None:
     register, _ = apply_all(EMPTY, put(1, b"a"), put(2, b"b"))
     assert apply_all(register, put(3, b"c", expected=1)) == (
         register,
-        Decided(Verdict.CONFLICT, 2, b"b", final=True),
+        ChangeOutcome(Verdict.CONFLICT, 2, b"b", final=True),
     )
 
 
@@ -54,13 +54,13 @@ def test_versions_are_not_reused_after_a_delete() -> None:
     _, stale = apply_all(register, put(3, b"c", expected=1))
     assert stale.verdict is Verdict.CONFLICT
     _, created = apply_all(register, put(3, b"c", expected=NO_VALUE))
-    assert created == Decided(Verdict.APPLIED, 3)
+    assert created == ChangeOutcome(Verdict.APPLIED, 3)
 
 
 def test_retry_returns_the_first_outcome() -> None:
     register, _ = apply_all(EMPTY, put(1, b"a", expected=NO_VALUE), put(2, b"b"))
     again = put(1, b"a", expected=NO_VALUE)._replace(retried=True)
-    assert apply_all(register, again) == (register, Decided(Verdict.APPLIED, 1))
+    assert apply_all(register, again) == (register, ChangeOutcome(Verdict.APPLIED, 1))
 
 
 def test_retried_conflict_persists_after_a_delete() -> None:
@@ -87,13 +87,13 @@ def test_retried_conflict_persists_when_the_version_arrives() -> None:
 
 
 def test_outcome_lookup_fences_the_operation() -> None:
-    lookup = Change(operation(1), NEVER, None, retried=True)
+    lookup = RegisterChange(operation(1), NEVER, None, retried=True)
     register, outcome = apply_all(EMPTY, lookup)
     assert outcome.verdict is Verdict.CONFLICT
     _, late = apply_all(register, put(1, b"a"))
     assert late.verdict is Verdict.CONFLICT
     register, outcome = apply_all(EMPTY, put(1, b"a"), put(2), lookup)
-    assert outcome == Decided(Verdict.APPLIED, 1)
+    assert outcome == ChangeOutcome(Verdict.APPLIED, 1)
 
 
 def test_forgotten_operation_is_not_reapplied() -> None:
@@ -106,13 +106,13 @@ def test_forgotten_operation_is_not_reapplied() -> None:
 
 def test_minimum_history_is_kept_regardless_of_age() -> None:
     old, new = range(8), operation(9, at_ms=2_000_000)
-    register, _ = apply_all(EMPTY, *map(put, old), Change(new, ANY_VERSION, b"x"))
+    register, _ = apply_all(EMPTY, *map(put, old), RegisterChange(new, ANY_VERSION, b"x"))
     assert len(register.fates) == 8
     assert register.fates[-1] == (new, 9)
 
 
 def test_future_stamp_does_not_block_other_writers() -> None:
-    ahead = Change(operation(1, at_ms=9_000_000), ANY_VERSION, b"x")
+    ahead = RegisterChange(operation(1, at_ms=9_000_000), ANY_VERSION, b"x")
     register, _ = apply_all(EMPTY, ahead, *map(put, range(2, 40)))
     assert register.changes == 39
 
@@ -128,8 +128,8 @@ def test_encoding_round_trips() -> None:
 
 def test_expiry_creates_a_version() -> None:
     register, _ = apply_all(EMPTY, put(1, b"a")._replace(expires_ms=7))
-    assert lived_out(register, lambda: 6) is register
-    expired = lived_out(register, lambda: 7)
+    assert apply_expiry(register, lambda: 6) is register
+    expired = apply_expiry(register, lambda: 7)
     assert (expired.changes, expired.version, expired.steps) == (2, NO_VALUE, (b"a",))
-    assert lived_out(expired, lambda: 8) is expired
-    assert apply_all(expired, put(1, b"a"))[1] == Decided(Verdict.APPLIED, 1), "it was there"
+    assert apply_expiry(expired, lambda: 8) is expired
+    assert apply_all(expired, put(1, b"a"))[1] == ChangeOutcome(Verdict.APPLIED, 1), "it was there"

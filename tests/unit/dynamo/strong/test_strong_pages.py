@@ -3,12 +3,12 @@
 from typing import Any
 
 import pytest
-from brain_cluster import N1, N2, N3, BrainCluster
 from hypothesis import given
 from hypothesis import strategies as st
+from membership_cluster import N1, N2, N3, MembershipCluster
 from test_votes import LEDGER, item
 
-from dynamo.coordination.reads.pages import Answer, tally_votes
+from dynamo.coordination.reads.pages import RangeResponse, tally_votes
 from dynamo.messages.events import Received
 from dynamo.messages.query import (
     NO_VOTE,
@@ -35,7 +35,7 @@ JOBS = [b"%02d" % number for number in range(20)]
 HEAD = (JOBS[-1], (b"job",))
 
 
-def write(cluster: BrainCluster, jobs: list[bytes], value: bytes | None) -> None:
+def write(cluster: MembershipCluster, jobs: list[bytes], value: bytes | None) -> None:
     for job in jobs:
         id = cluster.next_id()
         change = ANY_VERSION, value, operation_id(1 << 40 | id, 1, id), False
@@ -43,21 +43,21 @@ def write(cluster: BrainCluster, jobs: list[bytes], value: bytes | None) -> None
         assert cluster.ask(N1, put).version
 
 
-def queue(*stale: NodeId) -> BrainCluster:
+def queue(*stale: NodeId) -> MembershipCluster:
     """Return a cluster with all jobs but the last deleted; `stale` nodes missed the deletes."""
-    cluster = BrainCluster()
+    cluster = MembershipCluster()
     write(cluster, JOBS, b"job")
-    cluster.part(*stale)
+    cluster.partition_network(*stale)
     write(cluster, JOBS[:-1], None)
-    cluster.part()
+    cluster.partition_network()
     return cluster
 
 
-def key_range(cluster: BrainCluster) -> tuple[ItemKey, ItemKey]:
+def key_range(cluster: MembershipCluster) -> tuple[ItemKey, ItemKey]:
     return table_bounds(partition_of_key(item(cluster, b"queue")), LEDGER)
 
 
-def first_page(cluster: BrainCluster, node: NodeId, limit: int = 1) -> list[Any]:
+def first_page(cluster: MembershipCluster, node: NodeId, limit: int = 1) -> list[Any]:
     query = QueryKeys(QUERY_KEYS, cluster.next_id(), 0, 0, *key_range(cluster), False, limit)
     if cluster.ask(node, query) is None:
         cluster.pass_ms(600)
@@ -79,13 +79,13 @@ def test_a_disagreement_without_a_tiebreaker_is_left_to_the_caller(fault: str) -
 
 
 def test_protocol_9_replicas_are_asked_for_keys_only() -> None:
-    cluster = BrainCluster(old_release=(N2, N3))
+    cluster = MembershipCluster(old_release=(N2, N3))
     write(cluster, JOBS, b"job")
     assert first_page(cluster, N1, 100) == [(job, ()) for job in JOBS]
 
 
 def test_a_replica_does_not_vote_in_another_epoch() -> None:
-    cluster = BrainCluster()
+    cluster = MembershipCluster()
     core = cluster.cores[N1]
     query = RegisterQuery(REGISTER_QUERY, 1, *key_range(cluster), False, 1, b"", core.epoch + 1)
     (response,) = core.handle(Received(N2, [tuple(query)]), Instant(cluster.now_ms, 0))
@@ -112,7 +112,7 @@ REPLICAS = st.dictionaries(st.sampled_from(JOBS[:6]), st.sampled_from([NO_VOTE, 
 @given(st.lists(st.tuples(REPLICAS, st.integers(1, 7)), min_size=2, max_size=3), st.booleans())
 def test_a_tally_reports_only_what_a_majority_holds(replicas: list[Any], reverse: bool) -> None:
     answers = [
-        Answer(tuple(sorted(held.items(), reverse=reverse)[:cut]), cut <= len(held))
+        RangeResponse(tuple(sorted(held.items(), reverse=reverse)[:cut]), cut <= len(held))
         for held, cut in replicas
     ]
     votes, upto = tally_votes(answers, 2, reverse=reverse)

@@ -4,7 +4,7 @@ from itertools import count
 from typing import Any
 
 import pytest
-from kernel_cluster import CLIENT, KernelCluster
+from disk_cluster import CLIENT, DiskCluster
 
 from dynamo.errors import Code
 from dynamo.messages.kv import Failed
@@ -23,14 +23,14 @@ from dynamo.model.types import Actor, Instant, ItemKey, NodeId, TableId
 from dynamo.storage.memory import register_writes
 from dynamo.storage.memory.engine import MemoryEngine
 from dynamo.strong import acceptor_store, register
-from dynamo.strong.acceptor_store import Acceptors
+from dynamo.strong.acceptor_store import AcceptorStore
 from dynamo.strong.register import ANY_VERSION, encode_register
 
 LEDGER, KEY = TableId(8), b"k"
 NONE = (0, 0, "")
 
 
-class WatchedCluster(KernelCluster):
+class WatchedCluster(DiskCluster):
     """Three nodes, one strong item, and a cursor after its first version."""
 
     def __init__(self) -> None:
@@ -176,7 +176,7 @@ def test_evicted_history_reports_cursor_too_old(monkeypatch: pytest.MonkeyPatch)
 def test_value_replaced_before_the_sync_is_not_acknowledged() -> None:
     """It could never return the replaced value from its log."""
     store = MemoryEngine()
-    owner = Acceptors(1, Actor("n1/a"), store, lambda _: "", [])
+    owner = AcceptorStore(1, Actor("n1/a"), store, lambda _: "", [])
     ask = owner.handlers()[AcceptRequest]
     for counter in (1, 5):
         value = encode_register(register.Register(counter))

@@ -2,8 +2,8 @@
 
 from dataclasses import replace
 
-from brain_cluster import N1, N2, N3, BrainCluster
-from kernel_world import KernelWorld, sent
+from membership_cluster import N1, N2, N3, MembershipCluster
+from single_node import SingleNode, sent
 
 from dynamo.config import builtin
 from dynamo.messages.kv import REPLICA_REFUSED, ReplicaRefused
@@ -27,9 +27,9 @@ LEDGER = TableId(8)
 KEYS = [b"key-%d" % number for number in range(20)]
 
 
-def written() -> BrainCluster:
+def written() -> MembershipCluster:
     """Three nodes that have decided something about each key."""
-    cluster = BrainCluster()
+    cluster = MembershipCluster()
     for number, key in enumerate(KEYS, 1):
         change = (ANY_VERSION, b"v", operation_id(1 << 40 | number, 1, number), False)
         put = StrongPut(STRONG_PUT, cluster.next_id(), 0, 0, LEDGER, key, b"", *change)
@@ -37,18 +37,18 @@ def written() -> BrainCluster:
     return cluster
 
 
-def item(cluster: BrainCluster, key: bytes) -> ItemKey:
+def item(cluster: MembershipCluster, key: bytes) -> ItemKey:
     return item_key(partition_of(token_of(LEDGER, key), cluster.partitions), LEDGER, key, b"")
 
 
-def accepted(cluster: BrainCluster, node: NodeId, key: bytes) -> Ballot:
+def accepted(cluster: MembershipCluster, node: NodeId, key: bytes) -> Ballot:
     """The ballot of what a node holds."""
     held = cluster.stores[node].get(register_key(item(cluster, key)))
     assert held is not None
     return Acceptor.decoded(held).accepted
 
 
-def vote(cluster: BrainCluster, node: str, key: bytes) -> tuple[int, object]:
+def vote(cluster: MembershipCluster, node: str, key: bytes) -> tuple[int, object]:
     """What a node answers to a proposer of its epoch: (kind, why or ballot)."""
     core = cluster.cores[node]  # type: ignore[index]
     epoch = core.topology.epoch
@@ -92,7 +92,7 @@ def test_values_survive_sequential_loss_of_all_disks() -> None:
 def test_interval_durability_has_no_vote() -> None:
     usual = builtin()
     nodes = tuple(replace(node, durability="interval") for node in usual.nodes)
-    world = KernelWorld(config=replace(usual, nodes=nodes))
+    world = SingleNode(config=replace(usual, nodes=nodes))
     place = item_key(PartitionId(0), LEDGER, b"k", b"")
     request = AcceptorStateRequest(ACCEPTOR_STATE_REQUEST, 1, place, 1, (0, 0, ""))
     (answer,) = sent(world.hear(N2, request), ReplicaRefused)

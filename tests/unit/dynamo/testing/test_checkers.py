@@ -4,7 +4,7 @@ import pytest
 
 from dynamo.model.causal_history import NO_GAPS, History
 from dynamo.model.types import Actor, Stamp
-from dynamo.records.record import NOTHING, ConflictRule, Record, Value, operation_id
+from dynamo.records.record import EMPTY_RECORD, ConflictRule, Record, Value, operation_id
 from dynamo.testing.checkers.guarantees import check_context, check_final, check_read
 from dynamo.testing.checkers.history import BLIND, Context, KeyHistory, Write
 from dynamo.testing.cluster.store import Violation
@@ -110,7 +110,7 @@ def test_retried_write_may_reappear_only_until_convergence() -> None:
     item.put(b"b", item.read(b"a"))
     item.read(b"a", b"b")
     with pytest.raises(Violation, match="is back"):
-        check_final(item.history, 0b11, NOTHING)
+        check_final(item.history, 0b11, EMPTY_RECORD)
 
 
 def test_late_retry_is_counted_instead_of_rejected() -> None:
@@ -119,9 +119,9 @@ def test_late_retry_is_counted_instead_of_rejected() -> None:
     context = item.read(b"a")
     item.put(b"b", context)
     write.uncertain = 2
-    forgotten = NOTHING._replace(floor=int(write.invoked_ms) << 16)
+    forgotten = EMPTY_RECORD._replace(floor=int(write.invoked_ms) << 16)
     late = forgotten._replace(retried=(write.operation,))
-    for record in (NOTHING._replace(retried=(write.operation,)), forgotten):
+    for record in (EMPTY_RECORD._replace(retried=(write.operation,)), forgotten):
         with pytest.raises(Violation, match="is back"):
             check_final(item.history, 0b11, record)
     assert check_final(item.history, 0b11, late) == 1

@@ -3,13 +3,13 @@
 from dynamo.testing.faults.disk import NEEDS_FSYNC, DiskFaults
 from dynamo.testing.faults.scheduler import KINDS
 from dynamo.testing.runner.scenario import DEFAULT, ScenarioConfig
-from dynamo.testing.runner.swarm import KINDS_MIN, QUORUMS, describe_config, drawn
+from dynamo.testing.runner.swarm import KINDS_MIN, QUORUMS, describe_config, draw_config
 
-CONFIGS = [drawn(seed) for seed in range(300)]
+CONFIGS = [draw_config(seed) for seed in range(300)]
 
 
 def test_draw_is_deterministic() -> None:
-    assert [drawn(seed) for seed in range(20)] == CONFIGS[:20]
+    assert [draw_config(seed) for seed in range(20)] == CONFIGS[:20]
     assert len({describe_config(config) for config in CONFIGS}) > len(CONFIGS) * 0.9
 
 
@@ -36,7 +36,7 @@ def test_interval_durability_excludes_fsync_failures() -> None:
 
 
 def test_base_settings_override_the_draw() -> None:
-    given = drawn(5, ScenarioConfig(operations=300, kinds=("crash",)))
+    given = draw_config(5, ScenarioConfig(operations=300, kinds=("crash",)))
     assert (given.operations, given.kinds) == (300, ("crash",))
-    assert given.tables == drawn(5).tables
-    assert drawn(5).operations == DEFAULT.operations
+    assert given.tables == draw_config(5).tables
+    assert draw_config(5).operations == DEFAULT.operations

@@ -4,7 +4,14 @@ from collections.abc import Mapping, Sequence
 
 from dynamo.model.types import Actor, Stamp
 from dynamo.records.codec import encode_record
-from dynamo.records.record import NOTHING, UNSEEN, RetryWindow, Value, operation_id, written
+from dynamo.records.record import (
+    EMPTY_CONTEXT,
+    EMPTY_RECORD,
+    RetryWindow,
+    Value,
+    apply_write,
+    operation_id,
+)
 from dynamo_bench.chaos.checks.history import HistoryChecker, HistoryResult, RebuildRead
 from dynamo_bench.chaos.load.journal import JournalEntry, Kind, Status
 
@@ -35,10 +42,10 @@ def check_history(
 
 
 def record(*payloads: bytes) -> bytes:
-    stored = NOTHING
+    stored = EMPTY_RECORD
     for number, payload in enumerate(payloads, 1):
         value = Value(Actor(f"n{number}"), 1, Stamp(1), operation_id(1, 1, number), payload)
-        stored = written(stored, UNSEEN, value, "siblings", RetryWindow(64, 10_000))
+        stored = apply_write(stored, EMPTY_CONTEXT, value, "siblings", RetryWindow(64, 10_000))
     return encode_record(stored)
 
 

@@ -7,7 +7,7 @@ from typing import Any, cast
 
 import pytest
 
-from dynamo.membership.reconfiguration.plan import Join, Leave, plan_of
+from dynamo.membership.reconfiguration.plan import Join, Leave, plan_change
 from dynamo.model.types import NodeId
 from dynamo.ring import Ring
 from dynamo.ring.placement import plan
@@ -38,14 +38,14 @@ def ring(*names: str) -> Ring:
 
 def test_planned_join_and_leave_are_minimal() -> None:
     three = ring("n1", "n2", "n3")
-    four = plan_of(Join(node("n4")), three)
+    four = plan_change(Join(node("n4")), three)
     assert (
         sum(count_gains(three, four.target).values())
         == four.copies
         == count_minimum_moves(three, four.target)
     )
     assert set(count_gains(three, four.target)) == {"n4"}
-    again = plan_of(Leave(NodeId("n1")), four.target)
+    again = plan_change(Leave(NodeId("n1")), four.target)
     assert sum(count_gains(four.target, again.target).values()) == again.copies
     assert again.copies == count_minimum_moves(four.target, again.target)
 
@@ -54,7 +54,7 @@ def test_replanning_from_scratch_is_not_minimal() -> None:
     three = ring("n1", "n2", "n3")
     fresh, planned = ring("n1", "n2", "n3", "n4", "n5"), three
     for name in ("n4", "n5"):
-        planned = plan_of(Join(node(name)), planned).target
+        planned = plan_change(Join(node(name)), planned).target
     moved = sum(count_gains(planned, fresh).values())
     assert moved > count_minimum_moves(planned, fresh) == 0
 

@@ -6,7 +6,7 @@ import numpy as np
 import pytest
 from prometheus_client import generate_latest
 
-from dynamo.metrics import JOURNEY_BOUNDS_MS, Histogram, Metrics
+from dynamo.metrics import TRANSIT_BOUNDS_MS, Histogram, Metrics
 from dynamo.model.types import NodeId
 from dynamo_bench.harness.cluster import CannotMeasure
 from dynamo_bench.tuning.pbs.fits import Buckets, Delays, Exponential, Mixture, Samples
@@ -19,7 +19,7 @@ from dynamo_bench.tuning.pbs.measured import (
 )
 from dynamo_bench.tuning.pbs.store import ClusterModel, simulate_cluster
 from dynamo_bench.tuning.pbs.wars import Trials, sample_delays
-from dynamo_node.observability.metrics import Sources, registry_of
+from dynamo_node.observability.metrics import MetricSources, build_registry
 
 MEAN_MS = 50.0
 NO_DELAY = Samples((0.0,))
@@ -87,13 +87,15 @@ def page(link_delays: dict[str, float], stored_ms: float, times: int = SAMPLES_M
     """Export and parse the metrics of a node that saw each delay `times` times."""
     metrics, histograms = (
         Metrics(),
-        {NodeId(peer): Histogram(JOURNEY_BOUNDS_MS) for peer in link_delays},
+        {NodeId(peer): Histogram(TRANSIT_BOUNDS_MS) for peer in link_delays},
     )
     for _ in range(times):
         metrics.replica_put_ok.observe(stored_ms)
         for peer, ms in link_delays.items():
             histograms[NodeId(peer)].observe(ms)
-    text = generate_latest(registry_of(metrics, Sources(journeys=lambda: histograms))).decode()
+    text = generate_latest(
+        build_registry(metrics, MetricSources(journeys=lambda: histograms))
+    ).decode()
     return parse_histograms(text)
 
 

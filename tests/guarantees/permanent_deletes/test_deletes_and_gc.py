@@ -1,0 +1,315 @@
+"""P6: deletes are permanent; a tombstone is collected once no older value can reappear."""
+
+from dataclasses import replace
+
+import pytest
+from disk_cluster import CART, SESSION, DiskCluster, done, small
+
+from dynamo.errors import Code
+from dynamo.messages.events import PeerDown, PeerUp
+from dynamo.messages.kv import REPLICA_PUT, Failed, ReplicaPut
+from dynamo.model.types import NodeId, TableId
+from dynamo.records.codec import encode_record
+from dynamo.records.record import Record
+from dynamo.repair import throttle as governor
+from dynamo.repair.gc import tombstones as collection
+
+HOUR_MS = 3_600_000.0
+DAY_MS = 24 * HOUR_MS
+KEYS = [b"key-%d" % number for number in range(12)]
+NODES = ("n1", "n2", "n3")
+
+
+@pytest.fixture(autouse=True)
+def long_slices(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Slow the background throttle's timer, which would dominate days of simulated time."""
+    monkeypatch.setattr(governor, "SLICE_MS", HOUR_MS)
+
+
+def new_cluster(nodes: int = 3, later_ms: int = 0) -> DiskCluster:
+    config = small(nodes)
+    rare = int(HOUR_MS)
+    timing = replace(
+        config.timing,
+        exchange_interval_ms=600_000,
+        probe_interval_ms=rare,
+        ping_interval_ms=rare,
+        idle_timeout_ms=2 * rare,
+    )
+    return DiskCluster(nodes, replace(config, timing=timing), later_ms=later_ms)
+
+
+def raw(cluster: DiskCluster, at: str, key: bytes, table: TableId = CART) -> bytes | None:
+    engine = cluster.machines[NodeId(at)].engine
+    assert engine is not None
+    return engine.get(cluster.place(key, table)[1])
+
+
+def removed(cluster: DiskCluster, key: bytes, table: TableId = CART) -> bool:
+    owners = cluster.ring.preference_list(cluster.place(key, table)[0], 3)
+    return all(raw(cluster, owner, key, table) is None for owner in owners)
+
+
+def write_and_delete(
+    cluster: DiskCluster, keys: list[bytes], table: TableId = CART
+) -> list[Record]:
+    """Write and delete the keys; return n3's records from before the delete."""
+    contexts = [done(cluster.put("n1", key, b"old", table=table)) for key in keys]
+    before = [cluster.record("n3", key, table) for key in keys]
+    for key, context in zip(keys, contexts, strict=True):
+        done(cluster.put("n2", key, None, context, table=table))
+    return before
+
+
+def neighbour(cluster: DiskCluster, key: bytes) -> bytes:
+    """Return another key in the same partition."""
+    partition, _ = cluster.place(key)
+    numbered = (b"other-%d" % number for number in range(1000))
+    return next(other for other in numbered if cluster.place(other)[0] == partition)
+
+
+def deliver(cluster: DiskCluster, to: str, key: bytes, record: Record) -> None:
+    """Deliver a long-delayed replication message."""
+    message = ReplicaPut(REPLICA_PUT, 8, cluster.place(key)[1], encode_record(record), b"")
+    cluster.hear(to, message, NodeId("n1" if to != "n1" else "n2"))
+    cluster.settle()
+
+
+@pytest.mark.parametrize("table", [CART, SESSION])
+def test_tombstone_is_collected_after_its_minimum_age(table: TableId) -> None:
+    cluster = new_cluster()
+    write_and_delete(cluster, KEYS, table)
+    cluster.pass_ms(DAY_MS - HOUR_MS)
+    assert not any(removed(cluster, key, table) for key in KEYS)
+    cluster.pass_ms(2 * HOUR_MS)
+    assert all(removed(cluster, key, table) for key in KEYS)
+    assert all(cluster.values("n1", key, table=table) == [] for key in KEYS)
+    assert cluster.machines[NodeId("n1")].metrics.tombstones_removed >= len(KEYS)
+    assert cluster.kernel("n1").status()["tombstones_waiting"] == 0
+
+
+@pytest.mark.slow
+def test_long_outage_does_not_resurrect_values() -> None:
+    cluster = new_cluster()
+    contexts = [done(cluster.put("n1", key, b"old")) for key in KEYS]
+    cluster.crash("n3")
+    for key, context in zip(KEYS, contexts, strict=True):
+        done(cluster.put("n2", key, None, context))
+    cluster.pass_ms(DAY_MS + 2 * HOUR_MS)
+    assert all(raw(cluster, "n1", key) is not None for key in KEYS), "n3 lacks the tombstones"
+    assert cluster.kernel("n1").status()["tombstones_waiting"] == len(KEYS)
+    cluster.start("n3")
+    assert all(cluster.values("n3", key) == [] for key in KEYS)
+    cluster.pass_ms(HOUR_MS)
+    assert all(cluster.values(at, key, 1) == [] for key in KEYS for at in NODES)
+    cluster.pass_ms(4 * HOUR_MS)
+    assert all(removed(cluster, key) for key in KEYS)
+
+
+def test_late_write_is_dropped_after_gc() -> None:
+    cluster = new_cluster()
+    before = write_and_delete(cluster, KEYS[:3])
+    cluster.pass_ms(DAY_MS + 2 * HOUR_MS)
+    for key, record in zip(KEYS[:3], before, strict=True):
+        for to in NODES:
+            deliver(cluster, to, key, record)
+    assert all(removed(cluster, key) for key in KEYS[:3])
+
+
+def test_late_write_is_dropped_after_the_key_is_recreated() -> None:
+    """The new record's history does not cover the late write."""
+    cluster = new_cluster()
+    (before,) = write_and_delete(cluster, KEYS[:1])
+    cluster.pass_ms(DAY_MS + 2 * HOUR_MS)
+    done(cluster.put("n3", KEYS[0], b"new"))
+    for to in NODES:
+        deliver(cluster, to, KEYS[0], before)
+    assert cluster.values("n2", KEYS[0]) == [b"new"]
+    assert [len(cluster.record(at, KEYS[0]).values) for at in NODES] == [1, 1, 1]
+
+
+def test_stale_sibling_is_stripped_from_a_new_record() -> None:
+    cluster = new_cluster()
+    (before,) = write_and_delete(cluster, KEYS[:1])
+    cluster.pass_ms(DAY_MS + 2 * HOUR_MS)
+    done(cluster.put("n1", KEYS[0], b"new"))
+    new = cluster.record("n1", KEYS[0])
+    both = Record(
+        new.history.union(before.history),
+        0,
+        {},
+        tuple(sorted((*new.values, *before.values))),
+    )
+    cluster.lose_disk("n2")
+    cluster.start("n2")
+    cluster.pass_ms(HOUR_MS)
+    deliver(cluster, "n3", KEYS[0], both)
+    cluster.pass_ms(HOUR_MS)
+    assert [cluster.values(at, KEYS[0], 1) for at in NODES] == [[b"new"]] * 3
+
+
+def test_outcome_is_unknown_and_retries_fail_after_gc() -> None:
+    cluster = new_cluster()
+    operation = cluster.operation()
+    context = done(cluster.put("n1", KEYS[0], b"old", None, operation))
+    done(cluster.put("n1", KEYS[0], None, context))
+    cluster.pass_ms(DAY_MS + 2 * HOUR_MS)
+    assert removed(cluster, KEYS[0])
+    for at in NODES:
+        assert cluster.outcome(at, KEYS[0], operation) == "unknown"
+        answer = cluster.put(at, KEYS[0], b"old", None, operation)
+        assert isinstance(answer, Failed)
+        assert answer.code == Code.WRITE_TOO_OLD
+    done(cluster.put("n1", KEYS[0], b"new"))
+    assert cluster.outcome("n2", KEYS[0], operation) == "unknown"
+    assert cluster.values("n3", KEYS[0]) == [b"new"]
+
+
+def test_rebuilt_node_takes_part_in_gc() -> None:
+    """Tombstones copied during the rebuild are collected too."""
+    cluster = new_cluster()
+    write_and_delete(cluster, KEYS)
+    cluster.lose_disk("n2")
+    cluster.pass_ms(DAY_MS)
+    cluster.start("n2")
+    cluster.pass_ms(4 * HOUR_MS)
+    assert cluster.kernel("n2").status()["partitions_missing"] == 0
+    assert all(removed(cluster, key) for key in KEYS)
+
+
+def test_last_copy_of_a_tombstone_is_collected() -> None:
+    """The replica copied it just before the others collected it."""
+    cluster = new_cluster()
+    write_and_delete(cluster, KEYS[:1])
+    tombstone = cluster.record("n1", KEYS[0])
+    cluster.pass_ms(DAY_MS + 2 * HOUR_MS)
+    assert removed(cluster, KEYS[0])
+    cluster.lose_disk("n2")
+    cluster.start("n2")
+    deliver(cluster, "n2", KEYS[0], tombstone)
+    assert raw(cluster, "n2", KEYS[0]) is not None
+    cluster.pass_ms(2 * HOUR_MS)
+    assert removed(cluster, KEYS[0])
+
+
+@pytest.mark.parametrize("alone", [True, False])
+def test_two_owners_do_not_exchange_a_tombstone_forever(alone: bool) -> None:
+    """Only one of them reaches the owner that collected it; the other keeps sending it back."""
+    cluster = new_cluster()
+    if not alone:
+        done(cluster.put("n1", neighbour(cluster, KEYS[0]), b"value"))
+    tombstone = collect_then_wipe_two_disks(cluster, HOUR_MS)
+    cluster.feed(NodeId("n1"), PeerDown(NodeId("n3"), "cut"))
+    cluster.feed(NodeId("n3"), PeerDown(NodeId("n1"), "cut"))
+    reinsert_tombstone(cluster, tombstone)
+    cluster.pass_ms(2 * HOUR_MS)
+    assert removed(cluster, KEYS[0])
+
+
+def test_anti_entropy_does_not_recirculate_a_collected_tombstone() -> None:
+    """One owner's link to n1 is silent, so it can resend the tombstone before each GC round."""
+    cluster = new_cluster()
+    tombstone = collect_then_wipe_two_disks(cluster, HOUR_MS / 12)
+    cluster.hold("n1", "n3")
+    cluster.hold("n3", "n1")
+    reinsert_tombstone(cluster, tombstone)
+    cluster.pass_ms(HOUR_MS / 2)
+    assert removed(cluster, KEYS[0])
+
+
+def collect_then_wipe_two_disks(cluster: DiskCluster, apart_ms: float) -> Record:
+    """Collect a tombstone everywhere, wipe n2 and n3 in turn, and return the tombstone."""
+    write_and_delete(cluster, KEYS[:1])
+    tombstone = cluster.record("n1", KEYS[0])
+    cluster.pass_ms(DAY_MS + 2 * HOUR_MS)
+    assert removed(cluster, KEYS[0])
+    for at in ("n2", "n3"):
+        cluster.lose_disk(at)
+        cluster.start(at)
+        cluster.pass_ms(apart_ms)
+    return tombstone
+
+
+def reinsert_tombstone(cluster: DiskCluster, tombstone: Record) -> None:
+    for at in ("n2", "n3"):
+        deliver(cluster, at, KEYS[0], tombstone)
+        assert raw(cluster, at, KEYS[0]) is not None
+
+
+def test_crashed_node_must_sync_before_its_dots_become_stable() -> None:
+    """A peer may hold a write that the node lost, and that write is not stale."""
+    cluster = new_cluster()
+    other = neighbour(cluster, KEYS[0])
+    write_and_delete(cluster, KEYS[:1])
+    cluster.machines[NodeId("n1")].disk_stopped = True
+    cluster.hold("n1", "n3")
+    done(cluster.put("n1", other, b"kept by n2 alone", w=1))
+    cluster.crash("n1")
+    cluster.held.clear()
+    cluster.start("n1")
+    cut(cluster, "n2")
+    cluster.pass_ms(2 * DAY_MS)
+    for peer in ("n1", "n3"):
+        cluster.feed(NodeId("n2"), PeerUp(NodeId(peer)))
+        cluster.feed(NodeId(peer), PeerUp(NodeId("n2")))
+    cluster.pass_ms(2 * HOUR_MS)
+    assert [cluster.values(at, other, 1) for at in NODES] == [[b"kept by n2 alone"]] * 3
+    assert removed(cluster, KEYS[0])
+
+
+def cut(cluster: DiskCluster, node: str) -> None:
+    for peer in NODES:
+        if peer != node:
+            cluster.feed(NodeId(node), PeerDown(NodeId(peer), "cut"))
+            cluster.feed(NodeId(peer), PeerDown(NodeId(node), "cut"))
+    cluster.wires = [wire for wire in cluster.wires if node not in wire[:2]]
+
+
+def test_stable_version_vector_survives_a_restart() -> None:
+    cluster = new_cluster()
+    (before,) = write_and_delete(cluster, KEYS[:1])
+    cluster.pass_ms(DAY_MS + 2 * HOUR_MS)
+    for at in NODES:
+        cluster.crash(at)
+        cluster.start(at)
+        deliver(cluster, at, KEYS[0], before)
+    assert removed(cluster, KEYS[0])
+
+
+def test_gc_candidates_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(collection, "CANDIDATES_MAX", 4)
+    cluster = new_cluster()
+    write_and_delete(cluster, KEYS)
+    seen = set()
+    for _ in range(12):
+        cluster.pass_ms(DAY_MS / 6)
+        seen.add(cluster.kernel("n1").status()["tombstones_waiting"])
+    assert max(seen) <= 4
+    assert all(removed(cluster, key) for key in KEYS)
+
+
+def test_corruption_resets_the_stable_version_vector() -> None:
+    """Otherwise the repair from another owner would be dropped as stale."""
+    cluster = new_cluster()
+    other = neighbour(cluster, KEYS[0])
+    context = done(cluster.put("n1", other, b"value"))
+    write_and_delete(cluster, KEYS[:1])
+    cluster.pass_ms(DAY_MS + 2 * HOUR_MS)
+    assert removed(cluster, KEYS[0])
+    machine = cluster.machines[NodeId("n2")]
+    assert machine.engine is not None
+    checkpoint = machine.engine.begin_checkpoint()
+    assert checkpoint is not None
+    for step in checkpoint.slices():
+        step()
+    machine.engine.checkpointed(checkpoint)
+    key = cluster.place(other)[1]
+    data = bytearray(machine.table.values[key])
+    data[-1] ^= 1
+    machine.table.values[key] = bytes(data)
+    cluster.crash("n2")
+    cluster.start("n2")
+    cluster.pass_ms(HOUR_MS)
+    assert [cluster.values(at, other, 1) for at in NODES] == [[b"value"]] * 3
+    done(cluster.put("n3", other, b"next", context))
+    assert [cluster.values(at, other, 1) for at in NODES] == [[b"next"]] * 3

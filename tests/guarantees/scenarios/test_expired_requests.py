@@ -1,0 +1,89 @@
+"""Time spent in transit counts against a request's deadline.
+
+Otherwise a paused coordinator could start a put after its retry had been overwritten and evicted
+from the deduplication window, which would revive the old value.
+"""
+
+from typing import Any
+
+from membership_cluster import CLIENT, MembershipCluster
+
+from dynamo.errors import Code
+from dynamo.messages.events import Disconnect, Received
+from dynamo.messages.kv import (
+    GET,
+    OUTCOME_REQUEST,
+    PUT,
+    Failed,
+    Get,
+    OutcomeRequest,
+    Put,
+    PutResponse,
+)
+from dynamo.model.types import Instant, NodeId, TableId
+
+N1, N2, N3 = NodeId("n1"), NodeId("n2"), NodeId("n3")
+CART = TableId(1)
+KEY = b"cart of alice"
+
+
+def put(cluster: MembershipCluster, deadline_ms: int) -> Put:
+    return cluster.put_message(KEY, b"late")._replace(deadline_ms=deadline_ms)
+
+
+def deliver_late(cluster: MembershipCluster, message: Any, age_ms: float) -> Any:
+    """Deliver a request to n1 `age_ms` after it was sent; return the response, if any."""
+    cluster.feed(N1, Received(CLIENT, (tuple(message),), age_ms))
+    cluster.settle()
+    return cluster.answers.get(message.id)
+
+
+def test_expired_put_is_rejected_without_effect() -> None:
+    cluster = MembershipCluster()
+    cluster.put_ok(N1, KEY, b"old")
+    answer = deliver_late(cluster, put(cluster, 300), age_ms=600)
+    assert isinstance(answer, Failed)
+    assert (answer.code, answer.unknown) == (Code.DEADLINE_EXCEEDED, False)
+    assert cluster.read(N1, KEY) == (b"old",)
+    assert cluster.cores[N1].kernel.scope.metrics.too_late == 1
+
+
+def test_default_timeout_applies_without_a_deadline() -> None:
+    cluster = MembershipCluster()
+    configured_ms = cluster.config.timing.request_timeout_ms
+    assert isinstance(deliver_late(cluster, put(cluster, 0), configured_ms - 1), PutResponse)
+    assert isinstance(deliver_late(cluster, put(cluster, 0), configured_ms), Failed)
+
+
+def test_transit_time_shortens_the_deadline() -> None:
+    cluster = MembershipCluster()
+    cluster.put_ok(N1, KEY, b"old")
+    cluster.hold(N2)
+    cluster.hold(N3)
+    message = put(cluster, 300)
+    assert deliver_late(cluster, message, age_ms=200) is None
+    cluster.pass_ms(90, step_ms=10)
+    assert message.id not in cluster.answers
+    cluster.pass_ms(40, step_ms=10)
+    answer = cluster.answers[message.id]
+    assert isinstance(answer, Failed)
+    assert answer.unknown, "n1 holds it"
+
+
+def test_expired_reads_and_outcome_queries_are_rejected() -> None:
+    cluster = MembershipCluster()
+    operation = put(cluster, 0).operation
+    for message in (
+        Get(GET, cluster.next_id(), 50, 0, CART, KEY, b"", 0),
+        OutcomeRequest(OUTCOME_REQUEST, cluster.next_id(), 50, 0, CART, KEY, b"", operation),
+    ):
+        answer = deliver_late(cluster, message, age_ms=51)
+        assert isinstance(answer, Failed)
+        assert answer.code == Code.DEADLINE_EXCEEDED
+
+
+def test_late_malformed_messages_still_disconnect() -> None:
+    core = MembershipCluster().cores[N1]
+    for raw in ((), (PUT,), (PUT, "x", 5), (PUT, 1, None), (10_000, 1, 1)):
+        (effect,) = core.handle(Received(CLIENT, (raw,), 10_000.0), Instant(0.0, 0))
+        assert isinstance(effect, Disconnect)

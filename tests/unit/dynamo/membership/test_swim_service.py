@@ -1,0 +1,80 @@
+"""The SWIM component: status reports, graceful shutdown and membership changes."""
+
+from dynamo.limits import PRESETS
+from dynamo.membership.swim.member_state import LEFT
+from dynamo.membership.swim.peer_health import PeerSignals
+from dynamo.membership.swim.service import SwimService
+from dynamo.messages.gossip import GOSSIP_PULL, GossipPull, GossipPush
+from dynamo.metrics import Metrics
+from dynamo.model.types import Instant, NodeId
+
+N1, N2, N3 = NodeId("n1"), NodeId("n2"), NodeId("n3")
+UP = {N2, N3}
+
+
+def swim() -> SwimService:
+    signals = PeerSignals(set(), set(), set())
+    return SwimService(N1, [N1, N2, N3], 1, 1, 5, signals, PRESETS["lan"], Metrics())
+
+
+def test_status_reports_state_and_duration() -> None:
+    service = swim()
+    service.advance(UP, 1000.0)
+    service.advance(UP, 3500.0)
+    seen = {"state": "alive", "for_s": 2.5, "answers": True, "clock_ahead_ms": 0}
+    assert service.status(3500.0) == {"members": {N2: seen, N3: seen}, "ring_epoch_newest": 1}
+    assert {view.state for view in service.views().values()} == {"alive"}
+
+
+def test_shutdown_is_announced_to_all_peers() -> None:
+    service = swim()
+    service.advance(UP, 1000.0)
+    service.leave()
+    due_ms = service.deadline()
+    assert due_ms is not None
+    assert due_ms <= 1000.0, "due immediately"
+    pushes = [
+        effect for effect in service.advance(UP, 1001.0) if isinstance(effect.message, GossipPush)
+    ]
+    assert {effect.to for effect in pushes} == UP
+    assert all((N1, 1 << 24, LEFT) in effect.message.news for effect in pushes)
+    service.validate()
+
+
+def test_gossip_reveals_a_newer_ring() -> None:
+    service = swim()
+    service.advance(UP, 1000.0)
+    assert service.newest_ring() == (1, N1)
+    answer = GossipPull(GOSSIP_PULL, 4, 0, (), 0)
+    assert service.handlers()[GossipPull](N3, answer, Instant(1001.0, 0)) == []
+    assert service.newest_ring() == (4, N3)
+    assert service.status(1001.0)["ring_epoch_newest"] == 4
+
+
+def test_status_reports_clock_skew() -> None:
+    service = swim()
+    pushed = [e for e in service.advance(UP, 1000.0) if isinstance(e.message, GossipPush)]
+    (peer,) = [effect.to for effect in pushed]
+    answer = GossipPull(GOSSIP_PULL, 1, 0, (), 50_700)
+    service.handlers()[GossipPull](peer, answer, Instant(1020.0, 50_000))
+    assert service.status(1020.0)["members"][peer]["clock_ahead_ms"] == 710
+    service.ring_changed([N1], 2)
+    assert service._clocks.ahead_ms == {}
+
+
+def test_single_node_is_idle() -> None:
+    signals = PeerSignals(set(), set(), set())
+    alone = SwimService(N1, [N1], 1, 1, 5, signals, PRESETS["lan"], Metrics())
+    assert alone.deadline() is None
+    assert alone.advance(set(), 1.0) == []
+    assert alone.status(1.0)["members"] == {}
+
+
+def test_ring_change_updates_the_peers() -> None:
+    service, n4 = swim(), NodeId("n4")
+    service.advance(UP, 1000.0)
+    service.ring_changed([N1, N3, n4], 2)
+    service.advance({N3, n4}, 2000.0)
+    assert set(service.views()) == {N3, n4}
+    assert service.newest_ring() == (2, N1)
+    service.validate()

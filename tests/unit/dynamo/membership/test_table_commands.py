@@ -1,0 +1,46 @@
+"""Validation of table commands."""
+
+import pytest
+
+from dynamo.errors import InvalidRequest
+from dynamo.limits import Limits
+from dynamo.membership.reconfiguration.table_commands import plan_table_command
+from dynamo.membership.topology import Topology, initial_topology
+from dynamo.messages.membership import ADMIN_REQUEST, AdminRequest
+from dynamo.model.schema import founding_schema
+from dynamo.model.types import NodeId
+from dynamo.ring.ring import N_LIMIT, Member, Ring
+
+THREE = tuple(NodeId(f"n{number}") for number in range(3))
+
+
+def build_topology(nodes: tuple[NodeId, ...] = THREE) -> Topology:
+    """One partition, no tables."""
+    ring = Ring(1, 1, tuple(Member(node, node, "", 1.0) for node in nodes), (nodes,), 3)
+    return initial_topology(ring)._replace(schema=founding_schema(()))
+
+
+def apply_command(topology: Topology, action: str, *fields: object) -> Topology:
+    return plan_table_command(
+        AdminRequest(ADMIN_REQUEST, 1, f"{action} table", 0, fields), topology, Limits()
+    )
+
+
+def test_n_above_the_ring_limit_is_refused() -> None:
+    """Peers would disconnect a node that proposed such a ring."""
+    first = build_topology(tuple(NodeId(f"n{number}") for number in range(N_LIMIT + 1)))
+    created = apply_command(first, "create", "wide", {"n": N_LIMIT})
+    assert Topology.decoded(created.encoded()).ring.n_max == N_LIMIT
+    with pytest.raises(InvalidRequest, match="n_max = 33 is out of range"):
+        apply_command(first, "create", "wide", {"n": N_LIMIT + 1})
+
+
+def test_repeated_drop_spares_a_recreated_table() -> None:
+    created = apply_command(build_topology(), "create", "orders", {})
+    old = created.schema.table("orders").id
+    dropped = apply_command(created, "drop", "orders", old)
+    assert dropped.schema.is_dropped(old)
+    again = apply_command(dropped, "create", "orders", {})
+    with pytest.raises(InvalidRequest, match="was recreated"):
+        apply_command(again, "drop", "orders", old)
+    assert not apply_command(again, "drop", "orders").schema.tables

@@ -1,0 +1,235 @@
+"""A former owner deletes records only after all owners have them durably."""
+
+from collections.abc import Callable
+from dataclasses import replace
+
+import pytest
+from hint_holder import N1, N2, N3, N10, RING, TABLE, damage, key_of, record_of
+
+from dynamo.config import TableConfig
+from dynamo.coordination.request_ids import FORMER_OWNER_HANDOFF, RequestIds
+from dynamo.messages.events import Send
+from dynamo.messages.kv import REPLICA_GET, REPLICA_PUT, ReplicaGet, ReplicaPut
+from dynamo.metrics import Metrics
+from dynamo.model.types import ItemKey, NodeId, PartitionId
+from dynamo.ports import MEMORY_FULL
+from dynamo.repair.anti_entropy.trees import MerkleStore
+from dynamo.repair.handoff import former_owner
+from dynamo.repair.handoff.former_owner import (
+    PAGE_ROWS_MAX,
+    PAUSE_MS,
+    RESPONSE_TIMEOUT_MS,
+    RETRY_MS,
+    FormerOwnerHandoff,
+)
+from dynamo.repair.recovery.boot import FORGOT
+from dynamo.ring.joint import Rings
+from dynamo.ring.ring import Ring
+from dynamo.storage.memory.engine import MemoryEngine
+
+FOUNDED = replace(RING, partitions=64, owners=RING.owners[:64])
+CHANGED = replace(FOUNDED, epoch=3)
+"""Every partition is n1's and n2's."""
+UP = {N1, N2, N10}
+INTERVAL_MS = 60_000.0
+A, B, C = (key_of(name) for name in (b"a", b"b", b"c"))
+OURS = record_of("x", 1)
+
+
+class World:
+    """The handoff on n3."""
+
+    def __init__(self, me: NodeId = N3, ring: Ring = CHANGED, target: Ring | None = None) -> None:
+        self.store, self.metrics, self.now_ms = MemoryEngine(), Metrics(), 1000.0
+        self.forgot: list[PartitionId] = []
+        self.trees = MerkleStore(self.store, ring, me, (TableConfig("cart", TABLE, 2, 1, 2),))
+        self.handoff = FormerOwnerHandoff(
+            me,
+            Rings(ring, target),
+            self.trees,
+            FORMER_OWNER_HANDOFF,
+            RequestIds(FORMER_OWNER_HANDOFF, 0).next,
+            INTERVAL_MS,
+            self.metrics,
+            self.forgot.append,
+        )
+
+    def hold(self, *keys: ItemKey, record: bytes = OURS) -> None:
+        for key in keys:
+            self.trees.put(key, record, None)
+
+    def holds(self, *keys: ItemKey) -> list[bool]:
+        return [self.trees.held(key) is not None for key in keys]
+
+    def advance(self, ms: float = 0.0, up: set[NodeId] = UP) -> list[Send]:
+        """Advance time and return the messages sent."""
+        self.now_ms += ms
+        sent = self.handoff.advance(up, self.now_ms)
+        self.handoff.validate()
+        return [effect for effect in sent if isinstance(effect, Send)]
+
+    def first_requests(self) -> list[Send]:
+        """Advance until the first page is sent."""
+        for _ in range(100):
+            if sent := self.advance(PAUSE_MS):
+                return sent
+        raise AssertionError("nothing is asked")
+
+    def answer(self, sent: list[Send], how: Callable[[Send], list[object]]) -> list[Send]:
+        """Respond to each message and return the follow-up messages."""
+        return [more for send in sent for more in how(send) if isinstance(more, Send)]
+
+    def same(self, send: Send) -> list[object]:
+        return [*self.handoff.same(owner_of(send), id_of(send), self.now_ms)]
+
+    def differs(self, send: Send) -> list[object]:
+        return [*self.handoff.answered(owner_of(send), id_of(send), b"other", self.now_ms)]
+
+    def finish(self, barrier: Send) -> None:
+        """Acknowledge the first owner's barrier and complete the second owner."""
+        again = [send for send in self.stored(barrier) if isinstance(send, Send)]
+        (last,) = self.answer(again, self.same)
+        self.stored(last)
+
+    def stored(self, send: Send) -> list[object]:
+        return [*self.handoff.acknowledged(owner_of(send), id_of(send), None, True, self.now_ms)]
+
+
+def id_of(send: Send) -> int:
+    message = send.message
+    assert isinstance(message, ReplicaGet | ReplicaPut)
+    return message.id
+
+
+def owner_of(send: Send) -> NodeId:
+    assert isinstance(send.to, str)
+    return NodeId(send.to)
+
+
+def keys_of(sent: list[Send]) -> list[ItemKey]:
+    return [send.message.key for send in sent]  # type: ignore[union-attr]
+
+
+def test_page_is_deleted_after_all_barriers() -> None:
+    world = World()
+    world.hold(A, B, C)
+    sent = world.first_requests()
+    assert {send.to for send in sent} == {N1}
+    assert sent[0].message == ReplicaGet(REPLICA_GET, id_of(sent[0]), A, OURS[:8])
+    assert keys_of(sent) == [A, B, C]
+    (barrier,) = world.answer(sent, world.same)
+    assert barrier.message == ReplicaPut(REPLICA_PUT, id_of(barrier), C, OURS, b"")
+    assert world.holds(A, B, C) == [True] * 3, "it may not be durable there"
+    again = [send for send in world.stored(barrier) if isinstance(send, Send)]
+    assert {send.to for send in again} == {N2}, "the other owner"
+    assert keys_of(again) == [A, B, C]
+    (barrier,) = world.answer(again, world.same)
+    assert world.holds(A, B, C) == [True] * 3
+    assert world.stored(barrier) == []
+    assert world.holds(A, B, C) == [False] * 3
+    assert world.metrics.strays_dropped == 3
+    assert world.forgot == [3]
+    assert world.store.get_meta(FORGOT)
+
+
+def test_corrupt_records_are_deleted_last() -> None:
+    world = World()
+    world.hold(A, B)
+    damage(world.store, A)
+    sent = world.first_requests()
+    assert keys_of(sent) == [B]
+    (barrier,) = world.answer(sent, world.same)
+    assert world.store.damaged_keys, "there was something else to hand over first"
+    world.finish(barrier)
+    world.advance(INTERVAL_MS)
+    for _ in range(100):
+        world.advance(PAUSE_MS)
+    assert not world.store.damaged_keys
+    assert world.metrics.strays_dropped == 2
+
+
+def test_differing_record_is_sent_first() -> None:
+    world = World()
+    world.hold(A, B)
+    one, other = world.first_requests()
+    (put,) = world.differs(one)
+    assert isinstance(put, Send)
+    assert put.message == ReplicaPut(REPLICA_PUT, id_of(put), A, OURS, b"")
+    assert world.same(other) == [], "the put is still awaited"
+    (barrier,) = world.stored(put)
+    assert isinstance(barrier, Send)
+    world.finish(barrier)
+    assert world.holds(A, B) == [False, False]
+
+
+def test_changed_record_waits_for_the_next_pass() -> None:
+    world = World()
+    world.hold(A, B)
+    (barrier,) = world.answer(world.first_requests(), world.same)
+    world.hold(A, record=record_of("x", 2))
+    world.finish(barrier)
+    assert world.holds(A, B) == [True, False]
+    for _ in range(10):
+        assert world.advance(PAUSE_MS) == [], "the pass is over"
+    world.now_ms += INTERVAL_MS
+    assert keys_of(world.first_requests()) == [A]
+
+
+@pytest.mark.parametrize("how", ["refused", "lost", "silent"])
+def test_failed_page_is_retried(how: str) -> None:
+    world = World()
+    world.hold(A, B)
+    sent = world.first_requests()
+    world.same(sent[0])
+    if how == "refused":
+        world.handoff.refused(N1, id_of(sent[1]), "rebuilding", world.now_ms)
+    elif how == "lost":
+        world.handoff.lost(N1, "killed", world.now_ms)
+    else:
+        world.advance(RESPONSE_TIMEOUT_MS + 1)
+    world.same(sent[1])
+    assert world.holds(A, B) == [True, True]
+    assert world.advance(RETRY_MS / 2) == []
+    world.now_ms += RETRY_MS
+    assert keys_of(world.first_requests()) == [A, B], "from the start"
+
+
+def test_unreachable_owner_blocks_handoff() -> None:
+    world = World()
+    world.hold(A)
+    for _ in range(100):
+        assert world.advance(PAUSE_MS, {N1, N10}) == []
+    assert world.holds(A) == [True]
+
+
+def test_a_full_store_waits_for_room() -> None:
+    world = World()
+    world.hold(A)
+    world.store.refusal = lambda: MEMORY_FULL  # type: ignore[method-assign]
+    for _ in range(100):
+        assert world.advance(RETRY_MS) == []
+
+
+def test_page_is_bounded_in_count_and_bytes(monkeypatch: pytest.MonkeyPatch) -> None:
+    world = World()
+    keys = [key_of(b"%04d" % number) for number in range(PAGE_ROWS_MAX + 6)]
+    world.hold(*keys)
+    sent = world.first_requests()
+    assert keys_of(sent) == keys[:PAGE_ROWS_MAX]
+    (barrier,) = world.answer(sent, world.same)
+    world.finish(barrier)
+    monkeypatch.setattr(former_owner, "PAGE_BYTES_MAX", 2 * len(OURS))
+    assert keys_of(world.first_requests()) == keys[PAGE_ROWS_MAX : PAGE_ROWS_MAX + 2]
+
+
+@pytest.mark.parametrize(
+    ("me", "ring", "target"),
+    [(N1, CHANGED, None), (N3, FOUNDED, None), (N3, CHANGED, CHANGED)],
+    ids=["an owner", "a ring that never changed", "while a change is under way"],
+)
+def test_no_handoff_unless_a_former_owner(me: NodeId, ring: Ring, target: Ring | None) -> None:
+    world = World(me, ring, target)
+    world.hold(A)
+    for _ in range(100):
+        assert world.advance(PAUSE_MS) == []
+    assert world.holds(A) == [True]
