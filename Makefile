@@ -19,7 +19,7 @@ LOWEST_TESTED := tests/compatibility tests/integration/test_docs_examples.py \
 # Nothing of what these are about is compiled.
 UNCOMPILED := tests/unit/dynamo/membership tests/unit/dynamo/testing
 # What happens in virtual time: a run takes as long as it computes, and waits for nothing.
-VIRTUAL := tests/simulation tests/properties tests/guarantees tests/unit/dynamo/membership tests/unit/dynamo/testing
+VIRTUAL := tests/simulation tests/properties tests/guarantees/scenarios tests/guarantees/paper tests/unit/dynamo/membership tests/unit/dynamo/testing
 SOURCES := setup.py $(shell find dynamo node client bench services protos -name '*.py')
 GENTLY := nice -n 15
 SEEDS ?= 5000

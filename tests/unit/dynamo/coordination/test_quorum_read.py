@@ -21,7 +21,7 @@ WINDOW = RetryWindow(64, 10_000)
 N1, N2, N3 = NodeId("n1"), NodeId("n2"), NodeId("n3")
 
 
-def apply_write(record: Record, name: str, counter: int, *, blind: bool = False) -> Record:
+def write_value(record: Record, name: str, counter: int, *, blind: bool = False) -> Record:
     stamp = 1000 + counter << 16
     operation = operation_id(stamp, ord(name), counter)
     value = Value(Actor(name), counter, Stamp(stamp), operation, f"{name}{counter}".encode())
@@ -29,9 +29,9 @@ def apply_write(record: Record, name: str, counter: int, *, blind: bool = False)
     return apply_write(record, seen, value, "siblings", WINDOW)
 
 
-OLD = apply_write(EMPTY_RECORD, "a", 1)
-NEW = apply_write(OLD, "a", 2)
-CONCURRENT = apply_write(OLD, "b", 1)
+OLD = write_value(EMPTY_RECORD, "a", 1)
+NEW = write_value(OLD, "a", 2)
+CONCURRENT = write_value(OLD, "b", 1)
 
 
 def start_read(needed: int, *nodes: NodeId) -> QuorumRead:
@@ -146,7 +146,7 @@ def test_concurrent_records_are_joined_and_all_are_behind() -> None:
 
 def test_different_encodings_of_one_record_need_no_repair() -> None:
     read = start_read(2, N1, N2)
-    two = apply_write(apply_write(EMPTY_RECORD, "b", 1, blind=True), "a", 1, blind=True)
+    two = write_value(apply_write(EMPTY_RECORD, "b", 1, blind=True), "a", 1, blind=True)
     vector = dict(sorted(two.history.vector.items()))
     other = two._replace(history=two.history._replace(vector=vector))
     assert encode_record(two) != encode_record(other)
