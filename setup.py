@@ -41,6 +41,7 @@ HOT_MODULES = [
     "dynamo/coordination/writes/outcomes.py",
     "dynamo/coordination/peers.py",
     "dynamo/coordination/writes/put.py",
+    "dynamo/coordination/writes/write_window.py",
     "dynamo/coordination/reads/quorum_read.py",
     "dynamo/coordination/writes/record_cache.py",
     "dynamo/coordination/reads/read_repair.py",
