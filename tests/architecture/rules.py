@@ -1,9 +1,7 @@
-"""The rules of the house as functions: a source file in, complaints out.
+"""Architecture rules. Each takes a source file and yields its violations.
 
-Floors (a floor imports only lower ones; packages of one floor that do not see each other say so):
-
-    F0 values · F1 ring siblings merkle crdt · F2 messages · F3 coordination membership repair
-    replica paxos · F4 kernel · F5 wire storage · F6 testing doors · shells · outer
+No module imports a higher layer. Layers 0 to 4 are the I/O-free core. Above `LAYERS` come the node
+and the client, which do not import each other, and then the applications (bench and shop).
 """
 
 import ast
@@ -22,7 +20,7 @@ PACKAGES = (
     "dynamo_protos",
 )
 
-FLOORS: dict[int, tuple[str, ...]] = {
+LAYERS: dict[int, tuple[str, ...]] = {
     0: (
         "aliases",
         "config",
@@ -41,10 +39,12 @@ FLOORS: dict[int, tuple[str, ...]] = {
     5: ("wire", "storage", "inputs", "terminal", "operations", "process"),
     6: ("testing", "entrypoints"),
 }
-SEPARATE_FLOORS = (1, 3)
-CORE_FLOORS = range(5)
+IO_LAYER, TESTING_LAYER, NODE_AND_CLIENT_LAYER, APPLICATION_LAYER = 5, 6, 7, 8
+ISOLATED_LAYERS = (1, 3)
+"""Layers whose packages may not import each other."""
+CORE_LAYERS = range(IO_LAYER)
 
-CORE_LIBRARY = (
+CORE_LIBRARIES = (
     "__future__",
     "abc",
     "array",
@@ -75,31 +75,28 @@ CORE_LIBRARY = (
     "msgpack",
     "msgspec",
 )
-"""What decides without clock, chance, files, network or threads; all else is for the shells."""
+"""The libraries that the core may import: none needs clocks, randomness, I/O or threads."""
 
-CORE_CALLS = ("open", "print", "input", "exec", "eval", "breakpoint", "__import__")
+FORBIDDEN_CORE_CALLS = ("open", "print", "input", "exec", "eval", "breakpoint", "__import__")
 
 
 @dataclass(frozen=True)
-class Source:
-    """One Python file by its path in the repository."""
+class SourceFile:
+    """A Python file and its path relative to the repository."""
 
     path: str
     text: str
 
     @cached_property
     def tree(self) -> ast.Module:
-        """The parsed file."""
         return ast.parse(self.text, self.path)
 
     @cached_property
     def nodes(self) -> list[ast.AST]:
-        """Every node of the tree."""
         return list(ast.walk(self.tree))
 
     @property
     def is_test(self) -> bool:
-        """Whether the file is below `tests`."""
         return self.path.startswith("tests/")
 
     @property
@@ -113,7 +110,7 @@ class Source:
         return ".".join(parts)
 
     def imports(self) -> Iterator[tuple[int, str]]:
-        """(line, module) for each import; a name imported from a package counts as its module."""
+        """Yield (line, module) for each import; `from dynamo import x` counts as `dynamo.x`."""
         for node in self.nodes:
             if isinstance(node, ast.Import):
                 yield from ((node.lineno, alias.name) for alias in node.names)
@@ -132,30 +129,31 @@ class Source:
         return ".".join([*package, node.module] if node.module else package)
 
 
-Rule = Callable[[Source], Iterator[str]]
+Rule = Callable[[SourceFile], Iterator[str]]
 
 
-def place(module: str) -> tuple[int | None, str]:
-    """(floor, package) of a module of ours; the floor is None if it has none."""
+def find_layer(module: str) -> tuple[int | None, str]:
+    """Return the (layer, package) of a project module; the layer is None if unassigned."""
     top, _, rest = module.partition(".")
     if top == "dynamo_protos" or module == "dynamo":
         return 0, top
+    if top in ("dynamo_node", "dynamo_client"):
+        return NODE_AND_CLIENT_LAYER, top
     if top != "dynamo":
-        return 7 if top in ("dynamo_node", "dynamo_client") else 8, top
+        return APPLICATION_LAYER, top
     name = rest.partition(".")[0]
-    for floor, packages in FLOORS.items():
-        for package in packages:
-            if name == package or (floor in (2, 4) and name.startswith(f"{package}_")):
-                return floor, package
+    for layer, packages in LAYERS.items():
+        if name in packages:
+            return layer, name
     return None, name
 
 
-def floors(source: Source) -> Iterator[str]:
-    """A floor imports only lower floors; F1 and F3 packages, and the shells, never each other."""
+def check_layers(source: SourceFile) -> Iterator[str]:
+    """Every module belongs to a layer and imports only what `may_import` allows."""
     if source.is_test:
         return
-    if place(source.module)[0] is None:
-        yield f"{source.path}:1: {source.module} stands on no floor; add it to the table"
+    if find_layer(source.module)[0] is None:
+        yield f"{source.path}:1: {source.module} has no layer; add it to LAYERS"
         return
     for line, imported in source.imports():
         if imported.partition(".")[0] in PACKAGES and not may_import(source.module, imported):
@@ -163,50 +161,53 @@ def floors(source: Source) -> Iterator[str]:
 
 
 def may_import(importer: str, imported: str) -> bool:
-    """Whether DESIGN section 3 lets `importer` see `imported`."""
-    floor, package = place(importer)
-    other, other_package = place(imported)
-    if floor is None or other is None:
+    layer, package = find_layer(importer)
+    other, other_package = find_layer(imported)
+    if layer is None or other is None:
         return False
-    if package == other_package and floor == other:
+    if package == other_package and layer == other:
         return True
-    if floor == 8:
-        return _outer_may_import(package, imported)
-    if floor == 7:
-        return other < 6
-    if floor == 5:
-        return other in (0, 1, 2, 5)
-    return other < floor or (floor == other and floor not in SEPARATE_FLOORS)
+    if layer == APPLICATION_LAYER:
+        return _application_may_import(package, imported)
+    if layer == NODE_AND_CLIENT_LAYER:
+        return other < TESTING_LAYER
+    if layer == IO_LAYER:
+        return other in (0, 1, 2, IO_LAYER)
+    return other < layer or (layer == other and layer not in ISOLATED_LAYERS)
 
 
-def _outer_may_import(package: str, imported: str) -> bool:
+def _application_may_import(package: str, imported: str) -> bool:
     if imported in ("dynamo_client", "dynamo_client.sync"):
         return True
-    if place(imported) in ((5, "inputs"), (5, "terminal"), (5, "process")):
+    if find_layer(imported) in (
+        (IO_LAYER, "inputs"),
+        (IO_LAYER, "terminal"),
+        (IO_LAYER, "process"),
+    ):
         return True
     top = imported.partition(".")[0]
     return top == "dynamo_protos" or (package == "dynamo_bench" and top == "dynamo")
 
 
-def pure_core(source: Source) -> Iterator[str]:
-    """F0 to F4 know no clock, chance, file, network, thread or log."""
+def check_io_free_core(source: SourceFile) -> Iterator[str]:
+    """The core uses no clocks, randomness, files, sockets, threads or logging."""
     if not _is_core(source) or source.module == "dynamo.aliases":
         return
     for line, imported in source.imports():
         top = imported.partition(".")[0]
-        if top not in CORE_LIBRARY and top not in PACKAGES:
-            yield f"{source.path}:{line}: the core must not import {imported}; shells do that"
+        if top not in CORE_LIBRARIES and top not in PACKAGES:
+            yield f"{source.path}:{line}: the I/O-free core must not import {imported}"
     for name, call in _calls(source):
-        if name in CORE_CALLS:
+        if name in FORBIDDEN_CORE_CALLS:
             yield f"{source.path}:{call.lineno}: the core must not call {name}()"
 
 
-def _is_core(source: Source) -> bool:
+def _is_core(source: SourceFile) -> bool:
     top = source.module.partition(".")[0]
-    return not source.is_test and top == "dynamo" and place(source.module)[0] in CORE_FLOORS
+    return not source.is_test and top == "dynamo" and find_layer(source.module)[0] in CORE_LAYERS
 
 
-def no_sleeping(source: Source) -> Iterator[str]:
+def check_sleeps(source: SourceFile) -> Iterator[str]:
     """Nothing blocks in `time.sleep`; tests wait for events, never for time to pass."""
     for name, call in _calls(source):
         if name == "time.sleep":
@@ -224,84 +225,97 @@ def _is_zero(call: ast.Call) -> bool:
     return bool(call.args) and isinstance(call.args[0], ast.Constant) and call.args[0].value == 0
 
 
-def no_swallowing(source: Source) -> Iterator[str]:
-    """An error that nobody expected is never silently dropped."""
+def check_swallowed_errors(source: SourceFile) -> Iterator[str]:
+    """Unexpected exceptions are never silently dropped."""
     for node in source.nodes:
         if isinstance(node, ast.ExceptHandler):
             if node.type is None:
                 yield f"{source.path}:{node.lineno}: bare except"
-            elif _is_anything(node.type) and all(_is_nothing(line) for line in node.body):
+            elif _is_catch_all(node.type) and all(_is_no_op(line) for line in node.body):
                 yield f"{source.path}:{node.lineno}: swallows every exception"
     for name, call in _calls(source):
-        if name.split(".")[-1] == "suppress" and any(_is_anything(kind) for kind in call.args):
+        if name.split(".")[-1] == "suppress" and any(_is_catch_all(kind) for kind in call.args):
             yield f"{source.path}:{call.lineno}: suppresses every exception"
 
 
-def _is_anything(kind: ast.expr) -> bool:
+def _is_catch_all(kind: ast.expr) -> bool:
     kinds = kind.elts if isinstance(kind, ast.Tuple) else [kind]
     return any(ast.unparse(each) in ("Exception", "BaseException") for each in kinds)
 
 
-def _is_nothing(statement: ast.stmt) -> bool:
+def _is_no_op(statement: ast.stmt) -> bool:
     constant = isinstance(statement, ast.Expr) and isinstance(statement.value, ast.Constant)
     return constant or isinstance(statement, ast.Pass | ast.Continue)
 
 
-def no_printing(source: Source) -> Iterator[str]:
-    """Only commands and the bench speak to stdout; everything else logs or returns."""
+def check_prints(source: SourceFile) -> Iterator[str]:
+    """Only CLI modules and benchmarks write to stdout."""
     top = source.module.partition(".")[0]
     if source.is_test or top == "dynamo_bench" or ".cli" in source.module.replace(".client", ""):
         return
     for name, call in _calls(source):
         if name == "print":
-            yield f"{source.path}:{call.lineno}: print; only command lines and the bench do"
+            yield f"{source.path}:{call.lineno}: print outside a CLI module; log or return instead"
 
 
-LAZY = ("chain", "enumerate", "filter", "islice", "iter", "map", "merge", "takewhile", "zip")
+LAZY_CONSUMERS = (
+    "chain",
+    "enumerate",
+    "filter",
+    "islice",
+    "iter",
+    "map",
+    "merge",
+    "takewhile",
+    "zip",
+)
 
 
-def no_lazy_expressions(source: Source) -> Iterator[str]:
-    """mypyc goes through all of a generator expression where it stands, however little is asked of
-    it: one that is to be lazy is a generator function."""
+def check_lazy_generators(source: SourceFile) -> Iterator[str]:
+    """mypyc evaluates generator expressions eagerly, so lazy code needs generator functions."""
     if source.is_test:
         return
-    held = [(node, node.elts) for node in source.nodes if isinstance(node, ast.Tuple | ast.List)]
-    taken = [(call, call.args) for name, call in _calls(source) if name.split(".")[-1] in LAZY]
-    for outer, inner in (*held, *taken):
+    literals = [
+        (node, node.elts) for node in source.nodes if isinstance(node, ast.Tuple | ast.List)
+    ]
+    lazy_calls = [
+        (call, call.args) for name, call in _calls(source) if name.split(".")[-1] in LAZY_CONSUMERS
+    ]
+    for outer, inner in (*literals, *lazy_calls):
         if any(isinstance(each, ast.GeneratorExp) for each in inner):
             yield f"{source.path}:{outer.lineno}: a lazy generator expression; write a function"
 
 
-def no_mocks(source: Source) -> Iterator[str]:
-    """Fakes, not mocks."""
+def check_mocks(source: SourceFile) -> Iterator[str]:
+    """Tests use fakes instead of mocks."""
     for line, imported in source.imports():
         if imported in ("mock", "unittest.mock", "unittest"):
             yield f"{source.path}:{line}: {imported}; write a fake"
 
 
-def _calls(source: Source) -> Iterator[tuple[str, ast.Call]]:
+def _calls(source: SourceFile) -> Iterator[tuple[str, ast.Call]]:
     for node in source.nodes:
         if isinstance(node, ast.Call) and isinstance(node.func, ast.Name | ast.Attribute):
             yield ast.unparse(node.func), node
 
 
 RULES: tuple[Rule, ...] = (
-    floors,
-    pure_core,
-    no_sleeping,
-    no_swallowing,
-    no_printing,
-    no_mocks,
-    no_lazy_expressions,
+    check_layers,
+    check_io_free_core,
+    check_sleeps,
+    check_swallowed_errors,
+    check_prints,
+    check_mocks,
+    check_lazy_generators,
 )
 
 
-def repository_sources(root: Path) -> list[Source]:
-    """Every Python file of ours that a person wrote."""
+def read_sources(root: Path) -> list[SourceFile]:
+    """Read all package and test files, except generated protobuf code."""
     folders = [root / base / package for base in ROOTS for package in PACKAGES]
     files = [file for folder in (*folders, root / "tests") for file in folder.rglob("*.py")]
     return [
-        Source(str(file.relative_to(root)), file.read_text(encoding="utf-8"))
+        SourceFile(str(file.relative_to(root)), file.read_text(encoding="utf-8"))
         for file in sorted(files)
         if "_pb2" not in file.name
     ]

@@ -10,7 +10,7 @@ PAGES = sorted([*ROOT.glob("*.md"), *ROOT.glob("docs/**/*.md")])
 SOURCE_FOLDERS = ("dynamo", "node", "client", "bench", "services", "tests", "protos")
 
 
-def anchors_of(page):
+def read_anchors(page):
     headings = re.findall(r"(?m)^#+ (.*)$", page.read_text())
     return {re.sub(r"[^\w -]", "", heading.lower()).replace(" ", "-") for heading in headings}
 
@@ -25,7 +25,7 @@ def test_references_resolve(page, source_paths):
     text, broken = page.read_text(), []
     for path, anchor in re.findall(r"\]\(([\w./-]*)(?:#([\w-]+))?\)", text):
         target = page.parent / path if path else page
-        if not target.exists() or (anchor and anchor not in anchors_of(target)):
+        if not target.exists() or (anchor and anchor not in read_anchors(target)):
             broken.append(f"{path}#{anchor}")
     for path in re.findall(r"`([\w/]+\.py)`", text):
         if not (ROOT / path).exists() and not any(p.endswith(f"/{path}") for p in source_paths):

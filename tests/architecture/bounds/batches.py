@@ -1,4 +1,4 @@
-"""The bounds of batches: rows of `bounds.registry`."""
+"""Bounds of batches and large writes."""
 
 from bounds.bound import Bound
 
@@ -7,40 +7,41 @@ _CLIENT_BATCHES_TEST = "unit/dynamo_client/test_table_batches.py"
 
 BATCHES: tuple[Bound, ...] = (
     Bound(
-        "items in one message of a batch (in flight each counts as an operation)",
+        "items per batch message; each counts as an operation in flight",
         ("dynamo.messages.batch:ITEMS_AT_ONCE_MAX",),
-        "a longer one breaks the protocol; clients send several",
+        "the client is disconnected; clients split larger batches",
         "",
         f"{_BATCHES_TEST}::test_an_oversized_message_disconnects_the_client",
     ),
     Bound(
-        "values in the answer to one message of a batch",
+        "values in one batch response",
         ("dynamo.messages.batch:ANSWERS_BYTES_MAX",),
-        "an item that does not fit is refused; it can be read alone",
+        "items that do not fit fail and can be read singly",
         "",
         f"{_BATCHES_TEST}::test_items_over_the_response_limit_fail",
     ),
     Bound(
-        "items and bytes of one batch",
+        "items and bytes per batch",
         ("dynamo.messages.batch:BATCH_ITEMS_MAX", "dynamo.messages.batch:BATCH_BYTES_MAX"),
-        "a larger one is refused, nothing is asked; of a read, what is beyond is to be read alone",
+        "the batch is rejected before sending; in a read, items beyond the byte limit must be "
+        "read singly",
         "",
         f"{_CLIENT_BATCHES_TEST}::test_invalid_batch_writes_nothing",
     ),
     Bound(
-        "items of batches that a client, or gRPC's callers together, have coordinators work on",
+        "batch items in flight per client, or for all gRPC callers of a node",
         (
             "dynamo_client._requests.batch.sub_batch:IN_FLIGHT_ITEMS_MAX",
             "dynamo_node.api.batches:IN_FLIGHT_MAX",
         ),
-        "batches wait, first come first served, until their deadline",
+        "batches queue in order until their deadline",
         "",
         f"{_CLIENT_BATCHES_TEST}::test_batch_that_times_out_in_the_queue_writes_nothing",
     ),
     Bound(
-        "values of 4 KiB or more that a client's single writes have in flight",
+        "a client's single writes of 4 KiB or more in flight",
         ("dynamo_client._requests.coordinated:LARGE_WRITES_BYTES_MAX",),
-        "further large writes wait until their deadline; other requests go on",
+        "large writes queue until their deadline; other requests proceed",
         "",
         "unit/dynamo_client/test_overload.py::test_large_writes_wait_without_blocking_reads",
     ),
@@ -55,9 +56,8 @@ BATCHES: tuple[Bound, ...] = (
     Bound(
         "items of a session's batch that are reread concurrently",
         ("dynamo.operations.session_reads:REREADS_MAX",),
-        "the others wait, until the call's deadline",
+        "the rest wait until the deadline",
         "",
         "integration/test_grpc_sessions.py::test_batch_rereads_are_bounded",
     ),
 )
-"""At a node and in a client."""

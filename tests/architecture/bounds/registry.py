@@ -1,14 +1,9 @@
-"""Everything that can grow, with its bound and what happens there (promise P9).
+"""Every resource that can grow, with its bound and its behaviour there (guarantee P9).
 
-The registry is complete: a test looks for every constant and field whose name ends in `max` (but
-for delays, which end in `ms_max` or `s_max`) and fails for one that is neither here nor among
-`OTHER_LIMITS`, which bound no store; another fills each to its bound. docs/reference/limits.md is this table.
-
-A limit is written `module:NAME` or `module:Class.field`, and never imported: this floor is below
-all that it names.
+Each constant or field whose name ends in `max`, except durations, must appear in `BOUNDS` or
+`OTHER_LIMITS`, as `module:NAME` or `module:Class.field`. After a change, run
+`python tools/generate_limits.py`.
 """
-
-from collections.abc import Mapping
 
 from bounds.batches import BATCHES
 from bounds.bound import Bound
@@ -27,296 +22,296 @@ OPERATIONS: tuple[Bound, ...] = (
     Bound(
         "client operations in flight at a node",
         (f"{_NODE}.operations_in_flight_max",),
-        "the next is refused: Overloaded, not applied, with retry-after",
+        "Overloaded (not applied), with a retry delay",
         "dynamo_operations_in_flight",
         f"{_KERNEL_TEST}::test_operations_of_all_clients",
     ),
     Bound(
-        "operations in flight of one connection",
+        "operations in flight per connection",
         (f"{_NODE}.operations_per_client_max",),
-        "the same for this client; others go on",
+        "Overloaded for that client only",
         "dynamo_overloaded_total",
         f"{_KERNEL_TEST}::test_operations_of_one_client",
     ),
     Bound(
-        "requests passed on to an owner",
+        "requests forwarded to an owner",
         (f"{_NODE}.forwards_max",),
-        "the next is refused: Overloaded",
+        "Overloaded",
         "dynamo_forwards_total",
         f"{_KERNEL_TEST}::test_forwards",
     ),
     Bound(
-        "answered puts that wait for slow replicas",
+        "acknowledged puts waiting for slow replicas",
         ("dynamo.coordination.writes.put:SETTLING_MAX",),
-        "the oldest is watched no more; a later read finds and repairs a difference",
+        "the oldest is no longer tracked; read repair fixes any difference",
         "",
         f"{_KERNEL_TEST}::test_tracked_acknowledged_puts_are_bounded",
     ),
     Bound(
-        "strong items that a node proposed for last",
+        "cached ballots of strong items",
         ("dynamo.strong.proposers:PREPARED_MAX",),
-        "the oldest is forgotten: its next change takes two round trips",
+        "the oldest is evicted; that item's next change takes two round trips",
         "",
         "unit/dynamo/strong/test_proposers.py::test_ballot_cache_is_bounded",
     ),
     Bound(
-        "strong items that owners are to accept anew: damaged, or ended",
+        "corrupt or expired strong items queued for repair",
         ("dynamo.strong.service:REPAIRS_MAX",),
-        "the others are when they are met again",
+        "the rest are queued when they are next found",
         "",
         "unit/dynamo/strong/test_corrupt_registers.py::test_pending_repairs_are_bounded",
     ),
     Bound(
-        "records kept decoded for their next writer",
+        "cached decoded records, and their size",
         (
             "dynamo.coordination.writes.record_cache:CACHED_RECORDS_MAX",
             "dynamo.coordination.writes.record_cache:CACHED_RECORD_BYTES_MAX",
         ),
-        "the oldest is forgotten, larger records are not kept: they are decoded again",
+        "the oldest is evicted; larger records are not cached",
         "",
         "unit/dynamo/coordination/test_record_cache.py::test_the_cache_bounds_entry_count_and_size",
     ),
     Bound(
-        "items that a client's session remembers, and for how long",
+        "items tracked by a session, and their age",
         ("dynamo.records.sessions:SESSION_ITEMS_MAX", "dynamo.records.sessions:SESSION_AGE_S"),
-        "the oldest is forgotten, and what is not remembered is read at N-W+1",
+        "the oldest is evicted; untracked items are read at N-W+1",
         "",
         "unit/dynamo_client/test_session.py"
         "::test_beyond_the_bound_the_oldest_is_forgotten_and_read_at_a_quorum",
     ),
     Bound(
-        "a session's token",
+        "session token size",
         ("dynamo.records.sessions:TOKEN_ITEMS_MAX", "dynamo.records.sessions:TOKEN_BYTES_MAX"),
-        "the newest items are in it; others are read at N-W+1 where it is restored",
+        "the token holds the newest items; a restored session reads others at N-W+1",
         "",
         "unit/dynamo_client/test_session.py::test_a_token_is_bounded_in_bytes_too",
     ),
     Bound(
-        "keys whose share of a node's operations is counted, and shown",
+        "hot keys counted and reported",
         ("dynamo.coordination.hot_keys:COUNTERS_MAX", "dynamo.coordination.hot_keys:SHOWN_MAX"),
-        "a new one takes the place of the rarest, with its count",
+        "a new key replaces the least frequent and inherits its count",
         "dynamo_hottest_key_share",
         "unit/dynamo/coordination/test_hot_keys.py::test_the_counters_are_bounded",
     ),
     Bound(
-        "when this node last said that it has nothing of an item",
+        "items whose last outcome lookup a node tracks",
         ("dynamo.coordination.writes.non_owner:FENCED_KEYS_MAX",),
-        "the oldest word is taken to have been about all items: older writes wait for an owner",
+        "the oldest lookup then applies to all items, so older writes need an owner",
         "",
         "unit/dynamo/coordination/test_non_owner.py::test_an_evicted_lookup_covers_all_items",
     ),
     Bound(
-        "tables of a cluster",
+        "tables per cluster",
         ("dynamo.model.schema:TABLES_MAX",),
-        "no more are created; dropped ones make room",
+        "creation is rejected until a table is dropped",
         "",
         "properties/test_schema_properties.py::test_table_count_is_limited",
     ),
     Bound(
-        "timers of requests",
+        "request deadline",
         ("dynamo.coordination.state:DEADLINE_MS_MAX", "dynamo_node.api.service:DEADLINE_MS_MAX"),
-        "a longer deadline is cut to this, so timers are at most so old",
+        "a longer deadline is capped",
         "",
         "unit/dynamo/kernel/test_kernel_input.py::test_the_timeout_is_capped",
     ),
     Bound(
-        "extra reads saved up for hedging",
+        "budget for hedged reads",
         ("dynamo.coordination.peers:HEDGE_BURST",),
-        "no more are saved; without any left a slow read waits",
+        "the budget stops growing; when it is empty, slow reads wait",
         "dynamo_hedges_total",
         "unit/dynamo/coordination/test_peers.py::test_the_hedge_budget_is_bounded",
     ),
     Bound(
-        "read repairs that wait",
+        "queued read repairs",
         (f"{_NODE}.repairs_queued_max",),
         "new ones are dropped and counted; a later read finds the difference again",
         "dynamo_repairs_queued",
         f"{_KERNEL_TEST}::test_queued_repairs_are_bounded",
     ),
     Bound(
-        "read repairs that read",
+        "running read repairs",
         ("dynamo.coordination.reads.read_repair:RUNNING_MAX",),
-        "the others wait their turn",
+        "the rest stay queued",
         "",
         f"{_KERNEL_TEST}::test_running_repairs_are_bounded",
     ),
     Bound(
-        "scans of a rebuilding node",
+        "concurrent partition scans of a rebuilding node",
         ("dynamo.repair.recovery.rebuild:SCANS_MAX",),
-        "other partitions wait; while the store is full, all do",
+        "other partitions wait; all wait while the store is full",
         "dynamo_partitions_missing",
         f"{_KERNEL_TEST}::test_scans_of_a_rebuild",
     ),
     Bound(
-        "a page of a scan",
+        "page of a partition transfer",
         ("dynamo.replica.replica:PAGE_ITEMS_MAX", "dynamo.replica.replica:PAGE_BYTES_MAX"),
-        "the page ends after the item that reaches it; the next follows when asked for",
+        "the page ends with the item that reaches the limit",
         "",
         f"{_KERNEL_TEST}::test_scan_pages_are_bounded",
     ),
     Bound(
-        "a replica's answer about items in order",
+        "a replica's response to a range read",
         (
             "dynamo.replica.range_reader:RANGE_ITEMS_MAX",
             "dynamo.replica.range_reader:RANGE_BYTES_MAX",
         ),
-        "it ends there, and with it the page; one record always fits",
+        "the response and its page end early; one record always fits",
         "",
         f"{_QUERIES_TEST}::test_a_replica_response_is_bounded_in_items_and_bytes",
     ),
     Bound(
-        "a page of a query or scan",
+        "page of a query or scan",
         ("dynamo.coordination.reads.query:PAGE_BYTES_MAX",),
-        "it ends after the item that reaches it; the next follows when asked for",
+        "the page ends with the item that reaches the limit",
         "",
         f"{_QUERIES_TEST}::test_a_page_has_a_bound_in_bytes",
     ),
     Bound(
-        "comparisons with co-owners",
+        "anti-entropy sessions per node",
         (),
-        "one at a time, begun by either side; others are told `busy` and try again",
+        "one at a time, in either role; other peers get `busy` and retry",
         "dynamo_in_sync_age_seconds",
         f"{_EXCHANGE_TEST}::test_responder_serves_one_peer_at_a_time",
     ),
     Bound(
-        "a message of a comparison",
+        "anti-entropy message size",
         (
             "dynamo.messages.anti_entropy:NODES_AT_ONCE_MAX",
             "dynamo.messages.anti_entropy:KEYS_AT_ONCE_MAX",
             "dynamo.repair.anti_entropy.trees:ROWS_MAX",
         ),
-        "the rest follows in the next; a longer one is refused",
+        "the rest follows in the next message; a larger one is rejected",
         "",
         "unit/dynamo/messages/test_message_shapes.py::test_what_types_alone_do_not_say_is_checked_too",
     ),
     Bound(
-        "records that a comparison moves before the other side is heard",
+        "records transferred per anti-entropy step",
         (
             "dynamo.repair.anti_entropy.merkle_diff:PUSH_BYTES_MAX",
             "dynamo.repair.anti_entropy.responder:READ_BYTES_MAX",
         ),
-        "no more are sent until the next question or answer",
-        "dynamo_exchange_bytes_total",
+        "the rest wait for the next request or response",
+        "dynamo_anti_entropy_bytes_total",
         f"{_EXCHANGE_TEST}::test_pages_are_bounded_in_keys_and_bytes",
     ),
     Bound(
-        "tombstones that wait for all owners",
+        "tombstones awaiting GC, and partitions per GC message",
         (
             "dynamo.repair.gc.tombstones:CANDIDATES_MAX",
             "dynamo.messages.anti_entropy:CLAIMS_AT_ONCE_MAX",
             "dynamo.messages.anti_entropy:PLACES_AT_ONCE_MAX",
         ),
-        "others stay in the store and are found by a later sweep; more partitions go in the next "
-        "message",
+        "a later sweep finds the other tombstones; further partitions go in the next message",
         "dynamo_tombstones_waiting",
         "guarantees/permanent_deletes/test_deletes_and_gc.py::test_gc_candidates_are_bounded",
     ),
     Bound(
-        "damaged records that a slice of the sweep has repaired",
+        "corrupt records queued for repair per sweep slice",
         ("dynamo.repair.gc.tombstones:DAMAGED_AT_ONCE_MAX",),
-        "the next slice asks for others; repairs that wait have their own bound",
+        "the rest wait for a later slice",
         "dynamo_damaged_keys",
         "guarantees/durability/test_corrupt_record_repair.py::test_concurrent_corruption_repairs_are_bounded",
     ),
     Bound(
-        "hints under way to a returned owner",
+        "hints in flight to an owner",
         (
             "dynamo.repair.handoff.delivery:WINDOW_MAX",
             "dynamo.repair.handoff.delivery:WINDOW_BYTES_MAX",
         ),
-        "the next goes when one of them is acknowledged; one is always under way",
+        "delivery waits for an acknowledgement; one hint always fits",
         "",
         "unit/dynamo/repair/test_hint_delivery.py::test_window_is_bounded_in_count_and_bytes",
     ),
     Bound(
-        "records that a former owner asks a present one about",
+        "page of a former owner's handoff",
         (
             "dynamo.repair.handoff.former_owner:PAGE_ROWS_MAX",
             "dynamo.repair.handoff.former_owner:PAGE_BYTES_MAX",
         ),
-        "the next page comes when these are dropped; one record always fits",
+        "the next page starts once these records are deleted; one record always fits",
         "",
         "unit/dynamo/repair/test_former_owner.py::test_page_is_bounded_in_count_and_bytes",
     ),
     Bound(
         "starts in a node's boot history",
         ("dynamo.repair.recovery.rollback_detection:BOOT_HISTORY_MAX",),
-        "the oldest is dropped",
+        "the oldest is evicted",
         "",
         "unit/dynamo/repair/test_boot_history.py::test_a_full_history_fits_in_the_handshake",
     ),
     Bound(
-        "former lives of a peer's disk",
+        "former incarnations remembered per peer",
         ("dynamo.repair.recovery.rollback_detection:FORMER_MAX",),
-        "the oldest is forgotten",
+        "the oldest is evicted",
         "",
         "unit/dynamo/repair/test_rollback_detection.py::test_former_incarnations_are_bounded",
     ),
     Bound(
-        "questions asked for peers that do not hear another",
+        "indirect probes relayed for peers",
         ("dynamo.membership.swim.detector:RELAYED_PROBES_MAX",),
-        "the oldest is given up; who asked asks again",
+        "the oldest is dropped; its sender retries",
         "",
         "unit/dynamo/membership/test_detector.py::test_relayed_probes_are_bounded",
     ),
     Bound(
-        "claims in one message of gossip",
+        "member updates per gossip message",
         ("dynamo.membership.swim.gossip:UPDATES_BYTES_MAX",),
-        "the others go with the next one",
+        "the rest go in the next message",
         "",
         "unit/dynamo/membership/test_gossip.py::test_message_size_is_bounded",
     ),
 )
-"""In the core."""
 
 ITEMS: tuple[Bound, ...] = (
     Bound(
-        "a partition key, a sort key",
+        "key and sort key size",
         (f"{_LIMITS}.key_bytes_max", f"{_LIMITS}.sort_key_bytes_max"),
-        "the request is refused: KeyTooLarge",
+        "KeyTooLarge",
         "",
         "unit/dynamo/kernel/test_kernel_input.py::test_an_invalid_put_is_rejected_without_writing",
     ),
     Bound(
-        "a value",
+        "value size",
         (f"{_LIMITS}.value_bytes_max", "dynamo.config:TableConfig.value_bytes_max"),
-        "the put is refused: ValueTooLarge",
+        "ValueTooLarge",
         "",
         "unit/dynamo/kernel/test_kernel_input.py::test_an_invalid_put_is_rejected_without_writing",
     ),
     Bound(
-        "siblings of an item",
+        "siblings per item",
         (f"{_LIMITS}.siblings_max", "dynamo.config:TableConfig.siblings_max"),
-        "the put that adds one is refused: TooManySiblings; merges and deletes never are",
+        "TooManySiblings for a put that adds one; merges and deletes are exempt",
         "dynamo_too_many_siblings_total",
         f"{_KERNEL_TEST}::test_siblings",
     ),
     Bound(
-        "entries of a document, changes of it that are one",
+        "entries per document, and changes per atomic request",
         ("dynamo.coordination.writes.documents:ENTRIES_MAX", "dynamo.crdt.entries:CHANGES_MAX"),
-        "the change that adds one is refused: ValueTooLarge; merges and removals never are",
+        "the request is rejected (ValueTooLarge for a new entry); merges and removals are exempt "
+        "from the entry limit",
         "",
         "guarantees/exact_siblings/test_crdt_writes.py::test_entry_limit_does_not_block_removals",
     ),
     Bound(
-        "a record",
+        "record size",
         (f"{_LIMITS}.record_bytes_max",),
-        "the put is refused: ValueTooLarge; merges and deletes never are",
+        "ValueTooLarge; merges and deletes are exempt",
         "",
         "unit/dynamo/coordination/test_record_builder.py"
         "::test_oversized_record_accepts_only_deletes",
     ),
     Bound(
-        "operation ids that a record remembers",
+        "operation ids per record",
         (f"{_LIMITS}.operations_max", "dynamo.records.record:RetryWindow.operations_max"),
-        "the oldest go and raise the floor; a retry below it is answered `unknown`",
+        "the oldest are pruned, raising the low watermark; a retry below it has the outcome "
+        "`unknown`",
         "",
         f"{_KERNEL_TEST}::test_operations_of_a_record",
     ),
     Bound(
-        "operation ids that a record remembers because they were tried more than once",
+        "retried operation ids per record",
         ("dynamo.records.record:RETRIED_MAX",),
-        "the oldest are remembered like others, and go with them",
+        "the oldest are pruned like ordinary ids",
         "",
         "unit/dynamo/records/test_retried.py::test_retried_ids_are_bounded",
     ),
@@ -335,144 +330,142 @@ ITEMS: tuple[Bound, ...] = (
         "guarantees/exact_siblings/test_repeated_writes.py::test_an_evicted_item_stays_unconfirmed",
     ),
     Bound(
-        "bytes of an idempotency key",
+        "idempotency key size",
         ("dynamo_node.api.operation_ids:IDEMPOTENCY_KEY_BYTES_MAX",),
-        "the request is refused",
+        "INVALID_ARGUMENT",
         "",
         "unit/dynamo_node/test_grpc_server.py::test_invalid_request_never_reaches_the_node",
     ),
     Bound(
-        "gaps of one writer in a record",
+        "history gaps per writer in a record",
         ("dynamo.coordination.writes.put:GAPS_MAX",),
-        "they are closed as soon as all owners agree on the record and no other member keeps more",
+        "the gaps are closed once all owners agree and no other member has another version",
         "",
         "guarantees/exact_siblings/test_causality.py"
         "::test_context_stays_bounded_across_coordinator_crashes",
     ),
     Bound(
-        "records that other members are asked about before their gaps are closed",
+        "concurrent checks before closing history gaps",
         ("dynamo.repair.gc.history_gaps:OPEN_MAX",),
-        "others keep their gaps until a later write",
+        "other records keep their gaps until a later write",
         "",
         "unit/dynamo/repair/test_history_gaps.py::test_open_checks_are_bounded",
     ),
     Bound(
-        "a context",
+        "context size",
         ("dynamo.records.codec:CONTEXT_BYTES_MAX",),
-        "it is refused unread: InvalidContext",
+        "InvalidContext, before decoding",
         "",
         "unit/dynamo/kernel/test_kernel_input.py::test_an_invalid_put_is_rejected_without_writing",
     ),
 )
-"""In records."""
 
 STORE: tuple[Bound, ...] = (
     Bound(
-        "what a client that takes a snapshot is told at once, and has asked for",
+        "snapshot page size and pending page reads",
         (
             "dynamo.repair.backup.snapshot:PAGE_ITEMS_MAX",
             "dynamo.repair.backup.snapshot:PAGE_BYTES_MAX",
             "dynamo.repair.backup.snapshot:READS_MAX",
         ),
-        "the rest is in the next page; one client at a time, others are refused: Overloaded",
+        "the rest goes in the next page; a second snapshot client gets Overloaded",
         "",
         "unit/dynamo/repair/test_backup_services.py::test_pages_are_point_in_time_and_bounded",
     ),
     Bound(
-        "writes that no checkpoint has covered, and those that wait for the log",
+        "memtable, including writes waiting for the log",
         (
             f"{_NODE}.memory_table_bytes_max",
             f"{_ENGINE}.memory_bytes_max",
         ),
-        "a checkpoint is due at half; acknowledgements are delayed from three quarters; at the "
-        "bound writes are rejected and retried until their deadline, and a rebuild waits",
+        "a checkpoint starts at half; acknowledgements are delayed from three quarters; at the "
+        "bound writes are rejected and retried until their deadline, and a rebuild waits. On a "
+        "full disk, deletes may exceed the bound by an eighth",
         "dynamo_memory_table_bytes",
         f"{_KERNEL_TEST}::test_a_full_store",
     ),
     Bound(
-        "one group of the log",
+        "group commit size",
         (f"{_ENGINE}.group_bytes_max",),
-        "what waits beyond goes in the next group",
+        "the rest goes in the next group",
         "dynamo_commit_group_writes",
         f"{_ENGINE_TEST}::test_a_group_has_a_bound_and_tokens_keep_their_order",
     ),
     Bound(
-        "the log",
+        "write-ahead log",
         (f"{_ENGINE}.log_bytes_max", "dynamo.storage.engine:SEGMENTS_MAX"),
-        "a checkpoint is due; its segments are used again",
+        "a checkpoint starts, after which segments are reused",
         "dynamo_log_bytes",
         "unit/dynamo/storage/test_log_bound.py::test_overwrites_do_not_grow_the_log",
     ),
     Bound(
-        "hints kept for owners that are away",
+        "stored hints",
         (f"{_NODE}.hints_bytes_max",),
-        "the next is refused and the coordinator asks the next fallback; a write that W nodes took "
-        "is never refused for it, a later read repairs what is missing; when owners change, what "
-        "is kept for a former one is kept for each of the N present ones, also beyond the bound",
+        "the hint is rejected and the coordinator tries the next fallback node; a write that W "
+        "nodes accepted still succeeds. Hints readdressed to the N current owners after a ring "
+        "change may exceed the bound",
         "dynamo_hints_bytes",
         "unit/dynamo/repair/test_hints.py::test_size_limit_refuses_hints",
     ),
     Bound(
-        "the disk",
+        "disk space",
         (f"{_NODE}.disk_reserve_bytes", f"{_ENGINE}.disk_reserve_bytes"),
-        "below the reserve puts are refused (Overloaded, `disk full`); deletes and gets go on",
+        "below the reserve, puts fail with Overloaded (`disk full`); gets and deletes continue",
         "dynamo_disk_free_bytes",
         "integration/test_faulty_disk.py::test_full_disk_refuses_puts_but_serves_gets_and_deletes",
     ),
     Bound(
-        "keys noted as damaged",
+        "corrupt keys tracked",
         ("dynamo.ports:DAMAGED_KEYS_MAX",),
-        "no more are noted; they are found again when they are read",
+        "further keys are not tracked; a read detects them again",
         "dynamo_damaged_keys",
         "unit/dynamo/storage/test_damaged_keys.py::test_damaged_keys_are_bounded",
     ),
 )
-"""In the engine."""
 
 CLIENT: tuple[Bound, ...] = (
     Bound(
-        "requests in flight of one client",
+        "requests in flight per client and per node",
         ("dynamo_client._cluster.calls:OPEN_MAX", "dynamo_client._cluster.peer:IN_FLIGHT_MAX"),
-        "more wait for a slot, first come first served, until their deadline",
+        "requests queue in order until their deadline",
         "",
         "unit/dynamo_client/test_calls.py::test_calls_beyond_the_limit_are_queued",
     ),
     Bound(
-        "a line of an import",
+        "record size in an import file",
         ("dynamo.inputs.source:RECORD_CHARS_MAX",),
-        "the import stops there; no legal record makes so long a line",
+        "the import stops at that record",
         "",
         "unit/dynamo_client/test_cli_export.py::test_oversized_line_is_rejected",
     ),
     Bound(
-        "retries that may be made",
+        "retry budget",
         ("dynamo_client._cluster.calls:RETRY_BURST",),
-        "no more are saved up; without any left a failure is told instead of tried again",
+        "the budget stops growing; when it is empty, retries wait until their deadline",
         "",
         "unit/dynamo_client/test_attempts.py::test_budget_accumulates_up_to_its_burst",
     ),
     Bound(
-        "items whose stamp is ahead of the clock",
+        "items tracked for having future timestamps",
         ("dynamo_client._cluster.clock:ITEMS_AHEAD_MAX",),
-        "the oldest is forgotten",
+        "the oldest is evicted",
         "",
-        "unit/dynamo_client/test_cluster_clock.py::test_ballot_cache_is_bounded",
+        "unit/dynamo_client/test_cluster_clock.py::test_tracked_items_are_bounded",
     ),
     Bound(
         "seeds",
         ("dynamo_client._cluster.seeds:SEEDS_MAX",),
-        "more are refused: InvalidRequest",
+        "InvalidRequest",
         "",
         "unit/dynamo_client/test_connecting.py::test_invalid_seeds_are_rejected",
     ),
 )
-"""In a client."""
 
 BOUNDS: dict[str, tuple[Bound, ...]] = {
     "Operations": OPERATIONS,
     "Items": ITEMS,
-    "Store": STORE,
-    "Changes": STREAMS,
+    "Storage": STORE,
+    "Change streams": STREAMS,
     "Connections": CONNECTIONS,
     "Logs": LOGS,
     "Client": CLIENT,
@@ -481,58 +474,35 @@ BOUNDS: dict[str, tuple[Bound, ...]] = {
 }
 
 OTHER_LIMITS: dict[str, str] = {
-    "dynamo.model.cursors:NUMBER_MAX": "a number's range",
+    "dynamo.model.cursors:NUMBER_MAX": "numeric range",
     "dynamo.config:NODES_MAX": "members of the built-in configuration",
     "dynamo.config:PARTITIONS_MAX": "Q, fixed at creation",
-    "dynamo.coordination.writes.record_builder:COUNTER_MAX": "what no dot's counter reaches",
-    "dynamo.crdt.entries:DEPTH_MAX": "names in the path of a field",
-    "dynamo.crdt.entries:INTEGER_MAX": "a number's range",
-    "dynamo.crdt.entries:NAME_BYTES_MAX": "a field's name",
-    "dynamo.model.keys:TABLE_ID_MAX": "a number's range",
-    "dynamo.messages.validation:OWNER_CHARS_MAX": "a member's name",
+    "dynamo.coordination.writes.record_builder:COUNTER_MAX": "numeric range",
+    "dynamo.crdt.entries:DEPTH_MAX": "depth of a field path",
+    "dynamo.crdt.entries:INTEGER_MAX": "numeric range",
+    "dynamo.crdt.entries:NAME_BYTES_MAX": "field name length",
+    "dynamo.model.keys:TABLE_ID_MAX": "numeric range",
+    "dynamo.messages.validation:OWNER_CHARS_MAX": "member name length",
     "dynamo.ring.hashing:PARTITIONS_MAX": "Q, fixed at creation",
-    "dynamo.ring.hashing:TABLE_ID_MAX": "a number's range",
+    "dynamo.ring.hashing:TABLE_ID_MAX": "numeric range",
     "dynamo.ring.ring:MEMBERS_MAX": "members of a ring",
     "dynamo.ring.ring:Ring.n_max": "the largest N of any table",
-    "dynamo.records.codec:STAMP_MAX": "a number's range",
-    "dynamo.records.operation_token:KEY_BYTES_MAX": "the range of a limit",
-    "dynamo.records.operation_token:TOKEN_CHARS_MAX": "one argument, refused unread",
-    "dynamo.storage.table.long_keys:DIRECT_BYTES_MAX": "a chunk of a key's layout",
-    "dynamo.wire.handshake:Hello.version_max": "a version",
-    "dynamo.protocol:PROTOCOL_MAX": "a version",
-    "dynamo_client.backups.manifest:BUFFER_BYTES_MAX": "one record of a file that was checked",
-    "dynamo_client._cluster.router:EAGER_MAX": "below it all members are linked at once",
-    "dynamo_node.api.grpc.errors:MESSAGE_CHARS_MAX": "one text, cut",
-    "dynamo_node.api.grpc.errors:OPERATION_BYTES_MAX": "one text, left out",
-    "dynamo_node.observability.metrics:EngineState.memory_table_bytes_max": "a figure that is shown",
-    "dynamo.storage.port:EngineFigures.memory_bytes_max": "a figure that is shown",
+    "dynamo.records.codec:STAMP_MAX": "numeric range",
+    "dynamo.records.operation_token:KEY_BYTES_MAX": "range of a setting",
+    "dynamo.records.operation_token:TOKEN_CHARS_MAX": "argument validation",
+    "dynamo.storage.table.long_keys:DIRECT_BYTES_MAX": "key layout threshold",
+    "dynamo.wire.handshake:Hello.version_max": "protocol version",
+    "dynamo.protocol:PROTOCOL_MAX": "protocol version",
+    "dynamo_client.backups.manifest:BUFFER_BYTES_MAX": "record size in a verified snapshot",
+    "dynamo_client._cluster.router:EAGER_MAX": "cluster size for connecting eagerly",
+    "dynamo_node.api.grpc.errors:MESSAGE_CHARS_MAX": "error length; truncated",
+    "dynamo_node.api.grpc.errors:OPERATION_BYTES_MAX": "operation id length; omitted if longer",
+    "dynamo_node.observability.metrics:EngineState.memory_table_bytes_max": "reported value",
+    "dynamo.storage.port:EngineFigures.memory_bytes_max": "reported value",
     "dynamo.inputs.json_files:DEPTH_MAX": "nesting of a JSON value",
     "dynamo.inputs.yaml_files:DEPTH_MAX": "nesting of a YAML file",
     "dynamo.inputs.yaml_files:ALIAS_VALUES_MAX": "alias expansion in a YAML file",
-    "dynamo_client.backups.transfer.reader:TRACKED_KEYS_MAX": "keys of one import checked for repeats",
+    "dynamo_client.backups.transfer.reader:TRACKED_KEYS_MAX": "duplicate detection in an import",
     **SHOP_OTHER_LIMITS,
 }
-"""Names that end in `max` and bound nothing that grows while a node or a client runs."""
-
-
-def as_markdown(values: Mapping[str, str]) -> str:
-    """docs/reference/limits.md. `values`: each limit's default, by its name here."""
-    lines = [
-        "# Bounds",
-        "",
-        "Everything that can grow while a node, a client or the shop runs, what bounds it by",
-        "default, and what happens there. Made from `architecture/bounds/registry.py`; the tests fill each to its",
-        "bound.",
-    ]
-    for part, bounds in BOUNDS.items():
-        lines += ["", f"## {part}", ""]
-        lines += ["| what grows | bound | at the bound | metric |", "|---|---|---|---|"]
-        for bound in bounds:
-            names = ", ".join(f"`{_short(name)}` {values[name]}" for name in bound.limits)
-            metric = f"`{bound.metric}`" if bound.metric else ""
-            lines.append(f"| {bound.grows} | {names} | {bound.policy} | {metric} |")
-    return "\n".join([*lines, ""])
-
-
-def _short(limit: str) -> str:
-    return limit.partition(":")[2]
+"""Names ending in `max` that do not limit a growing resource."""

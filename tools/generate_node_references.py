@@ -1,7 +1,4 @@
-"""Generate the configuration and metrics references, and check that the pages are current.
-
-To update them: python tests/architecture/test_node_references.py
-"""
+"""Generate the configuration and metrics references: `python tools/generate_node_references.py`."""
 
 import ast
 import inspect
@@ -10,14 +7,12 @@ from dataclasses import MISSING, fields, is_dataclass
 from itertools import pairwise
 from pathlib import Path
 
-import pytest
-
 from dynamo.config import ClusterConfig, NodeConfig, Shaping, TableConfig
 from dynamo.limits import MIB, PRESETS, Limits, NodeLimits, Timing
 from dynamo_node.observability.catalog import CATALOG
 
-REFERENCE = Path(__file__).resolve().parents[2] / "docs/reference"
-COMMAND = "python tests/architecture/test_node_references.py"
+REFERENCE = Path(__file__).resolve().parents[1] / "docs/reference"
+COMMAND = "python tools/generate_node_references.py"
 MARKER = f"<!-- The rest of this page is generated: {COMMAND} -->\n"
 SECTIONS = {
     "cluster": ClusterConfig,
@@ -30,20 +25,21 @@ SECTIONS = {
 }
 
 
-def format_table(header: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
+def _format_table(header: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
     return "".join(f"| {' | '.join(row)} |\n" for row in (header, ["---"] * len(header), *rows))
 
 
-def read_field_docstrings(settings: type) -> dict[str, str]:
+def _read_field_docstrings(settings: type) -> dict[str, str]:
     (definition,) = ast.parse(inspect.getsource(settings)).body
+    assert isinstance(definition, ast.ClassDef)
     return {
-        field.target.id: " ".join(following.value.value.split())
+        ast.unparse(field.target): " ".join(ast.literal_eval(following.value).split())
         for field, following in pairwise(definition.body)
         if isinstance(field, ast.AnnAssign) and isinstance(following, ast.Expr)
     }
 
 
-def format_default(value: object) -> str:
+def _format_default(value: object) -> str:
     if value in (MISSING, None, ""):
         return "-"
     if isinstance(value, int) and value and value % MIB == 0:
@@ -51,33 +47,33 @@ def format_default(value: object) -> str:
     return f"`{str(value).lower()}`"
 
 
-def render_configuration() -> str:
+def _render_configuration() -> str:
     text = ""
     for path, settings in SECTIONS.items():
-        docstrings = read_field_docstrings(settings)
+        docstrings = _read_field_docstrings(settings)
         not_settings = ("nodes", "tables") if settings is ClusterConfig else ("name",)
         rows = [
-            (f"`{field.name}`", format_default(field.default), docstrings[field.name])
+            (f"`{field.name}`", _format_default(field.default), docstrings[field.name])
             for field in fields(settings)
             if field.name not in not_settings and not is_dataclass(field.type)
         ]
         text += f"\n## `{path}`\n\n{inspect.getdoc(settings)}\n\n"
-        text += format_table(("Setting", "Default", "Meaning"), rows)
+        text += _format_table(("Setting", "Default", "Meaning"), rows)
     differences = []
     for field in fields(Timing):
         values = [str(getattr(preset, field.name)) for preset in PRESETS.values()]
         if len(set(values)) > 1:
             differences.append((f"`{field.name}`", *values))
-    return f"{text}\n### Presets\n\n{format_table(('Setting', *PRESETS), differences)}"
+    return f"{text}\n### Presets\n\n{_format_table(('Setting', *PRESETS), differences)}"
 
 
-def render_metrics() -> str:
+def _render_metrics() -> str:
     text = ""
     for heading, specs in CATALOG.items():
         rows = [
             (f"`{spec.full_name}`", spec.type, ", ".join(spec.labels), spec.help) for spec in specs
         ]
-        text += f"\n## {heading}\n\n{format_table(('Name', 'Type', 'Labels', 'Meaning'), rows)}"
+        text += f"\n## {heading}\n\n{_format_table(('Name', 'Type', 'Labels', 'Meaning'), rows)}"
     renamed = [
         (f"`{spec.as_deprecated().full_name}`", f"`{spec.full_name}`")
         for specs in CATALOG.values()
@@ -85,22 +81,22 @@ def render_metrics() -> str:
         if spec.old_name
     ]
     text += "\n## Deprecated names\n\nThese are still exported, with the same values.\n\n"
-    return text + format_table(("Deprecated", "Use"), renamed)
+    return text + _format_table(("Deprecated", "Use"), renamed)
 
 
-RENDERERS = {"configuration.md": render_configuration, "metrics.md": render_metrics}
+RENDERERS = {"configuration.md": _render_configuration, "metrics.md": _render_metrics}
 
 
-def render_page(name: str) -> str:
+def _render_page(name: str) -> str:
     introduction = (REFERENCE / name).read_text(encoding="utf-8").partition(MARKER)[0]
     return introduction + MARKER + RENDERERS[name]()
 
 
-@pytest.mark.parametrize("name", RENDERERS)
-def test_reference_page_is_current(name: str) -> None:
-    assert (REFERENCE / name).read_text(encoding="utf-8") == render_page(name), f"run: {COMMAND}"
+def generate() -> dict[Path, str]:
+    """Return the content of each generated file."""
+    return {REFERENCE / name: _render_page(name) for name in RENDERERS}
 
 
 if __name__ == "__main__":
-    for page in RENDERERS:
-        (REFERENCE / page).write_text(render_page(page), encoding="utf-8")
+    for path, content in generate().items():
+        path.write_text(content, "utf-8")
