@@ -182,7 +182,8 @@ OPERATIONS: tuple[Bound, ...] = (
         ),
         "the rest follows in the next message; a larger one is rejected",
         "",
-        "unit/dynamo/messages/test_message_shapes.py::test_what_types_alone_do_not_say_is_checked_too",
+        "unit/dynamo/messages/test_message_shapes.py"
+        "::test_invalid_ranges_and_nested_values_are_rejected",
     ),
     Bound(
         "records transferred per anti-entropy step",
