@@ -42,7 +42,7 @@ def retail(
         ),
     ] = "127.0.0.1:7400",
     lines: Annotated[int | None, typer.Option(min=1, help="Read at most this many lines.")] = None,
-    customer: Annotated[str, typer.Option(help="Customer whose parse_orders to show.")] = "13047",
+    customer: Annotated[str, typer.Option(help="Customer whose orders to show.")] = "13047",
     month: Annotated[str, typer.Option(metavar="YYYY-MM", help="Month to show.")] = "2010-12",
     verify_only: Annotated[
         bool, typer.Option("--verify-only", help="Verify an earlier load without writing.")

@@ -63,7 +63,7 @@ def shoppers(
     seconds: Annotated[float, typer.Option(min=5, help="Seconds per rate, after warm-up.")] = 60,
     climb: Annotated[
         bool,
-        typer.Option("--climb/--no-climb", help="Find the highest rate that overlaps the targets."),
+        typer.Option("--climb/--no-climb", help="Find the highest rate that meets the targets."),
     ] = True,
     directory: Directory = None,
     as_json: AsJson = False,

@@ -60,7 +60,7 @@ def sweep(
     nodes: Nodes = None,
     rate: Annotated[float, typer.Option(min=1, help="Operations per second.")] = 300,
     keys: Annotated[int, typer.Option(min=64, help="Items per cluster.")] = 1000,
-    seconds: Annotated[float, typer.Option(min=0.5, help="Seconds measure_point per case.")] = 6,
+    seconds: Annotated[float, typer.Option(min=0.5, help="Seconds measured per case.")] = 6,
     minutes: Minutes = 28,
     strict: Strict = False,
     durability: Annotated[Durability, typer.Option(help="Node durability.")] = "fsync",
