@@ -29,7 +29,7 @@ BATCHES: tuple[Bound, ...] = (
         f"{_CLIENT_BATCHES_TEST}::test_invalid_batch_writes_nothing",
     ),
     Bound(
-        "batch items in flight per client, or for all gRPC callers of a node",
+        "batch items in flight per client, and batch messages for all gRPC callers of a node",
         (
             "dynamo_client._requests.batch.sub_batch:IN_FLIGHT_ITEMS_MAX",
             "dynamo_node.api.batches:IN_FLIGHT_MAX",
