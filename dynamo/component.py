@@ -61,7 +61,7 @@ class Component:
     __slots__ = ()  # No instance layout, so that mypyc-compiled classes can inherit from it.
 
     tag: int | None = None
-    """The tag of its request ids (dynamo.coordination.request_ids), if it sends replica requests."""
+    """The tag of its replica requests' ids, if any (dynamo.coordination.request_ids)."""
     kind: str = ""
     """Its name in the background throttle (dynamo.repair.throttle); empty if not throttled."""
     share_min: float = 0.0
@@ -107,10 +107,10 @@ class Component:
         """Stop waiting for a peer whose link closed."""
         return []
 
-    def gone(self, client: int) -> None:
+    def client_disconnected(self, client: int) -> None:
         """Release what is held for a client whose connection closed."""
 
-    def give_up(self, now_ms: float) -> Sequence[Decision]:
+    def fail_in_flight(self, now_ms: float) -> Sequence[Decision]:
         """Fail client requests in flight on an epoch change; clients retry against the new ring."""
         return []
 

@@ -113,7 +113,7 @@ class TableConfig:
         return self.w
 
     @property
-    def r_whole(self) -> int:
+    def r_overlapping(self) -> int:
         """The smallest R that overlaps every write quorum."""
         return max(self.n - self.w_least + 1 - self.extra, 1)
 

@@ -155,15 +155,15 @@ class Metrics:
         "siblings",
         "commit_group",
         "fsync_ms",
-        "changes_left",
+        "change_stream_lag_writes",
         "hedges",
         "read_repairs",
         "repairs_dropped",
         "forwards",
-        "coordinated_away",
+        "fallback_coordinations",
         "too_many_siblings",
         "overloaded",
-        "too_late",
+        "deadline_exceeded",
         "corrupt_records",
         "rebuilt_partitions",
         "rebuilt_records",
@@ -172,7 +172,7 @@ class Metrics:
         "keys_repaired",
         "exchange_bytes",
         "tombstones_removed",
-        "strays_dropped",
+        "unowned_records_dropped",
         "values_expired",
         "suspicions",
         "refutations",
@@ -199,15 +199,15 @@ class Metrics:
         self.siblings = Histogram(SIBLINGS_BOUNDS)
         self.commit_group = Histogram(GROUP_BOUNDS)
         self.fsync_ms = LatencyHistogram()
-        self.changes_left = Histogram(CHANGES_BOUNDS)
+        self.change_stream_lag_writes = Histogram(CHANGES_BOUNDS)
         # Requests
-        self.hedges = self.forwards = self.coordinated_away = 0
-        self.too_many_siblings = self.overloaded = self.too_late = 0
+        self.hedges = self.forwards = self.fallback_coordinations = 0
+        self.too_many_siblings = self.overloaded = self.deadline_exceeded = 0
         # Repair and cleanup
         self.read_repairs = self.repairs_dropped = self.corrupt_records = 0
         self.rebuilt_partitions = self.rebuilt_records = 0
         self.exchanges = self.keys_compared = self.keys_repaired = self.exchange_bytes = 0
-        self.tombstones_removed = self.strays_dropped = self.values_expired = 0
+        self.tombstones_removed = self.unowned_records_dropped = self.values_expired = 0
         self.hints_kept = self.hints_delivered = self.hints_refused = self.hints_lost = 0
         # Failure detection
         self.suspicions = self.refutations = self.probes = self.flaps = 0

@@ -1,8 +1,9 @@
 """Protocol versions. One number covers the wire messages and the disk formats of a release.
 
 Gate a new message on the version negotiated for its link: `Link.version` in a client,
-`Scope.versions.links` in the core. Gate a new disk format, and anything that every member must
-understand, on the cluster's active version, `Scope.protocol`. See decision 073.
+`CoordinatorState.versions.links` in the core. Gate a new disk format, and anything that every
+member must understand, on the cluster's active version, `CoordinatorState.protocol`. See decision
+073.
 """
 
 from dataclasses import dataclass, field

@@ -119,9 +119,9 @@ class SessionOperations:
         await catch_up_batch(_SCHEDULER, results, checks, reread, left_ms)
         return results
 
-    def walk(self, handle: TableHandle, bounds: RangeSelection) -> RangeScan:
+    def build_scan(self, handle: TableHandle, bounds: RangeSelection) -> RangeScan:
         """Return the range of a query or scan."""
-        return self._operations.walk(handle, bounds)
+        return self._operations.build_scan(handle, bounds)
 
     async def page(
         self, handle: TableHandle, span: KeyRange, limit: int, r: Any, timeout: TimeLimit
@@ -130,11 +130,11 @@ class SessionOperations:
         table = self._operations.place(handle.table, b"-", b"").table
         return await self._operations.page(handle, span, limit, overlapping_r(table, r), timeout)
 
-    def changed(
+    def poll_changes(
         self, handle: TableHandle, cursor: bytes, tried: list[NodeId], wait: bool
     ) -> Coroutine[Any, Any, WatchResponse]:
         """Poll for changed keys."""
-        return self._operations.changed(handle, cursor, tried, wait)
+        return self._operations.poll_changes(handle, cursor, tried, wait)
 
     def current(
         self, handle: TableHandle, key: ItemKey, timeout: TimeLimit

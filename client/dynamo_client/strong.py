@@ -173,7 +173,7 @@ class StrongTable:
         """
         place, deadline_ms = self._prepare(key, sort_key, timeout_ms)
         body = (_expected_version(False, if_version), parse_ttl_ms(ttl))
-        response = await self._operations.asked(STRONG_TOUCH, place, body, deadline_ms)
+        response = await self._operations.call_coordinator(STRONG_TOUCH, place, body, deadline_ms)
         if type(response) is Failure:
             raise response._replace(unknown=True).error()
         if response.verdict == CONFLICT and if_version is not None:
@@ -332,7 +332,7 @@ class StrongTable:
         """Like `Table.watch`, but delivers every version and deletion of an item, in order."""
         check_watch_cursor(cursor, existing)
         operations, handle = self._operations, TableHandle(self._id, self.codec)
-        walk = operations.walk(handle, RangeSelection()) if existing else None
+        key_scan = operations.build_scan(handle, RangeSelection()) if existing else None
         decode = partial(decode_values, self.codec)
         stream = open_strong_stream(
             operations,
@@ -340,7 +340,7 @@ class StrongTable:
             self._read_by_item_key,
             timeout_ms=timeout_ms or self._timeout_ms,
             cursor=cursor,
-            existing=walk,
+            existing=key_scan,
             retry_ms=patience_ms,
         )
         return StrongChanges(stream, decode)
@@ -368,8 +368,8 @@ class StrongTable:
                 page, most, lambda key: self._read_by_item_key(key, deadline_ms)
             )
 
-        walk = operations.walk(TableHandle(self._id, self.codec), selection)
-        return StrongEntries(read, partial(decode_values, self.codec), walk, limit)
+        key_scan = operations.build_scan(TableHandle(self._id, self.codec), selection)
+        return StrongEntries(read, partial(decode_values, self.codec), key_scan, limit)
 
     async def _read_by_item_key(self, key: ItemKey, deadline_ms: float) -> tuple[bytes | None, int]:
         *_, partition_key, sort_key = parse_item_key(key)
@@ -377,7 +377,7 @@ class StrongTable:
         return await self._read(place, deadline_ms)
 
     async def _read(self, place: ItemLocation, deadline_ms: float) -> tuple[bytes | None, int]:
-        response = await self._operations.asked(STRONG_GET, place, (), deadline_ms)
+        response = await self._operations.call_coordinator(STRONG_GET, place, (), deadline_ms)
         if type(response) is Failure:
             raise response.error()
         return response.payload, response.version
@@ -407,7 +407,7 @@ class StrongTable:
         while True:
             operation = restamp(operations.new_operation(ahead_ms), stamp_min)
             body = (expected, payload, operation)
-            response = await operations.asked(
+            response = await operations.call_coordinator(
                 STRONG_PUT, place, body, deadline_ms, is_write=True, trailer=trailer
             )
             if type(response) is not Failure:
@@ -436,7 +436,7 @@ async def strong_outcome(
 ) -> str:
     """Return `applied`, `not applied` or `unknown`, and fence an unapplied write."""
     body = (NEVER, None, operation, True, 0)
-    response = await operations.asked(STRONG_PUT, place, body, deadline_ms)
+    response = await operations.call_coordinator(STRONG_PUT, place, body, deadline_ms)
     if type(response) is not Failure:
         return "applied" if response.verdict == APPLIED else "not applied"
     if response.code is Code.WRITE_TOO_OLD:

@@ -254,8 +254,8 @@ class Table:
         check_watch_cursor(cursor, existing)
         operations, handle = self._operations, self._handle
         time_limit = self._time_limit(timeout_ms)
-        walk = operations.walk(handle, RangeSelection()) if existing else None
-        stream = open_stream(operations, handle, time_limit, cursor, walk, patience_ms)
+        key_scan = operations.build_scan(handle, RangeSelection()) if existing else None
+        stream = open_stream(operations, handle, time_limit, cursor, key_scan, patience_ms)
         return Changes(stream, self._decode)
 
     def group(self, name: str, leases: Leases, **options: Unpack[GroupOptions]) -> Group[Change]:
@@ -275,7 +275,7 @@ class Table:
         def read(span: KeyRange, page_size: int) -> Coroutine[Any, Any, QueryResponse]:
             return operations.page(handle, span, page_size, r, time_limit)
 
-        return Entries(read, self._decode, operations.walk(handle, selection), limit)
+        return Entries(read, self._decode, operations.build_scan(handle, selection), limit)
 
     def counter(self, key: Key, **options: Unpack[Options]) -> Counter:
         """Return a CRDT counter. Raises InvalidRequest unless the conflict rule is `crdt`."""

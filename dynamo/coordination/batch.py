@@ -96,8 +96,8 @@ class BatchCoordinator(Component):
     def lost(self, node: NodeId, reason: str, now_ms: float) -> list[Decision]:
         return self._resolve(self._groups.lost(node, now_ms))
 
-    def give_up(self, now_ms: float) -> list[Decision]:
-        return self._resolve(self._groups.give_up(now_ms))
+    def fail_in_flight(self, now_ms: float) -> list[Decision]:
+        return self._resolve(self._groups.fail_in_flight(now_ms))
 
     def advance(self, up: set[NodeId], now_ms: float) -> list[Decision]:
         return self._resolve(self._groups.expire(now_ms))

@@ -29,7 +29,7 @@ def reject_late(event: Received, state: CoordinatorState) -> tuple[Received, lis
             kind, id, deadline_ms, *fields = raw
             left_ms = state.timeout_ms(deadline_ms) - int(event.age_ms)
             if left_ms <= 0:
-                state.metrics.too_late += 1
+                state.metrics.deadline_exceeded += 1
                 rejections.append(Send(event.source, failed(id, ARRIVED_LATE)))
                 continue
             raw = (kind, id, left_ms, *fields)

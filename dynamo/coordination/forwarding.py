@@ -115,7 +115,7 @@ class Forwarder(Component):
         gone = [id for id, forward in self._open.items() if forward.owner == node]
         return [each for id in gone for each in self._fail(id, Code.NOT_SERVING)]
 
-    def give_up(self, now_ms: float) -> list[Effect]:
+    def fail_in_flight(self, now_ms: float) -> list[Effect]:
         return [each for id in list(self._open) for each in self._fail(id, Code.WRONG_RING)]
 
     def advance(self, up: set[NodeId], now_ms: float) -> list[Effect]:

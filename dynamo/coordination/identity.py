@@ -109,11 +109,11 @@ class Identity:
         if partition in self._hinted:
             self.forget(partition)
 
-    def forgotten_up_to(self, partition: PartitionId, *, away: bool = False) -> int:
+    def forgotten_up_to(self, partition: PartitionId, *, non_owner: bool = False) -> int:
         """Return the counter up to which this node's dots may be missing from its records, or with
-        `away`, from both its records and its hints."""
+        `non_owner`, from both its records and its hints."""
         known = max(self._unclean, self._forgotten.get(partition, 0))
-        return known if away else max(known, self._hinted.get(partition, 0))
+        return known if non_owner else max(known, self._hinted.get(partition, 0))
 
     def issued(self, partition: PartitionId) -> int:
         """Return the highest counter issued in the partition."""

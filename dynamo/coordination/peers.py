@@ -38,15 +38,15 @@ class Peers:
         "_waiting_since",
         "clocks",
         "held",
+        "recent_senders",
         "silent",
         "up",
-        "words",
     )
 
     def __init__(self, hedge_ms_min: float, hedge_ms_max: float, hedge_share: float) -> None:
         self.up: set[NodeId] = set()
         self.clocks = ClockSkew()
-        self.words: set[NodeId] = set()
+        self.recent_senders: set[NodeId] = set()
         """Peers heard from since the failure detector last checked."""
         self.silent: set[NodeId] = set()
         """Usually empty; see the module docstring."""
@@ -70,13 +70,13 @@ class Peers:
         self.up.discard(node)
         self._waiting_since.pop(node, None)
 
-    def asked(self, node: NodeId, now_ms: float) -> None:
+    def record_request(self, node: NodeId, now_ms: float) -> None:
         """Record that a read was sent to the peer."""
         self._waiting_since.setdefault(node, now_ms)
 
-    def heard(self, node: NodeId) -> None:
+    def record_message(self, node: NodeId) -> None:
         """Record that a message arrived from the peer."""
-        self.words.add(node)
+        self.recent_senders.add(node)
         self._waiting_since.pop(node, None)
         if self.silent:
             self.silent.discard(node)

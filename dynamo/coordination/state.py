@@ -42,10 +42,10 @@ class CoordinatorState:
 
     __slots__ = (
         "_watermarks",
+        "admission",
         "config",
         "confirmations",
         "fenced",
-        "gate",
         "identity",
         "limits",
         "me",
@@ -82,12 +82,12 @@ class CoordinatorState:
             if previous is None
             else previous.peers
         )
-        self.gate: AdmissionControl = (
+        self.admission: AdmissionControl = (
             AdmissionControl(
                 limits.operations_in_flight_max, limits.operations_per_client_max, self.me
             )
             if previous is None
-            else previous.gate
+            else previous.admission
         )
         self.fenced: FencedKeys = FencedKeys() if previous is None else previous.fenced
         self.shared_ids = RequestIds(SHARED, identity.first_request())

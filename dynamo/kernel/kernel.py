@@ -79,7 +79,7 @@ class Kernel:
         carried = None if previous is None else previous.components
         components = Components(config, identity, store, metrics, epoch, self._get_now, carried)
         self.components: Components = components
-        self.scope = components.state
+        self.state = components.state
         self.hints = components.hints
         self.swim = components.swim
         self._reconfiguration = epoch.reconfiguration
@@ -90,7 +90,7 @@ class Kernel:
         self._readable = components.readable
         self._scheduler = components.scheduler
         self._all: list[Component] = [*components.foreground, components.scheduler]
-        self._hot_keys = HotKeys(self.scope)
+        self._hot_keys = HotKeys(self.state)
         self._handlers = self._build_handlers()
         self._client_handlers = dict(self._handlers)
         for spec in SPECS.values():
@@ -101,7 +101,7 @@ class Kernel:
         """Process one event and return the effects to perform, in order."""
         effects: list[Effect] = []
         self._effects, self._now = effects, now
-        peers, now_ms = self.scope.peers, now.monotonic_ms
+        peers, now_ms = self.state.peers, now.monotonic_ms
         if isinstance(event, Received):
             self._dispatch(event, now)
         elif isinstance(event, Persisted):
@@ -111,8 +111,8 @@ class Kernel:
                 self._perform(component.advance(peers.up, now_ms), now)
         elif isinstance(event, PeerUp):
             peers.linked(event.node)
-            self.scope.versions.links[event.node] = event.protocol
-            self.scope.fenced.begin(now.wall_ms)
+            self.state.versions.links[event.node] = event.protocol
+            self.state.fenced.begin(now.wall_ms)
             self._perform(self._scheduler.advance_all(peers.up, now_ms), now)
         elif isinstance(event, PeerDown):
             peers.lost(event.node)
@@ -121,7 +121,7 @@ class Kernel:
         else:
             assert isinstance(event, ClientGone), "unknown event"
             for component in self._all:
-                component.gone(event.source)
+                component.client_disconnected(event.source)
         while self._replica.damaged:
             self._repair_corrupt(self._replica.damaged.pop(), now_ms)
         if effects:
@@ -132,15 +132,15 @@ class Kernel:
         """Start this epoch's work on the links that the previous kernel left open."""
         effects: list[Effect] = []
         self._effects, self._now = effects, now
-        self._perform(self._scheduler.advance_all(self.scope.peers.up, now.monotonic_ms), now)
+        self._perform(self._scheduler.advance_all(self.state.peers.up, now.monotonic_ms), now)
         return effects
 
-    def give_up(self, now: Instant) -> list[Effect]:
+    def fail_in_flight(self, now: Instant) -> list[Effect]:
         """Fail all client requests in flight, because the epoch has ended."""
         effects: list[Effect] = []
         self._effects = effects
         for component in self._all:
-            self._perform(component.give_up(now.monotonic_ms), now)
+            self._perform(component.fail_in_flight(now.monotonic_ms), now)
         return effects
 
     def deadline(self) -> float | None:
@@ -153,8 +153,8 @@ class Kernel:
         for component in self.components.foreground:
             component.validate()
         admitted = sum([each.admitted() for each in self._all])
-        assert self.scope.gate.inside == admitted, "admission control and components disagree"
-        limit = self.scope.config.node(self._me).limits.operations_in_flight_max
+        assert self.state.admission.inside == admitted, "admission control and components disagree"
+        limit = self.state.config.node(self._me).limits.operations_in_flight_max
         assert admitted <= limit, "too many operations are in flight"
 
     def validate_background(self) -> None:
@@ -168,11 +168,11 @@ class Kernel:
 
     def nothing(self, key: ItemKey) -> Record:
         """Return the record that this node assumes for an absent item."""
-        return self.scope.nothing(key)
+        return self.state.nothing(key)
 
     def drain(self) -> None:
         """Stop admitting client operations and tell peers. Operations in flight continue."""
-        self.scope.gate.shut()
+        self.state.admission.shut()
         self._scheduler.wake(self.swim).leave()
 
     def in_flight(self) -> int:
@@ -189,7 +189,7 @@ class Kernel:
 
     def status(self) -> dict[str, Any]:
         """Return the node's status as of the latest event."""
-        state = self.scope
+        state = self.state
         peers = [node for node in state.rings.members if node != self._me]
         disk = state.store.disk_status()
         condition = "full" if disk["full"] else "serving"
@@ -203,7 +203,7 @@ class Kernel:
             "disk": disk,
             "partitions": len(self.components.owned),
             "peers": {node: "up" if node in state.peers.up else "down" for node in peers},
-            "operations_in_flight": state.gate.inside,
+            "operations_in_flight": state.admission.inside,
             "repairs_queued": self.components.read_repair.queued(),
             "hottest": self._hot_keys.status(self._now.monotonic_ms),
             **self._scheduler.status(self._now.monotonic_ms),
@@ -241,7 +241,7 @@ class Kernel:
         source, handlers = event.source, self._client_handlers
         if not isinstance(source, int):
             handlers = self._handlers
-            self.scope.peers.heard(source)
+            self.state.peers.record_message(source)
             if self._readable.unconfirmed:
                 self._readable.confirm()
         try:
@@ -278,9 +278,9 @@ class Kernel:
                 compaction = self.components.gap_compaction
                 self._perform(compaction.begin(decision.key, decision.record), now)
             elif type(decision) is Rebuilt:
-                self.scope.metrics.rebuilt_partitions += 1
+                self.state.metrics.rebuilt_partitions += 1
                 self._readable.ready.add(decision.partition)
-                self.scope.store.put_meta(MISSING, encode_partitions(self.missing()))
+                self.state.store.put_meta(MISSING, encode_partitions(self.missing()))
             else:
                 assert type(decision) is Disconnect, f"unknown decision {decision!r}"
                 self._effects.append(decision)
@@ -302,29 +302,31 @@ class Kernel:
 
     def _repair_corrupt(self, key: ItemKey, now_ms: float) -> None:
         if is_register_key(key):
-            self._scheduler.wake(self.components.strong).mend(item_of_register(key), now_ms)
+            self._scheduler.wake(self.components.strong).schedule_repair(
+                item_of_register(key), now_ms
+            )
         else:
             self.components.read_repair.request(key, now_ms)
 
     def _request_repair(
         self, source: Source, message: RepairRequest, now: Instant
     ) -> list[Decision]:
-        key, limit = message.key, item_key_bytes_max(self.scope.limits)
+        key, limit = message.key, item_key_bytes_max(self.state.limits)
         if len(key) > limit:
             return [Disconnect(source, f"the item key has {len(key)} bytes, at most {limit}")]
-        is_known = table_of_key(key) in self.scope.tables
+        is_known = table_of_key(key) in self.state.tables
         is_owned = partition_of_key(key) in self.components.owned
         return [NeedsRepair(key)] if is_known and is_owned else []
 
     def _send_cluster(self, source: Source, message: ClusterRequest, now: Instant) -> list[Effect]:
         addresses = self._reconfiguration.addresses()
-        return [Send(source, self.scope.describe_cluster(message.id, addresses, now.wall_ms))]
+        return [Send(source, self.state.describe_cluster(message.id, addresses, now.wall_ms))]
 
     def _send_status(self, source: Source, message: StatusRequest, now: Instant) -> list[Effect]:
         return [Send(source, StatusResponse(STATUS_RESPONSE, message.id, self.status()))]
 
     def _compact(self, source: Source, message: CompactRequest, now: Instant) -> list[Effect]:
-        self.scope.store.compact()
+        self.state.store.compact()
         return [Send(source, StatusResponse(STATUS_RESPONSE, message.id, self.status()))]
 
     def _relay_response(self, source: NodeId, message: Any, now: Instant) -> Sequence[Decision]:

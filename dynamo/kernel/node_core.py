@@ -122,7 +122,7 @@ class NodeCore:
         if membership.state.founder and not store.get_meta(WAS_MEMBER):
             upgrades.bootstrap()
         self._waits_for_vote = self.reconfiguration.waits_for_vote
-        self.config = config.with_tables(self.topology.schema.in_force())
+        self.config = config.with_tables(self.topology.schema.effective_tables())
         """The configuration with the current epoch's tables."""
         if membership.state.founder or self.topology.since(identity.node):
             self._note_membership()
@@ -154,14 +154,14 @@ class NodeCore:
         refused: list[Effect] = []
         if isinstance(event, Received):
             if event.age_ms >= AGE_CHECK_MIN_MS:
-                event, refused = reject_late(event, self.kernel.scope)
-            if self.reconfiguration.is_barred(event.source):
-                event, barred = self._filter_requests(event)
-                refused = refused + barred
+                event, refused = reject_late(event, self.kernel.state)
+            if self.reconfiguration.needs_epoch_check(event.source):
+                event, rejected = self._filter_requests(event)
+                refused = refused + rejected
         elif isinstance(event, ClientGone):
             self.reconfiguration.forget(event.source)
         effects = self.kernel.handle(event, now)
-        if not self.reconfiguration.is_sure:
+        if not self.reconfiguration.is_epoch_confirmed:
             effects = downgrade_acks(effects)
         while self.reconfiguration.adopted is not None:
             effects = effects + self._adopt(now)
@@ -185,7 +185,7 @@ class NodeCore:
                 refusal = ReplicaRefused(REPLICA_REFUSED, raw[1], BEHIND)
                 refused.append(Send(source, refusal))
             elif (
-                not self.reconfiguration.is_sure
+                not self.reconfiguration.is_epoch_confirmed
                 and (response := check_request(raw, sloppy)) is not None
             ):
                 refused.append(Send(source, response))
@@ -200,24 +200,24 @@ class NodeCore:
         keep, self.reconfiguration.adopted = self.reconfiguration.adopted, None
         assert keep is not None, "no epoch to adopt"
         before, ring, me = self.kernel, self.topology.ring, self._identity.node
-        since, was_member = self.topology.since(me), me in before.scope.rings.members
-        if since > before.scope.ring.epoch and self._store.get_meta(WAS_MEMBER):
+        since, was_member = self.topology.since(me), me in before.state.rings.members
+        if since > before.state.ring.epoch and self._store.get_meta(WAS_MEMBER):
             # `dynamo-node recover` matches this text in quarantined directories.
             raise RejoinRequired(f"{me} is a member since epoch {since}, and was one before")
         if was_member or since:
             self._note_membership()
-        effects = before.give_up(now)
+        effects = before.fail_in_flight(now)
         owned = frozenset(ring.primaries_of(me, ring.n_max))
         missing = owned - self._find_readable(before, ring)
-        has_strong = any(table.is_strong for table in before.scope.tables.values())
+        has_strong = any(table.is_strong for table in before.state.tables.values())
         if self._waits_for_vote and not self.reconfiguration.waits_for_vote and has_strong:
             # Until now, peers may have counted votes that the previous incarnation lost.
             missing = owned
         self._waits_for_vote = self.reconfiguration.waits_for_vote
         # Logged before the epoch, so a restart that finds the epoch also finds this.
         self._store.put_meta(MISSING, encode_partitions(tuple(sorted(missing))))
-        tables = self.topology.schema.in_force()
-        before.components.repair.settled.regroup(
+        tables = self.topology.schema.effective_tables()
+        before.components.repair.stable_vectors.regroup(
             {table.id: table.n for table in tables}, ring.partitions
         )
         announcements = self.reconfiguration.keep(keep)
@@ -236,7 +236,7 @@ class NodeCore:
 
     def _find_readable(self, kernel: Kernel, after: Ring) -> frozenset[PartitionId]:
         """Return the partitions that count for reads once `after` is the current ring."""
-        ring, transfers = kernel.scope.ring, self._transfers
+        ring, transfers = kernel.state.ring, self._transfers
         owned = ring.primaries_of(self._identity.node, ring.n_max)
         readable = self._find_widened(kernel, after).union(owned).difference(kernel.missing())
         if transfers is None or after.owners == ring.owners:
@@ -249,8 +249,8 @@ class NodeCore:
         They count immediately, because quorums stay enlarged until this node reports that it is in
         sync. That does not hold after disk loss: the previous incarnation may have reported it.
         """
-        me, n = self._identity.node, kernel.scope.ring.n_max
-        has_history = me in kernel.scope.rings.members and not self._waits_for_vote
+        me, n = self._identity.node, kernel.state.ring.n_max
+        has_history = me in kernel.state.rings.members and not self._waits_for_vote
         if after.n_max <= n or not has_history:
             return frozenset()
         return frozenset(after.primaries_of(me, after.n_max)).difference(after.primaries_of(me, n))

@@ -85,12 +85,12 @@ class Scheduler(Component):
             decision for each in self.components for decision in each.lost(node, reason, now_ms)
         ]
 
-    def gone(self, client: int) -> None:
+    def client_disconnected(self, client: int) -> None:
         for component in self.components:
-            component.gone(client)
+            component.client_disconnected(client)
 
-    def give_up(self, now_ms: float) -> list[Decision]:
-        return [decision for each in self.components for decision in each.give_up(now_ms)]
+    def fail_in_flight(self, now_ms: float) -> list[Decision]:
+        return [decision for each in self.components for decision in each.fail_in_flight(now_ms)]
 
     def admitted(self) -> int:
         return sum([component.admitted() for component in self._admitting])

@@ -99,11 +99,11 @@ class Components:
         reconfiguration, ring = epoch.reconfiguration, epoch.rings.ring
         self._epoch, self._store, self._now = epoch, store, now
         self._first_id = identity.first_request()
-        vectors = previous.repair.settled if previous else None
+        vectors = previous.repair.stable_vectors if previous else None
         self.repair: RepairState = build_repair_state(
             store, ring, identity, config.tables, epoch.missing, vectors
         )
-        trees, vectors = self.repair.trees, self.repair.settled
+        trees, vectors = self.repair.trees, self.repair.stable_vectors
         state = CoordinatorState(
             config,
             epoch.rings,
@@ -241,7 +241,7 @@ class Components:
 
     def in_flight(self) -> int:
         """Return the number of unanswered client operations."""
-        return self.state.gate.inside + self.forwarder.in_flight()
+        return self.state.admission.inside + self.forwarder.in_flight()
 
     def _new_ids(self, tag: int) -> Callable[[], int]:
         return RequestIds(tag, self._first_id).next
@@ -314,7 +314,7 @@ class Components:
             state.ring.epoch,
             state.identity.epoch,
             self._first_id,
-            PeerSignals(peers.words, peers.silent, peers.held),
+            PeerSignals(peers.recent_senders, peers.silent, peers.held),
             state.timing,
             state.metrics,
             peers.clocks,
@@ -342,7 +342,7 @@ class Components:
             self._store,
             float(state.timing.exchange_interval_ms),
             self._earliest_wall_ms,
-            self.strong.mend,
+            self.strong.schedule_repair,
         )
 
     def _build_range_reader(self, votes: PageVotes) -> RangeReader:
@@ -380,7 +380,7 @@ class Components:
             state.rings.target is not None,
             state.owns_untrusted,
             merge,
-            self.repair.settled.begins_at,
+            self.repair.stable_vectors.begins_at,
         )
 
     def _build_tombstone_gc(self, restore: RestoreService) -> TombstoneGc:

@@ -169,8 +169,8 @@ def with_schema(before: Topology, schema: Schema, change: str) -> Topology:
     assert before.target is None, "schema change during a ring change"
     epoch = before.epoch + 1
     schema = schema._replace(version=epoch)
-    copies = {table.id: table.n for table in schema.in_force()}
-    fewer = any(copies.get(t.id, t.n) < t.n for t in before.schema.in_force())
+    copies = {table.id: table.n for table in schema.effective_tables()}
+    fewer = any(copies.get(t.id, t.n) < t.n for t in before.schema.effective_tables())
     return before._replace(
         ring=before.ring.at(epoch, max(copies.values(), default=1)),
         change=change,

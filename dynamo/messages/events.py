@@ -18,7 +18,7 @@ class Ack(NamedTuple):
     id: int
     merged: bytes | None
     whole: bool
-    asked_ms: float = 0.0
+    requested_ms: float = 0.0
 
 
 class Received(NamedTuple):

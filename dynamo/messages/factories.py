@@ -27,8 +27,8 @@ def broadcast(to: tuple[NodeId, ...], message: Message) -> Broadcast:
     return new_tuple(Broadcast, (to, message))
 
 
-def ack(source: Source, id: int, merged: bytes | None, whole: bool, asked_ms: float) -> Ack:
-    return new_tuple(Ack, (source, id, merged, whole, asked_ms))
+def ack(source: Source, id: int, merged: bytes | None, whole: bool, requested_ms: float) -> Ack:
+    return new_tuple(Ack, (source, id, merged, whole, requested_ms))
 
 
 def unpack_put(batch: BatchPut, id: int, write: BatchWriteFields) -> Put:

@@ -5,8 +5,8 @@
 Invariant: every change that a member stored before its position was delivered, or is superseded by
 a later change of the item. This relies on owners repairing each other.
 
-Each member has one order for all its partitions (`ports.Changed`). A cursor names no coordinator or
-owner, so any node can resume it under any ring.
+Each member has one order for all its partitions (`ports.ChangeLogPage`). A cursor names no
+coordinator or owner, so any node can resume it under any ring.
 
 A member that cannot resume (it lost its disk, has just joined, or has discarded the position)
 rejoins at the end of its log once the others are drained. That is safe while every partition has an

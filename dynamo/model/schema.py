@@ -34,7 +34,7 @@ Options: TypeAlias = Mapping[str, Any]
 
 
 @dataclass(frozen=True, kw_only=True)
-class SettlingTable(TableConfig):
+class TransitionalTable(TableConfig):
     """An altered table with the stricter of its old and new quorums, until owners are in sync."""
 
     extra: int = 0
@@ -55,7 +55,7 @@ class Schema(NamedTuple):
     dropped: tuple[tuple[int, int], ...] = ()
     """The ids of dropped tables, as sorted, inclusive, non-adjacent ranges."""
 
-    def in_force(self) -> tuple[TableConfig, ...]:
+    def effective_tables(self) -> tuple[TableConfig, ...]:
         """Return the definitions that requests must use now."""
         return _effective_tables(self.tables, self.before)
 
@@ -127,7 +127,7 @@ class Schema(NamedTuple):
             dropped=_with_id(self.dropped, dropped_id),
         )
 
-    def settled(self) -> "Schema":
+    def finish_transitions(self) -> "Schema":
         """Return the schema with all quorum transitions finished."""
         return self._replace(before=())
 
@@ -162,7 +162,7 @@ def founding_schema(tables: Iterable[TableConfig]) -> Schema:
     return Schema(1, listed, next_id=max((table.id for table in listed), default=0) + 1)
 
 
-def stricter(before: TableConfig, after: TableConfig) -> SettlingTable:
+def stricter(before: TableConfig, after: TableConfig) -> TransitionalTable:
     """Return a table whose quorums satisfy both definitions."""
     n, least = max(before.n, after.n), min(before.n, after.n)
     stricter = {
@@ -171,7 +171,7 @@ def stricter(before: TableConfig, after: TableConfig) -> SettlingTable:
     }
     sloppy = before.sloppy and after.sloppy
     values = {**_fields_of(after), "n": n, "sloppy": sloppy, **stricter}
-    return SettlingTable(**values, extra=n - least, w_least=before.w)
+    return TransitionalTable(**values, extra=n - least, w_least=before.w)
 
 
 def table_as_value(table: TableConfig) -> dict[str, Any]:
@@ -182,7 +182,7 @@ def table_from(value: Any) -> TableConfig:
     """Parse a table, ignoring fields added by later versions. Raises InvalidRequest."""
     if not isinstance(value, Mapping):
         raise InvalidRequest(f"a table must be a mapping, got {type(value).__name__}")
-    kind = SettlingTable if "extra" in value else TableConfig
+    kind = TransitionalTable if "extra" in value else TableConfig
     known = {field.name for field in fields(kind)}
     try:
         return kind(**{name: each for name, each in value.items() if name in known})

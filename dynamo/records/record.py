@@ -279,7 +279,7 @@ def is_below_watermark(record: Record, operation: OperationId) -> bool:
 
 
 def may_be_forgotten(record: Record, operation: OperationId) -> bool:
-    """Like `is_below_watermark`, for any attempt: an idempotency key may be any id that was dropped."""
+    """Like `is_below_watermark`, for any attempt: an idempotency key may be any dropped id."""
     return record.floor > 0 if is_keyed(operation) else is_below_watermark(record, operation)
 
 
@@ -403,14 +403,14 @@ def _keep_latest(values: list[Value], retired: dict[OperationId, int]) -> list[V
     """Return the dots of the `lww` winner and add the losers to `retired`."""
     if not values:
         return values
-    latest = max(values, key=_lateness).operation
+    latest = max(values, key=_lww_order).operation
     for value in values:
         if value.operation != latest:
             retired[value.operation] = OVERWRITTEN
     return [value for value in values if value.operation == latest]
 
 
-def _lateness(value: Value) -> tuple[Stamp, OperationId]:
+def _lww_order(value: Value) -> tuple[Stamp, OperationId]:
     """Return the `lww` sort key, which is equal for all dots of one operation.
 
     If it were not, two writes could each replace the other on different replicas, losing both.

@@ -98,8 +98,8 @@ class SessionState:
         self._evict_old()
         return self._seen.get(key, None if self._has_evicted else NEVER)
 
-    def note(self, key: Key, context: bytes, *, gone: bool = False, anew: bool = False) -> None:
-        """Merge a context into the item's history, or replace the history if `anew`."""
+    def note(self, key: Key, context: bytes, *, gone: bool = False, replace: bool = False) -> None:
+        """Merge a context into the item's history, or replace the history if `replace`."""
         if not context:
             return
         before = self._seen.pop(key, NEVER)
@@ -108,8 +108,8 @@ class SessionState:
         except InvalidContext:  # oversized, so treat the item as evicted
             self._has_evicted = True
             return
-        deleted = EMPTY if anew or history.descends(before.deleted) else before.deleted
-        if not anew and not history.descends(before.history):
+        deleted = EMPTY if replace or history.descends(before.deleted) else before.deleted
+        if not replace and not history.descends(before.history):
             if before.gone and not gone:
                 deleted = deleted.union(before.history)
             else:  # values that a delete does not cover remain
@@ -197,7 +197,7 @@ class SessionReadCheck:
             self._session.note(self._key, context, gone=not found)
         elif r == self._all_r and (seen.gone or _covers(context, seen.history)):
             # All owners have collected the observed tombstone, so this result is newer.
-            self._session.note(self._key, context, gone=not found, anew=True)
+            self._session.note(self._key, context, gone=not found, replace=True)
         else:
             self.r = next(self._rounds)
             return False
@@ -214,7 +214,7 @@ class SessionReadCheck:
 def overlapping_r(table: TableConfig, requested: Any) -> Any:
     """Return at least N-W+1. An invalid R is passed through for the read to reject."""
     r = table.r if requested is None else requested
-    return max(r, table.r_whole) if type(r) is int and r > 0 else r
+    return max(r, table.r_overlapping) if type(r) is int and r > 0 else r
 
 
 def choose_batch_r(checks: list[SessionReadCheck], requested: Any) -> Any:

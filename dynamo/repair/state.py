@@ -26,7 +26,7 @@ class RepairState(NamedTuple):
 
     trees: MerkleStore
     in_sync: SyncStatus
-    settled: StableVectors
+    stable_vectors: StableVectors
     writer: Writer
 
 
@@ -46,13 +46,13 @@ def build_repair_state(
     in_sync = SyncStatus(writer.node, ring, trees.names())
     replication_factors = sorted(set(trees.copies.values()))
     names = [(PartitionId(p), n) for p in range(ring.partitions) for n in replication_factors]
-    settled = StableVectors(
+    stable_vectors = StableVectors(
         trees, writer.actor, trees.copies, trees.names(), names, missing, former
     )
 
     def lost(partition: PartitionId) -> None:
-        settled.forget(partition)
+        stable_vectors.forget(partition)
         in_sync.forget(partition)
 
     trees.lost = lost
-    return RepairState(trees, in_sync, settled, writer)
+    return RepairState(trees, in_sync, stable_vectors, writer)

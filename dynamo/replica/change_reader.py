@@ -60,7 +60,7 @@ class ChangeReader(Component):
         previous = self._waiting.pop((source, request.id), None)
         position = request.position if request.actor == self._actor else FOREIGN_POSITION
         response = self._read_changes(request, previous.upto if previous else position)
-        self._metrics.changes_left.observe(response.left)
+        self._metrics.change_stream_lag_writes.observe(response.left)
         if _should_respond(response) or request.wait_ms <= 0 or len(self._waiting) >= WAITING_MAX:
             return [Send(source, response)]
         if not self._waiting:

@@ -109,14 +109,18 @@ class Replica:
         metrics: Metrics,
         forgetting: Callable[[PartitionId, History], History],
         stale: StaleFilter,
-        vouches: Callable[[Source, PartitionId], bool] = lambda source, partition: True,
+        is_valid_source: Callable[[Source, PartitionId], bool] = lambda source, partition: True,
     ) -> None:
         """`ready` is the live set of readable partitions. `forgetting` adds to a history the gap of
-        dots that this node may have forgotten. `vouches` returns whether this replica is a valid
-        rebuild source for a peer."""
+        dots that this node may have forgotten. `is_valid_source` returns whether this replica is a
+        valid rebuild source for a peer."""
         self._store, self._tables, self._window = store, tables, window
         self._ready, self._metrics, self._forgetting = ready, metrics, forgetting
-        self._stale, self._collected_partitions, self._vouches = stale, stale.known, vouches
+        self._stale, self._collected_partitions, self._is_valid_source = (
+            stale,
+            stale.known,
+            is_valid_source,
+        )
         self._replication_factors = sorted({table.n for table in tables.values()})
         self._declined_scans: dict[PartitionId, int] = {}
         """Protocol 9 scans declined because of corrupt records, by partition."""
@@ -392,7 +396,7 @@ class Replica:
                     self._declined_scans.get(message.partition, 0) + 1
                 )
                 whole = self._declined_scans[message.partition] > LEGACY_SCAN_REFUSALS
-        whole = whole and self._vouches(source, message.partition)
+        whole = whole and self._is_valid_source(source, message.partition)
         floors = self._stale.floors([(message.partition, n) for n in self._replication_factors])
         page = ReplicaPage(kind, message.id, tuple(items), last, whole, floors)
         return Send(source, page)
@@ -426,8 +430,8 @@ class Replica:
         observe = self._metrics.replica_put_ok.observe
         effects: list[Effect] = []
         identical: dict[tuple[Source, bool], list[int]] = {}
-        for source, id, merged, whole, asked_ms in acks:
-            observe(now_ms - asked_ms)
+        for source, id, merged, whole, requested_ms in acks:
+            observe(now_ms - requested_ms)
             if merged is None:
                 identical.setdefault((source, whole), []).append(id)
             else:

@@ -59,7 +59,7 @@ class WriteRound:
         "ballot",
         "decided",
         "next_counter",
-        "outbid",
+        "rejected_by_counter",
         "value",
     )
 
@@ -68,7 +68,7 @@ class WriteRound:
         self._votes: set[NodeId] = set()
         self.against: dict[NodeId, str] = {}
         """The cause of each refusal."""
-        self.outbid = 0
+        self.rejected_by_counter = 0
         """The highest competing ballot counter."""
         self.next_counter = 0
         """The counter promised along with the accept; 0 during the prepare phase."""
@@ -110,7 +110,7 @@ class WriteRound:
             return False
         was_possible = self._voter_set.has_quorum_without(self.against)
         self.against[node] = cause
-        self.outbid = max(self.outbid, counter)
+        self.rejected_by_counter = max(self.rejected_by_counter, counter)
         return was_possible and not self._voter_set.has_quorum_without(self.against)
 
     def _count_vote(self, node: NodeId) -> bool:
@@ -141,7 +141,7 @@ class ReadRound:
         """Supply the coordinator's own value, which the other owners may then omit."""
         self._values[accepted] = value
 
-    def shown(self, node: NodeId, accepted: Ballot, value: bytes | None) -> bytes | None:
+    def record_response(self, node: NodeId, accepted: Ballot, value: bytes | None) -> bytes | None:
         """Count a response, and return the value if a quorum now agrees on it."""
         if node not in self.silent:
             return None

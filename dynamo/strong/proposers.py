@@ -38,7 +38,7 @@ from dynamo.strong.register import (
     decode_register,
     encode_register,
 )
-from dynamo.strong.requests import CoordinatorScope, RequestTracker, StrongRequest, read
+from dynamo.strong.requests import CoordinatorView, RequestTracker, StrongRequest, read
 from dynamo.util.timers import TimerWheel
 
 ROUND_MS = 1000.0
@@ -73,7 +73,7 @@ class _ItemQueue:
 class Proposer:
     def __init__(
         self,
-        scope: CoordinatorScope,
+        state: CoordinatorView,
         proposer: str,
         held: Callable[[ItemKey], Acceptor],
         requests: RequestTracker,
@@ -85,7 +85,7 @@ class Proposer:
     ) -> None:
         """`proposer` must be unique to this boot of this node. `held` returns the local acceptor
         state. `expiry_clock_ms` is the wall clock against which values expire."""
-        self._scope, self._me, self._held = scope, proposer, held
+        self._state, self._me, self._held = state, proposer, held
         self._requests, self._timers, self._next_id = requests, timers, next_id
         self._random_below, self._window, self._expiry_clock_ms = (
             random_below,
@@ -100,7 +100,7 @@ class Proposer:
         self._counter = 0
 
     def voter_set(self, key: ItemKey) -> VoterSet:
-        rings, n = self._scope.rings, self._scope.tables[table_of_key(key)].n
+        rings, n = self._state.rings, self._state.tables[table_of_key(key)].n
         partition = partition_of_key(key)
         known = self._voter_sets.get((partition, n))
         if known is None:
@@ -110,7 +110,7 @@ class Proposer:
 
     def reachable(self, voter_set: VoterSet) -> tuple[NodeId, ...]:
         """Return the voters that are linked or local."""
-        up, me = self._scope.peers.up, self._scope.me
+        up, me = self._state.peers.up, self._state.me
         return tuple(node for node in voter_set.nodes if node in up or node == me)
 
     def add(self, request: StrongRequest, now_ms: float) -> list[Effect]:
@@ -161,7 +161,7 @@ class Proposer:
             effects += self.refused(node, id, "link lost", now_ms)
         return effects
 
-    def give_up(self, failure: Failure, now_ms: float) -> list[Effect]:
+    def fail_in_flight(self, failure: Failure, now_ms: float) -> list[Effect]:
         """Fail all requests."""
         items = list(self._items.values())
         self._items.clear()
@@ -191,7 +191,7 @@ class Proposer:
             item.round = WriteRound(item.voter_set, prepared[0])
             item.round.value, item.round.decided = local.value, local.accepted
             return self._propose(item, now_ms)
-        epoch = self._scope.rings.epoch
+        epoch = self._state.rings.epoch
         if local.promised.epoch == epoch:
             self._counter = max(self._counter, local.promised.counter)
         self._counter += 1
@@ -258,7 +258,7 @@ class Proposer:
     def _on_round_lost(self, item: _ItemQueue, rejected: WriteRound, now_ms: float) -> list[Effect]:
         """Retry with backoff if the ballot was too low; otherwise fail the requests."""
         self._requeue(item)
-        if not rejected.outbid:
+        if not rejected.rejected_by_counter:
             return self._fail_without_quorum(item, rejected.against, now_ms)
         self._end_round(item)
         item.rejections += 1

@@ -78,7 +78,7 @@ class Register(NamedTuple):
     payload: bytes | None = None
     floor: int = 0
     """The stamp of the newest operation that was forgotten."""
-    fates: tuple[tuple[OperationId, int], ...] = ()
+    outcomes: tuple[tuple[OperationId, int], ...] = ()
     """(operation id, resulting version), oldest first. Version 0 marks a fenced operation."""
     base: BallotFields = (0, 0, "")
     """The ballot of the newest register before this one that is known to be decided."""
@@ -121,12 +121,12 @@ def decide(
     operation, expected, payload, retried, expires_ms = change
     if operation == NO_OPERATION:
         return _apply_touch(register, change)
-    changes, current, floor, fates, base, steps, _ = register
+    changes, current, floor, outcomes, base, steps, _ = register
     identity = write_identity(operation)
-    for known, version in fates:
+    for known, version in outcomes:
         if known.endswith(identity):
             return register, _recorded_outcome(register, version)
-    newest = max(floor, operation_stamp(fates[-1][0])) if fates else floor
+    newest = max(floor, operation_stamp(outcomes[-1][0])) if outcomes else floor
     # An idempotency key has no age: an outcome lookup cannot rule out that it was dropped.
     if operation_stamp(operation) <= floor or (expected == NEVER and floor and is_keyed(operation)):
         return register, ChangeOutcome(Verdict.FORGOTTEN, newest)
@@ -137,7 +137,7 @@ def decide(
     if expected in (ANY_VERSION, register.version):
         version = changes + 1
         steps = () if steps is None else (*steps, current)
-        after = Register(version, payload, floor, fates, base, steps, expires_ms)
+        after = Register(version, payload, floor, outcomes, base, steps, expires_ms)
         return _record_outcome(after, operation, version, window), ChangeOutcome(
             Verdict.APPLIED, version
         )
@@ -153,9 +153,9 @@ def apply_expiry(register: Register, wall_ms: Callable[[], int]) -> Register:
     """Delete an expired value as a new version; otherwise return `register` itself."""
     if not register.expires_ms or wall_ms() < register.expires_ms:
         return register
-    changes, current, floor, fates, base, steps, _ = register
+    changes, current, floor, outcomes, base, steps, _ = register
     steps = () if steps is None else (*steps, current)
-    return Register(changes + 1, None, floor, fates, base, steps)
+    return Register(changes + 1, None, floor, outcomes, base, steps)
 
 
 def _apply_touch(register: Register, change: RegisterChange) -> tuple[Register, ChangeOutcome]:
@@ -176,18 +176,18 @@ def _record_outcome(
     register: Register, operation: OperationId, version: int, window: RetryWindow
 ) -> Register:
     """Record an outcome, evict those outside the window, and raise the floor over them."""
-    fates = [*register.fates, (operation, version)]
-    if len(fates) > 1 and operation < fates[-2][0]:
-        fates.sort()
-    newest_ms = operation_stamp(fates[-1][0]) >> _LOGICAL_BITS
-    plain = [known for known, _ in fates if not is_keyed(known)]
+    outcomes = [*register.outcomes, (operation, version)]
+    if len(outcomes) > 1 and operation < outcomes[-2][0]:
+        outcomes.sort()
+    newest_ms = operation_stamp(outcomes[-1][0]) >> _LOGICAL_BITS
+    plain = [known for known, _ in outcomes if not is_keyed(known)]
     dropped = _outdated(plain, newest_ms, window)
-    if len(plain) < len(fates):
-        keyed = [known for known, _ in fates if is_keyed(known)]
+    if len(plain) < len(outcomes):
+        keyed = [known for known, _ in outcomes if is_keyed(known)]
         dropped += _outdated(keyed, newest_ms, RetryWindow(RETRIED_MAX, RETRIED_MS))
     changes, payload, floor, _, base, steps, expires_ms = register
     floor = max([floor, *map(operation_stamp, dropped)])
-    kept = tuple([fate for fate in fates if fate[0] not in dropped])
+    kept = tuple([outcome for outcome in outcomes if outcome[0] not in dropped])
     return Register(changes, payload, floor, kept, base, steps, expires_ms)
 
 
@@ -218,18 +218,20 @@ def decode_register(data: bytes, decided: BallotFields | None = None) -> Registe
     if not data:
         return EMPTY
     try:
-        changes, payload, floor, fates, *linked = msgpack.unpackb(data, use_list=False)
+        changes, payload, floor, outcomes, *linked = msgpack.unpackb(data, use_list=False)
         expires_ms = linked.pop() if len(linked) == 3 else 0
         valid = type(changes) is type(floor) is type(expires_ms) is int
         valid = valid and type(payload) in (bytes, type(None))
-        if valid and all(type(each) is bytes and type(version) is int for each, version in fates):
+        if valid and all(
+            type(each) is bytes and type(version) is int for each, version in outcomes
+        ):
             if decided is not None:
-                return Register(changes, payload, floor, fates, decided, None, expires_ms)
+                return Register(changes, payload, floor, outcomes, decided, None, expires_ms)
             if not linked:  # older format without base and steps
-                return Register(changes, payload, floor, fates)
+                return Register(changes, payload, floor, outcomes)
             base, steps = linked
             if is_ballot(base) and type(steps) in (tuple, type(None)):
-                return Register(changes, payload, floor, fates, base, steps, expires_ms)
+                return Register(changes, payload, floor, outcomes, base, steps, expires_ms)
     except (ValueError, TypeError, msgpack.UnpackException):
         pass
     raise CorruptData("malformed register")

@@ -34,7 +34,7 @@ INTERNAL_SOURCE = -1
 StrongMessage: TypeAlias = StrongPut | StrongGet | StrongTouch | StrongVersions
 
 
-class CoordinatorScope(Protocol):
+class CoordinatorView(Protocol):
     """The parts of `dynamo.coordination.state` that strong tables use."""
 
     me: NodeId
@@ -43,7 +43,7 @@ class CoordinatorScope(Protocol):
     tables: dict[TableId, TableConfig]
     metrics: Metrics
     peers: Any
-    gate: Any
+    admission: Any
 
     @property
     def protocol(self) -> int:
@@ -83,23 +83,23 @@ class StrongRequest:
 class RequestTracker:
     """Admits requests and responds to each exactly once."""
 
-    def __init__(self, scope: CoordinatorScope, held: Callable[[ItemKey], Acceptor]) -> None:
-        self._scope, self._held = scope, held
+    def __init__(self, state: CoordinatorView, held: Callable[[ItemKey], Acceptor]) -> None:
+        self._state, self._held = state, held
         self.in_flight = 0
 
     def enter(
         self, source: Source, message: StrongMessage, now: Instant
     ) -> StrongRequest | list[Effect]:
         """Return the admitted request, or the effects that reject it."""
-        scope = self._scope
-        failure = self._validate(message) or scope.gate.enter(source)
+        state = self._state
+        failure = self._validate(message) or state.admission.enter(source)
         if failure is not None:
-            scope.count_refusal(failure)
-            metrics, kind = scope.metrics, type(message)
+            state.count_refusal(failure)
+            metrics, kind = state.metrics, type(message)
             histograms = {StrongPut: metrics.put_failed, StrongTouch: metrics.touch_failed}
             histograms.get(kind, metrics.get_failed).observe(0.0)
             return [Send(source, failed(message.id, failure))]
-        _, key = scope.place(message.table, message.key, message.sort_key)
+        _, key = state.place(message.table, message.key, message.sort_key)
         self.in_flight += 1
         change = self._to_change(message, now.wall_ms)
         return StrongRequest(source, message.id, key, change, now.monotonic_ms)
@@ -155,12 +155,12 @@ class RequestTracker:
 
     def _expiry_ms(self, message: StrongPut | StrongTouch, wall_ms: int) -> int:
         """Return the expiry time from the request's or the table's TTL; 0 for none."""
-        ttl_ms = message.ttl_ms or self._scope.tables[message.table].ttl_ms
+        ttl_ms = message.ttl_ms or self._state.tables[message.table].ttl_ms
         return wall_ms + ttl_ms if ttl_ms > 0 else 0
 
     def _histograms(self, change: RegisterChange | None) -> tuple[Histogram, Histogram, Histogram]:
         """Return the latency histograms for (ok, failed, unknown)."""
-        metrics = self._scope.metrics
+        metrics = self._state.metrics
         if change is None:
             return metrics.get_ok, metrics.get_failed, metrics.get_failed
         if change.operation == NO_OPERATION:
@@ -178,26 +178,26 @@ class RequestTracker:
         if request.source == INTERNAL_SOURCE:
             return False
         self.in_flight -= 1
-        self._scope.gate.leave(request.source)
+        self._state.admission.leave(request.source)
         return True
 
     def _validate(self, message: StrongMessage) -> Failure | None:
-        scope = self._scope
+        state = self._state
         if message.deadline_ms < 0:
             return Failure(Code.DEADLINE_EXCEEDED, "the deadline passed before the request arrived")
-        if message.epoch and message.epoch != scope.rings.epoch:
-            return Failure(Code.WRONG_RING, f"the ring has epoch {scope.rings.epoch}")
-        failure = scope.refusal(message.table, message.key, message.sort_key, 0, strong=True)
+        if message.epoch and message.epoch != state.rings.epoch:
+            return Failure(Code.WRONG_RING, f"the ring has epoch {state.rings.epoch}")
+        failure = state.refusal(message.table, message.key, message.sort_key, 0, strong=True)
         if failure is None and isinstance(message, StrongTouch):
-            return validate_touch_ttl(message.ttl_ms, scope.tables[message.table].ttl_ms)
+            return validate_touch_ttl(message.ttl_ms, state.tables[message.table].ttl_ms)
         if failure is not None or not isinstance(message, StrongPut):
             return failure
         if len(message.operation) != OPERATION_BYTES:
             return Failure(Code.INVALID_REQUEST, f"an operation id has {OPERATION_BYTES} bytes")
-        if is_keyed(message.operation) and scope.protocol < PROTOCOL_10:
+        if is_keyed(message.operation) and state.protocol < PROTOCOL_10:
             return KEYS_NEED_UPGRADE
         size = len(message.payload or b"")
-        limit = scope.tables[message.table].value_bytes_max or scope.limits.value_bytes_max
+        limit = state.tables[message.table].value_bytes_max or state.limits.value_bytes_max
         if size > limit:
             return Failure(
                 Code.VALUE_TOO_LARGE, f"the value has {size} bytes; the limit is {limit}"

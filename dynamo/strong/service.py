@@ -33,7 +33,7 @@ from dynamo.strong.proposers import ROUND_MS, Proposer, Timers, quorum_failure
 from dynamo.strong.register import apply_expiry, decode_register
 from dynamo.strong.requests import (
     INTERNAL_SOURCE,
-    CoordinatorScope,
+    CoordinatorView,
     RequestTracker,
     StrongMessage,
     StrongRequest,
@@ -64,7 +64,7 @@ class _PendingRead:
 class StrongCoordinator(Component):
     def __init__(
         self,
-        scope: CoordinatorScope,
+        state: CoordinatorView,
         proposer: str,
         held: Callable[[ItemKey], Acceptor],
         tag: int,
@@ -75,11 +75,11 @@ class StrongCoordinator(Component):
     ) -> None:
         """`tag` is that of the ids from `next_id`. The rest is passed to the proposer."""
         self.tag, self._next_id = tag, next_id
-        self._scope, self._held, self._expiry_clock_ms = scope, held, expiry_clock_ms
+        self._state, self._held, self._expiry_clock_ms = state, held, expiry_clock_ms
         self._timers: Timers = TimerWheel(GRAIN_MS)
-        self._requests = RequestTracker(scope, held)
+        self._requests = RequestTracker(state, held)
         self._proposer = Proposer(
-            scope,
+            state,
             proposer,
             held,
             self._requests,
@@ -90,7 +90,7 @@ class StrongCoordinator(Component):
             expiry_clock_ms,
         )
         self._versions = VersionReader(
-            scope, self._requests, self._proposer, self._timers, next_id, self._propose_noop
+            state, self._requests, self._proposer, self._timers, next_id, self._propose_noop
         )
         self._reads: dict[int, _PendingRead] = {}
         self._repairs: set[ItemKey] = set()
@@ -126,16 +126,18 @@ class StrongCoordinator(Component):
             return self._on_read_refused(node, id, now_ms, votes=cause == ONLY_COPIED)
         return self._proposer.refused(node, id, cause, now_ms)
 
-    def give_up(self, now_ms: float) -> list[Effect]:
+    def fail_in_flight(self, now_ms: float) -> list[Effect]:
         """Fail all requests on a ring change; clients retry against the new ring."""
         changed = Failure(Code.WRONG_RING, "the ring has changed")
-        effects = self._proposer.give_up(changed, now_ms) + self._versions.give_up(changed, now_ms)
+        effects = self._proposer.fail_in_flight(changed, now_ms) + self._versions.fail_in_flight(
+            changed, now_ms
+        )
         for pending in self._reads.values():
             effects += self._requests.fail(pending.request, changed, now_ms)
         self._reads.clear()
         return effects
 
-    def mend(self, key: ItemKey, now_ms: float) -> None:
+    def schedule_repair(self, key: ItemKey, now_ms: float) -> None:
         """Schedule a no-op round, which rewrites a corrupt register or deletes an expired value."""
         if key not in self._repairs and len(self._repairs) < REPAIRS_MAX:
             self._repairs.add(key)
@@ -143,14 +145,14 @@ class StrongCoordinator(Component):
 
     def _run_repair(self, key: ItemKey, now_ms: float) -> list[Effect]:
         self._repairs.discard(key)
-        if table_of_key(key) not in self._scope.tables:
+        if table_of_key(key) not in self._state.tables:
             return []  # the key itself is damaged
         return self._propose_noop(key, now_ms)
 
     def _propose_noop(self, key: ItemKey, now_ms: float) -> list[Effect]:
         """Have a quorum accept the newest value under a new ballot."""
         request = StrongRequest(INTERNAL_SOURCE, 0, key, None, now_ms)
-        self._timers.add(now_ms + self._scope.timeout_ms(0), partial(self._expire, request))
+        self._timers.add(now_ms + self._state.timeout_ms(0), partial(self._expire, request))
         return self._proposer.add(request, now_ms)
 
     def admitted(self) -> int:
@@ -178,14 +180,14 @@ class StrongCoordinator(Component):
             absent = {node: "unreachable" for node in voter_set.nodes if node not in nodes}
             return self._requests.fail(request, quorum_failure(voter_set, absent), now_ms)
         read_round, known = ReadRound(voter_set), NO_BALLOT
-        if self._scope.me in nodes:
+        if self._state.me in nodes:
             local = self._held(key)
             read_round.add_local_value(local.accepted, local.value)
             known = local.accepted
         for node in voter_set.nodes:
             if node not in nodes:
                 read_round.refused(node)
-        id, epoch = self._next_id(), self._scope.rings.epoch
+        id, epoch = self._next_id(), self._state.rings.epoch
         self._reads[id] = _PendingRead(request, read_round)
         self._timers.add(now_ms + ROUND_MS, partial(self._fall_back_to_write, id))
         return [
@@ -203,7 +205,7 @@ class StrongCoordinator(Component):
     ) -> StrongRequest | list[Effect]:
         request = self._requests.enter(source, message, now)
         if isinstance(request, StrongRequest):
-            timeout_ms = self._scope.timeout_ms(message.deadline_ms)
+            timeout_ms = self._state.timeout_ms(message.deadline_ms)
             self._timers.add(now.monotonic_ms + timeout_ms, partial(self._expire, request))
         return request
 
@@ -217,7 +219,7 @@ class StrongCoordinator(Component):
         now_ms, pending = now.monotonic_ms, self._reads.get(message.id)
         if pending is None:
             return self._proposer.promised(node, message, now_ms)
-        value = pending.read_round.shown(node, Ballot(*message.ballot), message.value)
+        value = pending.read_round.record_response(node, Ballot(*message.ballot), message.value)
         if value is None:
             return self._continue_read(message.id, now_ms)
         del self._reads[message.id]
@@ -250,7 +252,7 @@ class StrongCoordinator(Component):
         """
         request, read_round = self._reads[id].request, self._reads[id].read_round
         has_write_quorum = read_round.has_write_quorum()
-        if not read_round.is_open(self._scope.peers.silent if has_write_quorum else ()):
+        if not read_round.is_open(self._state.peers.silent if has_write_quorum else ()):
             return self._fall_back_to_write(id, now_ms)
         if has_write_quorum:
             wait_ms = max(READ_GRACE_MS, now_ms - request.started_ms)

@@ -39,12 +39,12 @@ class StrongTtlReaper(Component):
         store: RecordStore,
         interval_ms: float,
         expiry_clock_ms: Callable[[], int],
-        propose_anew: Callable[[ItemKey, float], None],
+        propose_again: Callable[[ItemKey, float], None],
     ) -> None:
         self._store, self._expiry_clock_ms, self._propose_noop = (
             store,
             expiry_clock_ms,
-            propose_anew,
+            propose_again,
         )
         self._ranges = [
             (frozenset(owners[: owners.index(me)]), PartitionId(partition), table.id)

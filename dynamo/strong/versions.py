@@ -24,7 +24,7 @@ from dynamo.model.types import ItemKey, NodeId
 from dynamo.strong.acceptor import Ballot
 from dynamo.strong.chain import VersionChain, VersionPage, VersionQuery
 from dynamo.strong.proposers import Proposer, Timers, quorum_failure
-from dynamo.strong.requests import CoordinatorScope, RequestTracker, StrongRequest
+from dynamo.strong.requests import CoordinatorView, RequestTracker, StrongRequest
 
 RESPONSE_GRACE_MS = 100.0
 """Wait for owners that are not strictly needed. Raising it delays changes if an owner hangs;
@@ -50,7 +50,7 @@ class _PendingQuery:
 class VersionReader:
     def __init__(
         self,
-        scope: CoordinatorScope,
+        state: CoordinatorView,
         requests: RequestTracker,
         proposer: Proposer,
         timers: Timers,
@@ -58,7 +58,7 @@ class VersionReader:
         settle: Settle,
     ) -> None:
         """`settle` starts a no-op round for an item."""
-        self._scope, self._requests, self._proposer = scope, requests, proposer
+        self._state, self._requests, self._proposer = state, requests, proposer
         self._timers, self._next_id, self._settle = timers, next_id, settle
         self._open: dict[int, _PendingQuery] = {}
         """Queries by the id of their current request or scheduled retry."""
@@ -93,7 +93,7 @@ class VersionReader:
                 effects += [] if query.pending else self._settle_or_fail(id, now_ms)
         return effects
 
-    def give_up(self, failure: Failure, now_ms: float) -> list[Effect]:
+    def fail_in_flight(self, failure: Failure, now_ms: float) -> list[Effect]:
         """Fail all queries."""
         queries = list(self._open.values())
         self._open.clear()
@@ -105,21 +105,21 @@ class VersionReader:
 
     def _send_query(self, query: _PendingQuery, now_ms: float) -> list[Effect]:
         """Query the owners, and members that may have been owners since the cursor."""
-        scope, cursor, message = self._scope, query.cursor, query.message
+        state, cursor, message = self._state, query.cursor, query.message
         if not query.request.is_open:
             return []
-        key, epoch = query.request.key, scope.rings.epoch
+        key, epoch = query.request.key, state.rings.epoch
         voter_set = self._proposer.voter_set(key)
         former = frozenset(map(node_of, cursor.numbers)) if cursor.whole != epoch else frozenset()
-        gone = former.difference(scope.rings.members)
+        gone = former.difference(state.rings.members)
         known, mark = Ballot(*message.known), Ballot(*message.mark)
         query.chain = VersionChain(
             VersionQuery(known, mark, epoch, voter_set, former, gone, cursor.whole - 1)
         )
         nodes = former.union(voter_set.nodes)
-        query.pending = {each for each in nodes if each in scope.peers.up}
-        if scope.me in nodes:
-            query.pending.add(scope.me)
+        query.pending = {each for each in nodes if each in state.peers.up}
+        if state.me in nodes:
+            query.pending.add(state.me)
         query.answered.clear()
         id = self._next_id()
         self._open[id] = query
@@ -156,7 +156,7 @@ class VersionReader:
             return []
         voter_set = self._proposer.voter_set(query.request.key)
         is_needed = not (voter_set.is_quorum(query.answered) and query.chain.is_open)
-        if is_needed and query.pending.difference(self._scope.peers.silent):
+        if is_needed and query.pending.difference(self._state.peers.silent):
             self._timers.add(now_ms + RESPONSE_GRACE_MS, partial(self._on_timeout, id))
             return []
         return self._settle_or_fail(id, now_ms)

@@ -40,8 +40,8 @@ class LinkSet:
 
     async def __aenter__(self) -> "LinkSet":
         self._loop = asyncio.get_running_loop()
-        self._beaten_at = self._loop.time()
-        self._timer = self._loop.call_later(self.limits.ping_interval_ms / 1000, self._beat)
+        self._last_heartbeat_at = self._loop.time()
+        self._timer = self._loop.call_later(self.limits.ping_interval_ms / 1000, self._heartbeat)
         return self
 
     async def __aexit__(
@@ -180,18 +180,18 @@ class LinkSet:
 
         return callbacks._replace(on_lost=on_lost)
 
-    def _beat(self) -> None:
+    def _heartbeat(self) -> None:
         """Run keepalives for all links from one timer, which keeps an idle process cheap."""
         interval_ms = self.limits.ping_interval_ms
         now = self._loop.time()
         # After a pause of this process, peers' messages are still unread. Count at most one
         # interval, so that the peers do not appear silent.
-        elapsed_ms = min((now - self._beaten_at) * 1000, interval_ms)
-        self._beaten_at = now
+        elapsed_ms = min((now - self._last_heartbeat_at) * 1000, interval_ms)
+        self._last_heartbeat_at = now
         for link in [*self.accepted, *self.dialed]:
             link.beat(elapsed_ms)
         self._shed_clients()
-        self._timer = self._loop.call_later(interval_ms / 1000, self._beat)
+        self._timer = self._loop.call_later(interval_ms / 1000, self._heartbeat)
 
     def _shed_clients(self) -> None:
         """Disconnect the clients with the largest buffers until the total is within its limit."""

@@ -329,12 +329,12 @@ class Link(Sender):
     def _on_handshake_timeout(self) -> None:
         self.close(f"no handshake within {self._limits.handshake_timeout_ms} ms")
 
-    def _sample_transit_times(self, journeys: Histogram, now_ms: float) -> None:
+    def _sample_transit_times(self, histogram: Histogram, now_ms: float) -> None:
         """Sample every frame of the read, since the first has waited longer than the last."""
         for stamp in (self._decoder.stamp, *[stamp for _, stamp in self._decoder.cuts]):
-            journey_ms = self._transit_times.journey_ms(stamp, now_ms)
-            if journey_ms is not None:
-                journeys.observe(journey_ms)
+            one_way_ms = self._transit_times.one_way_ms(stamp, now_ms)
+            if one_way_ms is not None:
+                histogram.observe(one_way_ms)
 
     def _receive_per_frame(
         self, messages: list[Message], cuts: list[tuple[int, int]], now_ms: float

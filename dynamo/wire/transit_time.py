@@ -63,7 +63,7 @@ class TransitTimes:
         best = min(self._minimum, self._previous_minimum)
         return None if best == inf else int(best * 1000)
 
-    def journey_ms(self, stamp: int, now_ms: float) -> float | None:
+    def one_way_ms(self, stamp: int, now_ms: float) -> float | None:
         """Return the transit time of a frame that has just arrived, or None if unknown."""
         forward_us = self.quickest_us
         if not stamp or forward_us is None or self.back_us is None:

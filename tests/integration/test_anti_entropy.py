@@ -50,7 +50,7 @@ async def test_restarted_node_catches_up_without_reads(tmp_path: Path) -> None:
         async with connect(cluster.seeds) as db:
             await fill(db, 1)
         first = await repair(cluster)
-        assert first.status == 0, first.told()
+        assert first.status == 0, first.all_output()
         (pid,) = cluster.kill("n3")
         await until(lambda: not Path(f"/proc/{pid}").exists(), "n3 is gone")
         async with connect(cluster.seeds) as db:
@@ -59,7 +59,7 @@ async def test_restarted_node_catches_up_without_reads(tmp_path: Path) -> None:
         assert away.status == 1, "n3 has no part in it"
         await cluster.run_by_hand("n3")
         done = await repair(cluster)
-        assert done.status == 0, done.told()
+        assert done.status == 0, done.all_output()
         report = json.loads("\n".join(done.out))
         assert report["in_sync"]
         assert set(report["nodes"]) == {"n1", "n2", "n3"}

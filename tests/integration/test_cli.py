@@ -38,7 +38,7 @@ class Cli:
     async def json(self, status: int, *words: str) -> Any:
         """Run with --json and parse stdout."""
         done = await self("--json", *words)
-        assert done.status == status, done.told()
+        assert done.status == status, done.all_output()
         assert not done.err
         return json.loads("\n".join(done.out))
 
@@ -131,7 +131,7 @@ async def test_usage_errors(cli: Cli) -> None:
         ("no-such-command",),
     ):
         done = await cli(*words)
-        assert done.status == WRONG_USAGE, f"{words}: {done.told()}"
+        assert done.status == WRONG_USAGE, f"{words}: {done.all_output()}"
         assert done.out == []
         assert done.err, words
     report = await cli.json(WRONG_USAGE, "get", "no-such-table", "key")

@@ -217,8 +217,8 @@ async def test_rolled_back_disk_is_detected(nodes: DamagedCluster, name: str) ->
     old.rename(directory)
     config = str(nodes.cluster.data / "cluster.yml")
     ended = await run(*SMALL_NODE, "run", "--config", config, "--name", name)
-    assert ended.status == 1, ended.told()
-    assert "Traceback" not in ended.told()
+    assert ended.status == 1, ended.all_output()
+    assert "Traceback" not in ended.all_output()
     assert f"{name}'s disk was rolled back" in ended.err[-1]
     assert '"level": "critical"' in ended.err[-1]
     opened = await nodes.start(name)
@@ -231,6 +231,6 @@ async def test_two_daemons_on_one_directory(nodes: DamagedCluster) -> None:
     config = str(nodes.cluster.data / "cluster.yml")
     second = await run(*SMALL_NODE, "run", "--config", config, "--name", "n1")
     assert second.status == 1
-    assert "is in use by another node (pid " in second.told()
-    assert "Traceback" not in second.told()
+    assert "is in use by another node (pid " in second.all_output()
+    assert "Traceback" not in second.all_output()
     await nodes.assert_complete("n1")

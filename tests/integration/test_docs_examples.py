@@ -124,7 +124,7 @@ def _served(directory: Path, command: str, *options: str) -> Iterator[str]:
     )
     try:
         asyncio.run(until(lambda: file.exists() or program.status is not None, "the shop serves"))
-        assert program.status is None, program.told()
+        assert program.status is None, program.all_output()
         yield f"127.0.0.1:{json.loads(file.read_text())['port']}"
     finally:
         program.signal(signal.SIGTERM)

@@ -71,7 +71,7 @@ class FaultyDiskCluster:
         if not takes:
             assert isinstance(answer, Failed)
             assert (Code(answer.code), answer.unknown) == (Code.OVERLOADED, False)
-            assert answer.message.startswith("this node takes no writes: disk full")
+            assert answer.message.startswith("this node is rejecting writes: disk full")
             assert answer.retry_after_ms > 0
 
 
@@ -132,7 +132,7 @@ async def test_failed_fsync_exits_with_a_critical_log_event(tmp_path: Path) -> N
             assert '"level": "critical"' in last
             assert "the log cannot be trusted any more: cannot sync" in last
             assert "StorageFailed" in last
-            assert "Traceback" not in world.node.told()
+            assert "Traceback" not in world.node.all_output()
             world.recover("fsync-fails")
             world.node = world.start_node()
             await wait_until_all_serve(world.cluster.seeds, 3)
@@ -163,7 +163,7 @@ async def test_a_disk_that_is_really_full(tmp_path: Path, small_disk: Path) -> N
             cart, number = db.table("cart"), 0
             while await _put_large_value(cart, number):
                 number += 1
-            assert 10 < number < 200, world.node.told()
+            assert 10 < number < 200, world.node.all_output()
             await world.takes_puts(False)
             filler = small_disk / "stranger"
             _fill_up(filler)

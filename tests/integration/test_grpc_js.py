@@ -67,10 +67,10 @@ async def address() -> AsyncIterator[str]:
 
 async def test_a_client_in_javascript(program: Path, address: str) -> None:
     seen = await _run(program, address)
-    told = seen["siblings"]
-    assert (told["foundBefore"], told["foundAfter"]) == (False, False)
-    assert (told["both"], told["merged"]) == (["one", "two"], ["both"])
-    assert (bool(told["id"]), told["outcome"]) == (True, "OUTCOME_APPLIED")
+    siblings = seen["siblings"]
+    assert (siblings["foundBefore"], siblings["foundAfter"]) == (False, False)
+    assert (siblings["both"], siblings["merged"]) == (["one", "two"], ["both"])
+    assert (bool(siblings["id"]), siblings["outcome"]) == (True, "OUTCOME_APPLIED")
     assert seen["chained"] == ["two"]
     assert seen["retried"] == {"values": ["once"], "sameId": True}
     _check_errors(seen["errors"])

@@ -248,9 +248,11 @@ async def test_grpc_examples(interfaces: Interfaces) -> None:
     calls = re.findall(r"(?m)^call (\w+)/(\w+) '(.*)'$", (DOCS / "grpc.md").read_text())
     assert len(calls) > 5
     stubs = {"KV": interfaces.kv, "StrongKV": interfaces.strong, "Tables": interfaces.tables}
-    for service, name, said in calls:
+    for service, name, request_json in calls:
         method = descriptor_pool.Default().FindMethodByName(f"dynamo.v1.{service}.{name}")
-        request = json_format.Parse(said, message_factory.GetMessageClass(method.input_type)())
+        request = json_format.Parse(
+            request_json, message_factory.GetMessageClass(method.input_type)()
+        )
         call = getattr(stubs[service], name)(request, timeout=10)
         answer = await (call.read() if method.server_streaming else call)
         call.cancel()

@@ -155,7 +155,7 @@ async def test_force_recovers_from_too_many_disk_losses(tmp_path: Path) -> None:
         words = ("--seeds", cluster.seeds, "member", "force", "n2", "n3")
         warned = Program(*CLIENT_COMMAND, *words)
         assert await warned.ended() == 1
-        assert "n3 loses its vote; data that only it stored is lost" in warned.told()
+        assert "n3 loses its vote; data that only it stored is lost" in warned.all_output()
         assert await Program(*CLIENT_COMMAND, *words, "--yes").ended() == 0
         await wait_until_all_serve(cluster.seeds, 3)
         async with connect(cluster.seeds) as db:

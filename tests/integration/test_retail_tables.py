@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from dynamo_bench.retail import tables as retail_tables
+from dynamo_bench.retail import tables as tables_module
 from dynamo_bench.retail.accounts import OrderTotals, parse_orders
 from dynamo_bench.retail.dataset import SAMPLE, read_rows
 from dynamo_bench.retail.tables import RetailTables
@@ -18,7 +18,7 @@ CONFIG = Path(__file__).parents[2] / "docs/guide/retail.yml"
 @pytest.mark.long
 @pytest.mark.slow
 async def test_resumed_and_repeated_loads_match_the_file(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(retail_tables, "LINES", 700)
+    monkeypatch.setattr(tables_module, "LINES", 700)
     some, more = (list(read_rows(SAMPLE, lines)) for lines in (1500, 3000))
     totals = OrderTotals(parse_orders(more))
     async with LocalCluster(config=load(CONFIG)) as cluster, connect(cluster.seeds) as db:

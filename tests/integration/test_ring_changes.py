@@ -93,7 +93,7 @@ class JoiningNode:
             ),
             f"{self.name} serves",
         )
-        assert self.program.status is None, self.program.told()
+        assert self.program.status is None, self.program.all_output()
 
     async def kill(self) -> None:
         """kill -9, and start it again."""
@@ -125,7 +125,7 @@ class JoiningNode:
 async def member(cluster: ClusterProcess, *arguments: str) -> Program:
     """Run `dynamo member …` and assert that it succeeds."""
     program = await run(*CLIENT_COMMAND, "--seeds", cluster.seeds, "member", *arguments, seconds=60)
-    assert program.status == 0, program.told()
+    assert program.status == 0, program.all_output()
     return program
 
 
@@ -157,14 +157,14 @@ async def test_a_node_joins_is_killed_while_it_copies_and_leaves_again(tmp_path:
             await joiner.serves()
             async with load:
                 planned = await member(cluster, "plan", "join", "n4")
-                assert "192 of 768 copies move" in planned.told()
+                assert "192 of 768 copies move" in planned.all_output()
                 await member(cluster, "commit", "join", "n9", "--address", "127.0.0.1:1")
                 planned = await member(cluster, "plan", "replace", "n9", "n4")  # it never comes
-                assert "192 of 768 copies move" in planned.told()
+                assert "192 of 768 copies move" in planned.all_output()
                 await member(cluster, "commit", "replace", "n9", "n4", "--address", joiner.address)
                 await joiner.kill()
-                told = await run(*CLIENT_COMMAND, "--seeds", cluster.seeds, "transfers", "--wait")
-                assert "no change is under way" in told.told()
+                waited = await run(*CLIENT_COMMAND, "--seeds", cluster.seeds, "transfers", "--wait")
+                assert "no change is under way" in waited.all_output()
                 await until(lambda: db.ring().epoch == 4, "the client knows the final ring")
                 assert [held.node for held in db.ring().members] == ["n1", "n2", "n3", "n4"]
                 done = load.done

@@ -59,14 +59,14 @@ async def shop_process(cluster: ClusterProcess, ready: Path) -> AsyncIterator[Sh
     )
     try:
         await until(lambda: port_of(ready) or program.status is not None, "the shop serves")
-        assert program.status is None, program.told()
+        assert program.status is None, program.all_output()
         shop = ShopProcess(program, port_of(ready))
         yield shop
         await shop.channel.close()
     finally:
         program.signal(signal.SIGTERM)
         status = await program.ended()
-    assert status == 0, program.told()
+    assert status == 0, program.all_output()
     assert not port_of(ready), "the ready file is removed on exit"
 
 
@@ -198,4 +198,4 @@ async def test_revocation_and_product_updates_survive_a_node_kill(tmp_path: Path
         answer = await one.health.Check(health_pb2.HealthCheckRequest())
         assert answer.status == health_pb2.HealthCheckResponse.SERVING
     for shop in (one, other):
-        assert id not in shop.program.told()
+        assert id not in shop.program.all_output()

@@ -167,7 +167,7 @@ async def test_under_load_with_nodes_killed_on_either_side(tmp_path: Path) -> No
             await asyncio.sleep(0)
         killed = new.kill("n2")
         done = await task
-        assert done.status == 0, done.told()
+        assert done.status == 0, done.all_output()
         assert json.loads("\n".join(done.out))["items"] == read_manifest(backup).items == made.items
         await new.until_serving(not_by=killed)
         found = await content(db, "cart")

@@ -75,7 +75,7 @@ async def test_table_command(tmp_path: Path) -> None:
             done = await run(
                 *CLIENT_COMMAND, "--seeds", cluster.seeds, "--json", "table", *arguments
             )
-            assert done.status == status, done.told()
+            assert done.status == status, done.all_output()
             return json.loads("\n".join(done.out))
 
         created = await table(0, "create", "orders", "conflict_rule=lww", "sloppy=false")

@@ -42,7 +42,7 @@ async def test_first_start_and_restart(tmp_path: Path) -> None:
             for number in range(50):
                 await db.table("cart").put(f"key-{number}", {"number": number})
         pids = [node["pid"] for node in cluster.facts["nodes"]]
-        assert await cluster.stop(signal.SIGTERM) == 0, cluster.up.told()
+        assert await cluster.stop(signal.SIGTERM) == 0, cluster.up.all_output()
         assert not any(_exists(pid) for pid in pids)
         assert not cluster.ready_file.exists()
         assert not any((cluster.data / name / "node.pid").exists() for name in cluster.names)
@@ -101,7 +101,7 @@ async def _run_banner_commands(cluster: ClusterProcess) -> None:
     for words, expected in ((put, "applied"), (get, "a book")):
         program = Path(words[0]) if "/" in words[0] else BIN / words[0]
         done = await run(str(program), *words[1:])
-        assert (done.status, done.out) == (0, [expected]), done.told()
+        assert (done.status, done.out) == (0, [expected]), done.all_output()
 
 
 async def test_all_replicas_are_available_when_ready(tmp_path: Path) -> None:
@@ -161,16 +161,16 @@ async def test_startup_conflicts_are_explained(tmp_path: Path) -> None:
     async with ClusterProcess(tmp_path / "data", 1) as cluster:
         up = (*NODE_COMMAND, "up", "--nodes")
         again = await run(*up, "1", "--data", str(cluster.data), "--port", "21100")
-        assert again.status == 1, again.told()
-        assert "is in use by another `dynamo-node up`" in again.told()
+        assert again.status == 1, again.all_output()
+        assert "is in use by another `dynamo-node up`" in again.all_output()
         taken = await run(*up, "1", "--data", str(tmp_path / "b"), "--port", str(cluster.port))
         assert taken.status == 1
-        assert f"port {cluster.port} on 127.0.0.1" in taken.told()
+        assert f"port {cluster.port} on 127.0.0.1" in taken.all_output()
         assert not (tmp_path / "b" / "n1").exists()
         assert await cluster.stop() == 0
         other = await run(*up, "3", "--data", str(cluster.data), "--port", str(cluster.port))
         assert other.status == 2
-        assert "change members with `dynamo member`" in other.told()
+        assert "change members with `dynamo member`" in other.all_output()
 
 
 async def test_print_config_matches_cluster_yml(tmp_path: Path) -> None:

@@ -36,7 +36,7 @@ def ttl_ms(key: bytes) -> int:
 
 def ask(cluster: DiskCluster, at: str, message: Message) -> Any:
     """Send a request and advance time until slow replicas have been handled."""
-    cluster.hear(at, message)
+    cluster.feed_message(at, message)
     cluster.settle()
     cluster.pass_ms(400)
     return cluster.answers.pop(message.id)  # type: ignore[union-attr]
@@ -50,7 +50,7 @@ def plain(answer: Any) -> tuple[Any, ...]:
 def singles(cluster: DiskCluster, at: str, requests: list[Any]) -> list[Any]:
     """Send the requests concurrently as single operations."""
     for request in requests:
-        cluster.hear(at, request)
+        cluster.feed_message(at, request)
     cluster.settle()
     cluster.pass_ms(400)
     return [cluster.answers.pop(request.id) for request in requests]

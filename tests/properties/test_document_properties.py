@@ -49,8 +49,8 @@ class Model:
 
     def __init__(self) -> None:
         self.records = [EMPTY_RECORD] * REPLICAS
-        self.heard: list[frozenset[ModelChange]] = [frozenset()] * REPLICAS
-        self.synced = list(zip(self.records, self.heard, strict=True))
+        self.known_changes: list[frozenset[ModelChange]] = [frozenset()] * REPLICAS
+        self.synced = list(zip(self.records, self.known_changes, strict=True))
         self.counters, self.unclean = [0] * REPLICAS, [0] * REPLICAS
         self.operations = 0
 
@@ -70,7 +70,7 @@ class Model:
         removes = [
             frozenset(
                 done.number
-                for done in self.heard[reader]
+                for done in self.known_changes[reader]
                 if done.entry == Entry(TAGS, Kind.SET, element)
             )
             for element in out
@@ -81,27 +81,27 @@ class Model:
         """Merge one replica's record into another's."""
         incoming = decode_record(encode_record(self.records[source]))
         self.records[target] = merge(self.records[target], incoming, "crdt", WINDOW)
-        self.heard[target] |= self.heard[source]
+        self.known_changes[target] |= self.known_changes[source]
 
     def sync(self, at: int) -> None:
         """Make the replica's state durable."""
-        self.synced[at] = self.records[at], self.heard[at]
+        self.synced[at] = self.records[at], self.known_changes[at]
 
     def crash(self, at: int) -> None:
         """Drop unsynced state, which other replicas may have received."""
-        self.records[at], self.heard[at] = self.synced[at]
+        self.records[at], self.known_changes[at] = self.synced[at]
         self.counters[at] += 1
         self.unclean[at] = self.counters[at]
 
-    def shown(self, at: int) -> dict[str, Any]:
+    def visible(self, at: int) -> dict[str, Any]:
         """Return the replica's document."""
         return read_as_python(siblings(self.records[at]), (), bytes) or {}
 
     def expected(self, at: int) -> dict[str, Any]:
         """Return the model's document."""
-        heard = self.heard[at]
-        removed = frozenset[int]().union(*(done.removes for done in heard))
-        live = [done.entry for done in heard if done.entry and done.number not in removed]
+        known_changes = self.known_changes[at]
+        removed = frozenset[int]().union(*(done.removes for done in known_changes))
+        live = [done.entry for done in known_changes if done.entry and done.number not in removed]
         found: dict[str, Any] = {}
         by_path = {path: [e.content for e in live if e.path == path] for path in (LIKES, TAGS)}
         by_path |= {path: [e.content for e in live if e.path == path] for path in (BEST, HELD)}
@@ -128,7 +128,7 @@ class Model:
         self.records[at] = apply_changes(
             self.records[at], seen, changes, value, *rest, confirmed=confirmed
         )
-        self.heard[at] |= {
+        self.known_changes[at] |= {
             ModelChange(number, change if isinstance(change, Entry) else None, gone)
             for number, (change, gone) in enumerate(zip(changes, removes, strict=True), first)
         }
@@ -186,7 +186,7 @@ def run_steps(moves: list[Any]) -> Model:
 def test_each_replica_matches_the_model(moves: list[Any]) -> None:
     model = run_steps(moves)
     for at in range(REPLICAS):
-        assert model.shown(at) == model.expected(at)
+        assert model.visible(at) == model.expected(at)
 
 
 @given(turns)
@@ -204,7 +204,7 @@ def test_crashes_neither_double_nor_lose_increments(
             model.ship(at, 1 - at)
         if crashes:
             model.crash(at)
-        assert [model.shown(each) for each in (0, 1)] == [model.expected(each) for each in (0, 1)]
+        assert [model.visible(each) for each in (0, 1)] == [model.expected(each) for each in (0, 1)]
 
 
 @given(steps)
@@ -234,9 +234,9 @@ def test_replaced_and_removed_entries_leave_nothing(moves: list[Any]) -> None:
     for at in range(REPLICAS):
         for target in range(REPLICAS):
             model.ship(target, at)
-        shown = model.shown(at)
-        most = sum(len(value) if name == "tags" else 1 for name, value in shown.items())
-        assert len(model.records[at].values) <= REPLICAS * (most + ("likes" in shown))
+        visible = model.visible(at)
+        most = sum(len(value) if name == "tags" else 1 for name, value in visible.items())
+        assert len(model.records[at].values) <= REPLICAS * (most + ("likes" in visible))
 
 
 @given(st.lists(st.tuples(replicas, st.integers(0, 20), st.binary(max_size=2)), min_size=1))

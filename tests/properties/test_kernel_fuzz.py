@@ -172,7 +172,7 @@ def busy_world(rebuilding: bool) -> tuple[SingleNode, list[Message]]:
     world = SingleNode(5, rebuilding=rebuilding)
     world.link_all()
     begun: list[Message] = [world.put(OWNED[0]), world.get(OWNED[1]), world.get(FOREIGN)]
-    world.hear(CLIENT, *begun)
+    world.feed_message(CLIENT, *begun)
     return world, begun
 
 
@@ -194,7 +194,7 @@ def test_clients_cannot_crash_the_kernel_or_answer_for_replicas(
 ) -> None:
     world, _ = busy_world(rebuilding)
     for frame in sends:
-        effects = world.hear(STRANGER, *frame)
+        effects = world.feed_message(STRANGER, *frame)
         assert not answers_to(effects, CLIENT)
         world.persist()
     assert_drains(world)
@@ -215,7 +215,7 @@ def test_peers_cannot_crash_the_kernel_or_acknowledge_unsent_writes(
         )
     )
     for frame in sends:
-        effects = world.hear(unasked, *frame)
+        effects = world.feed_message(unasked, *frame)
         assert not sent(answers_to(effects, CLIENT), PutResponse)
         world.persist()
     assert_drains(world)
@@ -228,12 +228,14 @@ def test_valid_requests_are_served_after_arbitrary_input(
 ) -> None:
     world, _ = busy_world(rebuilding=False)
     for number, frame in enumerate(sends):
-        world.hear(STRANGER if number % 2 else NodeId("n2"), *frame)
+        world.feed_message(STRANGER if number % 2 else NodeId("n2"), *frame)
         world.persist()
     assert_drains(world)
     fresh = b"a key that nobody has touched"
-    assert sent(world.hear(CLIENT, world.get(next(_untouched(world)), r=1)), GetResponse, CLIENT)
-    world.hear(CLIENT, world.put(next(_untouched(world)), fresh, w=1))
+    assert sent(
+        world.feed_message(CLIENT, world.get(next(_untouched(world)), r=1)), GetResponse, CLIENT
+    )
+    world.feed_message(CLIENT, world.put(next(_untouched(world)), fresh, w=1))
     assert sent(world.persist(), PutResponse, CLIENT)
 
 

@@ -134,16 +134,16 @@ def test_a_new_member_gains_its_share_and_nobody_else_gains(
     size: int, partitions: int, n: int, weight: float
 ) -> None:
     before = plan(even_cluster(size, 1), partitions, n).ring
-    newcomer = Member(NodeId("new"), "new", "z0", weight)
-    after = plan([*even_cluster(size, 1), newcomer], partitions, n, before)
+    new_member = Member(NodeId("new"), "new", "z0", weight)
+    after = plan([*even_cluster(size, 1), new_member], partitions, n, before)
     longest = min(n, size)
     gains = after.ring.gains(before, n)
     if longest == n:
-        assert {move.node for move in gains} <= {newcomer.node}
-        assert abs(len(gains) - shares_of(after.ring, n)[newcomer.node]) < 1
+        assert {move.node for move in gains} <= {new_member.node}
+        assert abs(len(gains) - shares_of(after.ring, n)[new_member.node]) < 1
     for k in range(1, n + 1):
-        joined = [move for move in after.ring.gains(before, k) if move.node == newcomer.node]
-        assert abs(len(joined) - shares_of(after.ring, k)[newcomer.node]) <= 1 + 1e-6
+        joined = [move for move in after.ring.gains(before, k) if move.node == new_member.node]
+        assert abs(len(joined) - shares_of(after.ring, k)[new_member.node]) <= 1 + 1e-6
 
 
 @LAWS

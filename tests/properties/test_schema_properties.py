@@ -65,9 +65,9 @@ def test_overlapping_read_sees_every_write_during_a_transition(
     before: TableConfig, after: TableConfig
 ) -> None:
     now = stricter(before, after)
-    assert now.r_whole <= now.n - now.extra
+    assert now.r_overlapping <= now.n - now.extra
     for written in (*quorums(before, before.w), *quorums(now, now.w)):
-        assert all(read & written for read in quorums(now, now.r_whole))
+        assert all(read & written for read in quorums(now, now.r_overlapping))
 
 
 class TestTableCommands:
@@ -106,7 +106,7 @@ class TestTableCommands:
             seen, gone = seen | fresh, gone | left
             assert all(schema.is_dropped(id) == (id in gone) for id in range(60))
             assert len(schema.dropped) <= len(schema.tables) + 2
-            assert {table.id for table in schema.in_force()} == ids
+            assert {table.id for table in schema.effective_tables()} == ids
             assert Schema.from_value(schema.as_value()) == schema
 
 
@@ -118,7 +118,7 @@ def _done(schema: Schema, order: str, name: str, options: dict[str, int]) -> Sch
             return schema.altered(name, options, 3, Limits())
         case "drop":
             return schema.without(name)
-    return schema.settled()
+    return schema.finish_transitions()
 
 
 @pytest.mark.parametrize(

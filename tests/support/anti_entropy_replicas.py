@@ -58,7 +58,7 @@ class Owner:
             self.ready,
             self.metrics,
             lambda _, history: history,
-            state.settled,
+            state.stable_vectors,
         )
         self.replica = replica
         ids = count(first)
@@ -85,7 +85,7 @@ class AntiEntropyReplicas:
         self.now_ms = 1000.0
         self.bytes = 0
         self.sent: Counter[str] = Counter()
-        self.heard: list[tuple[NodeId, Source, Message]] = []
+        self.seen_messages: list[tuple[NodeId, Source, Message]] = []
         self.disconnected: list[str] = []
         self.silent: set[NodeId] = set()
         """Nodes whose outgoing messages are dropped."""
@@ -179,7 +179,7 @@ class AntiEntropyReplicas:
         owner = self.owners[NodeId(str(to))]
         now = Instant(self.now_ms, 0)
         message = parse(tuple(message))
-        self.heard.append((source, to, message))
+        self.seen_messages.append((source, to, message))
         if isinstance(message, ReplicaPut):
             owner.replica.put(source, message)
             return

@@ -76,7 +76,7 @@ class Program(ChildProcess):
         await until(lambda: self.status is not None, "the process exits", seconds)
         return await self.wait()
 
-    def told(self) -> str:
+    def all_output(self) -> str:
         """Return stdout followed by stderr."""
         return "\n".join([*self.out, *self.err])
 
@@ -141,8 +141,8 @@ class ClusterProcess:
             if self.up.status is None:
                 return
             await self.up.ended()
-            if "is in use; stop the listener" not in self.up.told():
-                raise AssertionError(f"up ended with {self.up.status}:\n{self.up.told()}")
+            if "is in use; stop the listener" not in self.up.all_output():
+                raise AssertionError(f"up ended with {self.up.status}:\n{self.up.all_output()}")
             self.port = 0
 
     async def stop(self, number: signal.Signals = signal.SIGTERM) -> int:
@@ -222,7 +222,7 @@ class ClusterProcess:
                 lambda p=program: p.status is not None or any('"serving"' in x for x in p.err),
                 f"{name} serves",
             )
-            assert program.status is None, program.told()
+            assert program.status is None, program.all_output()
 
     async def stop_by_hand(self, name: str) -> int:
         """Stop a manually started node and return its exit status."""

@@ -114,7 +114,7 @@ class DiskCluster(InMemoryCluster):
         put = Put(
             PUT, id, 0, 0, table, key, b"", context, value, operation, w, strict, ttl_ms=ttl_ms
         )
-        self.hear(at, put)
+        self.feed_message(at, put)
         if settle:
             self.settle()
         return id
@@ -126,7 +126,7 @@ class DiskCluster(InMemoryCluster):
         request = Touch(TOUCH, self.next_id(), 0, 0, table, key, b"", ttl_ms, 0)
         if settle:
             return self.ask(at, request)
-        self.hear(at, request)
+        self.feed_message(at, request)
         return request.id
 
     def get(self, at: str, key: bytes, r: int = 0, *, table: TableId = CART) -> GetResponse:
@@ -199,7 +199,7 @@ class DiskCluster(InMemoryCluster):
 
     def show_alive(self, sender: str, receiver: str) -> None:
         """Deliver an empty acknowledgement, which only shows that the sender is alive."""
-        self.hear(receiver, ReplicaStored(REPLICA_STORED, (), True), NodeId(sender))
+        self.feed_message(receiver, ReplicaStored(REPLICA_STORED, (), True), NodeId(sender))
 
     def crash(self, at: str) -> None:
         """Kill a node, losing its unwritten log entries and its messages in transit."""

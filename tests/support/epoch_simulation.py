@@ -60,7 +60,7 @@ class EpochSimulation:
             self.machines[name].founder = False
         self.decided = {1: self.first.encoded()}
         self.wanted: dict[int, Topology] = {}
-        self.told: dict[int, ProposalResult] = {}
+        self.results: dict[int, ProposalResult] = {}
         self._heap: list[tuple[float, int, Callable[[], None]]] = []
         self._order = 0
         for name in NAMES:
@@ -175,7 +175,7 @@ class EpochSimulation:
     def _deliver(self, name: NodeId, say: SendPaxos) -> None:
         epochs = self.machines[say.to].epochs
         if epochs is not None:
-            self.perform(say.to, epochs.handle(name, say.word, self.now_ms))
+            self.perform(say.to, epochs.handle(name, say.message, self.now_ms))
 
     def _persist(self, machine: Machine, keep: PersistState) -> None:
         """Sync sequentially; a crash discards the syncs in progress."""
@@ -196,8 +196,8 @@ class EpochSimulation:
         assert known == topology.encoded(), f"two topologies of epoch {topology.epoch}"
 
     def _record_verdict(self, result: ProposalResult) -> None:
-        assert result.ticket not in self.told, "a proposal got two verdicts"
-        self.told[result.ticket] = result
+        assert result.ticket not in self.results, "a proposal got two verdicts"
+        self.results[result.ticket] = result
         wanted = self.wanted[result.ticket]
         decided = self.decided.get(wanted.epoch)
         if result.verdict == "won":

@@ -42,6 +42,6 @@ class Follower:
     def begin(self, at: str, wait_ms: int) -> int:
         """Send a watch request and return its id."""
         id = self.cluster.next_id()
-        self.cluster.hear(at, Watch(WATCH, id, wait_ms + 200, self.table, self.cursor))
+        self.cluster.feed_message(at, Watch(WATCH, id, wait_ms + 200, self.table, self.cursor))
         self.cluster.settle()
         return id

@@ -28,7 +28,7 @@ class Shelf:
         self._last_id = id = self._last_id + 1
         operation = self.cluster.operation()
         item = (self.table, SHELF, sort_key, context, value, operation, 0)
-        self.cluster.hear(at, Put(PUT, id, 0, 0, *item))
+        self.cluster.feed_message(at, Put(PUT, id, 0, 0, *item))
         self.cluster.settle()
         answer = self.cluster.answers[id]
         assert isinstance(answer, PutResponse), answer
@@ -56,7 +56,7 @@ class Shelf:
         """Submit a page request without delivering messages; return its id."""
         self._last_id = id = self._last_id + 1
         query = Query(QUERY, id, 0, 0, *walk.span, limit, 0)
-        self.cluster.hear(at, query._replace(**fields))
+        self.cluster.feed_message(at, query._replace(**fields))
         return id
 
     def answer(self, at: str, walk: RangeScan, limit: int = 100, **fields: int) -> Any:

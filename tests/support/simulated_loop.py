@@ -42,7 +42,7 @@ class Simulation:
         self.faults = FaultScheduler(self.cluster, shape.tracks, shape.kinds, shape.gap_ms)
         self.links: dict[Link, None] = {}
 
-    def told(self, *_: object) -> None:
+    def check_reported_outcome(self, *_: object) -> None:
         """Ignore write results: these tests check what clients read."""
 
     def run(self, scenario: Callable[["Simulation", Database], Awaitable[T]]) -> T:

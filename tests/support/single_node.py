@@ -74,7 +74,7 @@ class SingleNode:
         """Open a link to a peer that announces the same epoch and protocol as n1."""
         effects = self.feed(PeerUp(peer))
         greetings = sent(effects, EpochMessage, peer) + sent(effects, ProtocolState, peer)
-        effects += self.hear(peer, *greetings)
+        effects += self.feed_message(peer, *greetings)
         # A repeated PeerUp starts the work that waited for the epoch, without advancing time.
         return effects + self.feed(PeerUp(peer))
 
@@ -87,7 +87,7 @@ class SingleNode:
         self._cluster.now_ms = self.now_ms
         return self._cluster.handle(self.me, event)
 
-    def hear(self, source: Source, *messages: Any) -> list[Effect]:
+    def feed_message(self, source: Source, *messages: Any) -> list[Effect]:
         """Deliver one frame. The messages may be malformed."""
         return self.feed(Received(source, tuple(tuple(message) for message in messages)))
 

@@ -54,8 +54,10 @@ class MixedCluster:
         command = ("-m", "dynamo_node", "run", "--config", "cluster.yml", "--name", name)
         node = Program(*self.python[release], *command, *options, cwd=self.directory)
         self.nodes[name] = node
-        await until(lambda: '"serving"' in node.told() or node.status is not None, f"{name} starts")
-        assert node.status is None, node.told()
+        await until(
+            lambda: '"serving"' in node.all_output() or node.status is not None, f"{name} starts"
+        )
+        assert node.status is None, node.all_output()
 
     async def restart(self, name, release):
         os.kill(int((self.directory / "data" / name / "node.pid").read_text()), signal.SIGTERM)
@@ -63,8 +65,8 @@ class MixedCluster:
         await self.start(name, release)
         await self.wait_for_progress()
         for node in self.nodes.values():
-            assert node.status is None, node.told()
-        assert '"partitions_missing": 0' in self.nodes[name].told(), "the node kept its data"
+            assert node.status is None, node.all_output()
+        assert '"partitions_missing": 0' in self.nodes[name].all_output(), "the node kept its data"
 
     async def wait_for_progress(self):
         for load in self.loads.values():
@@ -108,7 +110,7 @@ async def test_upgrade_roll_back_and_finalize_without_a_failed_operation(cluster
     assert status == 1
     assert "n2" in refusal["reason"]
     for node in cluster.nodes.values():
-        assert "protocol violation" not in node.told()
+        assert "protocol violation" not in node.all_output()
 
     await cluster.restart("n2", "new")
     assert await cluster.dynamo("upgrade", "finalize") == (0, {"finalized": True})

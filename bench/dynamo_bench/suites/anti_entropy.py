@@ -96,7 +96,7 @@ def exchange(keys: int, differing: int, value_bytes: int) -> RepairCost:
     cluster.wire_bytes = 0
     start_ms, start_s = cluster.now_ms, time.process_time()
     for name in cluster.cores:
-        cluster.hear(name, (ANTI_ENTROPY_REQUEST, 1))
+        cluster.feed_message(name, (ANTI_ENTROPY_REQUEST, 1))
     cluster.settle()
     cluster.run_until(_is_in_sync)
     cpu_s = time.process_time() - start_s

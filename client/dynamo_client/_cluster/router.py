@@ -205,7 +205,7 @@ async def fetch_view(calls: Calls, clock: ClusterClock, peer: Peer, timeout_ms: 
     response = await calls.run(call, sent_ms, ahead=True)
     if isinstance(response, Failure):
         raise response.error()
-    assert isinstance(response, ClusterResponse), "asked for the cluster"
+    assert isinstance(response, ClusterResponse), "expected a ClusterResponse"
     clock.learn(peer.node, response.wall_ms, sent_ms, calls.now_ms())
     return parse_view(response)
 

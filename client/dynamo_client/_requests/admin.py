@@ -34,7 +34,7 @@ async def send_command(
     response = await router.calls.run(call, now_ms, ahead=True)
     if isinstance(response, Failure):
         raise response.error()
-    assert isinstance(response, AdminResponse), "asked for a change"
+    assert isinstance(response, AdminResponse), "expected an AdminResponse"
     await router.learn(response.epoch)
     return response
 

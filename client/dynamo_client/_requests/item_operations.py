@@ -58,7 +58,7 @@ class ItemOperations(Protocol):
     ) -> Coroutine[Any, Any, bool]:
         """Extend an item's expiry and return whether it exists."""
 
-    def walk(self, handle: TableHandle, selection: RangeSelection) -> RangeScan:
+    def build_scan(self, handle: TableHandle, selection: RangeSelection) -> RangeScan:
         """Return the starting position of a query or scan."""
 
     def page(
@@ -66,7 +66,7 @@ class ItemOperations(Protocol):
     ) -> Coroutine[Any, Any, QueryResponse]:
         """Read the first items of a key range."""
 
-    def changed(
+    def poll_changes(
         self, handle: TableHandle, cursor: bytes, tried: list[NodeId], waits: bool
     ) -> Coroutine[Any, Any, WatchResponse]:
         """Fetch the keys written after a cursor."""

@@ -249,17 +249,17 @@ class Operations:
             operation = self._clock.operation(self._calls.now_ms(), ahead_ms, item)
             previous = restamp(operation, required_stamp(response.message)), False
 
-    def walk(self, handle: TableHandle, selection: RangeSelection) -> RangeScan:
+    def build_scan(self, handle: TableHandle, selection: RangeSelection) -> RangeScan:
         """Return the starting position of a query or scan. Raises InvalidRequest."""
         view = self._router.view
         as_flag("reverse", selection.reverse)
         if selection.key is ALL_KEYS:
-            walk = build_scan_range(handle.table, view.ring.partitions)
+            key_scan = build_scan_range(handle.table, view.ring.partitions)
         else:
             _, key, start, partition, _ = self.place(handle.table, selection.key, selection.start)
             stop = None if selection.stop is None else as_key(selection.stop)
             prefix = self.place(handle.table, selection.key, selection.prefix).sort_key
-            walk = build_query_range(
+            key_scan = build_query_range(
                 partition,
                 handle.table,
                 key,
@@ -270,10 +270,10 @@ class Operations:
                 sort_key_bytes_max=view.limits.sort_key_bytes_max,
             )
         if selection.after is None:
-            return walk
+            return key_scan
         if type(selection.after) is not bytes:
             raise InvalidRequest(f"cursor must be bytes, not {type(selection.after).__name__}")
-        return walk.resumed(selection.after)
+        return key_scan.resumed(selection.after)
 
     async def page(
         self, handle: TableHandle, span: KeyRange, limit: int, r: Any, time_limit: TimeLimit
@@ -314,7 +314,7 @@ class Operations:
             await self._calls.sleep(PAUSE_MS)
         raise write_error(failure, place, operation)
 
-    async def changed(
+    async def poll_changes(
         self, handle: TableHandle, cursor: bytes, tried: list[NodeId], waits: bool
     ) -> WatchResponse:
         """Fetch the keys written after a cursor (empty: from now). Raises DynamoError.
@@ -345,7 +345,7 @@ class Operations:
         """Read an item's raw values, monotonically across all such reads. Raises DynamoError."""
         _, id, partition_key, sort_key = parse_item_key(key)
         table = self._router.view.table_by_id(id)
-        r = max(table.r, table.r_whole)
+        r = max(table.r, table.r_overlapping)
         handle = handle._replace(codec=RAW, blocking_repair=True)
         return await self.get(handle, partition_key, sort_key, r, time_limit)
 
@@ -498,7 +498,7 @@ class Operations:
                 peer.link.send((REPAIR_REQUEST, key))
                 return
 
-    async def asked(
+    async def call_coordinator(
         self,
         kind: int,
         place: ItemLocation,

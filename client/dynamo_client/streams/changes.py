@@ -126,4 +126,4 @@ def open_stream(
 def build_poll(operations: ItemOperations | Operations, handle: TableHandle) -> Poll:
     """Return a poll that moves on to another node when one fails or reports nothing."""
     tried: list[NodeId] = []
-    return lambda cursor, wait: operations.changed(handle, cursor, tried, wait)
+    return lambda cursor, wait: operations.poll_changes(handle, cursor, tried, wait)

@@ -60,7 +60,7 @@ def open_strong_stream(
     async def get_versions(read: PendingRead, known: BallotFields) -> VersionsResponse:
         *_, key, sort_key = parse_item_key(read.key)
         place = operations.place(handle.table, key, sort_key)
-        response: VersionsResponse | Failure = await operations.asked(
+        response: VersionsResponse | Failure = await operations.call_coordinator(
             STRONG_VERSIONS, place, (read.cursor, known, read.mark), new_deadline_ms()
         )
         if isinstance(response, Failure):

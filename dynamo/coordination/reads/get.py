@@ -112,7 +112,7 @@ class GetCoordinator(Component):
         """Start a client's read. `ready`: whether the local copy counts for reads."""
         state, now_ms = self._state, now.monotonic_ms
         failure = state.refusal(request.table, request.key, request.sort_key, request.r)
-        failure = failure or state.gate.enter(source)
+        failure = failure or state.admission.enter(source)
         if failure is not None:
             state.metrics.get_failed.observe(0.0)
             state.count_refusal(failure)
@@ -148,8 +148,8 @@ class GetCoordinator(Component):
         get = self._open.get(id)
         if get is None:
             return []
-        asked_ms = get.sent_ms.get(node, get.started_ms)
-        self._state.peers.answered(node, now_ms - asked_ms)
+        requested_ms = get.sent_ms.get(node, get.started_ms)
+        self._state.peers.answered(node, now_ms - requested_ms)
         if get.read.answer(node, record):
             return self._respond(id, get, now_ms)
         return []
@@ -178,7 +178,7 @@ class GetCoordinator(Component):
         waiting = [id for id, get in self._open.items() if node in get.read.pending]
         return [each for id in waiting for each in self.refused(node, id, reason, now_ms)]
 
-    def give_up(self, now_ms: float) -> list[Decision]:
+    def fail_in_flight(self, now_ms: float) -> list[Decision]:
         pending = list(self._open.items())
         return [
             each for id, get in pending for each in self._fail(id, get, Code.WRONG_RING, now_ms)
@@ -286,7 +286,7 @@ class GetCoordinator(Component):
         get.read.ask(node)
         if now_ms != get.started_ms:
             get.sent_ms[node] = now_ms
-        self._state.peers.asked(node, now_ms)
+        self._state.peers.record_request(node, now_ms)
         known = get.local[:DIGEST_BYTES] if get.local else None
         return Send(node, ReplicaGet(REPLICA_GET, id, get.key, known))
 
@@ -325,7 +325,7 @@ class GetCoordinator(Component):
             if len(holders) < get.repair.holders:
                 return self._write_back(id, get, get.repair, record, holders, now_ms)
         del self._open[id]
-        state.gate.leave(get.source)
+        state.admission.leave(get.source)
         state.metrics.get_ok.observe(now_ms - get.started_ms)
         payloads = live_payloads(record, table.conflict_rule, get.wall_ms)
         state.metrics.siblings.observe(len(payloads))
@@ -386,6 +386,6 @@ class GetCoordinator(Component):
         self, id: int, get: _PendingGet, code: Code, now_ms: float, message: str = ""
     ) -> list[Decision]:
         del self._open[id]
-        self._state.gate.leave(get.source)
+        self._state.admission.leave(get.source)
         self._state.metrics.get_failed.observe(now_ms - get.started_ms)
         return [Send(get.source, failed(get.request_id, read_failure(get.read, code, message)))]

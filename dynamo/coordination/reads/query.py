@@ -113,7 +113,7 @@ class QueryCoordinator(Component):
     ) -> list[Decision]:
         """Start reading one page."""
         state, now_ms = self._state, now.monotonic_ms
-        failure = self._check_request(request, strong) or state.gate.enter(source)
+        failure = self._check_request(request, strong) or state.admission.enter(source)
         if failure is not None:
             state.metrics.query_failed.observe(0.0)
             state.count_refusal(failure)
@@ -148,7 +148,7 @@ class QueryCoordinator(Component):
         waiting = [id for id, query in self._open.items() if node in query.read.pending]
         return [each for id in waiting for each in self.refused(node, id, reason, now_ms)]
 
-    def give_up(self, now_ms: float) -> list[Decision]:
+    def fail_in_flight(self, now_ms: float) -> list[Decision]:
         return [each for id in list(self._open) for each in self._fail(id, Code.WRONG_RING, now_ms)]
 
     def advance(self, up: set[NodeId], now_ms: float) -> list[Decision]:
@@ -216,7 +216,7 @@ class QueryCoordinator(Component):
         node, request = query.candidates.pop(0), query.request
         query.read.ask(node)
         if node != self._state.me:
-            self._state.peers.asked(node, now_ms)
+            self._state.peers.record_request(node, now_ms)
         known = digest_of(*query.answers[0][1]) if query.answers else b""
         fields = (id, *query.key_range, request.limit, known)
         if self._state.tables[table_of_key(request.after)].is_strong and self._can_vote(node):
@@ -297,7 +297,7 @@ class QueryCoordinator(Component):
         return [Send(query.source, response)]
 
     def _close(self, id: int) -> None:
-        self._state.gate.leave(self._open.pop(id).source)
+        self._state.admission.leave(self._open.pop(id).source)
 
     def _fail(self, id: int, code: Code, now_ms: float, message: str = "") -> list[Decision]:
         query = self._open[id]

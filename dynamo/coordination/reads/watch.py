@@ -132,11 +132,11 @@ class WatchCoordinator(Component):
                 decisions += self._finish_if_complete(id, watch, now_ms)
         return decisions
 
-    def gone(self, client: int) -> None:
+    def client_disconnected(self, client: int) -> None:
         for id in [id for id, watch in self._open.items() if watch.source == client]:
             del self._open[id]
 
-    def give_up(self, now_ms: float) -> list[Decision]:
+    def fail_in_flight(self, now_ms: float) -> list[Decision]:
         return [each for id in list(self._open) for each in self._fail(id, RING_CHANGED)]
 
     def advance(self, up: set[NodeId], now_ms: float) -> list[Decision]:
@@ -257,5 +257,5 @@ def _build_ownership(ring: Ring, table: TableConfig) -> TableOwnership:
         return min(len(nodes & owners) for owners in groups)
 
     n = len(lists[0])
-    quorum = table.r_whole + table.extra
+    quorum = table.r_overlapping + table.extra
     return TableOwnership(ring.epoch, n, quorum, fewest, quorum if table.is_strong else 1)

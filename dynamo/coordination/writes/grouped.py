@@ -211,7 +211,7 @@ class GroupedPuts:
         waiting = [id for id, group in self._open.items() if node in group.pending]
         return [result for id in waiting for result in self.missed(node, id, now_ms)]
 
-    def give_up(self, now_ms: float) -> list[GroupResult]:
+    def fail_in_flight(self, now_ms: float) -> list[GroupResult]:
         """Fail all groups on a ring change."""
         results: list[GroupResult] = []
         for group in self._open.values():
@@ -286,11 +286,11 @@ class GroupedPuts:
             return None  # needs a lookup first (dynamo.coordination.writes.keyed_puts)
         if not usual.covers(put) and check_put(state, put, now.wall_ms) is not None:
             return None
-        if state.gate.enter(state.me) is not None:
+        if state.admission.enter(state.me) is not None:
             return None
         built = build_record(state, put, partition, key, now.wall_ms)
         if isinstance(built, Failure):
-            state.gate.leave(state.me)
+            state.admission.leave(state.me)
             return None
         state.store.put(key, built.data, None)
         return built
@@ -328,7 +328,7 @@ class GroupedPuts:
             if group.batch.take(index, put_response(index, built.context, built.stamp)):
                 results.append(group.batch)
         if items:
-            state.gate.leave(state.me, len(items))
+            state.admission.leave(state.me, len(items))
         state.metrics.put_ok.observe(now_ms - group.started_ms, len(items))
         self._in_flight -= len(items)
 
@@ -356,7 +356,7 @@ class GroupedPuts:
             return
         group.items[index] = None
         if not group.answered:
-            self._state.gate.leave(self._state.me)
+            self._state.admission.leave(self._state.me)
             self._in_flight -= 1
         left_ms = max(1, int(group.until_ms - now_ms))
         put = item.put._replace(deadline_ms=left_ms, retried=True)
@@ -377,7 +377,7 @@ class GroupedPuts:
                     results.append(group.batch)
                 results.append(NeedsRepair(item.key))
                 self._state.metrics.put_unknown.observe(now_ms - group.started_ms)
-                self._state.gate.leave(self._state.me)
+                self._state.admission.leave(self._state.me)
                 self._in_flight -= 1
 
     def _group_has_fallbacks(self, group: _Group) -> bool:

@@ -77,7 +77,7 @@ class KeyedPuts(Component):
         owners = state.owners(partition, table)
         if state.me not in owners:
             failure = Failure(Code.NOT_SERVING, "no owner is reachable to look up the key; retry")
-        if (failure := failure or state.gate.enter(source)) is not None:
+        if (failure := failure or state.admission.enter(source)) is not None:
             return self._fail(source, request, failure)
         if table.conflict_rule == "crdt" and increments_counter(request.payload or b""):
             request = request._replace(operation=flag_increment(request.operation))
@@ -122,7 +122,7 @@ class KeyedPuts(Component):
         due = [id for id in self._timers.due(now_ms) if id in self._open]
         return [each for id in due for each in self._finish(id)]
 
-    def give_up(self, now_ms: float) -> list[Decision]:
+    def fail_in_flight(self, now_ms: float) -> list[Decision]:
         decisions: list[Decision] = []
         for id in list(self._open):
             lookup = self._close(id)
@@ -173,7 +173,7 @@ class KeyedPuts(Component):
 
     def _close(self, id: int) -> _Lookup:
         lookup = self._open.pop(id)
-        self._state.gate.leave(lookup.source)
+        self._state.admission.leave(lookup.source)
         return lookup
 
     def _fail(self, source: Source, request: Put, failure: Failure) -> list[Decision]:

@@ -118,7 +118,7 @@ class OutcomeCoordinator(Component):
         state = self._state
         failure = state.refusal(request.table, request.key, request.sort_key, 0)
         failure = failure or check_operation_id(state, request, now.wall_ms)
-        failure = failure or state.gate.enter(source)
+        failure = failure or state.admission.enter(source)
         self._now_ms = now.monotonic_ms
         if failure is not None:
             state.metrics.outcome_failed.observe(0.0)
@@ -183,10 +183,10 @@ class OutcomeCoordinator(Component):
         waiting = list(self._open)
         return [each for id in waiting for each in self.refused(node, id, "link lost", now_ms)]
 
-    def give_up(self, now_ms: float) -> list[Decision]:
+    def fail_in_flight(self, now_ms: float) -> list[Decision]:
         decisions: list[Decision] = []
         for lookup in self._open.values():
-            self._state.gate.leave(lookup.source)
+            self._state.admission.leave(lookup.source)
             self._state.metrics.outcome_failed.observe(now_ms - lookup.started_ms)
             decisions.append(Send(lookup.source, failed(lookup.request.id, RING_CHANGED)))
         self._open.clear()
@@ -312,7 +312,7 @@ class OutcomeCoordinator(Component):
 
     def _close(self, id: int, status: str) -> list[Decision]:
         lookup = self._open.pop(id)
-        self._state.gate.leave(lookup.source)
+        self._state.admission.leave(lookup.source)
         metrics, took_ms = self._state.metrics, self._now_ms - lookup.started_ms
         (metrics.outcome_unknown if status == UNKNOWN else metrics.outcome_ok).observe(took_ms)
         response = OutcomeResponse(OUTCOME_RESPONSE, lookup.request.id, status)

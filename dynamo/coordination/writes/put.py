@@ -58,8 +58,8 @@ class _PendingPut:
         "acknowledged",
         "answered",
         "asked",
+        "built",
         "causes",
-        "composed",
         "differs",
         "fallbacks",
         "key",
@@ -85,7 +85,7 @@ class _PendingPut:
         """`sloppy`: whether fallbacks may replace owners."""
         self.source, self.request_id, self.needed, self.key = source, request_id, needed, key
         self.sloppy = sloppy
-        self.composed, self.started_ms = build_record, now_ms
+        self.built, self.started_ms = build_record, now_ms
         self.pending: list[NodeId] = []
         self.causes: list[tuple[NodeId, str]] = []
         self.asked = self.acknowledged = 0
@@ -108,7 +108,7 @@ class PutCoordinator(Component):
         self._state, self._hints = state, hints
         self._ids = RequestIds(PUTS, state.identity.first_request())
         self._open: dict[int, _PendingPut] = {}
-        self._settling: dict[int, _PendingPut] = {}
+        self._answered: dict[int, _PendingPut] = {}
         self._timers: TimerWheel[int] = TimerWheel(TIMER_GRAIN_MS)
         self._slow_check_ms: float | None = None
 
@@ -137,7 +137,7 @@ class PutCoordinator(Component):
         `identical`: the replica holds exactly the bytes sent. `whole`: it is not rebuilding, so it
         holds everything it ever acknowledged.
         """
-        put = self._open.get(id) or self._settling.get(id)
+        put = self._open.get(id) or self._answered.get(id)
         if put is None or node not in put.pending:
             return []
         put.pending.remove(node)
@@ -157,28 +157,28 @@ class PutCoordinator(Component):
         """Inspect a replica's merged record before its acknowledgement is counted.
 
         A write that this node lacks may be a duplicate, so the increment stays unconfirmed."""
-        put = self._open.get(id) or self._settling.get(id)
+        put = self._open.get(id) or self._answered.get(id)
         if put is not None and not put.answered:
-            report_future_stamp(self._state, put.key, put.composed, record, wall_ms)
-        if put is None or not put.composed.counted:
+            report_future_stamp(self._state, put.key, put.built, record, wall_ms)
+        if put is None or not put.built.counted:
             return
         try:
             is_known = self._local_record(put.key).history.descends(decode_record(record).history)
         except CorruptData:
             is_known = False
         if not is_known:
-            put.composed.counted = 0
+            put.built.counted = 0
 
     def refused(self, node: NodeId, id: int, cause: str, now_ms: float) -> list[Decision]:
         """Resend a rejected patch in full, or replace the replica with a fallback.
 
         An UNSURE replica has stored the record, which is enough for a sloppy write.
         """
-        put = self._open.get(id) or self._settling.get(id)
+        put = self._open.get(id) or self._answered.get(id)
         if put is None or node not in put.pending:
             return []
         if cause == OTHER_BASE:
-            return [send(node, replica_put(id, put.key, put.composed.data, b""))]
+            return [send(node, replica_put(id, put.key, put.built.data, b""))]
         if cause == UNSURE and put.sloppy:
             return self.acknowledge(node, id, now_ms, whole=False)
         put.pending.remove(node)
@@ -192,14 +192,14 @@ class PutCoordinator(Component):
 
     def lost(self, node: NodeId, reason: str, now_ms: float) -> list[Decision]:
         decisions: list[Decision] = []
-        for id, put in (self._open | self._settling).items():
+        for id, put in (self._open | self._answered).items():
             if node in put.pending:
                 decisions += self.refused(node, id, reason, now_ms)
             elif put.fallbacks is not None and put.fallbacks.absent and not put.answered:
                 decisions += self._fail_if_unreachable(id, put, now_ms)  # One fallback fewer.
         return decisions
 
-    def give_up(self, now_ms: float) -> list[Decision]:
+    def fail_in_flight(self, now_ms: float) -> list[Decision]:
         pending = list(self._open.items())
         return [
             each for id, put in pending for each in self._fail(id, put, Code.WRONG_RING, now_ms)
@@ -213,7 +213,7 @@ class PutCoordinator(Component):
         for id in self._timers.due(now_ms):
             if (put := self._open.get(id)) is not None:
                 decisions += self._fail(id, put, Code.DEADLINE_EXCEEDED, now_ms)
-            self._settling.pop(id, None)
+            self._answered.pop(id, None)
         return decisions
 
     def deadline(self) -> float | None:
@@ -228,7 +228,7 @@ class PutCoordinator(Component):
             assert not put.answered, "an answered put is still open"
             assert put.acknowledged < put.needed, "a put at W acknowledgements was not answered"
             assert put.acknowledged + self._possible_acks(put) >= put.needed, "W is unreachable"
-        assert len(self._settling) <= SETTLING_MAX, "too many answered puts are watched"
+        assert len(self._answered) <= SETTLING_MAX, "too many answered puts are watched"
 
     def _local_record(self, key: ItemKey) -> Record:
         data = self._state.store.get(key)
@@ -276,11 +276,11 @@ class PutCoordinator(Component):
         if candidates < needed:
             causes = tuple((node, UNREACHABLE) for node in absent)
             return Failure(Code.QUORUM_NOT_REACHED, "", needed, 0, candidates, causes)
-        if (full := state.gate.enter(source)) is not None:
+        if (full := state.admission.enter(source)) is not None:
             return full
         built = build_record(state, request, partition, key, now.wall_ms)
         if isinstance(built, Failure):
-            state.gate.leave(source)
+            state.admission.leave(source)
             return built
         put = _PendingPut(source, request.id, needed, key, built, now.monotonic_ms, sloppy)
         put.pending = [node for node in owners if node not in absent] if absent else list(owners)
@@ -318,12 +318,12 @@ class PutCoordinator(Component):
             return built._replace(code=Code.NOT_SERVING) if lacking else built
         if cause := hints.refuses(owners[0], key, len(built.data)):
             return no_owner._replace(message=f"{no_owner.message}; this node: {cause}")
-        if (full := state.gate.enter(source)) is not None:
+        if (full := state.admission.enter(source)) is not None:
             return full
         put = _PendingPut(source, request.id, needed, key, built, now.monotonic_ms, True)
         put.pending, put.asked, put.fallbacks, put.causes = [me], 1, fallbacks, list(causes)
         state.identity.note_hinted_dot(partition)
-        state.metrics.coordinated_away += 1
+        state.metrics.fallback_coordinations += 1
         return put
 
     def _replicate(self, put: _PendingPut, request: Put, now_ms: float) -> list[Decision]:
@@ -335,7 +335,7 @@ class PutCoordinator(Component):
         self._timers.add(now_ms + timeout_ms, id)
         if self._slow_check_ms is None:
             self._slow_check_ms = now_ms + NOTICED_AFTER_MS
-        data, base = put.composed.data, put.composed.base
+        data, base = put.built.data, put.built.base
         if put.is_non_owner(state.me):
             assert put.fallbacks is not None
             self._hints.keep_own(put.fallbacks.slot(state.me), put.key, data, base, id)
@@ -344,7 +344,7 @@ class PutCoordinator(Component):
         others = tuple([node for node in put.pending if node != state.me])
         if not others:
             return []
-        return [broadcast(others, replica_put(id, put.key, put.composed.patch or data, base))]
+        return [broadcast(others, replica_put(id, put.key, put.built.patch or data, base))]
 
     def _fill_slot(self, id: int, put: _PendingPut, node: NodeId) -> list[Decision]:
         """Stop waiting for other nodes in this node's slot. The local copy releases the hints."""
@@ -390,7 +390,7 @@ class PutCoordinator(Component):
             fallbacks.owner_of[fallback] = owner
             put.pending.append(fallback)
             put.asked += 1
-            record, base = put.composed.data, put.composed.base
+            record, base = put.built.data, put.built.base
             decisions.append(Send(fallback, HintPut(HINT_PUT, id, put.key, record, base, owner)))
         return decisions
 
@@ -408,7 +408,7 @@ class PutCoordinator(Component):
     def _check_slow_owners(self, now_ms: float) -> list[Decision]:
         """Track owners that delay writes. Relies on both dicts being ordered oldest first."""
         decisions: list[Decision] = []
-        for puts in (self._open, self._settling):
+        for puts in (self._open, self._answered):
             for id, put in list(puts.items()):
                 if now_ms - put.started_ms < NOTICED_AFTER_MS:
                     break
@@ -417,7 +417,7 @@ class PutCoordinator(Component):
                         self._state.peers.note_slow_write(node, now_ms)
                 if now_ms - put.started_ms >= SILENT_AFTER_MS:
                     decisions += self._hint_for_slow_owners(id, put)
-        self._slow_check_ms = now_ms + NOTICED_AFTER_MS if self._open or self._settling else None
+        self._slow_check_ms = now_ms + NOTICED_AFTER_MS if self._open or self._answered else None
         return decisions
 
     def _hint_for_slow_owners(self, id: int, put: _PendingPut) -> list[Decision]:
@@ -435,24 +435,24 @@ class PutCoordinator(Component):
         """Acknowledge the write to the client and keep tracking the remaining replicas."""
         put.answered = True
         del self._open[id]
-        self._state.gate.leave(put.source)
+        self._state.admission.leave(put.source)
         self._state.metrics.put_ok.observe(now_ms - put.started_ms)
-        response = put_response(put.request_id, put.composed.context, put.composed.stamp)
+        response = put_response(put.request_id, put.built.context, put.built.stamp)
         decisions: list[Decision] = [send(put.source, response)]
         for node, cause in put.causes:
             if cause in EPOCH_MISMATCH:  # Send the hints that `refused` deferred.
                 decisions += self._replace_node(id, put, node)
         if not put.pending:
             return decisions + self._settle(id, put)
-        if len(self._settling) >= SETTLING_MAX:
-            del self._settling[next(iter(self._settling))]
-        self._settling[id] = put
+        if len(self._answered) >= SETTLING_MAX:
+            del self._answered[next(iter(self._answered))]
+        self._answered[id] = put
         return decisions
 
     def _fail(self, id: int, put: _PendingPut, code: Code, now_ms: float) -> list[Decision]:
         """Report an unknown outcome: some replicas may hold the write."""
         del self._open[id]
-        self._state.gate.leave(put.source)
+        self._state.admission.leave(put.source)
         self._state.metrics.put_unknown.observe(now_ms - put.started_ms)
         causes = (*put.causes, *((node, TIMED_OUT) for node in put.pending))
         failure = Failure(code, "", put.needed, put.acknowledged, put.asked, causes, unknown=True)
@@ -461,11 +461,11 @@ class PutCoordinator(Component):
 
     def _settle(self, id: int, put: _PendingPut) -> list[Decision]:
         """After the last replica responds or fails, request read repair or gap compaction."""
-        self._settling.pop(id, None)
-        if put.composed.counted and put.whole and not put.causes:
-            self._state.confirmations.confirm(put.key, put.composed.counted)
+        self._answered.pop(id, None)
+        if put.built.counted and put.whole and not put.causes:
+            self._state.confirmations.confirm(put.key, put.built.counted)
         if put.differs:
             return [NeedsRepair(put.key)]
-        if put.composed.gaps >= GAPS_MAX and put.whole and not put.causes:
-            return [AllAgree(put.key, put.composed.data)]
+        if put.built.gaps >= GAPS_MAX and put.whole and not put.causes:
+            return [AllAgree(put.key, put.built.data)]
         return []

@@ -95,23 +95,23 @@ class BuiltRecord:
         """This node's newest dot counter if the write increments a counter, otherwise 0."""
 
 
-def check_put(scope: CoordinatorState, request: Put, wall_ms: int) -> Failure | None:
+def check_put(state: CoordinatorState, request: Put, wall_ms: int) -> Failure | None:
     """Return why the put must be rejected before building its record, or None."""
-    failure = scope.refusal(request.table, request.key, request.sort_key, request.w)
+    failure = state.refusal(request.table, request.key, request.sort_key, request.w)
     if failure is not None:
         return failure
     size = len(request.payload or b"")
-    limit = scope.tables[request.table].value_bytes_max or scope.limits.value_bytes_max
+    limit = state.tables[request.table].value_bytes_max or state.limits.value_bytes_max
     if size > limit:
         return Failure(Code.VALUE_TOO_LARGE, f"the value has {size} bytes, at most {limit}")
     ttl_ms = request.ttl_ms
     if ttl_ms and (failure := validate_ttl(ttl_ms)) is not None:
         return failure
-    if (failure := check_operation_id(scope, request, wall_ms)) is not None:
+    if (failure := check_operation_id(state, request, wall_ms)) is not None:
         return failure
-    cause = scope.store.refusal()
+    cause = state.store.refusal()
     if cause == MEMORY_FULL or (cause is not None and request.payload is not None):
-        message = f"this node takes no writes: {cause}; retry later or on another node"
+        message = f"this node is rejecting writes: {cause}; retry later or on another node"
         return Failure(Code.OVERLOADED, message, retry_after_ms=100)
     return None
 
@@ -121,8 +121,8 @@ class BatchPutLimits:
 
     __slots__ = ("_key_bytes", "_sort_key_bytes", "_stamp", "_value_bytes")
 
-    def __init__(self, scope: CoordinatorState, table: TableConfig, wall_ms: int) -> None:
-        limits, latest_ms = scope.limits, wall_ms + scope.timing.skew_ms_max
+    def __init__(self, state: CoordinatorState, table: TableConfig, wall_ms: int) -> None:
+        limits, latest_ms = state.limits, wall_ms + state.timing.skew_ms_max
         self._key_bytes, self._sort_key_bytes = limits.key_bytes_max, limits.sort_key_bytes_max
         self._value_bytes = table.value_bytes_max or limits.value_bytes_max
         self._stamp = latest_ms << LOGICAL_BITS
@@ -141,7 +141,7 @@ class BatchPutLimits:
 
 
 def check_operation_id(
-    scope: CoordinatorState, request: Put | OutcomeRequest, wall_ms: int
+    state: CoordinatorState, request: Put | OutcomeRequest, wall_ms: int
 ) -> Failure | None:
     """Return why the operation id is unacceptable, or None.
 
@@ -153,11 +153,11 @@ def check_operation_id(
     if len(operation) != OPERATION_BYTES:
         message = f"an operation id must have {OPERATION_BYTES} bytes, got {len(operation)}"
         return Failure(Code.INVALID_REQUEST, message)
-    operation_ms, skew_ms = stamp_ms(operation_stamp(operation)), scope.timing.skew_ms_max
-    if operation_ms - wall_ms <= skew_ms or _follows_item(scope, request):
+    operation_ms, skew_ms = stamp_ms(operation_stamp(operation)), state.timing.skew_ms_max
+    if operation_ms - wall_ms <= skew_ms or _follows_item(state, request):
         return None
     message = f"the operation's stamp is {operation_ms - wall_ms} ms {STAMP_AHEAD}"
-    ahead_of_all_ms = operation_ms - scope.peers.clocks.latest_ms(wall_ms)
+    ahead_of_all_ms = operation_ms - state.peers.clocks.latest_ms(wall_ms)
     if ahead_of_all_ms > IMPLAUSIBLE_AHEAD_MS:
         return Failure(Code.INVALID_REQUEST, message)
     if ahead_of_all_ms <= skew_ms:
@@ -165,48 +165,48 @@ def check_operation_id(
     return Failure(Code.NOT_SERVING, f"{message}; check clock synchronization")
 
 
-def _follows_item(scope: CoordinatorState, request: Put | OutcomeRequest) -> bool:
+def _follows_item(state: CoordinatorState, request: Put | OutcomeRequest) -> bool:
     """Return whether the request's stamp is at most one tick above this owner's record.
 
     Such an id cannot push other ids out of the retry window, however far ahead it is.
     """
-    _, key = scope.place(request.table, request.key, request.sort_key)
-    if not scope.owns(key):
+    _, key = state.place(request.table, request.key, request.sort_key)
+    if not state.owns(key):
         return False
     try:
-        data = scope.store.get(key)
-        record = scope.nothing(key) if data is None else decode_record(data)
+        data = state.store.get(key)
+        record = state.nothing(key) if data is None else decode_record(data)
     except CorruptData:
         return False
     return operation_stamp(request.operation) <= newest_stamp(record) + 1
 
 
-def is_future_stamp(scope: CoordinatorState, stamp: int, wall_ms: int) -> bool:
+def is_future_stamp(state: CoordinatorState, stamp: int, wall_ms: int) -> bool:
     """Return whether the stamp is further ahead of every member's clock than skew explains."""
-    earliest_ms = stamp_ms(stamp) - scope.timing.skew_ms_max
-    return earliest_ms > wall_ms and earliest_ms > scope.peers.clocks.latest_ms(wall_ms)
+    earliest_ms = stamp_ms(stamp) - state.timing.skew_ms_max
+    return earliest_ms > wall_ms and earliest_ms > state.peers.clocks.latest_ms(wall_ms)
 
 
 def report_future_stamp(
-    scope: CoordinatorState, key: ItemKey, built: BuiltRecord, merged: bytes, wall_ms: int
+    state: CoordinatorState, key: ItemKey, built: BuiltRecord, merged: bytes, wall_ms: int
 ) -> None:
     """Raise the stamp to acknowledge if a replica's `merged` record has a future `lww` value.
 
     This coordinator lacked that value. The stamp shows the caller that it must write again.
     """
-    table = scope.tables.get(table_of_key(key))
+    table = state.tables.get(table_of_key(key))
     if table is None or table.conflict_rule != "lww":
         return
     try:
         stamp = highest_stamp(decode_record(merged))
     except CorruptData:
         return
-    if stamp > built.stamp and is_future_stamp(scope, stamp, wall_ms):
+    if stamp > built.stamp and is_future_stamp(state, stamp, wall_ms):
         built.stamp = stamp
 
 
 def build_record(
-    scope: CoordinatorState,
+    state: CoordinatorState,
     request: Put,
     partition: PartitionId,
     key: ItemKey,
@@ -217,53 +217,53 @@ def build_record(
 
     TTLs count from `wall_ms`. A non-owner passes `read_hints` to supply its copy of the item.
     """
-    table, away = scope.tables[request.table], read_hints is not None
+    table, non_owner = state.tables[request.table], read_hints is not None
     operation = request.operation
     try:
-        data = scope.store.get(key) if read_hints is None else read_hints(key)
-        fast = None if away else _try_overwrite(scope, table, request, partition, key, data)
+        data = state.store.get(key) if read_hints is None else read_hints(key)
+        fast = None if non_owner else _try_overwrite(state, table, request, partition, key, data)
         if fast is not None:
             return fast
-        record, seen = _load_record(scope, key, data, request.context)
+        record, seen = _load_record(state, key, data, request.context)
     except InvalidContext as error:
         return Failure(Code.INVALID_CONTEXT, str(error))
     except CorruptData as error:
         return Failure(Code.CORRUPT_DATA, str(error))
-    if _is_forged(scope, partition, record, seen):
+    if _is_forged(state, partition, record, seen):
         message = "the context covers writes that were never made; read the item for a new one"
         return Failure(Code.INVALID_CONTEXT, message)
     if request.retried and is_keyed(operation):
         operation = resolve_operation(record, operation)
         request = request._replace(operation=operation)
-    state = operation_state(record, operation)
+    prior = operation_state(record, operation)
     base = b"" if data is None else data[:DIGEST_BYTES]
-    if state is None and not is_below_watermark(record, operation):
+    if prior is None and not is_below_watermark(record, operation):
         if table.conflict_rule == "lww" and _loses_to_future(
-            scope, record, operation, seen, wall_ms
+            state, record, operation, seen, wall_ms
         ):
             problem = "the write would lose to a value with a future timestamp"
             return refuse_old_write(problem, newest_stamp(record))
         after = _apply_put(
-            scope, table, request, partition, key, record, base, seen, wall_ms, away=away
+            state, table, request, partition, key, record, base, seen, wall_ms, non_owner=non_owner
         )
         is_document = table.conflict_rule == "crdt"
         if is_document and data is not None and isinstance(after, BuiltRecord):
             after.patch = make_patch(data, after.data)
         return after
-    if data is None or state is None:
+    if data is None or prior is None:
         return refuse_old_write("the operation is too old to deduplicate", newest_stamp(record))
-    if state == FENCED:
+    if prior == FENCED:
         problem = "the operation was reported as not applied; use a new operation id"
         return Failure(Code.WRITE_TOO_OLD, problem)
     if request.retried and operation not in record.retried:
         for each in _operation_ids(table, request):
-            record = mark_retried(record, each, scope.window)
+            record = mark_retried(record, each, state.window)
         data = encode_record(record)
-    return _finish_record(scope, table, request, key, record, seen, data, base)
+    return _finish_record(state, table, request, key, record, seen, data, base)
 
 
 def _loses_to_future(
-    scope: CoordinatorState,
+    state: CoordinatorState,
     record: Record,
     operation: OperationId,
     seen: CausalContext,
@@ -276,13 +276,13 @@ def _loses_to_future(
     stored = highest_stamp(record)
     return (
         stored >= _value_stamp(operation, seen.stamp)
-        and is_future_stamp(scope, stored, wall_ms)
-        and not is_future_stamp(scope, operation_stamp(operation), wall_ms)
+        and is_future_stamp(state, stored, wall_ms)
+        and not is_future_stamp(state, operation_stamp(operation), wall_ms)
     )
 
 
 def _try_overwrite(
-    scope: CoordinatorState,
+    state: CoordinatorState,
     table: TableConfig,
     request: Put,
     partition: PartitionId,
@@ -295,9 +295,9 @@ def _try_overwrite(
         return None
     if request.ttl_ms or table.ttl_ms or table.conflict_rule == "crdt":
         return None
-    if len(data) + len(payload) + _GROWTH_BYTES > scope.limits.record_bytes_max:
+    if len(data) + len(payload) + _GROWTH_BYTES > state.limits.record_bytes_max:
         return None
-    single, identity = decode_single_value(data), scope.identity
+    single, identity = decode_single_value(data), state.identity
     if single is None or single.context(key) != context or not single.takes(operation):
         return None
     highest = single.vector.get(identity.actor, 0)
@@ -307,17 +307,17 @@ def _try_overwrite(
         identity.next_counter(partition, highest),
         _value_stamp(operation, single.stamp),
     )
-    after = single.overwrite((identity.actor, counter, stamp, operation, payload), scope.window)
+    after = single.overwrite((identity.actor, counter, stamp, operation, payload), state.window)
     return BuiltRecord(after, single.context(key), stamp, 0, data[:DIGEST_BYTES])
 
 
 def _load_record(
-    scope: CoordinatorState, key: ItemKey, data: bytes | None, context: bytes | None
+    state: CoordinatorState, key: ItemKey, data: bytes | None, context: bytes | None
 ) -> tuple[Record, CausalContext]:
     """Return the local record and the writer's context. Raises InvalidContext, CorruptData."""
-    cached = scope.recent.find(key, data)
+    cached = state.recent.find(key, data)
     if cached is None:
-        record = scope.nothing(key) if data is None else decode_record(data)
+        record = state.nothing(key) if data is None else decode_record(data)
     elif cached.context == context:
         return cached.record, cached.seen
     else:
@@ -326,7 +326,7 @@ def _load_record(
 
 
 def _apply_put(
-    scope: CoordinatorState,
+    state: CoordinatorState,
     table: TableConfig,
     request: Put,
     partition: PartitionId,
@@ -336,25 +336,25 @@ def _apply_put(
     seen: CausalContext,
     wall_ms: int,
     *,
-    away: bool,
+    non_owner: bool,
 ) -> BuiltRecord | Failure:
     """Apply a new operation and check the result against the limits."""
-    identity = scope.identity
+    identity = state.identity
     _, _, _, _, _, _, _, _, payload, operation, _, _, retried, ttl_ms = request
     actor, counter = identity.next_dot(partition, record.history.vector.get(identity.actor, 0))
     value = new_tuple(
         Value, (actor, counter, _value_stamp(operation, seen.stamp), operation, payload)
     )
-    forgotten_up_to = identity.forgotten_up_to(partition, away=away)
-    rule, window = table.conflict_rule, scope.window
+    forgotten_up_to = identity.forgotten_up_to(partition, non_owner=non_owner)
+    rule, window = table.conflict_rule, state.window
     ttl_ms = ttl_ms or table.ttl_ms
     after: Record | Failure
     confirmed, increments = 0, False
     if rule == "crdt" and payload is not None:
-        expiry = compute_expiry(wall_ms, scope.timing.skew_ms_max, ttl_ms)
+        expiry = compute_expiry(wall_ms, state.timing.skew_ms_max, ttl_ms)
         new_dot = partial(identity.next_dot, partition)
         if increments := increments_counter(payload):
-            confirmed = scope.confirmations.confirmed_up_to(key, record, Dot(actor, counter))
+            confirmed = state.confirmations.confirmed_up_to(key, record, Dot(actor, counter))
         after = _apply_document_put(
             record,
             seen,
@@ -382,20 +382,20 @@ def _apply_put(
             retried=retried,
             expires_ms=expires_ms,
         )
-    failure = _check_value_count(scope, table, after, record)
+    failure = _check_value_count(state, table, after, record)
     if failure is not None:
         return failure
     data = encode_record(after)
-    if len(data) > scope.limits.record_bytes_max and _adds_value(table, request, after):
+    if len(data) > state.limits.record_bytes_max and _adds_value(table, request, after):
         return Failure(
             Code.VALUE_TOO_LARGE,
             f"the item with all its siblings would have {len(data)} bytes, "
-            f"at most {scope.limits.record_bytes_max}; merge the siblings or write less",
+            f"at most {state.limits.record_bytes_max}; merge the siblings or write less",
         )
-    result = _finish_record(scope, table, request, key, after, seen, data, base)
+    result = _finish_record(state, table, request, key, after, seen, data, base)
     if increments:
         result.counted = after.history.vector[actor]
-        scope.confirmations.track(key, confirmed, result.counted)
+        state.confirmations.track(key, confirmed, result.counted)
     return result
 
 
@@ -439,7 +439,7 @@ def _apply_document_put(
 
 
 def _finish_record(
-    scope: CoordinatorState,
+    state: CoordinatorState,
     table: TableConfig,
     request: Put,
     key: ItemKey,
@@ -451,12 +451,12 @@ def _finish_record(
     """Compute the writer's context and cache the decoded record."""
     if table.conflict_rule == "crdt":
         after = document_writer_context(
-            record, scope.identity.actor, _operation_ids(table, request)
+            record, state.identity.actor, _operation_ids(table, request)
         )
     else:
         after = writer_context(record, seen, request.operation)
     context = encode_context(key, after)
-    scope.recent.remember(key, CachedRecord(data, record, after, context))
+    state.recent.remember(key, CachedRecord(data, record, after, context))
     gaps = record.history.gaps
     gaps_max = max(map(len, gaps.values())) if gaps else 0
     return BuiltRecord(data, context, Stamp(after.stamp), gaps_max, base)
@@ -479,7 +479,7 @@ def _adds_value(table: TableConfig, request: Put, after: Record) -> bool:
 
 
 def _is_forged(
-    scope: CoordinatorState, partition: PartitionId, record: Record, seen: CausalContext
+    state: CoordinatorState, partition: PartitionId, record: Record, seen: CausalContext
 ) -> bool:
     """Return whether the context covers dots that this node never issued, or impossible counters.
 
@@ -488,8 +488,8 @@ def _is_forged(
     if seen.history is record.history:
         return False
     known, counters = record.history.vector, seen.history.vector
-    me = scope.identity.actor
-    if counters.get(me, 0) > max(scope.identity.issued(partition), known.get(me, 0)):
+    me = state.identity.actor
+    if counters.get(me, 0) > max(state.identity.issued(partition), known.get(me, 0)):
         return True
     if max(counters.values(), default=0) < COUNTER_MAX:
         return False
@@ -515,7 +515,7 @@ def _value_stamp(operation: OperationId, seen_stamp: int) -> Stamp:
 
 
 def _check_value_count(
-    scope: CoordinatorState, table: TableConfig, after: Record, before: Record
+    state: CoordinatorState, table: TableConfig, after: Record, before: Record
 ) -> Failure | None:
     """Enforce the sibling and entry limits, but only on writes that raise the count."""
     if len(after.values) < 2:
@@ -526,7 +526,7 @@ def _check_value_count(
             message = f"the document has {count_entries(before)} entries, at most {ENTRIES_MAX}"
             return Failure(Code.VALUE_TOO_LARGE, message)
         return None
-    limit = table.siblings_max or scope.limits.siblings_max
+    limit = table.siblings_max or state.limits.siblings_max
     count = len(siblings(before))
     if len(siblings(after)) > max(limit, count):
         return Failure(

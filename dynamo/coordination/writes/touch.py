@@ -96,7 +96,7 @@ class TouchCoordinator(Component):
         table = state.tables[request.table]
         partition, key = state.place(request.table, request.key, request.sort_key)
         owners = state.owners(partition, table)
-        read = QuorumRead(state.needed(partition, table, table.r_whole))
+        read = QuorumRead(state.needed(partition, table, table.r_overlapping))
         needed = state.needed(partition, table, request.w or table.w)
         touch = _PendingTouch(source, request, now, key, owners, read, needed)
         id, now_ms = self._ids.next(), now.monotonic_ms
@@ -152,7 +152,7 @@ class TouchCoordinator(Component):
     def lost(self, node: NodeId, reason: str, now_ms: float) -> list[Decision]:
         return [each for id in list(self._open) for each in self.refused(node, id, reason, now_ms)]
 
-    def give_up(self, now_ms: float) -> list[Decision]:
+    def fail_in_flight(self, now_ms: float) -> list[Decision]:
         return [each for id in list(self._open) for each in self._fail(id, Code.WRONG_RING, now_ms)]
 
     def advance(self, up: set[NodeId], now_ms: float) -> list[Decision]:
@@ -176,7 +176,7 @@ class TouchCoordinator(Component):
         if failure is not None:
             return failure
         wrong = validate_touch_ttl(request.ttl_ms, state.tables[request.table].ttl_ms)
-        return wrong or state.gate.enter(source)
+        return wrong or state.admission.enter(source)
 
     def _read_local(self, touch: _PendingTouch, partition: PartitionId) -> None:
         state, read = self._state, touch.read
@@ -229,7 +229,7 @@ class TouchCoordinator(Component):
 
     def _close(self, id: int, *, found: bool, now_ms: float) -> list[Decision]:
         touch = self._open.pop(id)
-        self._state.gate.leave(touch.source)
+        self._state.admission.leave(touch.source)
         self._state.metrics.touch_ok.observe(now_ms - touch.started.monotonic_ms)
         return [Send(touch.source, TouchResponse(TOUCH_RESPONSE, touch.request.id, found))]
 
@@ -237,9 +237,9 @@ class TouchCoordinator(Component):
         """Report a failure, whose outcome is unknown if the record was already sent."""
         touch = self._open.pop(id)
         state, read, unknown = self._state, touch.read, touch.is_sent
-        state.gate.leave(touch.source)
-        meter = state.metrics.touch_unknown if unknown else state.metrics.touch_failed
-        meter.observe(now_ms - touch.started.monotonic_ms)
+        state.admission.leave(touch.source)
+        histogram = state.metrics.touch_unknown if unknown else state.metrics.touch_failed
+        histogram.observe(now_ms - touch.started.monotonic_ms)
         silent = touch.pending if unknown else read.pending
         causes = (*read.causes, *touch.causes, *((node, TIMED_OUT) for node in silent))
         counts = read.needed, len(read.answers), len(read.asked)

@@ -89,7 +89,7 @@ class RingChange:
             if any(True for _ in self._owner_changes(partition))
         )
 
-    def heard(self, node: NodeId, report: ProgressReport) -> None:
+    def record_progress(self, node: NodeId, report: ProgressReport) -> None:
         """Record a member's report. Only reports for this epoch count as progress."""
         self._reports[node] = report
         self._absent_ms.pop(node, None)
@@ -128,17 +128,17 @@ class RingChange:
     def finished(self) -> Topology:
         """Return the final topology. Requires `is_ready`."""
         assert self.is_ready(), "a change was finished before it was ready"
-        return finish_change(self.topology, self.lives())
+        return finish_change(self.topology, self.incarnations())
 
     def forced(self, lost: frozenset[NodeId], proposer: Voter) -> ForcedChange:
         """Build the final topology without waiting, and remove the votes of the `lost` nodes.
 
         Members may disagree about the ring until all of them have adopted it.
         """
-        topology = force_epoch(finish_change(self.topology, self.lives()), lost, proposer)
+        topology = force_epoch(finish_change(self.topology, self.incarnations()), lost, proposer)
         return ForcedChange(topology, tuple(self._describe_losses(lost)))
 
-    def lives(self) -> dict[NodeId, str]:
+    def incarnations(self) -> dict[NodeId, str]:
         """Return the incarnation of each member that has reported."""
         return {node: report.incarnation for node, report in sorted(self._reports.items())}
 

@@ -64,7 +64,7 @@ class EpochState(NamedTuple):
     acceptor: Acceptor
     """Acceptor state for the next epoch."""
 
-    def lives(self, me: Voter) -> tuple[Voter, ...]:
+    def voter_identities(self, me: Voter) -> tuple[Voter, ...]:
         """Return the identities under which this node may vote."""
         return (me, Voter(me.node, "")) if self.founder else (me,)
 
@@ -84,7 +84,7 @@ class SendPaxos(NamedTuple):
     """Send a message to a node, possibly this one."""
 
     to: NodeId
-    word: PaxosMessage
+    message: PaxosMessage
 
 
 class PersistState(NamedTuple):
@@ -138,7 +138,7 @@ class EpochPaxos:
         self._recovery_ms = 0.0
         """When to start a recovery proposal."""
         self._is_voter = self.has_vote()
-        self.is_sure = self._is_voter or not self._has_other_voters()
+        self.is_epoch_confirmed = self._is_voter or not self._has_other_voters()
         """Whether no earlier incarnation of this node can have had a later epoch. True for a voter,
         or once half the voters report no accepted value for the next epoch. It then stays true,
         because later decisions happen during this incarnation."""
@@ -248,7 +248,7 @@ class EpochPaxos:
             attempt=proposal.attempt + 1, retry_ms=now_ms + timeout_ms
         )
         request = self._proposer.prepare()
-        acceptor, _ = self._state.acceptor.prepare(request, self._state.lives(self._me))
+        acceptor, _ = self._state.acceptor.prepare(request, self._state.voter_identities(self._me))
         self._state = self._state._replace(acceptor=acceptor)
         return [
             PersistState(self._state, tuple(SendPaxos(voter.node, request) for voter in voters))
@@ -267,9 +267,9 @@ class EpochPaxos:
         before = self._state.acceptor
         response: Promise | Accepted | BallotRejected
         if isinstance(message, Prepare):
-            acceptor, response = before.prepare(message, self._state.lives(self._me))
+            acceptor, response = before.prepare(message, self._state.voter_identities(self._me))
         else:
-            acceptor, response = before.accept(message, self._state.lives(self._me))
+            acceptor, response = before.accept(message, self._state.voter_identities(self._me))
             self._recovery_ms = now_ms + RECOVERY_MS * (1 + self._rank())
         self._counter = max(self._counter, message.ballot.counter)
         self._state = self._state._replace(acceptor=acceptor)
@@ -288,7 +288,7 @@ class EpochPaxos:
         if self._proposer is None or message.epoch != self._proposer.epoch:
             return []
         request = self._proposer.promised(message)
-        self.is_sure |= self._proposer.proves_undecided()
+        self.is_epoch_confirmed |= self._proposer.proves_undecided()
         return [] if request is None else self._send_to_voters(request)
 
     def _on_accepted(self, message: Accepted) -> list[EpochEffect]:
@@ -310,10 +310,10 @@ class EpochPaxos:
                 f"decision {message.epoch} carries a topology of epoch {decided.epoch}"
             )
         before = self.topology
-        was_sure = self.is_sure and self._is_member()
+        was_confirmed = self.is_epoch_confirmed and self._is_member()
         self._state = EpochState(decided, self._state.founder, Acceptor())
         self._is_voter, self._recovery_ms = self.has_vote(), 0.0
-        self.is_sure = was_sure or self._is_voter
+        self.is_epoch_confirmed = was_confirmed or self._is_voter
         results = self._resolve_proposal(message)
         self._proposal = self._proposer = None
         others = dict.fromkeys((*before.members, *decided.members))
@@ -352,7 +352,9 @@ class EpochPaxos:
     @property
     def is_voter(self) -> bool:
         """Whether the current epoch names this incarnation, which has lost no promises."""
-        return any(voter in self.topology.voters for voter in self._state.lives(self._me))
+        return any(
+            voter in self.topology.voters for voter in self._state.voter_identities(self._me)
+        )
 
     def has_vote(self) -> bool:
         """Return whether this incarnation is a voter, or is outside the ring and needs no vote."""

@@ -106,7 +106,7 @@ class ReconfigurationManager(Component):
         self._change: RingChange | None = None
         self._transition: QuorumTransition | None = None
         self._start_tracking()
-        self.is_sure = self._epochs.is_sure
+        self.is_epoch_confirmed = self._epochs.is_epoch_confirmed
         """Whether no earlier incarnation of this node can have known a newer ring."""
         self._barrier = self._compute_barrier()
         self._report_ms = 0.0
@@ -130,7 +130,7 @@ class ReconfigurationManager(Component):
         stored = {node: (host, port) for node, host, port in self.topology.addresses}
         return {**stored, **self._configured, **self.announced}
 
-    def is_barred(self, source: Source) -> bool:
+    def needs_epoch_check(self, source: Source) -> bool:
         """Return whether requests from this source must be checked before they are served."""
         return self._barrier > 1 and self._announced_epochs.get(source, 1) < self._barrier
 
@@ -166,7 +166,9 @@ class ReconfigurationManager(Component):
         An epoch that is already durable is announced at once, to be first on a new link.
         """
         epoch = keep.state.topology.epoch
-        if epoch <= self._durable_epoch and all(isinstance(send.word, Holds) for send in keep.then):
+        if epoch <= self._durable_epoch and all(
+            isinstance(send.message, Holds) for send in keep.then
+        ):
             return [_to_send(send) for send in keep.then]
         then = partial(self._on_persisted, epoch, keep.then)
         self._store.put_meta(EPOCH_STATE, keep.state.encoded(), OnDurable(then))
@@ -250,7 +252,7 @@ class ReconfigurationManager(Component):
                 clients = [source for source in self._announced_epochs if isinstance(source, int)]
                 news = NewEpoch(NEW_EPOCH, 0, self.topology.epoch)
                 effects += [Send(client, news) for client in clients]
-        self.is_sure = self._epochs.is_sure
+        self.is_epoch_confirmed = self._epochs.is_epoch_confirmed
         self._barrier = self._compute_barrier()
         return effects
 
@@ -273,7 +275,7 @@ class ReconfigurationManager(Component):
         return [_to_send(send) for send in then]
 
     def _compute_barrier(self) -> int:
-        return self._barrier_epoch() if self.is_sure else UNREACHABLE_EPOCH
+        return self._barrier_epoch() if self.is_epoch_confirmed else UNREACHABLE_EPOCH
 
     def _barrier_epoch(self) -> int:
         """Return the newest epoch that changed tables or may have been joint; 0 if none."""
@@ -288,7 +290,7 @@ class ReconfigurationManager(Component):
         self._change = self._transition = self._hints_ended_ms = None
         self._in_sync, self._report_ms = False, 0.0
         if topology.is_joint:
-            tables = schema.in_force()
+            tables = schema.effective_tables()
             quorums = [Quorum(t.n, t.r + t.extra, t.w + t.extra) for t in tables]
             self._change = RingChange(topology, quorums)
         elif schema.before:
@@ -300,7 +302,7 @@ class ReconfigurationManager(Component):
         assert tracker is not None, "no change in progress"
         self._report_ms = now_ms + REPORT_MS
         incarnation, lacking, hints = self._me.incarnation, self.lacking(), self.hints()
-        tracker.heard(
+        tracker.record_progress(
             self._me.node,
             ProgressReport(self._durable_epoch, incarnation, lacking, hints, self._in_sync),
         )
@@ -344,7 +346,9 @@ class ReconfigurationManager(Component):
                 for partition in _unpack_partitions(packed)
             }
             _, epoch, incarnation, _, hints, in_sync = message
-            tracker.heard(source, ProgressReport(epoch, incarnation, lacking, hints, in_sync))
+            tracker.record_progress(
+                source, ProgressReport(epoch, incarnation, lacking, hints, in_sync)
+            )
         return []
 
     def _finalize_if_ready(self, now_ms: float) -> list[Effect]:
@@ -356,7 +360,7 @@ class ReconfigurationManager(Component):
         if self._change is not None and self._change.is_ready(reachable):
             topology = self._change.finished()
         elif self._transition is not None and self._transition.is_ready():
-            schema = self.topology.schema.settled()
+            schema = self.topology.schema.finish_transitions()
             topology = with_schema(self.topology, schema, "altered tables are in sync")
         else:
             return []
@@ -380,7 +384,9 @@ class ReconfigurationManager(Component):
         now_ms = now.monotonic_ms
         try:
             if message.action == FINALIZE_UPGRADE:
-                if not self.is_sure:  # its member list may omit a node that runs the old release
+                if (
+                    not self.is_epoch_confirmed
+                ):  # its member list may omit a node that runs the old release
                     reason = f"{self._me.node} is recovering from a disk loss; try again"
                     raise Failure(Code.NOT_SERVING, reason).error()
                 text = f"protocol {PROTOCOL_MAX} is active"
@@ -426,7 +432,7 @@ class ReconfigurationManager(Component):
 
 
 def _to_send(send: SendPaxos) -> Send:
-    return Send(send.to, _encode(send.word))
+    return Send(send.to, _encode(send.message))
 
 
 def _encode(message: PaxosMessage) -> EpochMessage:

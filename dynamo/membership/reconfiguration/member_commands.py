@@ -15,12 +15,12 @@ from dynamo.membership.reconfiguration.paxos import Voter
 from dynamo.membership.reconfiguration.plan import (
     Join,
     Leave,
+    MemberChange,
     Replace,
     Weight,
     describe_difference,
     plan_change,
 )
-from dynamo.membership.reconfiguration.plan import MemberChange as Wish
 from dynamo.membership.topology import (
     Topology,
     begin_change,
@@ -52,7 +52,7 @@ def plan_member_command(
     if command.action == "cancel":
         if change is None:
             raise InvalidRequest("no change is under way")
-        return cancel_change(topology, change.lives())
+        return cancel_change(topology, change.incarnations())
     requested, known = _parse_change(command), dict(addresses)
     if topology.is_joint and not isinstance(requested, Replace):
         raise InvalidRequest(f"a change is under way ({topology.change}); cancel it, or wait")
@@ -84,7 +84,7 @@ def _plan_forced(
     return force_epoch(topology, lost, proposer)
 
 
-def _parse_change(command: AdminRequest) -> Wish:
+def _parse_change(command: AdminRequest) -> MemberChange:
     match command.action, command.fields:
         case "join", [*fields, _, _]:
             return Join(_parse_member(fields))

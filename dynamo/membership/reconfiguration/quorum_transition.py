@@ -28,7 +28,7 @@ class QuorumTransition:
         self._hints_delivered: set[NodeId] = set()
         """Members that have reported zero hints at least once in this epoch."""
 
-    def heard(self, node: NodeId, report: ProgressReport) -> None:
+    def record_progress(self, node: NodeId, report: ProgressReport) -> None:
         """Record a member's report if it is for this epoch."""
         if report.epoch == self.topology.epoch:
             self._reports[node] = report

@@ -88,7 +88,7 @@ class FailureDetector:
     def linked(self, node: NodeId, now_ms: float) -> None:
         """Count a handshake as a heartbeat, even from a peer that had left."""
         self._linked.add(node)
-        self._signals.words.add(node)
+        self._signals.recent_senders.add(node)
         peer = self._peers.get(node)
         if peer is not None:
             peer.linked = True
@@ -97,7 +97,7 @@ class FailureDetector:
     def lost(self, node: NodeId, now_ms: float) -> None:
         """Treat a lost link as a probe timeout."""
         self._linked.discard(node)
-        self._signals.words.discard(node)
+        self._signals.recent_senders.discard(node)
         peer = self._peers.get(node)
         if peer is not None:
             peer.linked = False
@@ -197,11 +197,11 @@ class FailureDetector:
         effects: list[Send] = []
         idle: list[tuple[float, NodeId]] = []
         for node, peer in self._peers.items():
-            if node in self._signals.words:
+            if node in self._signals.recent_senders:
                 self._mark_responsive(node, peer, now_ms)
             if peer.status != LEFT:
                 self._check_peer(node, peer, now_ms, idle, effects)
-        self._signals.words.clear()
+        self._signals.recent_senders.clear()
         for _, node in nsmallest(PROBES_PER_CHECK, idle):
             self._peers[node].awaited_ms = now_ms
             self._probe(node, self._peers[node], now_ms, effects)
@@ -219,7 +219,7 @@ class FailureDetector:
 
     def validate(self) -> None:
         self._states.validate()
-        words, silent, held = self._signals
+        recent_senders, silent, held = self._signals
         assert held <= self._peers.keys(), "a non-member is held"
         assert len(self._relayed) <= RELAYED_PROBES_MAX, "too many relayed probes"
         for node, peer in self._peers.items():
@@ -228,7 +228,9 @@ class FailureDetector:
                 assert node in held, "a peer that left is not held"
                 assert not peer.reached, "a peer that left is responsive"
             elif not peer.reached:
-                assert node in silent or node in words, "an unresponsive peer is not silent"
+                assert node in silent or node in recent_senders, (
+                    "an unresponsive peer is not silent"
+                )
             else:
                 assert peer.status == ALIVE or node in held, "a responsive peer is suspect"
         own = self._states.of(self._me).status
@@ -338,7 +340,7 @@ class FailureDetector:
         """Revive a peer that had left and has restarted."""
         if peer.status == LEFT:
             peer.set_status(ALIVE, now_ms)
-            peer.reached = node in self._signals.words
+            peer.reached = node in self._signals.recent_senders
             peer.awaited_ms = peer.relayed_ms = now_ms
             self._signals.held.discard(node)
             if not peer.reached:
@@ -346,7 +348,7 @@ class FailureDetector:
 
     def _mark_indirectly_alive(self, node: NodeId, peer: PeerHealth, now_ms: float) -> None:
         """Accept second-hand evidence unless there is a message from the peer itself."""
-        if not peer.reached and peer.status != LEFT and node not in self._signals.words:
+        if not peer.reached and peer.status != LEFT and node not in self._signals.recent_senders:
             peer.relayed_ms = now_ms
             peer.set_status(ALIVE, now_ms)
 

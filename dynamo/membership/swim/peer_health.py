@@ -15,7 +15,7 @@ trusts the peer sooner."""
 class PeerSignals(NamedTuple):
     """Sets that both the detector and the coordinators read and update."""
 
-    words: set[NodeId]
+    recent_senders: set[NodeId]
     """Peers that have sent a message since the last check."""
     silent: set[NodeId]
     """Peers with an overdue response. Any message removes a peer at once."""

@@ -78,7 +78,7 @@ class MerkleDiff(NamedTuple):
     """One comparison with one peer."""
 
     trees: MerkleStore
-    settled: StableVectors
+    stable_vectors: StableVectors
     absorb: Callable[[ItemKey, bytes], bool]
     """Merges a record locally and returns whether anything changed. Raises CorruptData."""
     next_id: Callable[[], int]
@@ -131,10 +131,10 @@ class MerkleDiff(NamedTuple):
             }
             if not nodes:
                 continue
-            floors = self.settled.floors([name for name, node in nodes if node == ROOT])
+            floors = self.stable_vectors.floors([name for name, node in nodes if node == ROOT])
             request = CompareNodes(COMPARE_NODES, self.next_id(), tuple(nodes.values()), floors)
             response: NodesDiffer = yield DiffRequest(request)
-            self.settled.learn(response.floors)
+            self.stable_vectors.learn(response.floors)
             for partition, n, node, children in response.nodes:
                 if ((partition, n), node) in nodes:
                     unequal[(partition, n), node] = children
@@ -201,8 +201,8 @@ class MerkleDiff(NamedTuple):
             return False
         removed = is_removed(taken, record)
         if removed:
-            self.settled.record_removal(name, record)
-            self.settled.behind.add(name)
+            self.stable_vectors.record_removal(name, record)
+            self.stable_vectors.behind.add(name)
             self.trees.delete(key, None)
             self.metrics.tombstones_removed += 1
         return removed

@@ -77,11 +77,11 @@ class SnapshotService(Component):
     def handlers(self) -> dict[type[Any], Handler]:
         return {BeginSnapshot: self._begin, ReadSnapshot: self._read, DigestsRequest: self._digests}
 
-    def gone(self, client: int) -> None:
+    def client_disconnected(self, client: int) -> None:
         if client == self._reader:
             self._release()
 
-    def give_up(self, now_ms: float) -> list[Effect]:
+    def fail_in_flight(self, now_ms: float) -> list[Effect]:
         """Abort on a ring change, because the views could miss data that moves between nodes."""
         refused: list[Effect] = [
             self._refuse(self._reader, request.id) for request in self._pending

@@ -83,7 +83,7 @@ class GcSafetyCheck:
             for partition, n, writers in message.places:
                 name = PartitionId(partition), n
                 owners = self._owners(name)
-                if owners and not self._has_leftovers(name, owners):
+                if owners and not self._has_unowned_data(name, owners):
                     own = {} if self._me.node in owners else self._issued_dots(name, writers)
                     clear.append((*name, own))
         return [Send(source, GcSafetyResponse(GC_SAFETY_RESPONSE, message.id, tuple(clear)))]
@@ -116,7 +116,7 @@ class GcSafetyCheck:
     def _has_hints(self, name: TreeName) -> bool:
         return self._hints.needs_readdressing() or self._hints.has_hints_for(name[0])
 
-    def _has_leftovers(self, name: TreeName, owners: tuple[NodeId, ...]) -> bool:
+    def _has_unowned_data(self, name: TreeName, owners: tuple[NodeId, ...]) -> bool:
         """Return whether this node has hints or unowned records, including corrupt ones."""
         if self._has_hints(name):
             return True

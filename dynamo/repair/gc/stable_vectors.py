@@ -133,7 +133,7 @@ class StableVectors:
         """Record a co-owner's durable seen vector."""
         self._partitions[name].reports[owner] = durable
 
-    def settled(self, name: TreeName, co_owners: Iterable[NodeId]) -> SeenVector:
+    def stable_vector(self, name: TreeName, co_owners: Iterable[NodeId]) -> SeenVector:
         """Return the stable vector."""
         state = self._partitions[name]
         stable = dict(state.durable)

@@ -147,7 +147,7 @@ class TombstoneGc(Component):
             for key, record in rows:
                 if record[-1] in _TOMBSTONE_LAST_BYTES:
                     self._add_candidate(key, record)
-                self._ttl_reaper.look(key, record, up)
+                self._ttl_reaper.reap(key, record, up)
             self._after = rows[-1][0] if len(rows) == left else until
             if len(rows) < left:
                 self._sweep.pop()
@@ -298,10 +298,10 @@ class TombstoneGc(Component):
         """Delete the candidates that the stable vector covers, unless they have changed."""
         if self._trees.refusal() == MEMORY_FULL:
             return
-        settled = self._stable.settled(name, self._in_sync.co_owners_of(name))
+        stable_vector = self._stable.stable_vector(name, self._in_sync.co_owners_of(name))
         candidates = self._candidates[name]
         for key, record in list(candidates.items()):
-            if covers(settled, record.history):
+            if covers(stable_vector, record.history):
                 del candidates[key]
                 data = self._trees.held(key)
                 if data is not None and _decode_tombstone(data) == record:

@@ -41,7 +41,7 @@ class DotIssuer(Protocol):
     def next_dot(self, partition: PartitionId, above: int = 0) -> Dot:
         """Issue a new dot."""
 
-    def forgotten_up_to(self, partition: PartitionId, *, away: bool = False) -> int:
+    def forgotten_up_to(self, partition: PartitionId, *, non_owner: bool = False) -> int:
         """Return the highest counter that this node may have issued and forgotten."""
 
 
@@ -82,7 +82,7 @@ class TtlReaper:
         self._matched_ms[name] = self._round_started_ms
         self._awaiting_match.discard(name)
 
-    def look(self, key: ItemKey, data: bytes, up: set[NodeId]) -> None:
+    def reap(self, key: ItemKey, data: bytes, up: set[NodeId]) -> None:
         """Delete a swept record's expired values, or request the match that allows it."""
         if data[DIGEST_BYTES + 1] != EXPIRING_FORMAT:
             return

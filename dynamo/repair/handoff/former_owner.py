@@ -193,7 +193,7 @@ class FormerOwnerHandoff(Component):
         self._trees.put_meta(FORGOT, b"1")
         for key in keys:
             self._trees.delete(key, None)
-            self._metrics.strays_dropped += 1
+            self._metrics.unowned_records_dropped += 1
 
     def _start_page(
         self, table_range: TableRange, records: dict[ItemKey, bytes], up: set[NodeId], now_ms: float

@@ -60,7 +60,7 @@ class LocalCopies(NamedTuple):
     """The merge of a node's record and hints for one item."""
 
     record: bytes | None
-    unsure: str = ""
+    refusal: str = ""
     """Why the result is unknown, in which case `record` is None."""
 
 
@@ -196,8 +196,8 @@ class HintStore:
         if owners is None:
             return answer
         everything = self.everything(message.key)
-        if everything.unsure:
-            return Send(source, ReplicaRefused(REPLICA_REFUSED, message.id, everything.unsure))
+        if everything.refusal:
+            return Send(source, ReplicaRefused(REPLICA_REFUSED, message.id, everything.refusal))
         refused = type(answer.message) is ReplicaRefused
         if self._me in owners and (refused or everything.record is None):
             return answer

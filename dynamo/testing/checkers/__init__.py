@@ -3,7 +3,7 @@
 from dynamo.testing.checkers.guarantees import (
     HISTORY_BYTES_MAX,
     OPERATION_BYTES,
-    alike,
+    are_equivalent,
     check_context,
     check_durable,
     check_exact,
@@ -23,7 +23,7 @@ __all__ = [
     "KeyHistory",
     "Read",
     "Violation",
-    "alike",
+    "are_equivalent",
     "check_context",
     "check_durable",
     "check_exact",

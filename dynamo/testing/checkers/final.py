@@ -10,7 +10,12 @@ from collections.abc import Callable, Iterator
 from dynamo.model.types import ItemKey, NodeId
 from dynamo.records.codec import decode_record
 from dynamo.records.record import EMPTY_RECORD, Record, may_be_forgotten
-from dynamo.testing.checkers.guarantees import alike, check_context, check_final, check_record
+from dynamo.testing.checkers.guarantees import (
+    are_equivalent,
+    check_context,
+    check_final,
+    check_record,
+)
 from dynamo.testing.checkers.history import KeyHistory, Write
 from dynamo.testing.cluster.cluster import Cluster
 from dynamo.testing.cluster.store import Violation
@@ -138,7 +143,7 @@ class FinalChecks:
     def _check_converged(self, history: KeyHistory, records: dict[NodeId, Record]) -> None:
         (first, one), *others = records.items()
         for node, other in others:
-            if not (alike(one, other) or _is_removed(one, other)):
+            if not (are_equivalent(one, other) or _is_removed(one, other)):
                 raise Violation(
                     f"{first} and {node} still differ on {history.name}: {one} and {other}"
                 )

@@ -82,7 +82,7 @@ def found_writes(history: KeyHistory, payloads: tuple[bytes, ...], where: str) -
 def check_exact(history: KeyHistory, read: Read, found: int, where: str) -> None:
     """Raise Violation if a read returned a replaced write or one reported as not applied."""
     if denied := found & read.denied:
-        raise Violation(f"{where} shows {history.describe(denied)}, told not to be applied")
+        raise Violation(f"{where} shows {history.describe(denied)}, reported as not applied")
     for number in numbers(found):
         write = history.writes[number]
         if write.uncertain > 1:
@@ -136,7 +136,7 @@ def check_record(history: KeyHistory, read: Read, record: Record, where: str) ->
     return check_read(history, read, payloads, stamp, where)
 
 
-def alike(one: Record, other: Record) -> bool:
+def are_equivalent(one: Record, other: Record) -> bool:
     """Return whether two records have the same history and values."""
     return supersedes(one, other) and supersedes(other, one) and one.values == other.values
 
@@ -180,12 +180,12 @@ def _select_newer(history: KeyHistory, missing: int, found: int, stamp: int) -> 
         orders = [
             w.lww_order for w in history.writes if w.payload is None and w.status != "not applied"
         ]
-    shown = max(orders, default=(stamp, OperationId(b"\xff" * 20)))
-    if shown >= history.latest:
+    observed = max(orders, default=(stamp, OperationId(b"\xff" * 20)))
+    if observed >= history.latest:
         return 0
     newer = 0
     for number in numbers(missing):
-        if history.writes[number].lww_order > shown:
+        if history.writes[number].lww_order > observed:
             newer |= 1 << number
     return newer
 

@@ -39,8 +39,8 @@ class Write:
 
     __slots__ = (
         "attempts",
+        "client_notified",
         "duplicated",
-        "heard",
         "invoked_ms",
         "key",
         "lww_order",
@@ -74,7 +74,7 @@ class Write:
         self.attempts = 0
         self.duplicated = False
         """Whether a copy was sent that is not marked as a retry."""
-        self.heard = False
+        self.client_notified = False
         """Whether the client received a put response, as opposed to only an outcome."""
         self.uncertain = 0
         """Attempts that a replica may hold."""
@@ -103,7 +103,7 @@ class Read(NamedTuple):
     """Writes that it must not return: an acknowledged write had replaced them."""
     denied: int
     """Writes reported as not applied."""
-    shown: int
+    observed: int
     """The subset of `acknowledged` that reads with blocking repair returned."""
     gone: int
     """The subset of `forbidden` that those reads saw replaced."""
@@ -127,7 +127,7 @@ class KeyHistory:
         self.name = "/".join([str(table), key.decode(), *([sort_key.decode()] if sort_key else [])])
         self.writes: list[Write] = []
         self.by_payload: dict[bytes, Write] = {}
-        self.acknowledged = self.forbidden = self.denied = self.shown = self.gone = 0
+        self.acknowledged = self.forbidden = self.denied = self.observed = self.gone = 0
         self.deleted = 0
         """Writes replaced by any delete, whether or not it was applied."""
         self.latest = (0, b"")
@@ -164,12 +164,12 @@ class KeyHistory:
 
     def begin_read(self, now: float) -> Read:
         """What a read that begins now must and must not return."""
-        acknowledged, forbidden = self.acknowledged | self.shown, self.forbidden | self.gone
-        return Read(now, acknowledged, forbidden, self.denied, self.shown, self.gone)
+        acknowledged, forbidden = self.acknowledged | self.observed, self.forbidden | self.gone
+        return Read(now, acknowledged, forbidden, self.denied, self.observed, self.gone)
 
     def show(self, read: Read, found: int) -> None:
         """Record a read with blocking repair. Later reads must be at least as new."""
-        self.shown |= found
+        self.observed |= found
         self.gone |= self.replaced_by(found) | (read.acknowledged & ~found)
         self.latest = max([self.latest, *(self.writes[n].lww_order for n in numbers(found))])
 
@@ -184,7 +184,7 @@ class KeyHistory:
         """Return the writes replaced by directly acknowledged writes, which W disks stored."""
         replaced = 0
         for write in self.writes:
-            if write.heard:
+            if write.client_notified:
                 replaced |= write.replaces
         return replaced
 

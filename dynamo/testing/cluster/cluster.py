@@ -83,8 +83,8 @@ class Machine:
         """Return an item's owners according to this node's ring."""
         kernel = None if self.process is None else self.process.kernel
         assert kernel is not None, "only a process that runs removes hints"
-        table = kernel.scope.tables.get(table_of_key(key))
-        return () if table is None else kernel.scope.owners(partition_of_key(key), table)
+        table = kernel.state.tables.get(table_of_key(key))
+        return () if table is None else kernel.state.owners(partition_of_key(key), table)
 
     def is_table_dropped(self, key: ItemKey) -> bool:
         """Return whether this node knows that the item's table was dropped."""
@@ -136,7 +136,7 @@ class Machine:
             return False
         known, voters = EpochState.decoded(state), self.cluster.topology.voters
         me = Voter(self.name, decode_identity(disk.durable[IDENTITY])[0])
-        votes = any(voter in voters for voter in known.lives(me))
+        votes = any(voter in voters for voter in known.voter_identities(me))
         return votes and known.topology.epoch == self.cluster.topology.epoch
 
     def is_serving(self) -> bool:
@@ -148,7 +148,7 @@ class Machine:
             and process.links.is_fully_connected()
             and process.kernel is not None
             and process.kernel.missing_partitions() == 0
-            and process.kernel.scope.ring.epoch == self.cluster.topology.epoch
+            and process.kernel.state.ring.epoch == self.cluster.topology.epoch
         )
 
     def _serve(self, process: Process) -> None:
@@ -252,7 +252,7 @@ class Cluster:
 
     def table(self, id: int) -> TableConfig:
         """Return a table's settings in the newest epoch."""
-        found = [table for table in self.topology.schema.in_force() if table.id == id]
+        found = [table for table in self.topology.schema.effective_tables() if table.id == id]
         assert found, f"unknown table id {id}"
         return found[0]
 

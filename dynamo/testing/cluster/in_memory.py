@@ -182,7 +182,7 @@ class InMemoryCluster:
         """Fail: by default no node or client may violate the protocol."""
         raise AssertionError(f"{source} reported a protocol violation: {effect}")
 
-    def hear(self, at: str, message: Any, source: Source = CLIENT) -> None:
+    def feed_message(self, at: str, message: Any, source: Source = CLIENT) -> None:
         """Pass one message to a node as a plain tuple, as a decoded frame would."""
         fields = tuple(message)
         if Code in map(type, fields):
@@ -196,7 +196,7 @@ class InMemoryCluster:
         source, to, message = envelope
         if to not in self.cores:
             return False
-        self.hear(str(to), message, source)
+        self.feed_message(str(to), message, source)
         return True
 
     def deliver_round(self) -> bool:
@@ -245,7 +245,7 @@ class InMemoryCluster:
 
     def ask(self, at: str, request: Any) -> Any:
         """Send a client request and settle; return the response, or None if it is pending."""
-        self.hear(at, request)
+        self.feed_message(at, request)
         self.settle()
         return self.answers.get(request.id)
 

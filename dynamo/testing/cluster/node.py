@@ -82,8 +82,10 @@ FORMER_MEMBER_GRACE_MS = 2000.0
 class OutcomeChecker(Protocol):
     """Observes every write outcome that a node reports."""
 
-    def told(self, scope: CoordinatorState, request: Put | OutcomeRequest, applied: bool) -> None:
-        """Raise Violation unless the disks support the outcome under the node's `scope`."""
+    def check_reported_outcome(
+        self, state: CoordinatorState, request: Put | OutcomeRequest, applied: bool
+    ) -> None:
+        """Raise Violation unless the disks support the outcome under the node's `state`."""
 
 
 class ProcessEnvironment(LinkEnvironment, Protocol):
@@ -118,7 +120,7 @@ class Process:
         self.core: NodeCore | None = None
         """None until the node has started."""
         self._epoch = 0
-        self._scope: CoordinatorState | None = None
+        self._state: CoordinatorState | None = None
         """The coordinator state under which the current responses were decided."""
         self.boot: Boot | None = None
         self.links = Links(environment, self, self.world.rng(f"links {name} {self.world.now}"))
@@ -312,7 +314,7 @@ class Process:
 
     def _adopt_epoch(self) -> None:
         assert self.core is not None, "a started node"
-        self._epoch, self._scope = self.core.topology.epoch, self.core.kernel.scope
+        self._epoch, self._state = self.core.topology.epoch, self.core.kernel.state
         self.world.note(f"{self.name} holds epoch {self._epoch}: {self.core.topology.change}")
         self.environment.adopted(self.core.topology)
         self.links.connect_all()
@@ -368,8 +370,8 @@ class Process:
             return
         applied = response.kind == PUT_RESPONSE or response.state == APPLIED
         if applied or response.state == NOT_APPLIED:
-            assert self._scope is not None, "only a started node answers"
-            self.environment.outcome_checker.told(self._scope, request, applied)
+            assert self._state is not None, "only a started node answers"
+            self.environment.outcome_checker.check_reported_outcome(self._state, request, applied)
 
 
 def _covers(key: ItemKey, recovered: bytes, durable: bytes) -> bool:

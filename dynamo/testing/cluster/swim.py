@@ -171,7 +171,7 @@ class SwimCluster:
     def _arrive(self, source: NodeId, node: SwimNode, message: Any) -> None:
         if source not in node.up:
             return
-        node.signs.words.add(source)
+        node.signs.recent_senders.add(source)
         node.signs.silent.discard(source)
         handler = node.handlers[type(message)]
         self._perform(node, handler(source, message, Instant(self.now_ms, 0)))

@@ -241,7 +241,9 @@ class Scenario:
             crashed=crashed,
         )
 
-    def told(self, scope: CoordinatorState, request: Put | OutcomeRequest, applied: bool) -> None:
+    def check_reported_outcome(
+        self, state: CoordinatorState, request: Put | OutcomeRequest, applied: bool
+    ) -> None:
         """Check a write outcome against the disks at the moment a node reports it."""
         history = self._by_key.get((request.table, request.key, request.sort_key))
         if history is None:
@@ -249,8 +251,8 @@ class Scenario:
         identity = write_identity(request.operation)
         write = next(w for w in reversed(history.writes) if w.operation.endswith(identity))
         key, machines = self.item(history), self.cluster.machines
-        node, table, partition = scope.me, scope.tables[request.table], partition_of_key(key)
-        for ring in scope.rings.both:
+        node, table, partition = state.me, state.tables[request.table], partition_of_key(key)
+        for ring in state.rings.both:
             owners = ring.preference_list(partition, table.n)
             if applied:
                 copies = (

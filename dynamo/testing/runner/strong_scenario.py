@@ -74,8 +74,10 @@ class StrongScenario:
         ]
         self._faults = FaultScheduler(self._cluster, config.tracks, config.kinds, config.gap_ms)
 
-    def told(self, scope: CoordinatorState, request: Put | OutcomeRequest, applied: bool) -> None:
-        raise Violation(f"{scope.me} responded to {request}, which no client sent")
+    def check_reported_outcome(
+        self, state: CoordinatorState, request: Put | OutcomeRequest, applied: bool
+    ) -> None:
+        raise Violation(f"{state.me} responded to {request}, which no client sent")
 
     def run(self) -> StrongResult:
         """Run to completion or to the first violation."""

@@ -57,7 +57,7 @@ class Calls:
         for request in combine_requests(requests, self.next_id):
             self.call(*request)
 
-    def tell(self, node: NodeId, message: Message) -> None:
+    def send_one_way(self, node: NodeId, message: Message) -> None:
         """Send a message that has no response, if a connection is open."""
         if (connection := self._connections.get(node)) is not None:
             connection.send(DIALER, (message,))

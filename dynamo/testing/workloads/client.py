@@ -204,7 +204,7 @@ class Client:
         self, write: Write, response: Any, then: Callable[[Context | None], None]
     ) -> None:
         self._hybrid.observe(response.stamp, self.clock.wall_ms())
-        write.heard = True
+        write.client_notified = True
         write.key.acknowledge(write, self.world.now)
         self._count(write, "acknowledged")
         self.world.note(self.name, "completes", write)
@@ -321,7 +321,9 @@ class Client:
                 return
             record, behind = quorum.merged(history.rule, self._window)
             if behind:
-                self._calls.tell(self.rng.choice(behind), RepairRequest(REPAIR_REQUEST, key))
+                self._calls.send_one_way(
+                    self.rng.choice(behind), RepairRequest(REPAIR_REQUEST, key)
+                )
             payloads = live_payloads(record, history.rule)
             seen = reader_context(record)
             self.counts["replica get ok"] += 1
@@ -392,7 +394,7 @@ class Client:
             return
         if topology.epoch > self._rings.epoch:
             self._rings = Rings(topology.ring, topology.target)
-            self._tables = {table.id: table for table in topology.schema.in_force()}
+            self._tables = {table.id: table for table in topology.schema.effective_tables()}
             self._calls.announce_epoch(topology.epoch)
 
     def _maybe_refresh_ring(self, response: Any) -> None:
@@ -422,8 +424,8 @@ class Client:
         where = f"{self.name}'s read of {history.name} at {self.world.now:.1f}"
         where += f" (begun {read.began_ms:.1f})"
         if history.sloppy and self._cluster.was_hinted(self.item(history)):
-            shown, gone = (read.shown, read.gone) if blocking else (0, 0)
-            read = read._replace(acknowledged=shown, forbidden=gone)
+            observed, gone = (read.observed, read.gone) if blocking else (0, 0)
+            read = read._replace(acknowledged=observed, forbidden=gone)
         found = check_read(history, read, payloads, stamp, where)
         if blocking:
             history.show(read, found)

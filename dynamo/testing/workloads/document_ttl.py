@@ -58,8 +58,8 @@ class DocumentTtlClient(TtlClient):
         self._changes += 1
         self._number += 1
         number, began_ms, ttl_ms = self._number, self.world.now, self.rng.choice(TTL_MS)
-        gone_for_sure = self._all_answered and began_ms > self._gone_ms + 2 * OFFSET_MS
-        begins = began_ms > self._expiry_max_ms or gone_for_sure
+        certainly_expired = self._all_answered and began_ms > self._gone_ms + 2 * OFFSET_MS
+        begins = began_ms > self._expiry_max_ms or certainly_expired
         expiry_min_ms, was_answered = self._expiry_min_ms, self._all_answered or begins
         self._possible_starts = {number} if begins else {*self._possible_starts, number}
         self._ttl_ms, self._all_answered, self._gone_ms = ttl_ms, False, float("inf")

@@ -26,7 +26,7 @@ async def run_servers(node: Node, me: NodeConfig) -> AsyncIterator[None]:
     """Run both servers within the context. Raises CannotStart if a port is in use."""
     gauges = NodeGauges(node, me)
     sources = MetricSources(
-        gauges.node, gauges.engine, gauges.links, gauges.members, lambda: node.journeys
+        gauges.node, gauges.engine, gauges.links, gauges.members, lambda: node.transit_times
     )
     registry = build_registry(node.metrics, sources)
     budget = budget_of(node)

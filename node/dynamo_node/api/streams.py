@@ -156,7 +156,7 @@ class TableStream:
 
     async def _get_latest(self, item: ItemKey) -> PageItem:
         *_, key, sort_key = parse_item_key(item)
-        options = ReadOptions(r=max(self.table.r, self.table.r_whole), blocking_repair=True)
+        options = ReadOptions(r=max(self.table.r, self.table.r_overlapping), blocking_repair=True)
         stored = await self._api.get(self.table, key, sort_key, options, self._attempt_ms())
         return item, stored.payloads, stored.context
 

@@ -47,7 +47,6 @@ CATALOG: dict[str, list[MetricSpec]] = {
             "histogram",
             "change_stream_lag_writes",
             "Writes by which a consumer still lagged after each response.",
-            source="changes_left",
             old_name="changes_left",
         ),
         MetricSpec(
@@ -58,7 +57,6 @@ CATALOG: dict[str, list[MetricSpec]] = {
             "counter",
             "fallback_coordinations",
             "Puts coordinated by this non-owner because no owner was reachable.",
-            source="coordinated_away",
             old_name="coordinated_away",
         ),
         MetricSpec("counter", "too_many_siblings", "Puts rejected at the sibling limit."),
@@ -67,7 +65,6 @@ CATALOG: dict[str, list[MetricSpec]] = {
             "counter",
             "deadline_exceeded",
             "Operations rejected because they arrived after their deadline.",
-            source="too_late",
             old_name="too_late",
         ),
         MetricSpec("gauge", "operations_in_flight", "Client operations in progress."),
@@ -137,7 +134,6 @@ CATALOG: dict[str, list[MetricSpec]] = {
             "counter",
             "unowned_records_dropped",
             "Records of formerly owned partitions, dropped once a current owner had them.",
-            source="strays_dropped",
             old_name="strays_dropped",
         ),
         MetricSpec(

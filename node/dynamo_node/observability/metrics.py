@@ -85,7 +85,7 @@ class MetricSources(NamedTuple):
     engine: Callable[[], EngineState] = EngineState
     links: Callable[[], Iterable[LinkState]] = tuple
     members: Callable[[], Iterable[MemberState]] = tuple
-    journeys: Callable[[], Mapping[NodeId, Histogram]] = dict
+    transit_times: Callable[[], Mapping[NodeId, Histogram]] = dict
 
 
 class NodeCollector(Collector):
@@ -123,7 +123,7 @@ class NodeCollector(Collector):
             "checkpoint_seconds": engine.checkpoint_ms / MS_PER_S,
             "repair_ratio": repair_ratio,
             "repair_alarm": repair_alarm,
-            "link_transit_seconds": list(self._sources.journeys().items()),
+            "link_transit_seconds": list(self._sources.transit_times().items()),
         }
 
 

@@ -45,7 +45,7 @@ class NodeMetadata(NamedTuple):
     def votes_in(self, topology: Topology) -> bool:
         """Return whether this incarnation is a voter of `topology`."""
         voter = Voter(self.node, decode_identity(self.identity)[0])
-        return any(each in topology.voters for each in self.state.lives(voter))
+        return any(each in topology.voters for each in self.state.voter_identities(voter))
 
     def started_over(self) -> bool:
         """Return whether an operator bootstrapped or forced this store into service."""

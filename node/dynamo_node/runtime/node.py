@@ -88,7 +88,7 @@ class Node:
         self._boots = PeerBoots(engine)
         self._rolled_back_peers: dict[NodeId, int] = {}
         self._links: dict[Source, Link] = {}
-        self.journeys: dict[NodeId, Histogram] = {}
+        self.transit_times: dict[NodeId, Histogram] = {}
         """One-way transit times of frames from each member, in ms."""
         self._client_ids = count(1)
         self._calls: dict[int, asyncio.Future[Response]] = {}
@@ -127,7 +127,7 @@ class Node:
             role="node",
             name=self.me,
             cluster=self.config.fingerprint(),
-            version_min=PROTOCOL_MIN if is_client else self.kernel.scope.protocol,
+            version_min=PROTOCOL_MIN if is_client else self.kernel.state.protocol,
             incarnation=self._boot.incarnation,
             boot=self._boot.number,
             boot_history=self._boot.history if theirs is None or theirs.role == "node" else (),
@@ -266,8 +266,8 @@ class Node:
         """Close links to nodes that are no longer members."""
         members = self.core.topology.members
         self.unreachable.intersection_update(members)
-        self.journeys = {
-            node: histogram for node, histogram in self.journeys.items() if node in members
+        self.transit_times = {
+            node: histogram for node, histogram in self.transit_times.items() if node in members
         }
         for source, link in list(self._links.items()):
             if isinstance(source, str) and source not in members:
@@ -382,7 +382,7 @@ class Node:
             return
         older = self._links.get(node)
         link.tag = node
-        link.journeys = self.journeys.setdefault(node, Histogram(TRANSIT_BOUNDS_MS))
+        link.journeys = self.transit_times.setdefault(node, Histogram(TRANSIT_BOUNDS_MS))
         self._links[node] = link
         if older is not None:
             older.abort("replaced by a newer link")

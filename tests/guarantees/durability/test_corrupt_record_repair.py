@@ -9,7 +9,7 @@ from disk_cluster import DiskCluster, done
 
 from dynamo.errors import CorruptData
 from dynamo.model.types import NodeId
-from dynamo.repair.gc import tombstones as collection
+from dynamo.repair.gc import tombstones
 
 KEY = b"alice"
 
@@ -106,7 +106,7 @@ def test_background_sweep_repairs_unread_corruption() -> None:
 
 
 def test_concurrent_corruption_repairs_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(collection, "DAMAGED_AT_ONCE_MAX", 3)
+    monkeypatch.setattr(tombstones, "DAMAGED_AT_ONCE_MAX", 3)
     cluster = checkpointed(KEYS)
     damage(cluster, KEYS[:5])
     engine = cluster.machines[NodeId("n2")].engine

@@ -43,7 +43,7 @@ def cluster_with_pending_hints() -> tuple[DiskCluster, list[NodeId], list[NodeId
 
 def begin(cluster: DiskCluster, node: NodeId) -> None:
     id = cluster.next_id()
-    cluster.hear(node, BeginSnapshot(BEGIN_SNAPSHOT, id), CLIENT)
+    cluster.feed_message(node, BeginSnapshot(BEGIN_SNAPSHOT, id), CLIENT)
     assert isinstance(await_response(cluster, id), SnapshotBegun)
 
 
@@ -51,7 +51,7 @@ def read_snapshot(cluster: DiskCluster, node: NodeId) -> set[ItemKey]:
     """Return the item keys in a node's snapshot, including those of hints."""
     id = cluster.next_id()
     everything = ReadSnapshot(READ_SNAPSHOT, id, ItemKey(b""), ItemKey(b"\xff" * 8))
-    cluster.hear(node, everything, CLIENT)
+    cluster.feed_message(node, everything, CLIENT)
     page = await_response(cluster, id)
     assert isinstance(page, SnapshotPage)
     assert page.last

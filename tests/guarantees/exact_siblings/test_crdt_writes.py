@@ -7,7 +7,7 @@ import pytest
 from disk_cluster import CART, DiskCluster, done, small
 
 from dynamo.config import Limits
-from dynamo.coordination.writes import record_builder as composing
+from dynamo.coordination.writes import record_builder
 from dynamo.coordination.writes.documents import ENTRIES_MAX
 from dynamo.coordination.writes.put import GAPS_MAX
 from dynamo.crdt.documents import read, read_as_python
@@ -52,7 +52,9 @@ ONE = encode_change(Entry((), Kind.COUNTER, 1))
 def retry(cluster: DiskCluster, at: str, operation: OperationId, payload: bytes = ONE) -> Any:
     """Resend a write with the retry flag set."""
     id = int.from_bytes(operation[-4:], "big") + 10_000
-    cluster.hear(at, Put(PUT, id, 0, 0, CART, KEY, b"", None, payload, operation, 0, False, True))
+    cluster.feed_message(
+        at, Put(PUT, id, 0, 0, CART, KEY, b"", None, payload, operation, 0, False, True)
+    )
     cluster.settle()
     return cluster.answers[id]
 
@@ -265,7 +267,7 @@ def test_large_document_is_replicated_as_a_patch() -> None:
 
 
 def test_entry_limit_does_not_block_removals(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(composing, "ENTRIES_MAX", 3)
+    monkeypatch.setattr(record_builder, "ENTRIES_MAX", 3)
     cluster = start_cluster()
     for element in (b"a", b"b", b"c", b"c"):
         change(cluster, "n1", Entry((), Kind.SET, element))

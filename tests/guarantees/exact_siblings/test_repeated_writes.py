@@ -171,7 +171,7 @@ def write(cluster: DiskCluster, node: str, table: TableId, operation: OperationI
     if table != STRONG:
         return cluster.put(node, b"k", increment(1), None, operation, table=table)
     id = cluster.next_id()
-    cluster.hear(
+    cluster.feed_message(
         node, StrongPut(STRONG_PUT, id, 0, 0, table, b"k", b"", ANY_VERSION, b"v", operation)
     )
     cluster.settle()
@@ -192,7 +192,7 @@ def test_a_repeat_without_a_quorum_is_unknown(cluster: DiskCluster, table: Table
 def test_keys_are_refused_until_the_upgrade_is_finalized(
     cluster: DiskCluster, table: TableId
 ) -> None:
-    cluster.kernel("n1").scope.versions.active = PROTOCOL_MIN
+    cluster.kernel("n1").state.versions.active = PROTOCOL_MIN
     assert write(cluster, "n1", table, keyed(cluster)).code == Code.NOT_SERVING
 
 

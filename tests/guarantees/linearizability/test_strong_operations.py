@@ -47,7 +47,7 @@ class Ledger(DiskCluster):
         put = StrongPut(
             STRONG_PUT, id, 0, 0, LEDGER, key, b"", expected, payload, operation, retried
         )
-        self.hear(at, put)
+        self.feed_message(at, put)
         return id
 
     def change(self, at: str, payload: bytes | None, expected: int = ANY_VERSION, **more: Any):
@@ -57,7 +57,7 @@ class Ledger(DiskCluster):
 
     def get_item(self, at: str, key: bytes = b"k") -> Any:
         id = next(self.numbers)
-        self.hear(at, StrongGet(STRONG_GET, id, 0, 0, LEDGER, key, b""))
+        self.feed_message(at, StrongGet(STRONG_GET, id, 0, 0, LEDGER, key, b""))
         self.settle()
         return self.answers.get(id)
 
@@ -209,6 +209,6 @@ def test_request_must_match_the_table_kind() -> None:
     ledger = Ledger()
     assert ledger.put("n1", b"k", b"v", table=LEDGER).code == Code.INVALID_REQUEST
     id = next(ledger.numbers)
-    ledger.hear("n1", StrongGet(STRONG_GET, id, 0, 0, TableId(1), b"k", b""), CLIENT)
+    ledger.feed_message("n1", StrongGet(STRONG_GET, id, 0, 0, TableId(1), b"k", b""), CLIENT)
     ledger.settle()
     assert ledger.answers[id].code == Code.INVALID_REQUEST

@@ -73,7 +73,7 @@ class WanLedger(Ledger):
     def read(self, at: str) -> ReadCost:
         id, start_ms = self.next_id(), self.now_ms
         rounds, log_bytes = self.rounds_by(at), self.log_bytes()
-        self.hear(at, StrongGet(STRONG_GET, id, 0, 0, LEDGER, b"k", b""))
+        self.feed_message(at, StrongGet(STRONG_GET, id, 0, 0, LEDGER, b"k", b""))
         verdict, version, _ = result_of(self.wait(id))
         assert verdict is Verdict.READ
         spent = self.rounds_by(at) - rounds, self.log_bytes() - log_bytes

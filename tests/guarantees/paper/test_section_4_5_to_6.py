@@ -87,7 +87,7 @@ def test_4_5_get_waits_for_r_replicas(r: int) -> None:
     done(cluster.put("n1", KEY, b"v"))
     cluster.hold("n2", "n1")
     cluster.hold("n3", "n1")
-    cluster.hear("n1", Get(GET, 77, 0, 0, CART, KEY, b"", 0))
+    cluster.feed_message("n1", Get(GET, 77, 0, 0, CART, KEY, b"", 0))
     cluster.settle()
     assert (77 in cluster.answers) == (r == 1)
     cluster.release()
@@ -181,7 +181,7 @@ def test_5_request_times_out_without_a_quorum() -> None:
     cluster = DiskCluster()
     for name in ("n2", "n3"):
         cluster.hold("n1", name)
-    cluster.hear("n1", Get(GET, 78, 200, 0, CART, KEY, b"", 0))
+    cluster.feed_message("n1", Get(GET, 78, 200, 0, CART, KEY, b"", 0))
     cluster.pass_ms(300)
     answer = cluster.answers[78]
     assert isinstance(answer, Failed)
@@ -289,7 +289,7 @@ def count_hops(cluster: DiskCluster, *requests: tuple[str, Get | ReplicaGet]) ->
     """Count the sequential network hops from the requests to the last response."""
     cluster.rounds = 0
     for at, request in requests:
-        cluster.hear(at, request)
+        cluster.feed_message(at, request)
     cluster.settle()
     return cluster.rounds + 1
 
@@ -322,7 +322,7 @@ def measure_read(cluster: DiskCluster, *requests: tuple[str, Get | ReplicaGet]) 
 def test_6_4_clients_learn_the_ring_from_any_node() -> None:
     cluster = DiskCluster()
     for number, name in enumerate(cluster.machines):
-        cluster.hear(name, ClusterRequest(CLUSTER_REQUEST, 95 + number), CLIENT)
+        cluster.feed_message(name, ClusterRequest(CLUSTER_REQUEST, 95 + number), CLIENT)
         cluster.settle()
         answer = cluster.answers[95 + number]
         assert isinstance(answer, ClusterResponse)

@@ -28,9 +28,9 @@ def test_4_7_equal_roots_end_the_comparison() -> None:
     world = start_replicas()
     world.link()
     world.pass_until_in_sync()
-    requests = [m for _, _, m in world.heard if isinstance(m, CompareNodes) and m.nodes]
+    requests = [m for _, _, m in world.seen_messages if isinstance(m, CompareNodes) and m.nodes]
     assert {node for message in requests for _, _, node, _ in message.nodes} == {ROOT}
-    assert all(not m.nodes for _, _, m in world.heard if isinstance(m, NodesDiffer))
+    assert all(not m.nodes for _, _, m in world.seen_messages if isinstance(m, NodesDiffer))
 
 
 def test_4_7_only_differing_branches_are_compared() -> None:
@@ -38,10 +38,15 @@ def test_4_7_only_differing_branches_are_compared() -> None:
     world.put("n1", KEYS[3], 2)
     world.link()
     world.pass_until_in_sync()
-    differing = [node for _, _, m in world.heard if isinstance(m, NodesDiffer) for node in m.nodes]
+    differing = [
+        node for _, _, m in world.seen_messages if isinstance(m, NodesDiffer) for node in m.nodes
+    ]
     assert 0 < len(differing) < 12, "one path from the root, in each direction"
     listed = [
-        key for _, _, m in world.heard if isinstance(m, ListItemsResponse) for key, _ in m.items
+        key
+        for _, _, m in world.seen_messages
+        if isinstance(m, ListItemsResponse)
+        for key, _ in m.items
     ]
     assert world.key(KEYS[3]) in listed
     assert len(listed) < len(KEYS) / 10
@@ -54,7 +59,7 @@ def test_4_7_comparison_descends_to_the_differing_leaves() -> None:
         world.put("n2", key, 2)
     world.link()
     world.pass_until_in_sync()
-    lists = [m for _, _, m in world.heard if isinstance(m, ListItems)]
+    lists = [m for _, _, m in world.seen_messages if isinstance(m, ListItems)]
     found = {
         (m.partition, int.from_bytes(m.leaves[at : at + 2], "big"))
         for m in lists
@@ -75,7 +80,7 @@ def test_4_7_nodes_compare_only_shared_partitions() -> None:
     world = start_replicas(5, n=3)
     world.link()
     world.pass_until_in_sync()
-    for source, to, message in world.heard:
+    for source, to, message in world.seen_messages:
         if isinstance(message, CompareNodes):
             for partition, n, _, _ in message.nodes:
                 assert {source, to} <= set(world.ring.preference_list(partition, n))

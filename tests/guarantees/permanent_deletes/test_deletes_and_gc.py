@@ -11,8 +11,8 @@ from dynamo.messages.kv import REPLICA_PUT, Failed, ReplicaPut
 from dynamo.model.types import NodeId, TableId
 from dynamo.records.codec import encode_record
 from dynamo.records.record import Record
-from dynamo.repair import throttle as governor
-from dynamo.repair.gc import tombstones as collection
+from dynamo.repair import throttle
+from dynamo.repair.gc import tombstones
 
 HOUR_MS = 3_600_000.0
 DAY_MS = 24 * HOUR_MS
@@ -23,7 +23,7 @@ NODES = ("n1", "n2", "n3")
 @pytest.fixture(autouse=True)
 def long_slices(monkeypatch: pytest.MonkeyPatch) -> None:
     """Slow the background throttle's timer, which would dominate days of simulated time."""
-    monkeypatch.setattr(governor, "SLICE_MS", HOUR_MS)
+    monkeypatch.setattr(throttle, "SLICE_MS", HOUR_MS)
 
 
 def new_cluster(nodes: int = 3, later_ms: int = 0) -> DiskCluster:
@@ -71,7 +71,7 @@ def neighbour(cluster: DiskCluster, key: bytes) -> bytes:
 def deliver(cluster: DiskCluster, to: str, key: bytes, record: Record) -> None:
     """Deliver a long-delayed replication message."""
     message = ReplicaPut(REPLICA_PUT, 8, cluster.place(key)[1], encode_record(record), b"")
-    cluster.hear(to, message, NodeId("n1" if to != "n1" else "n2"))
+    cluster.feed_message(to, message, NodeId("n1" if to != "n1" else "n2"))
     cluster.settle()
 
 
@@ -277,7 +277,7 @@ def test_stable_version_vector_survives_a_restart() -> None:
 
 
 def test_gc_candidates_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(collection, "CANDIDATES_MAX", 4)
+    monkeypatch.setattr(tombstones, "CANDIDATES_MAX", 4)
     cluster = new_cluster()
     write_and_delete(cluster, KEYS)
     seen = set()

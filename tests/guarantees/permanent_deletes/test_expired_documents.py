@@ -15,7 +15,7 @@ from dynamo.messages.kv import Failed
 from dynamo.messages.ttl import TouchResponse
 from dynamo.model.types import NodeId
 from dynamo.records.codec import decode_document_value
-from dynamo.repair import throttle as governor
+from dynamo.repair import throttle
 
 KEY = b"cart of alice"
 NODES = ("n1", "n2", "n3")
@@ -26,7 +26,7 @@ TTL_MS = 4 * MINUTE_MS
 @pytest.fixture(autouse=True)
 def long_slices(monkeypatch: pytest.MonkeyPatch) -> None:
     """Slow the background throttle's timer, which would dominate hours of simulated time."""
-    monkeypatch.setattr(governor, "SLICE_MS", float(HOUR_MS))
+    monkeypatch.setattr(throttle, "SLICE_MS", float(HOUR_MS))
 
 
 @pytest.fixture

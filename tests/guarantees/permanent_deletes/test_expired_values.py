@@ -12,7 +12,7 @@ from dynamo.messages.ttl import FOREVER_MS, TouchResponse
 from dynamo.model.types import NodeId, TableId
 from dynamo.ports import MEMORY_FULL
 from dynamo.records.codec import encode_record
-from dynamo.repair import throttle as governor
+from dynamo.repair import throttle
 from dynamo.storage.engine import LogEngine
 
 KEY = b"alice"
@@ -24,7 +24,7 @@ TTL_MS = 30 * MINUTE_MS
 @pytest.fixture(autouse=True)
 def long_slices(monkeypatch: pytest.MonkeyPatch) -> None:
     """Slow the background throttle's timer, which would dominate hours of simulated time."""
-    monkeypatch.setattr(governor, "SLICE_MS", float(HOUR_MS))
+    monkeypatch.setattr(throttle, "SLICE_MS", float(HOUR_MS))
 
 
 def new_cluster(
@@ -92,14 +92,14 @@ def test_batch_items_keep_their_own_ttls(crashed: str) -> None:
     cluster = new_cluster(ttl="30m", count=4)
     ttls = {b"usual": 0, b"short": MINUTE_MS, b"long": FOREVER_MS}
     writes = tuple((k, b"", None, b"v", cluster.operation(), False, ttls[k]) for k in ttls)
-    cluster.hear("n1", BatchPut(BATCH_PUT, 900, 0, 0, CART, writes, 0))
+    cluster.feed_message("n1", BatchPut(BATCH_PUT, 900, 0, 0, CART, writes, 0))
     if crashed:
         cluster.crash(crashed)
     live_keys = []
     for number, ms in enumerate((MINUTE_MS // 2, MINUTE_MS, TTL_MS)):
         cluster.pass_ms(ms)
         items = tuple((key, b"") for key in ttls)
-        cluster.hear("n2", BatchGet(BATCH_GET, number, 0, 0, CART, items, 0))
+        cluster.feed_message("n2", BatchGet(BATCH_GET, number, 0, 0, CART, items, 0))
         cluster.settle()
         found = zip(ttls, cluster.answers[number].answers, strict=True)
         live_keys.append([key for key, answer in found if answer.payloads])
@@ -211,7 +211,7 @@ def test_late_copy_does_not_revive_an_expired_value() -> None:
         cluster.pass_ms(wait_ms)
         for node, other in (("n1", "n2"), ("n2", "n3"), ("n3", "n1")):
             late = ReplicaPut(REPLICA_PUT, 8, cluster.place(KEY)[1], old, b"")
-            cluster.hear(node, late, NodeId(other))
+            cluster.feed_message(node, late, NodeId(other))
             cluster.settle()
             assert cluster.values(node, KEY, 1) == []
     assert is_gone(cluster, KEY)

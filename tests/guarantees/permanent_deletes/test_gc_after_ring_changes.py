@@ -109,7 +109,7 @@ def test_unreachable_former_owner_blocks_gc_and_revives_nothing() -> None:
 
 def _build_record(world: ResizedCluster, node: NodeId, key: bytes) -> bytes:
     """Build a record with a new dot of `node`, as if it had written it while an owner."""
-    identity = world.cluster.cores[node].kernel.scope.identity
+    identity = world.cluster.cores[node].kernel.state.identity
     dot = identity.next_dot(world.cluster.place(key)[0])
     history = EMPTY_RECORD.history.with_dot(dot.actor, dot.counter, 0)
     operation = world.cluster.put_message(key, b"").operation
@@ -216,7 +216,7 @@ def test_rejoined_node_writes_as_a_new_actor() -> None:
     """All dots of its previous incarnation count as stable, so reusing it would lose writes."""
     world = ResizedCluster()
     cluster = world.cluster
-    actor = cluster.cores[N4].kernel.scope.identity.actor
+    actor = cluster.cores[N4].kernel.state.identity.actor
     assert cluster.admin(N2, "leave", N4) is not None
     cluster.pass_ms(4000)
     world.delete()
@@ -224,7 +224,7 @@ def test_rejoined_node_writes_as_a_new_actor() -> None:
     assert cluster.join(N2, N4) is not None
     cluster.pass_ms(4000)
     assert set(cluster.epochs().values()) == {7}
-    assert cluster.cores[N4].kernel.scope.identity.actor != actor
+    assert cluster.cores[N4].kernel.state.identity.actor != actor
     mine = [key for key in SAMPLE_KEYS if N4 in world.owners(key)]
     for key in mine:
         cluster.put_ok(N4, key, b"new")

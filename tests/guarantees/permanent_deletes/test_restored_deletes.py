@@ -34,7 +34,7 @@ def restore(cluster: DiskCluster, old: DiskCluster, keys: list[bytes]) -> None:
 def send_to_all(cluster: DiskCluster, message: BeginRestore | PutRestored | EndRestore) -> None:
     for node in NODES:
         cluster.answers.clear()
-        cluster.hear(node, message, CLIENT)
+        cluster.feed_message(node, message, CLIENT)
         cluster.settle()
         assert isinstance(cluster.answers[message.id], Restored), cluster.answers
 

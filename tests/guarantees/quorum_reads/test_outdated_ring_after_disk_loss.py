@@ -81,11 +81,11 @@ def test_write_received_before_learning_the_ring_does_not_count_later() -> None:
 
 def test_half_of_the_voters_confirm_the_ring() -> None:
     cluster = split_across_epochs()
-    assert not cluster.cores[N3].reconfiguration.is_sure
+    assert not cluster.cores[N3].reconfiguration.is_epoch_confirmed
     cluster.partition_network()
     cluster.pass_ms(3000)
     assert len(set(cluster.epochs().values())) == 1
-    assert all(core.reconfiguration.is_sure for core in cluster.cores.values())
+    assert all(core.reconfiguration.is_epoch_confirmed for core in cluster.cores.values())
     for key in KEYS:
         assert cluster.put(N3, key, b"new").kind == PUT_RESPONSE
         assert b"new" in cluster.read(N2, key)
@@ -97,7 +97,7 @@ def test_ring_is_confirmed_without_regaining_a_vote() -> None:
     cluster.lose_disk(N2)
     cluster.pass_ms(1000)
     assert cluster.epochs() == {N1: 1, N2: 1}
-    assert cluster.cores[N2].reconfiguration.is_sure
+    assert cluster.cores[N2].reconfiguration.is_epoch_confirmed
     assert cluster.put(N1, KEYS[0], b"new").kind == PUT_RESPONSE
 
 
@@ -105,7 +105,7 @@ def test_ring_is_confirmed_without_regaining_a_vote() -> None:
 def test_founders_need_no_confirmation(founding: int) -> None:
     cluster = MembershipCluster(founding)
     cluster.partition_network(*cluster.cores)
-    assert all(core.reconfiguration.is_sure for core in cluster.cores.values())
+    assert all(core.reconfiguration.is_epoch_confirmed for core in cluster.cores.values())
 
 
 def test_single_node_needs_no_confirmation() -> None:

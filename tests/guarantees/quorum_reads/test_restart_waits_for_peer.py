@@ -40,7 +40,7 @@ def open_silent_links(world: SingleNode) -> None:
 
 def replica_get(world: SingleNode, key: bytes) -> Any:
     ask = ReplicaGet(REPLICA_GET, 1, world.place(key)[1], None)
-    (answer,) = world.hear(CLIENT, ask)
+    (answer,) = world.feed_message(CLIENT, ask)
     return answer.message
 
 
@@ -49,17 +49,17 @@ def test_replica_reads_wait_for_a_peer_message() -> None:
     assert isinstance(replica_get(world, key), ReplicaRefused)
     open_silent_links(world)
     assert isinstance(replica_get(world, key), ReplicaRefused)
-    world.hear("n2", PEER_MESSAGE)
+    world.feed_message("n2", PEER_MESSAGE)
     assert isinstance(replica_get(world, key), ReplicaRecord)
 
 
 def test_writes_wait_for_a_peer_message() -> None:
     world, key = restart_node()
     open_silent_links(world)
-    (refused,) = sent(world.hear(CLIENT, world.put(key)), Failed, CLIENT)
+    (refused,) = sent(world.feed_message(CLIENT, world.put(key)), Failed, CLIENT)
     assert (refused.code, refused.unknown) == (Code.NOT_SERVING, False)
-    world.hear("n2", PEER_MESSAGE)
-    effects = world.hear(CLIENT, world.put(key))
+    world.feed_message("n2", PEER_MESSAGE)
+    effects = world.feed_message(CLIENT, world.put(key))
     assert not sent(effects, Failed)
     assert sent(effects, ReplicaPut)
 
@@ -67,7 +67,7 @@ def test_writes_wait_for_a_peer_message() -> None:
 def test_coordinated_read_uses_only_other_replicas() -> None:
     world, key = restart_node()
     open_silent_links(world)
-    effects = world.hear(CLIENT, world.get(key))
+    effects = world.feed_message(CLIENT, world.get(key))
     assert {node for node in world.peers if sent(effects, ReplicaGet, node)} == {"n2", "n3"}
 
 
@@ -77,6 +77,6 @@ def test_first_start_and_single_node_do_not_wait(nodes: int, epoch: int) -> None
     key = next(iter(world.some_keys()))
     assert isinstance(replica_get(world, key), ReplicaRecord)
     if nodes == 1:
-        world.hear(CLIENT, world.put(key))
+        world.feed_message(CLIENT, world.put(key))
         assert sent(world.persist(), PutResponse)
-        assert sent(world.hear(CLIENT, world.get(key)), GetResponse)
+        assert sent(world.feed_message(CLIENT, world.get(key)), GetResponse)

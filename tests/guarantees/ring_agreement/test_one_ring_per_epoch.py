@@ -32,7 +32,7 @@ def test_one_of_two_concurrent_joins_wins(seed: int) -> None:
     tickets = {N4: world.propose_topology(N1, join(world, N1, N4))}
     tickets[N5] = world.propose_topology(N2, join(world, N2, N5))
     world.run(5000)
-    results = {joining: world.told[ticket] for joining, ticket in tickets.items()}
+    results = {joining: world.results[ticket] for joining, ticket in tickets.items()}
     assert sorted(result.verdict for result in results.values()) == ["lost", "won"]
     (winner,) = (joining for joining, result in results.items() if result.verdict == "won")
     for result in results.values():
@@ -61,7 +61,7 @@ def race_joins(seed: int) -> tuple[EpochSimulation, list[str]]:
         world.start(name)
         world.link_all(name)
     world.run(20_000)
-    return world, [world.told[ticket].verdict for ticket in tickets if ticket in world.told]
+    return world, [world.results[ticket].verdict for ticket in tickets if ticket in world.results]
 
 
 @pytest.mark.slow
@@ -86,7 +86,7 @@ def test_the_loser_can_join_after_the_winner() -> None:
     assert finish(world, N1) == "won"
     ticket = world.propose_topology(N2, join(world, N2, N5))
     world.run(5000)
-    assert world.told[ticket].verdict == "won"
+    assert world.results[ticket].verdict == "won"
     assert finish(world, N3) == "won"
     assert world.latest().ring.members == ring_of(NAMES).members
     assert world.latest().epoch == 5
@@ -96,10 +96,12 @@ def finish(world: EpochSimulation, by: NodeId) -> str:
     """Propose the final epoch after all members report ready; return the verdict."""
     change = RingChange(world.latest(), QUORUMS)
     for name in world.latest().members:
-        change.heard(name, ProgressReport(world.latest().epoch, world.machines[name].life, {}))
+        change.record_progress(
+            name, ProgressReport(world.latest().epoch, world.machines[name].life, {})
+        )
     ticket = world.propose_topology(by, change.finished())
     world.run(5000)
-    return world.told[ticket].verdict
+    return world.results[ticket].verdict
 
 
 def test_concurrent_finishes_decide_one_final_epoch() -> None:
@@ -108,10 +110,12 @@ def test_concurrent_finishes_decide_one_final_epoch() -> None:
     world.run(5000)
     change = RingChange(world.latest(), QUORUMS)
     for name in (N1, N2, N3, N4):
-        change.heard(name, ProgressReport(world.latest().epoch, world.machines[name].life, {}))
+        change.record_progress(
+            name, ProgressReport(world.latest().epoch, world.machines[name].life, {})
+        )
     tickets = [world.propose_topology(name, change.finished()) for name in (N1, N2, N3)]
     world.run(5000)
-    assert {world.told[ticket].verdict for ticket in tickets} == {"won"}
+    assert {world.results[ticket].verdict for ticket in tickets} == {"won"}
     assert world.latest().epoch == 3
 
 
@@ -123,11 +127,11 @@ def test_cancel_and_finish_are_mutually_exclusive(seed: int) -> None:
     before = world.latest()
     change = RingChange(before, QUORUMS)
     for name in (N1, N2, N3, N4):
-        change.heard(name, ProgressReport(before.epoch, world.machines[name].life, {}))
+        change.record_progress(name, ProgressReport(before.epoch, world.machines[name].life, {}))
     end = world.propose_topology(N1, change.finished())
-    cancel = world.propose_topology(N2, cancel_change(before, change.lives()))
+    cancel = world.propose_topology(N2, cancel_change(before, change.incarnations()))
     world.run(5000)
-    assert sorted(world.told[ticket].verdict for ticket in (end, cancel)) == ["lost", "won"]
+    assert sorted(world.results[ticket].verdict for ticket in (end, cancel)) == ["lost", "won"]
     assert world.latest().epoch == 3
 
 
@@ -154,7 +158,7 @@ def test_minority_reports_its_proposal_as_open() -> None:
     world.crash(N3)
     ticket = world.propose_topology(N1, proposal)
     world.run(5000)
-    assert world.told[ticket].verdict == "open"
+    assert world.results[ticket].verdict == "open"
     assert world.latest().epoch == 1
 
 
@@ -166,7 +170,7 @@ def test_a_member_that_lost_its_disk_has_no_vote() -> None:
     world.crash(N3)
     ticket = world.propose_topology(N1, join(world, N1, N4))
     world.run(5000)
-    assert world.told[ticket].verdict == "open"
+    assert world.results[ticket].verdict == "open"
 
 
 def test_join_can_be_cancelled_after_the_joining_node_dies() -> None:
@@ -177,5 +181,5 @@ def test_join_can_be_cancelled_after_the_joining_node_dies() -> None:
     world.crash(N3)
     ticket = world.propose_topology(N1, cancel_change(world.latest(), {}))
     world.run(5000)
-    assert world.told[ticket].verdict == "won"
+    assert world.results[ticket].verdict == "won"
     assert world.latest().ring.members == ring_of((N1, N2, N3)).members

@@ -15,7 +15,9 @@ _IDS = count(1000)
 def begin_outcome_query(cluster: DiskCluster, at: str, operation: OperationId) -> int:
     """Send an outcome query without settling; return its id."""
     id = next(_IDS)
-    cluster.hear(at, OutcomeRequest(OUTCOME_REQUEST, id, 0, 0, CART, KEY, b"", operation), CLIENT)
+    cluster.feed_message(
+        at, OutcomeRequest(OUTCOME_REQUEST, id, 0, 0, CART, KEY, b"", operation), CLIENT
+    )
     return id
 
 

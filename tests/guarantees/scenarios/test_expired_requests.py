@@ -45,7 +45,7 @@ def test_expired_put_is_rejected_without_effect() -> None:
     assert isinstance(answer, Failed)
     assert (answer.code, answer.unknown) == (Code.DEADLINE_EXCEEDED, False)
     assert cluster.read(N1, KEY) == (b"old",)
-    assert cluster.cores[N1].kernel.scope.metrics.too_late == 1
+    assert cluster.cores[N1].kernel.state.metrics.deadline_exceeded == 1
 
 
 def test_default_timeout_applies_without_a_deadline() -> None:

@@ -184,14 +184,14 @@ def test_node_that_started_as_a_member_rejoins_with_an_empty_store() -> None:
     cluster.add(N4)
     cluster.settle()
     cluster.stores[N4].put(cluster.place(b"item")[1], PARTIAL, None)
-    before = cluster.cores[N4].kernel.scope.identity.actor
+    before = cluster.cores[N4].kernel.state.identity.actor
     cluster.stop(N4)
     assert cluster.admin(N2, "cancel") is not None
     assert cluster.join(N2, N4) is not None
     cluster.start(N4)
     cluster.settle()
     assert cluster.cores[N4].topology.since(N4) == cluster.cores[N2].topology.epoch
-    assert cluster.cores[N4].kernel.scope.identity.actor != before
+    assert cluster.cores[N4].kernel.state.identity.actor != before
     assert cluster.stores[N4].get(cluster.place(b"item")[1]) is None
 
 
@@ -202,7 +202,7 @@ def test_removed_member_cannot_write() -> None:
     assert cluster.admin(N2, "leave", N1) is not None
     cluster.pass_ms(8000)
     assert cluster.cores[owner].topology.epoch == 5
-    assert N1 in cluster.cores[owner].kernel.scope.peers.up, "the link is still there"
+    assert N1 in cluster.cores[owner].kernel.state.peers.up, "the link is still there"
     for message in (
         ReplicaPut(REPLICA_PUT, 9 << 3 | FORMER_OWNER_HANDOFF, item, PARTIAL, b""),
         HintPut(HINT_PUT, 9, item, PARTIAL, b"", world.owners[1]),

@@ -45,7 +45,7 @@ def test_many_writers_under_faults_leave_one_sibling_each() -> None:
     scenario = Scenario(7, config)
     assert not scenario.run().violation
     for history in scenario.histories:
-        unknown = sum(not write.heard for write in history.writes)
+        unknown = sum(not write.client_notified for write in history.writes)
         for machine in scenario.cluster.machines.values():
             assert machine.process is not None
             data = machine.process.store.engine.get(scenario.item(history))

@@ -94,8 +94,8 @@ def test_dropping_records_fences_earlier_operations() -> None:
 def _may_deny(
     cluster: MembershipCluster, node: NodeId, item: ItemKey, operation: OperationId
 ) -> bool:
-    return cluster.cores[node].kernel.scope.fenced.may_cover(item, operation, 0)
+    return cluster.cores[node].kernel.state.fenced.may_cover(item, operation, 0)
 
 
 def _dropped(cluster: MembershipCluster, node: NodeId) -> int:
-    return cluster.cores[node].kernel.scope.metrics.strays_dropped
+    return cluster.cores[node].kernel.state.metrics.unowned_records_dropped

@@ -118,7 +118,7 @@ def test_strict_request_overrides_a_sloppy_table() -> None:
     assert cluster.sent["HintPut"] == 0
     done(cluster.put(owners[0], KEY, NEW, context))
     assert cluster.values(owners[0], KEY) == [NEW], "a fallback's hint counts"
-    cluster.hear(owners[0], Get(GET, 900, 0, 0, CART, KEY, b"", 2, True))
+    cluster.feed_message(owners[0], Get(GET, 900, 0, 0, CART, KEY, b"", 2, True))
     cluster.pass_ms(2000)
     read = cluster.answers[900]
     assert isinstance(read, Failed)
@@ -370,7 +370,7 @@ def test_clients_cannot_send_hints() -> None:
     cluster.begin_put(owners[0], KEY, NEW, settle=True)
     (hint,) = [message for _, _, message in cluster.wires if isinstance(message, HintPut)]
     with pytest.raises(AssertionError, match="not allowed on this connection"):
-        cluster.hear(fallbacks[1], hint)
+        cluster.feed_message(fallbacks[1], hint)
     assert cluster.place(KEY, CART)[1] == hint.key
 
 
@@ -390,7 +390,7 @@ def test_history_gap_stays_open_while_a_hint_falls_in_it() -> None:
     lost = Value(actor, gaps[-1][0], Stamp(1), cluster.operation(), b"acknowledged")
     hinted = encode_record(Record(History({actor: lost.counter}, NO_GAPS), 0, {}, (lost,)))
     hint = HintPut(HINT_PUT, 8, cluster.place(KEY)[1], hinted, b"", second)
-    cluster.hear(fallback, hint, first)
+    cluster.feed_message(fallback, hint, first)
     context = done(cluster.put(first, KEY, b"new", context))
     assert gaps_in(context) >= GAPS_MAX
     assert cluster.record(first, KEY).history.gaps, "a hint holds a dot in the gap"

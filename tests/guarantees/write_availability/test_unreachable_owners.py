@@ -62,7 +62,7 @@ def test_write_succeeds_and_reaches_the_restarted_owners() -> None:
     cluster = world.cluster
     done(cluster.put(world.one, KEY, b"apples"))
     assert (world.hint_count(world.one), world.hint_count(world.other)) == (1, 1)
-    assert cluster.machines[world.one].metrics.coordinated_away == 1
+    assert cluster.machines[world.one].metrics.fallback_coordinations == 1
     world.heal()
     assert world.owner_values() == [[b"apples"]] * 3
 
@@ -81,7 +81,7 @@ def test_fallback_nodes_serve_reads_from_hints() -> None:
 
 def test_read_without_hints_fails_instead_of_returning_not_found() -> None:
     world = OwnerOutage().crash_owners()
-    world.cluster.hear(world.one, Get(GET, 900, 0, 0, CART, KEY, b"", 2))
+    world.cluster.feed_message(world.one, Get(GET, 900, 0, 0, CART, KEY, b"", 2))
     world.cluster.settle()
     answer = world.cluster.answers[900]
     assert isinstance(answer, Failed)
@@ -121,7 +121,7 @@ def test_reachable_owner_is_preferred_as_coordinator() -> None:
     cluster = world.cluster
     cluster.start(world.owners[2])
     done(cluster.put(world.one, KEY, b"apples"))
-    assert cluster.machines[world.one].metrics.coordinated_away == 0
+    assert cluster.machines[world.one].metrics.fallback_coordinations == 0
     assert cluster.record(world.owners[2], KEY).values
 
 
@@ -198,7 +198,7 @@ def test_retry_is_applied_once() -> None:
     operation = cluster.operation()
     done(cluster.put(world.owners[0], KEY, b"apples", operation=operation))
     world.crash_owners()
-    cluster.hear(
+    cluster.feed_message(
         world.one, Put(PUT, 901, 0, 0, CART, KEY, b"", None, b"apples", operation, 0, False, True)
     )
     cluster.settle()
@@ -267,7 +267,7 @@ def test_concurrent_writes_on_fallback_nodes_become_siblings() -> None:
     done(cluster.put(world.one, KEY, b"one"))
     done(cluster.put(world.other, KEY, b"other"))
     done(cluster.put(world.one, KEY, b"third"))
-    cluster.hear(world.one, Get(GET, 902, 0, 0, CART, KEY, b"", 2))
+    cluster.feed_message(world.one, Get(GET, 902, 0, 0, CART, KEY, b"", 2))
     cluster.settle()
     read = cluster.answers[902]
     assert isinstance(read, GetResponse)
@@ -340,5 +340,5 @@ def test_outcome_coordinator_also_remembers_the_fence() -> None:
     world = OwnerOutage()
     cluster, operation = world.cluster, world.cluster.operation()
     assert cluster.outcome(world.owners[0], KEY, operation) == NOT_APPLIED
-    denied = cluster.kernel(world.owners[0]).scope.fenced
+    denied = cluster.kernel(world.owners[0]).state.fenced
     assert denied.may_cover(cluster.place(KEY)[1], operation, 0)

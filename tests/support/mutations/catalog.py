@@ -155,7 +155,7 @@ _settle = PutCoordinator._settle
 
 def _agree_too_early(self: PutCoordinator, id: int, put: Any) -> list[Any]:
     decisions: list[Any] = _settle(self, id, put)
-    return [*decisions, AllAgree(put.key, put.composed.data)] if put.composed.gaps else decisions
+    return [*decisions, AllAgree(put.key, put.built.data)] if put.built.gaps else decisions
 
 
 # quorums
@@ -377,7 +377,7 @@ MUTATIONS = {
     ),
     "lww by arrival": Mutation(
         "Replicas keep whichever value they met first.",
-        ((records, "_lateness", _constant_order),),
+        ((records, "_lww_order", _constant_order),),
     ),
     "gaps closed too early": Mutation(
         "A gap is declared seen although a replica may hold something in it.",

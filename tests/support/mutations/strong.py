@@ -70,7 +70,7 @@ _decide = decide
 def _decide_without_deduplication(
     register: Register, change: RegisterChange, window: RetryWindow
 ) -> tuple[Register, ChangeOutcome]:
-    return _decide(register._replace(fates=(), floor=0), change, window)
+    return _decide(register._replace(outcomes=(), floor=0), change, window)
 
 
 _promised = WriteRound.promised
@@ -114,7 +114,7 @@ MUTATIONS: dict[str, Mutation] = {
     ),
     "read trusts one acceptor": Mutation(
         "A read returns a stale value.",
-        ((ReadRound, "shown", _trust_first_response),),
+        ((ReadRound, "record_response", _trust_first_response),),
     ),
     "vote sent before fsync": Mutation(
         "Power fails, and an owner forgets what it voted for.",

@@ -30,7 +30,7 @@ _ALTERED = ScenarioConfig(
 MUTATIONS = {
     "new quorums apply immediately": Mutation(
         "N is raised, and reads ask owners that have nothing yet.",
-        ((Schema, "in_force", _skip_transition),),
+        ((Schema, "effective_tables", _skip_transition),),
         _ALTERED,
         seed=1,
     ),

@@ -14,12 +14,12 @@ from dynamo.testing.runner.scenario import TIMING, ScenarioConfig
 from dynamo.testing.workloads.ttl import TTL_SKEW_MS
 from mutations.mutation import Mutation
 
-_look = TtlReaper.look
+_reap = TtlReaper.reap
 
 
 def _reap_without_comparing(self: TtlReaper, key: Any, data: bytes, up: Any) -> None:
     self._matched_ms = dict.fromkeys(self._mine, self._over_ms())
-    _look(self, key, data, up)
+    _reap(self, key, data, up)
 
 
 _mark_of = codec.compute_mark
@@ -68,7 +68,7 @@ _DOCUMENTS = _VALUES._replace(ttl_clients=0, document_ttl_clients=8)
 MUTATIONS = {
     "value reaped without comparing replicas": Mutation(
         "An owner that has missed a touch deletes the value for all others.",
-        ((TtlReaper, "look", _reap_without_comparing),),
+        ((TtlReaper, "reap", _reap_without_comparing),),
         _MISSED_TOUCHES._replace(timing=_VALUES.timing),
     ),
     "last received expiry wins": Mutation(

@@ -4,14 +4,14 @@ import os
 
 import pytest
 
-from dynamo.coordination.writes import put as puts
+from dynamo.coordination.writes import put
 from dynamo.kernel import kernel
 from dynamo.messages import registry
 from dynamo.replica import replica
 from dynamo_client._requests import operations
 
 
-@pytest.mark.parametrize("module", [kernel, registry, puts, replica, operations])
+@pytest.mark.parametrize("module", [kernel, registry, put, replica, operations])
 def test_the_requested_build_is_under_test(module: object) -> None:
     file = str(getattr(module, "__file__", ""))
     assert file.endswith(".so") == (os.environ.get("DYNAMO_COMPILED") == "1"), file

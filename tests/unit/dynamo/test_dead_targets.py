@@ -20,9 +20,9 @@ from dynamo.model.types import NodeId
 COPY_MS = 2000.0
 
 
-def replace_member(cluster: MembershipCluster, dead: NodeId, newcomer: NodeId) -> AdminResponse:
+def replace_member(cluster: MembershipCluster, dead: NodeId, new_member: NodeId) -> AdminResponse:
     """An operator's `member commit replace`, decided."""
-    answer = cluster.admin(N1, "replace", dead, newcomer, "", "", 1.0, *address_of(newcomer))
+    answer = cluster.admin(N1, "replace", dead, new_member, "", "", 1.0, *address_of(new_member))
     assert answer is not None
     return answer
 
@@ -94,7 +94,9 @@ def test_replacement_with_a_stale_ring_copies_from_later_members() -> None:
     cluster.start(N5, cluster.first)
     cluster.settle()
     assert cluster.cores[N5].reconfiguration.holds(N4)
-    assert not cluster.cores[N5].reconfiguration.is_barred(N4), "nor does it refuse what n4 asks"
+    assert not cluster.cores[N5].reconfiguration.needs_epoch_check(N4), (
+        "nor does it refuse what n4 asks"
+    )
     cluster.pass_ms(COPY_MS)
     assert cluster.epochs() == dict.fromkeys((N1, N2, N4, N5), 5)
     for key in KEYS:
@@ -102,15 +104,15 @@ def test_replacement_with_a_stale_ring_copies_from_later_members() -> None:
 
 
 @pytest.mark.parametrize(
-    ("dead", "newcomer", "reason"),
+    ("dead", "new_member", "reason"),
     [
         (N5, NodeId("n6"), "unknown member n5; the members are n1, n2, n3, n4"),
         (N4, N2, "n2 is a member already"),
         (N4, N4, "n4 is a member already"),
     ],
 )
-def test_only_target_members_can_be_replaced(dead: NodeId, newcomer: NodeId, reason: str) -> None:
-    answer = replace_member(joining_cluster(), dead, newcomer)
+def test_only_target_members_can_be_replaced(dead: NodeId, new_member: NodeId, reason: str) -> None:
+    answer = replace_member(joining_cluster(), dead, new_member)
     assert answer.verdict == "refused"
     assert answer.text.startswith(reason)
 

@@ -58,7 +58,7 @@ class World:
     def answers(self, *messages: object) -> list[object]:
         self.cluster.wires.clear()
         for message in messages:
-            self.cluster.hear("n1", message, N2)  # type: ignore[arg-type]
+            self.cluster.feed_message("n1", message, N2)  # type: ignore[arg-type]
         self.cluster.persist()
         return [message for _, to, message in self.cluster.wires if to == N2]
 
@@ -266,5 +266,5 @@ def test_a_client_cannot_write_a_record_or_scan() -> None:
         ReplicaScan(REPLICA_SCAN, 4, PartitionId(0), ItemKey(b"")),
     ):
         with pytest.raises(AssertionError, match="Disconnect"):
-            world.cluster.hear("n1", message)
+            world.cluster.feed_message("n1", message)
     assert world.held == before

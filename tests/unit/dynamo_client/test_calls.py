@@ -9,8 +9,7 @@ from fake_cluster import FakeCluster, fake_cluster, owners_of, silent
 from dynamo.messages.kv import PUT
 from dynamo_client import Database, DeadlineExceeded, OutcomeUnknown, Unavailable, connect
 from dynamo_client._cluster import calls, peer, router
-from dynamo_client._requests import coordinated
-from dynamo_client._requests import quorum_read as reading
+from dynamo_client._requests import coordinated, quorum_read
 
 CART = 1
 
@@ -98,7 +97,7 @@ async def test_cancelled_call_leaves_the_queue(
 async def test_saturated_link_is_skipped_then_awaited(
     cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    for module in (peer, coordinated, reading, router):
+    for module in (peer, coordinated, quorum_read, router):
         monkeypatch.setattr(module, "IN_FLIGHT_MAX", 2)
     async with connect(cluster.seeds) as db:
         cart = db.table("cart")

@@ -19,8 +19,8 @@ async def test_unreachable_joining_node_is_reported(capsys: pytest.CaptureFixtur
         port = listener.getsockname()[1]
     absent = f"  n4 at 127.0.0.1:{port} cannot be reached: connection refused"
     async with LocalCluster(3) as cluster, connect(cluster.seeds) as db:
-        newcomer = ("n4", "n4", "", 1.0, "127.0.0.1", port)
-        decided = await commit(db, "join", newcomer, None, False)
+        new_member = ("n4", "n4", "", 1.0, "127.0.0.1", port)
+        decided = await commit(db, "join", new_member, None, False)
         assert (decided.status, decided.notes[0]) == (DONE, absent)
         assert "`dynamo transfers --wait`" in decided.notes[1]
         assert absent in (await transfers(db, False)).lines

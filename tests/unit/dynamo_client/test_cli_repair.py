@@ -8,7 +8,7 @@ import pytest
 import pytest_asyncio
 
 from dynamo_client import Database, connect
-from dynamo_client.cli.commands import repair as cli_repair
+from dynamo_client.cli.commands import repair
 from dynamo_client.cli.output import DONE, NOT_APPLIED
 from dynamo_node import LocalCluster
 
@@ -31,7 +31,7 @@ async def test_repair_waits_until_all_owners_agree(db: Database) -> None:
     for number in range(50):
         await db.table("cart").put(f"k{number}", number)
     progress: list[str] = []
-    answer = await cli_repair.repair(db, 20_000, progress.append)
+    answer = await repair.repair(db, 20_000, progress.append)
     assert answer.status == DONE
     assert answer.json["in_sync"] is True
     assert answer.json["nodes"]["n1"]["in_sync"]["n3"] == {"trees": 256, "in_sync": 256}
@@ -47,11 +47,11 @@ async def test_repair_waits_until_all_owners_agree(db: Database) -> None:
 async def test_unreachable_node_is_reported_and_skipped(
     cluster: LocalCluster, db: Database, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(cli_repair, "UNREACHABLE_GRACE_S", 0.0)
+    monkeypatch.setattr(repair, "UNREACHABLE_GRACE_S", 0.0)
     await cluster.stop("n2")
     progress: list[str] = []
     async with asyncio.timeout(30):
-        answer = await cli_repair.repair(db, 600_000, progress.append)
+        answer = await repair.repair(db, 600_000, progress.append)
     assert progress[0].startswith("n2 is unreachable (")
     assert all("512" in line for line in progress[1:]), "n1 and n3 have 256 trees each in common"
     assert answer.status == NOT_APPLIED

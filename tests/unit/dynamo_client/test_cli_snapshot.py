@@ -16,7 +16,7 @@ from dynamo.errors import Code, Failure, InvalidRequest
 from dynamo.messages.snapshot import DIGESTS_REQUEST, END_RESTORE
 from dynamo.model.types import NodeId
 from dynamo_client import Database, sync
-from dynamo_client.backups import manifest as snapshot_files
+from dynamo_client.backups import manifest as manifest_module
 from dynamo_client.backups.snapshot_writer import SnapshotSources
 from dynamo_client.cli import app
 
@@ -104,7 +104,7 @@ def restoring(cluster: ClusterThread) -> set[str]:
 
 def test_completed_snapshot_is_durable(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The rename must be durable too, because the next run deletes a partial directory."""
-    manifest = snapshot_files.Manifest("now", "", 16, [], {}, {})
+    manifest = manifest_module.Manifest("now", "", 16, [], {}, {})
     synced: list[tuple[str, list[str]]] = []
     fsync = os.fsync
 
@@ -114,7 +114,7 @@ def test_completed_snapshot_is_durable(tmp_path: Path, monkeypatch: pytest.Monke
         fsync(handle)
 
     monkeypatch.setattr(os, "fsync", noted)
-    with snapshot_files.new_snapshot(str(tmp_path / "backup"), manifest):
+    with manifest_module.new_snapshot(str(tmp_path / "backup"), manifest):
         pass
     assert ("backup.partial", ["manifest.json", "records"]) in synced
     assert synced[-1] == (tmp_path.name, ["backup"])
@@ -124,7 +124,7 @@ def test_restore_names_missing_tables(
     old: ClusterThread, new: ClusterThread, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     dynamo(old, "snapshot", tmp_path / "backup")
-    whole = snapshot_files.read_manifest(str(tmp_path / "backup"))
+    whole = manifest_module.read_manifest(str(tmp_path / "backup"))
     other = replace(whole, tables=[{**whole.tables[0], "name": "basket"}])
     monkeypatch.setattr("dynamo_client.backups.restorer.read_manifest", lambda _: other)
     refused = dynamo(new, "restore", tmp_path / "backup")
@@ -137,7 +137,7 @@ def test_restore_detects_concurrent_writes(
 ) -> None:
     dynamo(old, "put", "cart", "k", "old")
     dynamo(old, "snapshot", tmp_path / "backup")
-    read = snapshot_files.read_records
+    read = manifest_module.read_records
 
     def meanwhile(name: str) -> Iterator[Any]:
         with sync.connect(new.seeds) as db:

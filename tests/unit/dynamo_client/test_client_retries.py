@@ -38,7 +38,7 @@ from dynamo_client._cluster.budget import PROBE_INTERVAL_MS
 
 CART = 1
 BUSY = Failure(Code.OVERLOADED, "busy", retry_after_ms=1)
-FULL = Failure(Code.OVERLOADED, "this node takes no writes: disk full", retry_after_ms=60_000)
+FULL = Failure(Code.OVERLOADED, "this node is rejecting writes: disk full", retry_after_ms=60_000)
 NO_QUORUM = Failure(Code.QUORUM_NOT_REACHED, "", 2, 1, 1, (("nx", "unreachable"),))
 
 
@@ -343,7 +343,7 @@ async def test_timeout_includes_the_last_failure(db: Database, cluster: FakeClus
         node.rule(PUT, once)
     with pytest.raises(OutcomeUnknown, match="no answer in time") as caught:
         await db.table("cart").put("alice", 1, timeout_ms=400)
-    assert "before that: this node takes no writes: disk full" in str(caught.value)
+    assert "before that: this node is rejecting writes: disk full" in str(caught.value)
 
 
 @pytest.mark.parametrize("refusing", [0, 1])

@@ -18,7 +18,7 @@ from fake_cluster import (
     silent,
 )
 
-from dynamo.coordination import batch as coordinating
+from dynamo.coordination import batch
 from dynamo.errors import Code, Failure
 from dynamo.messages.batch import (
     BATCH_GET,
@@ -43,7 +43,7 @@ from dynamo_client import (
 )
 from dynamo_client._cluster import calls, discovery
 from dynamo_client._cluster.calls import Calls
-from dynamo_client._requests.batch import items as batch_items
+from dynamo_client._requests.batch import items as items_module
 from dynamo_client._requests.batch.sub_batch import InFlightLimit, SubBatchSender
 from dynamo_client.codecs import JSON, RAW
 
@@ -289,7 +289,7 @@ async def test_items_beyond_the_byte_limit_fail_individually(
 ) -> None:
     table = db.table("cart", RAW)
     await table.batch_put([(key, bytes(1000)) for key in KEYS[:4]])
-    monkeypatch.setattr(batch_items, "BATCH_BYTES_MAX", 2500)
+    monkeypatch.setattr(items_module, "BATCH_BYTES_MAX", 2500)
     found = await table.batch_get(KEYS[:4])
     assert [type(item) for item in found] == [Item, Item, ValueTooLarge, ValueTooLarge]
 
@@ -297,7 +297,7 @@ async def test_items_beyond_the_byte_limit_fail_individually(
 async def test_items_beyond_the_coordinator_limit_are_not_retried(
     cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(coordinating, "ANSWERS_BYTES_MAX", 2500)
+    monkeypatch.setattr(batch, "ANSWERS_BYTES_MAX", 2500)
     async with connect(cluster.seeds, reads="server") as db:
         table = db.table("cart", RAW)
         await table.batch_put([(key, bytes(1000)) for key in KEYS])

@@ -21,7 +21,7 @@ from dynamo.messages.strong import ACCEPTOR_STATE_REQUEST
 from dynamo.records.expiry_times import NEVER
 from dynamo_client import MSGPACK, Database, connect
 from dynamo_client.backups import export_table, import_table
-from dynamo_client.backups.transfer import export_files as row_files
+from dynamo_client.backups.transfer import export_files
 from dynamo_client.backups.transfer.rows import Row, format_line, parse_line
 from dynamo_client.cli.output import format_value
 
@@ -59,7 +59,7 @@ def read_expiries(file: Path) -> dict[Any, int]:
 
 
 def write_export(file: Path, rows: list[Row], resume: bool = False) -> bytes:
-    with row_files.open_export(str(file), resume=resume) as output:
+    with export_files.open_export(str(file), resume=resume) as output:
         for row in rows:
             output.write(row)
     return file.read_bytes()
@@ -195,7 +195,7 @@ def test_csv_keeps_text_as_text(tmp_path: Path, text: str) -> None:
 def test_a_converted_format_resumes(tmp_path: Path) -> None:
     rows = [Row(key, b"", (b"\x01",)) for key in (b"a", b"b")]
     (tmp_path / "x.json.partial").write_bytes(format_line(rows[0]) + b'{"ke')
-    assert row_files.recover_last_row(str(tmp_path / "x.json")) == rows[0]
+    assert export_files.recover_last_row(str(tmp_path / "x.json")) == rows[0]
     data = write_export(tmp_path / "x.json", rows[1:], resume=True)
     assert [record["key"] for record in json.loads(data)] == ["a", "b"]
     assert [path.name for path in tmp_path.iterdir()] == ["x.json"]
@@ -205,7 +205,7 @@ def test_the_directory_is_synced_after_the_rename(
     file: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     synced: list[Path] = []
-    monkeypatch.setattr(row_files, "sync_directory", lambda path: synced.extend(path.iterdir()))
+    monkeypatch.setattr(export_files, "sync_directory", lambda path: synced.extend(path.iterdir()))
     write_export(file, [])
     assert synced == [file]
 

@@ -21,7 +21,7 @@ OPERATION = operation_id(1, 2, 3)
 PUT_ONE = Put(PUT, 0, 1000, 0, TableId(1), b"key", b"", None, b"v", OPERATION, 0)
 NOT_BEGUN = failed(0, Failure(Code.WRONG_RING))
 INTERRUPTED = failed(0, Failure(Code.WRONG_RING, unknown=True))
-FULL = failed(0, Failure(Code.OVERLOADED, "this node takes no writes: disk full"))
+FULL = failed(0, Failure(Code.OVERLOADED, "this node is rejecting writes: disk full"))
 
 
 class ScriptedNode:

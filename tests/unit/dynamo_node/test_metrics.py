@@ -97,10 +97,10 @@ def test_links_are_per_peer_and_clients_are_summed() -> None:
 
 
 def test_transit_times_are_per_peer_in_seconds() -> None:
-    journeys = Histogram(TRANSIT_BOUNDS_MS)
+    transit_times = Histogram(TRANSIT_BOUNDS_MS)
     for ms in (0.04, 75.0):
-        journeys.observe(ms)
-    seen = scraped(Metrics(), MetricSources(journeys=lambda: {NodeId("n2"): journeys}))
+        transit_times.observe(ms)
+    seen = scraped(Metrics(), MetricSources(transit_times=lambda: {NodeId("n2"): transit_times}))
     buckets = {
         key[1]: value for key, value in seen.items() if key[0].endswith("journey_seconds_bucket")
     }
@@ -127,7 +127,7 @@ def test_member_states_and_flapping() -> None:
 
 def test_renamed_metrics_keep_their_old_names() -> None:
     metrics = Metrics()
-    metrics.strays_dropped = 4
+    metrics.unowned_records_dropped = 4
     text = generate_latest(build_registry(metrics, MetricSources())).decode()
     assert "dynamo_unowned_records_dropped_total 4.0" in text
     assert "dynamo_strays_dropped_total 4.0" in text

@@ -58,7 +58,7 @@ async def test_threads_leave_address_space_for_the_store() -> None:
         "require_threads(); mmap.mmap(-1, 500 << 20)"
     )
     program = await run("sh", "-c", 'ulimit -v 1000000; exec "$0" -c "$1"', sys.executable, script)
-    assert program.status == 0, program.told()
+    assert program.status == 0, program.all_output()
 
 
 def test_a_thread_limit_is_reported_at_startup(monkeypatch: pytest.MonkeyPatch) -> None:

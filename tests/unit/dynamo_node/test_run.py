@@ -171,8 +171,10 @@ def test_failed_join_creates_no_files(tmp_path: Path) -> None:
 async def test_join_on_a_used_port_creates_no_files(tmp_path: Path) -> None:
     async with LocalCluster(config=replace(builtin(1), id=ID)) as cluster:
         (node,) = cluster.config.nodes
-        newcomer = replace(node, name=NodeId("n2"))  # at the place of n1, as in another cluster.yml
-        config = replace(cluster.config, nodes=(newcomer,))
+        new_member = replace(
+            node, name=NodeId("n2")
+        )  # at the place of n1, as in another cluster.yml
+        config = replace(cluster.config, nodes=(new_member,))
         options = RunOptions(config, "n2", data=tmp_path / "n2", join=cluster.seeds)
         with pytest.raises(CannotStart, match=f"port {node.port} .* is in use"):
             await asyncio.to_thread(run, options, Daemon().serve)

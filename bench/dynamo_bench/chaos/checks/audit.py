@@ -30,7 +30,7 @@ from dynamo.records.codec import decode_record
 from dynamo.records.record import EMPTY_RECORD, Record, supersedes
 from dynamo.ring import Ring
 from dynamo.ring.hashing import partition_of, token_of
-from dynamo.testing.checkers.guarantees import alike
+from dynamo.testing.checkers.guarantees import are_equivalent
 from dynamo.wire import Callbacks, Hello, Link, LinkSet, Message
 from dynamo_bench.chaos.load.journal import KeyRef
 from dynamo_bench.chaos.network.addresses import NodeAddress
@@ -225,7 +225,8 @@ def have_converged(read: Mapping[str, ReplicaRead], owners: int) -> bool:
         return False
     first, *others = read.values()
     return all(
-        other.record == first.record or alike(first.decoded(), other.decoded()) for other in others
+        other.record == first.record or are_equivalent(first.decoded(), other.decoded())
+        for other in others
     )
 
 

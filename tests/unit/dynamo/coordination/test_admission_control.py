@@ -10,11 +10,11 @@ from dynamo.model.types import NodeId
 
 
 def test_the_node_limit_rejects_all_clients() -> None:
-    gate = AdmissionControl(3, 2)
-    assert gate.enter(1) is None
-    assert gate.enter(1) is None
-    assert gate.enter(2) is None
-    failure = gate.enter(3)
+    admission = AdmissionControl(3, 2)
+    assert admission.enter(1) is None
+    assert admission.enter(1) is None
+    assert admission.enter(2) is None
+    failure = admission.enter(3)
     assert failure is not None
     assert failure.code == Code.OVERLOADED
     assert failure.retry_after_ms > 0
@@ -23,21 +23,21 @@ def test_the_node_limit_rejects_all_clients() -> None:
 
 
 def test_the_client_limit_does_not_affect_other_clients() -> None:
-    gate = AdmissionControl(10, 2)
-    gate.enter(1)
-    gate.enter(1)
-    refused = gate.enter(1)
+    admission = AdmissionControl(10, 2)
+    admission.enter(1)
+    admission.enter(1)
+    refused = admission.enter(1)
     assert refused is not None
     assert "this client" in refused.sentence()
-    assert gate.enter(NodeId("n2")) is None
+    assert admission.enter(NodeId("n2")) is None
 
 
 def test_leaving_frees_a_slot() -> None:
-    gate = AdmissionControl(1, 1)
-    gate.enter(1)
-    assert gate.enter(2) is not None
-    gate.leave(1)
-    assert gate.enter(2) is None
+    admission = AdmissionControl(1, 1)
+    admission.enter(1)
+    assert admission.enter(2) is not None
+    admission.leave(1)
+    assert admission.enter(2) is None
 
 
 def test_leaving_without_entering_raises() -> None:
@@ -48,14 +48,16 @@ def test_leaving_without_entering_raises() -> None:
 @pytest.mark.slow
 @given(st.lists(st.tuples(st.booleans(), st.integers(0, 3)), max_size=60))
 def test_admission_matches_a_list_model(moves: list[tuple[bool, int]]) -> None:
-    gate, inside = AdmissionControl(6, 3), list[int]()
+    admission, inside = AdmissionControl(6, 3), list[int]()
     for enters, client in moves:
         if enters:
-            admitted = gate.enter(client) is None
+            admitted = admission.enter(client) is None
             assert admitted == (len(inside) < 6 and inside.count(client) < 3)
             inside += [client] * admitted
         elif client in inside:
-            gate.leave(client)
+            admission.leave(client)
             inside.remove(client)
-        assert gate.inside == len(inside)
-    assert len(gate._by_source) == len(set(inside)), "clients that are gone leave nothing behind"
+        assert admission.inside == len(inside)
+    assert len(admission._by_source) == len(set(inside)), (
+        "clients that are gone leave nothing behind"
+    )

@@ -7,7 +7,7 @@ import pytest
 from single_node import CART, WALL_MS, SingleNode, sent, with_limits
 
 from dynamo.config import builtin
-from dynamo.coordination import batch as batches
+from dynamo.coordination import batch as batch_module
 from dynamo.coordination.deadlines import reject_late
 from dynamo.errors import Code
 from dynamo.messages.batch import (
@@ -47,7 +47,7 @@ def owned_keys(world: SingleNode, count: int) -> list[bytes]:
 
 def write_batch(world: SingleNode, keys: list[bytes], value: bytes = b"v") -> list[Any]:
     """Write a batch with W=1 and return the item responses."""
-    assert not sent(world.hear(CLIENT, make_batch(world, keys, value=value)), BatchResponse)
+    assert not sent(world.feed_message(CLIENT, make_batch(world, keys, value=value)), BatchResponse)
     (done,) = sent(world.persist(), BatchResponse, CLIENT)
     return [*done.answers]
 
@@ -60,7 +60,7 @@ def test_a_batch_completes_with_its_last_item() -> None:
     world = SingleNode()
     world.link_all()
     keys = owned_keys(world, 3)
-    effects = world.hear(CLIENT, make_batch(world, keys))
+    effects = world.feed_message(CLIENT, make_batch(world, keys))
     (together,) = sent(effects, ReplicaPuts, world.peers[0])
     assert [key for key, _, _ in together.items] == [world.place(key)[1] for key in keys]
     (done,) = sent(world.persist(), BatchResponse, CLIENT)
@@ -78,7 +78,9 @@ def test_items_fail_independently() -> None:
 
 def test_an_empty_batch_completes_immediately() -> None:
     assert (
-        sent(SingleNode().hear(CLIENT, make_batch(SingleNode(), [])), BatchResponse)[0].answers
+        sent(SingleNode().feed_message(CLIENT, make_batch(SingleNode(), [])), BatchResponse)[
+            0
+        ].answers
         == ()
     )
 
@@ -88,34 +90,34 @@ def test_the_item_limit_is_per_client() -> None:
     world = SingleNode(config=config)
     world.link_all()
     keys = owned_keys(world, 6)
-    assert not sent(world.hear(CLIENT, make_batch(world, keys[:2])), Failed)
-    (full,) = sent(world.hear(CLIENT, make_batch(world, keys[2:4], id=2)), Failed, CLIENT)
+    assert not sent(world.feed_message(CLIENT, make_batch(world, keys[:2])), Failed)
+    (full,) = sent(world.feed_message(CLIENT, make_batch(world, keys[2:4], id=2)), Failed, CLIENT)
     assert (full.code, full.unknown) == (Code.OVERLOADED, False)
     assert full.retry_after_ms > 0
-    assert not sent(world.hear(OTHER, make_batch(world, keys[2:5], id=3)), Failed)
+    assert not sent(world.feed_message(OTHER, make_batch(world, keys[2:5], id=3)), Failed)
     assert len(sent(world.persist(), BatchResponse)) == 2
-    assert not sent(world.hear(CLIENT, make_batch(world, keys[2:4], id=4)), Failed)
+    assert not sent(world.feed_message(CLIENT, make_batch(world, keys[2:4], id=4)), Failed)
 
 
 def test_an_oversized_message_disconnects_the_client() -> None:
     world = SingleNode()
     keys = [b"key-%d" % number for number in range(ITEMS_AT_ONCE_MAX + 1)]
-    assert not is_disconnected(world.hear(CLIENT, make_batch(world, keys[1:])))
-    assert is_disconnected(world.hear(CLIENT, make_batch(world, keys)))
+    assert not is_disconnected(world.feed_message(CLIENT, make_batch(world, keys[1:])))
+    assert is_disconnected(world.feed_message(CLIENT, make_batch(world, keys)))
 
 
 def test_a_duplicate_batch_gets_one_response() -> None:
     world = SingleNode()
     world.link_all()
     batch = make_batch(world, owned_keys(world, 2))
-    world.hear(CLIENT, batch, batch)
+    world.feed_message(CLIENT, batch, batch)
     assert len(sent(world.persist(), BatchResponse)) == 1
 
 
 def test_a_late_batch_is_rejected() -> None:
     world = SingleNode()
     late = Received(CLIENT, [tuple(make_batch(world, [b"k"]))], age_ms=2000.0)
-    taken, refused = reject_late(late, world.kernel.scope)
+    taken, refused = reject_late(late, world.kernel.state)
     assert not taken.messages
     assert len(sent(refused, Failed, CLIENT)) == 1
 
@@ -123,13 +125,13 @@ def test_a_late_batch_is_rejected() -> None:
 def test_items_over_the_response_limit_fail(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(batches, "ANSWERS_BYTES_MAX", 250)
+    monkeypatch.setattr(batch_module, "ANSWERS_BYTES_MAX", 250)
     world = SingleNode()
     world.link_all()
     keys = owned_keys(world, 3)
     write_batch(world, keys, b"v" * 100)
     request = BatchGet(BATCH_GET, 5, 1000, 0, CART, tuple((key, b"") for key in keys), 1)
-    (done,) = sent(world.hear(CLIENT, request), BatchResponse, CLIENT)
+    (done,) = sent(world.feed_message(CLIENT, request), BatchResponse, CLIENT)
     first, second, third = done.answers
     assert isinstance(first, GetResponse)
     assert isinstance(second, GetResponse)
@@ -139,7 +141,7 @@ def test_items_over_the_response_limit_fail(
 
 def read_replica(world: SingleNode, brief: int, keys: list[bytes]) -> ReplicaRecords:
     items = tuple(world.place(key)[1] for key in keys)
-    effects = world.hear(CLIENT, ReplicaGets(REPLICA_GETS, 9, brief, items))
+    effects = world.feed_message(CLIENT, ReplicaGets(REPLICA_GETS, 9, brief, items))
     (answer,) = effects
     assert isinstance(answer, Send)
     assert isinstance(answer.message, ReplicaRecords)

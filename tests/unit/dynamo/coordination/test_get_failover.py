@@ -12,7 +12,7 @@ KEY = b"alice"
 
 def start_get(cluster: DiskCluster, at: str = "n1", r: int = 2) -> int:
     """Start a get without delivering its replica requests."""
-    cluster.hear(at, Get(GET, 500, 0, 0, CART, KEY, b"", r))
+    cluster.feed_message(at, Get(GET, 500, 0, 0, CART, KEY, b"", r))
     return 500
 
 

@@ -38,7 +38,7 @@ def start_batch(world: SingleNode, items: int, w: int = 2) -> ReplicaPuts:
     writes = [
         (key, b"", None, b"v", operation_id(stamp, 1, n), False, 0) for n, key in enumerate(keys)
     ]
-    effects = world.hear(CLIENT, BatchPut(BATCH_PUT, 1, 1000, 0, CART, tuple(writes), w))
+    effects = world.feed_message(CLIENT, BatchPut(BATCH_PUT, 1, 1000, 0, CART, tuple(writes), w))
     (group,) = sent(effects, ReplicaPuts, N2)
     assert isinstance(group, ReplicaPuts)
     return group
@@ -59,21 +59,21 @@ def answers(effects: Any) -> list[Any]:
 def test_a_group_is_acknowledged_at_w_distinct_nodes() -> None:
     world = SingleNode()
     group = start_batch(world, 3)
-    assert not sent(world.hear(N2, stored(group)), BatchResponse)
-    assert not sent(world.hear(N2, stored(group)), BatchResponse), "the same node again"
+    assert not sent(world.feed_message(N2, stored(group)), BatchResponse)
+    assert not sent(world.feed_message(N2, stored(group)), BatchResponse), "the same node again"
     assert [type(answer) for answer in answers(world.persist())] == [PutResponse] * 3
-    assert not world.hear(N3, stored(group))
+    assert not world.feed_message(N3, stored(group))
 
 
 def test_a_refused_item_continues_as_a_single_put() -> None:
     world = SingleNode()
     group = start_batch(world, 3)
     assert not sent(world.persist(), BatchResponse)
-    effects = world.hear(N2, stored(group, refused=(1,)))
+    effects = world.feed_message(N2, stored(group, refused=(1,)))
     (single,) = sent(effects, ReplicaPut, N3)
     assert single.key == group.items[1][0]
     world.persist()
-    responses = answers(world.hear(N3, ReplicaStored(REPLICA_STORED, (single.id,), True)))
+    responses = answers(world.feed_message(N3, ReplicaStored(REPLICA_STORED, (single.id,), True)))
     assert [type(answer) for answer in responses] == [PutResponse] * 3
 
 
@@ -81,9 +81,9 @@ def test_merged_items_are_repaired() -> None:
     world = SingleNode()
     group = start_batch(world, 2)
     world.persist()
-    world.hear(N2, stored(group, merged=(1,)))
+    world.feed_message(N2, stored(group, merged=(1,)))
     assert world.kernel.status()["repairs_queued"] == 0
-    world.hear(N3, stored(group))
+    world.feed_message(N3, stored(group))
     assert world.kernel.status()["repairs_queued"] == 1
 
 
@@ -101,12 +101,14 @@ def test_a_group_without_fallbacks_survives_a_lost_owner() -> None:
     group = start_batch(world, 2)
     world.persist()
     assert not world.feed(PeerDown(N3, "killed"))
-    assert [type(answer) for answer in answers(world.hear(N2, stored(group)))] == [PutResponse] * 2
-    world.kernel.scope.peers.silent.add(N3)  # as the failure detector would
+    assert [type(answer) for answer in answers(world.feed_message(N2, stored(group)))] == [
+        PutResponse
+    ] * 2
+    world.kernel.state.peers.silent.add(N3)  # as the failure detector would
     world.now_ms += 10
     stamp = (WALL_MS + int(world.now_ms)) << 16
     write = (b"key-0", b"", None, b"new", operation_id(stamp, 1, 9), False, 0)
-    effects = world.hear(CLIENT, BatchPut(BATCH_PUT, 2, 1000, 0, CART, (write,), 2))
+    effects = world.feed_message(CLIENT, BatchPut(BATCH_PUT, 2, 1000, 0, CART, (write,), 2))
     assert sent(effects, ReplicaPuts, N2)
     assert not sent(effects, ReplicaPuts, N3)
 
@@ -115,7 +117,7 @@ def test_a_silent_owner_gets_a_fallback() -> None:
     world = SingleNode(nodes=4)
     group = start_batch(world, 1, w=3)
     world.persist()
-    effects = world.hear(N3, stored(group))
+    effects = world.feed_message(N3, stored(group))
     for _ in range(8):
         effects += world.pass_ms(100)
         effects += world.persist()

@@ -34,7 +34,7 @@ def send_gets(world: SingleNode, every: int, *, frame: int = 10, count: int = 20
     for first in range(0, count, frame):
         numbers = range(first, first + frame)
         keys = [HOT if number % every == 0 else b"%d" % number for number in numbers]
-        world.hear(CLIENT, *(world.get(key) for key in keys))
+        world.feed_message(CLIENT, *(world.get(key) for key in keys))
         world.now_ms += 60_000 * frame / count
 
 
@@ -56,7 +56,7 @@ def test_puts_and_replica_reads_are_sampled(world: SingleNode) -> None:
     _, place = world.place(b"bob")
     for number in range(3000):
         request = ReplicaGet(REPLICA_GET, number, place, None)
-        world.hear(CLIENT, world.put(HOT, b"", context=b""), request)
+        world.feed_message(CLIENT, world.put(HOT, b"", context=b""), request)
         world.persist()
     assert {item["key"] for item in hottest(world)} == {HOT, b"bob"}
 
@@ -76,7 +76,7 @@ def test_invalid_keys_are_ignored(world: SingleNode) -> None:
     broken = ItemKey(b"\x00\x00\x00\x00\x00\x01without end")
     for number in range(2000):
         request = ReplicaGet(REPLICA_GET, number, broken, None)
-        world.hear(CLIENT, world.get(HOT, table=unknown), request)
+        world.feed_message(CLIENT, world.get(HOT, table=unknown), request)
     assert hottest(world) == []
 
 
@@ -89,5 +89,5 @@ def test_the_counters_are_bounded() -> None:
 
 def test_the_report_is_bounded(world: SingleNode) -> None:
     for number in range(20_000):
-        world.hear(CLIENT, world.get(b"%d" % (number * 7919 % (SHOWN_MAX + 3))))
+        world.feed_message(CLIENT, world.get(b"%d" % (number * 7919 % (SHOWN_MAX + 3))))
     assert len(hottest(world)) == SHOWN_MAX

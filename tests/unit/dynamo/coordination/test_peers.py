@@ -31,8 +31,8 @@ def test_equal_peers_keep_the_order_of_the_preference_list() -> None:
 
 def test_an_overdue_peer_is_suspect_and_ranked_last() -> None:
     peers = linked()
-    peers.asked(N1, 100.0)
-    peers.asked(N1, 240.0)
+    peers.record_request(N1, 100.0)
+    peers.record_request(N1, 240.0)
     assert not peers.is_suspect(N1, 100.0 + SUSPECT_AFTER_MS)
     late = 101.0 + SUSPECT_AFTER_MS
     assert peers.is_suspect(N1, late), "measured from the oldest request"
@@ -41,8 +41,8 @@ def test_an_overdue_peer_is_suspect_and_ranked_last() -> None:
 
 def test_a_message_or_reconnect_clears_suspicion() -> None:
     peers = linked()
-    for redeem in (peers.heard, peers.lost, peers.linked):
-        peers.asked(N1, 0.0)
+    for redeem in (peers.record_message, peers.lost, peers.linked):
+        peers.record_request(N1, 0.0)
         assert peers.is_suspect(N1, 1000.0)
         redeem(N1)
         assert not peers.is_suspect(N1, 1000.0)
@@ -53,12 +53,12 @@ def test_a_silent_peer_is_ranked_last_until_it_responds() -> None:
     peers.silent.add(N1)
     peers.held.add(N2)
     assert peers.by_preference(ALL, 0.0) == [N3, N1, N2]
-    peers.heard(N1)
-    peers.heard(N2)
+    peers.record_message(N1)
+    peers.record_message(N2)
     assert peers.by_preference(ALL, 0.0) == [N1, N3, N2], "a flapping peer stays suspect"
     assert peers.is_suspect(N2, 0.0)
     assert not peers.is_overdue(N2, 0.0), "but it answers"
-    assert peers.words >= {N1, N2}
+    assert peers.recent_senders >= {N1, N2}
 
 
 def test_the_hedge_delay_tracks_p95_within_its_bounds() -> None:

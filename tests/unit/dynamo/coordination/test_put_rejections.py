@@ -20,7 +20,7 @@ def make_keyed_put(world: SingleNode, key: bytes = b"order-1", w: int = 0) -> Pu
 def test_the_fence_guard_does_not_call_recovering_owners_unreachable() -> None:
     world = SingleNode(rebuilding=True)
     world.link_all()
-    (failure,) = sent(world.hear(N2, make_keyed_put(world)), Failed, N2)
+    (failure,) = sent(world.feed_message(N2, make_keyed_put(world)), Failed, N2)
     assert (failure.code, failure.causes) == (Code.NOT_SERVING, (("n2", "recovering"),))
     assert "no complete copy" in failure.message
 
@@ -30,10 +30,10 @@ def test_a_repeated_keyed_put_without_a_quorum_is_not_reported_as_not_applied() 
     world.link_all()
     for peer in world.peers:
         world.feed(PeerDown(peer, "killed"))
-    world.hear(CLIENT, make_keyed_put(world, w=1))
+    world.feed_message(CLIENT, make_keyed_put(world, w=1))
     assert sent(world.persist(), PutResponse)
     world.now_ms += 10
-    (repeat,) = sent(world.hear(CLIENT, make_keyed_put(world)), Failed)
-    (other,) = sent(world.hear(CLIENT, make_keyed_put(world, b"order-2")), Failed)
+    (repeat,) = sent(world.feed_message(CLIENT, make_keyed_put(world)), Failed)
+    (other,) = sent(world.feed_message(CLIENT, make_keyed_put(world, b"order-2")), Failed)
     assert (repeat.code, repeat.unknown) == (Code.QUORUM_NOT_REACHED, True)
     assert (other.code, other.unknown) == (Code.QUORUM_NOT_REACHED, False)

@@ -74,7 +74,7 @@ def test_an_epoch_change_fails_a_page_in_flight() -> None:
     query = make_query(cluster, build_scan_range(CART, PARTITIONS))
     assert cluster.ask(N1, query) is None
     kernel = cluster.cores[N1].kernel
-    (answer,) = kernel.give_up(Instant(cluster.now_ms, WALL_MS))
+    (answer,) = kernel.fail_in_flight(Instant(cluster.now_ms, WALL_MS))
     assert isinstance(answer, Send)
     assert is_ring_error(answer.message, unknown=False)
     assert kernel.in_flight() == 0

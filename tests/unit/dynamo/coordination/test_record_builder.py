@@ -41,7 +41,7 @@ def sent(cluster: DiskCluster, **changes: object) -> Failure:
         "operation": cluster.operation(),
         "w": 0,
     }
-    cluster.hear("n1", Put(**{**fields, **changes}))  # type: ignore[arg-type]
+    cluster.feed_message("n1", Put(**{**fields, **changes}))  # type: ignore[arg-type]
     cluster.settle()
     return refused(cluster.answers[999])
 

@@ -7,7 +7,7 @@ import pytest
 from disk_cluster import CART, SESSION, DiskCluster, done, small
 from follower import Follower
 
-from dynamo.coordination.reads import watch as watches
+from dynamo.coordination.reads import watch
 from dynamo.errors import Code
 from dynamo.messages.kv import Failed
 from dynamo.messages.stream import WATCH, ChangesResponse, Watch, WatchResponse
@@ -143,7 +143,7 @@ def test_starting_a_stream_needs_a_quorum() -> None:
     for node in ("n2", "n3"):
         cluster.hold(node, "n1")
     id = cluster.next_id()
-    cluster.hear("n1", Watch(WATCH, id, 0, CART, b""))
+    cluster.feed_message("n1", Watch(WATCH, id, 0, CART, b""))
     cluster.pass_ms(250)
     assert cluster.answers[id].code == Code.NOT_SERVING
 
@@ -168,7 +168,7 @@ def test_refusals() -> None:
         (b"", 99, Code.UNKNOWN_TABLE),
     ):
         id = cluster.next_id()
-        cluster.hear("n1", Watch(WATCH, id, 0, table, cursor))  # type: ignore[arg-type]
+        cluster.feed_message("n1", Watch(WATCH, id, 0, table, cursor))  # type: ignore[arg-type]
         cluster.settle()
         assert cluster.answers[id].code == code
 
@@ -176,7 +176,7 @@ def test_refusals() -> None:
 def test_watches_per_coordinator_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     cluster = DiskCluster()
     follower = Follower(cluster)
-    monkeypatch.setattr(watches, "WATCHES_MAX", 2)
+    monkeypatch.setattr(watch, "WATCHES_MAX", 2)
     ids = [follower.begin("n1", 1000) for _ in range(3)]
     assert [id in cluster.answers for id in ids] == [False, False, True]
     assert cluster.answers[ids[2]].code == Code.OVERLOADED

@@ -76,11 +76,11 @@ def test_a_cursor_expires_when_all_owners_are_new() -> None:
     """The cursor has no position for them, and no other node sees their writes."""
     cluster = MembershipCluster(partitions=32)
     _, cursor = page(cluster, N1, b"")
-    for newcomer in (N4, N5, N6):
-        cluster.add(newcomer)
-        cluster.join(N1, newcomer)
+    for new_member in (N4, N5, N6):
+        cluster.add(new_member)
+        cluster.join(N1, new_member)
         cluster.pass_ms(20_000, 200)
-        assert not cluster.cores[newcomer].topology.is_joint
+        assert not cluster.cores[new_member].topology.is_joint
     ring = cluster.cores[N1].topology.ring
     key = next(
         key

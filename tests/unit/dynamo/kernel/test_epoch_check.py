@@ -103,7 +103,7 @@ def test_a_non_members_announcement_counts_once_it_joins(was_member: bool) -> No
     steps = [Holds(again.epoch), Decided(without.epoch, without.encoded())]
     for step in steps if was_member else reversed(steps):
         deliver(step)
-    assert core.reconfiguration.is_barred(N4), "whatever it says, it is no member"
+    assert core.reconfiguration.needs_epoch_check(N4), "whatever it says, it is no member"
     deliver(Decided(again.epoch, again.encoded()))
     assert core.reconfiguration.holds(N4)
-    assert not core.reconfiguration.is_barred(N4)
+    assert not core.reconfiguration.needs_epoch_check(N4)

@@ -7,8 +7,8 @@ import pytest
 from single_node import WALL_MS, SingleNode, sent, with_limits
 
 from dynamo.config import builtin
-from dynamo.coordination.reads import read_repair as repairs
-from dynamo.coordination.writes import put as puts
+from dynamo.coordination.reads import read_repair
+from dynamo.coordination.writes import put as put_module
 from dynamo.errors import Code
 from dynamo.messages.kv import (
     REPAIR_REQUEST,
@@ -66,28 +66,28 @@ def test_operations_of_all_clients() -> None:
     limits = {"operations_in_flight_max": 5, "operations_per_client_max": 5}
     world = linked(SingleNode(config=with_limits(builtin(), **limits)))
     reads: list[Get] = [world.get(b"key") for _ in range(5)]
-    assert codes(world.hear(CLIENT, *reads)) == []
+    assert codes(world.feed_message(CLIENT, *reads)) == []
     for message in (world.get(b"key"), world.put(b"key")):
-        (refused,) = sent(world.hear(OTHER, message), Failed, OTHER)
+        (refused,) = sent(world.feed_message(OTHER, message), Failed, OTHER)
         assert Code(refused.code) is Code.OVERLOADED
         assert (refused.unknown, refused.retry_after_ms > 0) == (False, True)
     assert world.kernel.in_flight() == 5
     assert world.metrics.overloaded == 2
     world.pass_ms(2000)
-    assert codes(world.hear(OTHER, world.get(b"key")), OTHER) == [], "there is room again"
+    assert codes(world.feed_message(OTHER, world.get(b"key")), OTHER) == [], "there is room again"
 
 
 def test_operations_of_one_client() -> None:
     world = linked(SingleNode(config=with_limits(builtin(), operations_per_client_max=3)))
     reads = [world.get(b"key") for _ in range(5)]
-    assert codes(world.hear(CLIENT, *reads)) == [Code.OVERLOADED] * 2
-    assert codes(world.hear(OTHER, world.get(b"key")), OTHER) == []
+    assert codes(world.feed_message(CLIENT, *reads)) == [Code.OVERLOADED] * 2
+    assert codes(world.feed_message(OTHER, world.get(b"key")), OTHER) == []
 
 
 def test_forwards() -> None:
     world = linked(SingleNode(config=with_limits(builtin(5), forwards_max=4)))
     foreign = next(iter(world.some_keys(owned=False)))
-    assert codes(world.hear(CLIENT, *(world.get(foreign) for _ in range(6)))) == [
+    assert codes(world.feed_message(CLIENT, *(world.get(foreign) for _ in range(6)))) == [
         Code.OVERLOADED,
         Code.OVERLOADED,
     ]
@@ -100,50 +100,52 @@ def test_a_duplicate_put_is_not_rejected_at_the_limit() -> None:
     """The client would take the rejection as the result of the original, which may be applied."""
     world = linked(SingleNode(config=with_limits(builtin(), operations_per_client_max=1)))
     put = world.put(b"key")
-    assert sent(world.hear(CLIENT, put), ReplicaPut, N2)
-    assert not world.hear(CLIENT, put)
+    assert sent(world.feed_message(CLIENT, put), ReplicaPut, N2)
+    assert not world.feed_message(CLIENT, put)
 
 
 def test_a_duplicate_put_is_forwarded_once() -> None:
     world = linked(SingleNode(config=with_limits(builtin(5), forwards_max=1)))
     put = world.put(next(iter(world.some_keys(owned=False))))
-    assert world.hear(CLIENT, put)
-    assert not world.hear(CLIENT, put)
+    assert world.feed_message(CLIENT, put)
+    assert not world.feed_message(CLIENT, put)
 
 
 def test_tracked_acknowledged_puts_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(puts, "SETTLING_MAX", 10)
+    monkeypatch.setattr(put_module, "SETTLING_MAX", 10)
     world = linked(SingleNode())
     for number in range(30):
-        shipped = sent(world.hear(CLIENT, world.put(b"%d" % number)), ReplicaPut, N2)
+        shipped = sent(world.feed_message(CLIENT, world.put(b"%d" % number)), ReplicaPut, N2)
         world.persist()
         (put,) = shipped
-        assert sent(world.hear(N2, ReplicaStored(REPLICA_STORED, (put.id,), True)), PutResponse)
+        assert sent(
+            world.feed_message(N2, ReplicaStored(REPLICA_STORED, (put.id,), True)), PutResponse
+        )
         world.kernel.validate()
     assert world.kernel.in_flight() == 0
-    world.hear(N3, ReplicaStored(REPLICA_STORED, tuple(range(200)), True))
+    world.feed_message(N3, ReplicaStored(REPLICA_STORED, tuple(range(200)), True))
 
 
 def test_queued_repairs_are_bounded() -> None:
     world = linked(SingleNode(config=with_limits(builtin(), repairs_queued_max=5)))
     keys = [world.place(b"%d" % number)[1] for number in range(20)]
     for key in (*keys, *keys[:5]):
-        world.hear(CLIENT, RepairRequest(REPAIR_REQUEST, key))
+        world.feed_message(CLIENT, RepairRequest(REPAIR_REQUEST, key))
     assert world.kernel.status()["repairs_queued"] == 5
     assert world.metrics.repairs_dropped == 15, "those that wait already are no more"
 
 
 def test_running_repairs_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(repairs, "RUNNING_MAX", 3)
+    monkeypatch.setattr(read_repair, "RUNNING_MAX", 3)
     world = linked(SingleNode())
     keys = [world.place(b"%d" % number)[1] for number in range(10)]
     for key in keys:
-        world.hear(CLIENT, RepairRequest(REPAIR_REQUEST, key))
+        world.feed_message(CLIENT, RepairRequest(REPAIR_REQUEST, key))
     asked = {get.id for get in sent(world.pass_ms(500), ReplicaGet)}
     assert (len(asked), world.kernel.status()["repairs_queued"]) == (3, 7)
     for id in asked:
         for node in (N2, N3):
-            world.hear(node, ReplicaRecord(REPLICA_RECORD, id, None))
+            world.feed_message(node, ReplicaRecord(REPLICA_RECORD, id, None))
     again = {get.id for get in sent(world.pass_ms(100), ReplicaGet)}
     assert (len(again), world.kernel.status()["repairs_queued"]) == (3, 4)
 
@@ -154,7 +156,7 @@ def test_scans_of_a_rebuild() -> None:
     assert len(scans) == SCANS_MAX
     world.store.put(ItemKey(b"12345678"), bytes(100_000), None)
     page = ReplicaPage(REPLICA_PAGE, scans[0].id, (), True, True)
-    assert not sent(world.hear(N2, page), ReplicaScan), "a full store copies nothing"
+    assert not sent(world.feed_message(N2, page), ReplicaScan), "a full store copies nothing"
     world.store.delete(ItemKey(b"12345678"), None)
     assert sent(world.pass_ms(RETRY_MS), ReplicaScan), "it goes on when there is room"
 
@@ -169,7 +171,7 @@ def test_scan_pages_are_bounded(count: int, size: int) -> None:
     after, pages, found = ItemKey(b""), 0, 0
     while True:
         scan = ReplicaScan(REPLICA_SCAN, 1, partition, after)
-        (page,) = sent(world.hear(N2, scan), ReplicaPage, N2)
+        (page,) = sent(world.feed_message(N2, scan), ReplicaPage, N2)
         pages, found = pages + 1, found + len(page.items)
         assert len(page.items) <= PAGE_ITEMS_MAX
         assert sum(len(record) for _, record in page.items[:-1]) <= PAGE_BYTES_MAX
@@ -193,7 +195,7 @@ def blind_puts(world: SingleNode, count: int) -> Iterator[list[object]]:
     """Yield the effects of sequential W=1 puts without a context."""
     for number in range(count):
         world.now_ms += 1000
-        effects = world.hear(CLIENT, world.put(b"key", b"%d" % number, w=1))
+        effects = world.feed_message(CLIENT, world.put(b"key", b"%d" % number, w=1))
         yield [*effects, *world.persist()]
 
 
@@ -205,12 +207,12 @@ def test_siblings(few_siblings: SingleNode) -> None:
         assert codes(effects) == [Code.TOO_MANY_SIBLINGS]
     assert world.metrics.too_many_siblings == 3
     key = world.place(b"key")[1]
-    world.hear(N2, ReplicaPut(REPLICA_PUT, 1, key, make_record(b"another"), b""))
+    world.feed_message(N2, ReplicaPut(REPLICA_PUT, 1, key, make_record(b"another"), b""))
     world.persist()
-    (read,) = sent(world.hear(CLIENT, world.get(b"key", r=1)), GetResponse)
+    (read,) = sent(world.feed_message(CLIENT, world.get(b"key", r=1)), GetResponse)
     assert len(read.payloads) == 5, "a merge is never refused"
     delete = world.put(b"key", None, context=read.context, w=1)
-    world.hear(CLIENT, delete)
+    world.feed_message(CLIENT, delete)
     assert sent(world.persist(), PutResponse), "nor is a delete"
 
 
@@ -220,13 +222,13 @@ def test_operations_of_a_record(few_siblings: SingleNode) -> None:
     for number in range(40):
         world.now_ms += 1000
         put = world.put(b"key", b"%d" % number, context=context, w=1) if number else first
-        world.hear(CLIENT, put)
+        world.feed_message(CLIENT, put)
         (done,) = sent(world.persist(), PutResponse)
         context = done.context
     held = world.store.get(world.place(b"key")[1])
     assert held is not None
     assert len(decode_record(held).operations) <= 10
-    (late,) = sent(world.hear(CLIENT, first), Failed)
+    (late,) = sent(world.feed_message(CLIENT, first), Failed)
     assert Code(late.code) is Code.WRITE_TOO_OLD, "it is not applied a second time"
 
 
@@ -239,21 +241,23 @@ def test_a_full_store() -> None:
     key = world.place(b"other")[1]
     sizes = []
     for number in range(40):
-        world.hear(CLIENT, world.put(b"%d" % number, bytes(5000), w=1))
-        world.hear(N2, ReplicaPut(REPLICA_PUT, number, key, make_record(bytes(5000)), b""))
+        world.feed_message(CLIENT, world.put(b"%d" % number, bytes(5000), w=1))
+        world.feed_message(N2, ReplicaPut(REPLICA_PUT, number, key, make_record(bytes(5000)), b""))
         world.persist()
         sizes.append(world.store.figures().memory_bytes)
     assert max(sizes) < 50_000 + 2 * 6000
-    assert codes(world.hear(CLIENT, world.put(b"new", b"v"))) == [Code.OVERLOADED]
-    assert codes(world.hear(CLIENT, world.put(b"0", None))) == [Code.OVERLOADED]
+    assert codes(world.feed_message(CLIENT, world.put(b"new", b"v"))) == [Code.OVERLOADED]
+    assert codes(world.feed_message(CLIENT, world.put(b"0", None))) == [Code.OVERLOADED]
     (refused,) = sent(
-        world.hear(N2, ReplicaPut(REPLICA_PUT, 1, key, make_record(bytes(9000), number=2), b"")),
+        world.feed_message(
+            N2, ReplicaPut(REPLICA_PUT, 1, key, make_record(bytes(9000), number=2), b"")
+        ),
         ReplicaRefused,
         N2,
     )
     assert refused.cause == "memory full"
-    assert sent(world.hear(CLIENT, world.get(b"0", r=1)), GetResponse)
-    assert sent(world.hear(N2, ReplicaGet(REPLICA_GET, 1, key, None)), ReplicaRecord)
+    assert sent(world.feed_message(CLIENT, world.get(b"0", r=1)), GetResponse)
+    assert sent(world.feed_message(N2, ReplicaGet(REPLICA_GET, 1, key, None)), ReplicaRecord)
 
 
 def test_a_full_disk_takes_deletes_from_coordinators(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -261,14 +265,14 @@ def test_a_full_disk_takes_deletes_from_coordinators(monkeypatch: pytest.MonkeyP
     monkeypatch.setattr(world.store, "refusal", lambda: "disk full")
     key = world.place(b"key")[1]
     put = ReplicaPut(REPLICA_PUT, 1, key, make_record(), b"")
-    (refused,) = sent(world.hear(N2, put), ReplicaRefused, N2)
+    (refused,) = sent(world.feed_message(N2, put), ReplicaRefused, N2)
     assert refused.cause == "disk full"
     gone = encode_record(Record(History({Actor("n2/a"): 2}, NO_GAPS), 0, {}, ()))
-    world.hear(N2, ReplicaPut(REPLICA_PUT, 2, key, gone, b""))
+    world.feed_message(N2, ReplicaPut(REPLICA_PUT, 2, key, gone, b""))
     assert sent(world.persist(), ReplicaStored, N2)
     assert world.metrics.replica_put_failed.count == 1
-    assert codes(world.hear(CLIENT, world.put(b"key"))) == [Code.OVERLOADED]
-    world.hear(CLIENT, world.put(b"key", None, w=1))
+    assert codes(world.feed_message(CLIENT, world.put(b"key"))) == [Code.OVERLOADED]
+    world.feed_message(CLIENT, world.put(b"key", None, w=1))
     assert sent(world.persist(), PutResponse)
 
 
@@ -276,12 +280,12 @@ def test_replica_operations_update_their_metrics() -> None:
     world = linked(SingleNode())
     metrics = world.metrics
     key = world.place(b"key")[1]
-    world.hear(N2, ReplicaPut(REPLICA_PUT, 1, key, make_record(), b""))
+    world.feed_message(N2, ReplicaPut(REPLICA_PUT, 1, key, make_record(), b""))
     world.now_ms += 7
     world.persist()
-    world.hear(N2, ReplicaGet(REPLICA_GET, 1, key, None))
+    world.feed_message(N2, ReplicaGet(REPLICA_GET, 1, key, None))
     assert (metrics.replica_put_ok.count, metrics.replica_put_ok.sum) == (1, 7.0)
     assert metrics.replica_get_ok.count == 1
     rebuilding = linked(SingleNode(rebuilding=True))
-    rebuilding.hear(N2, ReplicaGet(REPLICA_GET, 1, key, None))
+    rebuilding.feed_message(N2, ReplicaGet(REPLICA_GET, 1, key, None))
     assert rebuilding.metrics.replica_get_failed.count == 1

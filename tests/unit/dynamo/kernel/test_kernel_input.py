@@ -52,7 +52,7 @@ def world() -> SingleNode:
 
 
 def failure(world: SingleNode, message: Put | object) -> Failed:
-    (answer,) = sent(world.hear(CLIENT, message), Failed, CLIENT)
+    (answer,) = sent(world.feed_message(CLIENT, message), Failed, CLIENT)
     assert not answer.unknown, "nothing was written"
     assert world.kernel.in_flight() == 0
     return answer
@@ -67,11 +67,11 @@ def context(vector: dict[str, int], table: TableId = CART) -> bytes:
 
 def finish(world: SingleNode, message: Put) -> PutResponse:
     """Complete a put with the local copy and n2's acknowledgement."""
-    effects = world.hear(CLIENT, message)
+    effects = world.feed_message(CLIENT, message)
     (shipped,) = sent(effects, ReplicaPut, N2)
     done = sent(world.persist(), PutResponse, CLIENT)
     stored = ReplicaStored(REPLICA_STORED, (shipped.id,), True)
-    done += sent(world.hear(N2, stored), PutResponse, CLIENT)
+    done += sent(world.feed_message(N2, stored), PutResponse, CLIENT)
     (answer,) = done
     return answer
 
@@ -114,7 +114,9 @@ def test_an_invalid_put_is_rejected_without_writing(
 
 
 def test_the_context_helper_builds_valid_contexts(world: SingleNode) -> None:
-    assert sent(world.hear(CLIENT, world.put(b"key", context=context({"n2/a": 5}))), ReplicaPut)
+    assert sent(
+        world.feed_message(CLIENT, world.put(b"key", context=context({"n2/a": 5}))), ReplicaPut
+    )
 
 
 @pytest.mark.parametrize("r", [-1, 4])
@@ -132,7 +134,7 @@ def test_an_outcome_lookup_rejects_invalid_operation_ids(
 
 
 def test_the_timeout_is_capped(world: SingleNode) -> None:
-    world.hear(CLIENT, world.get(b"key", deadline_ms=1 << 62))
+    world.feed_message(CLIENT, world.get(b"key", deadline_ms=1 << 62))
     assert sent(world.pass_ms(60_100), Failed, CLIENT)
     world.pass_ms(1000)
     assert world.kernel.components.gets.deadline() is None, "and no timer is left"
@@ -159,8 +161,8 @@ def test_a_rebuilding_node_reports_unknown_tables() -> None:
     ids=lambda message: type(message).__name__,
 )
 def test_a_member_only_message_disconnects_a_client(world: SingleNode, message: object) -> None:
-    world.hear(CLIENT, world.put(b"key"), world.get(b"key"))
-    (effect,) = world.hear(OTHER, message)
+    world.feed_message(CLIENT, world.put(b"key"), world.get(b"key"))
+    (effect,) = world.feed_message(OTHER, message)
     assert isinstance(effect, Disconnect)
     assert effect.to == OTHER
     assert world.kernel.in_flight() == 2, "the message completed a request"
@@ -171,14 +173,14 @@ def test_a_repair_request_rejects_oversized_keys(world: SingleNode) -> None:
     key = world.place(b"key")[1]
     for size, cut_off in ((limit, False), (limit + 1, True)):
         long = ItemKey(key.ljust(size, b"x"))
-        effects = world.hear(CLIENT, RepairRequest(REPAIR_REQUEST, long))
+        effects = world.feed_message(CLIENT, RepairRequest(REPAIR_REQUEST, long))
         assert bool(effects) is cut_off
 
 
 def test_replica_same_without_a_digest_does_not_count(world: SingleNode) -> None:
-    (asked,) = sent(world.hear(CLIENT, world.get(b"key")), ReplicaGet)
+    (asked,) = sent(world.feed_message(CLIENT, world.get(b"key")), ReplicaGet)
     for node in (N2, N3):
-        effects = world.hear(node, ReplicaSame(REPLICA_SAME, asked.id))
+        effects = world.feed_message(node, ReplicaSame(REPLICA_SAME, asked.id))
         assert not sent(effects, GetResponse)
 
 
@@ -190,19 +192,19 @@ def test_a_forged_dot_of_another_node_breaks_nothing_there(world: SingleNode) ->
     actor, forged = Actor("n1/a"), (1 << 32) + 500
     key = world.place(b"key")[1]
     record = encode_record(Record(History({actor: forged, "n2/a": 9}, NO_GAPS), 0, {}, ()))
-    world.hear(N2, ReplicaPut(REPLICA_PUT, 1, key, record, b""))
+    world.feed_message(N2, ReplicaPut(REPLICA_PUT, 1, key, record, b""))
     world.persist()
     first = finish(world, world.put(b"key", b"one"))
     finish(world, world.put(b"key", b"two", context=first.context))
     finish(world, world.put(b"elsewhere"))
     assert world.identity.issued(world.place(b"elsewhere")[0]) < forged, "only this item suffers"
-    get = sent(world.hear(CLIENT, world.get(b"key", r=1)), GetResponse, CLIENT)
+    get = sent(world.feed_message(CLIENT, world.get(b"key", r=1)), GetResponse, CLIENT)
     assert [done.payloads for done in get] == [(b"two",)]
 
 
 def test_a_record_whose_digest_is_wrong_ends_the_link(world: SingleNode) -> None:
     key = world.place(b"key")[1]
-    (effect,) = world.hear(N2, ReplicaPut(REPLICA_PUT, 1, key, b"\x00" * 40, b""))
+    (effect,) = world.feed_message(N2, ReplicaPut(REPLICA_PUT, 1, key, b"\x00" * 40, b""))
     assert isinstance(effect, Disconnect)
 
 
@@ -213,7 +215,7 @@ def test_a_page_with_a_corrupt_record_is_discarded_and_disconnects() -> None:
     bad = b"digest__" + b"body"
     key = ItemKey(scan.partition.to_bytes(2, "big") + bytes(8))
     page = ReplicaPage(REPLICA_PAGE, scan.id, ((key, bad),), True, True)
-    effects = world.hear(peer, page)
+    effects = world.feed_message(peer, page)
     assert [effect for effect in effects if isinstance(effect, Disconnect)]
     assert world.kernel.missing_partitions() == missing
     assert world.store.get(key) is None
@@ -231,7 +233,7 @@ def test_records_of_a_dropped_table_are_carried_along_by_a_rebuild() -> None:
                 key = ItemKey(scan.partition.to_bytes(2, "big") + (77).to_bytes(4, "big") + b"old")
                 item = (key, encode_record(one))
                 page = ReplicaPage(REPLICA_PAGE, scan.id, (item,), True, True)
-                effects = world.hear(node, page)
+                effects = world.feed_message(node, page)
                 assert not [e for e in effects if isinstance(e, Disconnect)]
                 pages += 1
     assert pages
@@ -275,21 +277,21 @@ def test_any_access_repairs_a_corrupt_record(world: SingleNode, asked_by: str) -
     if asked_by == "a put":
         assert failure(world, world.put(b"key", b"new")).code == Code.CORRUPT_DATA
     elif asked_by == "a replica read":
-        effects = world.hear(CLIENT, ReplicaGet(REPLICA_GET, 1, key, None))
+        effects = world.feed_message(CLIENT, ReplicaGet(REPLICA_GET, 1, key, None))
         (refused,) = sent(effects, ReplicaRefused, CLIENT)
         assert refused.cause == "corrupt data"
     else:
-        asked = sent(world.hear(CLIENT, world.get(b"key")), ReplicaGet)
+        asked = sent(world.feed_message(CLIENT, world.get(b"key")), ReplicaGet)
         for node in (N2, N3):
             answer = ReplicaRecord(REPLICA_RECORD, asked[0].id, intact)
-            done = sent(world.hear(node, answer), GetResponse, CLIENT)
+            done = sent(world.feed_message(node, answer), GetResponse, CLIENT)
         assert done[0].payloads == (b"value",)
     repair = sent(world.pass_ms(500), ReplicaGet)
     for node in (N2, N3):
-        world.hear(node, ReplicaRecord(REPLICA_RECORD, repair[0].id, intact))
+        world.feed_message(node, ReplicaRecord(REPLICA_RECORD, repair[0].id, intact))
     assert not damage.keys, "the record was written anew"
     assert world.metrics.corrupt_records + world.metrics.read_repairs >= 1
-    got = sent(world.hear(CLIENT, world.get(b"key", r=1)), GetResponse, CLIENT)
+    got = sent(world.feed_message(CLIENT, world.get(b"key", r=1)), GetResponse, CLIENT)
     assert got[0].payloads == (b"value",)
 
 

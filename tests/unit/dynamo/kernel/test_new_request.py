@@ -97,13 +97,13 @@ def world(declared: None, monkeypatch: pytest.MonkeyPatch) -> SingleNode:
 
 
 def test_the_request_is_served(world: SingleNode) -> None:
-    (read,) = sent(world.hear(CLIENT, REQUEST), ReplicaGet, PEER)
-    effects = world.hear(PEER, ReplicaRecord(REPLICA_RECORD, read.id, b"record"))
+    (read,) = sent(world.feed_message(CLIENT, REQUEST), ReplicaGet, PEER)
+    effects = world.feed_message(PEER, ReplicaRecord(REPLICA_RECORD, read.id, b"record"))
     assert effects == [Send(CLIENT, StatusResponse(STATUS_RESPONSE, 1, {"bytes": 6}))]
 
 
 def test_field_types_are_checked(world: SingleNode) -> None:
-    (effect,) = world.hear(CLIENT, (SIZE_REQUEST, 1, 100, "not bytes"))
+    (effect,) = world.feed_message(CLIENT, (SIZE_REQUEST, 1, 100, "not bytes"))
     assert isinstance(effect, Disconnect)
 
 
@@ -112,7 +112,7 @@ def test_field_types_are_checked(world: SingleNode) -> None:
 )
 def test_a_deadline_field_is_enforced(world: SingleNode, raw: tuple[Any, ...]) -> None:
     (failure,) = sent(world.feed(Received(CLIENT, [raw], age_ms=150.0)), Failed, CLIENT)
-    assert (failure.code, world.metrics.too_late) == (Code.DEADLINE_EXCEEDED, 1)
+    assert (failure.code, world.metrics.deadline_exceeded) == (Code.DEADLINE_EXCEEDED, 1)
 
 
 def test_the_recovery_policy_is_applied(declared: None) -> None:

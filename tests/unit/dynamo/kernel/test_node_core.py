@@ -31,7 +31,7 @@ FOURTH = Member(N4, "n4", "", 1.0)
 
 def moving_key(cluster: MembershipCluster) -> bytes:
     """Return a key whose partition n4 gains."""
-    rings = cluster.cores[N1].kernel.scope.rings
+    rings = cluster.cores[N1].kernel.state.rings
     return next(key for key in KEYS if rings.extra(cluster.place(key)[0], 3))
 
 
@@ -83,12 +83,12 @@ def test_a_removed_member_is_dropped_from_the_flapping_set() -> None:
     cluster.admin(N1, "leave", N2)
     for name in (N1, N3, N4):
         kernel = cluster.cores[name].kernel
-        kernel.scope.peers.held.add(N2)
+        kernel.state.peers.held.add(N2)
         kernel.swim._detector._peers[N2].held_until_ms = float("inf")
     cluster.pass_ms(2000)
     assert set(cluster.epochs().values()) == {5}
     for name in (N1, N3, N4):
-        assert not cluster.cores[name].kernel.scope.peers.held
+        assert not cluster.cores[name].kernel.state.peers.held
 
 
 def test_failure_detector_state_survives_a_ring_change() -> None:
@@ -105,7 +105,7 @@ def test_failure_detector_state_survives_a_ring_change() -> None:
     assert after[N3] == before[N3]
     cluster.pass_ms(100)
     after = cluster.cores[N1].kernel.status()["members"]
-    assert after[N4]["state"] == "alive", "and a newcomer is watched from now on"
+    assert after[N4]["state"] == "alive", "and a joining node is watched from now on"
 
 
 def test_during_a_change_a_write_needs_both_sides() -> None:
@@ -204,8 +204,8 @@ def test_former_owners_drop_their_records() -> None:
     cluster.pass_ms(5000)
     assert set(cluster.epochs().values()) == {3}
     assert count_unowned_records(cluster) == 0
-    metrics = [cluster.cores[name].kernel.scope.metrics for name in (N1, N2, N3)]
-    assert sum(each.strays_dropped for each in metrics) > 20
+    metrics = [cluster.cores[name].kernel.state.metrics for name in (N1, N2, N3)]
+    assert sum(each.unowned_records_dropped for each in metrics) > 20
     for key in KEYS:
         assert cluster.read(N1, key) == (b"old",)
 
@@ -286,7 +286,7 @@ def test_a_node_regains_its_vote_after_disk_loss() -> None:
     (topology,) = topologies
     assert topology.epoch == 4
     assert [voter.incarnation for voter in topology.voters] == ["b", "b", "b"]
-    rings = cluster.cores[N1].kernel.scope.rings
+    rings = cluster.cores[N1].kernel.state.rings
     assert rings.never_changed, "ownership never changed, so tombstone GC continues"
     answer = cluster.join(N1, N4)
     assert answer is not None
@@ -317,20 +317,22 @@ def test_disk_loss_epochs_do_not_bar_clients() -> None:
         cluster.lose_disk(name)
         cluster.pass_ms(3000)
     assert cluster.cores[N3].topology.epoch == 3
-    assert not any(cluster.cores[name].reconfiguration.is_barred(CLIENT) for name in (N1, N2, N3))
+    assert not any(
+        cluster.cores[name].reconfiguration.needs_epoch_check(CLIENT) for name in (N1, N2, N3)
+    )
 
 
 def test_an_unsynced_stable_vector_becomes_durable_in_the_next_epoch() -> None:
     cluster = populated_cluster()
     kernel = cluster.cores[N1].kernel
     name = next(iter(kernel.components.repair.trees.names()))
-    kernel.components.repair.settled.take(name, {Actor("n9/a"): 7})
+    kernel.components.repair.stable_vectors.take(name, {Actor("n9/a"): 7})
     topology = with_voter(cluster.cores[N1].topology, Voter(N2, "b"))
     message = EpochMessage(
         EPOCH_MESSAGE, *encode_message(Decided(topology.epoch, topology.encoded()))
     )
     cluster.feed(N1, Received(N2, (tuple(message),)))
-    settled = cluster.cores[N1].kernel.components.repair.settled
+    settled = cluster.cores[N1].kernel.components.repair.stable_vectors
     assert cluster.cores[N1].kernel is not kernel
     assert settled.taken(name) == {"n9/a": 7}
     assert settled.durable(name) == {}

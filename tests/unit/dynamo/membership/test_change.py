@@ -59,11 +59,11 @@ def test_two_of_three_old_owners_must_hold_the_joint_epoch() -> None:
     change = start_change()
     first = change.moving()[0]
     assert change.partition_status(first) == ("holding", "2 more of n1, n2, n3 must hold epoch 2")
-    change.heard(OLD[0], report())
+    change.record_progress(OLD[0], report())
     assert change.partition_status(first).reason == "1 more of n2, n3 must hold epoch 2"
-    change.heard(OLD[1], report(epoch=1))
+    change.record_progress(OLD[1], report(epoch=1))
     assert change.partition_status(first).phase == "holding"
-    change.heard(OLD[1], report())
+    change.record_progress(OLD[1], report())
     assert change.partition_status(first) == (
         "copying",
         "n4 has not reported that it holds epoch 2",
@@ -73,7 +73,7 @@ def test_two_of_three_old_owners_must_hold_the_joint_epoch() -> None:
 def test_barrier_size_follows_the_smaller_quorum() -> None:
     change = start_change((Quorum(3, 1, 3),))
     for node in OLD[:2]:
-        change.heard(node, report())
+        change.record_progress(node, report())
     assert change.partition_status(change.moving()[0]).reason == "1 more of n3 must hold epoch 2"
 
 
@@ -81,23 +81,25 @@ def test_non_overlapping_r_does_not_raise_the_barrier() -> None:
     """N/R/W 3/1/2: a dead old owner need not be waited for, so it can be replaced."""
     change = start_change((Quorum(3, 1, 2),))
     for node in OLD[:2]:
-        change.heard(node, report())
+        change.record_progress(node, report())
     assert change.partition_status(change.moving()[0]).phase == "copying"
 
 
 def test_copy_blocker_is_reported() -> None:
     change = start_change()
     for node in OLD:
-        change.heard(node, report())
+        change.record_progress(node, report())
     waiting = change.moving()[:2]
-    change.heard(NEW, report(lacking=waiting, why="1 of 2 sources copied; n2 is not linked"))
+    change.record_progress(
+        NEW, report(lacking=waiting, why="1 of 2 sources copied; n2 is not linked")
+    )
     assert change.partition_status(waiting[0]) == (
         "copying",
         "n4: 1 of 2 sources copied; n2 is not linked",
     )
     assert change.partition_status(change.moving()[2]).phase == "ready"
     assert not change.is_ready()
-    change.heard(NEW, report())
+    change.record_progress(NEW, report())
     assert change.is_ready()
     assert change.finished().ring == TOPOLOGY.target.at(3)  # type: ignore[union-attr]
 
@@ -105,8 +107,8 @@ def test_copy_blocker_is_reported() -> None:
 def test_report_from_another_epoch_is_ignored() -> None:
     change = start_change()
     for node in OLD:
-        change.heard(node, report())
-    change.heard(NEW, report(epoch=1))
+        change.record_progress(node, report())
+    change.record_progress(NEW, report(epoch=1))
     assert not change.is_ready()
 
 
@@ -118,8 +120,8 @@ def test_an_unready_change_cannot_be_finished() -> None:
 def test_progress_format() -> None:
     change = start_change()
     for node in OLD:
-        change.heard(node, report())
-    change.heard(NEW, report(lacking=change.moving()[:5], why="waits for its turn"))
+        change.record_progress(node, report())
+    change.record_progress(NEW, report(lacking=change.moving()[:5], why="waits for its turn"))
     assert change.show() == [
         "epoch 2, join n4: 7 of 12 partitions are ready",
         "  5 wait: n4: waits for its turn",
@@ -128,7 +130,7 @@ def test_progress_format() -> None:
 
 def test_force_lists_losses_and_skips_epochs() -> None:
     change = start_change()
-    change.heard(OLD[0], report())
+    change.record_progress(OLD[0], report())
     forced = change.forced(frozenset({OLD[2]}), PROPOSER)
     assert forced.topology.epoch == 3 + FORCED_STEP
     assert [voter.node for voter in forced.topology.voters] == ["n1", "n2"]
@@ -142,7 +144,7 @@ def test_force_lists_losses_and_skips_epochs() -> None:
 def test_forcing_a_ready_change_loses_nothing() -> None:
     change = start_change()
     for node in (*OLD, NEW):
-        change.heard(node, report())
+        change.record_progress(node, report())
     assert change.forced(frozenset(), PROPOSER).losses == ()
 
 
@@ -161,9 +163,9 @@ def leaving(*, reported: bool = True) -> RingChange:
         begin_change(first, plan_change(Leave(NEW), first.ring).target, "leave n4"), DEFAULT_QUORUMS
     )
     for name in OLD:
-        change.heard(name, report())
+        change.record_progress(name, report())
     if reported:
-        change.heard(NEW, report()._replace(hints=12))
+        change.record_progress(NEW, report()._replace(hints=12))
     return change
 
 
@@ -173,15 +175,15 @@ def test_leaving_member_must_deliver_its_hints() -> None:
     assert change.show()[-1] == "  12 wait: n4 leaves and hands over its hints"
     forced = change.forced(frozenset(), PROPOSER).losses
     assert forced == ("n4 leaves and keeps 12 hints: writes may have fewer than W copies",)
-    change.heard(NEW, report())
+    change.record_progress(NEW, report())
     assert change.is_ready()
     assert change.forced(frozenset(), PROPOSER).losses == ()
 
 
 def test_hints_on_remaining_members_do_not_block() -> None:
     change = leaving()
-    change.heard(NEW, report())
-    change.heard(OLD[0], report()._replace(hints=12))
+    change.record_progress(NEW, report())
+    change.record_progress(OLD[0], report()._replace(hints=12))
     assert change.is_ready()
 
 

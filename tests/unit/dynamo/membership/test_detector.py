@@ -72,7 +72,7 @@ class DetectorHarness:
         return sent
 
     def receive_from(self, peer: NodeId) -> None:
-        self.signals.words.add(peer)
+        self.signals.recent_senders.add(peer)
         self.signals.silent.discard(peer)
 
     def answer(self, probe: Send) -> None:
@@ -241,7 +241,7 @@ def test_never_linked_peer_gets_a_grace_period() -> None:
     fresh.detector = FailureDetector(
         N1, fresh.states, fresh.signals, TIMING, SeededRng(1), fresh.metrics
     )
-    fresh.signals.words.clear()
+    fresh.signals.recent_senders.clear()
     fresh.quiet = {N2}
     fresh.pass_ms(200)
     assert (node.state()[0], fresh.state()[0]) == ("suspect", "alive")

@@ -43,7 +43,7 @@ def test_no_epoch_ever_has_two_rings(batch: int) -> None:
     decided = won = lost = 0
     for seed in range(batch * SEEDS_A_BATCH, (batch + 1) * SEEDS_A_BATCH):
         world = run_scenario(seed)
-        verdicts = [told.verdict for told in world.told.values()]
+        verdicts = [result.verdict for result in world.results.values()]
         decided += len(world.decided) - 1
         won, lost = won + verdicts.count("won"), lost + verdicts.count("lost")
     assert decided > 2 * SEEDS_A_BATCH, "the seeds decide too little to show anything"
@@ -61,7 +61,7 @@ def test_healed_cluster_decides_and_converges() -> None:
         epoch = world.latest().epoch
         first = world.latest().voters[0].node
         ticket = 0
-        while world.latest().epoch == epoch or world.told[ticket].verdict != "won":
+        while world.latest().epoch == epoch or world.results[ticket].verdict != "won":
             ticket = world.propose(first, NAMES, 10_000.0)
             world.run(20_000)
             assert world.latest().epoch > epoch, f"seed {seed}: nothing is decided"
@@ -88,4 +88,4 @@ def test_sequential_disk_losses_leave_a_majority() -> None:
 def test_runs_are_deterministic() -> None:
     one, other = run_scenario(7), run_scenario(7)
     assert one.decided == other.decided
-    assert one.told == other.told
+    assert one.results == other.results

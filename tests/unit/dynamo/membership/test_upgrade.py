@@ -12,7 +12,7 @@ from dynamo.protocol import PROTOCOL_MAX, PROTOCOL_MIN
 
 
 def active_versions(cluster):
-    return {node.kernel.scope.protocol for node in cluster.cores.values()}
+    return {node.kernel.state.protocol for node in cluster.cores.values()}
 
 
 def upgraded_cluster(*names):

@@ -100,7 +100,7 @@ def test_stale_owner_receives_each_record_once() -> None:
         differing += len(record(2, bytes(1000)))
     assert_converges(linked(world))
     assert world.sent["ReplicaPut"] == 200
-    assert sum(len(m.items) for _, _, m in world.heard if isinstance(m, ReplicaPage)) == 200
+    assert sum(len(m.items) for _, _, m in world.seen_messages if isinstance(m, ReplicaPage)) == 200
     assert world.bytes < 2.5 * differing, "old and new version, once each"
 
 
@@ -139,7 +139,7 @@ def test_pages_are_bounded_in_keys_and_bytes(monkeypatch: pytest.MonkeyPatch) ->
     assert_converges(linked(world))
     assert len(world.held("n1")) == 800
     pushes = 0
-    for source, _, message in world.heard:
+    for source, _, message in world.seen_messages:
         if source == "n1":
             pushes = pushes + 1 if isinstance(message, ReplicaPut) else 0
             assert pushes < 11, "records pushed before the other side is heard"
@@ -313,7 +313,7 @@ def test_keys_outside_the_tree_are_ignored() -> None:
 
     world["n2"].exchange._responder._trees = TreesWithForeignKeys(world["n2"].trees)  # type: ignore[assignment]
     assert_converges(world)
-    read = [m for _, _, m in world.heard if isinstance(m, ReadItems) and m.keys]
+    read = [m for _, _, m in world.seen_messages if isinstance(m, ReadItems) and m.keys]
     assert read
     assert all(foreign not in m.keys and unknown not in m.keys for m in read)
 

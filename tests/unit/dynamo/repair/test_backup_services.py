@@ -66,7 +66,7 @@ def snapshot_service(world: SingleNode) -> SnapshotService:
 
 
 def page(world: SingleNode, after: bytes = b"") -> Any:
-    (answer,) = sent(world.hear(7, READ._replace(after=ItemKey(after))), SnapshotPage)
+    (answer,) = sent(world.feed_message(7, READ._replace(after=ItemKey(after))), SnapshotPage)
     return answer
 
 
@@ -78,7 +78,7 @@ def refusal(effects: list[Any]) -> int:
 def test_pages_are_point_in_time_and_bounded(world: SingleNode) -> None:
     item_keys = keys(PAGE_ITEMS_MAX + 10)
     fill(world, item_keys)
-    (begun,) = sent(world.hear(7, BEGIN), SnapshotBegun)
+    (begun,) = sent(world.feed_message(7, BEGIN), SnapshotBegun)
     assert (begun.epoch, begun.actor, begun.lacking, begun.hinted) == (1, "n1/a", 0, ())
     fill(world, keys(1000), b"later")
     first = page(world)
@@ -90,34 +90,34 @@ def test_pages_are_point_in_time_and_bounded(world: SingleNode) -> None:
 
 def test_a_page_has_a_bound_in_bytes(world: SingleNode) -> None:
     fill(world, keys(5), bytes(PAGE_BYTES_MAX // 3))
-    world.hear(7, BEGIN)
+    world.feed_message(7, BEGIN)
     assert [len(page(world).items), page(world).last] == [2, False]
     fill(world, keys(1), bytes(2 * PAGE_BYTES_MAX))
-    world.hear(7, BEGIN)
+    world.feed_message(7, BEGIN)
     assert len(page(world, keys(1)[0][:6]).items) == 1
 
 
 def test_one_reader_at_a_time(world: SingleNode) -> None:
-    world.hear(7, BEGIN)
-    assert refusal(world.hear(8, BEGIN)) == Code.OVERLOADED
-    assert refusal(world.hear(8, READ)) == Code.NOT_SERVING
+    world.feed_message(7, BEGIN)
+    assert refusal(world.feed_message(8, BEGIN)) == Code.OVERLOADED
+    assert refusal(world.feed_message(8, READ)) == Code.NOT_SERVING
     world.feed(ClientGone(7))
-    assert sent(world.hear(8, BEGIN), SnapshotBegun)
+    assert sent(world.feed_message(8, BEGIN), SnapshotBegun)
     world.pass_ms(IDLE_MS - 1)
-    page_ = world.hear(8, READ)
+    page_ = world.feed_message(8, READ)
     assert sent(page_, SnapshotPage)
     world.pass_ms(IDLE_MS)
-    assert refusal(world.hear(8, READ)) == Code.NOT_SERVING
-    world.hear(7, BEGIN)
-    assert sent(world.hear(7, READ._replace(until=ItemKey(b""))), SnapshotPage)
-    assert refusal(world.hear(7, READ)) == Code.NOT_SERVING
+    assert refusal(world.feed_message(8, READ)) == Code.NOT_SERVING
+    world.feed_message(7, BEGIN)
+    assert sent(world.feed_message(7, READ._replace(until=ItemKey(b""))), SnapshotPage)
+    assert refusal(world.feed_message(7, READ)) == Code.NOT_SERVING
 
 
 def test_pages_are_throttled(world: SingleNode) -> None:
-    world.hear(7, BEGIN)
+    world.feed_message(7, BEGIN)
     snapshot_service(world).pace(0.5)
-    assert len(sent(world.hear(7, READ), SnapshotPage)) == 1
-    refused = [effect for _ in range(READS_MAX + 1) for effect in world.hear(7, READ)]
+    assert len(sent(world.feed_message(7, READ), SnapshotPage)) == 1
+    refused = [effect for _ in range(READS_MAX + 1) for effect in world.feed_message(7, READ)]
     assert refusal(refused) == Code.NOT_SERVING
     assert len(sent(world.pass_ms(4), SnapshotPage)) == 1
     assert not world.pass_ms(3)
@@ -129,11 +129,11 @@ def test_handoffs_are_refused_until_the_first_read(world: SingleNode, tag: int) 
     n2 = NodeId("n2")
     world.feed(PeerUp(n2))
     put = ReplicaPut(REPLICA_PUT, 1 << TAG_BITS | tag, keys(1)[0], record(1), b"")
-    world.hear(7, BEGIN)
-    refused = sent(world.hear(n2, put), ReplicaRefused)
+    world.feed_message(7, BEGIN)
+    refused = sent(world.feed_message(n2, put), ReplicaRefused)
     assert [response.cause for response in refused] == ([] if tag == PUTS else [BEGINNING])
     page(world)
-    world.hear(n2, put)
+    world.feed_message(n2, put)
     assert sent(world.persist(), ReplicaStored)
 
 
@@ -143,77 +143,87 @@ BEGIN_NEW = BeginRestore(BEGIN_RESTORE, 3, b"this", (Actor("n1/older"),))
 def test_restore_into_a_copied_directory_is_refused(world: SingleNode) -> None:
     """Its dots would collide with those in the snapshot."""
     copied = BEGIN_NEW._replace(writers=(Actor("n2/a"), Actor("n1/a")))
-    assert refusal(world.hear(7, copied)) == Code.INVALID_REQUEST
+    assert refusal(world.feed_message(7, copied)) == Code.INVALID_REQUEST
 
 
 def test_restore_needs_an_empty_node_and_one_snapshot(world: SingleNode) -> None:
     (key,) = keys(1)
     put = PutRestored(PUT_RESTORED, 4, 1, ((key, record(1)),))
-    assert refusal(world.hear(7, put)) == Code.INVALID_REQUEST
-    assert not world.hear(7, BEGIN_NEW)
+    assert refusal(world.feed_message(7, put)) == Code.INVALID_REQUEST
+    assert not world.feed_message(7, BEGIN_NEW)
     assert sent(world.persist(), Restored)
-    assert not world.hear(7, put)
+    assert not world.feed_message(7, put)
     assert sent(world.persist(), Restored)
     assert world.store.get(key) == record(1)
-    assert refusal(world.hear(7, put._replace(epoch=2))) == Code.WRONG_RING
-    assert refusal(world.hear(7, BEGIN_NEW._replace(snapshot=b"other"))) == Code.INVALID_REQUEST
-    assert not world.hear(7, BEGIN_NEW), "the same one goes on"
-    world.hear(7, EndRestore(END_RESTORE, 5))
-    assert refusal(world.hear(7, put)) == Code.INVALID_REQUEST
-    assert refusal(world.hear(7, BEGIN_NEW._replace(snapshot=b"other"))) == Code.INVALID_REQUEST
+    assert refusal(world.feed_message(7, put._replace(epoch=2))) == Code.WRONG_RING
+    assert (
+        refusal(world.feed_message(7, BEGIN_NEW._replace(snapshot=b"other")))
+        == Code.INVALID_REQUEST
+    )
+    assert not world.feed_message(7, BEGIN_NEW), "the same one goes on"
+    world.feed_message(7, EndRestore(END_RESTORE, 5))
+    assert refusal(world.feed_message(7, put)) == Code.INVALID_REQUEST
+    assert (
+        refusal(world.feed_message(7, BEGIN_NEW._replace(snapshot=b"other")))
+        == Code.INVALID_REQUEST
+    )
 
 
 def test_completed_restore_is_reported(world: SingleNode) -> None:
     """A client needs this to resume a restore that was interrupted at its end."""
     put = PutRestored(PUT_RESTORED, 4, 1, ((keys(1)[0], record(1)),))
-    world.hear(7, BEGIN_NEW, put)
+    world.feed_message(7, BEGIN_NEW, put)
     assert [response.whole for response in sent(world.persist(), Restored)] == [False, False]
-    world.hear(7, EndRestore(END_RESTORE, 5))
+    world.feed_message(7, EndRestore(END_RESTORE, 5))
     assert [response.whole for response in sent(world.persist(), Restored)] == [True]
-    (response,) = sent(world.hear(7, BEGIN_NEW), Restored)
+    (response,) = sent(world.feed_message(7, BEGIN_NEW), Restored)
     assert response.whole
 
 
 def test_restore_without_records_does_not_block_gc(world: SingleNode) -> None:
     """The restore may have been abandoned because another node refused it."""
-    world.hear(7, BEGIN_NEW)
+    world.feed_message(7, BEGIN_NEW)
     assert not world.kernel.status()["restoring"]
-    assert not world.hear(7, BEGIN_NEW._replace(snapshot=b"other")), "it may take another one"
+    assert not world.feed_message(7, BEGIN_NEW._replace(snapshot=b"other")), (
+        "it may take another one"
+    )
     fill(world, keys(1))
-    assert refusal(world.hear(7, BEGIN_NEW)) == Code.INVALID_REQUEST
+    assert refusal(world.feed_message(7, BEGIN_NEW)) == Code.INVALID_REQUEST
 
 
 def test_restore_resumes_after_anti_entropy_added_records(world: SingleNode) -> None:
-    world.hear(7, BEGIN_NEW)
+    world.feed_message(7, BEGIN_NEW)
     fill(world, keys(1))
-    assert not world.hear(7, BEGIN_NEW)
+    assert not world.feed_message(7, BEGIN_NEW)
 
 
 @pytest.mark.parametrize(
     "wrong", [(b"\x00\x00" + keys(1)[0][2:], record(1)), (keys(1)[0], b"x" * 40), (b"x" * 9, b"")]
 )
 def test_invalid_record_disconnects(world: SingleNode, wrong: tuple[ItemKey, bytes]) -> None:
-    world.hear(7, BEGIN_NEW)
-    (effect,) = world.hear(7, PutRestored(PUT_RESTORED, 4, 1, (wrong,)))
+    world.feed_message(7, BEGIN_NEW)
+    (effect,) = world.feed_message(7, PutRestored(PUT_RESTORED, 4, 1, (wrong,)))
     assert isinstance(effect, Disconnect)
 
 
 def test_full_store_reports_overloaded() -> None:
     world = SingleNode(memory_bytes_max=1000)
-    world.hear(7, BEGIN_NEW)
+    world.feed_message(7, BEGIN_NEW)
     for number, key in enumerate(keys(9)):
-        effects = world.hear(7, PutRestored(PUT_RESTORED, number, 1, ((key, record(1)),)))
+        effects = world.feed_message(7, PutRestored(PUT_RESTORED, number, 1, ((key, record(1)),)))
     assert refusal(effects) == Code.OVERLOADED
 
 
 def test_digests_reflect_restored_records(world: SingleNode) -> None:
     def ask() -> dict[tuple[int, int], int]:
-        (response,) = sent(world.hear(7, DigestsRequest(DIGESTS_REQUEST, 9)), DigestsResponse)
+        (response,) = sent(
+            world.feed_message(7, DigestsRequest(DIGESTS_REQUEST, 9)), DigestsResponse
+        )
         return {(partition, n): digest for partition, n, digest in response.digests if digest}
 
     while world.kernel.status()["trees_growing"]:
         world.pass_ms(1000)
     assert ask() == {}
-    world.hear(7, BEGIN_NEW, PutRestored(PUT_RESTORED, 4, 1, ((keys(1)[0], record(1)),)))
+    world.feed_message(7, BEGIN_NEW, PutRestored(PUT_RESTORED, 4, 1, ((keys(1)[0], record(1)),)))
     ((tree, _),) = ask().items()
     assert tree == (int.from_bytes(keys(1)[0][:2], "big"), 3)

@@ -127,7 +127,7 @@ def test_page_is_deleted_after_all_barriers() -> None:
     assert world.holds(A, B, C) == [True] * 3
     assert world.stored(barrier) == []
     assert world.holds(A, B, C) == [False] * 3
-    assert world.metrics.strays_dropped == 3
+    assert world.metrics.unowned_records_dropped == 3
     assert world.forgot == [3]
     assert world.store.get_meta(FORGOT)
 
@@ -145,7 +145,7 @@ def test_corrupt_records_are_deleted_last() -> None:
     for _ in range(100):
         world.advance(PAUSE_MS)
     assert not world.store.damaged_keys
-    assert world.metrics.strays_dropped == 2
+    assert world.metrics.unowned_records_dropped == 2
 
 
 def test_differing_record_is_sent_first() -> None:

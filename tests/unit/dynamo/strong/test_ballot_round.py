@@ -51,29 +51,29 @@ def test_round_reports_each_transition_once() -> None:
     assert not votes.accepted(N1)
     assert not votes.refused(N2, "outbid", 7)
     assert votes.refused(N3, "outbid", 5)
-    assert votes.outbid == 7
+    assert votes.rejected_by_counter == 7
 
 
 def test_read_succeeds_when_a_majority_agrees() -> None:
     read = ReadRound(VoterSet([(N1, N2, N3)]))
     read.add_local_value(LOW, b"old")
-    assert read.shown(N1, LOW, None) is None
-    assert read.shown(N2, HIGH, b"new") is None
+    assert read.record_response(N1, LOW, None) is None
+    assert read.record_response(N2, HIGH, b"new") is None
     assert read.is_open()
-    assert read.shown(N3, HIGH, b"new") == b"new"
+    assert read.record_response(N3, HIGH, b"new") == b"new"
 
 
 def test_read_ends_when_no_majority_can_agree() -> None:
     read = ReadRound(VoterSet([(N1, N2, N3)]))
-    read.shown(N1, LOW, b"old")
-    read.shown(N2, HIGH, b"new")
+    read.record_response(N1, LOW, b"old")
+    read.record_response(N2, HIGH, b"new")
     read.refused(N3)
     assert not read.is_open()
 
 
 def test_read_waits_without_a_write_quorum() -> None:
     read = ReadRound(VoterSet([(N1, N2, N3)]))
-    read.shown(N1, LOW, b"old")
+    read.record_response(N1, LOW, b"old")
     read.refused(N2)
     assert not read.has_write_quorum()
     assert read.is_open()
@@ -81,7 +81,7 @@ def test_read_waits_without_a_write_quorum() -> None:
 
 def test_copied_register_counts_only_toward_a_write() -> None:
     read = ReadRound(VoterSet([(N1, N2, N3)]))
-    read.shown(N1, LOW, b"old")
+    read.record_response(N1, LOW, b"old")
     read.refused(N2, votes=True)
     assert read.has_write_quorum()
     assert read.is_open()
@@ -90,5 +90,5 @@ def test_copied_register_counts_only_toward_a_write() -> None:
 
 def test_omitted_unknown_value_does_not_count() -> None:
     read = ReadRound(VoterSet([(N1,)]))
-    assert read.shown(N1, HIGH, None) is None
+    assert read.record_response(N1, HIGH, None) is None
     assert not read.is_open()

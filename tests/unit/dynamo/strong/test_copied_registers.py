@@ -77,7 +77,7 @@ def test_non_voter_is_no_source_for_a_new_owner(
     scan = ReplicaScan(REPLICA_SCAN, 1, partition_of_key(store_key), ItemKey(b""))
     pages = [cluster.cores[third].kernel._replica.scan(to, scan) for to in (second, new_owner)]
     counts = [page.message.whole for page in pages]  # type: ignore[union-attr]
-    assert counts == [True, False], "an owner copies from both others, a newcomer from any two"
+    assert counts == [True, False], "an owner copies from both others, a joining node from any two"
     decided = Acceptor(TWO, ONE, encode_register(Register(1, b"decided")))
     cluster.stores[leaving].put(register_key(store_key), decided.encoded(), None)
     cluster.stop(leaving)

@@ -109,5 +109,7 @@ def test_pending_repairs_are_bounded(monkeypatch: Any) -> None:
     monkeypatch.setattr(service, "REPAIRS_MAX", 3)
     cluster = written()
     for key in KEYS:
-        cluster.cores[N3].kernel.components.strong.mend(item(cluster, key), cluster.now_ms)
+        cluster.cores[N3].kernel.components.strong.schedule_repair(
+            item(cluster, key), cluster.now_ms
+        )
     assert len(cluster.cores[N3].kernel.components.strong._repairs) == 3

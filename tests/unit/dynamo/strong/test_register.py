@@ -98,7 +98,7 @@ def test_outcome_lookup_fences_the_operation() -> None:
 
 def test_forgotten_operation_is_not_reapplied() -> None:
     register, _ = apply_all(EMPTY, *map(put, range(1, 15)))
-    assert len(register.fates) == 12
+    assert len(register.outcomes) == 12
     before = register
     register, outcome = apply_all(register, put(2, b"late"))
     assert (register, outcome.verdict) == (before, Verdict.FORGOTTEN)
@@ -107,8 +107,8 @@ def test_forgotten_operation_is_not_reapplied() -> None:
 def test_minimum_history_is_kept_regardless_of_age() -> None:
     old, new = range(8), operation(9, at_ms=2_000_000)
     register, _ = apply_all(EMPTY, *map(put, old), RegisterChange(new, ANY_VERSION, b"x"))
-    assert len(register.fates) == 8
-    assert register.fates[-1] == (new, 9)
+    assert len(register.outcomes) == 8
+    assert register.outcomes[-1] == (new, 9)
 
 
 def test_future_stamp_does_not_block_other_writers() -> None:

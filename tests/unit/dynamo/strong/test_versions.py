@@ -43,7 +43,7 @@ class WatchedCluster(DiskCluster):
     def change(self, at: str, payload: bytes | None, ttl_ms: int = 0) -> int:
         id = next(self.numbers)
         change = ANY_VERSION, payload, self.operation(), False, ttl_ms
-        self.hear(at, StrongPut(STRONG_PUT, id, 0, 0, LEDGER, KEY, b"", *change))
+        self.feed_message(at, StrongPut(STRONG_PUT, id, 0, 0, LEDGER, KEY, b"", *change))
         return id
 
     def commit(self, at: str, *payloads: bytes | None) -> None:
@@ -54,7 +54,7 @@ class WatchedCluster(DiskCluster):
 
     def watch(self, at: str, cursor: bytes) -> WatchResponse:
         id = next(self.numbers)
-        self.hear(at, Watch(WATCH, id, 200, LEDGER, cursor))
+        self.feed_message(at, Watch(WATCH, id, 200, LEDGER, cursor))
         self.pass_ms(250)
         answer = self.answers[id]
         assert isinstance(answer, WatchResponse)
@@ -64,7 +64,9 @@ class WatchedCluster(DiskCluster):
         """Request one page of versions after the cursor."""
         marks, id = self.watch(at, self.cursor).marks, next(self.numbers)
         request = self.cursor, known, marks[0]
-        self.hear(at, StrongVersions(STRONG_VERSIONS, id, 0, 0, LEDGER, KEY, b"", *request), CLIENT)
+        self.feed_message(
+            at, StrongVersions(STRONG_VERSIONS, id, 0, 0, LEDGER, KEY, b"", *request), CLIENT
+        )
         self.pass_ms(300)
         return self.answers[id]
 
@@ -98,7 +100,7 @@ def test_slow_owners_are_awaited() -> None:
     for other in ("n2", "n3"):
         cluster.hold(other, "n1")
     request = LEDGER, KEY, b"", cluster.cursor, NONE, marks[0]
-    cluster.hear("n1", StrongVersions(STRONG_VERSIONS, id, 0, 0, *request), CLIENT)
+    cluster.feed_message("n1", StrongVersions(STRONG_VERSIONS, id, 0, 0, *request), CLIENT)
     cluster.pass_ms(250)
     assert id not in cluster.answers
     cluster.release()

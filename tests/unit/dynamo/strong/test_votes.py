@@ -95,5 +95,5 @@ def test_interval_durability_has_no_vote() -> None:
     world = SingleNode(config=replace(usual, nodes=nodes))
     place = item_key(PartitionId(0), LEDGER, b"k", b"")
     request = AcceptorStateRequest(ACCEPTOR_STATE_REQUEST, 1, place, 1, (0, 0, ""))
-    (answer,) = sent(world.hear(N2, request), ReplicaRefused)
+    (answer,) = sent(world.feed_message(N2, request), ReplicaRefused)
     assert answer.cause == "does not sync what it promises"

@@ -99,7 +99,7 @@ def test_not_applied_write_must_not_be_returned() -> None:
     item.read(b"a")
     item.history.deny(write, item.now)
     item.read()
-    with pytest.raises(Violation, match="told not to be applied"):
+    with pytest.raises(Violation, match="reported as not applied"):
         item.read(b"a")
 
 

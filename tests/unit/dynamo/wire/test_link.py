@@ -24,7 +24,7 @@ class Side:
     """One endpoint, with its link events in queues."""
 
     def __init__(self, hello: Hello, limits: LinkLimits = QUICK) -> None:
-        self.hello, self.heard = hello, list[Hello | None]()
+        self.hello, self.seen_messages = hello, list[Hello | None]()
         self.opened: asyncio.Queue[Link] = asyncio.Queue()
         self.received: asyncio.Queue[Message] = asyncio.Queue()
         self.lost: asyncio.Queue[str | None] = asyncio.Queue()
@@ -40,7 +40,7 @@ class Side:
         )
 
     def say_hello(self, theirs: Hello | None) -> Hello:
-        self.heard.append(theirs)
+        self.seen_messages.append(theirs)
         return self.hello
 
     def on_messages(self, link: Link, messages: list[Message]) -> None:
@@ -73,7 +73,7 @@ async def test_messages_arrive_in_order_and_are_counted(side: Make) -> None:
     node, client = await side(NODE), await side(CLIENT)
     node.echo = True
     link = await client.links.dial("127.0.0.1", await node.links.listen())
-    assert (link.their_hello, link.version, node.heard) == (NODE, PROTOCOL_MAX, [CLIENT])
+    assert (link.their_hello, link.version, node.seen_messages) == (NODE, PROTOCOL_MAX, [CLIENT])
     for number in range(600):  # more than OUTBOX_MAX
         if number % 3:
             link.send((10, number))
@@ -327,10 +327,10 @@ async def test_local_pause_does_not_time_out_peers(side: Make) -> None:
     node, client = await side(NODE), await side(CLIENT)
     await client.links.dial("127.0.0.1", await node.links.listen())
     link = await node.opened.get()
-    node.links._beaten_at -= 3600
-    node.links._beat()
-    node.links._beaten_at -= 3600
-    node.links._beat()
+    node.links._last_heartbeat_at -= 3600
+    node.links._heartbeat()
+    node.links._last_heartbeat_at -= 3600
+    node.links._heartbeat()
     assert link.is_open
 
 
@@ -403,11 +403,11 @@ async def test_members_measure_transit_times(side: Make) -> None:
 
 async def test_delayed_frames_are_delivered_with_their_own_ages() -> None:
     """One prompt frame, then a single read with two delayed frames and a prompt one."""
-    heard: asyncio.Queue[tuple[list[Message], int]] = asyncio.Queue()
+    inbox: asyncio.Queue[tuple[list[Message], int]] = asyncio.Queue()
     callbacks = Callbacks(
         lambda _: NODE,
         lambda link, hello: None,
-        lambda link, messages: heard.put_nowait(([*messages], link.age_ms)),
+        lambda link, messages: inbox.put_nowait(([*messages], link.age_ms)),
         lambda link, reason: None,
     )
     loop, encoder = asyncio.get_running_loop(), FrameEncoder()
@@ -421,11 +421,11 @@ async def test_delayed_frames_are_delivered_with_their_own_ages() -> None:
         writer.write(encode_hello(CLIENT))
         await reader.read(100)
         writer.write(frame(1, 0))
-        assert await soon(heard.get()) == ([(10, 1)], 0)
+        assert await soon(inbox.get()) == ([(10, 1)], 0)
         writer.write(frame(2, 900) + frame(3, 500) + frame(4, 0))
         ages = []
         for number in (2, 3, 4):
-            messages, age_ms = await heard.get()
+            messages, age_ms = await inbox.get()
             assert messages == [(10, number)]
             ages.append(age_ms)
         writer.close()

@@ -7,7 +7,7 @@ from hypothesis import strategies as st
 from dynamo.wire.transit_time import WINDOW_MS, TransitTimes, stamp_of
 
 clocks = st.integers(0, 1 << 40)
-journeys = st.lists(st.floats(0.01, 900), min_size=1, max_size=20)
+delay_lists = st.lists(st.floats(0.01, 900), min_size=1, max_size=20)
 
 
 @given(clocks, clocks, st.lists(st.tuples(st.integers(1, 50), st.integers(0, 900)), max_size=20))
@@ -15,28 +15,28 @@ def test_age_is_the_delay_above_the_minimum(
     sender_ms: int, receiver_ms: int, frames: list[tuple[int, int]]
 ) -> None:
     ages, quickest, at_ms = TransitTimes(), None, 0
-    for pause_ms, journey_ms in frames:
+    for pause_ms, one_way_ms in frames:
         at_ms += pause_ms
         stamp = stamp_of(sender_ms + at_ms)
-        age = ages.age_ms(stamp, receiver_ms + at_ms + journey_ms)
+        age = ages.age_ms(stamp, receiver_ms + at_ms + one_way_ms)
         if quickest is None:
-            quickest = journey_ms
-        assert abs(age - max(0, journey_ms - quickest)) <= 1, "0 means unstamped"
-        quickest = min(quickest, journey_ms)
+            quickest = one_way_ms
+        assert abs(age - max(0, one_way_ms - quickest)) <= 1, "0 means unstamped"
+        quickest = min(quickest, one_way_ms)
 
 
-@given(clocks, clocks, journeys, journeys)
+@given(clocks, clocks, delay_lists, delay_lists)
 def test_transit_error_is_half_the_asymmetry(
     here_ms: int, there_ms: int, to_ms: list[float], back_ms: list[float]
 ) -> None:
     here, there = TransitTimes(), TransitTimes()
-    for journey_ms in to_ms:
-        there.age_ms(stamp_of(here_ms), there_ms + journey_ms)
-    for journey_ms in back_ms:
-        here.age_ms(stamp_of(there_ms), here_ms + journey_ms)
+    for one_way_ms in to_ms:
+        there.age_ms(stamp_of(here_ms), there_ms + one_way_ms)
+    for one_way_ms in back_ms:
+        here.age_ms(stamp_of(there_ms), here_ms + one_way_ms)
     there.back_us = here.quickest_us
     wrong_ms = abs(min(to_ms) - min(back_ms)) / 2 + 0.01
-    found = there.journey_ms(stamp_of(here_ms), there_ms + to_ms[-1])
+    found = there.one_way_ms(stamp_of(here_ms), there_ms + to_ms[-1])
     assert found == pytest.approx(to_ms[-1], abs=wrong_ms)
 
 
@@ -44,11 +44,11 @@ def test_transit_time_needs_both_directions() -> None:
     ages = TransitTimes()
     assert ages.quickest_us is None
     ages.back_us = 0
-    assert ages.journey_ms(stamp_of(5), 6) is None
+    assert ages.one_way_ms(stamp_of(5), 6) is None
     ages.age_ms(stamp_of(5), 6)
-    assert (ages.quickest_us, ages.journey_ms(0, 6)) == (1000, None)
+    assert (ages.quickest_us, ages.one_way_ms(0, 6)) == (1000, None)
     ages.back_us = None
-    assert ages.journey_ms(stamp_of(5), 6) is None
+    assert ages.one_way_ms(stamp_of(5), 6) is None
 
 
 def test_paused_receiver_sees_queueing_delay() -> None:

@@ -89,7 +89,7 @@ def test_detects_resurrected_value() -> None:
 def test_detects_visible_rejected_write() -> None:
     denied = step(1, "write", 1.0, b"a", status="not applied")
     assert (
-        "told not to be applied" in check_history(denied, step(2, "read", 2.0, b"a")).violations[0]
+        "reported as not applied" in check_history(denied, step(2, "read", 2.0, b"a")).violations[0]
     )
 
 

@@ -94,7 +94,7 @@ def page(link_delays: dict[str, float], stored_ms: float, times: int = SAMPLES_M
         for peer, ms in link_delays.items():
             histograms[NodeId(peer)].observe(ms)
     text = generate_latest(
-        build_registry(metrics, MetricSources(journeys=lambda: histograms))
+        build_registry(metrics, MetricSources(transit_times=lambda: histograms))
     ).decode()
     return parse_histograms(text)
 

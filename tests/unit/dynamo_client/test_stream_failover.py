@@ -1,4 +1,4 @@
-"""Who follows changes, and is linked with a node that hears of none."""
+"""A change stream consumer connected to a node that receives no changes."""
 
 import asyncio
 
@@ -8,7 +8,7 @@ from dynamo.messages.stream import WATCH, WATCH_RESPONSE
 from dynamo_client import connect
 
 
-async def test_a_node_that_is_cut_off_holds_no_change_back() -> None:
+async def test_a_partitioned_node_does_not_delay_changes() -> None:
     async with fake_cluster() as cluster, connect(cluster.seeds) as db:
         await linked(db)
         changes = db.table("cart").watch()

@@ -109,7 +109,7 @@ class World:
         """Assert that versions are unique and that the value includes all earlier decisions."""
         assert self.versions.setdefault(version, (proposer, operation)) == (proposer, operation)
         register = decode_register(won.value)
-        known = {number for _, number in register.fates}
+        known = {number for _, number in register.outcomes}
         assert {number for number in self.versions if number <= register.changes} <= known
         self.most = max(self.most, register.changes)
 

@@ -72,7 +72,7 @@ class ThirdNode(DiskCluster):
 
     async def call(self, message: Any, deadline_ms: int) -> Any:
         id = self.next_id()
-        self.hear("n3", message._replace(id=id))
+        self.feed_message("n3", message._replace(id=id))
         self.settle()
         return self.answers[id]
 

@@ -45,7 +45,7 @@ def test_barrier_leaves_no_old_quorum(
     change = RingChange(topology, [quorum])
     holding = data.draw(st.sets(st.sampled_from(NAMES)))
     for node in sorted(holding):
-        change.heard(node, ProgressReport(topology.epoch, "life", {}))
+        change.record_progress(node, ProgressReport(topology.epoch, "life", {}))
     for partition in change.moving():
         old, _ = topology.owners(partition, quorum.n)
         left = [node for node in old if node not in holding]
@@ -80,7 +80,7 @@ def test_change_is_ready_when_all_report_completion(
     topology, quorum = scenario
     change = RingChange(topology, [quorum])
     for node in topology.members:
-        change.heard(node, ProgressReport(topology.epoch, "life", {}))
+        change.record_progress(node, ProgressReport(topology.epoch, "life", {}))
     assert change.is_ready()
     assert change.finished().ring.epoch == topology.epoch + 1
 
@@ -93,13 +93,13 @@ def test_one_missing_partition_blocks_the_change(
     topology, quorum = scenario
     change = RingChange(topology, [quorum])
     for node in topology.members:
-        change.heard(node, ProgressReport(topology.epoch, "life", {}))
+        change.record_progress(node, ProgressReport(topology.epoch, "life", {}))
     gaining: list[tuple[PartitionId, NodeId]] = []
     for partition in change.moving():
         old, new = topology.owners(partition, quorum.n)
         gaining += [(partition, node) for node in new if node not in old]
     if gaining:
         partition, node = data.draw(st.sampled_from(gaining))
-        change.heard(node, ProgressReport(topology.epoch, "life", {partition: "copying"}))
+        change.record_progress(node, ProgressReport(topology.epoch, "life", {partition: "copying"}))
         assert not change.is_ready()
         assert change.partition_status(partition) == ("copying", f"{node}: copying")
