@@ -146,7 +146,7 @@ def test_concurrent_records_are_joined_and_all_are_behind() -> None:
 
 def test_different_encodings_of_one_record_need_no_repair() -> None:
     read = start_read(2, N1, N2)
-    two = write_value(apply_write(EMPTY_RECORD, "b", 1, blind=True), "a", 1, blind=True)
+    two = write_value(write_value(EMPTY_RECORD, "b", 1, blind=True), "a", 1, blind=True)
     vector = dict(sorted(two.history.vector.items()))
     other = two._replace(history=two.history._replace(vector=vector))
     assert encode_record(two) != encode_record(other)
