@@ -37,7 +37,12 @@ MOVED_MODULES = {
     "dynamo_node.config_file": "dynamo_node.config.loader",
     "dynamo_node.local_cluster": "dynamo_node.local.cluster",
 }
-RENAMED = {"AskChange": "AdminRequest", "ChangeIs": "AdminResponse"}
+RENAMED = {
+    "AskChange": "AdminRequest",
+    "ChangeIs": "AdminResponse",
+    "Changing": "DocumentAccess",
+    "Together": "ChangeBuffer",
+}
 """Released names in those modules, and their present names."""
 
 

@@ -243,10 +243,9 @@ def _decode_element(codec: Codec, payload: bytes) -> Any:
 
 def _reject_plain_value(_: object) -> bytes:
     raise InvalidRequest(
-        "its items are documents; use counter(key), set(key) or map(key), "
-        "or `dynamo count` and `dynamo add`"
+        "use counter(key), set(key) or map(key), or `dynamo count` and `dynamo add`"
     )
 
 
-READ_ONLY = Codec("a table of documents", _reject_plain_value, decode_document_value)
+READ_ONLY = Codec("a CRDT table", _reject_plain_value, decode_document_value)
 """Lets `get` read a CRDT table and makes `put` fail with advice."""

@@ -72,7 +72,7 @@ def lock_directory(lock_file: Path, holder: str, error_type: type[Exception]) ->
             pid = os.pread(descriptor, 32, 0).decode("ascii", "replace").strip() or "unknown"
             raise error_type(
                 f"{directory} is in use by another {holder} (pid {pid}); "
-                "stop it or choose another --data"
+                "stop it or use another directory"
             ) from error
         os.ftruncate(descriptor, 0)
         os.pwrite(descriptor, f"{os.getpid()}\n".encode(), 0)

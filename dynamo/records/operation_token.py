@@ -52,7 +52,10 @@ def decode_operation(text: str) -> OperationToken:
             return token
     except (ValueError, struct.error):
         pass
-    raise InvalidRequest(f"{text[:40]!r} is not an operation id")
+    raise InvalidRequest(
+        f"{text[:40]!r} is not an operation id; "
+        "to look up an idempotency key, call gRPC GetOutcome with its table and key"
+    )
 
 
 def _parse_token(text: str) -> OperationToken:

@@ -27,10 +27,10 @@ def describe_mismatch(first: bytes, port: int) -> str:
         return f"this port speaks dynamo frames, not HTTP; metrics are on {metrics}, gRPC on {grpc}"
     if first.startswith(_HTTP_ANSWER):
         frames = _port_at(port, -200)
-        return f"that port speaks HTTP, not dynamo frames; for metrics, frames are on {frames}"
+        return f"that port speaks HTTP, not dynamo frames; if it is the metrics port, try {frames}"
     if (first[:2], first[3:4]) == _GRPC_ANSWER:
         frames = _port_at(port, -100)
-        return f"that port speaks HTTP/2, not dynamo frames; for gRPC, frames are on {frames}"
+        return f"that port speaks HTTP/2, not dynamo frames; if it is the gRPC port, try {frames}"
     if first.startswith(_TLS):
         return "this port speaks dynamo frames in the clear, not TLS"
     return f"the connection began with {first[:8]!r}, not with a hello"

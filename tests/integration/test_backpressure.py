@@ -21,7 +21,7 @@ TIMEOUT_S = 60
 class SmallMemtables(ClusterProcess):
     """Three nodes with the smallest legal memtable."""
 
-    def _wanted(self) -> tuple[str, ...]:
+    def _cluster_options(self) -> tuple[str, ...]:
         config = builtin(len(self.names), str(self.data), self.port)
         limits = NodeLimits(memory_table_bytes_max=16 * MIB)
         nodes = tuple(replace(node, limits=limits) for node in config.nodes)

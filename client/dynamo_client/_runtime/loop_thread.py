@@ -5,13 +5,12 @@ import os
 import sys
 import threading
 from collections.abc import Callable, Coroutine
-from concurrent.futures import Future
+from concurrent.futures import CancelledError, Future
 from typing import Any, NamedTuple, TypeVar
 
 from dynamo_client._runtime.event_loop import BackgroundLoop, find_green_selector_module
 from dynamo_client.database import Database
 from dynamo_client.errors import Closed
-from dynamo_client.sync.calls import wait_for_result
 
 T = TypeVar("T")
 
@@ -115,3 +114,14 @@ def require_live_interpreter() -> None:
     """Raise Closed once Python has stopped its daemon threads, because a call would hang."""
     if sys.is_finalizing():
         raise Closed("the interpreter is exiting; make the call earlier, for example with atexit")
+
+
+def wait_for_result(future: "Future[T]") -> T:
+    """The future's result; it is cancelled if waiting is interrupted."""
+    try:
+        return future.result()
+    except CancelledError:
+        raise Closed("the database was closed") from None
+    except BaseException:  # includes KeyboardInterrupt and green-thread timeouts
+        future.cancel()
+        raise

@@ -70,9 +70,9 @@ class ChangeIterator(Generic[T]):
         await self.more()
         return self.take()
 
-    def only(self, key_filter: Callable[[ItemKey], bool]) -> Self:
-        """Skip the items that `key_filter` rejects. Call it before iterating."""
-        self._stream.key_filter = key_filter
+    def only(self, wanted: Callable[[ItemKey], bool]) -> Self:
+        """Skip the items that `wanted` rejects. Call it before iterating."""
+        self._stream.key_filter = wanted
         return self
 
     async def begin(self) -> None:

@@ -49,7 +49,7 @@ KeyFilter = Callable[[ItemKey], bool]
 class Stream(Protocol[T_co]):
     """The part of `ChangeIterator` that a group uses."""
 
-    def only(self, key_filter: KeyFilter) -> "Stream[T_co]":
+    def only(self, wanted: KeyFilter) -> "Stream[T_co]":
         """Skip the items that the filter rejects."""
 
     async def begin(self) -> None:

@@ -2,13 +2,13 @@
 
 import asyncio
 from collections.abc import Callable, Coroutine
-from concurrent.futures import CancelledError, Future
+from concurrent.futures import Future
 from contextlib import suppress
 from queue import Queue
 from typing import Any, Protocol, TypeVar
 
 from dynamo_client._requests.key_locks import HELD_LOCKS, KeyLock
-from dynamo_client.errors import Closed
+from dynamo_client._runtime.loop_thread import wait_for_result
 
 T = TypeVar("T")
 
@@ -53,17 +53,6 @@ def run_update(
     finally:
         HELD_LOCKS.set(held_before)
     return wait_for_result(done)
-
-
-def wait_for_result(future: "Future[T]") -> T:
-    """The future's result; it is cancelled if waiting is interrupted."""
-    try:
-        return future.result()
-    except CancelledError:
-        raise Closed("the database was closed") from None
-    except BaseException:  # includes KeyboardInterrupt and green-thread timeouts
-        future.cancel()
-        raise
 
 
 def _resolve(result: "asyncio.Future[Any]", value: Any) -> None:

@@ -81,7 +81,8 @@ def _plan_forced(
         return change.forced(lost, proposer).topology
     if not lost:
         raise InvalidRequest("no change is under way; name the members whose votes are lost")
-    return force_epoch(topology, lost, proposer)
+    description = f"disks of {', '.join(sorted(lost))} given up"
+    return force_epoch(topology._replace(change=description), lost, proposer)
 
 
 def _parse_change(command: AdminRequest) -> MemberChange:

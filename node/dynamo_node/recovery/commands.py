@@ -60,9 +60,7 @@ def _run_on_nodes(directory: Path, action: Callable[[Path], bool]) -> None:
         )
     try:
         succeeded = [action(node) for node in nodes]
-    except DirectoryInUse as error:
-        raise CannotStart(f"{error}; stop the node first") from error
-    except DynamoError as error:
+    except (DirectoryInUse, DynamoError) as error:
         raise CannotStart(str(error)) from error
     raise typer.Exit(0 if all(succeeded) else 1)
 
@@ -102,7 +100,8 @@ def _recover_node(root: Path, merge_all: bool) -> bool:
     if report.partitions_missing:
         typer.echo(
             f"{root}: {report.partitions_missing} partitions will be rebuilt from other replicas; "
-            "if too few are intact, `dynamo member force` accepts the recovered data as it is"
+            "if too few are intact, `dynamo member force` keeps what was recovered "
+            "and gives up the rest"
         )
     return not any(source.conflicts or source.findings.problems for source in report.sources)
 

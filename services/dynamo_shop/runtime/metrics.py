@@ -36,7 +36,8 @@ class Metrics:
         try:
             server, thread = start_http_server(port, host, self._registry)
         except OSError as error:
-            message = f"cannot listen on {host}:{port}: {error.strerror}; change --metrics-port"
+            message = f"{host}:{port} cannot be used for metrics: {error.strerror}"
+            message += "; change --metrics-port"
             raise CannotServe(message) from error
         try:
             yield server.server_port

@@ -130,7 +130,7 @@ def test_peer_counts_only_after_confirming_the_epoch() -> None:
         reconfiguration = world.cluster.cores[world.owners[0]].reconfiguration
         reconfiguration.lost(peer, "another link", 0.0)
         assert world.outcome() == UNKNOWN, peer
-        reconfiguration._heard[peer] = 3
+        reconfiguration._announced_epochs[peer] = 3
     assert world.outcome() == NOT_APPLIED
 
 

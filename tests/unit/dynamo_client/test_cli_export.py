@@ -105,7 +105,8 @@ def test_failed_import_prints_the_skip_count(
     stopped = dynamo("import", "cart", file)
     assert stopped.exit_code == 2
     assert f"{file}, line 101: found 0 value fields" in stopped.stderr
-    assert "continue with --skip 64" in stopped.stderr
+    assert "continue with --skip 100" in stopped.stderr
+    assert len(read_table(cluster, "cart")) == 100
     file.write_text(good)
     assert dynamo("import", "cart", file, "--skip", 64).stdout == "36 items\n"
     assert len(read_table(cluster, "cart")) == 100

@@ -445,8 +445,6 @@ def test_proto_failure_codes_match_the_store() -> None:
 
 
 async def test_native_client_gets_a_wrong_port_error(server: GrpcServer) -> None:
-    with pytest.raises(
-        NoNodeAnswered, match=f"speaks HTTP/2.* frames are on port {server.port - 100}"
-    ):
+    with pytest.raises(NoNodeAnswered, match=f"speaks HTTP/2.* try port {server.port - 100}"):
         async with asyncio.timeout(1), connect(f"127.0.0.1:{server.port}"):
             pass

@@ -222,7 +222,7 @@ async def test_invalid_requests_get_http_errors(node: Node, raw: bytes, status: 
 async def test_native_client_gets_a_wrong_port_error(node: Node) -> None:
     """A native handshake never contains the blank line that ends HTTP headers."""
     port = node.http.port
-    with pytest.raises(NoNodeAnswered, match=f"speaks HTTP.* frames are on port {port - 200}"):
+    with pytest.raises(NoNodeAnswered, match=f"speaks HTTP.* try port {port - 200}"):
         async with asyncio.timeout(1), connect(f"127.0.0.1:{port}"):
             pass
 

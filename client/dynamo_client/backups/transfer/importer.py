@@ -5,6 +5,7 @@ are never written concurrently, so the last one wins.
 """
 
 import asyncio
+from collections.abc import Iterator
 from datetime import timedelta
 from itertools import islice
 
@@ -36,14 +37,30 @@ async def import_file(
     writer = _TableWriter(db, table)
     reader = RowReader(options, writer.check)
     rows = reader.read(file)
-    while chunk := await asyncio.to_thread(lambda: list(islice(rows, CONCURRENT_ROWS))):
+    while True:
+        chunk, error = await asyncio.to_thread(_read_chunk, rows)
         await writer.write(chunk)
         progress.add(len(chunk))
+        if error is not None:
+            raise error
+        if not chunk:
+            break
     if reader.repeated:
         warn(file, f"rows that replaced an earlier row with the same key: {reader.repeated:,}")
     if writer.expired:
         warn(file, f"expired rows skipped: {writer.expired:,}; --ignore-ttl imports them")
     return progress.count - writer.expired
+
+
+def _read_chunk(rows: Iterator[Row]) -> tuple[list[Row], InvalidRequest | None]:
+    """Return the next rows and the error of a bad row after them, so that none is left out."""
+    chunk: list[Row] = []
+    try:
+        for row in islice(rows, CONCURRENT_ROWS):
+            chunk.append(row)
+    except InvalidRequest as error:
+        return chunk, error
+    return chunk, None
 
 
 class _TableWriter:

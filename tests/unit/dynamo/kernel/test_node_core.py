@@ -363,7 +363,7 @@ def test_force_recovers_from_the_loss_of_most_voters() -> None:
     assert cluster.epochs() == {N1: 1, N2: 1, N4: 1}
     answer = cluster.admin(N1, "force", N2, N3)
     assert answer is not None
-    assert answer.text == "epoch 1001 is decided: forced: founded"
+    assert answer.text == "epoch 1001 is decided: forced: disks of n2, n3 given up"
     cluster.pass_ms(3000)
     assert cluster.cores[N1].topology.epoch == 1002
     assert [voter.node for voter in cluster.cores[N1].topology.voters] == [N1, N2]
