@@ -1,4 +1,4 @@
-# Two commands for a newcomer: `make run` (a three-node cluster) and `make test` (all checks and tests).
+# `make run` starts a three-node cluster. CONTRIBUTING.md describes the other targets.
 
 PYTHON ?= $(shell for python in python3 python3.15 python3.14 python3.13 python3.12 python3.11; do \
     $$python -c '$(CHECK_VERSION)' 2>/dev/null && echo $$python && exit; done; echo python3)
@@ -8,39 +8,42 @@ BIN := $(VENV)/bin
 INSTALLED := $(VENV)/.installed
 RUNNABLE := $(VENV)/.runnable
 LOWEST := build/lowest
-# The same with the core compiled, by the compiler's level of optimization: 3 is what wheels have and
-# what is measured; 0 takes a minute instead of five, and is tested.
+# Builds with the compiled core, by optimization level: 3 is shipped and benchmarked; 0 builds
+# five times faster and is tested.
 SHIPPED := .compiled/3
 TESTED := .compiled/0
 COMPILED_TESTED := tests/unit/dynamo tests/unit/dynamo_client tests/guarantees/scenarios \
     $(addprefix tests/,properties/test_kernel_fuzz.py guarantees/durability/test_killed_processes.py guarantees/known_outcomes/test_outcome_resolution.py)
 LOWEST_TESTED := tests/compatibility tests/integration/test_docs_examples.py \
     $(addprefix tests/unit/,dynamo/storage dynamo/wire dynamo_bench dynamo_client dynamo_node dynamo_shop)
-# Nothing of what these are about is compiled.
+# Tests of modules that are not compiled.
 UNCOMPILED := tests/unit/dynamo/membership tests/unit/dynamo/testing
-# What happens in virtual time: a run takes as long as it computes, and waits for nothing.
+# CPU-bound tests in virtual time.
 VIRTUAL := tests/simulation tests/properties tests/guarantees/scenarios tests/guarantees/paper tests/unit/dynamo/membership tests/unit/dynamo/testing
+FAST := tests/architecture tests/guarantees $(addprefix tests/unit/,dynamo dynamo_client dynamo_node)
 SOURCES := setup.py $(shell find dynamo node client bench services protos -name '*.py')
-GENTLY := nice -n 15
+NICE := nice -n 15
 SEEDS ?= 5000
 SECONDS_PER_CELL ?= 10
 
-# A fifth of a process's start is reading its source; the tests start hundreds.
+# The tests start hundreds of processes, which start faster from bytecode.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: run test test-all test-lowest beside check tidy types real virtual compiled compiled-if-possible test-compiled test-compiled-if-possible compiler javascript sim sim-shop chaos chaos-shop bench bench-shop bench-million paper peers kernel data protos clean
+.PHONY: run test test-all test-fast test-upgrade test-lowest generate background check tidy types real virtual compiled compiled-if-possible test-compiled test-compiled-if-possible compiler javascript sim sim-shop chaos chaos-shop bench bench-shop bench-million paper peers kernel data protos clean
 
 run: $(RUNNABLE)
 	@$(BIN)/dynamo-node up --data data
 
-# What they install comes first: two at a time would be in each other's way. Then what starts real
-# processes, which wait for disks and for each other, and beside it what only computes, and gives way.
+# Install first. Then run the real-time tests, with the CPU-bound work beside them at low priority.
 test: tidy javascript compiler
-	@$(MAKE) --no-print-directory -j 2 real beside
+	@$(MAKE) --no-print-directory -j 2 real background
 
-# Everything, also what takes long and whose promise a quicker test or the simulator holds as well.
+test-fast: tidy
+	$(BIN)/pytest -q -m 'not (slow or long or integration)' -n 2 --dist worksteal $(FAST)
+
+# Adds the long tests: more seeds, every mutation and the larger process tests.
 test-all: test
-	$(BIN)/pytest -q -m long
+	$(BIN)/pytest -q -m long -n 2
 
 # Upgrade a cluster from the last release under load; needs the git history.
 test-upgrade: $(INSTALLED)
@@ -55,7 +58,7 @@ test-lowest:
 	$(LOWEST)/bin/uv pip install --quiet --python $(LOWEST) hypothesis pytest-xdist
 	$(LOWEST)/bin/pytest -q -m 'not long' -n 2 -W ignore::DeprecationWarning $(LOWEST_TESTED)
 
-beside: $(INSTALLED) compiler
+background: $(INSTALLED) compiler
 	@$(MAKE) --no-print-directory -j 1 types compiled-if-possible virtual test-compiled-if-possible
 
 check: tidy types
@@ -65,16 +68,16 @@ tidy: $(INSTALLED)
 	$(BIN)/ruff check .
 
 types: $(INSTALLED)
-	$(GENTLY) $(BIN)/mypy
+	$(NICE) $(BIN)/mypy
 
 real: $(INSTALLED) javascript
 	$(BIN)/pytest -q -m 'not long' -n 2 --dist worksteal $(VIRTUAL:%=--ignore=%)
 
 virtual: $(INSTALLED)
-	$(GENTLY) $(BIN)/pytest -q -m 'not long' -n 2 --dist worksteal -p no:cacheprovider $(VIRTUAL)
+	$(NICE) $(BIN)/pytest -q -m 'not long' -n 2 --dist worksteal -p no:cacheprovider $(VIRTUAL)
 
-# 5,000 runs, some 75 minutes on two cores; fewer: make sim SEEDS=150. One: make sim SEED=42
-# (SHRINK=1: shorten it if it fails).
+# 5,000 runs take over an hour on two cores. Options: SEEDS=150, or SEED=42 with SHRINK=1 to
+# minimize a failure.
 sim: $(INSTALLED)
 	$(BIN)/python -m dynamo.testing $(if $(SEED),--seed $(SEED) $(if $(SHRINK),--shrink),--seeds $(SEEDS) --jobs 2)
 
@@ -84,7 +87,7 @@ sim-shop: $(INSTALLED)
 	SHOP_SEEDS=$(SEEDS) SHOP_SEED=$(SEED) $(BIN)/pytest -q $(if $(SEED),,-n 2) -k test_a_schedule \
 	    tests/simulation/test_shop_purchases.py tests/simulation/test_shop_stock.py
 
-# What is measured has the core compiled, as wheels have it; `make bench CORE=source`: plain Python.
+# Benchmarks use the compiled core unless CORE=source.
 CORE ?= compiled
 MEASURED := $(if $(filter source,$(CORE)),$(INSTALLED),$(SHIPPED)/.built)
 BENCH := $(if $(filter source,$(CORE)),,PYTHONPATH=$(CURDIR)/$(SHIPPED)) $(BIN)/dynamo-bench
@@ -96,11 +99,11 @@ bench: $(MEASURED)
 bench-million: $(MEASURED)
 	$(BENCH) compare --keys 1000000
 
-# The experiments of the Dynamo paper; takes some eight minutes and writes docs/internals/paper.md.
+# Repeats the Dynamo paper's experiments in about eight minutes.
 paper: $(MEASURED)
 	$(BENCH) paper all --page docs/internals/paper.md
 
-# Beside Redis and etcd, as far as they are installed; writes docs/internals/other-stores.md.
+# Compares with Redis and etcd, if they are installed.
 peers: $(MEASURED)
 	$(BIN)/pip install --quiet --disable-pip-version-check -c requirements.lock -e '.[dev,peers]'
 	$(BENCH) peers --page docs/internals/other-stores.md
@@ -109,11 +112,11 @@ peers: $(MEASURED)
 chaos: $(INSTALLED)
 	$(BIN)/dynamo-bench chaos $(if $(SEED),--seed $(SEED))
 
-# A whole shop bought out while its processes are killed; docs/guide/shop.md. Repeat: make chaos-shop SEED=42.
+# Buys the shop's whole stock while its processes are killed. Repeat with SEED=42.
 chaos-shop: $(INSTALLED)
 	$(BIN)/dynamo-bench chaos-shop $(if $(SEED),--seed $(SEED))
 
-# Shoppers by the clock while a node of the store is killed, then at higher rates: some 8 minutes.
+# Open-loop shoppers with a node killed, then at rising rates; about eight minutes.
 bench-shop: $(MEASURED)
 	$(BENCH) shoppers
 
@@ -123,15 +126,18 @@ kernel: $(INSTALLED)
 data: $(INSTALLED)
 	$(BIN)/dynamo-bench data
 
+generate: protos
+	for script in tools/generate_*.py; do $(BIN)/python $$script || exit; done
+
 protos: $(INSTALLED)
 	PYTHON=$(CURDIR)/$(BIN)/python protos/generate.sh
 
-# The test of gRPC from another language wants npm; CI installs it, elsewhere the test is skipped.
+# The JavaScript gRPC test needs npm. CI installs it; elsewhere the test is skipped without it.
 javascript:
 	@if [ -n "$$CI" ] && [ "$$(id -u)" = 0 ] && ! command -v npm >/dev/null; then \
 	    apt-get update -q && apt-get install -qy --no-install-recommends nodejs npm; fi
 
-# What is imported is compiled then (--no-compile): half of the time would go into what never is.
+# --no-compile halves the install time; bytecode is written on first import.
 PIP_INSTALL := $(BIN)/pip install --quiet --no-compile --disable-pip-version-check
 
 $(RUNNABLE): EXTRA := examples
@@ -149,19 +155,19 @@ $(BIN)/pip:
 	    echo "make: $(PYTHON) is missing or older than 3.11; choose another: make PYTHON=/path/to/python ..."; exit 1; }
 	@$(PYTHON) -m venv $(VENV)
 
-# The core's hot modules as machine code, beside the source and not in its place (setup.py says why).
+# Builds outside the source tree; setup.py explains why.
 compiled: $(SHIPPED)/.built
 
 HAS_COMPILER = echo '\#include <Python.h>' | \
     cc -E -o /dev/null -I "$$($(BIN)/python -c 'import sysconfig; print(sysconfig.get_path("include"))')" - 2>/dev/null
 
-# Compiling wants a C compiler and Python's headers; CI installs them, elsewhere this is skipped.
+# Compiling needs a C compiler and Python's headers; CI installs them, elsewhere this is skipped.
 compiled-if-possible: $(INSTALLED) compiler
-	@! $(HAS_COMPILER) || $(GENTLY) $(MAKE) --no-print-directory $(TESTED)/.built
+	@! $(HAS_COMPILER) || $(NICE) $(MAKE) --no-print-directory $(TESTED)/.built
 
 test-compiled-if-possible: $(INSTALLED) compiler
 	@if $(HAS_COMPILER); then $(MAKE) --no-print-directory test-compiled; \
-	    else echo "Skipped: the tests of the compiled core want a C compiler and Python's headers."; fi
+	    else echo "Skipped: the tests of the compiled core need a C compiler and Python's headers."; fi
 
 compiler: $(INSTALLED)
 	@if [ -n "$$CI" ] && [ "$$(id -u)" = 0 ] && ! $(HAS_COMPILER) && command -v apt-get >/dev/null; then \
@@ -169,12 +175,12 @@ compiler: $(INSTALLED)
 
 # The core's own tests, against the wheel instead of the source.
 test-compiled: $(TESTED)/.built
-	DYNAMO_COMPILED=1 PYTHONPATH=$(CURDIR)/$(TESTED) $(GENTLY) $(BIN)/python -P $(BIN)/pytest -q -n 2 \
+	DYNAMO_COMPILED=1 PYTHONPATH=$(CURDIR)/$(TESTED) $(NICE) $(BIN)/python -P $(BIN)/pytest -q -n 2 \
 	    --dist worksteal -p no:cacheprovider -o pythonpath=tests/support \
 	    -m 'compiled or not (slow or long or integration)' $(COMPILED_TESTED) $(UNCOMPILED:%=--ignore=%)
 
 .compiled/%/.built: $(INSTALLED) $(SOURCES)
-	@$(HAS_COMPILER) || { echo "make: compiling wants a C compiler and Python's headers;" \
+	@$(HAS_COMPILER) || { echo "make: compiling needs a C compiler and Python's headers;" \
 	    "make bench CORE=source measures plain Python."; exit 1; }
 	@echo "Compiling the core into $(@D); it takes some minutes the first time."
 	@rm -rf build/$* $(@D) && mkdir -p $(@D) && touch $(@D)/.begun

@@ -1,10 +1,8 @@
-"""What pyproject.toml cannot say: with DYNAMO_COMPILE=1 the core's hot modules become machine code.
+"""With DYNAMO_COMPILE=1, compile the hot modules with mypyc (decision 007).
 
     DYNAMO_COMPILE=1 pip install '.[node]'
 
-The source is the same either way (mypyc compiles plain typed Python; decision 007 has the figures),
-and the pure form needs no C compiler. A compiled core lives only in wheels and what is installed
-from them, never beside the source, where it would go on shadowing a file that was edited.
+Extensions go only into wheels. Beside the source they would shadow later edits.
 """
 
 import os
@@ -92,14 +90,14 @@ HOT_MODULES = [
     "client/dynamo_client/_requests/batch/items.py",
     "client/dynamo_client/codecs.py",
 ]
-"""What a put or a get runs through in a node or a client, and no more: the rest gains nothing."""
+"""The modules on the path of a put or a get."""
 
 COMPILER = "mypy==2.4.1"
 
 if os.environ.get("DYNAMO_COMPILE") != "1":
     setup()
 elif "egg_info" in sys.argv or "dist_info" in sys.argv:
-    # The installer asks what it must fetch before it builds; the compiler reads what we import.
+    # mypyc type-checks our imports, so they are build requirements too.
     project = tomllib.loads(Path("pyproject.toml").read_text("utf-8"))["project"]
     imported = [*project["dependencies"], *project["optional-dependencies"]["node"]]
     setup(setup_requires=[COMPILER, *imported])

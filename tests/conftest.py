@@ -1,16 +1,23 @@
-"""What all tests share: examples take what time they take.
+"""Settings shared by all tests."""
 
-Hypothesis by itself fails an example that is slower than 0.2 s, or examples that are drawn slowly.
-That tells of the machine and of who else is busy on it, and none of our promises is of that kind.
-"""
+import gc
 
 from hypothesis import HealthCheck, settings
 
+# Hypothesis's time limits would measure the machine's load rather than the code.
 _loaded = settings()
 settings.register_profile(
-    "patient",
+    "untimed",
     parent=_loaded,
     deadline=None,
     suppress_health_check=[*_loaded.suppress_health_check, HealthCheck.too_slow],
 )
-settings.load_profile("patient")
+settings.load_profile("untimed")
+
+gc.set_threshold(20_000)
+
+
+def pytest_collection_finish():
+    """Keep the collected tests out of full GC passes, which stall in-process clusters."""
+    gc.collect()
+    gc.freeze()

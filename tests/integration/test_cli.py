@@ -157,7 +157,7 @@ async def test_status_and_ring(cli: Cli) -> None:
 async def test_cluster_reports_latencies_for_predictions(
     cli: Cli, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(measured, "LEAST", 1)
+    monkeypatch.setattr(measured, "SAMPLES_MIN", 1)
     store = None
     async with connect(cli.cluster.seeds) as database, asyncio.timeout(20):
         cart = database.table("cart")

@@ -81,7 +81,10 @@ async def test_tables_over_grpc(interfaces: Interfaces) -> None:
     assert (await tables.List(tables_pb2.ListTablesRequest())).tables[-1] == made
     assert await tables.Describe(tables_pb2.DescribeTableRequest(name="order")) == made
     assert not (await tables.Alter(order(ttl=""))).fields.HasField("ttl")
-    for wrong, why in ((order(n=4), "above the 3 nodes"), (order(conflict_rule="crdt"), "ever")):
+    for wrong, why in (
+        (order(n=4), "above the 3 nodes"),
+        (order(conflict_rule="crdt"), "cannot be changed"),
+    ):
         with pytest.raises(grpc.aio.AioRpcError, match=f"(?s)INVALID_ARGUMENT.*{why}"):
             await tables.Alter(wrong)
     with pytest.raises(grpc.aio.AioRpcError, match="another table"):

@@ -81,7 +81,7 @@ async def test_table_command(tmp_path: Path) -> None:
         created = await table(0, "create", "orders", "conflict_rule=lww", "sloppy=false")
         assert created | {"table": "orders", "n": 1, "sloppy": False, "settling": False} == created
         wrong = await table(2, "alter", "orders", "n=5")
-        assert wrong["message"] == "N=5 is above the 1 nodes that hold data"
+        assert wrong["message"] == "N=5 is above the 1 nodes that hold data; lower N"
         assert await table(1, "drop", "orders") == {"table": "orders", "dropped": False}
         assert await table(0, "drop", "orders", "--yes") == {"table": "orders", "dropped": True}
         listed = (await table(0, "list"))["tables"]

@@ -9,7 +9,7 @@ from dynamo.testing.runner.scenario import DEFAULT, RunResult, Scenario
 from dynamo.testing.runner.strong_scenario import StrongResult, StrongScenario
 
 MUTATIONS = catalog.MUTATIONS | strong.MUTATIONS
-QUICK = {*list(catalog.MUTATIONS)[::3], *strong.MUTATIONS}
+QUICK = list(MUTATIONS)[::3]
 SEARCH_SEEDS = 200
 LIMIT_MS = 40_000.0
 """Twice the virtual time of a healthy run."""

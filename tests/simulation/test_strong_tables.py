@@ -6,7 +6,7 @@ from mutations.strong import CORRUPTION
 from dynamo.testing.runner.strong_scenario import StrongScenario
 from dynamo.testing.workloads.strong import CALLS_MAX, UNKNOWN_MAX
 
-SEEDS, QUICK_SEEDS, DAMAGED_SEEDS, CHUNK = 150, 40, 5, 10
+SEEDS, QUICK_SEEDS, DAMAGED_SEEDS, CHUNK = 150, 20, 5, 10
 CHUNKS = [
     pytest.param(first, marks=[pytest.mark.long] if first >= QUICK_SEEDS else [])
     for first in range(0, SEEDS, CHUNK)

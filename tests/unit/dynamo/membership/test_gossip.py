@@ -136,7 +136,7 @@ def test_update_spreads_in_logarithmic_rounds(members: int) -> None:
     assert worst <= 2 * log2(members) + 2
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_thousand_members_converge() -> None:
     one = measure_convergence(1000, 1, 1)
     assert one.rounds <= 2 * log2(1000)

@@ -125,7 +125,7 @@ def test_the_number_of_partitions_is_fixed() -> None:
         plan(cluster(3), 16, 3, plan(cluster(3), 8, 3).ring)
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.parametrize(("size", "partitions", "seconds"), [(30, 256, 2), (100, 512, 10)])
 def test_large_clusters_are_planned_in_time(size: int, partitions: int, seconds: float) -> None:
     began = time.process_time()
