@@ -1,4 +1,4 @@
-"""Linearizability (P7) and complete streams in 150 simulated clusters; `make test` runs 40."""
+"""Linearizability (P7) and complete streams in 150 simulated clusters; `make test` runs 20."""
 
 import pytest
 from mutations.strong import CORRUPTION
