@@ -52,4 +52,6 @@ def _read_parquet(source: Source) -> Iterator[Record]:
             for batch in file.iter_batches(batch_size=_PARQUET_BATCH_ROWS, use_threads=False):
                 yield from batch.to_pylist()
     except (OSError, OverflowError, ValueError, pyarrow.ArrowException) as error:
-        raise InputError(source.name, None, f"cannot be read as Parquet: {error}") from error
+        raise InputError(
+            source.name, None, f"cannot be read as Parquet: {error}; export the file again"
+        ) from error

@@ -37,7 +37,7 @@ def encode_operation(table: int, key: bytes, sort_key: bytes, operation: bytes) 
     """Return the token of a write. Raises KeyTooLarge."""
     if max(len(key), len(sort_key)) > KEY_BYTES_MAX:
         longest = max(len(key), len(sort_key))
-        raise KeyTooLarge(f"a key has {longest} bytes, at most {KEY_BYTES_MAX}")
+        raise KeyTooLarge(f"a key has {longest} bytes, at most {KEY_BYTES_MAX}; use a shorter key")
     assert len(operation) == OPERATION_BYTES, "an operation has 20 bytes"
     head = _HEAD.pack(_FORMAT, table, len(key))
     body = b"".join((head, key, _LENGTH.pack(len(sort_key)), sort_key, operation))

@@ -65,7 +65,7 @@ def spread(members: Sequence[Member], k: int) -> FailureDomain:
 
 @lru_cache(maxsize=64)
 def fair_shares(cluster: FailureDomain) -> Mapping[NodeId, float]:
-    """Return each member's share of a partition; the shares add up to k."""
+    """Return each member's share of a partition; the shares add up to the replica count."""
     shares: dict[NodeId, float] = {}
     _divide(cluster, float(cluster.lo), shares)
     return shares

@@ -57,7 +57,7 @@ class WriteGroup(Protocol):
     """Writes that are made durable together."""
 
     def run(self) -> None:
-        """Job. Write the group. Raises DiskFull (retry later) or StorageFailed (fatal)."""
+        """Blocking job. Write the group. Raises DiskFull (retry later) or StorageFailed (fatal)."""
 
 
 class RunningCheckpoint(Protocol):
@@ -71,7 +71,7 @@ class Engine(RecordStore, Protocol):
     """A record store whose blocking work is run by the caller."""
 
     def open(self) -> Recovery:
-        """Job. Recover the stored state. Raises CorruptData, DiskFull, StorageFailed."""
+        """Blocking job. Recover the stored state. Raises CorruptData, DiskFull, StorageFailed."""
 
     def put_meta(self, name: str, value: bytes, token: Hashable | None = None) -> None:
         """Store node metadata through the log."""
@@ -83,7 +83,7 @@ class Engine(RecordStore, Protocol):
         """Complete a group that has run and return its tokens."""
 
     def sync(self) -> None:
-        """Job. Sync the log, for durability `interval`."""
+        """Blocking job. Sync the log, for durability `interval`."""
 
     def checkpoint_due(self) -> bool:
         """Return whether the memtable, the log or compaction needs a checkpoint."""
@@ -104,7 +104,7 @@ class Engine(RecordStore, Protocol):
         """Return current statistics."""
 
     def close_clean(self) -> list[Hashable]:
-        """Job. Flush everything, record a clean shutdown and return the remaining tokens.
+        """Blocking job. Flush everything, record a clean shutdown and return the remaining tokens.
 
         No other job may be running. An interrupted one is redone.
         """

@@ -1,4 +1,4 @@
-"""`python -m dynamo.testing`."""
+"""Run the simulator CLI: `python -m dynamo.testing`."""
 
 from dynamo.testing.runner.cli import app
 

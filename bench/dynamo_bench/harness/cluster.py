@@ -118,5 +118,7 @@ def free_base_port(groups: Sequence[int] = PORT_GROUPS, nodes: int = NODES) -> i
     first = os.getpid() % len(PORTS)
     base = find_base_port([*PORTS[first:], *PORTS[:first]], groups, nodes)
     if base is None:
-        raise CannotMeasure(f"no free ports from {PORTS.start} to {PORTS.stop}")
+        raise CannotMeasure(
+            f"no free ports from {PORTS.start} to {PORTS.stop}; stop other local clusters"
+        )
     return base

@@ -84,7 +84,7 @@ class RandomCoordinator:
     async def _request(self, message: Message) -> Any:
         """Needs no local timeout: the node responds by the deadline in the message."""
         if not self._links:
-            raise ConnectionError("lost the connections to all nodes")
+            raise ConnectionError("lost the connections to all nodes; check that they are running")
         self._pending[message[1]] = future = asyncio.get_running_loop().create_future()
         self._rng.choice(self._links).send(tuple(message))
         response = await future

@@ -165,7 +165,9 @@ class BenchResult(NamedTuple):
         try:
             return cls.from_json(read_json(file))
         except (AttributeError, KeyError, TypeError, ValueError) as error:
-            raise BadResultFile(f"{file} is not a benchmark result: {error}") from error
+            raise BadResultFile(
+                f"{file} is not a benchmark result: {error}; rerun the benchmark"
+            ) from error
 
     def save(self, file: Path) -> None:
         """Write the file atomically."""

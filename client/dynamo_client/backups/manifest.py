@@ -108,7 +108,9 @@ def read_manifest(name: str) -> Manifest:
             raise InvalidRequest(f"{name} has format {fields['format']}; use a newer `dynamo`")
         manifest = Manifest(**fields)
     except OSError as error:
-        raise InvalidRequest(f"{name} is not a snapshot: {file}: {error.strerror}") from None
+        raise InvalidRequest(
+            f"{name} is not a snapshot: {file}: {error.strerror}; use a `dynamo snapshot` directory"
+        ) from None
     except (AttributeError, KeyError, TypeError, ValueError) as error:
         raise CorruptData(f"{file} is damaged: {error!r}") from None
     if _checksum(fields) != check:
@@ -123,7 +125,9 @@ def verify(name: str, manifest: Manifest) -> None:
         with file.open("rb") as records:
             found = file_digest(records, "sha256").hexdigest()
     except OSError as error:
-        raise CorruptData(f"{file} cannot be read: {error.strerror}") from None
+        raise CorruptData(
+            f"{file} cannot be read: {error.strerror}; check the path and permissions"
+        ) from None
     if found != manifest.sha256:
         size = file.stat().st_size
         raise CorruptData(

@@ -26,13 +26,15 @@ def read_value(text: str | None, raw_file: str | None, json_value: bool) -> Any:
     try:
         return parse_json((text or "").removeprefix("\ufeff"))
     except ValueError as error:
-        raise InvalidRequest(f"VALUE is not JSON: {error}") from None
+        raise InvalidRequest(
+            f"VALUE is not JSON: {error}; correct it, or omit --json-value"
+        ) from None
 
 
 def open_stdin(description: str) -> BinaryIO:
     """Return binary stdin, with a prompt on a terminal. Raises InvalidRequest if it is closed."""
     if sys.stdin is None:
-        raise InvalidRequest("standard input is closed")
+        raise InvalidRequest("standard input is closed; pipe or redirect the input to the command")
     if sys.stdin.isatty():
         prompt = f"reading {description} from the terminal; Ctrl-D on a new line ends it"
         print(prompt, file=sys.stderr, flush=True)
@@ -54,4 +56,6 @@ def _read_bytes(name: str) -> bytes:
     try:
         return Path(name).read_bytes()
     except OSError as error:
-        raise InvalidRequest(f"{name} cannot be read: {error.strerror}") from None
+        raise InvalidRequest(
+            f"{name} cannot be read: {error.strerror}; check the path and permissions"
+        ) from None

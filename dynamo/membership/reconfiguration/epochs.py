@@ -322,7 +322,7 @@ class EpochPaxos:
         return [PersistState(self._state, announcements), Adopted(decided), *results]
 
     def _resolve_proposal(self, message: Decided) -> list[EpochEffect]:
-        """Report how a decision settles the local proposal."""
+        """Report the local proposal as won or lost, or as open if a later epoch was decided."""
         proposal, proposer = self._proposal, self._proposer
         if proposal is None or proposer is None:
             return []

@@ -150,7 +150,7 @@ class Rebuild(Component):
         return self._on_complete(partition)
 
     def waits_for(self, source: Source, id: int) -> bool:
-        """Return whether a page belongs to one of the scans."""
+        """Return whether `id` is an open rebuild scan that reads from `source`."""
         scan = self._scans.get(id)
         return scan is not None and scan.node == source
 

@@ -24,7 +24,7 @@ BATCH_KEYS = 64
 
 
 def create_ballast(files: Files) -> int:
-    """Job. Create the ballast file if it is absent and fits."""
+    """Blocking job. Create the ballast file if it is absent and fits."""
     if BALLAST not in files.list():
         with suppress(DiskFull):
             files.create(BALLAST, BALLAST_BYTES, written=False)

@@ -42,7 +42,7 @@ class Rewrite:
         return self._cursor == _AFTER_ALL_KEYS and not self.failure
 
     def copy_slice(self) -> int:
-        """Job. Copy the next items and return their size in bytes."""
+        """Blocking job. Copy the next items and return their size in bytes."""
         items = self._table.read_slice(self._cursor, _AFTER_ALL_KEYS, self._slice_bytes)
         self._write(items, {} if items else self._table.all_meta())
         self._cursor = items[-1][0] if items else _AFTER_ALL_KEYS
@@ -58,7 +58,7 @@ class Rewrite:
         self._table.replace_file(_copy_path(self._table))
 
     def clean_up(self) -> int:
-        """Job. Delete the unfinished copy or, after `install`, the replaced file."""
+        """Blocking job. Delete the unfinished copy or, after `install`, the replaced file."""
         self._detach()
         remove_copy(self._table)
         return 0

@@ -179,7 +179,7 @@ class InMemoryCluster:
         self.answers[message.id] = message
 
     def disconnect(self, source: NodeId, effect: Disconnect) -> None:
-        """Fail: by default no node or client may violate the protocol."""
+        """Raise AssertionError: by default, a protocol violation fails the test."""
         raise AssertionError(f"{source} reported a protocol violation: {effect}")
 
     def feed_message(self, at: str, message: Any, source: Source = CLIENT) -> None:

@@ -126,7 +126,10 @@ def _draw_tables(rng: Random, nodes: int) -> tuple[TableConfig, ...]:
 
 
 def _draw_deaths(seed: int, tables: tuple[TableConfig, ...]) -> int:
-    """With R or W = 1 a dead node may be a quorum by itself, and replacing it requires `force`."""
+    """Draw the number of permanent node failures; 0 if any table has R or W = 1.
+
+    A dead node may then be a quorum by itself, and replacing it requires `force`.
+    """
     if any(min(table.r, table.w) == 1 for table in tables):
         return 0
     return Random(f"{seed} deaths").choice((0, 1, 2))

@@ -40,7 +40,9 @@ def load(file: Path) -> ClusterConfig:
     try:
         text = read_text(file)
     except OSError as error:
-        raise ConfigError("", f"{file} cannot be read: {error.strerror}") from error
+        raise ConfigError(
+            "", f"{file} cannot be read: {error.strerror}; check the path and permissions"
+        ) from error
     except InputError as error:
         raise ConfigError("", str(error)) from error
     return parse(text, str(file))

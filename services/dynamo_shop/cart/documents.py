@@ -149,7 +149,9 @@ def decode_parts(document: Mapping[str, Any]) -> list[Cart]:
             {str(id): int(when_ms) for id, when_ms in part} for part in document.get(_REMOVED, ())
         ]
     except (TypeError, ValueError, AttributeError) as error:
-        raise UnreadableValue(f"cannot decode the stored cart: {error}") from error
+        raise UnreadableValue(
+            f"cannot decode the stored cart: {error}; check what else writes to its table"
+        ) from error
     return [*(Cart(part, {}) for part in edits), *(Cart({}, part) for part in removed)]
 
 

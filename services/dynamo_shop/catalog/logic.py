@@ -88,7 +88,9 @@ def from_value(value: Any) -> Product:
         money = Money(str(currency_code), int(units) * NANOS + int(nanos))
         texts = tuple(str(category) for category in categories)
     except (TypeError, ValueError) as error:
-        raise UnreadableValue(f"cannot decode the stored product: {error}") from error
+        raise UnreadableValue(
+            f"cannot decode the stored product: {error}; check what else writes to its table"
+        ) from error
     if format != _FORMAT:
         raise UnreadableValue(f"unsupported product format {format!r}; upgrade the shop")
     fields = (str(product_id), str(name), str(description), str(picture))

@@ -73,7 +73,9 @@ def from_value(value: Any) -> Purchase:
             Lease(str(holder), int(epoch), int(until_ms)),
         )
     except (TypeError, ValueError) as error:
-        raise UnreadableValue(f"cannot decode the stored purchase: {error}") from error
+        raise UnreadableValue(
+            f"cannot decode the stored purchase: {error}; check what else writes to its table"
+        ) from error
     if format != _FORMAT:
         raise UnreadableValue(f"unsupported purchase format {format!r}; upgrade the shop")
     return purchase

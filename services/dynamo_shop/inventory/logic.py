@@ -193,7 +193,9 @@ def stock_from_value(value: Any) -> Stock:
         times = {str(id): int(at_ms) for id, at_ms in changes.items()}
         stock = Stock(int(on_hand), int(shipped), held, times)
     except (TypeError, ValueError, AttributeError) as error:
-        raise UnreadableValue(f"cannot decode the stored stock: {error}") from error
+        raise UnreadableValue(
+            f"cannot decode the stored stock: {error}; check what else writes to its table"
+        ) from error
     return _check_format(format, stock)
 
 
@@ -208,7 +210,9 @@ def from_value(value: Any) -> Reservation:
         pairs = tuple((str(product_id), int(quantity)) for product_id, quantity in lines)
         reservation = Reservation(ReservationState(state), pairs, int(expires_ms), str(short))
     except (TypeError, ValueError) as error:
-        raise UnreadableValue(f"cannot decode the stored reservation: {error}") from error
+        raise UnreadableValue(
+            f"cannot decode the stored reservation: {error}; check what else writes to its table"
+        ) from error
     return _check_format(format, reservation)
 
 

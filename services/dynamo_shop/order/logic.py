@@ -163,7 +163,9 @@ def from_value(value: Any) -> Order:
         format, data = value
         order = Order.FromString(data)
     except (TypeError, ValueError) as error:
-        raise UnreadableValue(f"cannot decode the stored order: {error}") from error
+        raise UnreadableValue(
+            f"cannot decode the stored order: {error}; check what else writes to its table"
+        ) from error
     if format != _FORMAT:
         raise UnreadableValue(f"unsupported order format {format!r}; upgrade the shop")
     return order

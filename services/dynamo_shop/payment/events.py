@@ -87,4 +87,6 @@ def from_value(value: Any) -> PaymentEvent:
         fields = (str(request_id), int(at_ms), Money(str(currency), int(nanos)), str(remark))
         return PaymentEvent(PaymentStep(step), Phase(phase), *fields, Intent(*intent))
     except (TypeError, ValueError) as error:
-        raise UnreadableValue(f"cannot decode the stored payment event: {error}") from error
+        raise UnreadableValue(
+            f"cannot decode the stored payment event: {error}; check what else writes to its table"
+        ) from error

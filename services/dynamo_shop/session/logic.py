@@ -111,7 +111,9 @@ def from_value(value: Any) -> Session:
         numbers = (int(created_ms), int(ttl_ms), int(expires_ms))
         generation = int(later[0]) if later else 0
     except (TypeError, ValueError) as error:
-        raise UnreadableValue(f"cannot decode the stored session: {error}") from error
+        raise UnreadableValue(
+            f"cannot decode the stored session: {error}; check what else writes to its table"
+        ) from error
     if format != _FORMAT:
         raise UnreadableValue(f"unsupported session format {format!r}; upgrade the shop")
     return Session(str(user_id), *numbers, bool(is_revoked), generation)

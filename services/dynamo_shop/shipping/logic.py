@@ -106,7 +106,9 @@ def from_value(value: Any) -> Shipment:
         pairs = tuple((str(product_id), int(quantity)) for product_id, quantity in lines)
         shipment = Shipment(str(shipment_id), ShipmentState(state), pairs)
     except (TypeError, ValueError) as error:
-        raise UnreadableValue(f"cannot decode the stored shipment: {error}") from error
+        raise UnreadableValue(
+            f"cannot decode the stored shipment: {error}; check what else writes to its table"
+        ) from error
     if format != _FORMAT:
         raise UnreadableValue(f"unsupported shipment format {format!r}; upgrade the shop")
     return shipment

@@ -58,7 +58,9 @@ async def choose_once(
                     "the idempotency key was used for another request; use a new key",
                 )
             return cast(Choice, chosen)
-    raise UnreadableValue("cannot decode the stored idempotency record")
+    raise UnreadableValue(
+        "cannot decode the stored idempotency record; check what else writes to its table"
+    )
 
 
 async def get_first_call_ms(

@@ -47,7 +47,9 @@ class CardCipher:
         try:
             format, key_id, nonce, ciphertext = value
         except (TypeError, ValueError) as error:
-            raise UnreadableValue("cannot decode the stored card") from error
+            raise UnreadableValue(
+                "cannot decode the stored card; check what else writes to its table"
+            ) from error
         if format != _FORMAT:
             raise UnreadableValue(f"unsupported card format {format!r}; upgrade the shop")
         if key_id != self._key_id:

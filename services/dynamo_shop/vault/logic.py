@@ -75,7 +75,7 @@ def check_card(card: Card, security_code: Redacted, now_ms: int) -> None:
         )
     now = datetime.fromtimestamp(now_ms / 1000, UTC)
     if (card.expiration_year, card.expiration_month) < (now.year, now.month):
-        raise CardInvalid("expiration_year", "the card has expired")
+        raise CardInvalid("expiration_year", "the card has expired; use another card")
 
 
 def _has_check_digit(number: Redacted) -> bool:

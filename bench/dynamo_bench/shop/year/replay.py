@@ -151,7 +151,7 @@ class YearReplayer:
             await _call_with_retries(self._stock.Receive, goods)
 
     async def _wait_shipped(self, order_id: str) -> None:
-        """Capture and shipping happen after the checkout is confirmed."""
+        """Poll until the order ships, which happens after checkout. Raises StepFailed."""
         get = order_pb2.GetOrderRequest(order_id=order_id)
         for _ in range(ATTEMPTS):
             if (await _call_with_retries(self._orders.GetOrder, get)).tracking_id:
