@@ -68,6 +68,7 @@ HOT_MODULES = [
     "dynamo/records/expiry_times.py",
     "dynamo/records/expiry.py",
     "dynamo/records/patch.py",
+    "dynamo/records/idempotency.py",
     "dynamo/storage/memory/key_index.py",
     "dynamo/storage/memory/layers.py",
     "dynamo/storage/memory/memtable.py",
