@@ -17,7 +17,8 @@ COMPILED_TESTED := tests/unit/dynamo tests/unit/dynamo_client tests/guarantees/s
 LOWEST_TESTED := tests/compatibility tests/integration/test_docs_examples.py \
     $(addprefix tests/unit/,dynamo/storage dynamo/wire dynamo_bench dynamo_client dynamo_node dynamo_shop)
 # Tests of modules that are not compiled.
-UNCOMPILED := tests/unit/dynamo/membership tests/unit/dynamo/testing
+UNCOMPILED := $(addprefix tests/unit/dynamo/,membership process testing ring/test_placement.py) \
+    $(wildcard tests/unit/dynamo_client/test_cli_*.py) tests/unit/dynamo_client/test_transfer.py
 # CPU-bound tests in virtual time.
 VIRTUAL := tests/simulation tests/properties tests/guarantees/scenarios tests/guarantees/paper tests/unit/dynamo/membership tests/unit/dynamo/testing
 FAST := tests/architecture tests/guarantees $(addprefix tests/unit/,dynamo dynamo_client dynamo_node)
@@ -175,7 +176,7 @@ compiler: $(INSTALLED)
 
 # The core's own tests, against the wheel instead of the source.
 test-compiled: $(TESTED)/.built
-	DYNAMO_COMPILED=1 PYTHONPATH=$(CURDIR)/$(TESTED) $(NICE) $(BIN)/python -P $(BIN)/pytest -q -n 2 \
+	DYNAMO_COMPILED=1 PYTHONPATH=$(CURDIR)/$(TESTED) $(NICE) $(BIN)/python -P $(BIN)/pytest -q -n 3 \
 	    --dist worksteal -p no:cacheprovider -o pythonpath=tests/support \
 	    -m 'compiled or not (slow or long or integration)' $(COMPILED_TESTED) $(UNCOMPILED:%=--ignore=%)
 

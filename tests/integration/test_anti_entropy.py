@@ -43,6 +43,7 @@ async def exchanged(cluster: ClusterProcess) -> float:
     return sum(figures["dynamo_exchange_bytes_total"] for figures in found)
 
 
+@pytest.mark.long
 async def test_restarted_node_catches_up_without_reads(tmp_path: Path) -> None:
     """5,000 keys are written while it is down, and nobody reads any of them."""
     async with ClusterProcess(tmp_path / "data", 3, "--no-restart") as cluster:

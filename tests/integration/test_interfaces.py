@@ -87,7 +87,7 @@ async def test_tables_over_grpc(interfaces: Interfaces) -> None:
     ):
         with pytest.raises(grpc.aio.AioRpcError, match=f"(?s)INVALID_ARGUMENT.*{why}"):
             await tables.Alter(wrong)
-    with pytest.raises(grpc.aio.AioRpcError, match="another table"):
+    with pytest.raises(grpc.aio.AioRpcError, match="was recreated"):
         await tables.Drop(tables_pb2.DropTableRequest(name="order", id=made.id + 1))
     await tables.Drop(tables_pb2.DropTableRequest(name="order"))
     with pytest.raises(grpc.aio.AioRpcError, match="NOT_FOUND"):

@@ -145,6 +145,7 @@ async def linked_everywhere(db: Database, members: int) -> None:
     raise AssertionError(f"not all are linked: {nodes}")
 
 
+@pytest.mark.long
 async def test_a_node_joins_is_killed_while_it_copies_and_leaves_again(tmp_path: Path) -> None:
     async with (
         ClusterProcess(tmp_path / "data") as cluster,

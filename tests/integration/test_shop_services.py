@@ -111,6 +111,7 @@ def addition(product_id: str, request_id: str) -> cart_pb2.AddItemRequest:
     )
 
 
+@pytest.mark.long
 async def test_additions_count_once_when_a_node_dies(tmp_path: Path) -> None:
     async with two_shops(tmp_path, nodes=5) as (cluster, shops):
         killed: list[int] = []

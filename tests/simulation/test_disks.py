@@ -11,7 +11,10 @@ SEEDS, CHUNK = 10, 5
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("first", range(0, SEEDS, CHUNK))
+@pytest.mark.parametrize(
+    "first",
+    [0, *(pytest.param(first, marks=pytest.mark.long) for first in range(CHUNK, SEEDS, CHUNK))],
+)
 def test_acknowledged_writes_survive_corruption(first: int) -> None:
     damages = 0
     for seed in range(first, first + CHUNK):

@@ -130,7 +130,7 @@ async def test_invalid_use_fails_before_sending(db: Database) -> None:
     documents, cart = db.table("document"), db.table("cart")
     with pytest.raises(InvalidRequest, match="plain values"):
         cart.counter("post")
-    with pytest.raises(CannotEncode, match="documents"):
+    with pytest.raises(CannotEncode, match="CRDT table"):
         await documents.put("post", 5)
     await documents.counter("post").add(1)
     with pytest.raises(InvalidRequest, match="is a CRDT table"):

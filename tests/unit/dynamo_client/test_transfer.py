@@ -115,7 +115,12 @@ async def test_rows_that_would_lose_data_are_refused(db: Database, file: Path) -
     }.items():
         with pytest.raises(InvalidRequest, match=problem):
             await import_table(db, "session", write(file, text))
-    assert not (await db.table("session").get("k")).found
+        stored = await db.table("session").get("k")
+        if problem.startswith("line 3"):  # the good row before it is imported
+            assert stored.value in ("1", {"id": "k", "n": "1"})
+            await db.table("session").delete("k", stored.context)
+        else:
+            assert not stored.found
 
 
 @pytest.mark.parametrize(

@@ -174,8 +174,10 @@ def test_a_replica_truncates_a_large_response() -> None:
     write_batch(world, keys, b"v" * (BYTES_AT_ONCE_TARGET // 2))
     assert len(read_replica(world, 0, keys).found) == 2
     together = read_replica(world, 1, keys)
-    world.kernel.components.replica.get_many = lambda message: None
-    assert read_replica(world, 1, keys) == together, "the per-item path gives the same response"
+    items = [world.place(key)[1] for key in keys]
+    unowned = b"\xff\xff" + items[0][2:]  # forces the per-item path
+    (answer,) = world.feed_message(CLIENT, ReplicaGets(REPLICA_GETS, 9, 2, (unowned, *items)))
+    assert (answer.message.found, answer.message.refused) == ((None, *together.found), (0,))
 
 
 def test_items_are_split_by_size_and_count() -> None:

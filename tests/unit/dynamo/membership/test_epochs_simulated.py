@@ -38,7 +38,9 @@ def _inject_fault(world: EpochSimulation) -> None:
         world.lose_disk(name)
 
 
-@pytest.mark.parametrize("batch", range(4))
+@pytest.mark.parametrize(
+    "batch", [0, *(pytest.param(batch, marks=pytest.mark.long) for batch in (1, 2, 3))]
+)
 def test_no_epoch_ever_has_two_rings(batch: int) -> None:
     decided = won = lost = 0
     for seed in range(batch * SEEDS_A_BATCH, (batch + 1) * SEEDS_A_BATCH):
