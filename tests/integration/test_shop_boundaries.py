@@ -33,7 +33,7 @@ pytestmark = [pytest.mark.integration, pytest.mark.slow, pytest.mark.long]
 SAVES = len(BUYING) + len(FINISHING) + 1
 BOUNDARIES = [(side, save + 1) for save in range(SAVES) for side in ("before", "after")]
 UNITS = len(BOUNDARIES) + 1
-PATIENCE = Retrier(Random(1))
+RETRIER = Retrier(Random(1))
 
 
 async def test_saga_survives_a_kill_around_every_save(tmp_path: Path) -> None:
@@ -48,17 +48,17 @@ async def test_saga_survives_a_kill_around_every_save(tmp_path: Path) -> None:
         card = vault_pb2.TokenizeRequest(
             number=CANARY, security_code="123", expiration_year=2099, expiration_month=1
         )
-        token = (await PATIENCE.asked(cards.Tokenize, card)).card_token
+        token = (await RETRIER.call(cards.Tokenize, card)).card_token
         requests = [
             await _prepare_purchase(stubs, f"buyer-{number}", token) for number in range(UNITS)
         ]
         await _check_idempotency(shop, stubs, requests[-1])
         for boundary, request in zip(BOUNDARIES, requests, strict=False):
             await _crash_orchestrator(shop, boundary, request, tmp_path / f"{request.user_id}.json")
-        buyers = Buyers([stubs], cards, PATIENCE, 1)
+        buyers = Buyers([stubs], cards, RETRIER, 1)
         buyers.purchases = [Purchase(each, await _place_order(stubs, each)) for each in requests]
         ledger = provider_pb2_grpc.ProviderServiceStub(provider)
-        inspector = Inspector(stubs, ledger, Path(shop.facts["mails"]), PATIENCE)
+        inspector = Inspector(stubs, ledger, Path(shop.facts["mails"]), RETRIER)
         seen = await inspector.seen(buyers, [request.user_id for request in requests])
         assert [each for each in build_verdicts(UNITS, buyers, seen) if not each.holds] == []
         assert seen.stages == {"done": UNITS}
@@ -68,13 +68,13 @@ async def test_saga_survives_a_kill_around_every_save(tmp_path: Path) -> None:
 
 async def _prepare_purchase(stubs: Stubs, name: str, token: str) -> Any:
     add = cart_pb2.AddItemRequest(cart_id=name, product_id=PRODUCT, quantity=1, request_id="a")
-    await PATIENCE.asked(stubs.carts.AddItem, add)
+    await RETRIER.call(stubs.carts.AddItem, add)
     return purchase(name, token)
 
 
 async def _place_order(stubs: Stubs, request: Any) -> Any:
     while True:
-        answer = await PATIENCE.asked(stubs.checkout.PlaceOrder, request)
+        answer = await RETRIER.call(stubs.checkout.PlaceOrder, request)
         if answer.state != checkout_pb2.CHECKOUT_STATE_PENDING:
             return answer
 

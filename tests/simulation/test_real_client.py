@@ -15,6 +15,7 @@ from simulated_loop import AS_OVER_TCP, Simulation
 from dynamo.config import TableConfig
 from dynamo.model.types import TableId
 from dynamo.records import sessions
+from dynamo.testing.faults.membership import MemberFaults
 from dynamo.testing.runner.scenario import TABLES, ScenarioConfig
 from dynamo_client import Conflict, Database, OutcomeUnknown, Unavailable, backups
 from dynamo_client._cluster.connections import RECONNECT_MS_MAX
@@ -114,7 +115,11 @@ async def run_consumer_group(simulation: Simulation, db: Database) -> None:
 
 @pytest.mark.parametrize("seed", SEEDS)
 def test_group_processes_every_version_written_by_batches(seed: int) -> None:
-    Simulation(seed, CONFIG).run(run_consumer_group)
+    # A lost disk together with a ring change may invalidate a cursor (decision 036), so a run has
+    # one or the other.
+    excluded = ("lost disk",) if seed % 2 else MemberFaults.KINDS
+    kinds = tuple(kind for kind in CONFIG.kinds if kind not in excluded)
+    Simulation(seed, CONFIG._replace(kinds=kinds)).run(run_consumer_group)
 
 
 Items = set[tuple[str, bytes]]

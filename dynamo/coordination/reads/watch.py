@@ -91,7 +91,7 @@ class WatchCoordinator(Component):
         self._ids = RequestIds(STREAMS, state.identity.first_request())
         self._open: dict[int, _PendingWatch] = {}
         self._timers: TimerWheel[int] = TimerWheel(TIMER_GRAIN_MS)
-        self._build_ownership: dict[TableId, TableOwnership] = {}
+        self._ownership: dict[TableId, TableOwnership] = {}
         """Cached replica layout of each watched table."""
 
     def handlers(self) -> dict[type[Any], Handler]:
@@ -217,9 +217,9 @@ class WatchCoordinator(Component):
         if not watch.answers:
             return self._fail(id, Failure(Code.NOT_SERVING, CursorProblem.UNREACHED.value))
         changes = {node: MemberChanges(*answer[3:7]) for node, answer in watch.answers.items()}
-        if (owning := self._build_ownership.get(request.table)) is None:
+        if (owning := self._ownership.get(request.table)) is None:
             owning = _build_ownership(state.ring, state.tables[request.table])
-            self._build_ownership[request.table] = owning
+            self._ownership[request.table] = owning
         cursor = advance_cursor(watch.cursor, changes, state.rings.members, owning)
         if isinstance(cursor, CursorProblem):
             too_old = cursor is CursorProblem.TOO_OLD
