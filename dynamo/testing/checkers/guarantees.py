@@ -25,6 +25,7 @@ from functools import lru_cache
 
 from dynamo.model.types import ItemKey, OperationId
 from dynamo.records.codec import decode_record, encode_context, live_payloads
+from dynamo.records.idempotency import is_keyed
 from dynamo.records.record import (
     FENCED,
     OVERWRITTEN,
@@ -35,6 +36,7 @@ from dynamo.records.record import (
     resolve_operation,
     supersedes,
 )
+from dynamo.records.restamping import restamp
 from dynamo.testing.checkers.history import KeyHistory, Read, Write, found_changes, numbers
 from dynamo.testing.cluster.store import Violation
 
@@ -176,6 +178,8 @@ def _select_newer(history: KeyHistory, missing: int, found: int, stamp: int) -> 
     The delete's tombstone may already have been collected.
     """
     orders = [history.writes[number].lww_order for number in numbers(found)]
+    # A coordinator may raise a keyed write's stamp (decision 005); the read shows the stored one.
+    orders += [(stamp, restamp(id, stamp)) for _, id in orders if is_keyed(id)]
     if not orders and not stamp:
         orders = [
             w.lww_order for w in history.writes if w.payload is None and w.status != "not applied"
