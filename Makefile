@@ -30,7 +30,7 @@ SECONDS_PER_CELL ?= 10
 # The tests start hundreds of processes, which start faster from bytecode.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: run test test-all test-fast test-upgrade test-lowest generate background check tidy types real virtual compiled compiled-if-possible test-compiled test-compiled-if-possible compiler javascript sim sim-shop chaos chaos-shop bench bench-shop bench-million paper peers kernel data protos clean
+.PHONY: run test test-all test-external test-fast test-upgrade test-lowest generate background check tidy types real virtual compiled compiled-if-possible test-compiled test-compiled-if-possible compiler javascript sim sim-shop chaos chaos-shop bench bench-shop bench-million paper peers kernel data protos clean
 
 run: $(RUNNABLE)
 	@$(BIN)/dynamo-node up --data data
@@ -45,6 +45,10 @@ test-fast: tidy
 # Adds the long tests: more seeds, every mutation and the larger process tests.
 test-all: test
 	$(BIN)/pytest -q -m long -n 2
+
+# Tests against other programs; CONTRIBUTING.md lists them.
+test-external: $(INSTALLED)
+	$(BIN)/pytest -q -m external
 
 # Upgrade a cluster from the last release under load; needs the git history.
 test-upgrade: $(INSTALLED)
