@@ -28,6 +28,15 @@ def create_private_file(file: Path, content: bytes) -> None:
     create_file(file, content, 0o600)
 
 
+def replace_private_file(file: Path, content: bytes) -> None:
+    """Atomically replace a file. Its owner and group can still read it, but no other user."""
+    old = file.stat()
+    with _stage(file, content, 0o600) as temporary:
+        os.chown(temporary, old.st_uid, old.st_gid)
+        temporary.chmod(old.st_mode & 0o640)
+        os.replace(temporary, file)
+
+
 def create_directory(directory: Path) -> None:
     """Create a directory and its missing parents. Other processes may do so concurrently."""
     missing = [path for path in (directory, *directory.parents) if not path.exists()]

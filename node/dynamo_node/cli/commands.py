@@ -9,6 +9,7 @@ import typer
 from dynamo.config import NODES_MAX, ClusterConfig, builtin
 from dynamo.terminal.help import group_commands
 from dynamo.wire.version import version_of
+from dynamo_node.cli.keys import keys_app
 from dynamo_node.config.loader import load
 from dynamo_node.config.renderer import render
 from dynamo_node.local.up import UpOptions
@@ -162,6 +163,7 @@ def run(
 
 app.command()(verify)
 app.command()(recover)
+app.add_typer(keys_app)
 
 
 def _choose_config(
