@@ -35,6 +35,7 @@ HOT_MODULES = [
     "dynamo/coordination/forwarding.py",
     "dynamo/coordination/admission.py",
     "dynamo/coordination/reads/get.py",
+    "dynamo/coordination/reads/grouped.py",
     "dynamo/coordination/identity.py",
     "dynamo/coordination/writes/outcomes.py",
     "dynamo/coordination/peers.py",

@@ -2,7 +2,8 @@
 
     BatchPut ─┬▶ items with the same owners: replicated as a group (`writes.grouped`)
               └▶ other items: single Puts, sent to this node
-    BatchGet ──▶ single Gets, sent to this node
+    BatchGet ─┬▶ items that this node owns: confirmed as a group (`reads.grouped`)
+              └▶ other items: single Gets, sent to this node
     BatchResponse ◀─ the items' responses, once all have arrived
 
 Invariant: a batch behaves like its single operations. Any item with a problem is passed to the
@@ -14,6 +15,7 @@ from typing import Any, Final
 
 from dynamo.component import Component, Decision, Handler
 from dynamo.coordination.admission import overloaded
+from dynamo.coordination.reads.grouped import GroupedGets
 from dynamo.coordination.request_ids import BATCHES, RequestIds
 from dynamo.coordination.state import CoordinatorState
 from dynamo.coordination.writes.grouped import GroupedPuts, GroupResult, PendingBatch, SinglePut
@@ -49,9 +51,10 @@ class BatchCoordinator(Component):
     tag = BATCHES
 
     def __init__(self, state: CoordinatorState, is_recovering: Callable[[], bool]) -> None:
-        """While `is_recovering()` after a restart or disk loss, puts are not grouped."""
+        """While `is_recovering()` after a restart or disk loss, nothing is grouped."""
         self._state, self._is_recovering = state, is_recovering
         self._groups = GroupedPuts(state, self._resolve)
+        self.reads = GroupedGets(state, self._answer_item, self._read_single)
         self._ids = RequestIds(BATCHES, state.identity.first_request())
         self._open: dict[tuple[Source, int], PendingBatch] = {}
         self._items: dict[int, tuple[PendingBatch, int]] = {}
@@ -75,17 +78,21 @@ class BatchCoordinator(Component):
             self._maybe_applied.discard(id)
             if type(answer) is Failed:
                 answer = answer._replace(unknown=True)
+        return self._answer_item(batch, index, answer)
+
+    def _answer_item(self, batch: PendingBatch, index: int, answer: Any) -> list[Send]:
         if type(answer) is GetResponse:
             size = sum(map(len, answer.payloads))
             if batch.bytes + size > ANSWERS_BYTES_MAX:
-                answer = failed(id, _RESPONSE_TOO_LARGE)
+                answer = failed(index, _RESPONSE_TOO_LARGE)
             else:
                 batch.bytes += size
         return [self._respond(batch)] if batch.take(index, answer) else []
 
     def validate(self) -> None:
         left = sum(batch.left for batch in self._open.values())
-        assert left == len(self._items) + self.admitted(), "an unanswered item is not tracked"
+        grouped = self.admitted() + self.reads.admitted()
+        assert left == len(self._items) + grouped, "an unanswered item is not tracked"
         assert all(batch.left for batch in self._open.values()), "an answered batch still waits"
         assert self._maybe_applied <= self._items.keys(), "an answered item is still in doubt"
         self._groups.validate()
@@ -119,16 +126,19 @@ class BatchCoordinator(Component):
         return self._resolve(self._groups.begin(batch, puts, now))
 
     def _get(self, source: Source, message: BatchGet, now: Instant) -> list[Decision]:
-        _, id, deadline_ms, epoch, table, items, r, strict, repair = message
-        batch = self._open_batch(source, id, len(items))
+        batch = self._open_batch(source, message.id, len(message.items))
         if not isinstance(batch, PendingBatch):
             return batch
-        decisions: list[Decision] = []
-        for index, (key, sort_key) in enumerate(items):
-            item_id = self._track_item(batch, index)
-            get = Get(GET, item_id, deadline_ms, epoch, table, key, sort_key, r, strict, repair)
-            decisions.append(Send(self._state.me, get))
-        return decisions
+        if not self._is_recovering() and self.reads.can_group(message):
+            return self.reads.begin(batch, message, now)
+        return [self._read_single(batch, index, message) for index in range(len(message.items))]
+
+    def _read_single(self, batch: PendingBatch, index: int, message: BatchGet) -> Send:
+        _, _, deadline_ms, epoch, table, items, r, strict, repair = message
+        id = self._track_item(batch, index)
+        key, sort_key = items[index]
+        get = Get(GET, id, deadline_ms, epoch, table, key, sort_key, r, strict, repair)
+        return Send(self._state.me, get)
 
     def _count_stored(
         self, node: NodeId, message: ReplicaPutsStored, now: Instant

@@ -231,6 +231,7 @@ class Components:
             RegisterCleanup(state.me, state.rings, state.config.tables, self._store),
             self._build_strong_ttl_reaper(),
             self.batches,
+            self.batches.reads,
             self.replica_service,
             self._keyed_puts,
             self._dropped,

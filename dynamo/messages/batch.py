@@ -1,7 +1,7 @@
 """Messages for batches (dynamo.coordination.batch).
 
 BatchPut, BatchGet ─▶ BatchResponse       client to coordinator
-ReplicaGets ────────▶ ReplicaRecords      client to replica, for client-coordinated reads
+ReplicaGets ────────▶ ReplicaRecords      client or coordinator to replica
 ReplicaPuts ────────▶ ReplicaPutsStored   coordinator to replica
 """
 
