@@ -5,7 +5,8 @@ Each item has its own result or error. Only an invalid batch fails as a whole.
 
 import asyncio
 from collections.abc import Callable, Hashable, Sequence
-from typing import TypeVar
+from itertools import chain
+from typing import Any, TypeVar
 
 from dynamo.config import TableConfig
 from dynamo.errors import Code, DynamoError, InvalidRequest, ValueTooLarge
@@ -21,10 +22,21 @@ from dynamo.messages.batch import (
     BatchWriteFields,
     split_into_messages,
 )
-from dynamo.messages.kv import GET, PUT, Get, GetResponse, Put, PutResponse, failed
+from dynamo.messages.kv import (
+    GET,
+    PUT,
+    Failed,
+    Get,
+    GetResponse,
+    Put,
+    PutResponse,
+    failed,
+    failure_of,
+)
 from dynamo.operations.scheduler import ASYNCIO
 from dynamo.operations.session_reads import catch_up_batch
 from dynamo.records.sessions import SessionReadCheck, choose_batch_r
+from dynamo_node.api.capacity import Capacity
 from dynamo_node.api.errors import to_error, to_failure
 from dynamo_node.api.operation_ids import WriteId
 from dynamo_node.api.service import (
@@ -39,8 +51,8 @@ from dynamo_node.api.service import (
     start_countdown,
 )
 
-IN_FLIGHT_MAX = 1024 // ITEMS_AT_ONCE_MAX
-"""Sub-batches in flight; more wait. The node limits each client's items, and all API callers
+IN_FLIGHT_MAX = 1024
+"""Batch items in flight; more wait. The node limits each client's items, and all API callers
 together are one client."""
 
 T = TypeVar("T")
@@ -70,7 +82,7 @@ class BatchService:
 
     def __init__(self, api: ApiService) -> None:
         self._api = api
-        self._slots = asyncio.Semaphore(IN_FLIGHT_MAX)
+        self._slots = Capacity(IN_FLIGHT_MAX)
 
     async def get(
         self,
@@ -95,10 +107,11 @@ class BatchService:
         ]
         budget = ResponseBudget()
         results: list[StoredItem | DynamoError] = []
-        for index, raw in enumerate(await self._send_all(messages, left_ms)):
-            single = Get(GET, 0, timeout_ms, 0, table.id, *keys[index], r, strict, repair)
+        for index, response in enumerate(await self._send_all(messages, left_ms)):
             try:
-                response = await self._unwrap_or_resend(raw, single, GetResponse, left_ms)
+                if not isinstance(response, GetResponse):
+                    single = Get(GET, 0, timeout_ms, 0, table.id, *keys[index], r, strict, repair)
+                    response = await self._resend(response, single, GetResponse, left_ms)
                 budget.charge(index, response.payloads)
                 results.append(StoredItem(response.payloads, response.context))
             except DynamoError as error:
@@ -145,13 +158,14 @@ class BatchService:
         ]
         responses = await self._send_all(messages, left_ms)
         too_old: list[int] = []
-        for index, row, raw in zip(ids, rows, responses, strict=True):
+        for index, row, response in zip(ids, rows, responses, strict=True):
             key, sort_key, context, payload, operation, _, ttl_ms = row
             item = (table.id, key, sort_key)
-            single = Put(PUT, 0, timeout_ms, 0, *item, context, payload, operation, w)
-            single = single._replace(strict=options.strict, retried=True, ttl_ms=ttl_ms)
             try:
-                response = await self._unwrap_or_resend(raw, single, PutResponse, left_ms)
+                if not isinstance(response, PutResponse):
+                    single = Put(PUT, 0, timeout_ms, 0, *item, context, payload, operation, w)
+                    single = single._replace(strict=options.strict, retried=True, ttl_ms=ttl_ms)
+                    response = await self._resend(response, single, PutResponse, left_ms)
             except DynamoError as error:
                 results[index] = ids[index].wrap_error(error)
                 if ids[index].restamp_after(error) is not None:
@@ -168,39 +182,46 @@ class BatchService:
                 results[index] = error
 
         for start in range(0, len(too_old), ITEMS_AT_ONCE_MAX):
-            async with self._slots:
-                await asyncio.gather(*map(put_alone, too_old[start : start + ITEMS_AT_ONCE_MAX]))
+            await asyncio.gather(*map(put_alone, too_old[start : start + ITEMS_AT_ONCE_MAX]))
         return [results[index] for index in range(len(writes))]
 
     async def _send_all(
         self, messages: Sequence[BatchGet | BatchPut], left_ms: Callable[[], int]
-    ) -> list[object]:
-        """Return the node's response to each item, in order."""
+    ) -> list[Any]:
+        """Return the node's response to each item, in order, after observing their timestamps."""
+        if len(messages) == 1:
+            parts = [await self._send(messages[0], left_ms)]
+        else:
+            parts = await asyncio.gather(*[self._send(message, left_ms) for message in messages])
+        responses = list(chain.from_iterable(parts))
+        stamps = [each.stamp for each in responses if not isinstance(each, Failed)]
+        self._api.ids.observe_all(stamps)
+        return responses
 
-        async def send(message: BatchGet | BatchPut) -> Sequence[object]:
+    async def _send(
+        self, message: BatchGet | BatchPut, left_ms: Callable[[], int]
+    ) -> Sequence[Any]:
+        count = len(message.items if isinstance(message, BatchGet) else message.writes)
+        try:
+            await self._slots.acquire(count, left_ms())
             try:
-                async with self._slots:
-                    return (await self._api.send(message, BatchResponse, left_ms())).answers
-            except DynamoError as error:
-                items = message.items if isinstance(message, BatchGet) else message.writes
-                return [failed(0, to_failure(error))] * len(items)
+                return (await self._api.send(message, BatchResponse, left_ms())).answers
+            finally:
+                self._slots.release(count)
+        except DynamoError as error:
+            return [failed(0, to_failure(error))] * count
 
-        return [item for items in await asyncio.gather(*map(send, messages)) for item in items]
-
-    async def _unwrap_or_resend(
+    async def _resend(
         self,
-        response: object,
+        response: Failed,
         single: Get | Put,
         response_type: type[T],
         left_ms: Callable[[], int],
     ) -> T:
-        """Return an item's response, resending it as `single` if a ring change interrupted it."""
-        try:
-            return self._api.unwrap(response, response_type)
-        except DynamoError as error:
-            first = to_failure(error)
-            if first.code != Code.WRONG_RING or left_ms() <= 0:
-                raise
+        """Resend an item as `single` if a ring change interrupted it; else raise its failure."""
+        first = failure_of(response)
+        if first.code != Code.WRONG_RING or left_ms() <= 0:
+            raise to_error(first)
         try:
             return await self._api.send(single, response_type, left_ms())
         except DynamoError as error:

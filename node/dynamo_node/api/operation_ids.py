@@ -72,6 +72,12 @@ class OperationIds:
         """Keep later ids above a timestamp that the node has returned."""
         self._clock.observe(stamp, self._wall_ms())
 
+    def observe_all(self, stamps: list[int]) -> None:
+        """Observe each timestamp. The highest would not do: the clock may ignore it as too late."""
+        wall_ms = self._wall_ms()
+        for stamp in stamps:
+            self._clock.observe(stamp, wall_ms)
+
     def is_future(self, stamp: int) -> bool:
         """Return whether a timestamp is further ahead than clock skew explains."""
         return stamp_ms(stamp) > self._wall_ms() + self._skew_ms_max

@@ -50,6 +50,9 @@ arrives before the caller's own timeout."""
 NODE_GRACE_MS = 20
 """How long after the deadline the service still waits for the node's response."""
 RETRY_AFTER_MS = 50
+STOPPING = Failure(Code.NOT_SERVING, "the node is stopping; retry at another node")
+
+_STAMPED = (GetResponse, PutResponse, QueryResponse)
 
 T = TypeVar("T")
 
@@ -112,6 +115,8 @@ class ApiService:
         self.node = node
         self.ids = ids
         self.is_stopping = False
+        self.on_stop: set[Callable[[], object]] = set()
+        """Callbacks with which `drain` ends the calls that have no deadline."""
         self._calls_max = calls_max
         self._open_calls = 0
         self._idle = asyncio.Event()
@@ -131,9 +136,23 @@ class ApiService:
         if not self._open_calls:
             self._idle.set()
 
+    def has_spare_calls(self) -> bool:
+        """Return whether over half the call slots are free, so that a stream may read ahead."""
+        return 2 * self._open_calls < self._calls_max
+
+    def check_accepting(self) -> None:
+        """Raise Unavailable if the node is stopping or has too many open calls."""
+        if self.is_stopping:
+            raise to_error(STOPPING)
+        if self._open_calls > self._calls_max:
+            reason = f"the node has {self._calls_max} calls in flight; retry in {RETRY_AFTER_MS} ms"
+            raise to_error(Failure(Code.OVERLOADED, reason, retry_after_ms=RETRY_AFTER_MS))
+
     async def drain(self) -> None:
         """Reject further requests and wait for the open calls to end."""
         self.is_stopping = True
+        for callback in self.on_stop:
+            callback()
         await self._idle.wait()
 
     def find_table(self, name: str, *, is_repeatable: bool = False) -> TableConfig:
@@ -150,11 +169,7 @@ class ApiService:
 
     async def send(self, message: Request, response_type: type[T], timeout_ms: int) -> T:
         """Send one message to the node, within the call limit and the deadline."""
-        if self.is_stopping:
-            raise to_error(Failure(Code.NOT_SERVING, "the node is stopping; retry at another node"))
-        if self._open_calls > self._calls_max:
-            reason = f"the node has {self._calls_max} calls in flight; retry in {RETRY_AFTER_MS} ms"
-            raise to_error(Failure(Code.OVERLOADED, reason, retry_after_ms=RETRY_AFTER_MS))
+        self.check_accepting()
         if timeout_ms <= 0:
             reason = "the deadline passed before the request could start; use a longer deadline"
             raise to_error(Failure(Code.DEADLINE_EXCEEDED, reason))
@@ -173,7 +188,8 @@ class ApiService:
         """Send a write, restamping it while it is too old for its item; return the final id too."""
         left_ms = start_countdown(timeout_ms)
         while True:
-            message = message._replace(operation=write_id.operation, deadline_ms=timeout_ms)
+            if message.operation != write_id.operation:
+                message = message._replace(operation=write_id.operation, deadline_ms=timeout_ms)
             try:
                 return await self.send(message, response_type, timeout_ms), write_id
             except DynamoError as error:
@@ -198,7 +214,7 @@ class ApiService:
         """Return a response of the node after observing its timestamp, or raise its failure."""
         if isinstance(response, Failed):
             raise to_error(failure_of(response))
-        if isinstance(response, GetResponse | PutResponse | QueryResponse):
+        if isinstance(response, _STAMPED):
             self.ids.observe(response.stamp)
         assert isinstance(response, response_type), f"unexpected {type(response).__name__}"
         return response

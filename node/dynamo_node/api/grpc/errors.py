@@ -7,7 +7,7 @@ from grpc_status import rpc_status
 
 from dynamo.errors import ERRORS, GRPC_STATUS, DynamoError
 from dynamo_node.api.errors import RequestFailed, to_failure
-from dynamo_protos import kv_pb2
+from dynamo_protos import kv_pb2, pipeline_pb2
 
 OPERATION_BYTES_MAX = 4096
 """Longer ids are omitted: clients reject trailers above 8 KiB and would lose the whole status."""
@@ -26,6 +26,18 @@ def render_status(error: DynamoError, operation_id: str | None) -> grpc.Status:
         message.details.add().Pack(retry)
     status: grpc.Status = rpc_status.to_status(message)
     return status
+
+
+def render_operation_error(
+    error: DynamoError, operation_id: str | None
+) -> pipeline_pb2.OperationError:
+    """Return what `render_status` reports, as the result of a pipelined operation."""
+    failure = to_failure(error)
+    return pipeline_pb2.OperationError(
+        status=getattr(grpc.StatusCode, GRPC_STATUS[failure.code]).value[0],
+        message=failure.sentence()[:MESSAGE_CHARS_MAX],
+        failure=render_failure(error, operation_id),
+    )
 
 
 def render_failure(error: DynamoError, operation_id: str | None = None) -> kv_pb2.FailureInfo:

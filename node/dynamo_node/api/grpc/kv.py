@@ -29,15 +29,15 @@ class KvServicer(kv_pb2_grpc.KVServicer):
 
     def __init__(self, api: ApiService) -> None:
         self.api = api
-        self._batches = BatchService(api)
+        self.batches = BatchService(api)
 
     @unary()
     async def Get(self, request: kv_pb2.GetRequest, timeout_ms: int) -> kv_pb2.GetResponse:
         """Read an item's siblings and context."""
         table = self.api.find_table(request.table)
-        options = _parse_read_options(request)
+        options = parse_read_options(request)
         item = await self.api.get(table, request.key, request.sort_key, options, timeout_ms)
-        response = _render_item(table, item)
+        response = render_item(table, item)
         response.session = _render_session(options)
         return response
 
@@ -90,15 +90,15 @@ class KvServicer(kv_pb2_grpc.KVServicer):
     ) -> kv_pb2.BatchGetResponse:
         """Read many items, each with its own result."""
         table = self.api.find_table(request.table)
-        options = _parse_read_options(request)
+        options = parse_read_options(request)
         keys = [(item.key, item.sort_key) for item in request.items]
-        results = await self._batches.get(table, keys, options, timeout_ms)
+        results = await self.batches.get(table, keys, options, timeout_ms)
         response = kv_pb2.BatchGetResponse(session=_render_session(options))
         for result in results:
             if isinstance(result, DynamoError):
                 response.results.add(failure=render_failure(result))
             else:
-                response.results.add(item=_render_item(table, result))
+                response.results.add(item=render_item(table, result))
         return response
 
     @unary(is_write=True)
@@ -108,7 +108,7 @@ class KvServicer(kv_pb2_grpc.KVServicer):
         """Write many items, each with its own result."""
         options = WriteOptions(get_optional(request, "w"), request.strict, _parse_session(request))
         writes = [_parse_write(write, write.value) for write in request.writes]
-        results = await self._batches.put(request.table, writes, options, timeout_ms)
+        results = await self.batches.put(request.table, writes, options, timeout_ms)
         response = kv_pb2.BatchPutResponse(session=_render_session(options))
         for result in results:
             if isinstance(result, DynamoError):
@@ -168,7 +168,8 @@ def _parse_session(request: Message) -> SessionState | None:
     return None if token is None else SessionState(time.time, token)
 
 
-def _parse_read_options(request: kv_pb2.GetRequest | kv_pb2.BatchGetRequest) -> ReadOptions:
+def parse_read_options(request: kv_pb2.GetRequest | kv_pb2.BatchGetRequest) -> ReadOptions:
+    """Return a read's consistency. Raises InvalidRequest for a malformed session token."""
     r = get_optional(request, "r")
     return ReadOptions(r, request.strict, request.blocking_repair, _parse_session(request))
 
@@ -186,7 +187,8 @@ def _render_session(options: ReadOptions | WriteOptions) -> bytes:
     return b"" if options.session is None else options.session.token()
 
 
-def _render_item(table: TableConfig, item: StoredItem) -> kv_pb2.GetResponse:
+def render_item(table: TableConfig, item: StoredItem) -> kv_pb2.GetResponse:
+    """Return an item's values, or its fields if it is a CRDT."""
     if table.conflict_rule == "crdt":
         fields = render_fields(item.payloads)
         return kv_pb2.GetResponse(found=item.found, fields=fields, context=item.context)

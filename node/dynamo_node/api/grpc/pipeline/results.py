@@ -1,0 +1,55 @@
+"""Build the response to one pipelined request."""
+
+from typing import Any
+
+from dynamo.errors import DynamoError, ValueTooLarge
+from dynamo.messages.batch import BATCH_BYTES_MAX
+from dynamo_node.api.grpc.errors import render_operation_error
+from dynamo_node.api.grpc.pipeline.ordering import READS
+from dynamo_node.api.service import StoredItem, WriteReceipt
+from dynamo_protos.pipeline_pb2 import PipelineRequest, PipelineResponse
+
+
+class Results:
+    """Takes results in any order. The size limit never hides the result of an applied write."""
+
+    def __init__(self, request: PipelineRequest) -> None:
+        self.response = PipelineResponse(id=request.id)
+        add = self.response.results.add
+        self._results = [add() for _ in range(len(request.operations))]
+        self._free_bytes = BATCH_BYTES_MAX
+
+    def set_item(self, index: int, item: StoredItem) -> None:
+        """Record a read of a table without CRDTs. Raises ValueTooLarge."""
+        payloads, context = item
+        self._charge(sum(map(len, payloads)) + len(context))
+        result = self._results[index].get
+        result.context = context
+        if payloads:
+            result.found = True
+            result.values.extend(payloads)
+
+    def set_receipt(self, index: int, kind: str, receipt: WriteReceipt) -> None:
+        """Record an acknowledged put or delete."""
+        result = getattr(self._results[index], kind)
+        result.context, result.operation_id = receipt
+
+    def set_response(self, index: int, kind: str, response: Any) -> None:
+        """Record the response of a unary handler. Raises ValueTooLarge."""
+        if kind in READS or not getattr(response, "applied", True):
+            self._charge(response.ByteSize())
+        result = getattr(self._results[index], kind)
+        result.SetInParent()
+        result.MergeFrom(response)
+
+    def set_error(self, index: int, request: Any, error: DynamoError) -> None:
+        """Record a failure."""
+        operation_id = getattr(request, "operation_id", None)
+        self._results[index].error.CopyFrom(render_operation_error(error, operation_id))
+
+    def _charge(self, size: int) -> None:
+        if size > self._free_bytes:
+            raise ValueTooLarge(
+                f"the response would exceed {BATCH_BYTES_MAX} bytes; send this operation alone"
+            )
+        self._free_bytes -= size

@@ -1,0 +1,4 @@
+"""gRPC calls on the node's own event loop (decision 087).
+
+libnghttp2, through ngh2, implements HTTP/2. This package maps its streams to generated servicers.
+"""

@@ -1,0 +1,79 @@
+"""gRPC's encodings of messages, timeouts and statuses (grpc/doc/PROTOCOL-HTTP2.md)."""
+
+import struct
+import zlib
+from base64 import b64encode
+from collections.abc import Iterable
+from typing import TypeAlias
+from urllib.parse import quote
+
+from grpc import StatusCode
+
+Headers: TypeAlias = tuple[tuple[bytes, bytes], ...]
+
+PREFIX = struct.Struct(">BI")
+"""Precedes each message: its compression flag and size."""
+RESPONSE_HEADERS: Headers = (
+    (b":status", b"200"),
+    (b"content-type", b"application/grpc"),
+    (b"grpc-accept-encoding", b"identity, deflate, gzip"),
+)
+OK_TRAILERS: Headers = ((b"grpc-status", b"0"),)
+
+_UNITS_S = {b"H": 3600.0, b"M": 60.0, b"S": 1.0, b"m": 1e-3, b"u": 1e-6, b"n": 1e-9}
+_TIMEOUT_DIGITS = 20
+"""The specification allows 8; grpcio accepts more."""
+_WINDOW_BITS = {b"deflate": zlib.MAX_WBITS, b"gzip": zlib.MAX_WBITS + 16}
+_UNESCAPED = bytes(range(0x20, 0x7F)).replace(b"%", b"")
+
+
+class CallAborted(Exception):
+    """Ends a call with an error status."""
+
+    def __init__(
+        self, code: StatusCode, message: str, metadata: Iterable[tuple[str, str | bytes]] = ()
+    ) -> None:
+        super().__init__(message)
+        # HTTP/2 forbids whitespace at either end of a field.
+        escaped = quote(message.strip(), _UNESCAPED, errors="replace")
+        self.trailers: Headers = (
+            (b"grpc-status", b"%d" % code.value[0]),
+            (b"grpc-message", escaped.encode()),
+            *[(name.encode(), _encode_metadata(value)) for name, value in metadata],
+        )
+
+
+def parse_timeout_s(text: bytes) -> float:
+    """Parse a `grpc-timeout` header. Raises CallAborted."""
+    digits, unit_s = text[:-1], _UNITS_S.get(text[-1:])
+    if unit_s is None or not digits.isdigit() or len(digits) > _TIMEOUT_DIGITS:
+        problem = f"grpc-timeout is {text[:32]!r}; send digits and a unit, such as 500m"
+        raise CallAborted(StatusCode.INTERNAL, problem)
+    return int(digits) * unit_s
+
+
+def check_size(size: int, size_max: int) -> None:
+    """Raise CallAborted if a message has too many bytes."""
+    if size > size_max:
+        problem = f"the message is larger than {size_max} bytes; use smaller requests"
+        raise CallAborted(StatusCode.RESOURCE_EXHAUSTED, problem)
+
+
+def decompress(data: bytes, encoding: bytes, size_max: int) -> bytes:
+    """Expand a message to at most `size_max` bytes. Raises CallAborted."""
+    if encoding not in _WINDOW_BITS:
+        code = StatusCode.INTERNAL if encoding == b"identity" else StatusCode.UNIMPLEMENTED
+        raise CallAborted(code, f"cannot decompress {encoding[:32]!r}; use gzip or deflate")
+    decompressor = zlib.decompressobj(_WINDOW_BITS[encoding])
+    try:
+        message = decompressor.decompress(data, size_max + 1)
+    except zlib.error as error:
+        raise CallAborted(StatusCode.INTERNAL, f"cannot decompress the message: {error}") from None
+    check_size(len(message), size_max)
+    if not decompressor.eof or decompressor.unused_data:
+        raise CallAborted(StatusCode.INTERNAL, "the compressed message has the wrong length")
+    return message
+
+
+def _encode_metadata(value: str | bytes) -> bytes:
+    return value.encode() if isinstance(value, str) else b64encode(value).rstrip(b"=")

@@ -1,0 +1,160 @@
+"""The listening sockets, the table of methods, and the limits that all connections share."""
+
+import asyncio
+import errno
+import socket
+import ssl
+from collections.abc import Callable, Mapping
+from contextlib import ExitStack, suppress
+from typing import Any
+
+from grpc import StatusCode
+
+from dynamo_node.api.grpc.options import GrpcOptions
+from dynamo_node.api.grpc.transport.call import Call
+from dynamo_node.api.grpc.transport.connection import Connection
+from dynamo_node.api.grpc.transport.encoding import CallAborted
+
+ACCEPT_RETRY_S = 0.1
+"""The pause after a failed accept, for example for lack of file descriptors."""
+
+_NOT_LOCAL = (errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT)
+
+
+class Listener:
+    """A server to which generated `add_…Servicer_to_server` functions can add services."""
+
+    def __init__(
+        self, options: GrpcOptions, tls: Callable[[], ssl.SSLContext] | None = None
+    ) -> None:
+        """`tls` returns the context for a new connection; it must offer `h2` through ALPN."""
+        self.options = options
+        self._tls = tls
+        self._methods: dict[bytes, Any] = {}
+        self._open_calls = 0
+        self._sockets: list[socket.socket] = []
+        self._acceptors: list[asyncio.Task[None]] = []
+        self._clients: set[asyncio.Task[None]] = set()
+        """One task per accepted socket, including those in a TLS handshake."""
+        self._connections: set[Connection] = set()
+
+    def add_registered_method_handlers(self, service: str, methods: Mapping[str, Any]) -> None:
+        """Serve these `grpc.RpcMethodHandler`s."""
+        for name, method in methods.items():
+            self._methods[f"/{service}/{name}".encode()] = method
+
+    def add_generic_rpc_handlers(self, handlers: Any) -> None:
+        """Ignore the handlers: generated code also registers each of their methods by name."""
+
+    async def start(self, host: str, port: int) -> int:
+        """Listen, and return the port, which is chosen if it is 0. Raises OSError."""
+        self._sockets = _bind(host, port)
+        for listening in self._sockets:
+            listening.setblocking(False)
+            self._acceptors.append(asyncio.create_task(self._accept(listening)))
+        return int(self._sockets[0].getsockname()[1])
+
+    async def stop(self, grace_s: float) -> None:
+        """Stop listening, give open calls `grace_s` to finish, then close all connections."""
+        await _cancel(self._acceptors)
+        for listening in self._sockets:
+            listening.close()
+        for connection in self._connections:
+            connection.shut_down()
+        if self._clients:
+            await asyncio.wait(self._clients, timeout=grace_s)
+        await _cancel(list(self._clients))
+
+    def find_method(self, headers: Mapping[bytes, bytes]) -> Any:
+        """Return the handler for a request. Raises CallAborted."""
+        is_grpc = headers.get(b"content-type", b"").startswith(b"application/grpc")
+        if not is_grpc or headers.get(b":method") != b"POST":
+            problem = "the request is not a POST of application/grpc; use a gRPC client"
+            raise CallAborted(StatusCode.UNKNOWN, problem)
+        method = self._methods.get(headers.get(b":path", b""))
+        if method is None:
+            raise CallAborted(StatusCode.UNIMPLEMENTED, "no such method; list them by reflection")
+        return method
+
+    def admit(self, call: Call) -> None:
+        """Count a call until it closes. Raises CallAborted at the limit."""
+        if self._open_calls >= self.options.calls_max + self.options.other_calls_max:
+            problem = f"the node has {self._open_calls} calls in flight; retry with backoff"
+            raise CallAborted(StatusCode.RESOURCE_EXHAUSTED, problem)
+        self._open_calls += 1
+        call.add_done_callback(self._release)
+
+    def _release(self, call: Call) -> None:
+        self._open_calls -= 1
+
+    async def _accept(self, listening: socket.socket) -> None:
+        while True:
+            try:
+                client, _ = await asyncio.get_running_loop().sock_accept(listening)
+            except OSError:
+                await asyncio.sleep(ACCEPT_RETRY_S)
+                continue
+            if len(self._clients) >= self.options.connections_max:
+                client.close()
+            else:
+                task = asyncio.create_task(self._serve(client))
+                self._clients.add(task)
+                task.add_done_callback(self._clients.discard)
+            await asyncio.sleep(0)  # With a backlog, `sock_accept` may return without yielding.
+
+    async def _serve(self, client: socket.socket) -> None:
+        connection = Connection(self)
+        handshake_s = self.options.handshake_timeout_ms / 1000
+        with suppress(OSError):
+            client.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        try:
+            await connection.loop.connect_accepted_socket(
+                lambda: connection,
+                client,
+                ssl=self._tls() if self._tls else None,
+                ssl_handshake_timeout=handshake_s if self._tls else None,
+            )
+        except OSError:
+            return  # The handshake failed, and the transport has closed the socket.
+        self._connections.add(connection)
+        try:
+            await connection.monitor()
+        finally:
+            self._connections.remove(connection)
+            if not connection.closed.is_set():
+                connection.transport.abort()
+
+
+def _bind(host: str, port: int) -> list[socket.socket]:
+    """Listen on each local address of `host`. Either wildcard covers both IP versions."""
+    if host in ("0.0.0.0", "::") and socket.has_dualstack_ipv6():
+        return [_listen(("::", port), socket.AF_INET6, is_dual_stack=True)]
+    sockets: list[socket.socket] = []
+    addresses = dict.fromkeys(socket.getaddrinfo(host, port, type=socket.SOCK_STREAM))
+    with ExitStack() as opened:
+        for family, *_, address in addresses:
+            try:
+                listening = _listen((address[0], port, *address[2:]), family)
+            except OSError as error:
+                if error.errno in _NOT_LOCAL:
+                    continue
+                raise
+            sockets.append(opened.enter_context(listening))
+            port = listening.getsockname()[1]
+        opened.pop_all()
+    if not sockets:
+        raise OSError(errno.EADDRNOTAVAIL, f"{host} is not an address of this machine")
+    return sockets
+
+
+def _listen(address: Any, family: int, *, is_dual_stack: bool = False) -> socket.socket:
+    return socket.create_server(
+        address, family=family, backlog=socket.SOMAXCONN, dualstack_ipv6=is_dual_stack
+    )
+
+
+async def _cancel(tasks: list[asyncio.Task[None]]) -> None:
+    for task in tasks:
+        task.cancel()
+    if tasks:
+        await asyncio.wait(tasks)
