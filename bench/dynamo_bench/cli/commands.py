@@ -37,6 +37,7 @@ from dynamo_bench.shop.year.command import shop_year
 from dynamo_bench.suites import batches as batches_suite
 from dynamo_bench.suites import catch_up, scale
 from dynamo_bench.suites import strong as strong_suite
+from dynamo_bench.suites.grpc.command import grpc
 from dynamo_bench.tuning.command import tune
 from dynamo_bench.tuning.pbs.command import predict
 from dynamo_bench.tuning.sweep.command import sweep
@@ -46,7 +47,7 @@ from dynamo_client import RAW, connect
 SECTIONS = {
     "Choose N, R and W": ("tune", "predict", "sweep", "report"),
     "Benchmark the store": ("run", "batches", "strong", "behind", "paper"),
-    "Compare performance": ("compare", "yardstick", "history", "peers"),
+    "Compare performance": ("compare", "yardstick", "history", "peers", "grpc"),
     "Benchmark the shop": ("shop", "shoppers", "boutique"),
     "Inject faults": ("chaos", "chaos-shop"),
     "Verify with real invoices": ("data", "replay", "retail", "shop-year"),
@@ -65,6 +66,7 @@ app = typer.Typer(
 app.command()(chaos)
 app.command()(retail)
 app.command()(history)
+app.command()(grpc)
 app.command()(paper)
 app.command()(report)
 app.command()(peers)

@@ -5,6 +5,7 @@ servicer must have an `api` attribute, its ApiService.
 """
 
 from collections.abc import AsyncIterator, Awaitable, Callable
+from functools import wraps
 from typing import Any, TypeAlias
 
 from google.protobuf.message import Message
@@ -32,6 +33,7 @@ def unary(
     """Wrap a handler that returns one response. Every failure of a write reports an outcome."""
 
     def decorate(handler: UnaryHandler) -> Method:
+        @wraps(handler)  # The pipeline calls the unwrapped handler.
         async def method(servicer: Any, request: Message, context: Context) -> Message:
             timeout_ms = _begin_call(servicer.api, context, default_ms)
             try:
@@ -54,6 +56,19 @@ def streaming(handler: StreamHandler) -> Method:
             await deliver(handler(servicer, request, timeout_ms), context.write, timeout_ms)
         except DynamoError as error:
             await context.abort_with_status(render_status(error, None))
+
+    return method
+
+
+def bidirectional(handler: Callable[[Any, Any, Context], Awaitable[None]]) -> Method:
+    """Wrap a handler of two streams. A failure reports the outcome of the unanswered writes."""
+
+    async def method(servicer: Any, requests: AsyncIterator[Message], context: Context) -> None:
+        try:
+            _begin_call(servicer.api, context, DEADLINE_MS_MAX)
+            await handler(servicer, requests, context)
+        except DynamoError as error:
+            await context.abort_with_status(render_status(error, operation_id=""))
 
     return method
 
