@@ -6,6 +6,7 @@ library's errors.
 """
 
 import asyncio
+import os
 import shutil
 import socket
 from collections.abc import Awaitable, Callable, Sequence
@@ -72,7 +73,7 @@ def find_program(name: str, package: str) -> str:
     path = shutil.which(name)
     if path is None:
         raise StoreUnavailable(f"{name} is missing: apt-get install {package}")
-    return path
+    return os.path.abspath(path)
 
 
 def free_ports(count: int) -> list[int]:
@@ -101,15 +102,19 @@ async def start_server(stack: AsyncExitStack, log: Path, command: Sequence[str])
     stack.push_async_callback(stop)
 
 
-async def wait_ready(probe: Callable[[], Awaitable[object]], name: str) -> None:
+async def wait_ready(
+    probe: Callable[[], Awaitable[object]], name: str, timeout_s: float = START_TIMEOUT_S
+) -> None:
     """Retry `probe` until it succeeds. Raises CannotMeasure on timeout."""
     loop, error = asyncio.get_running_loop(), None
-    deadline = loop.time() + START_TIMEOUT_S
+    deadline = loop.time() + timeout_s
     while loop.time() < deadline:
         try:
             await asyncio.wait_for(probe(), TIMEOUT_S)
             return
+        except CannotMeasure:
+            raise
         except Exception as each:  # each client library has its own error types
             error = each
         await asyncio.sleep(POLL_S)
-    raise CannotMeasure(f"{name} is not ready after {START_TIMEOUT_S:.0f} s: {error!r}")
+    raise CannotMeasure(f"{name} is not ready after {timeout_s:.0f} s: {error!r}")

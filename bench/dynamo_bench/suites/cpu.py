@@ -17,6 +17,7 @@ import uvloop
 from dynamo_bench.baseline.load import Load
 from dynamo_bench.baseline.targets import WORKLOADS
 from dynamo_bench.harness.cluster import Cluster
+from dynamo_bench.harness.cpu import read_cpu_s
 from dynamo_bench.harness.measure import LatencyStats
 from dynamo_bench.suites.batches import BATCH_ITEMS, SINGLES_IN_FLIGHT, BatchLoad
 from dynamo_client import RAW, connect
@@ -36,9 +37,9 @@ async def measure_cpu(
     pids: Sequence[int], operate: Callable[[], Awaitable[LatencyStats]], items: int
 ) -> CpuCost:
     """Run `operate`, whose operations each cover `items` items, and measure its CPU cost."""
-    nodes_s, client_s = _processor_s(pids), time.process_time()
+    nodes_s, client_s = read_cpu_s(pids), time.process_time()
     done = (await operate()).operations * items
-    nodes_s, client_s = _processor_s(pids) - nodes_s, time.process_time() - client_s
+    nodes_s, client_s = read_cpu_s(pids) - nodes_s, time.process_time() - client_s
     return CpuCost(nodes_s * 1e6 / done, client_s * 1e6 / done)
 
 
@@ -63,11 +64,6 @@ async def measure(rounds: int = ROUNDS, seconds: float = SECONDS) -> dict[str, l
                 batched = await measure_cpu(cluster.pids, many, BATCH_ITEMS)
                 results.setdefault(f"{workload} in batches of {BATCH_ITEMS}", []).append(batched)
     return results
-
-
-def _processor_s(pids: Sequence[int]) -> float:
-    """Sum the CPU clocks of other processes; clock ids are built as in clock_getcpuclockid(3)."""
-    return sum(time.clock_gettime(~pid << 3 | 2) for pid in pids)
 
 
 if __name__ == "__main__":
