@@ -4,6 +4,8 @@ from bounds.bound import Bound
 
 _BATCHES_TEST = "unit/dynamo/coordination/test_batches.py"
 _CLIENT_BATCHES_TEST = "unit/dynamo_client/test_table_batches.py"
+_PIPELINE = "dynamo_node.api.grpc.pipeline"
+_PIPELINE_TEST = "unit/dynamo_node/test_grpc_pipeline.py"
 
 BATCHES: tuple[Bound, ...] = (
     Bound(
@@ -29,7 +31,7 @@ BATCHES: tuple[Bound, ...] = (
         f"{_CLIENT_BATCHES_TEST}::test_invalid_batch_writes_nothing",
     ),
     Bound(
-        "batch items in flight per client, and batch messages for all gRPC callers of a node",
+        "batch items in flight per client, and for all gRPC callers of a node",
         (
             "dynamo_client._requests.batch.sub_batch:IN_FLIGHT_ITEMS_MAX",
             "dynamo_node.api.batches:IN_FLIGHT_MAX",
@@ -37,6 +39,31 @@ BATCHES: tuple[Bound, ...] = (
         "batches queue in order until their deadline",
         "",
         f"{_CLIENT_BATCHES_TEST}::test_batch_that_times_out_in_the_queue_writes_nothing",
+    ),
+    Bound(
+        "unanswered requests of a pipelined gRPC stream",
+        (
+            f"{_PIPELINE}.stream:REQUESTS_MAX",
+            f"{_PIPELINE}.stream:OPERATIONS_MAX",
+            f"{_PIPELINE}.stream:REQUEST_BYTES_MAX",
+        ),
+        "the node stops reading the stream",
+        "",
+        f"{_PIPELINE_TEST}::test_read_ahead_is_bounded",
+    ),
+    Bound(
+        "unbatched operations of all pipelined gRPC streams",
+        (f"{_PIPELINE}.executor:SINGLES_MAX",),
+        "the rest wait until their deadline",
+        "",
+        f"{_PIPELINE_TEST}::test_unbatched_operations_are_bounded",
+    ),
+    Bound(
+        "pipelined gRPC streams",
+        (f"{_PIPELINE}.servicer:STREAMS_MAX",),
+        "RESOURCE_EXHAUSTED",
+        "",
+        f"{_PIPELINE_TEST}::test_streams_are_bounded",
     ),
     Bound(
         "a client's single writes of 4 KiB or more in flight",
