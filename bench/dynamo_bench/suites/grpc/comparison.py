@@ -101,12 +101,17 @@ async def compare(plan: Plan, directory: Path | None, log: Callable[[str], None]
     return [_summarize(case, samples[case], samples[case.reference]) for case in CASES]
 
 
+def list_grpc_addresses(cluster: Cluster) -> list[str]:
+    """Return HOST:PORT of each node's gRPC server."""
+    seeds = [seed.rpartition(":") for seed in cluster.seeds.split(",")]
+    return [f"{host}:{int(port) + PORT_GROUPS[1]}" for host, _, port in seeds]
+
+
 async def _start_stores(stack: AsyncExitStack, directory: Path | None) -> dict[str, _Store]:
     data = stack.enter_context(tempfile.TemporaryDirectory(prefix="dynamo-bench-", dir=directory))
     etcd = await start_etcd(stack, Path(data))
     cluster = await stack.enter_async_context(Cluster(directory))
-    seeds = [seed.rpartition(":") for seed in cluster.seeds.split(",")]
-    addresses = [f"{host}:{int(port) + PORT_GROUPS[1]}" for host, _, port in seeds]
+    addresses = list_grpc_addresses(cluster)
     return {"etcd": _Store(etcd.addresses, etcd.pids), "dynamo": _Store(addresses, cluster.pids)}
 
 
