@@ -5,6 +5,7 @@ Each item has its own result or error. Only an invalid batch fails as a whole.
 
 import asyncio
 from collections.abc import Callable, Hashable, Sequence
+from functools import partial
 from itertools import chain
 from typing import Any, TypeVar
 
@@ -15,7 +16,6 @@ from dynamo.messages.batch import (
     BATCH_GET,
     BATCH_ITEMS_MAX,
     BATCH_PUT,
-    ITEMS_AT_ONCE_MAX,
     BatchGet,
     BatchPut,
     BatchResponse,
@@ -115,7 +115,7 @@ class BatchService:
                 budget.charge(index, response.payloads)
                 results.append(StoredItem(response.payloads, response.context))
             except DynamoError as error:
-                results.append(error)
+                results.append(error.with_traceback(None))  # Its frames retain the values.
 
         async def reread(index: int, r: int) -> StoredItem:
             item = await self._api.get(
@@ -176,13 +176,14 @@ class BatchService:
                 options.session.wrote(item, response.context, gone=payload is None)
 
         async def put_alone(index: int) -> None:
+            put = partial(self._api.put, table_name, writes[index], options)
             try:
-                results[index] = await self._api.put(table_name, writes[index], options, left_ms())
+                results[index] = await self._slots.run(1, put, left_ms)
             except DynamoError as error:
                 results[index] = error
 
-        for start in range(0, len(too_old), ITEMS_AT_ONCE_MAX):
-            await asyncio.gather(*map(put_alone, too_old[start : start + ITEMS_AT_ONCE_MAX]))
+        if too_old:
+            await asyncio.gather(*map(put_alone, too_old))
         return [results[index] for index in range(len(writes))]
 
     async def _send_all(
@@ -203,11 +204,8 @@ class BatchService:
     ) -> Sequence[Any]:
         count = len(message.items if isinstance(message, BatchGet) else message.writes)
         try:
-            await self._slots.acquire(count, left_ms())
-            try:
-                return (await self._api.send(message, BatchResponse, left_ms())).answers
-            finally:
-                self._slots.release(count)
+            send = partial(self._api.send, message, BatchResponse)
+            return (await self._slots.run(count, send, left_ms)).answers
         except DynamoError as error:
             return [failed(0, to_failure(error))] * count
 

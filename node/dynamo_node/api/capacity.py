@@ -2,9 +2,10 @@
 
 import asyncio
 from collections import OrderedDict
+from collections.abc import Awaitable, Callable
+from typing import TypeVar
 
-from dynamo.errors import Code, Failure
-from dynamo_node.api.errors import to_error
+T = TypeVar("T")
 
 
 class Capacity:
@@ -14,20 +15,27 @@ class Capacity:
         self._free = items
         self._waiting: OrderedDict[asyncio.Future[None], int] = OrderedDict()
 
-    async def acquire(self, items: int, timeout_ms: int) -> None:
-        """Reserve room for `items`. Raises DeadlineExceeded if that takes over `timeout_ms`."""
+    async def run(
+        self, items: int, request: Callable[[int], Awaitable[T]], left_ms: Callable[[], int]
+    ) -> T:
+        """Call `request` with the remaining ms once there is room for `items`.
+
+        If time runs out first, it is called with 0 and must raise its own deadline error.
+        """
         if not self._waiting and items <= self._free:
             self._free -= items
-            return
+        else:
+            try:
+                async with asyncio.timeout(left_ms() / 1000):
+                    await self._wait(items)
+            except TimeoutError:
+                return await request(0)
         try:
-            async with asyncio.timeout(timeout_ms / 1000):
-                await self._wait(items)
-        except TimeoutError:
-            reason = "the deadline passed behind other batches; send less or use a longer deadline"
-            raise to_error(Failure(Code.DEADLINE_EXCEEDED, reason)) from None
+            return await request(left_ms())
+        finally:
+            self._release(items)
 
-    def release(self, items: int) -> None:
-        """Return a reservation."""
+    def _release(self, items: int) -> None:
         self._free += items
         while self._waiting:
             granted, needed = next(iter(self._waiting.items()))
@@ -45,5 +53,5 @@ class Capacity:
             await granted
         except asyncio.CancelledError:
             self._waiting.pop(granted, None)
-            self.release(0 if granted.cancelled() else items)
+            self._release(0 if granted.cancelled() else items)
             raise

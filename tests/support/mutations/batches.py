@@ -2,19 +2,17 @@
 
 from typing import Any
 
-from dynamo.coordination.batch import BatchCoordinator
 from dynamo.coordination.reads.grouped import GroupedGets
+from dynamo.coordination.writes.grouped import PendingBatch
 from dynamo.testing.runner.scenario import ScenarioConfig
 from dynamo.testing.workloads.workload import Mix
 from mutations.mutation import Mutation
 
-_complete_item = BatchCoordinator.complete_item
+_take = PendingBatch.take
 
 
-def _store_in_arrival_order(self: BatchCoordinator, answer: Any) -> list[Any]:
-    batch, _ = self._items[answer.id]
-    self._items[answer.id] = batch, len(batch.answers) - batch.left
-    return _complete_item(self, answer)
+def _store_in_arrival_order(self: PendingBatch, index: int, answer: Any) -> bool:
+    return _take(self, len(self.answers) - self.left, answer)
 
 
 MUTATIONS = {
@@ -22,10 +20,11 @@ MUTATIONS = {
         "A batch read returns the coordinator's stale record.",
         ((GroupedGets, "_find_unconfirmed", lambda self, group, message: []),),
         ScenarioConfig(mix=Mix(batch=80)),
+        seed=2,
     ),
     "a batch is answered in the order of arrival": Mutation(
         "A slow item's writer takes another item's acknowledgement for its own.",
-        ((BatchCoordinator, "complete_item", _store_in_arrival_order),),
+        ((PendingBatch, "take", _store_in_arrival_order),),
         ScenarioConfig(mix=Mix(batch=80)),
     ),
 }

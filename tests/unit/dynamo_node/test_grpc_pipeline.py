@@ -14,7 +14,6 @@ from grpc_status import rpc_status
 from in_memory_api import InMemoryApi
 
 from dynamo.config import builtin
-from dynamo.errors import DeadlineExceeded
 from dynamo.messages.batch import BatchGet, BatchPut
 from dynamo_node.api.capacity import Capacity
 from dynamo_node.api.grpc.pipeline import executor, results, servicer, stream
@@ -259,15 +258,17 @@ async def test_cancelling_drops_a_long_chain_of_waiting_writes(node: Node) -> No
 
 async def test_capacity_is_fair_and_survives_timeouts_and_cancellation() -> None:
     capacity = Capacity(4)
-    await capacity.acquire(3, 0)
-    large, small = (asyncio.create_task(capacity.acquire(size, 60_000)) for size in (4, 1))
-    await asyncio.sleep(0)
-    with pytest.raises(DeadlineExceeded):
-        await capacity.acquire(1, 1)
-    assert not small.done()
-    capacity.release(3)
+
+    async def has_room(items: int, timeout_ms: int) -> bool:
+        return await capacity.run(items, lambda ms: asyncio.sleep(0, ms > 0), lambda: timeout_ms)
+
+    async def queue_others(_: int) -> list[asyncio.Task[bool]]:
+        waiting = [asyncio.create_task(has_room(items, 60_000)) for items in (4, 1)]
+        await asyncio.sleep(0)
+        assert not await has_room(1, 1)
+        return waiting
+
+    large, small = await capacity.run(3, queue_others, lambda: 1)
     large.cancel()  # after its grant
-    await small
-    await capacity.acquire(3, 0)
-    with pytest.raises(DeadlineExceeded):
-        await capacity.acquire(1, 1)
+    assert await small
+    assert (await has_room(4, 1), await has_room(5, 1)) == (True, False)

@@ -53,20 +53,10 @@ class StepExecutor:
         try:
             if not step.kind:
                 raise InvalidRequest("the operation is empty or unknown; set a field such as `get`")
-            results.set_response(index, step.kind, await self._call(step.kind, request, left_ms))
+            handler = partial(self._handlers[step.kind], request)
+            results.set_response(index, step.kind, await self._singles.run(1, handler, left_ms))
         except DynamoError as error:
             results.set_error(index, request, error)
-
-    async def _call(self, kind: str, request: object, left_ms: Callable[[], int]) -> object:
-        handler = self._handlers[kind]
-        try:
-            await self._singles.acquire(1, left_ms())
-        except DynamoError:
-            return await handler(request, 0)  # It fails at once, with a write's proper outcome.
-        try:
-            return await handler(request, left_ms())
-        finally:
-            self._singles.release(1)
 
     async def _run_batch(self, step: Step, results: Results, timeout_ms: int) -> Sequence[int]:
         """Return the positions of the operations that need to run alone for their own result."""
@@ -94,7 +84,7 @@ class StepExecutor:
                 else:
                     results.set_item(step.indexes[position], item)
             except DynamoError as error:
-                failures.append((position, error))
+                failures.append((position, error.with_traceback(None)))
         return failures
 
     async def _write(self, step: Step, results: Results, timeout_ms: int) -> Failures:

@@ -1,6 +1,6 @@
 """One pipelined stream: read ahead within bounds, run the steps, respond in order.
 
-Invariant: unless the client cancels or stops receiving, every request that has started is answered
+Invariant: unless the call is cancelled, expires or goes unread, each started request is answered
 before the stream ends. Each unanswered request but the oldest holds one of the node's call slots,
 so a stream cannot make the node hold more than unary calls can.
 """
@@ -74,6 +74,7 @@ class PipelineStream:
             self._api.on_stop.remove(reader.cancel)
             for task in (reader, *self._running.values()):
                 task.cancel()
+            self._running.clear()
             self._release_call_slots(keep=0)
 
     async def _read(self, requests: AsyncIterator[PipelineRequest]) -> None:

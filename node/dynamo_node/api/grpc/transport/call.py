@@ -7,7 +7,6 @@ bytes are acknowledged only while the handler waits for a message.
 import asyncio
 import time
 from collections.abc import AsyncIterator, Callable
-from inspect import isasyncgen
 from typing import TYPE_CHECKING, Any, NoReturn
 
 import grpc
@@ -91,6 +90,7 @@ class Call:
         """Cancel the handler if it still runs, because the HTTP/2 stream has closed."""
         self._is_finished = True
         self._task.cancel()
+        del self._task  # Its traceback would keep the buffers in a reference cycle.
         if self._timer is not None:
             self._timer.cancel()
         self._acknowledge()
@@ -133,7 +133,7 @@ class Call:
             self._send(await (method.unary_unary or method.stream_unary)(request, self))
             return
         responses = (method.unary_stream or method.stream_stream)(request, self)
-        if isasyncgen(responses):
+        if isinstance(responses, AsyncIterator):
             async for response in responses:
                 await self.write(response)
         else:

@@ -24,6 +24,8 @@ WRITE_BYTES = 256 << 10
 """The size of a socket write, and the unsent bytes at which a streaming handler waits."""
 HEADER_BYTES = 16 << 10
 """The advertised limit of a call's metadata. At 64 KiB the library closes the connection."""
+LINGER_S = 5.0
+"""How long a client may take to close its side after the session has ended."""
 
 _CONFIGURATION = ngh2.Configuration(
     auto_window_update=False,
@@ -50,6 +52,7 @@ class Connection(asyncio.Protocol):
         self._is_flush_scheduled = False
         self._is_paused = False
         self._has_handshake = False
+        self._linger: asyncio.TimerHandle | None = None
         self._received_s = self._idle_since_s = self.loop.time()
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
@@ -65,6 +68,8 @@ class Connection(asyncio.Protocol):
         self._flush()
 
     def data_received(self, data: bytes) -> None:
+        if self._linger is not None:
+            return
         self._received_s = self.loop.time()
         try:
             self.session.receive_data(data)
@@ -76,6 +81,8 @@ class Connection(asyncio.Protocol):
 
     def connection_lost(self, exc: Exception | None) -> None:
         self.closed.set()
+        if self._linger is not None:
+            self._linger.cancel()
         while self._calls:
             self._calls.popitem()[1].close()
 
@@ -140,6 +147,8 @@ class Connection(asyncio.Protocol):
 
     def _flush(self) -> None:
         self._is_flush_scheduled = False
+        if self._linger is not None:
+            return
         is_drained = False
         try:
             while not (is_drained or self._is_paused or self.transport.is_closing()):
@@ -178,7 +187,14 @@ class Connection(asyncio.Protocol):
             elif kind is ngh2.SettingsReceived:
                 self._has_handshake = True
             elif kind is ngh2.ConnectionClosed:
-                self.transport.close()
+                self._half_close()
+
+    def _half_close(self) -> None:
+        """Closing with unread input would reset the socket, and could lose the last responses."""
+        self._linger = self.loop.call_later(LINGER_S, self.transport.abort)
+        if not self.transport.is_closing() and self.transport.can_write_eof():
+            with suppress(OSError):
+                self.transport.write_eof()
 
     def _receive(self, stream_id: int, data: bytes, is_last: bool) -> None:
         call = self._calls.get(stream_id)
