@@ -1,50 +1,32 @@
-"""A minimal HTTP server for Prometheus and health checks.
+"""The node's HTTP port: bounds its connections and hands them to aiohttp (see `routes`).
 
-    GET /metrics -> 200 text       GET /health -> 200 or 503 JSON
-    other path -> 404 · other method -> 405 · not HTTP -> 400 · headers above 8 KiB -> 431
-
-Each connection serves one request. Reading it and writing the response each time out after
-`TIMEOUT_S`. At `CONNECTIONS_MAX`, a new connection evicts the oldest.
+Importing aiohttp would add a third to a node's start-up time, so the first request loads it, in a
+thread. Each connection serves one request. Receiving its head and sending the response each time
+out after `TIMEOUT_S`. At `CONNECTIONS_MAX`, a new connection evicts the oldest.
 """
 
 import asyncio
-import json
+import re
 from collections.abc import Callable
-from contextlib import suppress
 from http import HTTPStatus
-from typing import NamedTuple, Self
+from importlib import import_module
+from typing import TYPE_CHECKING, Self, cast
 
-from prometheus_client import CollectorRegistry, generate_latest
-from prometheus_client.exposition import CONTENT_TYPE_LATEST
+import structlog
+from prometheus_client import CollectorRegistry
 
 from dynamo.wire.wrong_protocol import HTTP_METHODS
 from dynamo_node.runtime.directory import CannotStart
 
+if TYPE_CHECKING:
+    from aiohttp.web import AppRunner
+
 CONNECTIONS_MAX = 64
 HEAD_BYTES_MAX = 8 << 10
 TIMEOUT_S = 5.0
-_JSON, _TEXT = "application/json", "text/plain; charset=utf-8"
+_HOST_HEADER = re.compile(rb"\r\nhost:", re.IGNORECASE)
 
-
-class HttpResponse(NamedTuple):
-    """A complete HTTP response."""
-
-    status: HTTPStatus
-    body: bytes
-    type: str = _TEXT
-    allow: str = ""
-
-    def encode(self) -> bytes:
-        """Serialize the response."""
-        lines = [
-            f"HTTP/1.1 {self.status.value} {self.status.phrase}",
-            f"Content-Type: {self.type}",
-            f"Content-Length: {len(self.body)}",
-            "Connection: close",
-        ]
-        if self.allow:
-            lines.append(f"Allow: {self.allow}")
-        return "\r\n".join([*lines, "", ""]).encode() + self.body
+log = structlog.get_logger()
 
 
 class MetricsHttp:
@@ -58,9 +40,10 @@ class MetricsHttp:
         connections_max: int,
     ) -> None:
         self._registry, self._ready = registry, ready
-        self._timeout_s, self._connections_max = timeout_s, connections_max
-        self._open: dict[asyncio.StreamWriter, asyncio.Task[None] | None] = {}
+        self.timeout_s, self._connections_max = timeout_s, connections_max
+        self._open: dict[asyncio.Transport, None] = {}
         self._server: asyncio.Server | None = None
+        self._loading: asyncio.Task[AppRunner | None] | None = None
 
     @property
     def port(self) -> int:
@@ -69,68 +52,128 @@ class MetricsHttp:
         port: int = self._server.sockets[0].getsockname()[1]
         return port
 
+    async def listen(self, host: str, port: int) -> Self:
+        """Start. Raises OSError."""
+        loop = asyncio.get_running_loop()
+        self._server = await loop.create_server(lambda: _Connection(self), host, port)
+        return self
+
     async def stop(self) -> None:
         """Stop listening and abort open connections."""
         assert self._server is not None, "the server was never started"
         self._server.close()
-        tasks = [task for task in self._open.values() if task is not None]
-        for writer in self._open:
-            writer.transport.abort()
-        await asyncio.gather(*tasks, return_exceptions=True)
+        for transport in list(self._open):
+            transport.abort()
+        if self._loading is not None and (runner := await self._loading) is not None:
+            await runner.cleanup()
         await self._server.wait_closed()
 
-    async def listen(self, host: str, port: int) -> Self:
-        """Start. Raises OSError."""
-        self._server = await asyncio.start_server(
-            self._on_connection, host, port, limit=HEAD_BYTES_MAX
-        )
-        return self
-
-    async def _on_connection(
-        self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
-    ) -> None:
-        self._open[writer] = asyncio.current_task()
+    def admit(self, transport: asyncio.Transport) -> None:
+        """Count a new connection, evicting the oldest at the limit."""
+        self._open[transport] = None
         if len(self._open) > self._connections_max:
             oldest = next(iter(self._open))
-            oldest.transport.abort()
-            del self._open[oldest]
-        try:
-            with suppress(OSError, TimeoutError, asyncio.IncompleteReadError):
-                await self._serve(reader, writer)
-        finally:
-            self._open.pop(writer, None)
-            writer.transport.abort()
+            self.release(oldest)
+            oldest.abort()
 
-    async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        try:
-            async with asyncio.timeout(self._timeout_s):
-                head = await reader.readexactly(4)
-                if head in HTTP_METHODS:  # Other protocols may never send a blank line.
-                    head += await reader.readuntil(b"\r\n\r\n")
-        except asyncio.LimitOverrunError:
-            reply = _error_response(HTTPStatus.REQUEST_HEADER_FIELDS_TOO_LARGE)
-        else:
-            reply = self._route(head)
-        writer.write(reply.encode())
-        async with asyncio.timeout(self._timeout_s):
-            await writer.drain()
-            writer.close()
-            await writer.wait_closed()
+    def release(self, transport: asyncio.Transport) -> None:
+        """Stop counting a connection."""
+        self._open.pop(transport, None)
 
-    def _route(self, head: bytes) -> HttpResponse:
-        words = head.split(b"\r\n", 1)[0].split(b" ")
-        if len(words) != 3 or not words[2].startswith(b"HTTP/1."):
-            return _error_response(HTTPStatus.BAD_REQUEST)
-        path = words[1].partition(b"?")[0]
-        if path not in (b"/metrics", b"/health"):
-            return _error_response(HTTPStatus.NOT_FOUND, "; use /metrics or /health")
-        if words[0] != b"GET":
-            return _error_response(HTTPStatus.METHOD_NOT_ALLOWED, "; use GET")._replace(allow="GET")
-        if path == b"/metrics":
-            return HttpResponse(HTTPStatus.OK, generate_latest(self._registry), CONTENT_TYPE_LATEST)
-        ready = bool(self._ready())
-        status = HTTPStatus.OK if ready else HTTPStatus.SERVICE_UNAVAILABLE
-        return HttpResponse(status, json.dumps({"ready": ready}).encode() + b"\n", _JSON)
+    def load(self) -> "asyncio.Task[AppRunner | None]":
+        """Start the application once. The result is None if that failed; the next call retries."""
+        if self._loading is None:
+            self._loading = asyncio.create_task(self._start_application())
+        return self._loading
+
+    async def _start_application(self) -> "AppRunner | None":
+        try:
+            await asyncio.to_thread(import_module, "dynamo_node.observability.routes")
+        except (ImportError, OSError, RuntimeError) as error:  # also out of descriptors or threads
+            log.error("cannot load the HTTP server", reason=str(error))
+            self._loading = None
+            return None
+        from dynamo_node.observability.routes import start_application
+
+        return await start_application(self._registry, self._ready)
+
+
+class _Connection(asyncio.Protocol):
+    """Holds a connection until its request head is complete, then passes its events to aiohttp."""
+
+    def __init__(self, server: MetricsHttp) -> None:
+        self._server = server
+        self._received = b""
+        self._handler: asyncio.Protocol | None = None
+        self._timer: asyncio.TimerHandle | None = None
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self._transport = cast(asyncio.Transport, transport)
+        self._server.admit(self._transport)
+        self._start_timer()
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        self._server.release(self._transport)
+        self._stop_timer()
+        if self._handler is not None:
+            self._handler.connection_lost(exc)
+
+    def data_received(self, data: bytes) -> None:
+        if self._handler is not None:
+            self._handler.data_received(data)
+            return
+        self._received += data
+        if len(self._received) >= 4 and not self._received.startswith(HTTP_METHODS):
+            self._refuse(HTTPStatus.BAD_REQUEST)  # Other protocols may never send a blank line.
+        elif b"\r\n\r\n" in self._received[:HEAD_BYTES_MAX]:
+            self._stop_timer()
+            self._transport.pause_reading()
+            self._server.load().add_done_callback(self._hand_over)
+        elif len(self._received) >= HEAD_BYTES_MAX:
+            self._refuse(HTTPStatus.REQUEST_HEADER_FIELDS_TOO_LARGE)
+
+    def eof_received(self) -> bool:
+        """Still respond to a client that closes its half after the request, as netcat does."""
+        return self._handler is not None and not self._transport.get_extra_info("sslcontext")
+
+    def pause_writing(self) -> None:
+        if self._handler is not None:
+            self._handler.pause_writing()
+
+    def resume_writing(self) -> None:
+        if self._handler is not None:
+            self._handler.resume_writing()
+
+    def _hand_over(self, loading: "asyncio.Task[AppRunner | None]") -> None:
+        if self._transport.is_closing() or loading.cancelled():
+            return
+        self._start_timer()
+        runner = loading.result()
+        if runner is None or runner.server is None:
+            self._refuse(HTTPStatus.SERVICE_UNAVAILABLE)
+            return
+        head, end, body = self._received.partition(b"\r\n\r\n")
+        if not _HOST_HEADER.search(head):  # aiohttp requires it, but simple health checks omit it
+            head += b"\r\nHost: "
+        self._handler = runner.server()
+        self._handler.connection_made(self._transport)
+        self._transport.resume_reading()
+        self._handler.data_received(head + end + body)
+
+    def _refuse(self, status: HTTPStatus) -> None:
+        body = f"{status.phrase.lower()}\n"
+        head = f"HTTP/1.1 {status.value} {status.phrase}\r\nContent-Length: {len(body)}\r\n"
+        head += "Content-Type: text/plain; charset=utf-8\r\nConnection: close\r\n\r\n"
+        self._transport.write((head + body).encode())
+        self._transport.close()
+
+    def _start_timer(self) -> None:
+        loop = asyncio.get_running_loop()
+        self._timer = loop.call_later(self._server.timeout_s, self._transport.abort)
+
+    def _stop_timer(self) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
 
 
 async def start_metrics_http(
@@ -149,7 +192,3 @@ async def start_metrics_http(
     except OSError as error:
         address = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
         raise CannotStart(f"{address} cannot be used for metrics: {error.strerror}") from error
-
-
-def _error_response(status: HTTPStatus, hint: str = "") -> HttpResponse:
-    return HttpResponse(status, f"{status.phrase.lower()}{hint}\n".encode())

@@ -3,6 +3,8 @@
 import asyncio
 import json
 import re
+import subprocess
+import sys
 from collections.abc import AsyncIterator
 from contextlib import suppress
 from pathlib import Path
@@ -165,7 +167,7 @@ class Node:
         head, _, body = answer.partition(b"\r\n\r\n")
         first, *lines = head.decode().split("\r\n")
         headers = dict(line.split(": ", 1) for line in lines)
-        assert int(headers["Content-Length"]) == len(body)
+        assert len(body) == (0 if raw.startswith(b"HEAD") else int(headers["Content-Length"]))
         return int(first.split()[1]), headers, body
 
 
@@ -215,7 +217,7 @@ async def test_health_follows_the_node(node: Node) -> None:
 async def test_invalid_requests_get_http_errors(node: Node, raw: bytes, status: int) -> None:
     answered, headers, body = await node.ask(raw)
     assert answered == status
-    assert body.decode().strip()
+    assert body.decode().strip() or raw.startswith(b"HEAD")
     assert ("Allow" in headers) == (status == 405)
 
 
@@ -232,6 +234,28 @@ async def test_early_disconnect_is_harmless(node: Node) -> None:
     writer.write(b"GET /met")
     writer.transport.abort()
     assert (await node.ask(b"GET /health HTTP/1.1\r\n\r\n"))[0] == 200
+
+
+async def test_a_client_that_closes_its_half_gets_the_response(node: Node) -> None:
+    reader, writer = await asyncio.open_connection("127.0.0.1", node.http.port)
+    writer.write(b"GET /health HTTP/1.0\r\n\r\n")
+    writer.write_eof()
+    assert (await reader.read()).endswith(b'{"ready": true}\n')
+    writer.close()
+
+
+async def test_a_malformed_request_is_not_logged(
+    node: Node, caplog: pytest.LogCaptureFixture
+) -> None:
+    assert (await node.ask(b"GET /health HTTP/1.1\r\nCookie secret\r\n\r\n"))[0] == 400
+    assert "secret" not in caplog.text
+
+
+@pytest.mark.slow
+@pytest.mark.integration
+def test_a_node_starts_without_importing_aiohttp() -> None:
+    code = "import sys, dynamo_node.runtime.daemon; sys.exit('aiohttp' in sys.modules)"
+    subprocess.run([sys.executable, "-c", code], check=True, timeout=120)
 
 
 async def test_incomplete_headers_time_out() -> None:

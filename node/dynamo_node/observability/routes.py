@@ -1,0 +1,77 @@
+"""The aiohttp application on the node's HTTP port. `http` imports it on the first request.
+
+GET /metrics -> 200 text       GET /health -> 200 or 503 JSON
+other path -> 404 · other method -> 405
+"""
+
+import json
+import logging
+from collections.abc import Callable
+from http import HTTPStatus
+
+from aiohttp import web
+from aiohttp.http_exceptions import HttpProcessingError
+from aiohttp.typedefs import Handler
+from prometheus_client import CollectorRegistry, generate_latest
+from prometheus_client.exposition import CONTENT_TYPE_LATEST
+
+BODY_BYTES_MAX = 4 << 10
+SHUTDOWN_TIMEOUT_S = 1.0
+
+
+async def start_application(
+    registry: CollectorRegistry, ready: Callable[[], bool]
+) -> web.AppRunner:
+    """Return a runner whose `server` handles connections. The caller must clean it up."""
+
+    async def serve_metrics(request: web.Request) -> web.Response:
+        headers = {"Content-Type": CONTENT_TYPE_LATEST}
+        return web.Response(body=generate_latest(registry), headers=headers)
+
+    async def serve_health(request: web.Request) -> web.Response:
+        is_ready = bool(ready())
+        return web.Response(
+            status=HTTPStatus.OK if is_ready else HTTPStatus.SERVICE_UNAVAILABLE,
+            body=json.dumps({"ready": is_ready}).encode() + b"\n",
+            content_type="application/json",
+        )
+
+    app = web.Application(middlewares=[_serve_one_request], client_max_size=BODY_BYTES_MAX)
+    app.router.add_get("/metrics", serve_metrics, allow_head=False)
+    app.router.add_get("/health", serve_health, allow_head=False)
+    app.on_response_prepare.append(_hide_server_version)
+    logger = logging.getLogger(__name__)
+    logger.addFilter(_is_server_fault)
+    runner = web.AppRunner(
+        app,
+        access_log=None,
+        logger=logger,
+        auto_decompress=False,
+        handler_cancellation=True,
+        shutdown_timeout=SHUTDOWN_TIMEOUT_S,
+    )
+    await runner.setup()
+    return runner
+
+
+@web.middleware
+async def _serve_one_request(request: web.Request, handler: Handler) -> web.StreamResponse:
+    """Close the connection after the response, so that idle ones never use up the budget."""
+    try:
+        response = await handler(request)
+    except web.HTTPException as error:
+        if isinstance(error, web.HTTPNotFound):
+            error.text = "not found; use /metrics or /health\n"
+        error.force_close()
+        raise
+    response.force_close()
+    return response
+
+
+async def _hide_server_version(request: web.Request, response: web.StreamResponse) -> None:
+    response.headers["Server"] = "dynamo-kv"
+
+
+def _is_server_fault(record: logging.LogRecord) -> bool:
+    """Keep malformed requests out of the log: anyone can send them, and they may hold secrets."""
+    return not (record.exc_info and isinstance(record.exc_info[1], HttpProcessingError))
