@@ -115,12 +115,13 @@ CONNECTIONS: tuple[Bound, ...] = (
         "unit/dynamo_node/test_grpc_connections.py::test_one_connection_too_many_is_closed",
     ),
     Bound(
-        "connections to the metrics port, and request header size",
+        "connections to the metrics port, and request size",
         (
             "dynamo_node.observability.http:CONNECTIONS_MAX",
             "dynamo_node.observability.http:HEAD_BYTES_MAX",
+            "dynamo_node.observability.routes:BODY_BYTES_MAX",
         ),
-        "the oldest connection is closed; HTTP 431 for a larger header",
+        "the oldest connection is closed; HTTP 431 for a larger header, 413 for a body",
         "",
         f"{_METRICS_TEST}::test_oldest_connection_is_evicted_at_the_limit",
     ),
