@@ -38,9 +38,11 @@ __all__ = [
     "Limits",
     "NodeConfig",
     "NodeLimits",
+    "SecurityConfig",
     "Shaping",
     "TableConfig",
     "Timing",
+    "TlsConfig",
     "builtin",
 ]
 
@@ -257,6 +259,47 @@ class NodeConfig:
 
 
 @dataclass(frozen=True)
+class TlsConfig:
+    """TLS on all three ports, and mutual TLS between nodes. Without this section there is none."""
+
+    mode: Literal["required", "optional"] = "required"
+    """`required` refuses plaintext. `optional` accepts both and dials TLS where the peer has it; it
+    authenticates nobody, and is for moving a running cluster to TLS."""
+    directory: str = "certs"
+    """The directory of the next three files, relative to the working directory."""
+    ca: str = "ca.crt"
+    """The trusted CA certificates, in PEM format."""
+    cert: str = "node.{name}.crt"
+    """The node's certificate, followed by any intermediates. `{name}` is the node's name."""
+    key: str = "node.{name}.key"
+    """The certificate's private key, without a passphrase."""
+    client_certificates: Literal["auto", "required", "optional"] = "auto"
+    """Whether TLS clients need a certificate. `auto` requires one unless authorization is on."""
+
+    def __post_init__(self) -> None:
+        path = "security.tls"
+        check_choice(f"{path}.mode", self.mode, ("required", "optional"))
+        choices = ("auto", "required", "optional")
+        check_choice(f"{path}.client_certificates", self.client_certificates, choices)
+        for name in ("directory", "ca", "cert", "key"):
+            value = getattr(self, name)
+            if not isinstance(value, str) or not value or "\0" in value:
+                raise ConfigError(f"{path}.{name}", f"{value!r} must be a path; use quotes")
+
+
+@dataclass(frozen=True)
+class SecurityConfig:
+    """Protection of connections and data. These settings may differ between nodes."""
+
+    tls: TlsConfig | None = None
+
+    @property
+    def requires_client_certificates(self) -> bool:
+        """Whether a TLS client without a certificate is refused."""
+        return self.tls is not None and self.tls.client_certificates != "optional"
+
+
+@dataclass(frozen=True)
 class ClusterConfig:
     """A cluster's identity, ring and initial nodes and tables."""
 
@@ -274,6 +317,7 @@ class ClusterConfig:
     """Key hash function. Only the default is supported."""
     limits: Limits = field(default_factory=Limits)
     timing: Timing = field(default_factory=Timing)
+    security: SecurityConfig = field(default_factory=SecurityConfig)
 
     def __post_init__(self) -> None:
         self.validate()

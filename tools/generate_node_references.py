@@ -6,8 +6,9 @@ from collections.abc import Iterable, Sequence
 from dataclasses import MISSING, fields, is_dataclass
 from itertools import pairwise
 from pathlib import Path
+from typing import get_args
 
-from dynamo.config import ClusterConfig, NodeConfig, Shaping, TableConfig
+from dynamo.config import ClusterConfig, NodeConfig, SecurityConfig, Shaping, TableConfig, TlsConfig
 from dynamo.limits import MIB, PRESETS, Limits, NodeLimits, Timing
 from dynamo_node.observability.catalog import CATALOG
 
@@ -20,6 +21,8 @@ SECTIONS = {
     "nodes.NAME.limits": NodeLimits,
     "nodes.NAME.shaping": Shaping,
     "tables.NAME": TableConfig,
+    "security": SecurityConfig,
+    "security.tls": TlsConfig,
     "limits": Limits,
     "timing": Timing,
 }
@@ -47,6 +50,10 @@ def _format_default(value: object) -> str:
     return f"`{str(value).lower()}`"
 
 
+def _is_section(annotation: object) -> bool:
+    return any(map(is_dataclass, get_args(annotation) or (annotation,)))
+
+
 def _render_configuration() -> str:
     text = ""
     for path, settings in SECTIONS.items():
@@ -55,10 +62,11 @@ def _render_configuration() -> str:
         rows = [
             (f"`{field.name}`", _format_default(field.default), docstrings[field.name])
             for field in fields(settings)
-            if field.name not in not_settings and not is_dataclass(field.type)
+            if field.name not in not_settings and not _is_section(field.type)
         ]
-        text += f"\n## `{path}`\n\n{inspect.getdoc(settings)}\n\n"
-        text += _format_table(("Setting", "Default", "Meaning"), rows)
+        text += f"\n## `{path}`\n\n{inspect.getdoc(settings)}\n"
+        if rows:
+            text += "\n" + _format_table(("Setting", "Default", "Meaning"), rows)
     differences = []
     for field in fields(Timing):
         values = [str(getattr(preset, field.name)) for preset in PRESETS.values()]

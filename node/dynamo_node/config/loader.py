@@ -4,10 +4,10 @@ Settings and their defaults are defined in `dynamo.config` and `dynamo.limits`.
 """
 
 from collections.abc import Iterable
-from dataclasses import fields
+from dataclasses import fields, is_dataclass
 from difflib import get_close_matches
 from pathlib import Path
-from typing import Any
+from typing import Any, get_args
 
 from dynamo.config import (
     PRESETS,
@@ -16,6 +16,7 @@ from dynamo.config import (
     Limits,
     NodeConfig,
     NodeLimits,
+    SecurityConfig,
     Shaping,
     TableConfig,
     Timing,
@@ -59,7 +60,8 @@ def parse(text: str, file: str = "cluster.yml") -> ClusterConfig:
 
 
 def _parse_cluster(root: Section) -> ClusterConfig:
-    _reject_unknown("", root, ("cluster", "defaults", "nodes", "tables", "timing", "limits"))
+    sections = ("cluster", "defaults", "nodes", "tables", "timing", "limits", "security")
+    _reject_unknown("", root, sections)
     cluster = _section(root, "", "cluster", ("name", "id", "partitions", "hash"))
     for key in ("name", "id"):
         _require("cluster", cluster, key)
@@ -78,6 +80,7 @@ def _parse_cluster(root: Section) -> ClusterConfig:
         ),
         limits=Limits(**_section(root, "", "limits", _field_names(Limits))),
         timing=_parse_timing(root),
+        security=_parse_nested(root, "", "security", SecurityConfig),
         **cluster,
     )
 
@@ -116,7 +119,18 @@ def _parse_timing(root: Section) -> Timing:
     return Timing(**{**base, **section})
 
 
-def _field_names(kind: type[Limits | NodeLimits | Shaping | Timing]) -> list[str]:
+def _parse_nested(outer: Section, path: str, key: str, kind: type[Any]) -> Any:
+    """Build the dataclass `kind`, and those of its dataclass fields that have a key, even empty."""
+    section = _section(outer, path, key, _field_names(kind))
+    inner = f"{path}.{key}" if path else key
+    for field in fields(kind):
+        for option in get_args(field.type) or (field.type,):
+            if field.name in section and isinstance(option, type) and is_dataclass(option):
+                section[field.name] = _parse_nested(section, inner, field.name, option)
+    return kind(**section)
+
+
+def _field_names(kind: type[Any]) -> list[str]:
     return [field.name for field in fields(kind)]
 
 

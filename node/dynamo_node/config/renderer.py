@@ -1,7 +1,7 @@
 """Render a `ClusterConfig` as a commented `cluster.yml`; `parse(render(c)) == c`."""
 
 from collections.abc import Sequence
-from dataclasses import MISSING, Field, fields
+from dataclasses import MISSING, Field, fields, is_dataclass
 from typing import Any
 
 import yaml
@@ -63,6 +63,11 @@ timing: {timing}
 limits: {limits}
 """
 
+_SECURITY = """
+# See docs/guide/security.md.
+security: {security}
+"""
+
 _NODE_SHARED = ("address", "zone", "durability", "interval_ms")
 _NODE_SHOWN = ("address", "durability")
 _NODE_FIRST = ("port", "grpc_port", "metrics_port", "data")
@@ -78,7 +83,9 @@ def render(config: ClusterConfig) -> str:
         table.name: _differences(table, TableConfig, table_defaults, _TABLE_FIRST)
         for table in config.tables
     }
-    return _TEMPLATE.format(
+    security = _nested_settings(config.security)
+    # Older releases reject the key `security`, so an empty section is left out.
+    return (_TEMPLATE + (_SECURITY if security else "")).format(
         name=_flow(config.name),
         id=_flow(config.id),
         partitions=config.partitions,
@@ -88,7 +95,15 @@ def render(config: ClusterConfig) -> str:
         tables=_format_aligned(tables),
         timing=_flow(_timing_settings(config.timing)),
         limits=_flow(_differences(config.limits, Limits, {})),
+        security=_flow(security),
     )
+
+
+def _nested_settings(section: Any) -> dict[str, Any]:
+    return {
+        name: _nested_settings(value) if is_dataclass(value) else value
+        for name, value in _differences(section, type(section), {}).items()
+    }
 
 
 def _node_settings(node: NodeConfig, defaults: dict[str, Any]) -> dict[str, Any]:
