@@ -1,1 +1,1 @@
-"""Runs the same load against other stores, through their usual Python clients."""
+"""Runs the same load against other stores, through their Python clients."""

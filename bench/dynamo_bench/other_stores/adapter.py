@@ -10,7 +10,6 @@ import os
 import shutil
 import socket
 from collections.abc import Awaitable, Callable, Sequence
-from contextlib import AsyncExitStack
 from importlib import import_module
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -22,13 +21,21 @@ SERVERS = 3
 HOST = "127.0.0.1"
 TIMEOUT_S = 5.0
 START_TIMEOUT_S = 60.0
-STOP_TIMEOUT_S = 10.0
 POLL_S = 0.05
 INSTALL_HINT = "pip install 'dynamo-kv[peers]'"
 
 
 class StoreUnavailable(Exception):
     """A server or client library is missing; the message says how to provide it."""
+
+
+class Batching(NamedTuple):
+    """A store's fastest way to read or write many distinct keys, with the same guarantees."""
+
+    method: str
+    get: Callable[[Sequence[bytes]], Awaitable[object]]
+    put: Callable[[Sequence[bytes], bytes], Awaitable[object]]
+    """Writes one value to every key. Both functions raise if any item fails."""
 
 
 class StoreAdapter(NamedTuple):
@@ -44,6 +51,11 @@ class StoreAdapter(NamedTuple):
     """Which settings are not the default, and why."""
     get: Callable[[bytes], Awaitable[object]]
     put: Callable[[bytes, bytes], Awaitable[object]]
+    batching: Batching | None = None
+    pids: Sequence[int] = ()
+    """The server processes, if the adapter started them."""
+    warm_up_s: float = 0.0
+    """Unmeasured load that a just-in-time compiler needs, per workload and batch size."""
 
     @property
     def settings(self) -> dict[str, str]:
@@ -58,6 +70,8 @@ class AdapterOptions(NamedTuple):
     """HOST[:PORT][,…] of a running cluster."""
     dynamodb: str | None = None
     """Endpoint URL."""
+    cassandra_home: Path | None = None
+    """A Cassandra installation from which to start three nodes."""
 
 
 def import_client(module: str) -> Any:
@@ -83,23 +97,6 @@ def free_ports(count: int) -> list[int]:
     finally:
         for listener in listeners:
             listener.close()
-
-
-async def start_server(stack: AsyncExitStack, log: Path, command: Sequence[str]) -> None:
-    """Run a server until the stack closes."""
-    with log.open("ab") as output:
-        process = await asyncio.create_subprocess_exec(*command, stdout=output, stderr=output)
-
-    async def stop() -> None:
-        if process.returncode is None:
-            process.terminate()
-        try:
-            await asyncio.wait_for(process.wait(), STOP_TIMEOUT_S)
-        except TimeoutError:
-            process.kill()
-            await process.wait()
-
-    stack.push_async_callback(stop)
 
 
 async def wait_ready(

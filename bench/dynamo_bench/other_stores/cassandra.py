@@ -1,19 +1,25 @@
-"""Adapter for a running Cassandra or ScyllaDB cluster, at consistency level QUORUM."""
+"""Adapter for Cassandra, or a running ScyllaDB cluster, at consistency level QUORUM."""
 
 import asyncio
+from collections.abc import Sequence
 from contextlib import AsyncExitStack
 from typing import Any
 
 from dynamo_bench.other_stores.adapter import (
     SERVERS,
-    TIMEOUT_S,
+    START_TIMEOUT_S,
     AdapterOptions,
+    Batching,
     StoreAdapter,
     StoreUnavailable,
     import_client,
+    wait_ready,
 )
+from dynamo_bench.other_stores.servers.cassandra import SETTINGS_SUMMARY, start_cassandra
 
 PORT = 9042
+WARM_UP_S = 20.0
+COLD_TIMEOUT_S = 30.0
 KEYSPACE = "dynamo_bench"
 SCHEMA = (
     f"CREATE KEYSPACE IF NOT EXISTS {KEYSPACE} WITH replication = "
@@ -24,38 +30,66 @@ SYNC_MODE_QUERY = "SELECT value FROM system_views.settings WHERE name = 'commitl
 
 
 async def open_store(stack: AsyncExitStack, options: AdapterOptions) -> StoreAdapter:
-    if options.cassandra is None:
-        raise StoreUnavailable("name a running cluster of three nodes: --cassandra HOST[:PORT][,…]")
+    if options.cassandra is None and options.cassandra_home is None:
+        raise StoreUnavailable(
+            "pass --cassandra-home DIR to start three nodes, or --cassandra HOST[:PORT][,…]"
+        )
     driver, levels = import_client("cassandra.cluster"), import_client("cassandra").ConsistencyLevel
-    addresses = [address.partition(":") for address in options.cassandra.split(",")]
+    queries = import_client("cassandra.query")
+    contact_points, pids = options.cassandra or "", list[int]()
+    settings = "commitlog_sync as configured (only `periodic` acknowledges before syncing)"
+    if options.cassandra_home is not None:
+        servers = await start_cassandra(stack, options.directory, options.cassandra_home)
+        contact_points, pids, settings = ",".join(servers.addresses), servers.pids, SETTINGS_SUMMARY
+    addresses = [address.partition(":") for address in contact_points.split(",")]
     port = int(addresses[0][2] or PORT)
     cluster = driver.Cluster([host for host, _, _ in addresses], port=port)
     stack.callback(cluster.shutdown)
     session = await asyncio.to_thread(cluster.connect)
-    nodes = cluster.metadata.all_hosts()
+    if pids:
+        await wait_ready(lambda: _require_all_nodes(cluster), "Cassandra")
+    nodes = await _require_all_nodes(cluster)
+    for statement in SCHEMA:
+        await wrap_future(session.execute_async(statement, timeout=START_TIMEOUT_S))
+    read, read_many, write = (
+        session.prepare(f"SELECT value FROM {KEYSPACE}.items WHERE key = ?"),
+        session.prepare(f"SELECT value FROM {KEYSPACE}.items WHERE key IN ?"),
+        session.prepare(f"INSERT INTO {KEYSPACE}.items (key, value) VALUES (?, ?)"),
+    )
+    for statement in (read, read_many, write):
+        statement.consistency_level = levels.QUORUM
+    session.default_timeout = COLD_TIMEOUT_S
+
+    async def put_many(keys: Sequence[bytes], value: bytes) -> object:
+        batch = queries.BatchStatement(queries.BatchType.UNLOGGED, consistency_level=levels.QUORUM)
+        for key in keys:
+            batch.add(write, (key, value))
+        return await wrap_future(session.execute_async(batch))
+
+    return StoreAdapter(
+        name=f"Cassandra {nodes[0].release_version}",
+        writes=f"two of three nodes have it (commitlog_sync: {await _read_sync_mode(session)})",
+        reads="two of three nodes",
+        chosen=f"QUORUM instead of ONE, to match dynamo-kv; {settings}",
+        get=lambda key: wrap_future(session.execute_async(read, (key,))),
+        put=lambda key, value: wrap_future(session.execute_async(write, (key, value))),
+        batching=Batching(
+            "SELECT with IN; unlogged batches",
+            lambda keys: wrap_future(session.execute_async(read_many, (keys,))),
+            put_many,
+        ),
+        pids=pids,
+        warm_up_s=WARM_UP_S,
+    )
+
+
+async def _require_all_nodes(cluster: Any) -> Sequence[Any]:
+    nodes: Sequence[Any] = cluster.metadata.all_hosts()
     if len(nodes) != SERVERS:
         raise StoreUnavailable(
             f"the comparison needs {SERVERS} nodes, this cluster has {len(nodes)}"
         )
-    for statement in SCHEMA:
-        await wrap_future(session.execute_async(statement))
-    read, write = (
-        session.prepare(f"SELECT value FROM {KEYSPACE}.items WHERE key = ?"),
-        session.prepare(f"INSERT INTO {KEYSPACE}.items (key, value) VALUES (?, ?)"),
-    )
-    for statement in (read, write):
-        statement.consistency_level = levels.QUORUM
-    session.default_timeout = TIMEOUT_S
-    sync = await _read_sync_mode(session)
-    return StoreAdapter(
-        name=f"Cassandra {nodes[0].release_version}",
-        writes=f"two of three nodes have it (commitlog_sync: {sync})",
-        reads="two of three nodes",
-        chosen="QUORUM instead of ONE, to match dynamo-kv; commitlog_sync as configured "
-        "(`group` and `batch` sync before acknowledging, `periodic` does not)",
-        get=lambda key: wrap_future(session.execute_async(read, (key,))),
-        put=lambda key, value: wrap_future(session.execute_async(write, (key, value))),
-    )
+    return nodes
 
 
 def wrap_future(response: Any) -> "asyncio.Future[Any]":

@@ -30,6 +30,14 @@ Workloads = Annotated[str, typer.Option(metavar="NAME[,…]", help=f"Any of {', 
 Cassandra = Annotated[
     str | None, typer.Option(metavar="HOST[:PORT][,…]", help="A running Cassandra or ScyllaDB.")
 ]
+CassandraHome = Annotated[
+    Path | None,
+    typer.Option(
+        exists=True,
+        file_okay=False,
+        help="Start three Cassandra 5 nodes from this installation or directory of jars.",
+    ),
+]
 DynamoDB = Annotated[
     str | None, typer.Option(metavar="URL", help="A DynamoDB-compatible endpoint.")
 ]
@@ -47,7 +55,7 @@ def peers(
     workloads: Workloads = "put,get,ycsb-a",
     rounds: Annotated[int, typer.Option(min=1, help="Rounds per measurement.")] = 3,
     seconds: Annotated[float, typer.Option(min=0.1, help="Seconds per measurement.")] = 10,
-    concurrency: Annotated[int, typer.Option(min=1, help="Operations in flight.")] = 64,
+    concurrency: Annotated[int, typer.Option(min=1, help="Single calls in flight.")] = 64,
     keys: Annotated[int, typer.Option(min=1, help="Number of keys.")] = 20_000,
     value_bytes: Annotated[int, typer.Option(min=1, help="Value size in bytes.")] = 1024,
     cassandra: Cassandra = None,
@@ -55,15 +63,12 @@ def peers(
     page: Page = None,
     directory: Directory = None,
     as_json: Json = False,
+    cassandra_home: CassandraHome = None,
 ) -> None:
     """Compare dynamo-kv with Redis, etcd, Cassandra or DynamoDB."""
     from dynamo_bench.other_stores.adapter import AdapterOptions
-    from dynamo_bench.other_stores.comparison import (
-        StoreComparisonPlan,
-        render_page,
-        results_table,
-        settings_table,
-    )
+    from dynamo_bench.other_stores.comparison import StoreComparisonPlan
+    from dynamo_bench.other_stores.report import build_json, build_tables, render_page
 
     names, loads = (
         parse_choices(only, NAMES, "--only"),
@@ -71,33 +76,31 @@ def peers(
     )
     if concurrency > keys:
         raise typer.BadParameter("must not exceed --keys", param_hint="--concurrency")
+    if cassandra and cassandra_home:
+        raise typer.BadParameter(
+            "cannot be combined with --cassandra", param_hint="--cassandra-home"
+        )
     plan, facts = (
         StoreComparisonPlan(rounds, seconds, keys, value_bytes, concurrency, loads),
         machine_facts(),
     )
     with tempfile.TemporaryDirectory(prefix="dynamo-bench-", dir=directory) as scratch:
-        options = AdapterOptions(Path(scratch), concurrency, cassandra, dynamodb)
+        options = AdapterOptions(Path(scratch), concurrency, cassandra, dynamodb, cassandra_home)
         stores, absent, results = uvloop.run(_measure(names, options, plan))
     facts["load_average_after"] = load_average()
+    tables = build_tables(results, stores, plan) if stores else []
     if page and stores:
         page.parent.mkdir(parents=True, exist_ok=True)
-        page.write_text(render_page(results, stores, absent, plan, facts))
+        page.write_text(render_page(tables, absent, plan, facts))
     console = terminal.create_console(stderr=as_json)
-    for table in (results_table(results, plan), settings_table(stores)) if stores else ():
+    for table in tables:
         console.print(table.for_terminal())
     for name, reason in absent.items():
         console.print(f"not compared: {name}: {reason}", markup=False, soft_wrap=True)
     terminal.show_facts(console, facts)
     if as_json:
-        stats = {
-            name: {
-                workload: [each.as_json() for each in samples]
-                for workload, samples in kinds.items()
-            }
-            for name, kinds in results.items()
-        }
         settings = {peer.name: peer.settings for peer in stores}
-        document = {"machine": facts, "figures": stats, "settings": settings, "absent": absent}
+        document = {"machine": facts, **build_json(results), "settings": settings, "absent": absent}
         typer.echo(json.dumps(document))
     raise typer.Exit(0 if stores else 1)
 

@@ -1,28 +1,33 @@
 """Runs the same closed loop on each store in alternating rounds.
 
-All stores get the same sequence of operations. A store that cannot be reached or filled is reported
-and skipped.
+Each store is loaded with one call per operation, as most applications use it, and with batches of
+several sizes. All stores get the same sequence of operations. A store that cannot be reached or
+filled is reported and skipped.
 """
 
 import asyncio
 import os
 import time
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import AsyncExitStack
-from statistics import median
-from typing import Any, NamedTuple
+from itertools import product
+from typing import NamedTuple
 
 import numpy as np
 
 from dynamo_bench.harness.cluster import CannotMeasure
 from dynamo_bench.harness.concurrency import for_each
+from dynamo_bench.harness.cpu import read_cpu_s
 from dynamo_bench.harness.measure import LatencyStats, Operate, closed_loop
 from dynamo_bench.other_stores import cassandra, dynamo_kv, dynamodb, etcd, redis
-from dynamo_bench.other_stores.adapter import AdapterOptions, StoreAdapter, StoreUnavailable
-from dynamo_bench.paper.clusters import median_of
-from dynamo_bench.paper.document import Column, Table, Value
+from dynamo_bench.other_stores.adapter import (
+    AdapterOptions,
+    Batching,
+    StoreAdapter,
+    StoreUnavailable,
+)
 from dynamo_bench.workloads import Workload
-from dynamo_bench.workloads.actions import generate_actions
+from dynamo_bench.workloads.actions import Action, generate_actions
 from dynamo_bench.workloads.mixes import build_profile
 
 ADAPTERS = {
@@ -32,6 +37,17 @@ ADAPTERS = {
     "cassandra": cassandra.open_store,
     "dynamodb": dynamodb.open_store,
 }
+
+
+class LoadShape(NamedTuple):
+    batch_size: int
+    """Operations per call; 1 uses the store's single-key calls."""
+    calls: int
+    """Calls in flight."""
+
+
+BATCH_SHAPES = (LoadShape(32, 4), LoadShape(128, 8))
+"""etcd accepts at most 128 operations in a transaction by default."""
 
 
 class StoreComparisonPlan(NamedTuple):
@@ -44,11 +60,20 @@ class StoreComparisonPlan(NamedTuple):
     settle_s: float = 1.0
     """Pause before each measurement, so that the previous store's background work can finish."""
 
+    def list_shapes(self, store: StoreAdapter) -> list[LoadShape]:
+        """Return single calls, then the batches that the store and the number of keys allow."""
+        batches = BATCH_SHAPES if store.batching else ()
+        fitting = [shape for shape in batches if shape.batch_size <= self.keys]
+        return [LoadShape(1, self.in_flight), *fitting]
+
 
 class StoreSample(NamedTuple):
     stats: LatencyStats
+    """Counts are per operation, and latencies per call."""
     client_s: float
     """CPU time of this process, including the client library's threads."""
+    server_s: float | None = None
+    """CPU time of all servers; None for servers that were not started here."""
 
     @property
     def client_cores(self) -> float:
@@ -58,16 +83,29 @@ class StoreSample(NamedTuple):
     @property
     def client_us(self) -> float:
         """Client CPU time per operation, including failed ones."""
-        done = self.stats.operations + sum(self.stats.errors.values())
-        return 1e6 * self.client_s / max(done, 1)
+        return 1e6 * self.client_s / self._attempted
+
+    @property
+    def server_us(self) -> float | None:
+        """Server CPU time per operation, including failed ones."""
+        return None if self.server_s is None else 1e6 * self.server_s / self._attempted
+
+    @property
+    def _attempted(self) -> int:
+        return max(self.stats.operations + sum(self.stats.errors.values()), 1)
 
     def as_json(self) -> dict[str, object]:
-        cpu = {"client_cores": round(self.client_cores, 3), "client_us": round(self.client_us, 1)}
-        return {**self.stats.as_json(), **cpu}
+        return {
+            **self.stats.as_json(),
+            "client_cores": round(self.client_cores, 3),
+            "client_us": round(self.client_us, 1),
+            "server_us": self.server_us and round(self.server_us, 1),
+        }
 
 
-StoreResults = Mapping[str, Mapping[Workload, Sequence[StoreSample]]]
-"""By store and workload, one per round."""
+ShapeSamples = Mapping[LoadShape, Sequence[StoreSample]]
+"""One sample per round for each shape, single calls first."""
+StoreResults = Mapping[str, Mapping[Workload, ShapeSamples]]
 
 
 async def open_all(
@@ -98,70 +136,22 @@ async def open_all(
 async def compare(
     peers: Sequence[StoreAdapter], plan: StoreComparisonPlan, log: Callable[[str], None]
 ) -> StoreResults:
-    results = {
-        peer.name: {workload: list[StoreSample]() for workload in plan.workloads} for peer in peers
+    """Warm up the stores that need it, then measure all. Raises CannotMeasure."""
+    for peer, workload in product(peers, plan.workloads):
+        for shape in plan.list_shapes(peer) if peer.warm_up_s else ():
+            log(f"warming up, {workload}, {peer.name}")
+            await closed_loop(_build_workers(peer, workload, shape, plan, seed=0), peer.warm_up_s)
+    results: dict[str, dict[Workload, dict[LoadShape, list[StoreSample]]]] = {
+        peer.name: {workload: {} for workload in plan.workloads} for peer in peers
     }
-    for number in range(1, plan.rounds + 1):
-        for workload in plan.workloads:
-            for peer in peers:
-                log(f"round {number}/{plan.rounds}, {workload}, {peer.name}")
-                workers = [_worker(peer, workload, plan, seed=number)] * plan.in_flight
-                await asyncio.sleep(plan.settle_s)
-                results[peer.name][workload].append(await _measure_round(workers, plan.seconds))
+    for number, workload, peer in product(range(1, plan.rounds + 1), plan.workloads, peers):
+        log(f"round {number}/{plan.rounds}, {workload}, {peer.name}")
+        for shape in plan.list_shapes(peer):
+            workers = _build_workers(peer, workload, shape, plan, seed=number)
+            await asyncio.sleep(plan.settle_s)
+            sample = await _measure_round(peer, workers, shape, plan.seconds)
+            results[peer.name][workload].setdefault(shape, []).append(sample)
     return results
-
-
-def results_table(results: StoreResults, plan: StoreComparisonPlan) -> Table:
-    rows = [
-        [workload, name, *_row(by_workload[workload])]
-        for workload in plan.workloads
-        for name, by_workload in results.items()
-    ]
-    columns = [
-        Column("workload"),
-        Column("store"),
-        Column("ops/s", ",.0f"),
-        Column("p50", ",.1f"),
-        Column("p99, ms", ",.1f"),
-        Column("failed", ",.0f"),
-        Column("client CPU", ".0%"),
-        Column("client µs/op", ",.0f"),
-    ]
-    return Table("Medians of all rounds", columns, rows)
-
-
-def settings_table(peers: Sequence[StoreAdapter]) -> Table:
-    rows = [[peer.name, peer.writes, peer.reads, peer.chosen] for peer in peers]
-    headers = "store", "a put is acknowledged when", "a get reads from", "non-default settings"
-    return Table("Settings", [Column(header) for header in headers], rows)
-
-
-def render_page(
-    results: StoreResults,
-    peers: Sequence[StoreAdapter],
-    absent: Mapping[str, str],
-    plan: StoreComparisonPlan,
-    machine: Mapping[str, Any],
-) -> str:
-    """Render the comparison as Markdown."""
-    method = (
-        f"`dynamo-bench peers` on {machine['date'][:10]}, {machine['cores']} cores "
-        f"({machine['processor']}) for three servers of each store and one client process in "
-        f"Python: {plan.keys:,} items of {plan.value_bytes:,} bytes, {plan.in_flight} operations "
-        f"in flight, {plan.rounds} alternating rounds of {plan.seconds:g} s. The figures include "
-        "the Python client, which is the bottleneck where its CPU use approaches 100 %. Load "
-        f"average before the run: {machine['load_average'][0]}."
-    )
-    missing = [f"- Not compared: {name}: {reason}" for name, reason in absent.items()]
-    tables = [
-        table.as_markdown() for table in (results_table(results, plan), settings_table(peers))
-    ]
-    return (
-        "\n\n".join(
-            ["# Comparison with other stores", method, *tables, "\n".join(missing)]
-        ).rstrip()
-        + "\n"
-    )
 
 
 async def _fill(peer: StoreAdapter, plan: StoreComparisonPlan) -> None:
@@ -170,33 +160,53 @@ async def _fill(peer: StoreAdapter, plan: StoreComparisonPlan) -> None:
     await for_each(keys, lambda key: peer.put(key, value), in_flight=plan.in_flight)
 
 
-def _worker(
-    peer: StoreAdapter, workload: Workload, plan: StoreComparisonPlan, seed: int
-) -> Operate:
+def _build_workers(
+    peer: StoreAdapter, workload: Workload, shape: LoadShape, plan: StoreComparisonPlan, seed: int
+) -> list[Operate]:
     actions = generate_actions(
         build_profile(workload, plan.keys), 1, 1, np.random.default_rng(seed)
     )
     value = os.urandom(plan.value_bytes)
 
     def operate() -> Awaitable[object]:
+        if shape.batch_size > 1 and peer.batching:
+            return _run_batch(peer.batching, actions, shape.batch_size, value)
         kind, key, _, _ = next(actions)
         return peer.get(key) if kind == "read" else peer.put(key, value)
 
-    return operate
+    return [operate] * shape.calls
 
 
-async def _measure_round(workers: Sequence[Operate], seconds: float) -> StoreSample:
-    began_s, spent_s = time.perf_counter(), time.process_time()
-    stats = await closed_loop(workers, seconds)
-    counting_s = time.perf_counter() - began_s - stats.seconds  # exclude histogram building
-    return StoreSample(stats, max(0.0, time.process_time() - spent_s - counting_s))
+async def _run_batch(
+    batching: Batching, actions: Iterator[Action], size: int, value: bytes
+) -> None:
+    """Run the next `size` actions on distinct keys, because stores refuse or merge repeats."""
+    reads: list[bytes] = []
+    writes: list[bytes] = []
+    seen: set[bytes] = set()
+    while len(seen) < size:
+        kind, key, _, _ = next(actions)
+        if key not in seen:
+            seen.add(key)
+            (reads if kind == "read" else writes).append(key)
+    if reads:
+        await batching.get(reads)
+    if writes:
+        await batching.put(writes, value)
 
 
-def _row(rounds: Sequence[StoreSample]) -> list[Value]:
-    stats = [sample.stats for sample in rounds]
-    return [
-        *(median_of(stats, name) for name in ("ops_per_s", "p50_ms", "p99_ms")),
-        sum(sum(each.errors.values()) for each in stats),
-        median(sample.client_cores for sample in rounds),
-        median(sample.client_us for sample in rounds),
-    ]
+async def _measure_round(
+    peer: StoreAdapter, workers: Sequence[Operate], shape: LoadShape, seconds: float
+) -> StoreSample:
+    began_s, client_s, server_s = time.perf_counter(), time.process_time(), read_cpu_s(peer.pids)
+    calls = await closed_loop(workers, seconds)
+    counting_s = time.perf_counter() - began_s - calls.seconds  # exclude histogram building
+    stats = calls._replace(
+        operations=calls.operations * shape.batch_size,
+        errors={kind: count * shape.batch_size for kind, count in calls.errors.items()},
+    )
+    return StoreSample(
+        stats,
+        client_s=max(0.0, time.process_time() - client_s - counting_s),
+        server_s=read_cpu_s(peer.pids) - server_s if peer.pids else None,
+    )

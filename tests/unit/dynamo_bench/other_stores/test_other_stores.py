@@ -1,6 +1,7 @@
 """The store comparison and its adapters, against fake clients."""
 
 import asyncio
+import os
 import sys
 from collections.abc import Callable, Sequence
 from contextlib import AsyncExitStack
@@ -15,19 +16,20 @@ from dynamo_bench.harness.measure import LatencyStats
 from dynamo_bench.other_stores import cassandra, comparison, dynamodb, redis
 from dynamo_bench.other_stores.adapter import (
     AdapterOptions,
+    Batching,
     StoreAdapter,
     StoreUnavailable,
     find_program,
     import_client,
 )
 from dynamo_bench.other_stores.comparison import (
+    LoadShape,
     StoreComparisonPlan,
     StoreSample,
     compare,
     open_all,
-    render_page,
-    results_table,
 )
+from dynamo_bench.other_stores.report import build_json, build_tables, render_page
 
 PLAN = StoreComparisonPlan(rounds=2, seconds=0.001, keys=6, value_bytes=10, in_flight=2, settle_s=0)
 
@@ -53,7 +55,24 @@ async def test_stores_are_measured_in_turn() -> None:
         for workload in ("put", "get")
         for name in "ab"
     ]
-    assert [len(of[workload]) for of in results.values() for workload in ("put", "get")] == [2] * 4
+    for by_workload in results.values():
+        assert [len(by_workload[name][LoadShape(1, 2)]) for name in ("put", "get")] == [2, 2]
+
+
+async def test_batches_count_every_operation_and_repeat_no_key() -> None:
+    batches: list[Sequence[bytes]] = []
+
+    async def record(keys: Sequence[bytes], value: bytes = b"") -> None:
+        batches.append(keys)
+
+    store = peer("a", [])._replace(batching=Batching("lists", record, record), pids=[os.getpid()])
+    plan = PLAN._replace(rounds=1, seconds=0.05, keys=40, workloads=["ycsb-a"])
+    samples = (await compare([store], plan, print))["a"]["ycsb-a"]
+    assert list(samples) == [LoadShape(1, 2), LoadShape(32, 4)]
+    (sample,) = samples[LoadShape(32, 4)]
+    assert sample.stats.operations == sum(map(len, batches))
+    assert all(len(set(keys)) == len(keys) for keys in batches)
+    assert sample.server_s > 0
 
 
 async def test_missing_store_comes_with_an_install_hint(
@@ -100,13 +119,26 @@ async def test_failing_store_is_closed_and_skipped(
     assert absent == {"far": "failed to start: LookupError: no host"}
 
 
-def test_page_shows_settings_and_client_cpu() -> None:
-    stats = [StoreSample(LatencyStats(98, 2.0, 1.0, 2.0, 3.0, {"TimeoutError": 2}), client_s=0.5)]
-    results = {"a": {"put": stats, "get": stats}}
-    assert results_table(results, PLAN).rows[0] == ["put", "a", 49, 1, 2, 2, 0.25, 5000]
+def test_report_shows_single_calls_the_fastest_batch_and_cpu() -> None:
+    def measured(operations: int) -> list[StoreSample]:
+        stats = LatencyStats(operations, 2.0, 1.0, 2.0, 3.0, {"TimeoutError": 2})
+        return [StoreSample(stats, client_s=0.5, server_s=1.0)]
+
+    samples = {
+        LoadShape(1, 2): measured(98),
+        LoadShape(32, 4): measured(998),
+        LoadShape(128, 8): measured(500),
+    }
+    results = {"a": {"put": samples, "get": samples}}
+    tables = build_tables(results, [peer("a", [])], PLAN)
+    assert tables[0].rows[0] == ["put", "a", "1 × 2", 49, 1, 2, 2, 0.25, 5000, 10_000]
+    assert tables[1].rows[0] == ["put", "a", "32 × 4", 499, 1, 2, 2, 0.25, 500, 1000]
+    document = build_json(results)
+    assert [row["ops_per_s"] for row in document["figures"]["a"]["put"]] == [49]
+    assert [row["batch_size"] for row in document["batches"]["a"]["put"]] == [32, 128]
     machine = {"date": "2026-01-02T03", "cores": 2, "processor": "x", "load_average": [0.1]}
-    page = render_page(results, [peer("a", [])], {"etcd": "etcd is missing"}, PLAN, machine)
-    assert "| a | it is on disk | one | nothing |" in page
+    page = render_page(tables, {"etcd": "etcd is missing"}, PLAN, machine)
+    assert "| a | it is on disk | one | nothing | not measured |" in page
     assert "- Not compared: etcd: etcd is missing" in page
 
 
@@ -118,8 +150,8 @@ class FakeRedis:
         assert not transaction, "WAIT does not block in a transaction"
         return self
 
-    def set(self, *commands: Any) -> None:
-        self.commands.append(("SET", *commands))
+    def mset(self, items: dict[bytes, bytes]) -> None:
+        self.commands.append(("MSET", items))
 
     def execute_command(self, *commands: Any) -> None:
         self.commands.append(commands)
@@ -130,13 +162,13 @@ class FakeRedis:
 
 async def test_a_write_to_redis_waits_for_a_replica() -> None:
     primary = FakeRedis(1)
-    await redis.write_and_wait(primary, b"k", b"v", 1)
+    await redis.write_and_wait(primary, [b"k"], b"v", 1)
     assert [commands[:3] for commands in primary.commands] == [
-        ("SET", b"k", b"v"),
+        ("MSET", {b"k": b"v"}),
         ("WAIT", 1, 2500),
     ]
     with pytest.raises(redis.NotReplicated, match="0 of 1"):
-        await redis.write_and_wait(FakeRedis(0), b"k", b"v", 1)
+        await redis.write_and_wait(FakeRedis(0), [b"k"], b"v", 1)
 
 
 class Response:
@@ -158,7 +190,7 @@ class FakeCassandra:
     def prepare(self, text: str) -> SimpleNamespace:
         return SimpleNamespace(text=text, consistency_level=None)
 
-    def execute_async(self, statement: Any, values: Sequence[bytes] = ()) -> Response:
+    def execute_async(self, statement: Any, values: Sequence[bytes] = (), **_: float) -> Response:
         if isinstance(statement, str):
             self.commands.append(statement)
             return Response([SimpleNamespace(value="group")])
@@ -191,6 +223,7 @@ async def test_cassandra_uses_quorum(monkeypatch: pytest.MonkeyPatch, tmp_path: 
     driver.Cluster = Cluster  # type: ignore[attr-defined]
     monkeypatch.setitem(sys.modules, "cassandra", package)
     monkeypatch.setitem(sys.modules, "cassandra.cluster", driver)
+    monkeypatch.setitem(sys.modules, "cassandra.query", ModuleType("cassandra.query"))
     async with AsyncExitStack() as stack:
         store = await cassandra.open_store(
             stack, AdapterOptions(tmp_path, 1, cassandra="one:9999,two")
