@@ -70,6 +70,11 @@ class Hello(NamedTuple):
     """Whether this node understands `relay_to`."""
     relay_to: str = ""
     """From a client: the member to which the node is to relay this connection."""
+    token: str = ""
+    zone: str = ""
+    roster: str = ""
+    """These three are for a starting node (dynamo.membership.founding). A node that is itself
+    waiting to start sends no `incarnation`."""
 
 
 class Refusal(NamedTuple):
@@ -188,6 +193,9 @@ def _decode(body: bytes) -> Hello | Refusal:
         members=_read_optional(fields, "members", tuple[tuple[_Text, _Address], ...]),
         relays=fields.get("relays") is True,
         relay_to=_read_optional(fields, "relay_to", _Text),
+        token=_read_optional(fields, "token", _Text),
+        zone=_read_optional(fields, "zone", _Text),
+        roster=_read_optional(fields, "roster", _Text),
     )
     if hello.version_min > hello.version_max:
         raise ProtocolViolation(f"a hello offers protocol {_format_versions(hello)}")

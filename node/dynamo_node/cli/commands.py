@@ -36,6 +36,17 @@ Bootstrap = Annotated[
         "Without this flag, an empty node first rebuilds from its peers.",
     ),
 ]
+Auto = Annotated[
+    bool,
+    typer.Option(
+        "--auto",
+        help="Safe on every start. An empty node founds the cluster if all nodes in --config are "
+        "empty; otherwise it rebuilds, or joins by itself. With --join it never founds.",
+    ),
+]
+Zone = Annotated[
+    str, typer.Option(metavar="Z", help="With --auto: the zone in which this node enters the ring.")
+]
 JoinSeed = Annotated[
     str | None,
     typer.Option(
@@ -116,9 +127,11 @@ def up(
 def run(
     config: Annotated[Path, typer.Option(help="Configuration file (cluster.yml).")],
     name: Annotated[str, typer.Option(help="Name of the node to run.")],
+    auto: Auto = False,
     bootstrap: Bootstrap = False,
     join: JoinSeed = None,
     address: NodeAddress = "",
+    zone: Zone = "",
     data: Annotated[Path | None, typer.Option(help="Override the node's data directory.")] = None,
     cluster_id: Annotated[
         str | None, typer.Option(metavar="HEX", help="Override the cluster id.")
@@ -138,11 +151,16 @@ def run(
     levels: dict[str, LogLevel] = {"info": "info", "warning": "warning"}
     if log_level not in levels:
         raise typer.BadParameter("must be info or warning", param_hint="--log-level")
+    if auto and bootstrap:
+        raise typer.BadParameter("cannot be combined with --auto", param_hint="--bootstrap")
+    if zone and not auto:
+        raise typer.BadParameter("needs --auto", param_hint="--zone")
     cluster = load(config)
     if join is not None:
         cluster = add_joining_node(cluster, name, address)
 
     # Imported late: only this command needs the servers.
+    from dynamo_node.runtime.auto_start import AutoOptions, check_options
     from dynamo_node.runtime.daemon import serve
     from dynamo_node.runtime.run import RunOptions
     from dynamo_node.runtime.run import run as run_node
@@ -156,8 +174,12 @@ def run(
         lifeline_fd=lifeline_fd,
         log_format=formats[log_format],
         log_level=levels[log_level],
-        join=join,
+        join=None if auto else join,
     )
+    if auto:
+        how = AutoOptions(join or "", zone)
+        check_options(how)
+        raise typer.Exit(run_node(options, partial(serve, auto=how)))
     raise typer.Exit(run_node(options, partial(serve, join=join)))
 
 

@@ -11,6 +11,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from functools import partial
 from random import Random
+from typing import NamedTuple
 
 import structlog
 
@@ -61,11 +62,21 @@ log = structlog.get_logger()
 
 BOOTSTRAP_HINT = {
     "if_the_cluster_never_held_data": "there is nothing to copy: stop all nodes, remove "
-    "their data directories, and start each with --bootstrap"
+    "their data directories, and start each with --auto or --bootstrap"
 }
 """Extra log field for a node that may be waiting for data that never existed."""
 
-TopologyFetcher = Callable[[], Awaitable[Topology]]
+
+class Origin(NamedTuple):
+    """The first topology of a node that has none stored."""
+
+    topology: Topology
+    roster: str = ""
+    """Set if the node is a founder (dynamo.membership.founding): its empty store is complete."""
+
+
+OriginFinder = Callable[[bool], Awaitable[Origin]]
+"""Takes whether the store has never held data."""
 
 
 def build_initial_ring(config: ClusterConfig) -> Ring:
@@ -84,21 +95,22 @@ async def running_node(
     *,
     bootstrap: bool,
     engine: Engine | None = None,
-    joins: TopologyFetcher | None = None,
+    find_origin: OriginFinder | None = None,
 ) -> AsyncIterator[Node]:
     """Serve the native protocol inside the context; drain and stop cleanly on exit.
 
-    `engine` is an unopened engine to use instead of the node's directory. `joins` fetches the
-    topology of a running cluster, for a joining node that has none stored.
+    `engine` is an unopened engine to use instead of the node's directory. `find_origin` replaces
+    cluster.yml as the source of the first topology.
     """
     me, metrics = config.node(name), Metrics()
     try:
-        store, this_boot, core = await _open_core(config, me, bootstrap, engine, joins, metrics)
+        opened = await _open_core(config, me, bootstrap, engine, find_origin, metrics)
     except CorruptData as error:
         if engine is not None:
             raise
         mark_suspect(me, str(error))  # The node's own metadata is unreadable.
-        store, this_boot, core = await _open_core(config, me, bootstrap, None, joins, metrics)
+        opened = await _open_core(config, me, bootstrap, None, find_origin, metrics)
+    store, this_boot, core, roster = opened
     node = Node(config, core, store, this_boot, me.name, metrics)
     async with AsyncExitStack() as stack:
         interval = me.interval_ms if me.durability == "interval" else None
@@ -109,19 +121,25 @@ async def running_node(
         budget, discovery = budget_of(node), Discovery(node)
         limits = _build_link_limits(config, me, budget)
         relays = await stack.enter_async_context(Relays(node, discovery, limits, budget.relays))
-        links = LinkSet(relays.wrap(discovery.wrap(_build_callbacks(node, me.shaping))), limits)
+        callbacks = _announce_roster(_build_callbacks(node, me.shaping), roster)
+        links = LinkSet(relays.wrap(discovery.wrap(callbacks)), limits)
         await stack.enter_async_context(links)
-        try:
-            await links.listen(me.listens_at, me.ports()[0])
-        except OSError as error:
-            address = f"{me.listens_at}:{me.ports()[0]}"
-            raise CannotStart(
-                f"{address} cannot be used for the native protocol: {_describe_error(error)}"
-            ) from error
+        await listen(links, me)
         dialing = asyncio.create_task(keep_linked(node, links, discovery, config.timing))
         stack.push_async_callback(_cancel_and_wait, dialing)
         yield node
         await _drain(node, config.timing.drain_timeout_ms)
+
+
+async def listen(links: LinkSet, me: NodeConfig) -> None:
+    """Listen on the node's native port. Raises CannotStart."""
+    try:
+        await links.listen(me.listens_at, me.ports()[0])
+    except OSError as error:
+        address = f"{me.listens_at}:{me.ports()[0]}"
+        raise CannotStart(
+            f"{address} cannot be used for the native protocol: {_describe_error(error)}"
+        ) from error
 
 
 async def _open_core(
@@ -129,17 +147,18 @@ async def _open_core(
     me: NodeConfig,
     bootstrap: bool,
     engine: Engine | None,
-    joins: TopologyFetcher | None,
+    find_origin: OriginFinder | None,
     metrics: Metrics,
-) -> tuple[Engine, Boot, NodeCore]:
-    """Open the store and build the core from its metadata. Raises CorruptData."""
+) -> tuple[Engine, Boot, NodeCore, str]:
+    """Open the store and build the core; also return a founder's roster. Raises CorruptData."""
     loop = asyncio.get_running_loop()
     store, recovery = await loop.run_in_executor(None, open_store, me, engine)
     try:
-        if joins is None or store.get_meta(EPOCH_STATE) is not None:
-            initial = build_initial_topology(build_initial_ring(config), config)
+        if find_origin is None or store.get_meta(EPOCH_STATE) is not None:
+            initial, roster = build_initial_topology(build_initial_ring(config), config), ""
         else:
-            initial = await joins()
+            initial, roster = await find_origin(recovery.fresh)
+        bootstrap = bootstrap or bool(roster)
         this_boot, stored = _persist_boot(store, recovery, initial, me.name, bootstrap)
         identity = Identity(
             me.name,
@@ -153,6 +172,7 @@ async def _open_core(
             store,
             this_boot,
             NodeCore(config, identity, store, metrics, stored, this_boot.missing),
+            roster,
         )
     except BaseException:
         store.close()
@@ -242,6 +262,13 @@ def _build_callbacks(node: Node, shaping: Shaping) -> Callbacks:
             link.send_through(partial(ShapedTransport, line))
 
     return plain._replace(on_open=opened)
+
+
+def _announce_roster(inner: Callbacks, roster: str) -> Callbacks:
+    """Tell the other founders, which may still be waiting, that the cluster has been founded."""
+    if not roster:
+        return inner
+    return inner._replace(hello=lambda theirs: inner.hello(theirs)._replace(roster=roster))
 
 
 def _build_link_limits(

@@ -5,17 +5,18 @@ import ctypes
 import gc
 import sys
 from collections.abc import Callable
-from contextlib import suppress
-from functools import partial
+from contextlib import AsyncExitStack, suppress
 from typing import Any
 
 import structlog
 
 from dynamo.config import ClusterConfig, NodeConfig
+from dynamo.kernel.node_core import WAS_MEMBER
 from dynamo.process.signals import stop_signal
 from dynamo_node.api.servers import run_servers
 from dynamo_node.network import descriptors
-from dynamo_node.runtime.assembly import running_node
+from dynamo_node.runtime.assembly import Origin, OriginFinder, running_node
+from dynamo_node.runtime.auto_start import AutoOptions, AutoStart, StoppedWhileWaiting
 from dynamo_node.runtime.directory import HasLeft
 from dynamo_node.runtime.join import fetch_topology
 from dynamo_node.runtime.node import Node
@@ -41,11 +42,13 @@ async def serve(
     bootstrap: bool,
     ready: Callable[[dict[str, Any]], None],
     join: str | None = None,
+    auto: AutoOptions | None = None,
 ) -> None:
     """Serve as node `name` until SIGTERM or Ctrl-C, then drain. Fatal node errors propagate.
 
     `join` lists members of the cluster to join, as HOST:PORT[,…]. Without it, HasLeft is raised at
-    startup or shutdown if the node is no longer a member.
+    startup or shutdown if the node is no longer a member. With `auto` instead, a node without data
+    founds the cluster, rebuilds or joins, as needed.
     """
     me = config.node(name)
     descriptors.raise_open_files_limit()
@@ -53,26 +56,52 @@ async def serve(
     _keep_freed_memory()
     _tune_garbage_collector()
     stop = stop_signal()
-    joins = None if join is None else partial(fetch_topology, join, config)
-    async with (
-        running_node(config, name, bootstrap=bootstrap, joins=joins) as node,
-        run_servers(node, me),
-    ):
+    starter = None if auto is None else AutoStart(config, name, auto, stop)
+    find_origin = starter.find_origin if starter else fetch_origin_from(join, config)
+    async with AsyncExitStack() as stack:
+        try:
+            node = await stack.enter_async_context(
+                running_node(config, name, bootstrap=bootstrap, find_origin=find_origin)
+            )
+        except StoppedWhileWaiting:
+            return
+        await stack.enter_async_context(run_servers(node, me))
+        is_new = starter is not None and not node.engine.get_meta(WAS_MEMBER)
         _warn_of_reduced_budget(node, me)
         await _wait_for_peers(node, stop)
-        if join is None:
-            _require_member(node, me)
+        if join is None and not is_new:
+            _require_member(node, me, starter)
         members = {name: "{}:{}".format(*at) for name, at in node.core.members().items()}
         ports = {"port": me.port, "grpc_port": me.grpc_port, "metrics_port": me.metrics_port}
         ready({**ports, "members": members})
-        if name not in members:
+        if starter is not None:
+            joining = asyncio.create_task(starter.join(node))
+            joining.add_done_callback(lambda task: _fail_on_error(node, task))
+            stack.callback(joining.cancel)
+        elif name not in members:
             command = f"dynamo member commit join {name} --address {me.seed}"
             log.info("not a member yet; run the command to join", command=command)
         await asyncio.wait([stop, node.failed], return_when=asyncio.FIRST_COMPLETED)
         if node.failed.done():
             node.failed.result()
-    if join is None:
-        _require_member(node, me)
+    if join is None and starter is None:
+        _require_member(node, me, None)
+
+
+def fetch_origin_from(seeds: str | None, config: ClusterConfig) -> OriginFinder | None:
+    """Return a finder that takes the topology from one of `seeds`, or None without seeds."""
+    if seeds is None:
+        return None
+
+    async def fetch(is_fresh: bool) -> Origin:
+        return Origin(await fetch_topology(seeds, config))
+
+    return fetch
+
+
+def _fail_on_error(node: Node, task: "asyncio.Task[None]") -> None:
+    if not task.cancelled() and (error := task.exception()) is not None:
+        node.fail(error)
 
 
 def _warn_of_reduced_budget(node: Node, me: NodeConfig) -> None:
@@ -85,13 +114,12 @@ def _warn_of_reduced_budget(node: Node, me: NodeConfig) -> None:
         )
 
 
-def _require_member(node: Node, me: NodeConfig) -> None:
+def _require_member(node: Node, me: NodeConfig, starter: AutoStart | None) -> None:
     """Raise HasLeft unless the node is in the current ring or a pending change."""
     if node.me not in node.core.topology.members:
         others = ",".join("{}:{}".format(*at) for at in node.core.members().values())
-        raise HasLeft(
-            f"{me.name} has left the cluster; use --join {others} to rejoin as a new member"
-        )
+        remedy = f"empty {me.data}" if starter else f"use --join {others}"
+        raise HasLeft(f"{me.name} has left the cluster; {remedy} to rejoin as a new member")
 
 
 async def _wait_for_peers(node: Node, stop: "asyncio.Future[None]") -> None:

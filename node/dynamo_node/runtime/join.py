@@ -5,7 +5,10 @@ The id, Q and limits come from cluster.yml, and the members from any seed. The n
 """
 
 import asyncio
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
 from dataclasses import replace
+from typing import TypeVar
 
 from dynamo.config import ClusterConfig, ConfigError, NodeConfig
 from dynamo.errors import InvalidRequest, ProtocolViolation, WrongCluster
@@ -17,6 +20,10 @@ from dynamo.wire import Callbacks, Hello, Link, LinkSet, Message, reason_of
 from dynamo_node.runtime.directory import CannotStart
 
 SEED_TIMEOUT_S = 5.0
+JOINING = "a node that joins"
+"""The name in a starting node's handshake. A wire value: do not reword it."""
+
+Response = TypeVar("Response")
 
 
 def add_joining_node(
@@ -43,34 +50,58 @@ def parse_address(text: str) -> tuple[str, int]:
 async def fetch_topology(seeds: str, config: ClusterConfig) -> Topology:
     """Return the topology from the first seed that responds. Raises CannotStart if none does."""
     failures = []
-    for seed in seeds.split(","):
+    for seed in map(str.strip, seeds.split(",")):
         try:
-            return await _fetch_from_seed(seed.strip(), config)
+            response = await ask(seed, config, (TOPOLOGY_REQUEST, 0), TopologyResponse)
+            return Topology.decoded(response.topology)
         except CannotStart as failure:
             failures.append(str(failure))
+        except InvalidRequest as error:
+            failures.append(f"the cluster cannot be joined at {seed}: {error}")
     raise CannotStart("; ".join(failures))
 
 
-async def _fetch_from_seed(seed: str, config: ClusterConfig) -> Topology:
+async def greet(seed: str, config: ClusterConfig) -> Hello:
+    """Return the handshake of the node at HOST:PORT. Raises CannotStart."""
+    async with _connect(seed, config) as (link, _):
+        assert link.their_hello is not None, "the link is open"
+        return link.their_hello
+
+
+async def ask(
+    seed: str, config: ClusterConfig, request: Message, expected: type[Response]
+) -> Response:
+    """Send one request to the node at HOST:PORT and return the response. Raises CannotStart."""
+    async with _connect(seed, config) as (link, received):
+        link.send(request)
+        raw = await received
+        if isinstance(raw, str):
+            raise ConnectionError(raw)
+        response = parse(raw)
+        if not isinstance(response, expected):
+            raise ProtocolViolation(f"expected a {expected.__name__}, got {response!r:.300}")
+        return response
+
+
+@asynccontextmanager
+async def _connect(
+    seed: str, config: ClusterConfig
+) -> AsyncIterator[tuple[Link, "asyncio.Future[Message | str]"]]:
+    """Yield a client link and a future of its first message, or of the reason why it closed."""
     host, port = parse_address(seed)
-    topology: asyncio.Future[Topology] = asyncio.get_running_loop().create_future()
+    received: asyncio.Future[Message | str] = asyncio.get_running_loop().create_future()
 
-    def on_messages(link: Link, messages: list[Message]) -> None:
-        try:
-            response = parse(messages[0])
-            assert isinstance(response, TopologyResponse), "expected a TopologyResponse"
-            if not topology.done():
-                topology.set_result(Topology.decoded(response.topology))
-        except (ProtocolViolation, InvalidRequest, AssertionError) as error:
-            link.abort(str(error))
-
-    def on_lost(link: Link, reason: str | None) -> None:
-        if not topology.done():
-            topology.set_exception(ConnectionError(reason or "connection closed"))
+    def receive(first: Message | str) -> None:
+        if not received.done():
+            received.set_result(first)
 
     # Send no fingerprint, so that a mismatch is detected here and gets a more useful error.
-    hello = Hello("client", "a node that joins", b"")
-    callbacks = Callbacks(lambda _: hello, lambda link, _: None, on_messages, on_lost)
+    callbacks = Callbacks(
+        lambda _: Hello("client", JOINING, b""),
+        on_open=lambda link, _: None,
+        on_messages=lambda link, messages: receive(messages[0]),
+        on_lost=lambda link, reason: receive(reason or "connection closed"),
+    )
     try:
         async with LinkSet(callbacks) as links, asyncio.timeout(SEED_TIMEOUT_S):
             link = await links.dial(host, port)
@@ -80,8 +111,6 @@ async def _fetch_from_seed(seed: str, config: ClusterConfig) -> Topology:
                     f"its id is not {config.id}, or its Q or limits differ from cluster.yml; "
                     "compare with that cluster's cluster-id file and configuration"
                 )
-            link.send((TOPOLOGY_REQUEST, 0))
-            return await topology
+            yield link, received
     except (OSError, ProtocolViolation) as error:
-        topology.cancel()
         raise CannotStart(f"the cluster cannot be joined at {seed}: {reason_of(error)}") from error

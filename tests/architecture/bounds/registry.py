@@ -479,6 +479,7 @@ OTHER_LIMITS: dict[str, str] = {
     "dynamo.config:NODES_MAX": "members of the built-in configuration",
     "dynamo.config:PARTITIONS_MAX": "Q, fixed at creation",
     "dynamo.coordination.writes.record_builder:COUNTER_MAX": "numeric range",
+    "dynamo.membership.founding:ROSTERS_MAX": "rosters that a node remembers before it starts",
     "dynamo.crdt.entries:DEPTH_MAX": "depth of a field path",
     "dynamo.crdt.entries:INTEGER_MAX": "numeric range",
     "dynamo.crdt.entries:NAME_BYTES_MAX": "field name length",
