@@ -103,7 +103,8 @@ async def test_first_boot_lost_disk_and_new_member(hosts: Hosts) -> None:
     await hosts.check_items()
     async with connect(hosts.seeds) as db:
         assert {m.node: m.zone for m in db.ring().members} == {n: f"z{n}" for n in hosts.programs}
-        assert {node["protocol"]["active"] for node in (await db.status())["nodes"].values()} == {10}
+        for node in (await db.status())["nodes"].values():
+            assert node["protocol"]["active"] == node["protocol"]["supported"]
 
 
 @pytest.mark.long
