@@ -134,6 +134,18 @@ class WrongCluster(ProtocolViolation):
     kind = "wrong cluster"
 
 
+class TlsFailed(ProtocolViolation):
+    """A TLS handshake failed, or one side rejected the other's certificate."""
+
+    kind = "tls failed"
+
+
+class InvalidCertificate(InvalidRequest):
+    """One of this side's own certificate, key or CA files cannot be used."""
+
+    kind = "invalid certificate"
+
+
 class CursorTooOld(InvalidRequest):
     """Changes after the cursor were discarded: take a new cursor and reread the items."""
 

@@ -12,6 +12,7 @@ from dynamo.errors import (
     DeadlineExceeded,
     DynamoError,
     IncompatiblePeer,
+    InvalidCertificate,
     InvalidContext,
     InvalidQuorum,
     InvalidRequest,
@@ -19,12 +20,14 @@ from dynamo.errors import (
     Overloaded,
     ProtocolViolation,
     QuorumNotReached,
+    TlsFailed,
     TooManySiblings,
     Unavailable,
     UnknownTable,
     ValueTooLarge,
     WrongCluster,
 )
+from dynamo.wire.tls import Tls
 from dynamo_client._requests.batch.operations import Write
 from dynamo_client.codecs import JSON, MSGPACK, RAW, Codec
 from dynamo_client.database import Database, connect
@@ -69,6 +72,7 @@ __all__ = [
     "Entry",
     "Group",
     "IncompatiblePeer",
+    "InvalidCertificate",
     "InvalidContext",
     "InvalidQuorum",
     "InvalidRequest",
@@ -88,6 +92,8 @@ __all__ = [
     "StrongTable",
     "StrongWrite",
     "Table",
+    "Tls",
+    "TlsFailed",
     "TooManySiblings",
     "Unavailable",
     "UnknownTable",

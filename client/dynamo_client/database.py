@@ -8,7 +8,7 @@ async with connect("127.0.0.1:7400") as db:
 import asyncio
 from contextlib import AsyncExitStack
 from types import TracebackType
-from typing import Any
+from typing import Any, Literal
 
 from dynamo.config import TableConfig
 from dynamo.errors import Code, Failure, InvalidRequest, Unavailable
@@ -18,6 +18,7 @@ from dynamo.messages.membership import AdminResponse
 from dynamo.model.types import NodeId
 from dynamo.records.operation_token import decode_operation
 from dynamo.ring import Ring
+from dynamo.wire.tls import Credentials, Tls
 from dynamo_client._cluster.calls import CLOSED, Calls
 from dynamo_client._cluster.clock import ClusterClock
 from dynamo_client._cluster.connections import ConnectionPool
@@ -47,6 +48,7 @@ def connect(
     cluster: str | bytes | None = None,
     connect_timeout_ms: int = 3000,
     session: bool | bytes = False,
+    tls: Tls | Literal[False] | None = None,
 ) -> "Database":
     """Return a database to open with `async with`. One reachable seed is enough.
 
@@ -55,12 +57,16 @@ def connect(
     `timeout_ms`, `codec`: the defaults for operations and tables.
     `cluster`: connect only to the cluster with this fingerprint, as reported by `status`.
     `session`: True to put all tables in one session, or the token of a session to resume.
+    `tls`: the certificate files, or False for plaintext. By default DYNAMO_TLS_CA, DYNAMO_TLS_CERT
+    and DYNAMO_TLS_KEY name them, if they are set.
 
-    Opening raises NoNodeAnswered, WrongCluster, IncompatiblePeer or, for a bad token,
-    InvalidRequest.
+    Opening raises NoNodeAnswered, WrongCluster, IncompatiblePeer, TlsFailed, InvalidCertificate or,
+    for a bad token, InvalidRequest.
     """
     if reads not in READS:
         raise InvalidRequest(f"reads={reads!r} must be 'client' or 'server'")
+    if not (tls is None or tls is False or isinstance(tls, Tls)):
+        raise InvalidRequest(f"tls is a {type(tls).__name__}; pass Tls(ca, cert, key) or False")
     return Database(
         seeds=parse_seeds(*seeds),
         reads=reads,
@@ -69,6 +75,7 @@ def connect(
         cluster=_parse_fingerprint(cluster),
         connect_timeout_ms=connect_timeout_ms,
         session=session,
+        tls=Tls.from_environment() if tls is None else tls or None,
     )
 
 
@@ -84,7 +91,9 @@ class Database:
         cluster: bytes,
         connect_timeout_ms: int,
         session: bool | bytes,
+        tls: Tls | None = None,
     ) -> None:
+        self._tls = tls
         self._seeds, self._reads, self._codec, self._cluster = seeds, reads, codec, cluster
         self._timeout_ms, self._connect_timeout_ms = timeout_ms, connect_timeout_ms
         self._stack = AsyncExitStack()
@@ -140,6 +149,7 @@ class Database:
             cluster=self._cluster,
             connect_timeout_ms=self._connect_timeout_ms,
             session=self._session_option if self._session is None else self._session.token(),
+            tls=self._tls,
         )
 
     async def require_table(self, name: str) -> None:
@@ -323,7 +333,8 @@ class Database:
     async def _connect(self) -> Router:
         """Connect to the seeds, fetch the cluster view and start refreshing it."""
         calls, clock = Calls(), ClusterClock()
-        links = ConnectionPool(calls, self._cluster, self._connect_timeout_ms)
+        credentials = None if self._tls is None else Credentials(self._tls)
+        links = ConnectionPool(calls, self._cluster, self._connect_timeout_ms, credentials)
         self._guard = ForkGuard(calls, links)
         await self._stack.enter_async_context(links)
         self._stack.callback(calls.stop, CLOSED)

@@ -1,12 +1,13 @@
 """Listening and dialing: the only place that opens native protocol sockets.
 
-There is no TLS, so the network must be trusted. The default host is loopback.
+TLS is a layer between the socket and the link (`dynamo.wire.tls`). The default host is loopback.
 """
 
 import asyncio
 import ipaddress
 import os
 import socket
+from collections.abc import Callable
 from contextlib import suppress
 from types import TracebackType
 from typing import Final
@@ -14,9 +15,14 @@ from typing import Final
 from dynamo.wire.handshake import Hello
 from dynamo.wire.limits import LinkLimits
 from dynamo.wire.link import Callbacks, Link
+from dynamo.wire.tls import Credentials
+from dynamo.wire.tls.errors import PeerWithoutTls
 
 LOOPBACK: Final = "127.0.0.1"
 ACCEPT_BACKLOG: Final = 256
+
+Wrapper = Callable[[asyncio.Protocol], asyncio.Protocol]
+"""Puts TLS between a socket and its protocol."""
 
 
 class LinkSet:
@@ -27,8 +33,14 @@ class LinkSet:
         link = await links.dial("127.0.0.1", 7401)
     """
 
-    def __init__(self, callbacks: Callbacks, limits: LinkLimits | None = None) -> None:
-        self.limits = limits or LinkLimits()
+    def __init__(
+        self,
+        callbacks: Callbacks,
+        limits: LinkLimits | None = None,
+        credentials: Credentials | None = None,
+    ) -> None:
+        """With `credentials`, dials use TLS."""
+        self.limits, self.credentials = limits or LinkLimits(), credentials
         self.accepted: dict[Link, None] = {}
         """In connection order, like `dialed`."""
         self.dialed: dict[Link, None] = {}
@@ -52,10 +64,15 @@ class LinkSet:
     ) -> None:
         await self.close("shutting down")
 
-    async def listen(self, host: str = LOOPBACK, port: int = 0) -> int:
-        """Accept connections and return the port; 0 picks a free one."""
+    async def listen(self, host: str = LOOPBACK, port: int = 0, tls: Wrapper | None = None) -> int:
+        """Accept connections, each through `tls`, and return the port; 0 picks a free one."""
+
+        def accept() -> asyncio.Protocol:
+            link = Link(self._callbacks, self.limits, dialing=False, among=self.accepted)
+            return link if tls is None else tls(link)
+
         server = await asyncio.get_running_loop().create_server(
-            self._create_accepted_link, host, port, backlog=ACCEPT_BACKLOG
+            accept, host, port, backlog=ACCEPT_BACKLOG
         )
         self._servers.append(server)
         bound: int = server.sockets[0].getsockname()[1]
@@ -69,6 +86,17 @@ class LinkSet:
         Raises OSError if connecting fails, ConnectionError with the peer's reason if it refuses, or
         ProtocolViolation. If a connection was established, `on_lost` is called in these cases too.
         """
+        if self.credentials is not None:
+            try:
+                return await self._dial(host, port, hello, callbacks, self.credentials.dial)
+            except PeerWithoutTls:
+                if not self.credentials.allows_plaintext:
+                    raise
+        return await self._dial(host, port, hello, callbacks, lambda link: link)
+
+    async def _dial(
+        self, host: str, port: int, hello: Hello | None, callbacks: Callbacks | None, wrap: Wrapper
+    ) -> Link:
         if self._is_abandoned:
             raise ConnectionError("the connection was abandoned")
         loop = asyncio.get_running_loop()
@@ -82,7 +110,7 @@ class LinkSet:
         )
         try:
             async with asyncio.timeout(self.limits.handshake_timeout_ms / 1000):
-                await self._connect(link, host, port)
+                await self._connect(link, host, port, wrap)
                 return await opened
         except BaseException as error:
             opened.cancel()
@@ -131,7 +159,7 @@ class LinkSet:
             await server.wait_closed()
         self._servers.clear()
 
-    async def _connect(self, link: Link, host: str, port: int) -> None:
+    async def _connect(self, link: Link, host: str, port: int, wrap: Wrapper) -> None:
         """Resolve `host` anew and try its addresses in turn. Each gets a share of the timeout, so
         one that drops packets does not hide the others."""
         loop = asyncio.get_running_loop()
@@ -141,7 +169,7 @@ class LinkSet:
         for address in addresses:
             try:
                 async with asyncio.timeout(share_s):
-                    await loop.create_connection(lambda: link, address, port)
+                    await loop.create_connection(lambda: wrap(link), address, port)
                 return
             except OSError as error:
                 if link.address:  # it connected as the time ran out, and cannot be used twice
@@ -149,9 +177,6 @@ class LinkSet:
                 failures.append(error)
         refusals = [error for error in failures if isinstance(error, ConnectionRefusedError)]
         raise (refusals or failures)[0]  # a refusal says more than an unroutable IPv6 address
-
-    def _create_accepted_link(self) -> Link:
-        return Link(self._callbacks, self.limits, dialing=False, among=self.accepted)
 
     def _wrap_for_dial(
         self, callbacks: Callbacks, opened: "asyncio.Future[Link]", hello: Hello | None

@@ -17,7 +17,7 @@ import time
 from collections.abc import Callable
 from typing import Final, NamedTuple, cast
 
-from dynamo.errors import ProtocolViolation
+from dynamo.errors import ProtocolViolation, TlsFailed
 from dynamo.metrics import Histogram
 from dynamo.wire.frames import (
     KIND_APPLICATION_MIN,
@@ -35,6 +35,7 @@ from dynamo.wire.handshake import (
 )
 from dynamo.wire.limits import LinkLimits
 from dynamo.wire.sender import CLOSING, GREETING, LOST, OPEN, Sender
+from dynamo.wire.tls.identity import CertificateIdentity, identity_of
 from dynamo.wire.transit_time import TransitTimes
 
 KIND_GOODBYE: Final = 0
@@ -86,6 +87,8 @@ class Link(Sender):
         "_transit_times",
         "age_ms",
         "bytes_in",
+        "identity",
+        "is_encrypted",
         "journeys",
         "messages_in",
         "tag",
@@ -119,6 +122,9 @@ class Link(Sender):
         self._idle_ms = 0.0
         self.bytes_in = self.messages_in = 0
         self.their_hello: Hello | None = None
+        self.is_encrypted = False
+        self.identity: CertificateIdentity | None = None
+        """The holder of the peer's verified certificate, if it presented one."""
         self.version = 0
         """The protocol version agreed on."""
         self.violation: ProtocolViolation | None = None
@@ -245,6 +251,8 @@ class Link(Sender):
         self._state = LOST
         self._timer.cancel()
         self._registry.pop(self, None)
+        if isinstance(exc, TlsFailed):
+            self.violation = exc
         if self.reason is None and exc is not None:
             self.reason = str(exc) or type(exc).__name__
         self._callbacks.on_lost(self, self.reason)
@@ -298,6 +306,7 @@ class Link(Sender):
                 self._begin_closing()
                 self._transport.close()
                 return
+            self._verify_identity(hello)
             if not self._dialing:
                 self._my_hello = self._callbacks.hello(hello)
             self.version = agree(self._my_hello, hello)
@@ -308,6 +317,16 @@ class Link(Sender):
             self.close("too many connections")
         else:
             self._open(hello)
+
+    def _verify_identity(self, hello: Hello) -> None:
+        """Over TLS, only a node's own certificate lets the peer introduce itself as that node."""
+        self.is_encrypted = self._transport.get_extra_info("ssl_object") is not None
+        if not self.is_encrypted:
+            return
+        self.identity = identity = identity_of(self._transport)
+        if hello.role == "node" and (identity is None or not identity.is_node(hello.name)):
+            held = "no certificate" if identity is None else f"the certificate of {identity}"
+            raise TlsFailed(f"node {hello.name!r} presented {held}; it needs its own")
 
     def _open(self, hello: Hello) -> None:
         self._timer.cancel()

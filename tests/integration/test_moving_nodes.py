@@ -107,7 +107,7 @@ async def test_all_move_with_a_joined_node_and_the_client_uses_its_seed(
 ) -> None:
     n1, port = hosts.config.node("n1"), free_port(1)
     joined = add_joining_node(hosts.config, "n4", f"127.0.0.1:{port}", str(tmp_path / "n4"))
-    await hosts.start(joined, "n4", find_origin=fetch_origin_from(n1.seed, joined))
+    await hosts.start(joined, "n4", find_origin=fetch_origin_from(n1.seed, joined, "n4"))
     async with Forwarder(n1.port) as balancer, connect(balancer.seed, timeout_ms=TIMEOUT_MS) as db:
         answer = await db.change_members("join", "n4", "n4", "", 1.0, "127.0.0.1", port)
         assert answer.verdict == "won"

@@ -19,6 +19,7 @@ from dynamo.errors import ProtocolViolation, WrongCluster
 from dynamo.messages.membership import CLIENT_EPOCH
 from dynamo.model.types import NodeId
 from dynamo.wire import Callbacks, Hello, Link, LinkLimits, LinkSet, Message, reason_of
+from dynamo.wire.tls import Credentials
 from dynamo_client._cluster.peer import Peer
 from dynamo_client._cluster.seeds import Seed
 
@@ -49,9 +50,15 @@ class ConnectionListener(Protocol):
 class ConnectionPool:
     """A client's connection pool."""
 
-    def __init__(self, listener: ConnectionListener, cluster: bytes, dial_timeout_ms: int) -> None:
+    def __init__(
+        self,
+        listener: ConnectionListener,
+        cluster: bytes,
+        dial_timeout_ms: int,
+        credentials: Credentials | None = None,
+    ) -> None:
         """`cluster` is the expected fingerprint; if empty, the first node's is adopted."""
-        self.cluster = cluster
+        self.cluster, self.credentials = cluster, credentials
         self.peers: dict[NodeId, Peer] = {}
         self.relayed: dict[NodeId, Peer] = {}
         """Members that are linked through another node (`dynamo_client._cluster.relays`)."""
@@ -68,7 +75,7 @@ class ConnectionPool:
         callbacks = Callbacks(
             lambda _: client_hello(), self._on_open, self._on_messages, self._on_lost
         )
-        self._set = LinkSet(callbacks, limits)
+        self._set = LinkSet(callbacks, limits, credentials)
 
     async def __aenter__(self) -> "ConnectionPool":
         self._loop = asyncio.get_running_loop()

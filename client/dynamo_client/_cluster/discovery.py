@@ -3,7 +3,7 @@
 import asyncio
 from contextlib import suppress
 
-from dynamo.errors import DynamoError, IncompatiblePeer, ProtocolViolation, WrongCluster
+from dynamo.errors import DynamoError, IncompatiblePeer, ProtocolViolation, TlsFailed, WrongCluster
 from dynamo.wire import reason_of
 from dynamo_client._cluster.calls import Calls
 from dynamo_client._cluster.clock import ClusterClock
@@ -28,7 +28,8 @@ async def fetch_first_view(
 ) -> View:
     """Query all seeds concurrently and return the first view.
 
-    Raises WrongCluster or IncompatiblePeer if every seed fails that way, otherwise NoNodeAnswered.
+    Raises WrongCluster, IncompatiblePeer or TlsFailed if every seed fails that way, otherwise
+    NoNodeAnswered.
     """
 
     async def fetch(seed: Seed) -> View:
@@ -66,7 +67,7 @@ async def wait_for_dials(links: ConnectionPool) -> None:
 
 
 def _combine_errors(seeds: tuple[Seed, ...], errors: dict[Seed, BaseException]) -> Exception:
-    for kind in (WrongCluster, IncompatiblePeer):
+    for kind in (WrongCluster, IncompatiblePeer, TlsFailed):
         if errors and all(isinstance(error, kind) for error in errors.values()):
             return kind(str(next(iter(errors.values()))))
     causes = tuple((str(seed), reason_of(errors.get(seed, TimeoutError()))) for seed in seeds)

@@ -71,7 +71,7 @@ class TableLookup:
         before = router.view
         # RuntimeError: no thread could be started.
         with suppress(DynamoError, OSError, RuntimeError), ThreadPoolExecutor(1) as pool:
-            fetched = pool.submit(lambda: asyncio.run(_fetch_once(seeds, router.links.cluster)))
+            fetched = pool.submit(lambda: asyncio.run(_fetch_once(seeds, router.links)))
             router.adopt(fetched.result())
         if router.view is before:
             self._paused_until_ms = router.calls.now_ms() + BLOCKING_PAUSE_MS
@@ -102,7 +102,7 @@ def _find_readable(links: list[Link]) -> list[Link]:
         return [key.data for key, _ in selector.select(0)]
 
 
-async def _fetch_once(seeds: tuple[Seed, ...], cluster: bytes) -> View:
+async def _fetch_once(seeds: tuple[Seed, ...], like: ConnectionPool) -> View:
     calls = Calls()
-    async with ConnectionPool(calls, cluster, LOOKUP_TIMEOUT_MS) as links:
+    async with ConnectionPool(calls, like.cluster, LOOKUP_TIMEOUT_MS, like.credentials) as links:
         return await fetch_first_view(seeds, links, calls, ClusterClock(), LOOKUP_TIMEOUT_MS)

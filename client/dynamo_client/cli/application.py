@@ -59,6 +59,22 @@ def options(
         Path | None,
         typer.Option(metavar="FILE", help="Keep a read-your-writes session in this file."),
     ] = None,
+    tls_ca: Annotated[
+        str | None,
+        typer.Option(envvar="DYNAMO_TLS_CA", metavar="FILE", help="Use TLS, trusting this CA."),
+    ] = None,
+    tls_cert: Annotated[
+        str | None,
+        typer.Option(envvar="DYNAMO_TLS_CERT", metavar="FILE", help="Client certificate."),
+    ] = None,
+    tls_key: Annotated[
+        str | None,
+        typer.Option(
+            envvar="DYNAMO_TLS_KEY",
+            metavar="FILE",
+            help="Its key, if not the certificate's path with the suffix .key.",
+        ),
+    ] = None,
     version: Version = False,
 ) -> None:
     """Read, write and administer a dynamo-kv cluster.
@@ -66,4 +82,4 @@ def options(
     Exit status: 0 success, 1 not applied or unreachable, 2 usage error, 3 not found, 4 outcome
     unknown.
     """
-    context.obj = GlobalOptions(seeds, as_json, timeout_ms, session)
+    context.obj = GlobalOptions(seeds, as_json, timeout_ms, session, (tls_ca, tls_cert, tls_key))

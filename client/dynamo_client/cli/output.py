@@ -141,7 +141,7 @@ def lenient_codec(codec: Codec = MSGPACK) -> Codec:
 def _format_error(error: DynamoError, is_write: bool) -> list[str]:
     if isinstance(error, NoNodeAnswered):
         # If another service is listening, advice to start a cluster would mislead.
-        is_other_service = isinstance(error.__cause__, ProtocolViolation)
+        is_other_service = isinstance(error.__cause__, ProtocolViolation) or "TLS" in str(error)
         return [f"dynamo: {error}" if is_other_service else f"dynamo: {error}. {START_HINT}"]
     if isinstance(error, OutcomeUnknown):
         return [

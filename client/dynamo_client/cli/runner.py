@@ -9,6 +9,7 @@ from pathlib import Path
 import typer
 
 from dynamo.errors import DynamoError
+from dynamo.wire.tls import Tls
 from dynamo_client.cli import output
 from dynamo_client.cli.result import CommandResult
 from dynamo_client.cli.session import load_token, save_token
@@ -26,6 +27,8 @@ class GlobalOptions:
     json: bool
     timeout_ms: float
     session: Path | None
+    tls_files: tuple[str | None, str | None, str | None] = (None, None, None)
+    """The CA, certificate and key."""
 
 
 def run(
@@ -45,6 +48,7 @@ def run(
             timeout_ms=timeout_ms,
             connect_timeout_ms=connect_timeout_ms,
             session=session,
+            tls=Tls.from_options(*options.tls_files) or False,
         ) as db:
             try:
                 return await action(db)

@@ -2,8 +2,9 @@
 
 import asyncio
 from functools import partial
-from typing import Self, TypedDict, Unpack
+from typing import Literal, Self, TypedDict, Unpack
 
+from dynamo.wire.tls import Tls
 from dynamo_client._requests.operations import Reads
 from dynamo_client.codecs import MSGPACK, Codec
 from dynamo_client.database import Database, connect
@@ -21,6 +22,7 @@ class ClientOptions(TypedDict, total=False):
     codec: Codec
     cluster: str | bytes | None
     connect_timeout_ms: int
+    tls: Tls | Literal[False] | None
 
 
 class Client:

@@ -13,7 +13,7 @@ from collections.abc import Callable, Coroutine
 from concurrent.futures import Future
 from functools import partial
 from types import TracebackType
-from typing import Any, Self, TypeVar, Unpack
+from typing import Any, Literal, Self, TypeVar, Unpack
 
 from dynamo.errors import (
     CorruptData,
@@ -21,6 +21,7 @@ from dynamo.errors import (
     DeadlineExceeded,
     DynamoError,
     IncompatiblePeer,
+    InvalidCertificate,
     InvalidContext,
     InvalidQuorum,
     InvalidRequest,
@@ -28,6 +29,7 @@ from dynamo.errors import (
     Overloaded,
     ProtocolViolation,
     QuorumNotReached,
+    TlsFailed,
     TooManySiblings,
     Unavailable,
     UnknownTable,
@@ -35,6 +37,7 @@ from dynamo.errors import (
     WrongCluster,
 )
 from dynamo.ring import Ring
+from dynamo.wire.tls import Tls
 from dynamo_client import database as asynchronous
 from dynamo_client._requests.batch.operations import Write
 from dynamo_client._requests.operations import Reads
@@ -81,6 +84,7 @@ __all__ = [
     "Entry",
     "Group",
     "IncompatiblePeer",
+    "InvalidCertificate",
     "InvalidContext",
     "InvalidQuorum",
     "InvalidRequest",
@@ -100,6 +104,8 @@ __all__ = [
     "StrongTable",
     "StrongWrite",
     "Table",
+    "Tls",
+    "TlsFailed",
     "TooManySiblings",
     "Unavailable",
     "UnknownTable",
@@ -121,6 +127,7 @@ def connect(
     cluster: str | bytes | None = None,
     connect_timeout_ms: int = 3000,
     session: bool | bytes = False,
+    tls: Tls | Literal[False] | None = None,
 ) -> "Database":
     """Return a database to open with `with`. See `dynamo_client.connect` for the arguments."""
     return Database(
@@ -132,6 +139,7 @@ def connect(
             cluster=cluster,
             connect_timeout_ms=connect_timeout_ms,
             session=session,
+            tls=tls,
         )
     )
 

@@ -14,6 +14,7 @@ from dynamo_node.observability.metrics import (
     MemberState,
     MetricSources,
     NodeState,
+    TlsState,
     build_registry,
 )
 from dynamo_node.runtime.node import Node
@@ -26,7 +27,12 @@ async def run_servers(node: Node, me: NodeConfig) -> AsyncIterator[None]:
     """Run both servers within the context. Raises CannotStart if a port is in use."""
     gauges = NodeGauges(node, me)
     sources = MetricSources(
-        gauges.node, gauges.engine, gauges.links, gauges.members, lambda: node.transit_times
+        gauges.node,
+        gauges.engine,
+        gauges.links,
+        gauges.members,
+        lambda: node.transit_times,
+        gauges.tls,
     )
     registry = build_registry(node.metrics, sources)
     budget = budget_of(node)
@@ -37,10 +43,13 @@ async def run_servers(node: Node, me: NodeConfig) -> AsyncIterator[None]:
             registry,
             node.is_serving,
             connections_max=budget.metrics,
+            tls=node.tls.wrapper("http") if node.tls else None,
+            requires_certificate=node.config.security.requires_client_certificates,
         )
         stack.push_async_callback(http.stop)
         options = GrpcOptions(connections_max=budget.grpc)
-        server = await start_grpc(node, me.listens_at, me.grpc_port, options=options)
+        tls = node.tls.wrapper("grpc") if node.tls else None
+        server = await start_grpc(node, me.listens_at, me.grpc_port, tls=tls, options=options)
         stack.push_async_callback(server.stop, GRPC_GRACE_S)
         await server.set_serving(True)
         yield
@@ -102,6 +111,13 @@ class NodeGauges:
         """Yield this node's view of each other member."""
         for name, view in self._node.kernel.status()["members"].items():
             yield MemberState(name, view["state"], view["answers"], view["clock_ahead_ms"])
+
+    def tls(self) -> TlsState:
+        """Return the certificates' gauges."""
+        tls = self._node.tls
+        if tls is None:
+            return TlsState()
+        return TlsState(tuple(tls.credentials.expiry.items()), bool(tls.reload_error))
 
     def _free_bytes(self) -> int:
         if self._me.durability == "memory":

@@ -6,12 +6,14 @@ from typing import Annotated
 
 import typer
 
-from dynamo.config import NODES_MAX, ClusterConfig, builtin
+from dynamo.config import NODES_MAX, ClusterConfig, SecurityConfig, builtin
 from dynamo.terminal.help import group_commands
 from dynamo.wire.version import version_of
+from dynamo_node.cli.certs import certs_app
 from dynamo_node.cli.keys import keys_app
 from dynamo_node.config.loader import load
 from dynamo_node.config.renderer import render
+from dynamo_node.local.secure import secure_config
 from dynamo_node.local.up import UpOptions
 from dynamo_node.local.up import up as run_cluster
 from dynamo_node.observability.logs import LogFormat, LogLevel
@@ -20,7 +22,13 @@ from dynamo_node.runtime.join import add_joining_node
 
 app = typer.Typer(
     name="dynamo-node",
-    cls=group_commands({"Run nodes": ("up", "run"), "Offline maintenance": ("verify", "recover")}),
+    cls=group_commands(
+        {
+            "Run nodes": ("up", "run"),
+            "Security": ("certs", "keys"),
+            "Offline maintenance": ("verify", "recover"),
+        }
+    ),
     no_args_is_help=True,
     add_completion=False,
     pretty_exceptions_enable=False,
@@ -108,6 +116,12 @@ def up(
     verbose: Annotated[
         bool, typer.Option("--verbose", help="Show all log events, not only warnings.")
     ] = False,
+    secure: Annotated[
+        bool,
+        typer.Option(
+            "--secure", help="Turn on every protection, with new secrets in DATA. It stays on."
+        ),
+    ] = False,
     print_config: Annotated[
         bool, typer.Option("--print-config", help="Print the configuration and exit.")
     ] = False,
@@ -117,6 +131,10 @@ def up(
     Data is kept between runs. Exit status: 0 clean stop, 1 failure, 2 invalid usage.
     """
     cluster = _choose_config(nodes, data, port, config)
+    if secure:
+        if cluster.security != SecurityConfig():
+            raise typer.BadParameter(f"{config} has its own `security`", param_hint="--secure")
+        cluster = secure_config(cluster, data)
     if print_config:
         typer.echo(render(cluster), nl=False)
         return
@@ -185,6 +203,7 @@ def run(
 
 app.command()(verify)
 app.command()(recover)
+app.add_typer(certs_app)
 app.add_typer(keys_app)
 
 

@@ -11,15 +11,22 @@ keep data in memory, so a restarted node rebuilds from its peers.
 
 import asyncio
 import logging
+import os
+import shutil
 import socket
+import tempfile
+import weakref
 from contextlib import AsyncExitStack, ExitStack
 from dataclasses import replace
 from pathlib import Path
 from types import TracebackType
+from typing import Literal
 
 import structlog
 
 from dynamo.config import PRESETS, ClusterConfig, builtin
+from dynamo.wire.tls import Tls
+from dynamo_node.local.secure import certificate_path, create_secrets, secure_config
 from dynamo_node.runtime.assembly import running_node
 from dynamo_node.runtime.node import Node
 
@@ -35,13 +42,21 @@ class LocalCluster:
         nodes: int = 3,
         path: str | Path | None = None,
         config: ClusterConfig | None = None,
+        *,
+        secure: bool = False,
     ) -> None:
         """Store data under `path`, or in memory if it is None.
 
         `config` replaces the built-in configuration; its ports and directories are ignored.
+        `secure` does what `dynamo-node up --secure` does; connect with `tls=cluster.tls`.
         """
         self._path = None if path is None else Path(path)
         self.config = self._assign_ports_and_paths(config or builtin(nodes))
+        self._secrets: Path | None = None
+        if secure:
+            self._secrets = self._path or _create_temporary_directory(self)
+            self.config = secure_config(self.config, self._secrets)
+            create_secrets(self.config, self._secrets)
         self._running: dict[str, AsyncExitStack] = {}
         self._nodes: dict[str, Node] = {}
 
@@ -54,6 +69,21 @@ class LocalCluster:
     def names(self) -> list[str]:
         """The nodes' names: n1, n2, …"""
         return [node.name for node in self.config.nodes]
+
+    @property
+    def tls(self) -> Tls | Literal[False]:
+        """The `tls` argument of `connect` for the user root; False unless the cluster is secure."""
+        return False if self._secrets is None else self.client_tls("root")
+
+    def client_tls(self, user: str) -> Tls:
+        """Return the `tls` argument for a user, issuing the certificate on first use."""
+        from dynamo_node.certificates import CertificateDirectory
+
+        if self._secrets is None:
+            raise ValueError("the cluster has no CA; create it with secure=True")
+        certificates = CertificateDirectory(certificate_path(self._secrets))
+        files = certificates.client_files(user)
+        return files if Path(str(files.cert)).exists() else certificates.create_client(user)
 
     async def __aenter__(self) -> "LocalCluster":
         if not structlog.is_configured():  # Keep info logs out of the application's tests.
@@ -129,6 +159,18 @@ class LocalCluster:
         )
         timing = PRESETS["test"] if config.timing == PRESETS["local"] else config.timing
         return replace(config, nodes=nodes, timing=timing)
+
+
+def _create_temporary_directory(owner: object) -> Path:
+    """The directory lasts as long as `owner`, which may be entered several times."""
+    path = tempfile.mkdtemp(prefix="dynamo-")
+    weakref.finalize(owner, _remove_if_creator, path, os.getpid())
+    return Path(path)
+
+
+def _remove_if_creator(path: str, pid: int) -> None:
+    if os.getpid() == pid:  # not in a forked child
+        shutil.rmtree(path, ignore_errors=True)
 
 
 def _find_free_ports(count: int) -> list[int]:

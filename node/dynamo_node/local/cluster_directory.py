@@ -1,6 +1,7 @@
 """The data directory of `dynamo-node up`.
 
     DIR/cluster.yml   the configuration in use, with the real cluster id
+    DIR/certs         with --secure: the CA, and certificates for the nodes and the client root
     DIR/cluster-id    that id, chosen at creation
     DIR/founding      nodes that have never been ready; only they start with --bootstrap
     DIR/up.lock       held by the running `up`
@@ -15,10 +16,11 @@ from contextlib import AbstractContextManager
 from dataclasses import replace
 from pathlib import Path
 
-from dynamo.config import ClusterConfig, ConfigError
+from dynamo.config import ClusterConfig, ConfigError, SecurityConfig
 from dynamo.process.files import lock_directory, write_atomically
 from dynamo_node.config.loader import load
 from dynamo_node.config.renderer import render
+from dynamo_node.local.secure import create_secrets, is_secured, secure_config
 from dynamo_node.runtime.directory import CannotStart, cluster_id
 
 
@@ -51,7 +53,10 @@ class ClusterDirectory:
         """
         self.path.mkdir(parents=True, exist_ok=True)
         if self.config_file.exists():
-            require_same_cluster(load(self.config_file), requested, self._display_path)
+            saved = load(self.config_file)
+            require_same_cluster(saved, requested, self._display_path)
+            if requested.security == SecurityConfig() and self._was_secured(saved):
+                requested = secure_config(requested, self.path)
             self._founders = self._read_founders()
             self._require_surviving_node(requested)
         elif not any(self.node(node.name).exists() for node in requested.nodes):
@@ -61,6 +66,8 @@ class ClusterDirectory:
             id=cluster_id(self.path, requested.id),
             nodes=tuple(replace(node, data=str(self.node(node.name))) for node in requested.nodes),
         )
+        if is_secured(config, self.path):
+            create_secrets(config, self.path)
         write_atomically(self.config_file, render(config))
         return config
 
@@ -72,6 +79,10 @@ class ClusterDirectory:
         """From now on, treat an empty directory of this node as a lost disk."""
         if name in self._founders:
             self._write_founders([founder for founder in self._founders if founder != name])
+
+    def _was_secured(self, saved: ClusterConfig) -> bool:
+        """The directory may have been moved since, so compare with the path that was saved."""
+        return is_secured(saved, Path(saved.nodes[0].data).parent)
 
     def _require_surviving_node(self, requested: ClusterConfig) -> None:
         nodes = [node.name for node in requested.nodes]

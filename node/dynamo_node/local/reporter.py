@@ -2,6 +2,7 @@
 
 import json
 import os
+import shlex
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
@@ -11,7 +12,9 @@ from rich.text import Text
 from dynamo.config import ClusterConfig, NodeConfig
 from dynamo.process.files import write_atomically
 from dynamo.process.reporter import Reporter, locate_command, shorten_path
+from dynamo.wire.tls import Tls
 from dynamo_node.local.cluster_directory import ClusterDirectory
+from dynamo_node.local.secure import certificate_path, is_secured
 from dynamo_node.runtime.directory import CannotStart
 
 _COLOURS = ("cyan", "magenta", "green", "yellow", "blue", "red")
@@ -93,6 +96,7 @@ class StatusReporter(Reporter):
             "id": self._config.id,
             "pid": os.getpid(),
             "seeds": [node.seed for node in nodes],
+            **({"environment": variables} if (variables := self._client_environment()) else {}),
             "nodes": [
                 {
                     "name": node.name,
@@ -109,16 +113,23 @@ class StatusReporter(Reporter):
 
     def _print_banner(self) -> None:
         config, show = self._config, self._out.print
+        scheme = "http" if config.security.tls is None else "https"
         show(Text(f"cluster {config.name} is ready; data is in {self._directory.path}", "bold"))
         for node in self._supervised_nodes():
             grpc, metrics = node.place(node.grpc_port), node.place(node.metrics_port)
             colour = self._colour[node.name]
             show(
                 Text.assemble((f"  {node.name:<{self._width}}", colour), f"  {node.seed}"),
-                Text(f"  gRPC {grpc}  metrics http://{metrics}/metrics", "dim"),
+                Text(f"  gRPC {grpc}  metrics {scheme}://{metrics}/metrics", "dim"),
                 sep="",
             )
         self._print_membership_changes()
+        if variables := self._client_environment():
+            settings = " ".join(f"{name}={shlex.quote(path)}" for name, path in variables.items())
+            show(Text("to connect as root, with `dynamo` or from Python:"))
+            show(Text(f"     export {settings}", "bold"), soft_wrap=True)
+        elif config.security.tls is not None:
+            show(Text("to connect, set DYNAMO_TLS_CA and DYNAMO_TLS_CERT"))
         if config.tables:
             table = config.tables[0].name
             show(
@@ -139,6 +150,12 @@ class StatusReporter(Reporter):
         supervised = [node.name for node in self._supervised_nodes()]
         if left := [name for name in supervised if self._members and name not in self._members]:
             self._out.print(Text(f"  {', '.join(left)}: no longer a member, keeps no data"))
+
+    def _client_environment(self) -> dict[str, str]:
+        if not is_secured(self._config, self._directory.path):
+            return {}
+        certificates = certificate_path(self._directory.path)
+        return Tls(certificates / "ca.crt", certificates / "client.root.crt").environment()
 
     def _client_command(self) -> str:
         command, seed = locate_command("dynamo"), self._supervised_nodes()[0].seed

@@ -15,6 +15,7 @@ from dynamo.model.types import NodeId
 from dynamo.wire import Callbacks, Hello, Link, LinkLimits, LinkSet, Message
 from dynamo.wire.handshake import RELAY_READY
 from dynamo_node.network.discovery import Discovery
+from dynamo_node.network.tls import credentials_of
 from dynamo_node.runtime.node import Node
 
 
@@ -81,7 +82,7 @@ class Relays:
 
         callbacks = Callbacks(lambda _: hello, on_open, partial(_forward, client), on_lost)
         try:
-            async with LinkSet(callbacks, self._limits) as links:
+            async with LinkSet(callbacks, self._limits, credentials_of(self._node.tls)) as links:
                 await self._discovery.dial(links, target, hello)
                 await asyncio.Future()
         except ConnectionError as error:

@@ -212,6 +212,17 @@ CATALOG: dict[str, list[MetricSpec]] = {
     "Connections": [
         MetricSpec("gauge", "clients", "Native protocol client connections."),
         MetricSpec("gauge", "client_queued_bytes", "Unsent bytes for all clients."),
+        MetricSpec(
+            "gauge",
+            "tls_certificate_expiry_timestamp_seconds",
+            "Unix time at which the `node` certificate in use, or the first trusted `ca`, expires.",
+            labels=("certificate",),
+        ),
+        MetricSpec(
+            "gauge",
+            "tls_reload_failed",
+            "1 while the certificate files are invalid and the previous ones stay in use.",
+        ),
         MetricSpec("gauge", "link_up", "1 for each connected peer.", labels=("peer",)),
         MetricSpec("gauge", "link_queued_bytes", "Unsent bytes for the peer.", labels=("peer",)),
         MetricSpec(

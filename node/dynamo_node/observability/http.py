@@ -15,6 +15,8 @@ from typing import TYPE_CHECKING, Self, cast
 import structlog
 from prometheus_client import CollectorRegistry
 
+from dynamo.wire.endpoints import Wrapper
+from dynamo.wire.tls import identity_of
 from dynamo.wire.wrong_protocol import HTTP_METHODS
 from dynamo_node.runtime.directory import CannotStart
 
@@ -52,10 +54,16 @@ class MetricsHttp:
         port: int = self._server.sockets[0].getsockname()[1]
         return port
 
-    async def listen(self, host: str, port: int) -> Self:
+    async def listen(
+        self, host: str, port: int, tls: Wrapper | None, requires_certificate: bool
+    ) -> Self:
         """Start. Raises OSError."""
-        loop = asyncio.get_running_loop()
-        self._server = await loop.create_server(lambda: _Connection(self), host, port)
+
+        def accept() -> asyncio.Protocol:
+            connection = _Connection(self, requires_certificate)
+            return connection if tls is None else tls(connection)
+
+        self._server = await asyncio.get_running_loop().create_server(accept, host, port)
         return self
 
     async def stop(self) -> None:
@@ -101,8 +109,8 @@ class MetricsHttp:
 class _Connection(asyncio.Protocol):
     """Holds a connection until its request head is complete, then passes its events to aiohttp."""
 
-    def __init__(self, server: MetricsHttp) -> None:
-        self._server = server
+    def __init__(self, server: MetricsHttp, requires_certificate: bool) -> None:
+        self._server, self._requires_certificate = server, requires_certificate
         self._received = b""
         self._handler: asyncio.Protocol | None = None
         self._timer: asyncio.TimerHandle | None = None
@@ -126,6 +134,9 @@ class _Connection(asyncio.Protocol):
         if len(self._received) >= 4 and not self._received.startswith(HTTP_METHODS):
             self._refuse(HTTPStatus.BAD_REQUEST)  # Other protocols may never send a blank line.
         elif b"\r\n\r\n" in self._received[:HEAD_BYTES_MAX]:
+            if self._lacks_certificate():
+                self._refuse(HTTPStatus.FORBIDDEN, "; present a client certificate")
+                return
             self._stop_timer()
             self._transport.pause_reading()
             self._server.load().add_done_callback(self._hand_over)
@@ -160,8 +171,17 @@ class _Connection(asyncio.Protocol):
         self._transport.resume_reading()
         self._handler.data_received(head + end + body)
 
-    def _refuse(self, status: HTTPStatus) -> None:
-        body = f"{status.phrase.lower()}\n"
+    def _lacks_certificate(self) -> bool:
+        """Checking the first request is enough, because a connection serves no other."""
+        return (
+            self._requires_certificate
+            and self._transport.get_extra_info("sslcontext") is not None
+            and identity_of(self._transport) is None
+            and not self._received.startswith(b"GET /health HTTP/")
+        )
+
+    def _refuse(self, status: HTTPStatus, hint: str = "") -> None:
+        body = f"{status.phrase.lower()}{hint}\n"
         head = f"HTTP/1.1 {status.value} {status.phrase}\r\nContent-Length: {len(body)}\r\n"
         head += "Content-Type: text/plain; charset=utf-8\r\nConnection: close\r\n\r\n"
         self._transport.write((head + body).encode())
@@ -184,11 +204,16 @@ async def start_metrics_http(
     *,
     timeout_s: float = TIMEOUT_S,
     connections_max: int = CONNECTIONS_MAX,
+    tls: Wrapper | None = None,
+    requires_certificate: bool = False,
 ) -> MetricsHttp:
-    """Serve /metrics and /health until `stop`. Raises CannotStart if the port cannot be used."""
+    """Serve /metrics and /health until `stop`. Raises CannotStart if the port cannot be used.
+
+    With `requires_certificate`, a TLS client that presented none may only get /health.
+    """
     server = MetricsHttp(registry, ready, timeout_s, connections_max)
     try:
-        return await server.listen(host, port)
+        return await server.listen(host, port, tls, requires_certificate)
     except OSError as error:
         address = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
         raise CannotStart(f"{address} cannot be used for metrics: {error.strerror}") from error

@@ -78,6 +78,13 @@ class MemberState(NamedTuple):
     clock_ahead_ms: int = 0
 
 
+class TlsState(NamedTuple):
+    """Gauges of the node's certificates."""
+
+    tls_certificate_expiry_timestamp_seconds: tuple[tuple[str, float], ...] = ()
+    tls_reload_failed: bool = False
+
+
 class MetricSources(NamedTuple):
     """Callbacks that read the node's state. Each runs once per scrape and must be fast."""
 
@@ -86,6 +93,7 @@ class MetricSources(NamedTuple):
     links: Callable[[], Iterable[LinkState]] = tuple
     members: Callable[[], Iterable[MemberState]] = tuple
     transit_times: Callable[[], Mapping[NodeId, Histogram]] = dict
+    tls: Callable[[], TlsState] = TlsState
 
 
 class NodeCollector(Collector):
@@ -117,6 +125,7 @@ class NodeCollector(Collector):
         return {
             **self._sources.node()._asdict(),
             **engine._asdict(),
+            **self._sources.tls()._asdict(),
             **_read_links(list(self._sources.links())),
             **_read_members(list(self._sources.members())),
             "operation_seconds": list(self._metrics.operations()),

@@ -52,6 +52,7 @@ from dynamo.wire.shaping import DelayLine, ShapedTransport, shape_to
 from dynamo_node.network.descriptors import ConnectionBudget, budget_of
 from dynamo_node.network.discovery import Discovery
 from dynamo_node.network.relay import Relays
+from dynamo_node.network.tls import NodeTls, credentials_of
 from dynamo_node.runtime.directory import CannotStart
 from dynamo_node.runtime.engines import mark_suspect, open_store
 from dynamo_node.runtime.node import Node
@@ -103,6 +104,7 @@ async def running_node(
     cluster.yml as the source of the first topology.
     """
     me, metrics = config.node(name), Metrics()
+    tls = NodeTls.load(config.security, name)
     try:
         opened = await _open_core(config, me, bootstrap, engine, find_origin, metrics)
     except CorruptData as error:
@@ -117,24 +119,26 @@ async def running_node(
         driver = StorageDriver(store, node.persisted, node.fail, metrics, interval)
         stack.push_async_callback(_close_engine, store, node)
         await stack.enter_async_context(driver)
-        node.driver = driver
+        node.driver, node.tls = driver, tls
+        if tls is not None:
+            stack.push_async_callback(_cancel_and_wait, asyncio.create_task(tls.watch()))
         budget, discovery = budget_of(node), Discovery(node)
         limits = _build_link_limits(config, me, budget)
         relays = await stack.enter_async_context(Relays(node, discovery, limits, budget.relays))
         callbacks = _announce_roster(_build_callbacks(node, me.shaping), roster)
-        links = LinkSet(relays.wrap(discovery.wrap(callbacks)), limits)
+        links = LinkSet(relays.wrap(discovery.wrap(callbacks)), limits, credentials_of(tls))
         await stack.enter_async_context(links)
-        await listen(links, me)
+        await listen(links, me, tls)
         dialing = asyncio.create_task(keep_linked(node, links, discovery, config.timing))
         stack.push_async_callback(_cancel_and_wait, dialing)
         yield node
         await _drain(node, config.timing.drain_timeout_ms)
 
 
-async def listen(links: LinkSet, me: NodeConfig) -> None:
+async def listen(links: LinkSet, me: NodeConfig, tls: NodeTls | None) -> None:
     """Listen on the node's native port. Raises CannotStart."""
     try:
-        await links.listen(me.listens_at, me.ports()[0])
+        await links.listen(me.listens_at, me.ports()[0], tls.wrapper("native") if tls else None)
     except OSError as error:
         address = f"{me.listens_at}:{me.ports()[0]}"
         raise CannotStart(

@@ -22,6 +22,7 @@ from dynamo.membership.founding import Found, Founding, Rebuild, Running, Wait, 
 from dynamo.messages.membership import ADMIN_REQUEST, AdminRequest, AdminResponse
 from dynamo.model.types import NodeId
 from dynamo.wire import Callbacks, Hello, LinkSet
+from dynamo_node.network.tls import NodeTls
 from dynamo_node.runtime.assembly import Origin, build_initial_ring, listen
 from dynamo_node.runtime.directory import CannotStart
 from dynamo_node.runtime.join import JOINING, ask, fetch_topology, greet, parse_address
@@ -58,6 +59,7 @@ class AutoStart:
         self._config, self._me, self._stop = config, config.node(name), stop
         self._zone = options.zone or self._me.zone
         self._seeds = [seed.strip() for seed in options.seeds.split(",") if options.seeds]
+        self._tls = NodeTls.load(config.security, name)
         self._caller = ""
         """The address of the last running node that dialed this one."""
         self._logged = ("", 0.0)
@@ -81,7 +83,7 @@ class AutoStart:
             on_lost=lambda link, _: None,
         )
         async with LinkSet(callbacks) as links:
-            await listen(links, self._me)
+            await listen(links, self._me, self._tls)
             deciding = asyncio.create_task(self._decide(founding))
             try:
                 await asyncio.wait([deciding, self._stop], return_when=asyncio.FIRST_COMPLETED)
@@ -101,12 +103,12 @@ class AutoStart:
             reason = "; ".join(failures) or "no member is running"
             for seed in _running_by_epoch(hellos):
                 try:
-                    topology = await fetch_topology(seed, self._config)
+                    topology = await fetch_topology(seed, self._config, self._tls)
                     if me.name in topology.members:
                         reason = "the members have added it but not yet connected to it"
                     elif hellos[seed].name in topology.members:
                         request = AdminRequest(ADMIN_REQUEST, 0, "join", topology.epoch, fields)
-                        response = await ask(seed, self._config, request, AdminResponse)
+                        response = await ask(seed, self._config, request, AdminResponse, self._tls)
                         reason = response.text
                     else:
                         continue
@@ -138,7 +140,7 @@ class AutoStart:
                 reason = "; ".join([decision.reason, *failures])
             else:
                 try:
-                    return Origin(await fetch_topology(",".join(running), self._config))
+                    return Origin(await fetch_topology(",".join(running), self._config, self._tls))
                 except CannotStart as failure:
                     reason = str(failure)
             self._log_progress("waiting for the other nodes", reason)
@@ -162,6 +164,8 @@ class AutoStart:
         self, members: dict[NodeId, tuple[str, int]]
     ) -> tuple[dict[str, Hello], list[str]]:
         """Greet every known address at once. Return the handshakes by address, and the failures."""
+        if self._tls is not None:
+            self._tls.reload()
         seeds = [node.seed for node in self._config.nodes if node is not self._me]
         seeds += [_format_seed(*address) for address in members.values()]
         seeds += [*self._seeds, self._caller]
@@ -170,7 +174,7 @@ class AutoStart:
 
         async def visit(seed: str) -> None:
             try:
-                hello = await greet(seed, self._config)
+                hello = await greet(seed, self._config, self._tls)
             except (CannotStart, ConfigError) as failure:
                 failures.append(str(failure))
             else:

@@ -15,6 +15,7 @@ from dynamo.kernel.node_core import WAS_MEMBER
 from dynamo.process.signals import stop_signal
 from dynamo_node.api.servers import run_servers
 from dynamo_node.network import descriptors
+from dynamo_node.network.tls import NodeTls
 from dynamo_node.runtime.assembly import Origin, OriginFinder, running_node
 from dynamo_node.runtime.auto_start import AutoOptions, AutoStart, StoppedWhileWaiting
 from dynamo_node.runtime.directory import HasLeft
@@ -57,7 +58,7 @@ async def serve(
     _tune_garbage_collector()
     stop = stop_signal()
     starter = None if auto is None else AutoStart(config, name, auto, stop)
-    find_origin = starter.find_origin if starter else fetch_origin_from(join, config)
+    find_origin = starter.find_origin if starter else fetch_origin_from(join, config, name)
     async with AsyncExitStack() as stack:
         try:
             node = await stack.enter_async_context(
@@ -88,13 +89,13 @@ async def serve(
         _require_member(node, me, None)
 
 
-def fetch_origin_from(seeds: str | None, config: ClusterConfig) -> OriginFinder | None:
+def fetch_origin_from(seeds: str | None, config: ClusterConfig, name: str) -> OriginFinder | None:
     """Return a finder that takes the topology from one of `seeds`, or None without seeds."""
     if seeds is None:
         return None
 
     async def fetch(is_fresh: bool) -> Origin:
-        return Origin(await fetch_topology(seeds, config))
+        return Origin(await fetch_topology(seeds, config, NodeTls.load(config.security, name)))
 
     return fetch
 

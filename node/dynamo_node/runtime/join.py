@@ -17,6 +17,7 @@ from dynamo.messages.membership import TOPOLOGY_REQUEST, TopologyResponse
 from dynamo.messages.registry import parse
 from dynamo.model.types import NodeId
 from dynamo.wire import Callbacks, Hello, Link, LinkSet, Message, reason_of
+from dynamo_node.network.tls import NodeTls, credentials_of
 from dynamo_node.runtime.directory import CannotStart
 
 SEED_TIMEOUT_S = 5.0
@@ -47,12 +48,12 @@ def parse_address(text: str) -> tuple[str, int]:
     return host.strip("[]"), int(port)
 
 
-async def fetch_topology(seeds: str, config: ClusterConfig) -> Topology:
+async def fetch_topology(seeds: str, config: ClusterConfig, tls: NodeTls | None = None) -> Topology:
     """Return the topology from the first seed that responds. Raises CannotStart if none does."""
     failures = []
     for seed in map(str.strip, seeds.split(",")):
         try:
-            response = await ask(seed, config, (TOPOLOGY_REQUEST, 0), TopologyResponse)
+            response = await ask(seed, config, (TOPOLOGY_REQUEST, 0), TopologyResponse, tls)
             return Topology.decoded(response.topology)
         except CannotStart as failure:
             failures.append(str(failure))
@@ -61,18 +62,22 @@ async def fetch_topology(seeds: str, config: ClusterConfig) -> Topology:
     raise CannotStart("; ".join(failures))
 
 
-async def greet(seed: str, config: ClusterConfig) -> Hello:
+async def greet(seed: str, config: ClusterConfig, tls: NodeTls | None) -> Hello:
     """Return the handshake of the node at HOST:PORT. Raises CannotStart."""
-    async with _connect(seed, config) as (link, _):
+    async with _connect(seed, config, tls) as (link, _):
         assert link.their_hello is not None, "the link is open"
         return link.their_hello
 
 
 async def ask(
-    seed: str, config: ClusterConfig, request: Message, expected: type[Response]
+    seed: str,
+    config: ClusterConfig,
+    request: Message,
+    expected: type[Response],
+    tls: NodeTls | None,
 ) -> Response:
     """Send one request to the node at HOST:PORT and return the response. Raises CannotStart."""
-    async with _connect(seed, config) as (link, received):
+    async with _connect(seed, config, tls) as (link, received):
         link.send(request)
         raw = await received
         if isinstance(raw, str):
@@ -85,7 +90,7 @@ async def ask(
 
 @asynccontextmanager
 async def _connect(
-    seed: str, config: ClusterConfig
+    seed: str, config: ClusterConfig, tls: NodeTls | None
 ) -> AsyncIterator[tuple[Link, "asyncio.Future[Message | str]"]]:
     """Yield a client link and a future of its first message, or of the reason why it closed."""
     host, port = parse_address(seed)
@@ -103,7 +108,10 @@ async def _connect(
         on_lost=lambda link, reason: receive(reason or "connection closed"),
     )
     try:
-        async with LinkSet(callbacks) as links, asyncio.timeout(SEED_TIMEOUT_S):
+        async with (
+            LinkSet(callbacks, None, credentials_of(tls)) as links,
+            asyncio.timeout(SEED_TIMEOUT_S),
+        ):
             link = await links.dial(host, port)
             theirs = link.their_hello
             if theirs is not None and theirs.cluster != config.fingerprint():

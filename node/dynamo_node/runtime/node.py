@@ -55,6 +55,7 @@ from dynamo.wire.handshake import Hello
 from dynamo.wire.link import Link
 from dynamo_node.api.node_api import Request, Response
 from dynamo_node.api.retries import send_with_retries
+from dynamo_node.network.tls import NodeTls
 from dynamo_node.runtime.peer_boots import PeerBoots
 from dynamo_node.runtime.storage_driver import StorageDriver
 
@@ -109,6 +110,7 @@ class Node:
         self._rebuilding = core.kernel.missing_partitions()
         self._loop = asyncio.get_running_loop()
         self.driver: StorageDriver | None = None
+        self.tls: NodeTls | None = None
         self._drained: asyncio.Event | None = None
         self.failed: asyncio.Future[None] = self._loop.create_future()
         """Completes with the node's fatal error."""

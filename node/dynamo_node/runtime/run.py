@@ -18,6 +18,7 @@ from dynamo.kernel.node_core import RejoinRequired
 from dynamo.process.readiness import ReadinessSocket
 from dynamo.process.streams import protect_standard_streams
 from dynamo_node.local.ports import require_free
+from dynamo_node.network.tls import NodeTls
 from dynamo_node.observability import logs
 from dynamo_node.runtime.directory import (
     CLUSTER_ID,
@@ -76,9 +77,11 @@ def run(options: RunOptions, serve: Serve) -> int:
         if supervisor:
             supervisor.ready({"name": node.name, "pid": os.getpid(), **details})
 
+    tls = NodeTls.load(config.security, node.name)  # before the directory is claimed
+    _warn_if_unprotected(config, node)
     if options.join is not None and not is_owned(Path(node.data)):
         # Check the seeds and ports first, so that a mistake does not claim the directory.
-        asyncio.run(fetch_topology(options.join, config))
+        asyncio.run(fetch_topology(options.join, config, tls))
         require_free([node])
     with node_directory(Path(node.data)):
         claim_directory(Path(node.data), config.id, node.name)
@@ -91,6 +94,25 @@ def run(options: RunOptions, serve: Serve) -> int:
                 raise
             return left.status  # `up` prints the explanation.
     return status
+
+
+def _warn_if_unprotected(config: ClusterConfig, node: NodeConfig) -> None:
+    security = config.security
+    if is_loopback(node.listens_at):
+        return
+    if security.tls is None:
+        remedy = "configure security.tls; see `dynamo-node certs --help`"
+    elif security.tls.mode == "optional":
+        remedy = "set security.tls.mode to required once every node and client uses TLS"
+    elif not security.requires_client_certificates:
+        remedy = "require client certificates, or turn on authorization"
+    else:
+        return
+    structlog.get_logger().warning(
+        "listening unprotected beyond loopback: anyone who reaches a port can read and drop tables",
+        address=node.listens_at,
+        remedy=remedy,
+    )
 
 
 def _serve_once(serving: Coroutine[Any, Any, None]) -> int | None:

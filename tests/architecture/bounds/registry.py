@@ -494,6 +494,7 @@ OTHER_LIMITS: dict[str, str] = {
     "dynamo.records.operation_token:TOKEN_CHARS_MAX": "argument validation",
     "dynamo.storage.table.long_keys:DIRECT_BYTES_MAX": "key layout threshold",
     "dynamo.wire.handshake:Hello.version_max": "protocol version",
+    "dynamo.wire.tls.credentials:PEM_BYTES_MAX": "how much of a file is searched for a PEM label",
     "dynamo.protocol:PROTOCOL_MAX": "protocol version",
     "dynamo_client.backups.manifest:BUFFER_BYTES_MAX": "record size in a verified snapshot",
     "dynamo_client._cluster.router:EAGER_MAX": "cluster size for connecting eagerly",

@@ -6,15 +6,14 @@ messages fail with RESOURCE_EXHAUSTED; excess connections are closed.
 
 import asyncio
 import secrets
-import ssl
 import time
-from collections.abc import Callable
 from contextlib import suppress
 from typing import Any
 
 from grpc_health.v1 import health, health_pb2, health_pb2_grpc
 from grpc_reflection.v1alpha import reflection, reflection_pb2_grpc
 
+from dynamo.wire.endpoints import Wrapper
 from dynamo_node.api.grpc.kv import KvServicer
 from dynamo_node.api.grpc.options import GrpcOptions as GrpcOptions
 from dynamo_node.api.grpc.pipeline.servicer import PipelineServicer
@@ -83,12 +82,12 @@ async def start_grpc(
     host: str,
     port: int,
     *,
-    tls: Callable[[], ssl.SSLContext] | None = None,
+    tls: Wrapper | None = None,
     options: GrpcOptions = _DEFAULTS,
 ) -> GrpcServer:
     """Serve the node's API. Health is NOT_SERVING until `set_serving(True)`.
 
-    `tls` returns the context for each new connection; without it the server uses plain text.
+    `tls` wraps each new connection; without it the server uses plaintext.
     Raises CannotStart if the port is unavailable.
     """
     ids = OperationIds(secrets.randbits(64), options.skew_ms_max, _wall_ms)

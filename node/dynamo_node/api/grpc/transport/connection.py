@@ -6,11 +6,15 @@ session, where the limits on calls bound it.
 
 import asyncio
 from contextlib import suppress
+from functools import cached_property
 from typing import TYPE_CHECKING, Any, cast
 
 import ngh2
+import structlog
 from ngh2 import ErrorCode, NGH2Error, Setting
 
+from dynamo.errors import TlsFailed
+from dynamo.wire.tls import CertificateIdentity, identity_of
 from dynamo_node.api.grpc.transport.call import Call
 
 if TYPE_CHECKING:
@@ -26,6 +30,8 @@ HEADER_BYTES = 16 << 10
 """The advertised limit of a call's metadata. At 64 KiB the library closes the connection."""
 LINGER_S = 5.0
 """How long a client may take to close its side after the session has ended."""
+
+log = structlog.get_logger()
 
 _CONFIGURATION = ngh2.Configuration(
     auto_window_update=False,
@@ -55,6 +61,11 @@ class Connection(asyncio.Protocol):
         self._linger: asyncio.TimerHandle | None = None
         self._received_s = self._idle_since_s = self.loop.time()
 
+    @cached_property
+    def identity(self) -> CertificateIdentity | None:
+        """The holder of the client's verified certificate. Valid from the first call on."""
+        return identity_of(self.transport)
+
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.transport = cast(asyncio.Transport, transport)
         self.session.initiate_connection(
@@ -80,6 +91,8 @@ class Connection(asyncio.Protocol):
         self.flush_soon()
 
     def connection_lost(self, exc: Exception | None) -> None:
+        if isinstance(exc, TlsFailed):  # gRPC libraries rarely show the cause to their user.
+            log.warning("gRPC connection refused", reason=str(exc))
         self.closed.set()
         if self._linger is not None:
             self._linger.cancel()

@@ -3,13 +3,13 @@
 import asyncio
 import errno
 import socket
-import ssl
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from contextlib import ExitStack, suppress
 from typing import Any
 
 from grpc import StatusCode
 
+from dynamo.wire.endpoints import Wrapper
 from dynamo_node.api.grpc.options import GrpcOptions
 from dynamo_node.api.grpc.transport.call import Call
 from dynamo_node.api.grpc.transport.connection import Connection
@@ -24,10 +24,8 @@ _NOT_LOCAL = (errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT)
 class Listener:
     """A server to which generated `add_…Servicer_to_server` functions can add services."""
 
-    def __init__(
-        self, options: GrpcOptions, tls: Callable[[], ssl.SSLContext] | None = None
-    ) -> None:
-        """`tls` returns the context for a new connection; it must offer `h2` through ALPN."""
+    def __init__(self, options: GrpcOptions, tls: Wrapper | None = None) -> None:
+        """`tls` wraps each new connection; it must offer `h2` through ALPN."""
         self.options = options
         self._tls = tls
         self._methods: dict[bytes, Any] = {}
@@ -104,18 +102,14 @@ class Listener:
 
     async def _serve(self, client: socket.socket) -> None:
         connection = Connection(self)
-        handshake_s = self.options.handshake_timeout_ms / 1000
         with suppress(OSError):
             client.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         try:
             await connection.loop.connect_accepted_socket(
-                lambda: connection,
-                client,
-                ssl=self._tls() if self._tls else None,
-                ssl_handshake_timeout=handshake_s if self._tls else None,
+                lambda: self._tls(connection) if self._tls else connection, client
             )
         except OSError:
-            return  # The handshake failed, and the transport has closed the socket.
+            return  # The transport has closed the socket.
         self._connections.add(connection)
         try:
             await connection.monitor()
