@@ -30,10 +30,21 @@ SECONDS_PER_CELL ?= 10
 # The tests start hundreds of processes, which start faster from bytecode.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: run test test-all test-external test-fast test-upgrade test-lowest generate background check tidy types real virtual compiled compiled-if-possible test-compiled test-compiled-if-possible compiler javascript sim sim-shop chaos chaos-shop bench bench-shop bench-million paper peers kernel data protos clean
+.PHONY: run wheel test test-all test-external test-fast test-upgrade test-lowest generate background check tidy types real virtual compiled compiled-if-possible test-compiled test-compiled-if-possible compiler javascript sim sim-shop chaos chaos-shop bench bench-shop bench-million paper peers kernel data protos clean
 
 run: $(RUNNABLE)
 	@$(BIN)/dynamo-node up --data data
+
+# The wheel for production, in dist/. Compiling takes about six minutes; without a compiler the wheel
+# is pure Python.
+wheel: export PIP_CONSTRAINT = $(CURDIR)/requirements.lock
+wheel: | $(BIN)/pip
+	@rm -rf dist/dynamo_kv-*.whl build/lib build/$${DYNAMO_OPTIMIZE:-3}
+	@if $(HAS_COMPILER); then export DYNAMO_COMPILE=1; echo "Compiling the core; this takes some minutes."; \
+	    else unset DYNAMO_COMPILE; echo "No C compiler or no Python headers: building the slower pure Python wheel."; \
+	    echo "For the compiled one, install them (Debian: apt-get install gcc python3-dev) and repeat."; fi; \
+	    $(BIN)/pip wheel --quiet --disable-pip-version-check --no-deps --wheel-dir dist .
+	@echo "Install it with: pip install '$$(echo dist/dynamo_kv-*.whl)[node]'"
 
 # Install first. Then run the real-time tests, with the CPU-bound work beside them at low priority.
 test: tidy javascript compiler
@@ -196,4 +207,4 @@ test-compiled: $(TESTED)/.built
 	@mv $(@D)/.begun $@
 
 clean:
-	rm -rf $(VENV) .compiled build *.egg-info .mypy_cache .pytest_cache .ruff_cache .hypothesis
+	rm -rf $(VENV) .compiled build dist *.egg-info .mypy_cache .pytest_cache .ruff_cache .hypothesis

@@ -163,6 +163,7 @@ class Metrics:
         "fallback_coordinations",
         "too_many_siblings",
         "overloaded",
+        "invalid_requests",
         "deadline_exceeded",
         "corrupt_records",
         "rebuilt_partitions",
@@ -203,6 +204,7 @@ class Metrics:
         # Requests
         self.hedges = self.forwards = self.fallback_coordinations = 0
         self.too_many_siblings = self.overloaded = self.deadline_exceeded = 0
+        self.invalid_requests = 0
         # Repair and cleanup
         self.read_repairs = self.repairs_dropped = self.corrupt_records = 0
         self.rebuilt_partitions = self.rebuilt_records = 0

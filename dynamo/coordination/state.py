@@ -29,6 +29,17 @@ DEADLINE_MS_MAX: Final = 60_000
 """Cap on request timeouts. Raising it: timers of finished requests are kept longer (about 40 bytes
 each); lowering it: requests with long deadlines fail sooner."""
 
+_CALLER_FAULTS: Final = (
+    Code.INVALID_REQUEST,
+    Code.UNKNOWN_TABLE,
+    Code.KEY_TOO_LARGE,
+    Code.VALUE_TOO_LARGE,
+    Code.TOO_MANY_SIBLINGS,
+    Code.INVALID_CONTEXT,
+    Code.INVALID_QUORUM,
+    Code.WRONG_RING,
+)
+
 
 class GcWatermarks(Protocol):
     """The record of collected tombstones (dynamo.repair.gc.stable_vectors)."""
@@ -168,7 +179,9 @@ class CoordinatorState:
         return None
 
     def count_refusal(self, failure: Failure) -> None:
-        """Count a rejection at a limit in its metric."""
+        """Count a rejection at a limit, or one that is the caller's fault, in its metric."""
+        if failure.code in _CALLER_FAULTS:
+            self.metrics.invalid_requests += 1
         if failure.code is Code.OVERLOADED:
             self.metrics.overloaded += 1
         elif failure.code is Code.TOO_MANY_SIBLINGS:

@@ -60,6 +60,7 @@ from dynamo.model.types import Instant, ItemKey, NodeId, PartitionId
 from dynamo.ports import RecordStore
 from dynamo.records.record import Record
 from dynamo.repair.recovery.rebuild import MISSING, encode_partitions
+from dynamo.util.build import BUILD
 
 
 class Kernel:
@@ -195,6 +196,7 @@ class Kernel:
         condition = "full" if disk["full"] else "serving"
         return {
             "node": self._me,
+            "build": BUILD,
             "metrics_port": state.config.node(self._me).metrics_port,
             "actor": state.identity.actor,
             "epoch": state.identity.epoch,

@@ -3,18 +3,21 @@
 import platform
 from importlib.metadata import PackageNotFoundError, version
 
-from dynamo.model import causal_history
 from dynamo.protocol import PROTOCOL_MAX
+from dynamo.util.build import BUILD
 
 DISTRIBUTION = "dynamo-kv"
 
 
+def installed_version() -> str:
+    """Return the release number, such as `0.1.0`."""
+    try:
+        return version(DISTRIBUTION)
+    except PackageNotFoundError:
+        return "not installed"
+
+
 def version_of(program: str) -> str:
     """Return a line such as `dynamo 0.1.0 (protocol 10, compiled core, CPython 3.11.7)`."""
-    try:
-        number = version(DISTRIBUTION)
-    except PackageNotFoundError:
-        number = "not installed"
-    core = "pure Python" if causal_history.__file__.endswith(".py") else "compiled"
     python = f"{platform.python_implementation()} {platform.python_version()}"
-    return f"{program} {number} (protocol {PROTOCOL_MAX}, {core} core, {python})"
+    return f"{program} {installed_version()} (protocol {PROTOCOL_MAX}, {BUILD} core, {python})"

@@ -5,6 +5,7 @@ from collections.abc import AsyncIterator, Iterator
 from contextlib import AsyncExitStack, asynccontextmanager
 
 from dynamo.config import NodeConfig
+from dynamo.wire.version import installed_version
 from dynamo_node.api.grpc.server import GrpcOptions, start_grpc
 from dynamo_node.network.descriptors import budget_of
 from dynamo_node.observability.http import start_metrics_http
@@ -59,7 +60,7 @@ class NodeGauges:
     """Reads a running node's gauges at scrape time."""
 
     def __init__(self, node: Node, me: NodeConfig) -> None:
-        self._node, self._me = node, me
+        self._node, self._me, self._version = node, me, installed_version()
 
     def node(self) -> NodeState:
         """Return the kernel's gauges."""
@@ -76,6 +77,8 @@ class NodeGauges:
             sum(status["hints"].values()),
             status["hints_bytes"],
             max((key["share"] for key in status["hottest"]), default=0.0),
+            ring_change_running=status["change"] is not None,
+            build_info=((self._me.name, self._version, status["build"], 1),),
         )
 
     def engine(self) -> EngineState:

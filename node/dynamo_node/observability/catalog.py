@@ -60,6 +60,12 @@ CATALOG: dict[str, list[MetricSpec]] = {
             old_name="coordinated_away",
         ),
         MetricSpec("counter", "too_many_siblings", "Puts rejected at the sibling limit."),
+        MetricSpec(
+            "counter",
+            "invalid_requests",
+            "Operations that `failed` through the caller's fault: bad arguments, an unknown table, "
+            "too many siblings or an outdated ring.",
+        ),
         MetricSpec("counter", "overloaded", "Operations rejected by admission control."),
         MetricSpec(
             "counter",
@@ -155,6 +161,13 @@ CATALOG: dict[str, list[MetricSpec]] = {
         MetricSpec("counter", "hints_refused", "Hints rejected for lack of space."),
     ],
     "Membership": [
+        MetricSpec(
+            "gauge",
+            "build_info",
+            "Always 1. `build` is `compiled` or `pure Python`.",
+            labels=("node", "version", "build"),
+        ),
+        MetricSpec("gauge", "ring_change_running", "1 while a membership change is moving data."),
         MetricSpec("counter", "suspicions", "Peers suspected after a probe timeout or lost link."),
         MetricSpec("counter", "refutations", "Suspicions of this node that it refuted."),
         MetricSpec("counter", "probes", "Direct and indirect SWIM probes sent."),

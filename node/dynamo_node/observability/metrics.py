@@ -41,6 +41,8 @@ class NodeState(NamedTuple):
     hints: int = 0
     hints_bytes: int = 0
     hottest_key_share: float = 0.0
+    ring_change_running: bool = False
+    build_info: tuple[tuple[str, str, str, int], ...] = ()
 
 
 class EngineState(NamedTuple):

@@ -17,6 +17,7 @@ from dynamo.errors import DynamoError
 from dynamo.kernel.node_core import RejoinRequired
 from dynamo.process.readiness import ReadinessSocket
 from dynamo.process.streams import protect_standard_streams
+from dynamo.util.build import BUILD
 from dynamo_node.local.ports import require_free
 from dynamo_node.network.tls import NodeTls
 from dynamo_node.observability import logs
@@ -73,7 +74,13 @@ def run(options: RunOptions, serve: Serve) -> int:
     log = structlog.get_logger()
 
     def ready(details: dict[str, Any]) -> None:
-        log.info("serving", frames=node.seed, grpc=node.place(node.grpc_port), data=node.data)
+        log.info(
+            "serving",
+            frames=node.seed,
+            grpc=node.place(node.grpc_port),
+            data=node.data,
+            build=BUILD,
+        )
         if supervisor:
             supervisor.ready({"name": node.name, "pid": os.getpid(), **details})
 

@@ -34,7 +34,7 @@ def ring(context: typer.Context) -> None:
 
 async def _report_status(db: Database) -> CommandResult:
     report = await db.status()
-    rows = [("node", "address", "state", "peers", "seen as", "in flight", "to rebuild")]
+    rows = [("node", "address", "state", "peers", "seen as", "in flight", "to rebuild", "build")]
     for name, node in report["nodes"].items():
         peers = node.get("peers", {})
         up = sum(state == "up" for state in peers.values())
@@ -47,6 +47,7 @@ async def _report_status(db: Database) -> CommandResult:
                 describe_peer_views(name, report["nodes"]),
                 str(node.get("operations_in_flight", "")),
                 str(node.get("partitions_missing", "")),
+                node.get("build", ""),
             )
         )
     tables = [

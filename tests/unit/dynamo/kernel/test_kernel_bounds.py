@@ -205,7 +205,7 @@ def test_siblings(few_siblings: SingleNode) -> None:
         assert codes(effects) == []
     for effects in blind_puts(world, 3):
         assert codes(effects) == [Code.TOO_MANY_SIBLINGS]
-    assert world.metrics.too_many_siblings == 3
+    assert world.metrics.too_many_siblings == world.metrics.invalid_requests == 3
     key = world.place(b"key")[1]
     world.feed_message(N2, ReplicaPut(REPLICA_PUT, 1, key, make_record(b"another"), b""))
     world.persist()
