@@ -52,6 +52,8 @@ HOT_MODULES = [
     "dynamo/storage/engine.py",
     "dynamo/storage/table/lmdb_table.py",
     "dynamo/storage/checksum.py",
+    "dynamo/storage/values.py",
+    "dynamo/storage/table/heap.py",
     "dynamo/storage/wal/segment.py",
     "dynamo/wire/transit_time.py",
     "dynamo/wire/link.py",

@@ -47,6 +47,7 @@ __all__ = [
 ]
 
 ConflictRule = Literal["siblings", "lww", "crdt", "strong"]
+Compression = Literal["none", "zstd"]
 Durability = Literal["fsync", "interval", "memory"]
 
 LOCAL_ID = "local"
@@ -92,6 +93,9 @@ class TableConfig:
     ttl: str | None = None
     """Default time to live after a put or touch, such as `90s`, `15m`, `12h` or `30d`. If unset,
     values do not expire."""
+    compression: Compression = "none"
+    """`zstd` compresses each item on disk, which saves space on text and costs CPU time on reads.
+    After a change, `dynamo compact` converts the existing items."""
 
     def __post_init__(self) -> None:
         self.validate()
@@ -132,6 +136,7 @@ class TableConfig:
             raise ConfigError(f"{path}.w", f"W={self.w} is above N={self.n}; lower W or raise N")
         check_choice(f"{path}.conflict_rule", self.conflict_rule, get_args(ConflictRule))
         check_boolean(f"{path}.sloppy", self.sloppy)
+        check_choice(f"{path}.compression", self.compression, get_args(Compression))
         for name in ("value_bytes_max", "siblings_max"):
             if getattr(self, name) is not None:
                 check_integer(f"{path}.{name}", getattr(self, name), 1)
@@ -292,6 +297,9 @@ class SecurityConfig:
     """Protection of connections and data. These settings may differ between nodes."""
 
     tls: TlsConfig | None = None
+    encryption_key_file: str = ""
+    """Encrypt the node's data with the keys in this file, from `dynamo-node keys create`. The path
+    is relative to the working directory. Once set, the node cannot start without it."""
 
     @property
     def requires_client_certificates(self) -> bool:
@@ -371,6 +379,8 @@ class ClusterConfig:
         """Raise ConfigError for the first invalid field."""
         check_name("cluster.name", self.name)
         check_cluster_id(self.id)
+        if not isinstance(key_file := self.security.encryption_key_file, str):
+            raise ConfigError("security.encryption_key_file", f"{key_file!r} must be a path")
         self._validate_ring()
         self._validate_nodes()
         self._validate_tables()

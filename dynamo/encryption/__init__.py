@@ -1,1 +1,1 @@
-"""The key file and the cipher for encryption at rest (decision 094)."""
+"""The key file and the cipher for encryption at rest (decision 101)."""

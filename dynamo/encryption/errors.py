@@ -15,6 +15,20 @@ class KeyFileError(KeyUnavailable):
     kind = "invalid key file"
 
 
+class NoKeyFile(KeyUnavailable):
+    """The data is encrypted, but no key file was given."""
+
+    kind = "no key file"
+
+    @staticmethod
+    def for_key(key_id: int) -> "NoKeyFile":
+        """Return the error for data that needs this key."""
+        return NoKeyFile(
+            f"the data is encrypted with key {key_id}, but no key file was given; pass --key-file, "
+            "or set security.encryption_key_file to start a node"
+        )
+
+
 class UnknownKey(KeyUnavailable):
     """The key file has no key with the id that the data names."""
 

@@ -115,7 +115,10 @@ class Keyring:
     def _build_cipher(self, header: bytes) -> "AESGCM":
         from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
-        key_id, fingerprint = _parse_header(header)
+        return AESGCM(self.require(*_parse_header(header)).derive(header))
+
+    def require(self, key_id: int, fingerprint: bytes) -> Key:
+        """Return the key that some data names. Raises UnknownKey or WrongKey."""
         needed = f"the data is encrypted with key {key_id} (fingerprint {fingerprint.hex()})"
         key = self.keys.get(key_id)
         if key is None:
@@ -125,7 +128,7 @@ class Keyring:
                 f"{needed}, but key {key_id} in {self.source} has the fingerprint "
                 f"{key.fingerprint.hex()}; use the key file that the data was written with"
             )
-        return AESGCM(key.derive(header))
+        return key
 
 
 def read_key_id(ciphertext: bytes) -> int:

@@ -175,7 +175,10 @@ def stricter(before: TableConfig, after: TableConfig) -> TransitionalTable:
 
 
 def table_as_value(table: TableConfig) -> dict[str, Any]:
-    return asdict(table)
+    value = asdict(table)
+    if table.compression == "none":  # keeps an epoch's bytes equal to those of protocol 9
+        del value["compression"]
+    return value
 
 
 def table_from(value: Any) -> TableConfig:

@@ -3,25 +3,37 @@
     stored = value · crc32(value, crc32(key)), little-endian
 
 The CRC of any data followed by its own CRC is a constant, so verifying takes one pass and no copy.
+An inverted CRC gives another constant, which stores one flag without using a byte.
 """
+
+from typing import Final
 
 from zlib_ng.zlib_ng import crc32
 
 from dynamo.errors import CorruptData
 
-_CHECKSUM_BYTES = 4
-_RESIDUE = 0x2144DF1C
+_CHECKSUM_BYTES: Final = 4
+_RESIDUE: Final = 0x2144DF1C
+_ALL_BITS: Final = 0xFFFFFFFF
+"""Inverts a checksum, and is the residue of an inverted one."""
 
 
-def add_checksum(key: bytes, value: bytes) -> bytes:
-    return value + crc32(value, crc32(key)).to_bytes(_CHECKSUM_BYTES, "little")
+def add_checksum(key: bytes, value: bytes, inverted: bool = False) -> bytes:
+    checksum = crc32(value, crc32(key)) ^ (_ALL_BITS if inverted else 0)
+    return value + checksum.to_bytes(_CHECKSUM_BYTES, "little")
+
+
+def split_checksum(key: bytes, data: bytes | memoryview) -> tuple[bytes, bool]:
+    """Return the verified value and whether its checksum is inverted. Raises CorruptData."""
+    residue = crc32(data, crc32(key))
+    if residue != _RESIDUE and residue != _ALL_BITS:
+        raise CorruptData(f"the value under {key!r} fails its checksum")
+    return bytes(data[:-_CHECKSUM_BYTES]), residue != _RESIDUE
 
 
 def verify_checksum(key: bytes, data: bytes | memoryview) -> bytes:
     """Verify and strip the checksum. Raises CorruptData."""
-    if crc32(data, crc32(key)) != _RESIDUE:
-        raise CorruptData(f"the value under {key!r} fails its checksum")
-    return bytes(data[:-_CHECKSUM_BYTES])
+    return split_checksum(key, data)[0]
 
 
 def peek_value(data: bytes | memoryview, size: int) -> bytes:

@@ -12,20 +12,28 @@ group, and all later groups are in the log.
 from collections import deque
 from collections.abc import Hashable, Iterable, Iterator
 from contextlib import suppress
+from functools import partial
 from itertools import chain
 from typing import Any, Final
 
 from zlib_ng.zlib_ng import crc32
 
-from dynamo.errors import CorruptData
+from dynamo.errors import CorruptData, StorageFailed
 from dynamo.model.types import ItemKey
 from dynamo.ports import COPIED, DAMAGED_KEYS_MAX, DISK_FULL, MEMORY_FULL, ChangeLogPage, KeyWrites
-from dynamo.storage.checksum import peek_value, verify_checksum
 from dynamo.storage.files import DiskFull, Files
 from dynamo.storage.memory.changed_keys import ChangedKeys, load_changed_keys
 from dynamo.storage.memory.layers import PinnedLayers, merge_layers
 from dynamo.storage.memory.memtable import Memtable
-from dynamo.storage.port import EngineFigures, EngineOptions, RunningCheckpoint, WriteGroup
+from dynamo.storage.port import (
+    EngineFigures,
+    EngineOptions,
+    FormatSource,
+    RunningCheckpoint,
+    ValueFormats,
+    WriteGroup,
+)
+from dynamo.storage.table import key_usage
 from dynamo.storage.table.checkpoint import (
     Checkpoint,
     Position,
@@ -36,9 +44,10 @@ from dynamo.storage.table.checkpoint import (
 )
 from dynamo.storage.table.compaction import Compactor
 from dynamo.storage.table.port import CheckpointTable
+from dynamo.storage.values import ValueCodec
 from dynamo.storage.wal.log import Log
 from dynamo.storage.wal.recovery import Recovery, Replay
-from dynamo.storage.wal.segment import Writes, encode_writes
+from dynamo.storage.wal.segment import FORMAT, WRAPPED_FORMAT, Writes, encode_writes
 
 SEGMENTS_MAX: Final = 6
 """A checkpoint is due when more segments hold groups; each unclean start begins a new one."""
@@ -55,11 +64,13 @@ _DEFAULTS: Final = EngineOptions()
 class Group:
     """A group commit: encoded on the event loop, then written and synced by `run`."""
 
-    def __init__(self, log: Log, number: int, writes: Writes, tokens: list[Hashable]) -> None:
+    def __init__(
+        self, log: Log, codec: ValueCodec, number: int, writes: Writes, tokens: list[Hashable]
+    ) -> None:
         self.number, self.writes = number, writes
         self.tokens = tokens
         self._log = log
-        self._payload = encode_writes(writes)
+        self._payload = codec.encode_group(number, encode_writes(writes))
         self._checksum = crc32(self._payload)
 
     def run(self) -> None:
@@ -89,7 +100,12 @@ class LogEngine:
         table: CheckpointTable,
         options: EngineOptions = _DEFAULTS,
         compactor: Compactor | None = None,
+        codec: ValueCodec | None = None,
     ) -> None:
+        self._codec = codec or ValueCodec()
+        self._formats: FormatSource = ValueFormats
+        self._format = FORMAT
+        self._key_usage: key_usage.KeyUsage = {}
         self._compactor = compactor
         self._has_deletes = False
         self._table_room_bytes = options.memory_bytes_max
@@ -136,7 +152,7 @@ class LogEngine:
         if data is None:
             return None
         try:
-            return verify_checksum(key, data)
+            return self._codec.decode(key, data)
         except CorruptData:
             self._note_damaged(key)
             raise
@@ -148,7 +164,7 @@ class LogEngine:
             if record is not _ABSENT:
                 return None if record is None else record[:size]
         data = self._table.get(key)
-        return None if data is None else peek_value(data, size)
+        return None if data is None else self._codec.head(key, data, size)
 
     def put(self, key: ItemKey, record: bytes, token: Hashable) -> None:
         """Store a record. `synced` returns `token` once it is durable."""
@@ -183,7 +199,7 @@ class LogEngine:
         for entries in (self._newest, self._frozen.entries):
             if name in entries:
                 return entries[name]
-        return read_state(self._table, name)
+        return read_state(self._table, name, self._codec)
 
     def scan(
         self, after: ItemKey, until: ItemKey, limit: int, *, reverse: bool = False
@@ -204,7 +220,9 @@ class LogEngine:
         """Return a point-in-time view, which the caller must close."""
         if self._frozen_number is None:
             self._freeze()
-        return PinnedLayers((self._active.copied(), self._frozen), self._table.pinned())
+        return PinnedLayers(
+            (self._active.copied(), self._frozen), self._table.pinned(), self._codec
+        )
 
     def changed(self, position: int, limit: int) -> ChangeLogPage:
         """Return the keys durably written after a log position."""
@@ -246,6 +264,10 @@ class LogEngine:
     def disk_status(self) -> dict[str, Any]:
         """Return disk usage and the progress of compaction."""
         details = {} if self._compactor is None else self._compactor.status()
+        if (keyring := self._codec.keyring) is not None:
+            is_rewritten = self._compactor is not None and not self._compactor.has_old_keys
+            usage = key_usage.active_key(keyring) if is_rewritten else self._key_usage
+            details["encryption"] = key_usage.describe_key_usage(usage)
         return {"full": self._disk_low or self._log.disk_full, **details}
 
     def _measure_room(self) -> None:
@@ -275,7 +297,7 @@ class LogEngine:
             self._seal()
         writes, tokens = self._sealed.popleft()
         self._number += 1
-        self._in_flight = Group(self._log, self._number, writes, tokens)
+        self._in_flight = Group(self._log, self._codec, self._number, writes, tokens)
         return self._in_flight
 
     def synced(self, group: WriteGroup) -> list[Hashable]:
@@ -290,6 +312,9 @@ class LogEngine:
         self._log.sync()
 
     # Checkpoints
+
+    def follow_formats(self, source: FormatSource) -> None:
+        self._formats = source
 
     def checkpoint_due(self) -> bool:
         if self._running is not None:
@@ -310,14 +335,14 @@ class LogEngine:
             self._freeze()
         if self._log.synced_number < (self._frozen_number or 0):
             return None
-        self._running = self._make_checkpoint(clean=False)
+        steps = self._flush_steps(clean=False)
         if self._compactor is not None:
             steps = chain(
                 self._compactor.before_flush(self._frozen.entries),
-                self._running.slices(),
+                steps,
                 self._compactor.after_flush(self._log.trim_spares, self._is_memory_half_full),
             )
-            self._running = _SliceSequence(steps, self._table)
+        self._running = _SliceSequence(steps, self._table)
         return self._running
 
     def checkpointed(self, checkpoint: RunningCheckpoint) -> None:
@@ -357,22 +382,37 @@ class LogEngine:
     # Opening and closing
 
     def open(self) -> Recovery:
-        """Recover from the table and the log. Raises CorruptData, DiskFull, StorageFailed."""
+        """Recover from the table and the log. Raises CorruptData, DiskFull, StorageFailed.
+
+        Raises KeyUnavailable, before it changes anything, if a key in use is missing.
+        """
         stored = read_position(self._table)
+        self._key_usage = key_usage.read_key_usage(self._table.get_meta, self._codec.keyring)
         position = stored or Position(0, 0, begun=False, clean=False)
-        if stored is None:
-            write_position(self._table, position)
         self._changed = load_changed_keys(self._read_change_index(), position.number)
-        replay = Replay(position, self._replay)
+        replay = Replay(position, self._replay, self._codec)
         replay.run(self._files, new_table=stored is None)
         self._number = replay.last_number
         self._has_deletes = None in self._newest.values()
         if replay.damaged:
             self._changed = ChangedKeys(self._number)
-        self._log.start(replay, position.generation)
+        if stored is None:
+            write_position(self._table, position)
+        self._format = position.format
+        is_empty = self._number == 0 and not replay.segments
+        self._register_key(position, is_new=stored is None, is_empty=is_empty)
+        if self._format == WRAPPED_FORMAT:
+            self._table.start_packing()
+        has_old_keys = len(self._key_usage) > 1
+        if has_old_keys and self._compactor is not None:
+            self._compactor.has_old_keys = True
+            self._compactor.request()
+        self._log.start(replay, position.generation, reuse=not has_old_keys)
         if position.clean:
             generation, begun = self._log.first_needed(position.number)
-            write_position(self._table, Position(position.number, generation, begun, clean=False))
+            write_position(
+                self._table, Position(position.number, generation, begun, False, self._format)
+            )
         self.check_disk()
         return Recovery(
             fresh=self._number == 0 and not replay.damaged,
@@ -442,6 +482,43 @@ class LogEngine:
         if self._compactor is not None:
             self._compactor.memtable_frozen()
 
+    def _register_key(self, position: Position, *, is_new: bool, is_empty: bool) -> None:
+        """List the active key as in use, before anything is written with it."""
+        keyring = self._codec.keyring
+        if keyring is None or keyring.active_id in self._key_usage:
+            return
+        if position.format == FORMAT and not (is_new or is_empty):
+            raise StorageFailed(
+                "cannot encrypt a store that the previous release must still be able to read; "
+                "start the node without the key file, run `dynamo upgrade finalize`, "
+                "stop it with SIGTERM, and set the key file again"
+            )
+        if not (self._key_usage or is_empty):
+            self._key_usage = {key_usage.PLAINTEXT: b""}
+        self._key_usage |= key_usage.active_key(keyring)
+        self._upgrade_format(position, key_usage.encode_key_usage(self._key_usage))
+
+    def _upgrade_format(self, position: Position, meta: dict[str, bytes]) -> int:
+        write_position(self._table, position._replace(format=WRAPPED_FORMAT), meta)
+        self._format = WRAPPED_FORMAT
+        return 0
+
+    def _start_packing(self) -> int:
+        self._table.start_packing()
+        return 0
+
+    def _flush_steps(self, *, clean: bool) -> Iterator[Slice]:
+        """Yield the steps of a checkpoint, after those of any change of format."""
+        formats = self._formats()
+        if formats.is_finalized and self._format == FORMAT:
+            position = read_position(self._table)
+            assert position is not None, "an open table has a position"
+            yield partial(self._upgrade_format, position, {})
+        if self._format == WRAPPED_FORMAT:
+            self._codec.compress_tables(formats.compressed_tables)
+            yield self._start_packing
+        yield from self._make_checkpoint(clean=clean).slices()
+
     def _make_checkpoint(self, *, clean: bool) -> Checkpoint:
         number = self._frozen_number
         assert number is not None, "no memtable is frozen"
@@ -453,18 +530,20 @@ class LogEngine:
             slice_bytes=self._options.slice_bytes,
             states={CHANGES: self._frozen_changes},
             clean=clean,
+            codec=self._codec,
+            format=self._format,
         )
 
     def _run_checkpoint(self, *, clean: bool) -> None:
-        self._running = self._make_checkpoint(clean=clean)
-        for step in _SliceSequence(self._running.slices(), self._table).slices():
+        self._running = _SliceSequence(self._flush_steps(clean=clean), self._table)
+        for step in self._running.slices():
             step()
         self.checkpointed(self._running)
 
     def _read_change_index(self) -> bytes | None:
         """Return the last checkpoint's change index, or None if it is absent or corrupt."""
         try:
-            return read_state(self._table, CHANGES)
+            return read_state(self._table, CHANGES, self._codec)
         except CorruptData:
             return None
 
@@ -502,7 +581,7 @@ class LogEngine:
 
     def _verify_row(self, key: bytes, data: bytes) -> bytes | None:
         try:
-            return verify_checksum(key, data)
+            return self._codec.decode(key, data)
         except CorruptData:
             self._note_damaged(key)
             return None

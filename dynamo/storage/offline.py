@@ -3,14 +3,18 @@
 import os
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
+from functools import partial
 
+from dynamo.encryption.keyring import Keyring
 from dynamo.errors import CorruptData
 from dynamo.storage.checksum import verify_checksum
 from dynamo.storage.files import OsFiles
-from dynamo.storage.table import long_keys
+from dynamo.storage.table import heap, long_keys
 from dynamo.storage.table.checkpoint import STATE_PREFIX, Position, read_position, read_state
+from dynamo.storage.table.key_usage import read_key_usage
 from dynamo.storage.table.pages import PageFile, Tree
 from dynamo.storage.table.port import MemoryTable
+from dynamo.storage.values import ValueCodec
 from dynamo.storage.wal.recovery import Replay
 from dynamo.storage.wal.segment import Writes
 
@@ -36,7 +40,8 @@ class Findings:
 class OfflineStore:
     """Everything readable in a table and its log. Damage is skipped and listed in `findings`."""
 
-    def __init__(self, files: OsFiles, table_handle: int | None) -> None:
+    def __init__(self, files: OsFiles, table_handle: int | None, keyring: Keyring | None) -> None:
+        self._codec = ValueCodec(keyring)
         self.findings = Findings()
         self.states: dict[str, bytes] = {}
         """The node's metadata, by name."""
@@ -51,10 +56,10 @@ class OfflineStore:
 
     def records(self) -> Iterator[tuple[bytes, bytes]]:
         """Yield each record once, unordered. Call once; `findings` is complete afterwards."""
-        for key, data in long_keys.join_chunks(self._items(b"keys"), self._items(b"buckets")):
+        for key, data in self._table_values():
             if key not in self._logged:
                 try:
-                    record = verify_checksum(key, data)
+                    record = self._codec.decode(key, data)
                 except CorruptData as error:
                     self.findings.report(str(error))
                 else:
@@ -65,6 +70,9 @@ class OfflineStore:
                 self.findings.records += 1
                 yield name, logged
         list(self._items(b"counters"))
+        for segment, counts in self._items(heap.SEGMENTS):
+            with self._reporting():
+                verify_checksum(segment, counts)
         if self._pages is not None and self._pages.lacks_used_pages():
             self.findings.report("data.mdb is truncated")
 
@@ -74,6 +82,19 @@ class OfflineStore:
             pass
         return self.findings
 
+    def _table_values(self) -> Iterator[tuple[bytes, bytes]]:
+        pages, tree = self._pages, self._trees.get(heap.HEAP)
+        rows = long_keys.join_chunks(self._items(b"keys"), self._items(b"buckets"))
+        if pages is None or tree is None:
+            yield from rows
+            return
+        for _ in pages.items(tree):  # reports damaged pages, which a lookup only misses
+            pass
+        read_page = partial(pages.find, tree)
+        for key, value in rows:
+            is_packed = heap.is_pointer(value)
+            yield key, heap.read_value(value, pages.page_bytes, read_page) if is_packed else value
+
     def _items(self, database: bytes) -> Iterator[tuple[bytes, bytes]]:
         if self._pages is not None and database in self._trees:
             yield from self._pages.items(self._trees[database])
@@ -81,11 +102,13 @@ class OfflineStore:
     def _read_metadata(self) -> Position | None:
         table = MemoryTable()
         table.meta = {name.decode(errors="replace"): data for name, data in self._items(b"meta")}
+        with self._reporting():
+            read_key_usage(table.get_meta, self._codec.keyring)
         for stored_name in table.meta:
             if stored_name.startswith(STATE_PREFIX):
                 name = stored_name.removeprefix(STATE_PREFIX)
                 with self._reporting():
-                    self.states[name] = read_state(table, name) or b""
+                    self.states[name] = read_state(table, name, self._codec) or b""
         if table.meta and not self._trees.keys() >= {b"keys", b"buckets", b"counters"}:
             self.findings.report("a database is missing from data.mdb")
         with self._reporting():
@@ -93,7 +116,8 @@ class OfflineStore:
         return None
 
     def _replay_log(self, files: OsFiles, position: Position | None) -> None:
-        replay = Replay(position or Position(0, 0, begun=False, clean=False), self._logged.update)
+        start = position or Position(0, 0, begun=False, clean=False)
+        replay = Replay(start, self._logged.update, self._codec)
         with self._reporting():
             replay.run(files, new_table=position is None)
         if replay.damaged:
@@ -115,18 +139,21 @@ class OfflineStore:
 
 
 @contextmanager
-def read_store(path: str) -> Iterator[OfflineStore]:
-    """Lock the store in `path` for reading. Raises DirectoryInUse, StorageFailed, OSError."""
+def read_store(path: str, keyring: Keyring | None = None) -> Iterator[OfflineStore]:
+    """Lock the store in `path` for reading.
+
+    Raises DirectoryInUse, StorageFailed, KeyUnavailable, OSError.
+    """
     with ExitStack() as stack:
         files = OsFiles(path)
         stack.callback(files.release)
         table, handle = f"{path}/table/data.mdb", None
         if os.path.exists(table) and os.path.getsize(table):
             handle = stack.enter_context(open(table, "rb")).fileno()
-        yield OfflineStore(files, handle)
+        yield OfflineStore(files, handle, keyring)
 
 
-def verify_store(path: str) -> Findings:
+def verify_store(path: str, keyring: Keyring | None = None) -> Findings:
     """Check every page, checksum and log group in `path`. Raises as `read_store`."""
-    with read_store(path) as store:
+    with read_store(path, keyring) as store:
         return store.verify()

@@ -6,6 +6,7 @@ DIR/ballast                 space held back for deletes on a full disk
 DIR/table/data.mdb          the checkpoint table
 """
 
+from dynamo.encryption.keyring import Keyring
 from dynamo.errors import StorageFailed
 from dynamo.storage.engine import LogEngine
 from dynamo.storage.files import OsFiles
@@ -14,16 +15,20 @@ from dynamo.storage.port import Engine, EngineOptions
 from dynamo.storage.system import file_size_limit
 from dynamo.storage.table.compaction import Compactor
 from dynamo.storage.table.lmdb_table import LmdbTable
+from dynamo.storage.values import ValueCodec
 from dynamo.storage.wal.recovery import Recovery
 
 FILE_BYTES_MIN = 16 << 20
 """The lowest usable RLIMIT_FSIZE: the largest log group must fit in one segment."""
 
 
-def open_engine(path: str, options: EngineOptions) -> tuple[Engine, Recovery]:
+def open_engine(
+    path: str, options: EngineOptions, keyring: Keyring | None = None
+) -> tuple[Engine, Recovery]:
     """Open or create the store in `path`; return the engine and the result of recovery.
 
-    Blocks while the log is replayed. Raises DirectoryInUse, CorruptData, DiskFull, StorageFailed.
+    With `keyring` the store is encrypted from now on. Blocks while the log is replayed. Raises
+    DirectoryInUse, CorruptData, DiskFull, StorageFailed, KeyUnavailable.
     """
     engine: Engine
     if options.durability == "memory":
@@ -39,7 +44,8 @@ def open_engine(path: str, options: EngineOptions) -> tuple[Engine, Recovery]:
     files = OsFiles(path)
     try:
         table = LmdbTable(f"{path}/table")
-        engine = LogEngine(files, table, options, Compactor(table, files, options))
+        codec = ValueCodec(keyring)
+        engine = LogEngine(files, table, options, Compactor(table, files, options, codec), codec)
     except BaseException:
         files.release()
         raise

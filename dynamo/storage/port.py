@@ -10,7 +10,7 @@ Only *jobs* block and may run in a thread: `group.run`, `sync`, checkpoint slice
 `close_clean`. Groups and `sync` must not overlap; a checkpoint may run alongside them.
 """
 
-from collections.abc import Hashable, Iterator
+from collections.abc import Callable, Hashable, Iterator
 from typing import Literal, NamedTuple, Protocol
 
 from dynamo.ports import RecordStore
@@ -53,6 +53,17 @@ class EngineFigures(NamedTuple):
     damaged_keys: int = 0
 
 
+class ValueFormats(NamedTuple):
+    """What the cluster's state allows the table to contain."""
+
+    is_finalized: bool = False
+    """No node can return to a release that reads only plain values."""
+    compressed_tables: frozenset[int] = frozenset()
+
+
+FormatSource = Callable[[], ValueFormats]
+
+
 class WriteGroup(Protocol):
     """Writes that are made durable together."""
 
@@ -75,6 +86,9 @@ class Engine(RecordStore, Protocol):
 
     def put_meta(self, name: str, value: bytes, token: Hashable | None = None) -> None:
         """Store node metadata through the log."""
+
+    def follow_formats(self, source: FormatSource) -> None:
+        """Consult `source` at the start of each checkpoint."""
 
     def take_group(self) -> WriteGroup | None:
         """Return the next group to run, or None if there is none or one is in flight."""

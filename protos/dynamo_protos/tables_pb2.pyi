@@ -38,6 +38,7 @@ class TableFields(_message.Message):
     VALUE_BYTES_MAX_FIELD_NUMBER: _builtins.int
     SIBLINGS_MAX_FIELD_NUMBER: _builtins.int
     TTL_FIELD_NUMBER: _builtins.int
+    COMPRESSION_FIELD_NUMBER: _builtins.int
     n: _builtins.int
     """The number of replicas of each item."""
     r: _builtins.int
@@ -54,6 +55,8 @@ class TableFields(_message.Message):
     """A sibling limit below the cluster's; 0 removes it."""
     ttl: _builtins.str
     """The default TTL, such as `90s` or `30d`; empty for no expiry."""
+    compression: _builtins.str
+    """`none` or `zstd`: how items are stored on disk."""
     def __init__(
         self,
         *,
@@ -65,11 +68,14 @@ class TableFields(_message.Message):
         value_bytes_max: _builtins.int | None = ...,
         siblings_max: _builtins.int | None = ...,
         ttl: _builtins.str | None = ...,
+        compression: _builtins.str | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_conflict_rule", b"_conflict_rule", "_n", b"_n", "_r", b"_r", "_siblings_max", b"_siblings_max", "_sloppy", b"_sloppy", "_ttl", b"_ttl", "_value_bytes_max", b"_value_bytes_max", "_w", b"_w", "conflict_rule", b"conflict_rule", "n", b"n", "r", b"r", "siblings_max", b"siblings_max", "sloppy", b"sloppy", "ttl", b"ttl", "value_bytes_max", b"value_bytes_max", "w", b"w"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_compression", b"_compression", "_conflict_rule", b"_conflict_rule", "_n", b"_n", "_r", b"_r", "_siblings_max", b"_siblings_max", "_sloppy", b"_sloppy", "_ttl", b"_ttl", "_value_bytes_max", b"_value_bytes_max", "_w", b"_w", "compression", b"compression", "conflict_rule", b"conflict_rule", "n", b"n", "r", b"r", "siblings_max", b"siblings_max", "sloppy", b"sloppy", "ttl", b"ttl", "value_bytes_max", b"value_bytes_max", "w", b"w"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_conflict_rule", b"_conflict_rule", "_n", b"_n", "_r", b"_r", "_siblings_max", b"_siblings_max", "_sloppy", b"_sloppy", "_ttl", b"_ttl", "_value_bytes_max", b"_value_bytes_max", "_w", b"_w", "conflict_rule", b"conflict_rule", "n", b"n", "r", b"r", "siblings_max", b"siblings_max", "sloppy", b"sloppy", "ttl", b"ttl", "value_bytes_max", b"value_bytes_max", "w", b"w"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_compression", b"_compression", "_conflict_rule", b"_conflict_rule", "_n", b"_n", "_r", b"_r", "_siblings_max", b"_siblings_max", "_sloppy", b"_sloppy", "_ttl", b"_ttl", "_value_bytes_max", b"_value_bytes_max", "_w", b"_w", "compression", b"compression", "conflict_rule", b"conflict_rule", "n", b"n", "r", b"r", "siblings_max", b"siblings_max", "sloppy", b"sloppy", "ttl", b"ttl", "value_bytes_max", b"value_bytes_max", "w", b"w"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__compression: _TypeAlias = _typing.Literal["compression"]  # noqa: Y015
+    _WhichOneofArgType__compression: _TypeAlias = _typing.Literal["_compression", b"_compression"]  # noqa: Y015
     _WhichOneofReturnType__conflict_rule: _TypeAlias = _typing.Literal["conflict_rule"]  # noqa: Y015
     _WhichOneofArgType__conflict_rule: _TypeAlias = _typing.Literal["_conflict_rule", b"_conflict_rule"]  # noqa: Y015
     _WhichOneofReturnType__n: _TypeAlias = _typing.Literal["n"]  # noqa: Y015
@@ -86,6 +92,8 @@ class TableFields(_message.Message):
     _WhichOneofArgType__value_bytes_max: _TypeAlias = _typing.Literal["_value_bytes_max", b"_value_bytes_max"]  # noqa: Y015
     _WhichOneofReturnType__w: _TypeAlias = _typing.Literal["w"]  # noqa: Y015
     _WhichOneofArgType__w: _TypeAlias = _typing.Literal["_w", b"_w"]  # noqa: Y015
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__compression) -> _WhichOneofReturnType__compression | None: ...
     @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__conflict_rule) -> _WhichOneofReturnType__conflict_rule | None: ...
     @_typing.overload

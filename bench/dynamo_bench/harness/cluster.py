@@ -56,6 +56,11 @@ class Cluster:
         """The nodes' process ids."""
         return [node["pid"] for node in self._details["nodes"]]
 
+    @property
+    def data(self) -> Path:
+        """The directory that contains each node's directory."""
+        return self._path / "data"
+
     async def start(self) -> float:
         """Start all nodes and return the seconds until they were ready."""
         ready_file = self._path / "ready.json"

@@ -5,11 +5,11 @@ the nodes announce it to other clients.
 """
 
 import asyncio
+from dataclasses import asdict
 from typing import Any
 
 from dynamo.errors import Code, Failure, InvalidRequest, Unavailable
 from dynamo.messages.membership import ADMIN_REQUEST, ADMIN_RESPONSE, AdminResponse
-from dynamo.model.schema import table_as_value
 from dynamo.wire.frames import pack_message
 from dynamo_client._cluster.router import Router
 from dynamo_client._requests.single import DirectCall
@@ -89,7 +89,7 @@ def describe_tables(router: Router) -> dict[str, dict[str, Any]]:
     """Return each table's settings by name, and whether it is in a quorum transition."""
     tables = {}
     for table in router.view.tables.values():
-        value = table_as_value(table)
+        value = asdict(table)
         settles = value.pop("extra", None) is not None
         value.pop("w_least", None)
         tables[str(value.pop("name"))] = {**value, "settling": settles}

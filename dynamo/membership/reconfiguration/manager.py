@@ -414,7 +414,9 @@ class ReconfigurationManager(Component):
         if not self.is_voter:
             reason = f"{self._me.node} has lost its disk and has no vote yet; try again"
             raise Failure(Code.NOT_SERVING, reason).error()
-        return plan_table_command(command, self.topology, self._limits)
+        return plan_table_command(
+            command, self.topology, self._limits, self.upgrades.versions.active
+        )
 
     def _reply(self, result: ProposalResult) -> list[Effect]:
         pending = self._pending_commands.pop(result.ticket, None)

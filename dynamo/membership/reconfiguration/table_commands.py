@@ -13,16 +13,21 @@ from dynamo.limits import Limits
 from dynamo.membership.topology import Topology, with_schema
 from dynamo.messages.membership import AdminRequest
 from dynamo.model.schema import Options, Schema
+from dynamo.protocol import PROTOCOL_10, PROTOCOL_MAX
 
 TABLE_COMMANDS = ("create table", "alter table", "drop table")
 
 
-def plan_table_command(command: AdminRequest, topology: Topology, limits: Limits) -> Topology:
+def plan_table_command(
+    command: AdminRequest, topology: Topology, limits: Limits, protocol: int = PROTOCOL_MAX
+) -> Topology:
     """Return the next topology. Raises InvalidRequest, or Unavailable during a ring change."""
     if topology.is_joint:
         reason = f"a membership change is under way ({topology.change}); retry when it has finished"
         raise Failure(Code.NOT_SERVING, reason).error()
     name, options = _parse(command)
+    if options.get("compression", "none") != "none" and protocol < PROTOCOL_10:
+        raise InvalidRequest("compression needs protocol 10; run `dynamo upgrade finalize` first")
     schema = _apply(command.action, name, options, topology, limits)
     planned = with_schema(topology, schema, f"{command.action} {name}")
     planned.ring.validate()  # peers disconnect a node that proposes an invalid ring

@@ -13,8 +13,15 @@ from dynamo.storage.memory.changed_keys import ChangedKeys
 from dynamo.storage.memory.key_index import KeyIndex
 from dynamo.storage.memory.layers import PinnedLayers
 from dynamo.storage.memory.memtable import ENTRY_BYTES, Memtable
-from dynamo.storage.port import EngineFigures, EngineOptions, RunningCheckpoint, WriteGroup
+from dynamo.storage.port import (
+    EngineFigures,
+    EngineOptions,
+    FormatSource,
+    RunningCheckpoint,
+    WriteGroup,
+)
 from dynamo.storage.table.port import PinnedMemoryTable
+from dynamo.storage.values import ValueCodec
 from dynamo.storage.wal.recovery import Recovery
 from dynamo.storage.wal.segment import Writes
 
@@ -103,7 +110,7 @@ class MemoryEngine:
         writes = Memtable()
         for key, record in self._records.items():
             writes.put(key, record)
-        return PinnedLayers((writes,), PinnedMemoryTable({}))
+        return PinnedLayers((writes,), PinnedMemoryTable({}), ValueCodec())
 
     def changed(self, position: int, limit: int) -> ChangeLogPage:
         return self._changed.behind(position, self._number, limit)
@@ -113,6 +120,9 @@ class MemoryEngine:
 
     def refusal(self) -> str | None:
         return MEMORY_FULL if self._bytes >= self._bytes_max > 0 else None
+
+    def follow_formats(self, source: FormatSource) -> None:
+        """Do nothing: records in memory have one format."""
 
     def check_disk(self) -> None:
         """Do nothing: there is no disk."""

@@ -10,9 +10,9 @@ from heapq import merge
 
 from dynamo.errors import CorruptData
 from dynamo.model.types import ItemKey
-from dynamo.storage.checksum import verify_checksum
 from dynamo.storage.memory.memtable import Memtable
 from dynamo.storage.table.port import PinnedTable
+from dynamo.storage.values import ValueCodec
 
 Rows = Iterable[tuple[bytes, bytes | None]]
 """Ordered (key, record) pairs; None is a removal. An empty tuple or list is skipped."""
@@ -54,9 +54,10 @@ def merge_layers(
 class PinnedLayers:
     """A point-in-time view of an engine's records."""
 
-    def __init__(self, memory: Sequence[Memtable], table: PinnedTable) -> None:
+    def __init__(self, memory: Sequence[Memtable], table: PinnedTable, codec: ValueCodec) -> None:
         """The memtables must no longer be modified."""
         self._memory, self._table = memory, table
+        self._codec = codec
         self.damaged = 0
         """The number of corrupt records skipped so far."""
 
@@ -71,7 +72,7 @@ class PinnedLayers:
 
     def _verify_row(self, key: bytes, data: bytes) -> bytes | None:
         try:
-            return verify_checksum(key, data)
+            return self._codec.decode(key, data)
         except CorruptData:
             self.damaged += 1
             return None

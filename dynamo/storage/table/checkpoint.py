@@ -19,8 +19,9 @@ from dynamo.storage.checksum import add_checksum, verify_checksum
 from dynamo.storage.memory.key_index import KeyIndex
 from dynamo.storage.memory.memtable import Memtable
 from dynamo.storage.table.port import CheckpointTable, Items
+from dynamo.storage.values import ValueCodec
 from dynamo.storage.wal.log import Log
-from dynamo.storage.wal.segment import FORMAT, require_format
+from dynamo.storage.wal.segment import FORMAT, WRAPPED_FORMAT, require_format
 
 SORT_KEYS = 4096
 """Keys per sort slice: about half a millisecond."""
@@ -43,6 +44,7 @@ class Position(NamedTuple):
     """Whether that segment existed. If so, its absence after a crash is damage."""
     clean: bool
     """Written by a clean stop: the log holds nothing that the table does not."""
+    format: int = FORMAT
 
 
 def read_position(table: CheckpointTable) -> Position | None:
@@ -56,18 +58,30 @@ def read_position(table: CheckpointTable) -> Position | None:
         )
     except (TypeError, ValueError) as error:
         raise CorruptData(f"the checkpoint's position does not decode: {error}") from error
-    require_format(form[0] if form else 1)  # format 1 did not store its number
-    return Position(number, generation, begun, clean)
+    require_format(form[0] if form else 1, WRAPPED_FORMAT)  # format 1 did not store its number
+    return Position(number, generation, begun, clean, form[0])
 
 
-def write_position(table: CheckpointTable, position: Position) -> None:
-    table.write([], _position_meta(position))
+def write_position(
+    table: CheckpointTable, position: Position, meta: dict[str, bytes] | None = None
+) -> None:
+    """Store the position, and `meta` in the same transaction."""
+    table.write([], {**(meta or {}), **_position_meta(position)})
 
 
-def read_state(table: CheckpointTable, name: str) -> bytes | None:
+def read_state(table: CheckpointTable, name: str, codec: ValueCodec) -> bytes | None:
     """Return node metadata from the table. Raises CorruptData."""
     data = table.get_meta(_state_name(name))
-    return None if data is None else verify_checksum(name.encode(), data)
+    return None if data is None else codec.decode(name.encode(), data)
+
+
+def recode_states(meta: dict[str, bytes], codec: ValueCodec) -> dict[str, bytes]:
+    """Return a table's node metadata, converted to the codec's current settings."""
+    return {
+        name: codec.recode(name.removeprefix(STATE_PREFIX).encode(), stored)
+        for name, stored in meta.items()
+        if name.startswith(STATE_PREFIX)
+    }
 
 
 class Checkpoint:
@@ -83,6 +97,8 @@ class Checkpoint:
         states: dict[str, bytes],
         *,
         clean: bool,
+        codec: ValueCodec,
+        format: int,
     ) -> None:
         """`number` is the last group in `frozen` and must be synced.
 
@@ -93,10 +109,11 @@ class Checkpoint:
         self._log = log
         self._number = number
         self._clean = clean
+        self._codec, self._format = codec, format
         self._slice_bytes = slice_bytes
         self._index = KeyIndex()
         self._states = {
-            _state_name(name): add_checksum(name.encode(), state) for name, state in states.items()
+            _state_name(name): codec.encode(name.encode(), state) for name, state in states.items()
         }
         self._complete = False
 
@@ -115,7 +132,7 @@ class Checkpoint:
                 self._index.add(key)
             else:
                 state = self._frozen.entries[key] or b""
-                self._states[_state_name(key)] = add_checksum(key.encode(), state)
+                self._states[_state_name(key)] = self._codec.encode(key.encode(), state)
         return 0
 
     def _write(self, sorted_keys: Iterator[bytes]) -> int:
@@ -125,7 +142,7 @@ class Checkpoint:
             self._table.write(items, {})
             return size
         generation, begun = self._log.first_needed(self._number)
-        position = Position(self._number, generation, begun, self._clean)
+        position = Position(self._number, generation, begun, self._clean, self._format)
         self._table.write(items, {**self._states, **_position_meta(position)})
         self._log.recycle(generation)
         return size
@@ -136,7 +153,7 @@ class Checkpoint:
         size = 0
         for key in sorted_keys:
             record = self._frozen.entries[key]
-            items.append((key, None if record is None else add_checksum(key, record)))
+            items.append((key, None if record is None else self._codec.encode(key, record)))
             size += len(key) + len(record or b"")
             if size >= self._slice_bytes:
                 break
@@ -144,7 +161,7 @@ class Checkpoint:
 
 
 def _position_meta(position: Position) -> dict[str, bytes]:
-    return {_POSITION: add_checksum(_POSITION.encode(), msgpack.packb((*position, FORMAT)))}
+    return {_POSITION: add_checksum(_POSITION.encode(), msgpack.packb(tuple(position)))}
 
 
 def _state_name(name: str) -> str:

@@ -1,7 +1,8 @@
 """Decides when the table's unused space returns to the file system (decision 062).
 
-A pass has three phases: flush the memtable so that deletes reach the table, punch holes over free
-pages (which needs no free space), and rewrite the file if that is worthwhile and a copy fits.
+A pass flushes the memtable so that deletes reach the table, punches holes over free pages (which
+needs no free space), and rewrites the file if that is worthwhile and a copy fits. Otherwise it
+repacks the heap's sparse segments in place.
 Its steps run as extra slices at the end of checkpoints, so they never overlap a table write.
 """
 
@@ -9,13 +10,16 @@ from collections.abc import Callable, Iterator
 from functools import partial
 from typing import Any
 
-from dynamo.storage.files import Files
+from dynamo.storage.files import DiskFull, Files
 from dynamo.storage.port import EngineOptions
 from dynamo.storage.table.checkpoint import Slice
+from dynamo.storage.table.heap import SPARSE_SHARE
 from dynamo.storage.table.lmdb_table import LmdbTable
 from dynamo.storage.table.pages import UnknownFormat
+from dynamo.storage.table.port import AFTER_ALL_KEYS
 from dynamo.storage.table.rescue import apply_shrinking_writes, create_ballast
 from dynamo.storage.table.rewrite import Rewrite, remove_copy
+from dynamo.storage.values import ValueCodec
 from dynamo.storage.wal.segment import Writes
 
 WASTE_BYTES_MIN = 16 << 20
@@ -28,12 +32,18 @@ LOW_DISK_FLUSH_AFTER_CHECKS = 2
 """The same while the disk is low; then any write counts, since tombstones free space too."""
 STEPS_PER_CHECKPOINT = 64
 """Raising it: a pass ends sooner on an idle node, and a shutdown waits longer."""
+URGENT_GARBAGE_SHARE = 0.4
+"""With this much garbage in the table, a pass no longer yields to writes, which then slow down.
+Raising it: sustained overwrites run faster and use more space."""
 
 
 class Compactor:
     """Space accounting and compaction for one table. Only the slices run outside the event loop."""
 
-    def __init__(self, table: LmdbTable, files: Files, options: EngineOptions) -> None:
+    def __init__(
+        self, table: LmdbTable, files: Files, options: EngineOptions, codec: ValueCodec
+    ) -> None:
+        self._codec = codec
         self._table = table
         self._files = files
         self._options = options
@@ -47,8 +57,13 @@ class Compactor:
         self._unflushed_checks = 0
         self._residue_bytes = 0
         """Unused space that the last pass could not release; it must not trigger another."""
+        self._garbage_residue_bytes = 0
+        """The same for garbage in segments that were not sparse enough to repack."""
+        self._repack_cursor: bytes | None = None
         self._is_low = False
         self._is_wasteful = False
+        self.has_old_keys = False
+        """Whether the file has plaintext or data under an inactive key; a rewrite clears it."""
         self._warning = ""
         self._has_failed_flush = False
         remove_copy(table)
@@ -65,10 +80,9 @@ class Compactor:
         if has_deletes or (has_writes and self._is_low):
             self._unflushed_checks += 1
         self._residue_bytes = min(self._residue_bytes, usage.unused_bytes)
-        threshold = max(WASTE_BYTES_MIN, usage.used_bytes // 10)
-        if self._is_low:
-            threshold = LOW_DISK_WASTE_BYTES_MIN
-        self._is_wasteful = usage.unused_bytes - self._residue_bytes >= threshold
+        self._garbage_residue_bytes = min(self._garbage_residue_bytes, usage.garbage_bytes)
+        has_unused_pages = usage.unused_bytes - self._residue_bytes >= self._threshold_bytes()
+        self._is_wasteful = has_unused_pages or self._has_new_garbage()
 
     def reusable_bytes(self) -> int:
         """Return the disk space in free pages that the next checkpoints can overwrite."""
@@ -99,7 +113,7 @@ class Compactor:
             self._rewrite.failure = "the disk filled up"
             yield self._rewrite.clean_up
         if self._has_failed_flush:
-            yield from apply_shrinking_writes(self._table, self._files, frozen)
+            yield from apply_shrinking_writes(self._table, self._files, frozen, self._codec)
             yield from self._take_steps(self._punch_holes(), lambda: False)
         yield partial(create_ballast, self._files)
 
@@ -113,7 +127,7 @@ class Compactor:
         if self._is_low or self._pass is not None:
             yield trim_log
         if self._pass is not None:
-            yield from self._take_steps(self._pass, is_busy)
+            yield from self._take_steps(self._pass, lambda: is_busy() and not self._is_urgent())
 
     def flush_failed(self) -> None:
         """Report that no pass can proceed because a checkpoint found no space."""
@@ -136,6 +150,20 @@ class Compactor:
         if self._rewrite is not None:
             self._rewrite.clean_up()
 
+    def _threshold_bytes(self) -> int:
+        if self._is_low:
+            return LOW_DISK_WASTE_BYTES_MIN
+        return max(WASTE_BYTES_MIN, self._table.usage().used_bytes // 10)
+
+    def _has_new_garbage(self) -> bool:
+        new_bytes = self._table.usage().garbage_bytes - self._garbage_residue_bytes
+        return new_bytes >= self._threshold_bytes()
+
+    def _is_urgent(self) -> bool:
+        usage = self._table.usage()
+        tolerated = max(self._options.memory_bytes_max, usage.used_bytes * URGENT_GARBAGE_SHARE)
+        return usage.garbage_bytes > tolerated
+
     def _take_steps(self, steps: Iterator[Slice], is_busy: Callable[[], bool]) -> Iterator[Slice]:
         for _ in range(STEPS_PER_CHECKPOINT):
             # A page is free only in the newest commit, so no reader may be at an older one.
@@ -150,13 +178,40 @@ class Compactor:
         self._warning = ""
         yield from self._punch_holes()
         usage = self._table.usage()
-        if request > self._completed or usage.file_bytes >= 2 * usage.used_bytes:
-            yield from self._rewrite_file(usage.used_bytes)
+        is_requested = request > self._completed
+        if is_requested or usage.file_bytes >= 2 * usage.used_bytes:
+            yield from self._rewrite_file(usage.used_bytes - usage.garbage_bytes)
+        if self._has_new_garbage() or (is_requested and self._table.usage().garbage_bytes):
+            yield from self._repack_heap()
+            yield from self._punch_holes()
+            usage = self._table.usage()
         # Pages freed by checkpoints during a rewrite are left for the next pass.
         self._residue_bytes = min(usage.unused_bytes, self._table.usage().unused_bytes)
         self._completed = max(self._completed, request)
         self._is_wasteful = False
         self._pass = None
+
+    def _repack_heap(self) -> Iterator[Slice]:
+        self._repack_cursor, has_gained = b"", False
+        while self._repack_cursor is not None:
+            before = self._table.usage().garbage_bytes
+            yield self._repack_slice
+            has_gained |= self._table.usage().garbage_bytes != before
+        usage = self._table.usage()
+        self._garbage_residue_bytes = usage.garbage_bytes
+        if has_gained:  # garbage that arose behind the cursor counts towards the next pass
+            tolerated = int(usage.used_bytes * (1 - SPARSE_SHARE))
+            self._garbage_residue_bytes = min(usage.garbage_bytes, tolerated)
+
+    def _repack_slice(self) -> int:
+        assert self._repack_cursor is not None
+        size = self._options.slice_bytes
+        try:
+            self._repack_cursor = self._table.repack(self._repack_cursor, AFTER_ALL_KEYS, size)
+        except DiskFull:
+            self._warning = "no space to repack the table; free some space on this disk"
+            self._repack_cursor = None
+        return size
 
     def _punch_holes(self) -> Iterator[Slice]:
         self._punch_cursor = -1
@@ -174,8 +229,10 @@ class Compactor:
 
     def _rewrite_file(self, used_bytes: int) -> Iterator[Slice]:
         if self._spare_bytes() < used_bytes:
+            if self.has_old_keys:
+                self._warning = f"re-encrypting needs {used_bytes:,} free bytes above the reserve"
             return
-        rewrite = self._rewrite = Rewrite(self._table, self._options.slice_bytes)
+        rewrite = self._rewrite = Rewrite(self._table, self._options.slice_bytes, self._codec)
         while not (rewrite.is_complete or rewrite.failure):
             yield rewrite.copy_slice
         if rewrite.failure:
@@ -184,6 +241,7 @@ class Compactor:
             rewrite.install()
             self._warning = ""
         yield rewrite.clean_up
+        self.has_old_keys &= bool(rewrite.failure)
         self._rewrite = None
 
     def _spare_bytes(self) -> int:

@@ -17,6 +17,7 @@ from dynamo.errors import CorruptData, StorageFailed
 from dynamo.storage import system
 from dynamo.storage.files import NO_ROOM, DiskFull, make_directory, sync_names
 from dynamo.storage.table import long_keys
+from dynamo.storage.table.heap import Heap, is_pointer
 from dynamo.storage.table.long_keys import DIRECT_BYTES_MAX
 from dynamo.storage.table.pages import HEADER_PAGES, PageFile
 from dynamo.storage.table.port import Items, TableUsage
@@ -28,6 +29,8 @@ MAP_BYTES_MIN = 16 << 20
 """A map that the system refuses is halved, down to this size."""
 RELEASE_PAGES = 16_384
 """Free pages released in one step. Raising it: checkpoints wait longer for the step."""
+REPACK_ROWS = 16_384
+"""Keys examined in one step of repacking. Raising it: checkpoints wait longer for the step."""
 
 _CORRUPT = (lmdb.CorruptedError, lmdb.PageNotFoundError, lmdb.InvalidError)
 _FULL = (lmdb.MapFullError, lmdb.DiskError)
@@ -49,6 +52,8 @@ class LmdbTable:
         )
         self._pins: set[PinnedLmdbTable] = set()
         self._commits = 0
+        self.heap: Heap | None = None
+        """Present from `start_packing` on."""
         make_directory(path)
         self._open()
 
@@ -67,6 +72,9 @@ class LmdbTable:
                     counters=self._environment.open_db(b"counters"),
                 )
                 self._meta = self._environment.open_db(b"meta")
+                self.heap = None
+                with suppress(lmdb.NotFoundError):
+                    self.heap = Heap(self._environment, self._databases.counters, create=False)
                 sync_names(self.path)  # LMDB syncs its file's content, not the name of a new one
                 self._after_commit()
                 self._begin_reading()
@@ -74,14 +82,18 @@ class LmdbTable:
         except (lmdb.Error, OSError) as error:
             self._raise(error)
 
-    def get(self, key: bytes) -> memoryview | None:
-        """Return a view into the memory map, valid until the next call."""
+    def get(self, key: bytes) -> bytes | memoryview | None:
+        """Return the value; a view into the memory map is valid until the next call."""
         if self._seen_commits != self._commits:
             self.refresh()
         try:
             if len(key) <= DIRECT_BYTES_MAX:
-                return self._get(key)
-            return long_keys.get(self._reading, self._databases, key)
+                value = self._get(key)
+            else:
+                value = long_keys.get(self._reading, self._databases, key)
+            if value is not None and self.heap is not None and is_pointer(value):
+                return self.heap.read(self._reading, value)
+            return value
         except lmdb.Error as error:
             self._raise(error)
 
@@ -93,22 +105,19 @@ class LmdbTable:
         try:
             with self._environment.begin() as reading:
                 rows = scan(reading, self._databases, after, until)
-                return list(islice(rows, limit))
+                return list(islice(_resolve(self.heap, reading, rows), limit))
         except lmdb.Error as error:
             self._raise(error)
 
     def write(self, items: Items, meta: dict[str, bytes]) -> None:
         """Commit one synced transaction, inserting short keys in bulk."""
-        short = [
-            (key, value)
-            for key, value in items
-            if value is not None and len(key) <= DIRECT_BYTES_MAX
-        ]
         try:
             with self._environment.begin(write=True) as writing:
-                writing.cursor(self._databases.keys).putmulti(short)
-                if len(short) < len(items):
-                    self._write_deletes_and_long_keys(writing, items)
+                if self.heap is None:
+                    self._write_rows(writing, items)
+                else:
+                    self.heap.release(writing, self._read_rows(writing, items))
+                    self._write_rows(writing, self.heap.pack(writing, items))
                 for name, value in meta.items():
                     writing.put(name.encode(), value, db=self._meta)
         except lmdb.Error as error:
@@ -120,6 +129,39 @@ class LmdbTable:
             self._after_commit()
         except (lmdb.Error, OSError) as error:
             self._raise(error)
+
+    def start_packing(self) -> None:
+        """Create the heap. Values that are already stored move there when they are rewritten."""
+        if self.heap is None:
+            try:
+                self.heap = Heap(self._environment, self._databases.counters, create=True)
+            except lmdb.Error as error:
+                self._raise(error)
+            self._commits += 1
+
+    def repack(self, after: bytes, until: bytes, size: int) -> bytes | None:
+        """Rewrite about `size` bytes of the values in sparse segments. Raises like `write`.
+
+        Return the key to continue after, or None at the end.
+        """
+        assert self.heap is not None, "only a heap has garbage"
+        items: Items = []
+        last: bytes | None = None
+        try:
+            with self._environment.begin() as reading:
+                rows = islice(long_keys.scan(reading, self._databases, after, until), REPACK_ROWS)
+                for key, value in self.heap.select_sparse(reading, rows):
+                    last = key
+                    if value is not None:
+                        items.append((key, value))
+                        size -= len(value)
+                        if size <= 0:
+                            break
+        except lmdb.Error as error:
+            self._raise(error)
+        if items:
+            self.write(items, {})
+        return last
 
     def get_meta(self, name: str) -> memoryview | None:
         if self._seen_commits != self._commits:
@@ -134,7 +176,7 @@ class LmdbTable:
             reading = self._environment.begin()
         except lmdb.Error as error:
             self._raise(error)
-        return PinnedLmdbTable(reading, self._databases, self._raise, self._pins)
+        return PinnedLmdbTable(reading, self._databases, self.heap, self._raise, self._pins)
 
     def is_pinned(self) -> bool:
         """Return whether a view from `pinned` is still open."""
@@ -145,7 +187,8 @@ class LmdbTable:
         items: Items = []
         try:
             with self._environment.begin() as reading:
-                for key, value in long_keys.scan(reading, self._databases, after, until):
+                rows = long_keys.scan(reading, self._databases, after, until)
+                for key, value in _resolve(self.heap, reading, rows):
                     items.append((key, value))
                     size -= len(key) + len(value)
                     if size <= 0:
@@ -220,7 +263,7 @@ class LmdbTable:
         while True:
             try:
                 return lmdb.open(
-                    self.path, map_size=self._map_bytes, max_dbs=4, max_readers=16, readahead=False
+                    self.path, map_size=self._map_bytes, max_dbs=8, max_readers=16, readahead=False
                 )
             except lmdb.MemoryError as error:
                 if self._map_bytes <= MAP_BYTES_MIN:
@@ -253,8 +296,12 @@ class LmdbTable:
 
     def _measure(self) -> None:
         pages = HEADER_PAGES
+        databases, garbage_bytes = [*self._databases, self._meta], 0
         with self._environment.begin() as reading:
-            for database in [*self._databases, self._meta]:
+            if self.heap is not None:
+                databases += [self.heap.pages, self.heap.segments]
+                garbage_bytes = self.heap.garbage_bytes(reading)
+            for database in databases:
                 tree = reading.stat(database)
                 pages += tree["branch_pages"] + tree["leaf_pages"] + tree["overflow_pages"]
         file = os.fstat(self._handle)
@@ -263,6 +310,7 @@ class LmdbTable:
             allocated_bytes=file.st_blocks * 512,
             file_bytes=file.st_size,
             limit_bytes=self._environment.info()["map_size"],
+            garbage_bytes=garbage_bytes,
         )
 
     def _begin_reading(self) -> None:
@@ -270,9 +318,28 @@ class LmdbTable:
         self._reading = self._environment.begin(self._databases.keys, buffers=True)
         self._get = self._reading.get
 
-    def _write_deletes_and_long_keys(
+    def _read_rows(
         self, writing: "lmdb.Transaction[bytes]", items: Items
-    ) -> None:
+    ) -> list[tuple[bytes, bytes]]:
+        """Return the key tree's current rows for the keys of `items`."""
+        short = [key for key, _ in items if len(key) <= DIRECT_BYTES_MAX]
+        rows: list[tuple[bytes, bytes]] = writing.cursor(self._databases.keys).getmulti(short)
+        for key, _ in items:
+            if len(key) > DIRECT_BYTES_MAX:
+                value = long_keys.get(writing, self._databases, key)
+                if value is not None:
+                    rows.append((key, value))
+        return rows
+
+    def _write_rows(self, writing: "lmdb.Transaction[bytes]", items: Items) -> None:
+        short = [
+            (key, value)
+            for key, value in items
+            if value is not None and len(key) <= DIRECT_BYTES_MAX
+        ]
+        writing.cursor(self._databases.keys).putmulti(short)
+        if len(short) == len(items):
+            return
         for key, value in items:
             if value is None:
                 long_keys.delete(writing, self._databases, key)
@@ -292,6 +359,12 @@ class LmdbTable:
         if _has_errno(error, errno.EIO) and self._free_bytes() < SHORT_WRITE_BYTES:
             raise DiskFull(f"{message}, with no room left") from error
         raise StorageFailed(message) from error
+
+
+def _resolve(
+    heap: Heap | None, reading: "lmdb.Transaction[bytes]", rows: Iterator[tuple[bytes, bytes]]
+) -> Iterator[tuple[bytes, bytes]]:
+    return rows if heap is None else heap.resolve(reading, rows)
 
 
 def _has_errno(error: Exception, code: int) -> bool:
@@ -317,16 +390,18 @@ class PinnedLmdbTable:
         self,
         reading: "lmdb.Transaction[bytes]",
         databases: long_keys.Databases,
+        heap: Heap | None,
         failed: Callable[[lmdb.Error], NoReturn],
         pins: "set[PinnedLmdbTable]",
     ) -> None:
         self._reading, self._databases, self._failed = reading, databases, failed
-        self._pins = pins
+        self._heap, self._pins = heap, pins
         pins.add(self)
 
     def scan(self, after: bytes, until: bytes) -> Iterator[tuple[bytes, bytes]]:
         try:
-            yield from long_keys.scan(self._reading, self._databases, after, until)
+            rows = long_keys.scan(self._reading, self._databases, after, until)
+            yield from _resolve(self._heap, self._reading, rows)
         except lmdb.Error as error:
             self._failed(error)
 

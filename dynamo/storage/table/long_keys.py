@@ -13,7 +13,7 @@ deleted with its link.
 """
 
 from collections.abc import Iterable, Iterator
-from typing import NamedTuple
+from typing import NamedTuple, TypeVar
 
 import lmdb
 
@@ -23,6 +23,8 @@ DIRECT_BYTES_MAX = 510
 _ID_BYTES = 8
 _LINK_BYTES = DIRECT_BYTES_MAX + 1
 _NEXT_ID = b"next bucket"
+
+_Value = TypeVar("_Value", bytes, memoryview)
 
 
 class Databases(NamedTuple):
@@ -40,10 +42,8 @@ class _Link(NamedTuple):
     physical: bytes
 
 
-def get(
-    transaction: "lmdb.Transaction[memoryview]", databases: Databases, key: bytes
-) -> memoryview | None:
-    """Return a view of the value, valid within the transaction."""
+def get(transaction: "lmdb.Transaction[_Value]", databases: Databases, key: bytes) -> _Value | None:
+    """Return the value; a view is valid within the transaction."""
     bucket = b""
     while len(bucket) + len(key) > DIRECT_BYTES_MAX:
         link, key = _split(databases, bucket, key)

@@ -9,13 +9,16 @@ import mmap
 import os
 import struct
 import sys
+from bisect import bisect_right
 from collections.abc import Callable, Iterator
+from functools import lru_cache, partial
 from itertools import pairwise
 from typing import NamedTuple
 
 from dynamo.errors import CorruptData, StorageFailed
 
 HEADER_PAGES = 2
+PAGE_HEADER_BYTES = 16
 
 _MAGIC = 0xBEEFC0DE
 _DATA_VERSION = 1
@@ -25,6 +28,7 @@ _PAGE = struct.Struct("<Q2xHHH")
 _NODE = struct.Struct("<IHH")
 _BRANCH, _LEAF, _OVERFLOW = 1, 2, 4
 _VALUE_IN_OVERFLOW = 1
+_CACHED_NODES = 1024
 _NO_PAGE = (1 << 64) - 1
 _PAGE_SIZES = [1 << bits for bits in range(9, 17)]
 
@@ -78,6 +82,7 @@ class PageFile:
         self.page_count = self._header.page_count
         self._pages_present = min(self.page_count, os.fstat(handle).st_size // self.page_bytes)
         self._visited = bytearray(self._pages_present)
+        self._read_node = lru_cache(_CACHED_NODES)(self._parse_node)
 
     def databases(self) -> dict[bytes, Tree]:
         """Return the named databases."""
@@ -98,6 +103,35 @@ class PageFile:
                 yield key, value
         if count != tree.entries:
             self._report(f"the tree at page {tree.root} has {count} of {tree.entries} entries")
+
+    def find(self, tree: Tree, key: bytes) -> bytes | None:
+        """Return a value of at most one page, or None if it is absent or unreadable."""
+        number = tree.root
+        try:
+            for _ in range(tree.depth - 1):
+                page, offsets = self._read_node(number)
+                # The first key of a branch page is a placeholder for the lowest one.
+                after = bisect_right(offsets, key, 1, key=partial(_key_at, page))
+                number = _child_at(page, offsets[after - 1])
+            page, offsets = self._read_node(number)
+            index = bisect_right(offsets, key, key=partial(_key_at, page)) - 1
+            found, location = _entry_at(page, offsets[index])
+            if found != key:
+                return None
+            if isinstance(location, bytes):
+                return location
+            return self._read_page(location[0])[PAGE_HEADER_BYTES:][: location[1]]
+        except (ValueError, IndexError, struct.error):
+            return None
+
+    def _parse_node(self, number: int) -> tuple[bytes, tuple[int, ...]]:
+        page = self._read_page(number)
+        return page, _node_offsets(page)
+
+    def _read_page(self, number: int) -> bytes:
+        if number >= self._pages_present:
+            raise ValueError("it is beyond the end of the file")
+        return os.pread(self._handle, self.page_bytes, number * self.page_bytes)
 
     def free_pages(self, after: int = -1) -> Iterator[tuple[int, list[int]]]:
         """Yield (transaction id, ascending pages) of the free list, for ids above `after`."""
@@ -191,6 +225,11 @@ def _node_offsets(page: bytes) -> tuple[int, ...]:
     if any(offset < upper for offset in offsets):
         raise ValueError("an entry lies in free space")
     return offsets
+
+
+def _key_at(page: bytes, offset: int) -> bytes:
+    start = offset + _NODE.size
+    return page[start : start + _NODE.unpack_from(page, offset)[2]]
 
 
 def _child_at(page: bytes, offset: int) -> int:

@@ -11,6 +11,8 @@ from dynamo.storage.memory.key_index import KeyIndex
 Items = list[tuple[bytes, bytes | None]]
 """The content of a write, in key order; None removes the key."""
 
+AFTER_ALL_KEYS = b"\xff" * 4096
+
 
 class TableUsage(NamedTuple):
     """The sizes of a table."""
@@ -23,6 +25,8 @@ class TableUsage(NamedTuple):
     """The file's length, including holes."""
     limit_bytes: int
     """The length that the file can grow to."""
+    garbage_bytes: int = 0
+    """Replaced and deleted values within `used_bytes`."""
 
     @property
     def unused_bytes(self) -> int:
@@ -57,6 +61,9 @@ class CheckpointTable(Protocol):
 
     def write(self, items: Items, meta: dict[str, bytes]) -> None:
         """Apply the items and metadata atomically and durably. Raises DiskFull, StorageFailed."""
+
+    def start_packing(self) -> None:
+        """Store later writes in the dense layout, which needs `WRAPPED_FORMAT`. Like a `write`."""
 
     def get_meta(self, name: str) -> bytes | memoryview | None:
         """Return a metadata value; a view is valid until the next call."""
@@ -114,6 +121,9 @@ class MemoryTable:
                     self._index.add(key)
                 self.values[key] = value
         self.meta.update(meta)
+
+    def start_packing(self) -> None:
+        """Do nothing: a dict has no pages."""
 
     def get_meta(self, name: str) -> bytes | None:
         return self.meta.get(name)

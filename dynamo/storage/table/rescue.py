@@ -10,11 +10,11 @@ from contextlib import suppress
 from functools import partial
 from itertools import islice
 
-from dynamo.storage.checksum import add_checksum
 from dynamo.storage.files import DiskFull, Files
 from dynamo.storage.table.checkpoint import Slice
 from dynamo.storage.table.lmdb_table import LmdbTable
 from dynamo.storage.table.port import Items
+from dynamo.storage.values import ValueCodec
 from dynamo.storage.wal.segment import Writes
 
 BALLAST = "ballast"
@@ -31,14 +31,16 @@ def create_ballast(files: Files) -> int:
     return 0
 
 
-def apply_shrinking_writes(table: LmdbTable, files: Files, frozen: Writes) -> Iterator[Slice]:
+def apply_shrinking_writes(
+    table: LmdbTable, files: Files, frozen: Writes, codec: ValueCodec
+) -> Iterator[Slice]:
     """Yield steps that apply only the deletes, and the overwrites that are smaller."""
     entries = iter(frozen.items())
     while batch := list(islice(entries, BATCH_KEYS)):
         items: Items = []
         for key, record in batch:
             if isinstance(key, bytes) and (stored := table.get(key)) is not None:
-                value = None if record is None else add_checksum(key, record)
+                value = None if record is None else codec.encode(key, record)
                 if len(value or b"") < len(stored):
                     items.append((key, value))
         yield partial(_write, table, files, sorted(items))

@@ -1,4 +1,4 @@
-"""Online copy of the table into a new, densely packed file.
+"""Online copy of the table into a new, densely packed file, with the current compression and key.
 
 Invariant: the copy equals the table for all keys up to the cursor, because checkpoints apply their
 writes to both. The table stays authoritative until one atomic rename replaces it, so a crash
@@ -6,13 +6,16 @@ leaves at most an unfinished copy, which the next start deletes.
 """
 
 import shutil
+import sys
 
 from dynamo.errors import StorageFailed
 from dynamo.storage.files import DiskFull
+from dynamo.storage.system import address_space_limit
+from dynamo.storage.table.checkpoint import recode_states
+from dynamo.storage.table.key_usage import active_key, encode_key_usage
 from dynamo.storage.table.lmdb_table import LmdbTable
-from dynamo.storage.table.port import Items
-
-_AFTER_ALL_KEYS = b"\xff" * 4096
+from dynamo.storage.table.port import AFTER_ALL_KEYS, Items
+from dynamo.storage.values import ValueCodec
 
 
 def remove_copy(table: LmdbTable) -> None:
@@ -27,7 +30,8 @@ def _copy_path(table: LmdbTable) -> str:
 class Rewrite:
     """One copy in progress. Only one of its methods or `LmdbTable.write` may run at a time."""
 
-    def __init__(self, table: LmdbTable, slice_bytes: int) -> None:
+    def __init__(self, table: LmdbTable, slice_bytes: int, codec: ValueCodec) -> None:
+        self._codec = codec
         self._table = table
         self._slice_bytes = slice_bytes
         self._copy: LmdbTable | None = None
@@ -39,13 +43,14 @@ class Rewrite:
     @property
     def is_complete(self) -> bool:
         """Whether the copy holds all items and metadata."""
-        return self._cursor == _AFTER_ALL_KEYS and not self.failure
+        return self._cursor == AFTER_ALL_KEYS and not self.failure
 
     def copy_slice(self) -> int:
         """Blocking job. Copy the next items and return their size in bytes."""
-        items = self._table.read_slice(self._cursor, _AFTER_ALL_KEYS, self._slice_bytes)
-        self._write(items, {} if items else self._table.all_meta())
-        self._cursor = items[-1][0] if items else _AFTER_ALL_KEYS
+        items = self._table.read_slice(self._cursor, AFTER_ALL_KEYS, self._slice_bytes)
+        recoded: Items = [(key, self._codec.recode(key, value or b"")) for key, value in items]
+        self._write(recoded, {} if items else self._final_meta())
+        self._cursor = items[-1][0] if items else AFTER_ALL_KEYS
         if self.is_complete and self._copy and self._copy.count_rows() != self._table.count_rows():
             # A damaged key is out of order and can make the cursor skip healthy rows.
             self.failure = "the copy has a different row count; run `dynamo-node verify`"
@@ -63,6 +68,13 @@ class Rewrite:
         remove_copy(self._table)
         return 0
 
+    def _final_meta(self) -> dict[str, bytes]:
+        meta = self._table.all_meta()
+        meta |= recode_states(meta, self._codec)
+        if self._codec.keyring is not None:
+            meta |= encode_key_usage(active_key(self._codec.keyring))
+        return meta
+
     def _detach(self) -> None:
         self._table.on_write = None
         if self._copy is not None:
@@ -78,9 +90,15 @@ class Rewrite:
         try:
             if self._copy is None:
                 remove_copy(self._table)
-                # A small map leaves address space to the process under RLIMIT_AS.
-                map_bytes = 2 * self._table.usage().used_bytes + (128 << 20)
+                # A small map leaves address space to the process under RLIMIT_AS. Without that
+                # limit, the copy must be able to grow: decompression has no useful bound.
+                usage = self._table.usage()
+                map_bytes = usage.limit_bytes
+                if address_space_limit() < sys.maxsize:
+                    map_bytes = 2 * usage.used_bytes + (128 << 20)
                 self._copy = LmdbTable(_copy_path(self._table), map_bytes)
+            if self._table.heap is not None:
+                self._copy.start_packing()
             self._copy.write(items, meta)
             self._copy.refresh()
         except (DiskFull, StorageFailed) as error:

@@ -79,6 +79,7 @@ class Log:
         self._offset = 0
         self._unsynced = False
         self._failed = ""
+        self._reusable_from = 0
         self.generation = 0
         """The current segment; lower generations are closed, higher ones are spares."""
         self.last_number = 0
@@ -87,14 +88,17 @@ class Log:
         self.disk_full = False
         """Whether the last attempt to make a segment found no room."""
 
-    def start(self, recovered: RecoveredLog, first_needed: int) -> None:
+    def start(self, recovered: RecoveredLog, first_needed: int, *, reuse: bool = True) -> None:
         """Resume after recovery, even on a full disk.
 
         Always starts a new segment, so that groups after a torn tail cannot pass for new ones.
+        Without `reuse` the existing segments are deleted instead of recycled, which would keep
+        their old content.
         """
         self.last_number = self.synced_number = recovered.last_number
         self.appended_bytes = recovered.bytes
         self.generation = max([first_needed, *(s.generation for s in recovered.segments)])
+        self._reusable_from = 0 if reuse else self.generation + 1
         for segment in recovered.segments:
             unused = segment.last_number == 0 and segment.generation != first_needed
             if unused or segment.generation < first_needed:
@@ -252,7 +256,10 @@ class Log:
 
     def _reuse_or_remove(self, segment: Segment) -> None:
         name = segment_name(segment.generation)
-        if len(self._spares) >= self._spares_max or segment.size != self._segment_bytes:
+        is_usable = (
+            segment.size == self._segment_bytes and segment.generation >= self._reusable_from
+        )
+        if len(self._spares) >= self._spares_max or not is_usable:
             self._files.remove(name)
             return
         generation = self._next_generation()

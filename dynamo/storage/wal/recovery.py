@@ -14,6 +14,7 @@ from typing import NamedTuple
 
 from dynamo.storage.files import Files
 from dynamo.storage.table.checkpoint import Position
+from dynamo.storage.values import ValueCodec
 from dynamo.storage.wal.log import Segment, generations, segment_name
 from dynamo.storage.wal.segment import (
     GROUP_HEADER_BYTES,
@@ -43,8 +44,10 @@ class Recovery(NamedTuple):
 class Replay:
     """Applies the log's groups after the table's position, in order."""
 
-    def __init__(self, position: Position, apply: Callable[[Writes], None]) -> None:
-        self._apply = apply
+    def __init__(
+        self, position: Position, apply: Callable[[Writes], None], codec: ValueCodec
+    ) -> None:
+        self._apply, self._codec = apply, codec
         self._position = position
         self._after_gap: dict[int, LoggedGroup] = {}
         self.last_number = position.number
@@ -96,7 +99,7 @@ class Replay:
             self._after_gap[group.number] = group
 
     def _replay(self, group: LoggedGroup) -> None:
-        self._apply(decode_writes(group.payload))
+        self._apply(decode_writes(self._codec.decode_group(group.number, group.payload)))
         self.last_number = group.number
         self.groups += 1
         self.bytes += GROUP_HEADER_BYTES + len(group.payload)

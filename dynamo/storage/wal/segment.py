@@ -4,7 +4,7 @@
 
     group   = magic (4) · generation (8) · number (8) · synced (8) · length (4) · checksum (4)
               · payload
-    payload = msgpack map {key: record or nil}; str keys are node metadata
+    payload = msgpack map {key: record or nil}; str keys are node metadata. It may be encrypted.
 
 Invariant: a group is valid only if the checksum over its header and payload matches and its
 generation is the one in the file name. The latter excludes stale groups in recycled segments.
@@ -27,6 +27,9 @@ from dynamo.storage.files import SECTOR_BYTES
 
 FORMAT = 2
 """The version of the log and record formats, stored in every segment and group."""
+WRAPPED_FORMAT = 3
+"""Stored with the table's position once values may be packed, compressed or encrypted, so that a
+release without these refuses the store instead of reporting damage."""
 
 HEADER_BYTES: Final = SECTOR_BYTES
 
@@ -76,11 +79,11 @@ def has_wrong_length(data: bytes) -> bool:
     return recorded not in (0, len(data))
 
 
-def require_format(found: int) -> None:
+def require_format(found: int, newest: int = FORMAT) -> None:
     """Raise StorageFailed for another format; it must not be treated as damage and rebuilt."""
-    if found != FORMAT:
+    if not FORMAT <= found <= newest:
         raise StorageFailed(
-            f"the data is in format {found}, this program reads {FORMAT} only; "
+            f"the data is in format {found}, which this program cannot read; "
             "run the release that wrote it"
         )
 

@@ -39,7 +39,10 @@ def rotate(file: KeyFile) -> None:
     """Add a key for new data. The older keys remain for decryption."""
     with _exit_on_error():
         keyring = rotate_key(file)
-    typer.echo(f"key {keyring.active_id} is now active; update every copy of the file")
+    typer.echo(
+        f"key {keyring.active_id} is now active; update every copy of the file, "
+        "then restart the nodes one by one"
+    )
 
 
 @keys_app.command(name="list")
@@ -62,7 +65,7 @@ def list_keys(
     if as_json:
         typer.echo(json.dumps({"keys": rows}))
         return
-    for cells in (rows[0].keys(), *map(dict.values, rows)):
+    for cells in [list(rows[0]), *([*row.values()] for row in rows)]:
         typer.echo(escape_controls("{:<6}{:<13}{:<14}{}".format(*cells)))
 
 
@@ -78,7 +81,7 @@ def retire(
     if not yes:
         raise typer.BadParameter(
             f"data that still uses key {key_id} would become unreadable; "
-            "check every node, snapshot and backup, then add --yes"
+            "check `dynamo compact`, and every snapshot and backup, then add --yes"
         )
     with _exit_on_error():
         retire_key(file, key_id)

@@ -7,6 +7,9 @@ from typing import Annotated
 
 import typer
 
+from dynamo.encryption.errors import KeyUnavailable
+from dynamo.encryption.key_file import load_keyring
+from dynamo.encryption.keyring import Keyring
 from dynamo.errors import DynamoError
 from dynamo.storage.files import DirectoryInUse
 from dynamo.storage.offline import Findings, verify_store
@@ -22,15 +25,18 @@ Directory = Annotated[
         help="A stopped node's data directory, or a directory that contains several.",
     ),
 ]
+KeyFile = Annotated[
+    Path | None, typer.Option(metavar="FILE", help="The key file of an encrypted node.")
+]
 
 
-def verify(directory: Directory) -> None:
+def verify(directory: Directory, key_file: KeyFile = None) -> None:
     """Check every page, checksum and log entry of a stopped node. Changes no data.
 
     Quarantined stores (damaged-N) are checked and listed too. Exit status: 0 the current store is
-    healthy, 1 it is damaged or in use, 2 wrong usage.
+    healthy, 1 it is damaged, in use or its key is missing, 2 wrong usage.
     """
-    _run_on_nodes(directory, _verify_node)
+    _run_on_nodes(directory, key_file, _verify_node)
 
 
 def recover(
@@ -43,23 +49,27 @@ def recover(
             "and recovered-N stores. Deleted items may reappear.",
         ),
     ] = False,
+    key_file: KeyFile = None,
 ) -> None:
     """Merge quarantined data (damaged-N) back into a stopped node; salvage a damaged store.
 
     Newer writes are kept and nothing is deleted. Stop all affected nodes, recover each, then start
     them. Exit status: 0 done, 1 some data could not be recovered, 2 wrong usage.
     """
-    _run_on_nodes(directory, partial(_recover_node, merge_all=merge_all))
+    _run_on_nodes(directory, key_file, partial(_recover_node, merge_all=merge_all))
 
 
-def _run_on_nodes(directory: Path, action: Callable[[Path], bool]) -> None:
+def _run_on_nodes(
+    directory: Path, key_file: Path | None, action: Callable[[Path, Keyring | None], bool]
+) -> None:
     nodes = [directory] if _is_store(directory) else sorted(filter(_is_store, directory.iterdir()))
     if not nodes:
         raise typer.BadParameter(
             f"{directory} holds no node data; pass a node's data directory", param_hint="DIR"
         )
     try:
-        succeeded = [action(node) for node in nodes]
+        keyring = None if key_file is None else load_keyring(key_file)
+        succeeded = [action(node, keyring) for node in nodes]
     except (DirectoryInUse, DynamoError) as error:
         raise CannotStart(str(error)) from error
     raise typer.Exit(0 if all(succeeded) else 1)
@@ -69,22 +79,25 @@ def _is_store(path: Path) -> bool:
     return is_owned(path) or (path / "table" / "data.mdb").exists()
 
 
-def _verify_node(root: Path) -> bool:
-    findings = verify_store(str(root))
+def _verify_node(root: Path, keyring: Keyring | None) -> bool:
+    findings = verify_store(str(root), keyring)
     _print_findings(root, findings)
     quarantined = list_stores(root)
     for store in quarantined:
-        _print_findings(store, verify_store(str(store)))
+        try:
+            _print_findings(store, verify_store(str(store), keyring))
+        except KeyUnavailable as error:
+            typer.echo(f"{store}: not checked: {error}")
     if quarantined or findings.problems:
         typer.echo(f"to restore the readable data, run: dynamo-node recover {root}")
     return not findings.problems
 
 
-def _recover_node(root: Path, merge_all: bool) -> bool:
+def _recover_node(root: Path, keyring: Keyring | None, merge_all: bool) -> bool:
     # Imported late: it loads the whole core, which the other commands do not need.
     from dynamo_node.recovery.recover import recover_node
 
-    report = recover_node(root, merge_all=merge_all)
+    report = recover_node(root, merge_all=merge_all, keyring=keyring)
     if not report.sources:
         typer.echo(f"{root}: healthy, nothing to recover")
     for source in report.sources:

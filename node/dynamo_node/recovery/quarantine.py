@@ -9,6 +9,7 @@ DIR/recovered-N/       the same, after `dynamo-node recover` has processed it
 import re
 from pathlib import Path
 
+from dynamo.encryption.keyring import Keyring
 from dynamo.process.files import write_atomically
 from dynamo.storage.files import make_directory, sync_names
 from dynamo.storage.offline import verify_store
@@ -20,7 +21,7 @@ _REJOINED = re.compile(r"is a member since epoch \d+, and was one before")
 """The message of `RejoinRequired`. Markers of every release hold it, so it is a storage value."""
 
 
-def confirm_marker(root: Path) -> str | None:
+def confirm_marker(root: Path, keyring: Keyring | None) -> str | None:
     """Return why the store must be moved aside, or None. Removes an unfounded marker.
 
     A bug or a bad message raises the same error on every replica, so an error is not proof.
@@ -29,7 +30,7 @@ def confirm_marker(root: Path) -> str | None:
         return _read_marker(root) or _read_marker(root / _STAGING)
     if not (root / SUSPECT_MARKER).exists():
         return None
-    if is_from_ended_membership(root) or verify_store(str(root)).problems:
+    if is_from_ended_membership(root) or verify_store(str(root), keyring).problems:
         return _read_marker(root)
     (root / SUSPECT_MARKER).unlink()
     return None

@@ -8,6 +8,7 @@ import time
 from pathlib import Path
 from typing import NamedTuple
 
+from dynamo.encryption.keyring import Keyring
 from dynamo.errors import StorageFailed
 from dynamo.membership.reconfiguration.epochs import EpochState
 from dynamo.membership.reconfiguration.paxos import Acceptor
@@ -42,28 +43,33 @@ class RecoveryReport(NamedTuple):
     """Partitions that the node must still copy from other replicas."""
 
 
-def recover_node(root: Path, *, merge_all: bool = False) -> RecoveryReport:
+def recover_node(
+    root: Path, *, merge_all: bool = False, keyring: Keyring | None = None
+) -> RecoveryReport:
     """Merge the quarantined stores of `root` into its store, after quarantining a damaged one.
 
     `merge_all`: include rebuilt partitions, ended memberships and stores recovered before.
-    Raises CannotStart if the node is running, DiskFull, StorageFailed.
+    Raises CannotStart if the node is running, DiskFull, StorageFailed, KeyUnavailable.
     """
     node = read_owner(root)
     with node_directory(root):
-        reason = quarantine.confirm_marker(root)
+        reason = quarantine.confirm_marker(root, keyring)
         if reason is None:
-            reason = next(iter(verify_store(str(root)).problems), None)
+            reason = next(iter(verify_store(str(root), keyring).problems), None)
         if reason is not None:
             quarantine.move_aside(root, reason)
         stores = quarantine.list_stores(root, include_recovered=merge_all)
         if not stores:
             return RecoveryReport([], 0)
-        engine, _ = open_engine(str(root), _OPTIONS)
+        for path in stores:
+            with read_store(str(path), keyring):
+                pass  # a missing key must stop the recovery before it creates a plaintext store
+        engine, _ = open_engine(str(root), _OPTIONS, keyring)
         try:
             merger = _Merger(node, engine, merge_all)
             reports = []
             for path in stores:
-                with read_store(str(path)) as source:
+                with read_store(str(path), keyring) as source:
                     reports.append(merger.merge_store(path, source))
             missing = merger.commit()
         finally:

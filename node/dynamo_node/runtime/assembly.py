@@ -29,6 +29,7 @@ from dynamo.membership.reconfiguration.epochs import EPOCH_STATE
 from dynamo.membership.topology import Topology
 from dynamo.metrics import Metrics
 from dynamo.model.types import NodeId
+from dynamo.protocol import PROTOCOL_10
 from dynamo.repair.recovery.boot import (
     FORGOT,
     IDENTITY,
@@ -42,7 +43,7 @@ from dynamo.repair.recovery.rebuild import MISSING
 from dynamo.ring.placement import plan
 from dynamo.ring.ring import Member, Ring
 from dynamo.storage.files import DiskFull
-from dynamo.storage.port import Engine
+from dynamo.storage.port import Engine, ValueFormats
 from dynamo.storage.wal.recovery import Recovery
 from dynamo.wire.endpoints import LinkSet
 from dynamo.wire.handshake import Hello
@@ -113,6 +114,7 @@ async def running_node(
         mark_suspect(me, str(error))  # The node's own metadata is unreadable.
         opened = await _open_core(config, me, bootstrap, None, find_origin, metrics)
     store, this_boot, core, roster = opened
+    store.follow_formats(partial(_select_formats, core))
     node = Node(config, core, store, this_boot, me.name, metrics)
     async with AsyncExitStack() as stack:
         interval = me.interval_ms if me.durability == "interval" else None
@@ -156,7 +158,8 @@ async def _open_core(
 ) -> tuple[Engine, Boot, NodeCore, str]:
     """Open the store and build the core; also return a founder's roster. Raises CorruptData."""
     loop = asyncio.get_running_loop()
-    store, recovery = await loop.run_in_executor(None, open_store, me, engine)
+    key_file = config.security.encryption_key_file
+    store, recovery = await loop.run_in_executor(None, open_store, me, engine, key_file)
     try:
         if find_origin is None or store.get_meta(EPOCH_STATE) is not None:
             initial, roster = build_initial_topology(build_initial_ring(config), config), ""
@@ -181,6 +184,12 @@ async def _open_core(
     except BaseException:
         store.close()
         raise
+
+
+def _select_formats(core: NodeCore) -> ValueFormats:
+    compressed = [table.id for table in core.config.tables if table.compression != "none"]
+    is_finalized = core.reconfiguration.upgrades.versions.active >= PROTOCOL_10
+    return ValueFormats(is_finalized, frozenset(compressed))
 
 
 def _persist_boot(

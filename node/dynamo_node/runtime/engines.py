@@ -5,6 +5,7 @@ from pathlib import Path
 import structlog
 
 from dynamo.config import NodeConfig
+from dynamo.encryption.key_file import load_keyring
 from dynamo.errors import CorruptData, StorageFailed
 from dynamo.process.files import write_atomically
 from dynamo.storage.offline import verify_store
@@ -17,11 +18,14 @@ from dynamo_node.recovery.quarantine import SUSPECT_MARKER
 log = structlog.get_logger()
 
 
-def open_store(node: NodeConfig, engine: Engine | None = None) -> tuple[Engine, Recovery]:
+def open_store(
+    node: NodeConfig, engine: Engine | None = None, key_file: str = ""
+) -> tuple[Engine, Recovery]:
     """Open the node's store (or the given one) and return what was found in it. Blocks.
 
     A store that is damaged, or belongs to an ended membership, moves to `damaged-N`; the node then
-    starts empty and rebuilds. Any other failure raises and leaves the files in place.
+    starts empty and rebuilds. Any other failure raises and leaves the files in place. That
+    includes KeyUnavailable, for a missing or wrong `key_file`.
     """
     if engine is not None:
         return engine, engine.open()
@@ -31,14 +35,15 @@ def open_store(node: NodeConfig, engine: Engine | None = None) -> tuple[Engine, 
         disk_reserve_bytes=node.limits.disk_reserve_bytes,
     )
     root = Path(node.data)
-    reason = quarantine.confirm_marker(root)
+    keyring = load_keyring(key_file) if key_file else None
+    reason = quarantine.confirm_marker(root, keyring)
     if reason is None:
         if stores := [store.name for store in quarantine.list_stores(root)]:
             log.warning("quarantined data exists; see `dynamo-node recover --help`", stores=stores)
         try:
-            opened, recovery = open_engine(node.data, options)
+            opened, recovery = open_engine(node.data, options, keyring)
         except CorruptData as error:
-            if not verify_store(node.data).problems:
+            if not verify_store(node.data, keyring).problems:
                 raise StorageFailed(
                     f"cannot open {root}: {error}; verification found no damage, so the files "
                     "were left in place; move them away to rebuild from the other nodes"
@@ -50,7 +55,7 @@ def open_store(node: NodeConfig, engine: Engine | None = None) -> tuple[Engine, 
             return opened, recovery
     log.error("store quarantined; rebuilding from peers", reason=reason)
     quarantine.move_aside(root, reason)
-    opened, recovery = open_engine(node.data, options)
+    opened, recovery = open_engine(node.data, options, keyring)
     return opened, recovery._replace(damaged=True, fresh=False)
 
 

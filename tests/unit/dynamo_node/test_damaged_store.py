@@ -37,6 +37,7 @@ class DamagedTable:
         self._real = real = LmdbTable(path)
         self.get, self.scan, self.get_meta = real.get, real.scan, real.get_meta
         self.refresh, self.close = real.refresh, real.close
+        self.start_packing = real.start_packing
 
     def write(self, items: Items, meta: dict[str, bytes]) -> None:
         if items and self.damaged:

@@ -27,6 +27,7 @@ def compact_command(
 ) -> None:
     """Return unused disk space to the file system.
 
+    Also converts existing data to the current compression and encryption key.
     Nodes keep serving. Exits with 1 if a node is unreachable, too old or not finished in time.
     """
     run(context, lambda db: compact(db, wait_ms))
@@ -42,9 +43,16 @@ async def compact(db: Database, wait_ms: float) -> CommandResult:
     for name, node in nodes.items():
         before, after = node.get("bytes_before"), node.get("bytes_after")
         rows.append((name, node["result"], _format_size(before), _format_size(after)))
+    lines = format_columns(rows)
+    lines += [
+        f"{name} is encrypted with key {', '.join(map(str, usage['keys_in_use']))}"
+        + (" and still holds plaintext" if usage["plaintext"] else "")
+        for name, node in nodes.items()
+        if (usage := node.get("encryption"))
+    ]
     notes = tuple(f"{name}: {node['reason']}" for name, node in nodes.items() if "reason" in node)
     report = {"compacted": not notes, "nodes": nodes}
-    return CommandResult(NOT_APPLIED if notes else DONE, report, format_columns(rows), notes)
+    return CommandResult(NOT_APPLIED if notes else DONE, report, lines, notes)
 
 
 async def _compact_node(db: Database, name: NodeId, deadline_s: float) -> dict[str, Any]:
@@ -69,6 +77,7 @@ async def _compact_node(db: Database, name: NodeId, deadline_s: float) -> dict[s
         **_outcome(before, status),
         "bytes_before": before["disk"].get("allocated_bytes", 0),
         "bytes_after": status["disk"].get("allocated_bytes", 0),
+        **({"encryption": usage} if (usage := status["disk"].get("encryption")) else {}),
     }
 
 

@@ -5,21 +5,32 @@ import shutil
 from collections.abc import Iterator
 from pathlib import Path
 
+from dynamo.encryption.keyring import Keyring
 from dynamo.model.types import ItemKey
 from dynamo.storage import DiskFull, EngineOptions, open_engine
 from dynamo.storage.offline import read_store
+from dynamo.storage.port import ValueFormats
 
 OPTIONS = EngineOptions(segment_bytes=1 << 17, slice_bytes=1 << 16, disk_reserve_bytes=0)
+PLAIN, PACKED = ValueFormats(), ValueFormats(is_finalized=True)
 ALL = (ItemKey(b""), ItemKey(b"\xff" * 8), 1 << 30)
 
 
 class RealStore:
-    def __init__(self, path: Path, options: EngineOptions = OPTIONS) -> None:
+    def __init__(
+        self,
+        path: Path,
+        options: EngineOptions = OPTIONS,
+        formats: ValueFormats = PLAIN,
+        keyring: Keyring | None = None,
+    ) -> None:
         self.path = path
         self.options = options
         self.model: dict[bytes, bytes] = {}
         self.state = b""
-        self.engine, _ = open_engine(str(path), options)
+        self.formats, self.keyring = formats, keyring
+        self.engine, _ = open_engine(str(path), options, keyring)
+        self.engine.follow_formats(lambda: self.formats)
 
     def file(self) -> os.stat_result:
         return (self.path / "table" / "data.mdb").stat()
@@ -75,10 +86,11 @@ class RealStore:
 
     def reopen(self) -> None:
         """Check the stopped store with the offline reader, then with the engine."""
-        with read_store(str(self.path)) as offline:
+        with read_store(str(self.path), self.keyring) as offline:
             assert dict(offline.records()) == self.model
             assert offline.findings.problems == []
-        self.engine, recovery = open_engine(str(self.path), self.options)
+        self.engine, recovery = open_engine(str(self.path), self.options, self.keyring)
+        self.engine.follow_formats(lambda: self.formats)
         assert not recovery.damaged
         assert not (self.path / "table" / "compacting").exists()
         self.check()

@@ -1,0 +1,201 @@
+"""Packs medium-sized values into full pages, apart from the key tree (decision 100).
+
+    keys        key             -> C1 · segment (5) · offset (4) · length (2) · checksum (4)
+    heap        segment · page  -> one LMDB page of the segment's concatenated values
+    segments    segment         -> size (4) · live bytes (4) · checksum (4)
+
+Invariant: a segment's live bytes are the total length of the pointers into it, because both change
+in one transaction. Segments are immutable and are deleted with their last live value. A damaged
+pointer or count is never acted on, so damage can leak a segment but cannot delete a live one.
+"""
+
+import struct
+from collections import Counter
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import suppress
+from typing import Any, Final, NamedTuple
+
+import lmdb
+
+from dynamo.errors import CorruptData
+from dynamo.storage.checksum import add_checksum, verify_checksum
+from dynamo.storage.table.pages import PAGE_HEADER_BYTES
+from dynamo.storage.table.port import Items
+
+PACKED_BYTES: Final = range(256, 32 << 10)
+"""Shorter values save little by a second lookup; longer ones nearly fill pages of their own."""
+SEGMENT_PAGES: Final = 64
+"""Raising it: fewer counts to update, but a segment empties later."""
+SPARSE_SHARE: Final = 7 / 8
+"""A segment with a smaller live share is repacked. Raising it: less space, more copying."""
+POINTER_BYTES: Final = 16
+HEAP: Final = b"heap"
+SEGMENTS: Final = b"segments"
+
+_MARK: Final = b"\xc1"
+_POINTER: Final = struct.Struct(">5sIH")
+_COUNTS: Final = struct.Struct(">II")
+_SEGMENT_BYTES: Final = 5
+_PAGE_NUMBERS: Final = [bytes([page]) for page in range(SEGMENT_PAGES)]
+_GARBAGE: Final = b"heap garbage"
+
+ReadPage = Callable[[bytes], bytes | memoryview | None]
+
+
+class _Counts(NamedTuple):
+    size: int
+    live: int
+
+
+def is_pointer(value: bytes | memoryview) -> bool:
+    return len(value) == POINTER_BYTES and value[0] == _MARK[0]
+
+
+def heap_rows(pointer: bytes | memoryview, page_bytes: int) -> list[bytes]:
+    """Return the keys of the heap rows that hold a pointer's value."""
+    segment, offset, length = _POINTER.unpack_from(pointer, 1)
+    row_bytes = page_bytes - PAGE_HEADER_BYTES
+    return [
+        segment + page
+        for page in _PAGE_NUMBERS[offset // row_bytes : (offset + length - 1) // row_bytes + 1]
+    ]
+
+
+def read_value(pointer: bytes | memoryview, page_bytes: int, read_page: ReadPage) -> bytes:
+    """Return the value behind a pointer. Damage gives a value that fails its own checksum."""
+    segment, offset, length = _POINTER.unpack_from(pointer, 1)
+    row_bytes = page_bytes - PAGE_HEADER_BYTES
+    page, start = divmod(offset, row_bytes)
+    parts = []
+    while length > 0 and page < SEGMENT_PAGES:
+        parts.append((read_page(segment + _PAGE_NUMBERS[page]) or b"")[start : start + length])
+        length -= row_bytes - start
+        page, start = page + 1, 0
+    return b"".join(parts)
+
+
+class Heap:
+    """The heap of one LMDB environment. All of its state is in the caller's transaction."""
+
+    def __init__(
+        self, environment: lmdb.Environment, counters: "lmdb._Database", *, create: bool
+    ) -> None:
+        """Raises lmdb.NotFoundError if the file has no heap and `create` is false."""
+        self.segments = environment.open_db(SEGMENTS, create=create)
+        self.pages = environment.open_db(HEAP, create=create)
+        self._counters = counters
+        self._page_bytes: int = environment.stat()["psize"]
+
+    def read(self, reading: "lmdb.Transaction[Any]", pointer: bytes | memoryview) -> bytes:
+        """Return the value behind a pointer."""
+        pages = self.pages
+        return read_value(pointer, self._page_bytes, lambda row: reading.get(row, None, pages))
+
+    def resolve(
+        self, reading: "lmdb.Transaction[bytes]", rows: Iterable[tuple[bytes, bytes]]
+    ) -> Iterator[tuple[bytes, bytes]]:
+        """Yield rows of the key tree with each pointer replaced by its value."""
+        for key, value in rows:
+            yield key, self.read(reading, value) if is_pointer(value) else value
+
+    def pack(self, writing: "lmdb.Transaction[bytes]", items: Items) -> Items:
+        """Append the medium-sized values; return the items with pointers in their place."""
+        cursor = writing.cursor(self.pages)
+        segment = int.from_bytes(cursor.key()[:_SEGMENT_BYTES], "big") + 1 if cursor.last() else 0
+        capacity = SEGMENT_PAGES * (self._page_bytes - PAGE_HEADER_BYTES)
+        packed: Items = []
+        values: list[bytes] = []
+        size = 0
+        for key, value in items:
+            if value is None or not (len(value) in PACKED_BYTES or is_pointer(value)):
+                packed.append((key, value))
+                continue
+            if size + len(value) > capacity:
+                self._append(writing, segment, b"".join(values))
+                segment, values, size = segment + 1, [], 0
+            fields = _POINTER.pack(segment.to_bytes(_SEGMENT_BYTES, "big"), size, len(value))
+            packed.append((key, add_checksum(key, _MARK + fields)))
+            values.append(value)
+            size += len(value)
+        if values:
+            self._append(writing, segment, b"".join(values))
+        return packed
+
+    def release(
+        self, writing: "lmdb.Transaction[bytes]", rows: Iterable[tuple[bytes, bytes]]
+    ) -> None:
+        """Account for rows of the key tree that are replaced or deleted."""
+        released: Counter[bytes] = Counter()
+        for key, value in rows:
+            if (target := _parse_pointer(key, value)) is not None:
+                released[target[0]] += target[1]
+        if not released:
+            return
+        garbage = self.garbage_bytes(writing)
+        for segment, length in released.items():
+            if (counts := self._read_counts(writing, segment)) is None:
+                continue
+            garbage += length
+            if counts.live != length:
+                self._write_counts(writing, segment, counts.size, max(0, counts.live - length))
+                continue
+            garbage -= counts.size
+            writing.delete(segment, db=self.segments)
+            cursor = writing.cursor(self.pages)
+            cursor.set_range(segment)
+            while cursor.key().startswith(segment):
+                cursor.delete()
+        writing.put(_GARBAGE, max(0, garbage).to_bytes(8, "big"), db=self._counters)
+
+    def garbage_bytes(self, reading: "lmdb.Transaction[bytes]") -> int:
+        """Return the size of the replaced and deleted values in all segments."""
+        return int.from_bytes(reading.get(_GARBAGE, b"", db=self._counters), "big")
+
+    def select_sparse(
+        self, reading: "lmdb.Transaction[bytes]", rows: Iterable[tuple[bytes, bytes]]
+    ) -> Iterator[tuple[bytes, bytes | None]]:
+        """Yield each row's key, with its value if that lies in a sparse segment."""
+        is_sparse: dict[bytes, bool] = {}
+        for key, value in rows:
+            if (target := _parse_pointer(key, value)) is None:
+                yield key, None
+                continue
+            segment = target[0]
+            if segment not in is_sparse:
+                counts = self._read_counts(reading, segment)
+                is_sparse[segment] = counts is not None and counts.live < counts.size * SPARSE_SHARE
+            yield key, self.read(reading, value) if is_sparse[segment] else None
+
+    def _append(self, writing: "lmdb.Transaction[bytes]", number: int, data: bytes) -> None:
+        segment = number.to_bytes(_SEGMENT_BYTES, "big")
+        row_bytes = self._page_bytes - PAGE_HEADER_BYTES
+        rows = [
+            (segment + _PAGE_NUMBERS[start // row_bytes], data[start : start + row_bytes])
+            for start in range(0, len(data), row_bytes)
+        ]
+        _, added = writing.cursor(self.pages).putmulti(rows, append=True)
+        if added != len(rows):
+            raise CorruptData("the rows of the value heap are out of order")
+        self._write_counts(writing, segment, len(data), len(data))
+
+    def _read_counts(self, reading: "lmdb.Transaction[bytes]", segment: bytes) -> _Counts | None:
+        with suppress(CorruptData, struct.error):
+            stored = reading.get(segment, b"", db=self.segments)
+            return _Counts(*_COUNTS.unpack(verify_checksum(segment, stored)))
+        return None
+
+    def _write_counts(
+        self, writing: "lmdb.Transaction[bytes]", segment: bytes, size: int, live: int
+    ) -> None:
+        writing.put(segment, add_checksum(segment, _COUNTS.pack(size, live)), db=self.segments)
+
+
+def _parse_pointer(key: bytes, value: bytes) -> tuple[bytes, int] | None:
+    """Return the segment and length of an intact pointer, or None."""
+    if not is_pointer(value):
+        return None
+    try:
+        segment, _, length = _POINTER.unpack_from(verify_checksum(key, value), 1)
+    except CorruptData:
+        return None
+    return segment, length
