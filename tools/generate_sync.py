@@ -53,6 +53,8 @@ TARGETS = (
 )
 SYNC_NAMES = {"Maximum": "Extreme", "Minimum": "Extreme"}
 ITERATORS = ("Entries", "Changes", "StrongEntries", "StrongChanges", "Group")
+TASKLESS = {"get", "put", "delete", "touch", "compare_and_set"}
+"""Methods of tables that need no asyncio task, and so can run in the calling thread."""
 WRAPPED_PARAMETERS = {
     "db": ("Database", "db._database"),
     "leases": ("'StrongTable'", "leases._table"),
@@ -110,7 +112,8 @@ def _render_wrapper(function: Function, target: Target) -> str:
     if class_name == "Coroutine":
         returns = returns.removeprefix("Coroutine[Any, Any, ").removesuffix("]")
     if class_name == "Coroutine" or isinstance(function, ast.AsyncFunctionDef):
-        call = f"{'self._connector' if target.classes else 'db'}.wait(lambda: {call})"
+        method = "run" if target.delegate == "self._table" and function.name in TASKLESS else "wait"
+        call = f"{'self._connector' if target.classes else 'db'}.{method}(lambda: {call})"
     elif class_name in ITERATORS:
         call = f"{class_name}(self._connector.connection(), {call})"
     elif class_name in CRDTS or class_name in SYNC_NAMES:

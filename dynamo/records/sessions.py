@@ -102,11 +102,11 @@ class SessionState:
         """Merge a context into the item's history, or replace the history if `replace`."""
         if not context:
             return
-        before = self._seen.pop(key, NEVER)
+        before = self._seen.get(key, NEVER)
         try:
             history = parse_context(context).history
         except InvalidContext:  # oversized, so treat the item as evicted
-            self._has_evicted = True
+            self.forget(key)
             return
         deleted = EMPTY if replace or history.descends(before.deleted) else before.deleted
         if not replace and not history.descends(before.history):
@@ -130,15 +130,14 @@ class SessionState:
 
     def forget(self, key: Key) -> None:
         """Evict the item, so that its next read uses a quorum that overlaps every write."""
+        self._has_evicted = True  # first, because a signal can interrupt the sync client here
         self._seen.pop(key, None)
-        self._has_evicted = True
 
     def _keep(self, key: Key, seen: ObservedItem) -> None:
         self._seen[key] = seen
         self._seen.move_to_end(key)
         if len(self._seen) > SESSION_ITEMS_MAX:
-            self._seen.popitem(last=False)
-            self._has_evicted = True
+            self.forget(next(iter(self._seen)))
 
     def _evict_old(self) -> None:
         oldest_s = self._clock() - SESSION_AGE_S
@@ -146,8 +145,7 @@ class SessionState:
             key = next(iter(self._seen))
             if self._seen[key].at_s > oldest_s:
                 return
-            del self._seen[key]
-            self._has_evicted = True
+            self.forget(key)
 
     def _restore(self, token: bytes) -> None:
         try:

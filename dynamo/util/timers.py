@@ -44,6 +44,11 @@ class TimerWheel(Generic[Token]):
         while order and not any(token in waiting for token in buckets[order[0]]):
             del buckets[heappop(order)]
 
+    def clear(self) -> None:
+        """Drop all tokens."""
+        self._order.clear()
+        self._buckets.clear()
+
     def deadline(self) -> float | None:
         """Return the next deadline in ms, or None."""
         return self._order[0] * self._grain_ms if self._order else None

@@ -18,6 +18,7 @@ from struct import Struct
 from typing import Any, Final
 
 import msgpack
+from msgspec import EncodeError
 from msgspec.msgpack import Encoder
 
 from dynamo.errors import ProtocolViolation, ValueTooLarge
@@ -43,6 +44,12 @@ ELEMENTS_MAX: Final = 1 << 16
 """The longest array or map, including a frame's body. Otherwise five bytes could allocate 2³²."""
 
 _ARRAY_HEADER_BYTES: Final = 5
+
+_VALUE_ERRORS: Final = (ValueError, TypeError, OverflowError, RecursionError, MemoryError)
+PACK_ERRORS: Final = (*_VALUE_ERRORS, BufferError, EncodeError, ValueTooLarge)
+_UNPACK_ERRORS: Final = (*_VALUE_ERRORS, msgpack.UnpackException)
+"""Neither library has a root exception. `Exception` would also catch what a signal handler raises
+in the sync client, such as a task's time limit."""
 
 _pack: Final = Encoder().encode
 _unpackb: Final = msgpack.unpackb
@@ -209,7 +216,7 @@ def _unpack(body: memoryview) -> tuple[Any, ...]:
             max_ext_len=0,
             ext_hook=_refuse_extension,
         )
-    except Exception as error:  # msgpack has no root exception: some are ValueError, some are not
+    except _UNPACK_ERRORS as error:
         raise ProtocolViolation(f"a frame's body is not msgpack: {_describe(error)}") from error
     if type(batch) is not tuple:
         raise ProtocolViolation(f"a frame's body is not an array but {type(batch).__name__}")

@@ -10,7 +10,7 @@ import time
 from collections.abc import Callable
 from typing import Final, cast
 
-from dynamo.wire.frames import FrameEncoder, Message, pack_message, too_large
+from dynamo.wire.frames import PACK_ERRORS, FrameEncoder, Message, pack_message, too_large
 from dynamo.wire.limits import LinkLimits
 from dynamo.wire.transit_time import stamp_of
 
@@ -134,7 +134,7 @@ class Sender(asyncio.Protocol):
         stamp = stamp_of(time.monotonic() * 1000)
         try:
             buffers = self._encoder.frames(outbox, some_packed, stamp)
-        except Exception:  # the encoder raises various types for unsupported values
+        except PACK_ERRORS:
             outbox = self._pack_valid(outbox)
             buffers = self._encoder.frames(outbox, True, stamp)
         size = sum(map(len, buffers))

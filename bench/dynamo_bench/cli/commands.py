@@ -39,6 +39,7 @@ from dynamo_bench.suites import catch_up, scale
 from dynamo_bench.suites import strong as strong_suite
 from dynamo_bench.suites.grpc.command import grpc
 from dynamo_bench.suites.space import space
+from dynamo_bench.suites.sync_client import sync_client
 from dynamo_bench.tuning.command import tune
 from dynamo_bench.tuning.pbs.command import predict
 from dynamo_bench.tuning.sweep.command import sweep
@@ -69,6 +70,7 @@ app.command()(retail)
 app.command()(history)
 app.command()(grpc)
 app.command()(space)
+app.command("sync")(sync_client)
 app.command()(paper)
 app.command()(report)
 app.command()(peers)

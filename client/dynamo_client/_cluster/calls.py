@@ -193,6 +193,31 @@ class Calls:
         for call in list(self._open.values()):
             self.finish(call, failure._replace(unknown=True))
 
+    # For a caller that waits for its own request (`dynamo_client._runtime.shared_loop`)
+
+    def suspend_timers(self) -> None:
+        """Stop arming the scheduler's timer. No call may be open."""
+        self._wheel.clear()
+        self._armed_ms = -inf
+
+    def next_timer_ms(self) -> float:
+        """Return when the earliest timer is due, or infinity."""
+        due_ms = self._wheel.deadline()
+        return inf if due_ms is None else due_ms
+
+    def resume_timers(self) -> None:
+        """Undo `suspend_timers`."""
+        self._armed_ms = inf
+        if self._open and (due_ms := self._wheel.deadline()) is not None:
+            self._arm(due_ms)
+
+    def reset(self) -> None:
+        """Forget all calls without consulting them, since their state may be half updated."""
+        self._open.clear()
+        self._waiting.clear()
+        self._wheel.clear()
+        self._draining, self.large_write_bytes = False, 0
+
     # Connection events
 
     def on_messages(self, peer: Peer, messages: list[Message]) -> None:

@@ -11,6 +11,7 @@ accepts connections and then closes them.
 import asyncio
 import os
 from collections.abc import Callable, Iterable
+from math import inf
 from random import Random
 from types import TracebackType
 from typing import Protocol
@@ -174,6 +175,13 @@ class ConnectionPool:
     def abandon(self) -> None:
         """Release all sockets without using them; see `LinkSet.abandon`."""
         self._set.abandon()
+
+    def reset(self) -> None:
+        """Redial all links, which may have lost part of a frame. Follows `Calls.reset`."""
+        for peer in self.peers.values():
+            peer.in_flight, peer.linked_since_s = 0, -inf  # a stable link is redialed at once
+        for link in list(self._set.dialed):
+            link.abort("a request was interrupted")
 
     def is_kept(self, node: NodeId) -> bool:
         """Whether `keep` was called for the node."""

@@ -9,7 +9,7 @@ this layout against `dynamo.records.codec`.
 
 from typing import Any, Final, TypeAlias
 
-from msgspec import Raw
+from msgspec import DecodeError, Raw
 from msgspec.msgpack import Decoder
 
 from dynamo.coordination.reads.quorum_read import QuorumRead
@@ -33,8 +33,8 @@ def decode_sole_value(data: bytes) -> SoleValue | None:
     try:
         form = data[DIGEST_BYTES + 1]
         parts: tuple[Any, ...] = _DECODERS[form](data[DIGEST_BYTES:])
-    except Exception:  # the full decoder handles other shapes and reports corruption
-        return None
+    except (DecodeError, LookupError, RecursionError):
+        return None  # the full decoder handles other shapes and reports corruption
     value: tuple[Any, ...] = parts[-1][0]
     _, _, stamp, operation, payload = value
     return payload, stamp, parts[-2].get(operation, NEVER) if form == EXPIRING_FORMAT else NEVER

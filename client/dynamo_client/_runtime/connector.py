@@ -1,5 +1,6 @@
 """Gives each process its own connection, and rebinds tables and sessions to it."""
 
+import os
 from collections.abc import Callable, Coroutine
 from concurrent.futures import Future
 from typing import Any, Generic, TypeVar
@@ -24,7 +25,8 @@ class Connector:
         self.refusal: str | None = None
         """If set, calls raise Closed with this message."""
         self._latest = template
-        self._connections: dict[Owner, LoopThread] = {}
+        self._connections: dict[tuple[Owner, int], LoopThread] = {}
+        """By owner and depth: a signal handler cannot use the connection that it interrupted."""
 
     def connection(self) -> LoopThread:
         """Return the caller's open connection. Concurrent callers share one attempt to connect,
@@ -32,15 +34,18 @@ class Connector:
         require_live_interpreter()
         if self.refusal is not None:
             raise Closed(self.refusal)
-        owner = current_owner()
-        connection = self._connections.get(owner) or self._start(owner)
-        try:
-            connection.wait_until_open()
-        except BaseException:
-            if connection.has_failed and self._connections.get(owner) is connection:
-                self._connections.pop(owner, None)
-            raise
-        return connection
+        key = current_owner(), 0
+        while True:
+            connection = self._connections.get(key)
+            if connection is None or not connection.is_open:
+                return self._open(key)
+            if not connection.is_nested():
+                return connection
+            key = key[0], key[1] + 1
+
+    def run(self, make: Callable[[], Coroutine[Any, Any, T]]) -> T:
+        """Like `wait` for a coroutine that needs no task, in the calling thread if possible."""
+        return self.connection().run(make)
 
     def wait(self, make: Callable[[], Coroutine[Any, Any, T]]) -> T:
         """Run a coroutine on the caller's connection."""
@@ -53,17 +58,28 @@ class Connector:
     def close(self) -> None:
         """Close this process's connections. Inherited ones stay referenced, so that their
         finalizers do not touch the parent's event loop."""
-        pid = current_owner().pid
-        for owner, connection in list(self._connections.items()):
-            if owner.pid == pid:
-                self._connections.pop(owner, None)
+        for key, connection in list(self._connections.items()):
+            (pid, _), _ = key
+            if pid == os.getpid():
+                self._connections.pop(key, None)
                 connection.close()
 
-    def _start(self, owner: Owner) -> LoopThread:
-        candidate = LoopThread(self._latest.clone())
-        connection = self._connections.setdefault(owner, candidate)
+    def _open(self, key: tuple[Owner, int]) -> LoopThread:
+        connection = self._connections.get(key) or self._start(key)
+        try:
+            connection.wait_until_open()
+        except BaseException:
+            if connection.has_failed and self._connections.get(key) is connection:
+                self._connections.pop(key, None)
+            raise
+        return connection
+
+    def _start(self, key: tuple[Owner, int]) -> LoopThread:
+        candidate = LoopThread(self._latest.clone(), is_spare=key[1] > 0)
+        connection = self._connections.setdefault(key, candidate)
         if connection is candidate:
-            self._latest = candidate.database
+            if not candidate.is_spare:
+                self._latest = candidate.database
             candidate.start()
         return connection
 

@@ -12,6 +12,8 @@ from concurrent.futures import Future
 from importlib import import_module
 from typing import Any
 
+Events = list[tuple[selectors.SelectorKey, int]]
+
 
 def find_green_selector_module() -> str | None:
     """Name the selectors module of the library that has patched `threading`, if any."""
@@ -27,9 +29,10 @@ def find_green_selector_module() -> str | None:
 class BackgroundLoop(asyncio.SelectorEventLoop):
     """An event loop that yields to other greenlets only while it waits for I/O."""
 
-    def __init__(self) -> None:
-        green = find_green_selector_module()
-        super().__init__(_GreenSelector(import_module(green).DefaultSelector()) if green else None)
+    def __init__(self, selector: selectors.BaseSelector | None = None) -> None:
+        if selector is None and (green := find_green_selector_module()):
+            selector = _GreenSelector(import_module(green).DefaultSelector())
+        super().__init__(selector)
 
     async def getaddrinfo(self, host: Any, port: Any, **options: Any) -> Any:
         """Resolve a name without the default executor, which refuses work once the main thread has
@@ -47,30 +50,11 @@ class BackgroundLoop(asyncio.SelectorEventLoop):
         return await asyncio.wrap_future(result)
 
 
-class _GreenSelector(selectors.BaseSelector):
-    """Hides the loop from other greenlets.
-
-    asyncio records the running loop per OS thread. Left in place, it would stop a second client
-    from starting and make the application's code appear to run inside an event loop.
-    """
+class SelectorProxy(selectors.BaseSelector):
+    """Forwards to another selector; a subclass provides `select`."""
 
     def __init__(self, selector: selectors.BaseSelector) -> None:
         self._selector = selector
-        self._pid = os.getpid()
-        self._outer_loop = asyncio._get_running_loop()
-        asyncio._set_running_loop(None)
-
-    def select(self, timeout: float | None = None) -> list[tuple[selectors.SelectorKey, int]]:
-        own_loop = asyncio._get_running_loop()
-        asyncio._set_running_loop(self._outer_loop)
-        try:
-            ready = self._selector.select(timeout)
-            if self._pid != os.getpid():
-                threading.Event().wait()  # unlike a thread, a greenlet survives a fork: park it
-            return ready
-        finally:
-            self._outer_loop = asyncio._get_running_loop()
-            asyncio._set_running_loop(own_loop)
 
     def register(self, fileobj: Any, events: int, data: Any = None) -> selectors.SelectorKey:
         return self._selector.register(fileobj, events, data)
@@ -83,4 +67,33 @@ class _GreenSelector(selectors.BaseSelector):
 
     def close(self) -> None:
         self._selector.close()
+
+
+class _GreenSelector(SelectorProxy):
+    """Hides the loop from other greenlets.
+
+    asyncio records the running loop per OS thread. Left in place, it would stop a second client
+    from starting and make the application's code appear to run inside an event loop.
+    """
+
+    def __init__(self, selector: selectors.BaseSelector) -> None:
+        super().__init__(selector)
+        self._pid = os.getpid()
+        self._outer_loop = asyncio._get_running_loop()
+        asyncio._set_running_loop(None)
+
+    def select(self, timeout: float | None = None) -> Events:
+        own_loop = asyncio._get_running_loop()
+        asyncio._set_running_loop(self._outer_loop)
+        try:
+            ready = self._selector.select(timeout)
+            if self._pid != os.getpid():
+                threading.Event().wait()  # unlike a thread, a greenlet survives a fork: park it
+            return ready
+        finally:
+            self._outer_loop = asyncio._get_running_loop()
+            asyncio._set_running_loop(own_loop)
+
+    def close(self) -> None:
+        super().close()
         asyncio._set_running_loop(self._outer_loop)

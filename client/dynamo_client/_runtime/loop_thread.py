@@ -6,34 +6,35 @@ import sys
 import threading
 from collections.abc import Callable, Coroutine
 from concurrent.futures import CancelledError, Future
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, TypeAlias, TypeVar
 
-from dynamo_client._runtime.event_loop import BackgroundLoop, find_green_selector_module
+from dynamo_client._runtime.event_loop import find_green_selector_module
+from dynamo_client._runtime.shared_loop import SharedLoop, create_loop
 from dynamo_client.database import Database
 from dynamo_client.errors import Closed
 
 T = TypeVar("T")
 
-
-class Owner(NamedTuple):
-    """The callers that can share a connection."""
-
-    pid: int
-    green_thread_id: int | None
-    """The OS thread, if threads are patched: greenlets cannot wait for those of another one."""
+Owner: TypeAlias = tuple[int, int | None]
+"""The callers that can share a connection: a process and, if threads are patched, an OS thread,
+because greenlets cannot wait for those of another one. A plain tuple is built on every request."""
 
 
 def current_owner() -> Owner:
     """Identify the calling process and, under gevent or eventlet, its OS thread."""
-    return Owner(os.getpid(), threading.get_native_id() if find_green_selector_module() else None)
+    return os.getpid(), threading.get_native_id() if find_green_selector_module() else None
 
 
 class LoopThread:
     """Runs coroutines on one connection for any number of threads."""
 
-    def __init__(self, database: Database) -> None:
-        self.database = database
+    def __init__(self, database: Database, *, is_spare: bool = False) -> None:
+        """A spare connection serves nested calls, and no later one continues its sessions."""
+        self.database, self.is_spare = database, is_spare
+        self.is_open = False
+        """Whether connecting has succeeded."""
         self._owner = current_owner()
+        self._shared_loop: SharedLoop | None = None
         self._thread = threading.Thread(target=self._run, name="dynamo-client", daemon=True)
         self._opened: Future[asyncio.AbstractEventLoop] = Future()
         self._closing: Future[None] = Future()
@@ -58,13 +59,23 @@ class LoopThread:
 
     def close(self) -> None:
         """Close the connection, unless it is a parent process's or the interpreter is exiting."""
-        if self._owner.pid != os.getpid() or sys.is_finalizing():
+        if self._owner[0] != os.getpid() or sys.is_finalizing():
             return
         with self._closing_lock:
             if not self._closing.done():
                 self._closing.set_result(None)
-        if self._owner == current_owner() and self._thread.is_alive():
+        if self._owner == current_owner() and self._thread.is_alive() and not self.is_nested():
             self._thread.join()
+
+    def is_nested(self) -> bool:
+        """Return whether the caller has interrupted its own request on this connection."""
+        return self._shared_loop is not None and self._shared_loop.is_borrowed_by_caller()
+
+    def run(self, make: Callable[[], Coroutine[Any, Any, T]]) -> T:
+        """Like `wait` for a coroutine that needs no task, in the calling thread if possible."""
+        if self._shared_loop is None or threading.get_ident() == self._thread.ident:
+            return self.wait(make)
+        return self._shared_loop.run(make())
 
     def wait(self, make: Callable[[], Coroutine[Any, Any, T]]) -> T:
         """Run a coroutine on the loop; an interrupt in the caller cancels it."""
@@ -92,11 +103,15 @@ class LoopThread:
             raise Closed("the database was closed")
         if threading.get_ident() == self._thread.ident:
             raise Closed("the synchronous client was called from its own loop's thread")
+        if self.is_nested():
+            raise Closed("this iterator or consumer was used from inside another request")
+        if self._shared_loop is not None:
+            self._shared_loop.note_caller()
         return self.wait_until_open()
 
     def _run(self) -> None:
         try:
-            with asyncio.Runner(loop_factory=BackgroundLoop) as runner:
+            with asyncio.Runner(loop_factory=create_loop) as runner:
                 runner.get_loop()  # under a greenlet, this hides the application's own loop
                 runner.run(self._serve())
         except BaseException as error:
@@ -106,7 +121,12 @@ class LoopThread:
 
     async def _serve(self) -> None:
         async with self.database:
-            self._opened.set_result(asyncio.get_running_loop())
+            loop = asyncio.get_running_loop()
+            if isinstance(loop, SharedLoop):
+                loop.allow_borrowing(self.database._require_router())
+                self._shared_loop = loop
+            self.is_open = True
+            self._opened.set_result(loop)
             await asyncio.wrap_future(self._closing)
 
 

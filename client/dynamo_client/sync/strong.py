@@ -57,7 +57,7 @@ class StrongTable:
 
     def get(self, key: Key, *, sort_key: Key = b"", timeout_ms: float | None = None) -> StrongItem:
         """Read an item's latest value and version."""
-        return self._connector.wait(
+        return self._connector.run(
             lambda: self._table.get(key, sort_key=sort_key, timeout_ms=timeout_ms)
         )
 
@@ -73,7 +73,7 @@ class StrongTable:
         ttl: Ttl = None,
     ) -> int:
         """Write a value and return its version. Raises Conflict if a condition fails."""
-        return self._connector.wait(
+        return self._connector.run(
             lambda: self._table.put(
                 key,
                 value,
@@ -94,7 +94,7 @@ class StrongTable:
         timeout_ms: float | None = None,
     ) -> None:
         """Delete an item if it exists. Raises Conflict if `if_version` does not match."""
-        self._connector.wait(
+        self._connector.run(
             lambda: self._table.delete(
                 key, if_version=if_version, sort_key=sort_key, timeout_ms=timeout_ms
             )
@@ -110,7 +110,7 @@ class StrongTable:
         timeout_ms: float | None = None,
     ) -> bool:
         """Extend an item's expiry to at least `ttl` from now; return whether it exists."""
-        return self._connector.wait(
+        return self._connector.run(
             lambda: self._table.touch(
                 key, ttl=ttl, if_version=if_version, sort_key=sort_key, timeout_ms=timeout_ms
             )
@@ -127,7 +127,7 @@ class StrongTable:
         ttl: Ttl = None,
     ) -> int:
         """Write `new` if the value equals `old` (None: missing), and return the new version."""
-        return self._connector.wait(
+        return self._connector.run(
             lambda: self._table.compare_and_set(
                 key, old, new, sort_key=sort_key, timeout_ms=timeout_ms, ttl=ttl
             )

@@ -37,8 +37,10 @@ class Session:
 
     def _resume(self, connection: LoopThread) -> asynchronous_session.Session:
         token = self._token if self._latest is None else self._latest.token()
-        self._latest = connection.database.session(token)
-        return self._latest
+        session = connection.database.session(token)
+        if not connection.is_spare:
+            self._latest = session
+        return session
 
     def table(self, name: str, codec: Codec | None = None, *, strict: bool = False) -> "Table":
         """Open a table in this session, like `Database.table`."""
@@ -107,7 +109,7 @@ class Table:
         session: Session | None = None,
     ) -> Item:
         """Read an item's siblings from R replicas."""
-        return self._connector.wait(
+        return self._connector.run(
             lambda: self._table.get(
                 key,
                 sort_key=sort_key,
@@ -131,7 +133,7 @@ class Table:
         session: Session | None = None,
     ) -> bytes:
         """Write a value, replacing the siblings that `context` covers; return the new context."""
-        return self._connector.wait(
+        return self._connector.run(
             lambda: self._table.put(
                 key,
                 value,
@@ -154,7 +156,7 @@ class Table:
         timeout_ms: float | None = None,
     ) -> bool:
         """Extend an item's expiry to at least `ttl` from now; return whether it exists."""
-        return self._connector.wait(
+        return self._connector.run(
             lambda: self._table.touch(key, ttl=ttl, sort_key=sort_key, w=w, timeout_ms=timeout_ms)
         )
 
@@ -169,7 +171,7 @@ class Table:
         session: Session | None = None,
     ) -> bytes:
         """Delete what `context` covers (default: read first); return the new context."""
-        return self._connector.wait(
+        return self._connector.run(
             lambda: self._table.delete(
                 key,
                 context,

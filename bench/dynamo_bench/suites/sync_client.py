@@ -1,0 +1,145 @@
+"""The `dynamo-bench sync` command: the blocking client against the asyncio client.
+
+Both use one cluster, in alternating rounds. The asyncio client runs on uvloop, with as many tasks
+as the blocking client has threads. Each ratio is the median of the per-round ratios.
+"""
+
+import asyncio
+import json
+import os
+import time
+from array import array
+from collections import Counter
+from collections.abc import Awaitable, Callable
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
+from itertools import cycle
+from pathlib import Path
+from statistics import median
+from typing import Annotated, Any, NamedTuple
+
+import typer
+import uvloop
+from rich.table import Table
+
+from dynamo_bench.harness.cluster import CannotMeasure, Cluster
+from dynamo_bench.harness.concurrency import for_each
+from dynamo_bench.harness.machine import machine_facts
+from dynamo_bench.harness.measure import LatencyStats, closed_loop, compute_stats
+from dynamo_bench.harness.progress import create_step_logger
+from dynamo_bench.reports import terminal
+from dynamo_client import RAW, connect, sync
+
+KEYS, VALUE_BYTES, TIMEOUT_MS = 4096, 1024, 10_000
+REQUIRED_BY_THREADS = {1: 0.9, 16: 0.7}
+
+
+class Sample(NamedTuple):
+    gets_per_s: float
+    client_cpu_us: float
+    """Per get, in all threads."""
+
+
+class Row(NamedTuple):
+    threads: int
+    asyncio: Sample
+    blocking: Sample
+    ratio: float
+    required: float
+
+
+def sync_client(
+    rounds: Annotated[int, typer.Option(min=1, help="Rounds per measurement.")] = 5,
+    seconds: Annotated[float, typer.Option(min=0.1, help="Seconds per measurement.")] = 2,
+    directory: Annotated[
+        Path | None, typer.Option("--dir", help="Directory for temporary data.")
+    ] = None,
+    as_json: Annotated[bool, typer.Option("--json", help="Print the result as JSON.")] = False,
+) -> None:
+    """Compare the blocking client's gets with the asyncio client's, at 1 and 16 threads."""
+    rows, facts = uvloop.run(_compare(rounds, seconds, directory)), machine_facts()
+    if as_json:
+        cases = [
+            row._asdict() | {"asyncio": row.asyncio._asdict(), "blocking": row.blocking._asdict()}
+            for row in rows
+        ]
+        typer.echo(json.dumps({"machine": facts, "cases": cases}))
+        return
+    console = terminal.create_console()
+    console.print(_build_table(rows))
+    terminal.show_facts(console, facts)
+
+
+async def _compare(rounds: int, seconds: float, directory: Path | None) -> list[Row]:
+    log, value = create_step_logger(), os.urandom(VALUE_BYTES)
+    keys = [b"k%d" % number for number in range(KEYS)]
+    rows = []
+    async with Cluster(directory) as cluster, connect(cluster.seeds, timeout_ms=TIMEOUT_MS) as db:
+        table = db.table("cart", codec=RAW)
+        await for_each(keys, lambda key: table.put(key, value, w=3), in_flight=64)
+        with sync.connect(cluster.seeds, timeout_ms=TIMEOUT_MS) as blocking_db:
+            blocking_table = blocking_db.table("cart", codec=RAW)
+            for threads, required in REQUIRED_BY_THREADS.items():
+                shares = [keys[first::threads] for first in range(threads)]
+                tasks = [_cycle_gets(table.get, share) for share in shares]
+                workers = [_cycle_gets(blocking_table.get, share) for share in shares]
+                pairs = []
+                for number in range(1, rounds + 1):
+                    log(f"round {number}/{rounds}, {threads} in flight")
+                    reference = await _sample(closed_loop(tasks, seconds))
+                    blocking = await _sample(asyncio.to_thread(_run_threads, workers, seconds))
+                    pairs.append((reference, blocking))
+                rows.append(_summarize(threads, pairs, required))
+    return rows
+
+
+def _cycle_gets(get: Callable[[bytes], Any], keys: list[bytes]) -> Callable[[], Any]:
+    next_key = cycle(keys).__next__
+    return lambda: get(next_key())
+
+
+async def _sample(measurement: Awaitable[LatencyStats]) -> Sample:
+    started_s = time.process_time()
+    stats = await measurement
+    if stats.errors or not stats.operations:
+        raise CannotMeasure(f"{stats.operations} gets succeeded; failures: {stats.errors}")
+    return Sample(stats.ops_per_s, (time.process_time() - started_s) * 1e6 / stats.operations)
+
+
+def _run_threads(workers: list[Callable[[], Any]], seconds: float) -> LatencyStats:
+    """The counterpart of `closed_loop`, with the same work per operation."""
+    latencies, began = array("d"), time.perf_counter()
+    with ThreadPoolExecutor(len(workers)) as pool:
+        list(pool.map(partial(_work, began + seconds, latencies), workers))
+    return compute_stats(latencies, time.perf_counter() - began, Counter())
+
+
+def _work(until: float, latencies: "array[float]", operate: Callable[[], Any]) -> None:
+    clock, record = time.perf_counter, latencies.append
+    before = clock()
+    while before < until:
+        operate()
+        now = clock()
+        record(now - before)
+        before = now
+
+
+def _summarize(threads: int, pairs: list[tuple[Sample, Sample]], required: float) -> Row:
+    reference, blocking = (
+        Sample(*map(median, zip(*samples, strict=True))) for samples in zip(*pairs, strict=True)
+    )
+    ratio = median(second.gets_per_s / first.gets_per_s for first, second in pairs)
+    return Row(threads, reference, blocking, ratio, required)
+
+
+def _build_table(rows: list[Row]) -> Table:
+    headers = ("threads", "asyncio/s", "CPU µs", "blocking/s", "CPU µs", "ratio")
+    table = Table(*terminal.numeric_columns(*headers), "required", box=None)
+    for row in rows:
+        table.add_row(
+            str(row.threads),
+            *(f"{figure:,.0f}" for figure in (*row.asyncio, *row.blocking)),
+            f"{row.ratio:.2f}",
+            f"{row.required:g}: {'met' if row.ratio >= row.required else 'missed'}",
+        )
+    return table

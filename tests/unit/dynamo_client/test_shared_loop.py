@@ -1,0 +1,207 @@
+"""The blocking client's requests in the calling thread: hand-over, interrupts and nesting."""
+
+import asyncio
+import itertools
+import signal
+import sys
+import threading
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextvars import ContextVar
+from typing import Any
+
+import pytest
+from cluster_thread import ClusterThread, cluster_thread
+from fake_cluster import hang_up, silent
+
+from dynamo.messages.kv import PUT, REPLICA_GET
+from dynamo_client import Closed, Codec, DynamoError, OutcomeUnknown
+from dynamo_client.sync import RAW, Database, Table, connect
+
+pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="borrowing needs epoll")
+
+
+@pytest.fixture
+def cluster() -> Iterator[ClusterThread]:
+    with cluster_thread() as cluster:
+        yield cluster
+
+
+@pytest.fixture
+def db(cluster: ClusterThread) -> Iterator[Database]:
+    with connect(cluster.seeds) as db:
+        yield db
+
+
+def hooked(db: Database, hook: Callable[[], object]) -> Table:
+    """Return a table whose puts call `hook` in the thread that starts the request."""
+
+    def encode(value: bytes) -> bytes:
+        hook()
+        return value
+
+    return db.table("session", Codec("hooked", encode, bytes))
+
+
+def put_until_borrowed(db: Database, hook: Callable[[], object]) -> None:
+    """Call `hook` once from inside a request that the calling thread runs itself."""
+    caller, calls = threading.current_thread(), []
+
+    def in_caller() -> None:
+        if threading.current_thread() is caller:
+            calls.append(hook())
+
+    table = hooked(db, in_caller)
+    for _ in range(1000):
+        table.put("outer", b"outer")
+        if calls:
+            return
+    pytest.fail("no request ran in the calling thread")
+
+
+def test_an_idle_connection_runs_requests_in_the_calling_thread(db: Database) -> None:
+    put_until_borrowed(db, lambda: None)
+    with ThreadPoolExecutor(1) as pool:
+        pool.submit(put_until_borrowed, db, lambda: None).result()
+
+
+def test_the_callers_event_loop_is_left_in_place(db: Database) -> None:
+    async def application() -> None:
+        loop = asyncio.get_running_loop()
+        put_until_borrowed(db, lambda: None)
+        assert asyncio.get_running_loop() is loop
+
+    asyncio.run(application())
+
+
+@pytest.mark.parametrize("fault", [silent, hang_up])
+def test_reads_and_writes_fail_over(db: Database, cluster: ClusterThread, fault: Any) -> None:
+    table = db.table("session")
+    table.put("k", 0, w=3)
+    for number, name in enumerate(("n1", "n2", "n3"), 1):
+        cluster.do(lambda it, name=name: it[name].rule(REPLICA_GET, fault, times=1))
+        assert table.get("k").value == 0
+        cluster.do(lambda it, name=name: it[name].rule(PUT, fault, times=1))
+        table.put("other", number)
+        cluster.do(lambda it, name=name: it[name].clear())
+    assert table.get("other").value == 3
+
+
+def test_threads_get_their_own_results_and_context(db: Database) -> None:
+    prefix: ContextVar[bytes] = ContextVar("prefix")
+    table = db.table("session", Codec("prefixed", lambda value: prefix.get() + value, bytes))
+
+    def work(number: int) -> None:
+        prefix.set(b"%d:" % number)
+        for step in range(15):
+            table.put(str(number), b"%d" % step)
+            assert table.get(str(number)).value == b"%d:%d" % (number, step)
+
+    with ThreadPoolExecutor(12) as pool:
+        results = pool.map(work, range(1, 13))
+        work(0)
+        list(results)
+
+
+def test_a_waiting_request_does_not_hold_up_others(db: Database, cluster: ClusterThread) -> None:
+    cluster.do(lambda it: [node.rule(PUT, silent) for node in it.nodes.values()])
+    started = threading.Event()
+    with ThreadPoolExecutor(1) as pool:
+        stuck = pool.submit(hooked(db, started.set).put, "k", b"")
+        started.wait()
+        assert not db.table("cart").get("k").found
+        assert not stuck.done()
+        db.close()
+        assert isinstance(stuck.exception(), OutcomeUnknown)
+
+
+def test_close_ends_every_threads_request(db: Database) -> None:
+    table, running = db.table("cart"), threading.Barrier(9)
+
+    def work() -> None:
+        running.wait()
+        while True:
+            table.get("k")
+
+    with ThreadPoolExecutor(8) as pool:
+        workers = [pool.submit(work) for _ in range(8)]
+        running.wait()
+        table.get("k")
+        db.close()
+        assert all(isinstance(worker.exception(), DynamoError) for worker in workers)
+
+
+def test_a_signal_handler_can_make_requests(db: Database) -> None:
+    table = db.table("session", RAW)
+    previous = signal.signal(signal.SIGUSR1, lambda *_: table.put("inner", b"inner"))
+    try:
+        put_until_borrowed(db, lambda: signal.raise_signal(signal.SIGUSR1))
+    finally:
+        signal.signal(signal.SIGUSR1, previous)
+    assert [table.get(key).value for key in ("inner", "outer")] == [b"inner", b"outer"]
+
+
+def test_a_signal_handler_can_close_the_database(db: Database) -> None:
+    with pytest.raises(DynamoError):  # noqa: PT012 (the interrupted put may still succeed)
+        put_until_borrowed(db, db.close)
+        db.status()
+    with pytest.raises(Closed):
+        db.status()
+
+
+def interrupt_at(point: int, error: BaseException, request: Callable[[], object]) -> bool:
+    """Raise `error` at the nth place where a signal handler can run; False if there are fewer."""
+    places = itertools.count()
+
+    def profile(frame: Any, event: str, _: object) -> None:
+        is_finalizer = frame.f_code.co_name in ("__del__", "<genexpr>")
+        if event in ("call", "c_return") and not is_finalizer and next(places) == point:
+            raise error
+
+    raised = None
+    try:
+        sys.setprofile(profile)
+        request()
+    except BaseException as caught:
+        raised = caught
+    finally:
+        sys.setprofile(None)
+    if next(places) <= point:
+        assert raised is None
+        return False
+    assert raised is error or getattr(raised, "__cause__", None) is error, (point, raised)
+    return True
+
+
+@pytest.mark.slow
+@pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
+@pytest.mark.parametrize(
+    ("kind", "stride"),
+    [
+        (TimeoutError, 7),
+        *(
+            pytest.param(kind, 1, marks=pytest.mark.long)
+            for kind in (KeyboardInterrupt, TimeoutError, Exception)
+        ),
+    ],
+)
+def test_an_interrupt_anywhere_reaches_the_caller_and_spares_the_connection(
+    db: Database, kind: type[BaseException], stride: int
+) -> None:
+    table = db.session().table("session", RAW)
+
+    def request() -> None:
+        table.put("interrupted", b"value")
+        table.get("interrupted")
+
+    point = misses = 0
+    while misses < 10:  # a request that is handed over has fewer places
+        if not interrupt_at(point, kind(), request):
+            misses += 1
+            continue
+        assert asyncio._get_running_loop() is None
+        table.put("check", b"%d" % point)
+        assert table.get("check").value == b"%d" % point
+        point, misses = point + stride, 0
+    assert point > 50
+    put_until_borrowed(db, lambda: None)
