@@ -111,9 +111,12 @@ def _render_wrapper(function: Function, target: Target) -> str:
     class_name = returns.strip("'").partition("[")[0]
     if class_name == "Coroutine":
         returns = returns.removeprefix("Coroutine[Any, Any, ").removesuffix("]")
-    if class_name == "Coroutine" or isinstance(function, ast.AsyncFunctionDef):
-        method = "run" if target.delegate == "self._table" and function.name in TASKLESS else "wait"
-        call = f"{'self._connector' if target.classes else 'db'}.{method}(lambda: {call})"
+    preamble = ""
+    if target.delegate == "self._table" and function.name in TASKLESS:
+        preamble = "connection, table = self._binding.resolve()\n"
+        call = f"connection.run({call.removeprefix('self._')})"
+    elif class_name == "Coroutine" or isinstance(function, ast.AsyncFunctionDef):
+        call = f"{'self._connector' if target.classes else 'db'}.wait(lambda: {call})"
     elif class_name in ITERATORS:
         call = f"{class_name}(self._connector.connection(), {call})"
     elif class_name in CRDTS or class_name in SYNC_NAMES:
@@ -124,7 +127,7 @@ def _render_wrapper(function: Function, target: Target) -> str:
             parameter.annotation = ast.Name(WRAPPED_PARAMETERS[parameter.arg][0])
     summary = docstring.partition("\n\n")[0]
     statement = call if returns == "None" else f"return {call}"
-    body = indent(f'"""{summary}"""\n{statement}', "    ")
+    body = indent(f'"""{summary}"""\n{preamble}{statement}', "    ")
     return f"\ndef {function.name}({ast.unparse(function.args)}) -> {returns}:\n{body}"
 
 

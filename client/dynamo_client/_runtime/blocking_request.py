@@ -25,7 +25,6 @@ class BlockingRequest:
         "_wakeup",
         "is_done",
         "is_main",
-        "successor",
     )
 
     def __init__(self, coroutine: Coroutine[Any, Any, Any], *, is_main: bool) -> None:
@@ -37,8 +36,6 @@ class BlockingRequest:
         self._wakeup = allocate_lock()
         self._wakeup.acquire()
         self.is_done, self.is_main = False, is_main
-        self.successor: BlockingRequest | None = None
-        """A request that finished together with this one; this one's caller wakes its caller."""
 
     def advance(self) -> bool:
         """Run to the next `await` if possible, and return whether the request is done.
@@ -63,17 +60,12 @@ class BlockingRequest:
             self._coroutine.throw(asyncio.CancelledError())
 
     def wait(self) -> None:
-        """Block until `wake`, then wake the successor."""
+        """Block until `wake`."""
         self._wakeup.acquire()
-        if self.successor is not None:
-            self.successor.wake()
 
     def wake(self) -> None:
-        """End `wait`. A second call has no effect."""
-        try:  # noqa: SIM105 (suppress costs more than the rest of this method)
-            self._wakeup.release()
-        except RuntimeError:
-            pass
+        """End `wait`."""
+        self._wakeup.release()
 
     def result(self) -> Any:
         """Return the coroutine's value or raise its error."""

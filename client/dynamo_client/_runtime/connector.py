@@ -43,10 +43,6 @@ class Connector:
                 return connection
             key = key[0], key[1] + 1
 
-    def run(self, make: Callable[[], Coroutine[Any, Any, T]]) -> T:
-        """Like `wait` for a coroutine that needs no task, in the calling thread if possible."""
-        return self.connection().run(make)
-
     def wait(self, make: Callable[[], Coroutine[Any, Any, T]]) -> T:
         """Run a coroutine on the caller's connection."""
         return self.connection().wait(make)
@@ -89,22 +85,26 @@ class PerConnection(Generic[T]):
 
     def __init__(self, connector: Connector, create: Callable[[LoopThread], T]) -> None:
         self._connector, self._create = connector, create
-        self._cached: tuple[tuple[LoopThread, int], T] | None = None
+        self._cached: tuple[LoopThread, int, T] | None = None
         if not connector.is_lazy:
             self.get()
 
     def get(self) -> T:
         """Return the object for the caller's connection."""
+        return self.resolve()[1]
+
+    def resolve(self) -> tuple[LoopThread, T]:
+        """Return the caller's connection and its object."""
         connection, cached = self._connector.connection(), self._cached
         # A module-level table must outlive being dropped and created again.
         epoch = connection.database.ring().epoch if self._connector.is_lazy else 0
-        if cached is None or cached[0] != (connection, epoch):
-            cached = self._cached = (connection, epoch), self._create(connection)
-        return cached[1]
+        if cached is None or cached[0] is not connection or cached[1] != epoch:
+            cached = self._cached = connection, epoch, self._create(connection)
+        return connection, cached[2]
 
     def peek(self) -> T | None:
         """Return the object created last, if any, without connecting."""
-        return None if self._cached is None else self._cached[1]
+        return None if self._cached is None else self._cached[2]
 
 
 def bind_table(

@@ -69,13 +69,20 @@ class LoopThread:
 
     def is_nested(self) -> bool:
         """Return whether the caller has interrupted its own request on this connection."""
-        return self._shared_loop is not None and self._shared_loop.is_borrowed_by_caller()
+        loop = self._shared_loop
+        return loop is not None and loop.is_held_by_caller() and loop.is_borrowed_by_caller()
 
-    def run(self, make: Callable[[], Coroutine[Any, Any, T]]) -> T:
+    def run(self, coroutine: Coroutine[Any, Any, T]) -> T:
         """Like `wait` for a coroutine that needs no task, in the calling thread if possible."""
-        if self._shared_loop is None or threading.get_ident() == self._thread.ident:
-            return self.wait(make)
-        return self._shared_loop.run(make())
+        loop = self._shared_loop
+        if loop is not None and not loop.is_held_by_caller():
+            return loop.run(coroutine)
+        try:
+            self.check()
+        except Closed:
+            coroutine.close()
+            raise
+        return self.wait(lambda: coroutine)
 
     def wait(self, make: Callable[[], Coroutine[Any, Any, T]]) -> T:
         """Run a coroutine on the loop; an interrupt in the caller cancels it."""

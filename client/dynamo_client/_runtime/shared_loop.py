@@ -12,6 +12,7 @@ resets the request state and the links. No other request is in flight at that po
 """
 
 import asyncio
+import os
 import select
 import selectors
 import threading
@@ -19,6 +20,7 @@ from collections import deque
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from ssl import SSLError
+from time import monotonic
 from typing import Any, TypeVar
 
 from dynamo.wire import Link
@@ -37,6 +39,9 @@ T = TypeVar("T")
 BORROW_MS_MAX = 50.0
 """The longest that a caller keeps the loop. Raising it delays keepalives and ring refreshes;
 lowering it hands more requests over, at two thread switches each."""
+
+EVENTS_MAX = 16
+"""Sockets read per poll; the others are reported again."""
 
 READ_BYTES_MAX = 64 << 10
 """Replaces asyncio's 256 KiB buffer, which glibc maps and unmaps for each read."""
@@ -60,16 +65,22 @@ class SharedLoop(BackgroundLoop):
         self._idle_poll = select.epoll()
         """The idle thread sleeps here, so that a borrower can hide the sockets from it."""
         self._idle_poll.register(self._sockets_fd, select.EPOLLIN)
+        self._socket_poll = select.epoll.fromfd(os.dup(self._sockets_fd))
+        self._readers: dict[int, Callable[[], object] | None] = {}
+        """The read callbacks of transports by descriptor, cached until the thread runs again."""
+        self.is_held_by_caller: Callable[[], bool] = self._lock._is_owned
         self._router: Router | None = None
-        self._main_id = threading.main_thread().ident
+        self._own_id, self._main_id = threading.get_ident(), threading.main_thread().ident
         self._has_worker_threads = False
 
         self._callers: set[BlockingRequest] = set()
-        """One request for each thread inside `run`, which also bounds the next two."""
+        """One request for each thread inside `run`, which also bounds the next three."""
         self._inbox: deque[BlockingRequest] = deque()
         self._active: list[BlockingRequest] = []
-        self._last_woken: BlockingRequest | None = None
-        """The end of the latest chain of wake-ups, until its caller has run."""
+        self._waking: set[BlockingRequest] = set()
+        """Finished requests whose callers are queueing for the GIL. The inbox waits for them, so
+        that their next requests share its frames. A signal handler could hold up the main thread,
+        so that one is left out."""
 
         self._is_stepping = False
         self._flushes: list[Callable[[], object]] = []
@@ -93,7 +104,7 @@ class SharedLoop(BackgroundLoop):
 
     def is_borrowed_by_caller(self) -> bool:
         """Return whether this is a nested call, from a signal handler, finalizer or codec."""
-        return self._lock._is_owned() and threading.get_ident() != self._thread_id  # type: ignore[attr-defined,no-any-return]
+        return self.is_held_by_caller() and threading.get_ident() != self._own_id
 
     def run(self, coroutine: Coroutine[Any, Any, T]) -> T:
         """Return the result of a coroutine that needs no task. An interrupt cancels it."""
@@ -104,7 +115,8 @@ class SharedLoop(BackgroundLoop):
         outer_loop = asyncio._get_running_loop()
         try:
             self._callers.add(request)
-            if not (self._try_borrow(request) and self._run_borrowed(request, outer_loop)):
+            is_borrowed = len(self._callers) == 1 and self._try_borrow(request)
+            if not (is_borrowed and self._run_borrowed(request, outer_loop)):
                 self._hand_over(request)
             self._callers.discard(request)
         except BaseException:
@@ -116,7 +128,7 @@ class SharedLoop(BackgroundLoop):
     # The caller's side
 
     def _try_borrow(self, request: BlockingRequest) -> bool:
-        if len(self._callers) > 1 or self._is_wanted or self._has_new_work:
+        if self._is_wanted or self._has_new_work:
             return False
         if request.is_main and self._has_worker_threads:
             return False
@@ -132,13 +144,14 @@ class SharedLoop(BackgroundLoop):
         self._idle_poll.modify(self._sockets_fd, 0)
         asyncio._set_running_loop(self)
         calls.suspend_timers()
-        until_ms = calls.now_ms() + BORROW_MS_MAX
+        until_ms = monotonic() * 1000 + BORROW_MS_MAX
         while True:
             is_done = request.advance()
-            self._flush_links()
+            if self._flushes:
+                self._flush_links()
             if is_done or self._has_new_work:
                 break
-            if not self._receive(min(calls.next_timer_ms(), until_ms) - calls.now_ms()):
+            if not self._receive(min(calls.next_timer_ms(), until_ms) / 1000 - monotonic()):
                 break
         if self._interrupt is not None:
             raise self._interrupt
@@ -146,22 +159,26 @@ class SharedLoop(BackgroundLoop):
         self._give_back(outer_loop)
         return is_done
 
-    def _receive(self, timeout_ms: float) -> bool:
+    def _receive(self, timeout_s: float) -> bool:
         """Wait for data on the links and handle it; return False if anything else happens."""
-        if timeout_ms <= 0:
+        if timeout_s <= 0:
             return False
         self._is_polling = True
-        events = self._sockets.select(timeout_ms / 1000)
+        events = self._socket_poll.poll(timeout_s, EVENTS_MAX)
         self._is_polling = False
-        for key, mask in events:
-            if mask != selectors.EVENT_READ:
-                return False
-            read = key.data[0]._callback
-            transport = getattr(read, "__self__", None)
-            if not isinstance(transport, asyncio.Transport):
+        for descriptor, mask in events:
+            read = self._readers.get(descriptor) or self._find_reader(descriptor)
+            if read is None or mask != select.EPOLLIN or self._has_new_work:
                 return False
             read()
         return bool(events)
+
+    def _find_reader(self, descriptor: int) -> Callable[[], object] | None:
+        key = self._sockets.get_map().get(descriptor)
+        read = getattr(key and key.data[0], "_callback", None)
+        if isinstance(getattr(read, "__self__", None), asyncio.Transport):
+            self._readers[descriptor] = read
+        return self._readers.get(descriptor)
 
     def _give_back(self, outer_loop: asyncio.AbstractEventLoop | None) -> None:
         asyncio._set_running_loop(outer_loop)
@@ -172,20 +189,14 @@ class SharedLoop(BackgroundLoop):
         self._lock.release()
 
     def _hand_over(self, request: BlockingRequest) -> None:
-        """Let the loop's thread run the request. Callers that were woken together wake that thread
-        once, after the last of them, so that their next requests share a frame again."""
         self._inbox.append(request)
         if self._has_ended:
             self._fail_remaining()
-        elif self._is_asleep and self._last_woken is None:
+        elif self._is_asleep and not self._waking:
             self._wake_thread()
         request.wait()
-        if self._last_woken is request:
-            self._end_chain()
-
-    def _end_chain(self) -> None:
-        self._last_woken = None
-        if self._inbox and self._is_asleep:
+        self._waking.discard(request)
+        if self._inbox and self._is_asleep and not self._waking:
             self._wake_thread()
 
     def _wake_thread(self) -> None:
@@ -197,7 +208,7 @@ class SharedLoop(BackgroundLoop):
     ) -> None:
         """Clean up after an exception at any point of `run`."""
         self._callers.discard(request)
-        if self._lock._is_owned():
+        if self.is_held_by_caller():
             assert self._router is not None, "only an open connection is lent"
             self._is_stepping = True
             if not self._is_polling:
@@ -219,11 +230,12 @@ class SharedLoop(BackgroundLoop):
         if self._inbox or self._active:
             self._step_requests()
         self._is_asleep = True
-        if self._has_new_work or (self._inbox and self._last_woken is None):
+        if self._has_new_work or (self._inbox and not self._waking):
             timeout_s = 0
         if timeout_s != 0 and self._is_idle():
+            self._readers.clear()
             self._lock.release()
-            self._idle_poll.poll(timeout_s)
+            self._idle_poll.poll(timeout_s, 1)
             self._is_wanted, timeout_s = True, 0
             self._lock.acquire()
             self._is_wanted = False
@@ -233,13 +245,13 @@ class SharedLoop(BackgroundLoop):
         return events
 
     def _is_idle(self) -> bool:
-        if self._router is None or self._active or self._inbox:
+        if self._router is None or self._active or self._inbox or len(self._callers) > 1:
             return False
         return self._router.calls.failure is None and not self._router.calls.in_flight
 
     def _step_requests(self) -> None:
         requests, self._active = self._active, []
-        while self._inbox:
+        while self._inbox and not self._waking:
             requests.append(self._inbox.popleft())
         finished = []
         self._is_stepping = True
@@ -253,30 +265,14 @@ class SharedLoop(BackgroundLoop):
             (finished if request.is_done else self._active).append(request)
         self._flush_links()
         self._is_stepping = False
-        if finished:
-            self._wake_callers(finished)
-
-    def _wake_callers(self, finished: list[BlockingRequest]) -> None:
-        """Wake the callers one after another, so that they do not all queue for the GIL. The main
-        thread is not part of the chain, because a signal handler could hold it up."""
-        first = last = None
-        for request in reversed(finished):
-            if request.is_main:
-                request.wake()
-            else:
-                request.successor, first, last = first, request, last or request
-        if first is not None:
-            if first is not last:
-                self._last_woken = last
-            first.wake()
+        self._waking.update([request for request in finished if not request.is_main])
+        for request in finished:
+            request.wake()
 
     def _cancel(self, request: BlockingRequest) -> None:
         if not request.is_done:
             request.fail(Closed("the request was interrupted"))
-        if request.successor is not None:
-            request.successor.wake()
-        if self._last_woken is request:
-            self._last_woken = None
+        self._waking.discard(request)
 
     def _fail_remaining(self) -> None:
         with suppress(IndexError):
@@ -328,6 +324,7 @@ class SharedLoop(BackgroundLoop):
         self._fail_remaining()
         super().close()
         self._idle_poll.close()
+        self._socket_poll.close()
 
 
 class _HookedSelector(SelectorProxy):

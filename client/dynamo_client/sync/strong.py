@@ -57,9 +57,8 @@ class StrongTable:
 
     def get(self, key: Key, *, sort_key: Key = b"", timeout_ms: float | None = None) -> StrongItem:
         """Read an item's latest value and version."""
-        return self._connector.run(
-            lambda: self._table.get(key, sort_key=sort_key, timeout_ms=timeout_ms)
-        )
+        connection, table = self._binding.resolve()
+        return connection.run(table.get(key, sort_key=sort_key, timeout_ms=timeout_ms))
 
     def put(
         self,
@@ -73,8 +72,9 @@ class StrongTable:
         ttl: Ttl = None,
     ) -> int:
         """Write a value and return its version. Raises Conflict if a condition fails."""
-        return self._connector.run(
-            lambda: self._table.put(
+        connection, table = self._binding.resolve()
+        return connection.run(
+            table.put(
                 key,
                 value,
                 if_absent=if_absent,
@@ -94,10 +94,9 @@ class StrongTable:
         timeout_ms: float | None = None,
     ) -> None:
         """Delete an item if it exists. Raises Conflict if `if_version` does not match."""
-        self._connector.run(
-            lambda: self._table.delete(
-                key, if_version=if_version, sort_key=sort_key, timeout_ms=timeout_ms
-            )
+        connection, table = self._binding.resolve()
+        connection.run(
+            table.delete(key, if_version=if_version, sort_key=sort_key, timeout_ms=timeout_ms)
         )
 
     def touch(
@@ -110,8 +109,9 @@ class StrongTable:
         timeout_ms: float | None = None,
     ) -> bool:
         """Extend an item's expiry to at least `ttl` from now; return whether it exists."""
-        return self._connector.run(
-            lambda: self._table.touch(
+        connection, table = self._binding.resolve()
+        return connection.run(
+            table.touch(
                 key, ttl=ttl, if_version=if_version, sort_key=sort_key, timeout_ms=timeout_ms
             )
         )
@@ -127,10 +127,9 @@ class StrongTable:
         ttl: Ttl = None,
     ) -> int:
         """Write `new` if the value equals `old` (None: missing), and return the new version."""
-        return self._connector.run(
-            lambda: self._table.compare_and_set(
-                key, old, new, sort_key=sort_key, timeout_ms=timeout_ms, ttl=ttl
-            )
+        connection, table = self._binding.resolve()
+        return connection.run(
+            table.compare_and_set(key, old, new, sort_key=sort_key, timeout_ms=timeout_ms, ttl=ttl)
         )
 
     def batch_get(

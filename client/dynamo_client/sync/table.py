@@ -109,8 +109,9 @@ class Table:
         session: Session | None = None,
     ) -> Item:
         """Read an item's siblings from R replicas."""
-        return self._connector.run(
-            lambda: self._table.get(
+        connection, table = self._binding.resolve()
+        return connection.run(
+            table.get(
                 key,
                 sort_key=sort_key,
                 r=r,
@@ -133,8 +134,9 @@ class Table:
         session: Session | None = None,
     ) -> bytes:
         """Write a value, replacing the siblings that `context` covers; return the new context."""
-        return self._connector.run(
-            lambda: self._table.put(
+        connection, table = self._binding.resolve()
+        return connection.run(
+            table.put(
                 key,
                 value,
                 context,
@@ -156,8 +158,9 @@ class Table:
         timeout_ms: float | None = None,
     ) -> bool:
         """Extend an item's expiry to at least `ttl` from now; return whether it exists."""
-        return self._connector.run(
-            lambda: self._table.touch(key, ttl=ttl, sort_key=sort_key, w=w, timeout_ms=timeout_ms)
+        connection, table = self._binding.resolve()
+        return connection.run(
+            table.touch(key, ttl=ttl, sort_key=sort_key, w=w, timeout_ms=timeout_ms)
         )
 
     def delete(
@@ -171,8 +174,9 @@ class Table:
         session: Session | None = None,
     ) -> bytes:
         """Delete what `context` covers (default: read first); return the new context."""
-        return self._connector.run(
-            lambda: self._table.delete(
+        connection, table = self._binding.resolve()
+        return connection.run(
+            table.delete(
                 key,
                 context,
                 sort_key=sort_key,
