@@ -93,6 +93,8 @@ HOT_MODULES = [
     "client/dynamo_client/_requests/ttl.py",
     "client/dynamo_client/_requests/batch/items.py",
     "client/dynamo_client/codecs.py",
+    "client/dynamo_client/_runtime/blocking_request.py",
+    "client/dynamo_client/_runtime/dispatcher.py",
 ]
 """The modules on the path of a put or a get."""
 

@@ -193,7 +193,7 @@ class Calls:
         for call in list(self._open.values()):
             self.finish(call, failure._replace(unknown=True))
 
-    # For a caller that waits for its own request (`dynamo_client._runtime.shared_loop`)
+    # For a caller that waits for its own request (`dynamo_client._runtime.dispatcher`)
 
     def suspend_timers(self) -> None:
         """Stop arming the scheduler's timer. No call may be open."""

@@ -21,21 +21,20 @@ class BlockingRequest:
         "_context",
         "_coroutine",
         "_error",
+        "_is_waiting",
         "_value",
         "_wakeup",
         "is_done",
-        "is_main",
     )
 
-    def __init__(self, coroutine: Coroutine[Any, Any, Any], *, is_main: bool) -> None:
-        """`is_main` says that the caller is the main thread, which runs signal handlers."""
+    def __init__(self, coroutine: Coroutine[Any, Any, Any]) -> None:
         self._coroutine, self._context = coroutine, copy_context()
         self._awaited: asyncio.Future[Any] | None = None
         self._value: Any = None
         self._error: BaseException | None = None
         self._wakeup = allocate_lock()
         self._wakeup.acquire()
-        self.is_done, self.is_main = False, is_main
+        self.is_done, self._is_waiting = False, True
 
     def advance(self) -> bool:
         """Run to the next `await` if possible, and return whether the request is done.
@@ -59,13 +58,19 @@ class BlockingRequest:
         with suppress(asyncio.CancelledError, RuntimeError, StopIteration):
             self._coroutine.throw(asyncio.CancelledError())
 
+    def cancel(self) -> None:
+        """Stop a request whose caller has left."""
+        self.fail(asyncio.CancelledError())
+
     def wait(self) -> None:
         """Block until `wake`."""
         self._wakeup.acquire()
 
     def wake(self) -> None:
-        """End `wait`."""
-        self._wakeup.release()
+        """End `wait`. A second call has no effect."""
+        if self._is_waiting:
+            self._is_waiting = False
+            self._wakeup.release()
 
     def result(self) -> Any:
         """Return the coroutine's value or raise its error."""

@@ -8,6 +8,7 @@ from collections.abc import Callable, Coroutine
 from concurrent.futures import CancelledError, Future
 from typing import Any, TypeAlias, TypeVar
 
+from dynamo_client._runtime.dispatcher import Dispatcher
 from dynamo_client._runtime.event_loop import find_green_selector_module
 from dynamo_client._runtime.shared_loop import SharedLoop, create_loop
 from dynamo_client.database import Database
@@ -34,7 +35,7 @@ class LoopThread:
         self.is_open = False
         """Whether connecting has succeeded."""
         self._owner = current_owner()
-        self._shared_loop: SharedLoop | None = None
+        self._dispatcher: Dispatcher | None = None
         self._thread = threading.Thread(target=self._run, name="dynamo-client", daemon=True)
         self._opened: Future[asyncio.AbstractEventLoop] = Future()
         self._closing: Future[None] = Future()
@@ -69,14 +70,14 @@ class LoopThread:
 
     def is_nested(self) -> bool:
         """Return whether the caller has interrupted its own request on this connection."""
-        loop = self._shared_loop
-        return loop is not None and loop.is_held_by_caller() and loop.is_borrowed_by_caller()
+        return self._dispatcher is not None and self._dispatcher.is_borrowed_by_caller()
 
     def run(self, coroutine: Coroutine[Any, Any, T]) -> T:
         """Like `wait` for a coroutine that needs no task, in the calling thread if possible."""
-        loop = self._shared_loop
-        if loop is not None and not loop.is_held_by_caller():
-            return loop.run(coroutine)
+        dispatcher = self._dispatcher
+        if dispatcher is not None and not dispatcher.is_held_by_caller():
+            result: T = dispatcher.run(coroutine)
+            return result
         try:
             self.check()
         except Closed:
@@ -112,8 +113,8 @@ class LoopThread:
             raise Closed("the synchronous client was called from its own loop's thread")
         if self.is_nested():
             raise Closed("this iterator or consumer was used from inside another request")
-        if self._shared_loop is not None:
-            self._shared_loop.note_caller()
+        if self._dispatcher is not None:
+            self._dispatcher.note_caller()
         return self.wait_until_open()
 
     def _run(self) -> None:
@@ -130,8 +131,8 @@ class LoopThread:
         async with self.database:
             loop = asyncio.get_running_loop()
             if isinstance(loop, SharedLoop):
-                loop.allow_borrowing(self.database._require_router())
-                self._shared_loop = loop
+                loop.dispatcher.allow_borrowing(self.database._require_router())
+                self._dispatcher = loop.dispatcher
             self.is_open = True
             self._opened.set_result(loop)
             await asyncio.wrap_future(self._closing)

@@ -1,0 +1,305 @@
+"""Runs the sync client's requests in the calling thread or in the loop's thread (decision 088).
+
+Invariant: only the holder of one lock touches the loop, its sockets and the client's state. The
+loop's thread holds it except while it sleeps with no request in flight.
+
+    idle connection   the caller borrows the loop: it sends, polls and handles the responses
+    anything else     the loop's thread steps the request, in one batch with other threads'
+
+A borrower runs only its own request, and hands it over when a timer is due, a link fails or another
+thread needs the loop. A signal handler can raise anywhere in a borrower, so an unexpected exception
+resets the request state and the links. No other request is in flight at that point.
+"""
+
+import asyncio
+import os
+import select
+import threading
+from collections import deque
+from collections.abc import Callable, Coroutine
+from contextlib import suppress
+from time import monotonic
+from typing import Any, Final
+
+from dynamo_client._cluster.router import Router
+from dynamo_client._runtime.blocking_request import BlockingRequest
+from dynamo_client._runtime.event_loop import Events
+from dynamo_client.errors import Closed
+
+BORROW_S_MAX: Final = 0.05
+"""The longest that a caller keeps the loop. Raising it delays keepalives and ring refreshes;
+lowering it hands more requests over, at two thread switches each."""
+
+WAKE_CHAIN_S_MAX: Final = 0.002
+"""After this long, all callers left in a chain of wake-ups are woken at once. Raising it adds delay
+while another thread holds the GIL; lowering it causes more thread switches and smaller frames."""
+
+EVENTS_MAX: Final = 16
+"""Sockets that a borrower reads per poll; the others are reported again."""
+
+_get_ident: Final = threading.get_ident
+_get_running_loop: Final = asyncio._get_running_loop
+_set_running_loop: Final = asyncio._set_running_loop
+
+
+class Dispatcher:
+    """Serves `run` from any thread. It must be created in the thread that runs the loop."""
+
+    def __init__(self, loop: Any, sockets: Any) -> None:
+        """`loop` is a SharedLoop and `sockets` its epoll selector."""
+        self._loop, self._sockets, self._sockets_fd = loop, sockets, sockets.fileno()
+        self._lock: Any = threading.RLock()
+        self._lock.acquire()
+        self.is_held_by_caller: Callable[[], bool] = self._lock._is_owned
+        self._own_id, self._main_id = _get_ident(), threading.main_thread().ident
+        self._has_worker_threads = False
+        self._router: Router | None = None
+
+        epoll = vars(select)["epoll"]  # declared for Linux only
+        self._borrower_poll = epoll.fromfd(os.dup(self._sockets_fd))
+        self._idle_poll = epoll()
+        """The idle thread sleeps here, so that a borrower can hide the sockets from it."""
+        self._readable: int = vars(select)["EPOLLIN"]
+        self._idle_poll.register(self._sockets_fd, self._readable)
+        self._readers: dict[int, Callable[[], object]] = {}
+        """The transports' read callbacks by descriptor, cached until the thread runs again."""
+
+        self._callers: set[BlockingRequest] = set()
+        """One request for each thread inside `run`, which also bounds the next three."""
+        self._inbox: deque[BlockingRequest] = deque()
+        self._active: list[BlockingRequest] = []
+        self._waking: dict[BlockingRequest, None] = {}
+        """Finished requests. Each caller wakes the next, so that they do not all queue for the GIL.
+        The inbox waits meanwhile, so that their next requests share its frames."""
+        self._waking_until_s = 0.0
+
+        self.is_stepping = False
+        self.flushes: list[Callable[[], object]] = []
+        """One for each link that stepping has written to."""
+        self.has_new_work = False
+        """Whether stepping scheduled a callback that the thread's current sleep does not cover."""
+        self.interrupt: BaseException | None = None
+        """A signal handler's exception that a transport caught in the borrower."""
+        self._is_asleep = self._is_wanted = self._is_polling = self._has_ended = False
+
+    def allow_borrowing(self, router: Router) -> None:
+        """Name the connection whose requests `run` gets."""
+        if not self._loop.get_debug():  # debug mode rejects calls from other threads
+            self._router = router
+
+    def note_caller(self) -> None:
+        """Record that the calling thread uses this loop. Once a worker has, the main thread stops
+        borrowing: a signal handler could wait for the worker while the loop is borrowed."""
+        if _get_ident() != self._main_id:
+            self._has_worker_threads = True
+
+    def is_borrowed_by_caller(self) -> bool:
+        """Return whether the calling thread has borrowed the loop."""
+        return self.is_held_by_caller() and _get_ident() != self._own_id
+
+    def run(self, coroutine: Coroutine[Any, Any, Any]) -> Any:
+        """Return the result of a coroutine that needs no task. An interrupt cancels it."""
+        request, outer_loop = BlockingRequest(coroutine), _get_running_loop()
+        try:
+            self._callers.add(request)
+            is_borrowed = len(self._callers) == 1 and self._try_borrow()
+            if not (is_borrowed and self._run_borrowed(request, outer_loop)):
+                self._hand_over(request)
+            self._callers.discard(request)
+        except BaseException:
+            self._abandon(request, outer_loop)
+            raise
+        return request.result()
+
+    def close(self) -> None:
+        """Fail the requests that are left. The lock stays held, so nothing is borrowed again."""
+        self._inbox.extend(self._active)
+        self._has_ended = True
+        self._wake_all()
+        self._fail_remaining()
+        self._idle_poll.close()
+        self._borrower_poll.close()
+
+    # The caller's side
+
+    def _try_borrow(self) -> bool:
+        if _get_ident() != self._main_id:
+            self._has_worker_threads = True
+        elif self._has_worker_threads:
+            return False
+        return not (self._is_wanted or self.has_new_work) and bool(self._lock.acquire(False))
+
+    def _run_borrowed(self, request: BlockingRequest, outer_loop: Any) -> bool:
+        """Advance the request while it needs only responses; return whether it is done."""
+        assert self._router is not None, "only an open connection is lent"
+        calls = self._router.calls
+        self.is_stepping = True
+        self._idle_poll.modify(self._sockets_fd, 0)
+        _set_running_loop(self._loop)
+        calls.suspend_timers()
+        until_s = monotonic() + BORROW_S_MAX
+        while True:
+            is_done = request.advance()
+            if self.flushes:
+                self._flush_links()
+            if is_done or self.has_new_work:
+                break
+            if not self._receive(min(calls.next_timer_ms() / 1000, until_s) - monotonic()):
+                break
+        if self.interrupt is not None:
+            raise self.interrupt
+        calls.resume_timers()
+        self._give_back(outer_loop)
+        return is_done
+
+    def _receive(self, timeout_s: float) -> bool:
+        """Wait for data on the links and handle it; return False if anything else happens."""
+        if timeout_s <= 0:
+            return False
+        self._is_polling = True
+        events: list[tuple[int, int]] = self._borrower_poll.poll(timeout_s, EVENTS_MAX)
+        self._is_polling = False
+        for descriptor, mask in events:
+            read = self._readers.get(descriptor) or self._find_reader(descriptor)
+            if read is None or mask != self._readable or self.has_new_work:
+                return False
+            read()
+        return bool(events)
+
+    def _find_reader(self, descriptor: int) -> Callable[[], object] | None:
+        key = self._sockets.get_map().get(descriptor)
+        read: Any = getattr(key and key.data[0], "_callback", None)
+        if isinstance(getattr(read, "__self__", None), asyncio.Transport):
+            self._readers[descriptor] = read
+        return self._readers.get(descriptor)
+
+    def _give_back(self, outer_loop: Any) -> None:
+        _set_running_loop(outer_loop)
+        self._idle_poll.modify(self._sockets_fd, self._readable)
+        if self.has_new_work:
+            self._wake_thread()
+        self.is_stepping = False
+        self._lock.release()
+
+    def _hand_over(self, request: BlockingRequest) -> None:
+        self.note_caller()
+        self._inbox.append(request)
+        if self._has_ended:
+            self._fail_remaining()
+        elif self._is_asleep and not self._waking:
+            self._wake_thread()
+        request.wait()
+        if self._waking.pop(request, True) is None:
+            self._continue_chain()
+
+    def _continue_chain(self) -> None:
+        try:
+            successor = next(iter(self._waking), None)
+        except RuntimeError:  # the loop's thread has just changed the dict
+            successor = next(iter(self._waking.copy()), None)
+        if successor is not None:
+            successor.wake()
+        elif self._inbox and self._is_asleep:
+            self._wake_thread()
+
+    def _wake_thread(self) -> None:
+        self._is_asleep = False
+        self._loop._write_to_self()
+
+    def _abandon(self, request: BlockingRequest, outer_loop: Any) -> None:
+        """Clean up after an exception at any point of `run`."""
+        self._callers.discard(request)
+        if not self.is_held_by_caller():
+            with suppress(RuntimeError):  # the loop is closed
+                self._loop.call_soon_threadsafe(request.cancel)
+            return
+        assert self._router is not None, "only an open connection is lent"
+        self.is_stepping = True
+        if not self._is_polling:
+            self._router.calls.reset()
+            self._router.links.reset()
+        self._is_polling, self.interrupt = False, None
+        request.cancel()
+        self._flush_links()
+        self._router.calls.resume_timers()
+        self._give_back(outer_loop)
+
+    # The side of the loop's thread
+
+    def select(self, timeout_s: float | None) -> Events:
+        """Step the requests, then wait for the sockets; an idle loop can be borrowed meanwhile."""
+        if self._waking and monotonic() >= self._waking_until_s:
+            self._wake_all()
+        if self._inbox or self._active:
+            self._step_requests()
+        self._is_asleep = True
+        if self.has_new_work or (self._inbox and not self._waking):
+            timeout_s = 0.0
+        elif self._waking:
+            left_s = max(0.0, self._waking_until_s - monotonic())
+            timeout_s = left_s if timeout_s is None else min(timeout_s, left_s)
+        if timeout_s != 0.0 and self._is_idle():
+            self._lend(timeout_s)
+            timeout_s = 0.0
+        self.has_new_work = False
+        events: Events = self._sockets.select(timeout_s)
+        self._is_asleep = False
+        return events
+
+    def _is_idle(self) -> bool:
+        if self._router is None or self._active or self._inbox or len(self._callers) > 1:
+            return False
+        return self._router.calls.failure is None and not self._router.calls.in_flight
+
+    def _lend(self, timeout_s: float | None) -> None:
+        self._readers.clear()
+        self._lock.release()
+        self._idle_poll.poll(timeout_s, 1)
+        self._is_wanted = True
+        self._lock.acquire()
+        self._is_wanted = False
+
+    def _step_requests(self) -> None:
+        requests, self._active = self._active, []
+        if not self._waking:
+            while self._inbox:
+                requests.append(self._inbox.popleft())
+        finished: list[BlockingRequest] = []
+        self.is_stepping = True
+        for request in requests:
+            if request.is_done:  # cancelled
+                continue
+            try:
+                request.advance()
+            except BaseException as error:
+                request.fail(error)
+            (finished if request.is_done else self._active).append(request)
+        self._flush_links()
+        self.is_stepping = False
+        if finished:
+            self._start_chain(finished)
+
+    def _start_chain(self, finished: list[BlockingRequest]) -> None:
+        if not self._waking:
+            if len(finished) == 1:
+                finished[0].wake()
+                return
+            self._waking_until_s = monotonic() + WAKE_CHAIN_S_MAX
+        self._waking.update(dict.fromkeys(finished))
+        self._continue_chain()
+
+    def _wake_all(self) -> None:
+        waking, self._waking = self._waking.copy(), {}
+        for request in waking:
+            request.wake()
+
+    def _fail_remaining(self) -> None:
+        with suppress(IndexError):
+            while True:
+                request = self._inbox.popleft()
+                request.fail(Closed("the database was closed"))
+                request.wake()
+
+    def _flush_links(self) -> None:
+        while self.flushes:
+            self.flushes.pop()()
