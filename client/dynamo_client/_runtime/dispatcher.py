@@ -19,7 +19,7 @@ from collections import deque
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from time import monotonic
-from typing import Any, Final
+from typing import Any, Final, cast
 
 from dynamo_client._cluster.router import Router
 from dynamo_client._runtime.blocking_request import BlockingRequest
@@ -48,9 +48,9 @@ class Dispatcher:
     def __init__(self, loop: Any, sockets: Any) -> None:
         """`loop` is a SharedLoop and `sockets` its epoll selector."""
         self._loop, self._sockets, self._sockets_fd = loop, sockets, sockets.fileno()
-        self._lock: Any = threading.RLock()
+        self._lock = threading.RLock()
         self._lock.acquire()
-        self.is_held_by_caller: Callable[[], bool] = self._lock._is_owned
+        self.is_held_by_caller: Callable[[], bool] = cast(Any, self._lock)._is_owned
         self._own_id, self._main_id = _get_ident(), threading.main_thread().ident
         self._has_worker_threads = False
         self._router: Router | None = None
@@ -127,7 +127,7 @@ class Dispatcher:
             self._has_worker_threads = True
         elif self._has_worker_threads:
             return False
-        return not (self._is_wanted or self.has_new_work) and bool(self._lock.acquire(False))
+        return not (self._is_wanted or self.has_new_work) and self._lock.acquire(False)
 
     def _run_borrowed(self, request: BlockingRequest, outer_loop: Any) -> bool:
         """Advance the request while it needs only responses; return whether it is done."""

@@ -1,4 +1,4 @@
-"""The blocking client, which runs the asyncio client on a background thread.
+"""The blocking client, which runs the asyncio client in the calling or a background thread.
 
     with connect("127.0.0.1:7400") as db:
         cart = db.table("cart")
