@@ -23,6 +23,7 @@ from dynamo.coordination.deadlines import AGE_CHECK_MIN_MS, reject_late
 from dynamo.coordination.identity import Identity
 from dynamo.coordination.request_ids import RequestIds
 from dynamo.errors import DynamoError
+from dynamo.kernel.diagnostics import DiagnosticsService
 from dynamo.kernel.kernel import Kernel
 from dynamo.kernel.recovery_guard import check_request, downgrade_acks
 from dynamo.kernel.wiring import EpochContext
@@ -127,6 +128,7 @@ class NodeCore:
         if membership.state.founder or self.topology.since(identity.node):
             self._note_membership()
         self._transfers: Transfers | None = None
+        self.diagnostics = DiagnosticsService()
         self.epoch = self.topology.epoch
         self.kernel = self._build_kernel(missing, membership.copied, None)
         self._draining = False
@@ -264,7 +266,9 @@ class NodeCore:
         topology = self.topology
         self._transfers = self._build_transfers(topology, copied)
         rings = Rings(topology.ring, topology.target, topology.moved, topology.given_up)
-        epoch = EpochContext(self.reconfiguration, rings, self._transfers, topology.schema, missing)
+        epoch = EpochContext(
+            self.reconfiguration, rings, self._transfers, topology.schema, missing, self.diagnostics
+        )
         kernel = Kernel(self.config, self._identity, self._store, self._metrics, epoch, before)
         self.reconfiguration.hints = kernel.hints.owed
         self.reconfiguration.in_sync_since = kernel.components.anti_entropy.in_sync_since

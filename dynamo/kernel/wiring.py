@@ -24,6 +24,7 @@ from dynamo.coordination.writes.keyed_puts import KeyedPuts
 from dynamo.coordination.writes.outcomes import OutcomeCoordinator
 from dynamo.coordination.writes.put import PutCoordinator
 from dynamo.coordination.writes.touch import TouchCoordinator
+from dynamo.kernel.diagnostics import DiagnosticsService
 from dynamo.kernel.pages import PageRouter
 from dynamo.kernel.replica_service import ReplicaService
 from dynamo.kernel.requests import ReadablePartitions, RequestRouter
@@ -80,6 +81,7 @@ class EpochContext(NamedTuple):
     schema: Schema
     missing: frozenset[PartitionId]
     """Owned partitions that must be rebuilt before they count for reads."""
+    diagnostics: DiagnosticsService
 
 
 class Components:
@@ -235,6 +237,7 @@ class Components:
             self.replica_service,
             self._keyed_puts,
             self._dropped,
+            epoch.diagnostics,
         ]
         if epoch.transfers is not None:
             components.append(epoch.transfers)

@@ -3,6 +3,7 @@
 from dynamo.messages import (
     anti_entropy,
     batch,
+    diagnostics,
     gossip,
     kv,
     membership,
@@ -17,6 +18,7 @@ from dynamo.messages import (
 __all__ = [
     "anti_entropy",
     "batch",
+    "diagnostics",
     "gossip",
     "kv",
     "membership",

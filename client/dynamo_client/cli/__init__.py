@@ -9,6 +9,7 @@ from dynamo_client.cli.application import app
 from dynamo_client.cli.commands import (  # noqa: F401 (importing a module registers its commands)
     batches,
     compaction,
+    doctor,
     documents,
     export,
     items,

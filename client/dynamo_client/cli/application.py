@@ -14,7 +14,7 @@ SECTIONS = {
     "Queries and change streams": ("query", "scan", "watch", "groups"),
     "CRDTs": ("count", "add", "remove", "field"),
     "Tables and backups": ("table", "export", "import", "snapshot", "restore"),
-    "Monitoring": ("status", "ring", "hints", "transfers"),
+    "Monitoring": ("status", "doctor", "ring", "hints", "transfers"),
     "Maintenance": ("member", "repair", "compact", "upgrade"),
 }
 

@@ -54,6 +54,8 @@ from dynamo_node.network.descriptors import ConnectionBudget, budget_of
 from dynamo_node.network.discovery import Discovery
 from dynamo_node.network.relay import Relays
 from dynamo_node.network.tls import NodeTls, credentials_of
+from dynamo_node.observability.diagnostics import DiagnosticsSource
+from dynamo_node.observability.traffic import TrafficHistory
 from dynamo_node.runtime.directory import CannotStart
 from dynamo_node.runtime.engines import mark_suspect, open_store
 from dynamo_node.runtime.node import Node
@@ -125,6 +127,8 @@ async def running_node(
         if tls is not None:
             stack.push_async_callback(_cancel_and_wait, asyncio.create_task(tls.watch()))
         budget, discovery = budget_of(node), Discovery(node)
+        traffic = stack.enter_context(TrafficHistory(metrics))
+        core.diagnostics.describe = DiagnosticsSource(node, traffic, budget.clients).describe
         limits = _build_link_limits(config, me, budget)
         relays = await stack.enter_async_context(Relays(node, discovery, limits, budget.relays))
         callbacks = _announce_roster(_build_callbacks(node, me.shaping), roster)

@@ -8,6 +8,7 @@ Each constant or field whose name ends in `max`, except durations, must appear i
 from bounds.batches import BATCHES
 from bounds.bound import Bound
 from bounds.connections import CONNECTIONS, LOGS
+from bounds.console import CONSOLE
 from bounds.shop import SHOP, SHOP_OTHER_LIMITS
 from bounds.streams import STREAMS
 
@@ -468,6 +469,7 @@ BOUNDS: dict[str, tuple[Bound, ...]] = {
     "Storage": STORE,
     "Change streams": STREAMS,
     "Connections": CONNECTIONS,
+    "Console": CONSOLE,
     "Logs": LOGS,
     "Client": CLIENT,
     "Batches": BATCHES,

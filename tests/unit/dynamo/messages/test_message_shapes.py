@@ -10,6 +10,7 @@ from hypothesis import strategies as st
 from dynamo.errors import ProtocolViolation
 from dynamo.messages import anti_entropy as x
 from dynamo.messages import batch as b
+from dynamo.messages import diagnostics
 from dynamo.messages import gossip as d
 from dynamo.messages import kv as m
 from dynamo.messages import membership as c
@@ -32,6 +33,8 @@ SAMPLES: list[Any] = [
     m.RepairRequest(m.REPAIR_REQUEST, KEY),  # type: ignore[arg-type]
     m.ClusterRequest(m.CLUSTER_REQUEST, 4),
     m.StatusRequest(m.STATUS_REQUEST, 5),
+    diagnostics.DiagnosticsRequest(diagnostics.DIAGNOSTICS_REQUEST, 5, 150, False),
+    diagnostics.DiagnosticsResponse(diagnostics.DIAGNOSTICS_RESPONSE, 5, {}),
     m.CompactRequest(m.COMPACT_REQUEST, 5),
     m.ReplicaPut(m.REPLICA_PUT, 6, KEY, b"record", b""),  # type: ignore[arg-type]
     m.ReplicaGet(m.REPLICA_GET, 7, KEY, None),  # type: ignore[arg-type]

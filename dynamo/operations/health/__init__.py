@@ -1,0 +1,1 @@
+"""Collect the members' reports and diagnose the cluster, for `dynamo doctor` and the console."""

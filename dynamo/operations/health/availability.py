@@ -1,0 +1,155 @@
+"""Checks of what the members can do together: membership, quorums and replication."""
+
+from collections.abc import Iterator, Set
+
+from dynamo.config import TableConfig
+from dynamo.model.types import PartitionId
+from dynamo.operations.health.findings import ClusterReport, Finding
+from dynamo.ring.ring import Ring
+from dynamo.util.quantities import format_bytes, format_count, format_elapsed
+
+IN_SYNC_AGE_WARNING_MS = 600_000
+IN_SYNC_AGE_WARNING_ROUNDS = 10
+"""Anti-entropy is behind once both have passed."""
+HINTS_WARNING_SHARE = 0.8
+
+
+def check_nodes(cluster: ClusterReport) -> Iterator[Finding]:
+    """Find members that are down, rebuilding, flapping or cut off from each other."""
+    for name, node in cluster.nodes.items():
+        if not node.is_reachable:
+            yield _describe_unreachable(cluster, name)
+        elif missing := node.status.partitions_missing:
+            yield Finding(
+                "warning",
+                f"{name} is rebuilding {missing} of its {node.status.partitions} partitions, "
+                "which do not count for reads meanwhile",
+                "Keep the other owners running until it finishes. If it stays rebuilding, "
+                "its log says what it waits for.",
+                name,
+            )
+    statuses = dict(cluster.statuses())
+    for name, status in statuses.items():
+        cut = [peer for peer in statuses if peer > name and status.peers.get(peer) == "down"]
+        if cut:
+            yield Finding(
+                "warning",
+                f"{name} has no link to {', '.join(cut)}, although all of them are running",
+                "Check firewalls, routes and certificates between these hosts.",
+                name,
+            )
+        views = [other.members[name] for other in statuses.values() if name in other.members]
+        if any(view.state == "suspect" and view.answers for view in views):
+            yield Finding(
+                "warning",
+                f"{name} responds to its peers only intermittently",
+                "Look for CPU starvation, swapping or packet loss on its host.",
+                name,
+            )
+
+
+def _describe_unreachable(cluster: ClusterReport, name: str) -> Finding:
+    node = cluster.nodes[name]
+    if linked := cluster.linked_to(name):
+        return Finding(
+            "warning",
+            f"{name} does not respond at {node.address} ({node.reason}), "
+            f"but is still linked to {', '.join(linked)}",
+            "Check its load and free connections, and that this address is reachable from here.",
+            name,
+        )
+    views = [status.members[name] for _, status in cluster.statuses() if name in status.members]
+    state = "was stopped" if any(view.state == "left" for view in views) else "is down"
+    return Finding(
+        "warning",
+        f"{name} at {node.address} {state} ({node.reason})",
+        f"Start {name}; it catches up by itself. If its host is gone for good, start a new node "
+        f"with `--join` and run `dynamo member commit replace {name} NEW`.",
+        name,
+    )
+
+
+def check_quorums(cluster: ClusterReport) -> Iterator[Finding]:
+    """Find tables that cannot be read or written with their default quorums."""
+    nodes = cluster.nodes
+    up = {name for name, node in nodes.items() if node.is_reachable or cluster.linked_to(name)}
+    if len(up) == len(nodes):
+        return
+    remedy = f"Start {', '.join(name for name in nodes if name not in up)}."
+    affected: dict[tuple[str, int], list[str]] = {}
+    for table in cluster.tables:
+        majority = table.n // 2 + 1
+        r, w = (majority, majority) if table.is_strong else (table.r, table.w)
+        reads, writes = (_count_unavailable(cluster, table, quorum, up) for quorum in (r, w))
+        failing = {"reads": reads, "writes": writes}
+        for what, count in ({"reads and writes": reads} if reads == writes else failing).items():
+            if count:
+                affected.setdefault((what, count), []).append(table.name)
+    for (what, count), tables in affected.items():
+        yield Finding(
+            "critical",
+            f"No quorum for {what} in {count} of {cluster.rings.ring.partitions} partitions "
+            f"of {'table' if len(tables) == 1 else 'tables'} {', '.join(tables)}",
+            remedy,
+        )
+    if 2 * len(up) <= len(nodes):
+        problem = f"Only {len(up)} of {len(nodes)} members are up: ring and table changes fail"
+        yield Finding("critical", problem, remedy)
+
+
+def _count_unavailable(
+    cluster: ClusterReport, table: TableConfig, quorum: int, up: Set[str]
+) -> int:
+    """Count the partitions without `quorum` live nodes, in the ring or in a change's target."""
+
+    def count_live(ring: Ring, partition: PartitionId) -> int:
+        if table.sloppy and not table.is_strong:
+            return len(up.intersection(ring.owners[partition]))
+        return len(up.intersection(ring.preference_list(partition, table.n)))
+
+    return sum(
+        any(count_live(ring, PartitionId(partition)) < quorum for ring in cluster.rings.both)
+        for partition in range(cluster.rings.ring.partitions)
+    )
+
+
+def check_replication(cluster: ClusterReport) -> Iterator[Finding]:
+    """Find ring changes, undelivered hints and stalled anti-entropy."""
+    if (change := cluster.ring_change()) is not None:
+        waits = "".join(f"; {count} wait: {reason}" for reason, count in change.waiting.items())
+        yield Finding(
+            "note",
+            f"The ring is changing ({change.what}): {change.ready} of {change.partitions} "
+            f"partitions are ready{waits}",
+            "Follow it with `dynamo transfers --wait`, or undo it with `dynamo member cancel`.",
+        )
+    for owner in cluster.nodes:
+        if hints := sum(status.hints.get(owner, 0) for _, status in cluster.statuses()):
+            yield Finding(
+                "note",
+                f"Other nodes hold {format_count(hints, 'hint')} for {owner}",
+                f"Hints are delivered automatically while {owner} is up.",
+                owner,
+            )
+    all_reachable = all(node.is_reachable for node in cluster.nodes.values())
+    for name, host in cluster.hosts():
+        status = cluster.nodes[name].status
+        if status.hints_bytes > HINTS_WARNING_SHARE * host.hints_limit_bytes:
+            yield Finding(
+                "warning",
+                f"Hints on {name} take {format_bytes(status.hints_bytes)} of at most "
+                f"{format_bytes(host.hints_limit_bytes)}; when full, it is no fallback node",
+                "Start or replace the nodes that `dynamo hints` names, or raise `hints_bytes_max`.",
+                name,
+            )
+        late_ms = max(
+            IN_SYNC_AGE_WARNING_MS, IN_SYNC_AGE_WARNING_ROUNDS * host.exchange_interval_ms
+        )
+        if all_reachable and status.in_sync_age_ms > late_ms:
+            yield Finding(
+                "warning",
+                f"Some partitions of {name} have not matched their other replicas for "
+                f"{format_elapsed(status.in_sync_age_ms / 1000)}",
+                "Run `dynamo repair`. If it cannot keep up, raise `background_share_min`.",
+                name,
+            )

@@ -1,0 +1,38 @@
+"""Run every check on a cluster's reports."""
+
+from collections.abc import Callable, Iterator
+from typing import Literal, NamedTuple, get_args
+
+from dynamo.operations.health import availability, hosts
+from dynamo.operations.health.findings import ClusterReport, Finding, Severity
+
+CHECKS: dict[str, Callable[[ClusterReport], Iterator[Finding]]] = {
+    "nodes": availability.check_nodes,
+    "quorums": availability.check_quorums,
+    "replication": availability.check_replication,
+    "clocks": hosts.check_clocks,
+    "limits": hosts.check_limits,
+    "disks": hosts.check_disks,
+    "versions": hosts.check_versions,
+    "certificates": hosts.check_certificates,
+}
+
+
+class Diagnosis(NamedTuple):
+    """Pairs of a check's name and a finding, the most severe first."""
+
+    findings: tuple[tuple[str, Finding], ...]
+
+    def verdict(self, check: str | None = None) -> Literal["ok", "warning", "critical"]:
+        """Return the worst result of one check or of all. Notes count as `ok`."""
+        for name, finding in self.findings:
+            if check in (None, name) and finding.severity != "note":
+                return finding.severity
+        return "ok"
+
+
+def diagnose(cluster: ClusterReport) -> Diagnosis:
+    """Run all `CHECKS`."""
+    found = [(name, finding) for name, check in CHECKS.items() for finding in check(cluster)]
+    found.sort(key=lambda pair: get_args(Severity).index(pair[1].severity))
+    return Diagnosis(tuple(found))

@@ -1,0 +1,197 @@
+"""What one member reports about itself, as typed values.
+
+Every field has a default and unknown fields are ignored, because members may run other releases.
+"""
+
+from collections.abc import Awaitable, Callable
+from typing import Any, NamedTuple, TypeAlias
+
+import msgspec
+from msgspec import Struct
+
+from dynamo.errors import Unavailable
+from dynamo.messages.diagnostics import DIAGNOSTICS_REQUEST, DIAGNOSTICS_RESPONSE
+from dynamo.messages.kv import STATUS_REQUEST, STATUS_RESPONSE
+from dynamo.protocol import PROTOCOL_10, PROTOCOL_MIN
+
+Ask: TypeAlias = Callable[..., Awaitable[Any]]
+"""`(request kind, response kind, *fields after the id)` to one member. Raises Unavailable."""
+
+Buckets: TypeAlias = tuple[tuple[int, int], ...]
+"""(slot, count) for the non-empty slots of a `LatencyHistogram`."""
+
+SAMPLE_INTERVAL_MS = 2000
+
+
+class DiskStatus(Struct, frozen=True):
+    """The sizes are 0 for a node that keeps its data in memory."""
+
+    full: bool = False
+    used_bytes: int = 0
+    allocated_bytes: int = 0
+    limit_bytes: int = 0
+    free_bytes: int = 0
+    reserve_bytes: int = 0
+    compacting: bool = False
+    warning: str = ""
+
+
+class PeerView(Struct, frozen=True):
+    """One member as seen by the failure detector of another."""
+
+    state: str = "alive"
+    for_s: float = 0.0
+    answers: bool = True
+    clock_ahead_ms: int = 0
+
+
+class Versions(Struct, frozen=True):
+    """Protocol versions (dynamo.protocol)."""
+
+    active: int = PROTOCOL_MIN
+    supported: int = PROTOCOL_MIN
+
+
+class TreeCounts(Struct, frozen=True):
+    """Merkle trees shared with one co-owner, and those that were found equal."""
+
+    trees: int = 0
+    in_sync: int = 0
+
+
+class TransferCounts(Struct, frozen=True):
+    """Partitions that a node gains in a ring change."""
+
+    copied: int = 0
+    of: int = 0
+
+
+class RingChange(Struct, frozen=True):
+    """The progress of a ring change; `waiting` counts partitions by reason."""
+
+    what: str = ""
+    partitions: int = 0
+    ready: int = 0
+    waiting: dict[str, int] = {}
+
+
+class HotKey(Struct, frozen=True):
+    """A frequently requested item, with lower bounds on its traffic."""
+
+    table: str = ""
+    key: bytes = b""
+    sort_key: bytes = b""
+    share: float = 0.0
+    per_second: int = 0
+
+
+class NodeStatus(Struct, frozen=True):
+    """The part of `dynamo status` that is diagnosed or displayed."""
+
+    state: str = "unreachable"
+    metrics_port: int = 0
+    ring_epoch: int = 0
+    partitions: int = 0
+    partitions_missing: int = 0
+    operations_in_flight: int = 0
+    peers: dict[str, str] = {}
+    members: dict[str, PeerView] = {}
+    protocol: Versions = Versions()
+    disk: DiskStatus = DiskStatus()
+    hints: dict[str, int] = {}
+    hints_bytes: int = 0
+    repairs_queued: int = 0
+    tombstones_waiting: int = 0
+    trees_growing: int = 0
+    in_sync: dict[str, TreeCounts] = {}
+    in_sync_age_ms: int = 0
+    transfers: TransferCounts | None = None
+    change: RingChange | None = None
+    hottest: tuple[HotKey, ...] = ()
+
+
+class HostFacts(Struct, frozen=True):
+    """A node's process, settings and machine."""
+
+    wall_ms: int = 0
+    uptime_s: float = 0.0
+    release: str = ""
+    skew_limit_ms: int = 0
+    exchange_interval_ms: int = 0
+    open_files_limit: int = 0
+    clients: int = 0
+    clients_limit: int = 0
+    clients_configured: int = 0
+    """Exceeds `clients_limit` if the open-files limit is too low."""
+    durability: str = "fsync"
+    disk_total_bytes: int = 0
+    log_bytes: int = 0
+    memtable_bytes: int = 0
+    memtable_limit_bytes: int = 0
+    hints_limit_bytes: int = 0
+    damaged_keys: int = 0
+    keys_repaired: int = 0
+    listens_beyond_loopback: bool = False
+    tls_mode: str = ""
+    """Empty without TLS."""
+    certificate_expiry_s: dict[str, float] = {}
+    """Unix times, for `node` and `ca`."""
+    tls_reload_failed: bool = False
+
+
+class TrafficSample(Struct, frozen=True, array_like=True):
+    """One node's requests during one interval. Rates are per second."""
+
+    slot: int
+    """The wall time at the end of the interval, in units of `SAMPLE_INTERVAL_MS`."""
+    writes: float
+    reads: float
+    replica_reads: float
+    failures: float
+    write_latency: Buckets
+    read_latency: Buckets
+    fsync_latency: Buckets
+
+
+class Diagnostics(Struct, frozen=True):
+    """The content of a DiagnosticsResponse."""
+
+    host: HostFacts | None = None
+    traffic: tuple[TrafficSample, ...] = ()
+    delays: dict[str, tuple[tuple[float | None, int], ...]] = {}
+    """Cumulative (bound in ms, count) of frames from each peer; under "" of local writes."""
+
+
+class NodeReport(NamedTuple):
+    """One member's reports, or the `reason` why it did not respond."""
+
+    address: str
+    status: NodeStatus = NodeStatus()
+    diagnostics: Diagnostics = Diagnostics()
+    reason: str = ""
+
+    @property
+    def is_reachable(self) -> bool:
+        """Whether the member responded."""
+        return self.status.state != "unreachable"
+
+    @property
+    def host(self) -> HostFacts | None:
+        """None if the member is unreachable or runs protocol 9."""
+        return self.diagnostics.host
+
+
+async def fetch_report(
+    ask: Ask, address: str, samples: int = 0, with_delays: bool = False
+) -> NodeReport:
+    """Request a member's status and, if its release has them, its diagnostics."""
+    try:
+        status = msgspec.convert((await ask(STATUS_REQUEST, STATUS_RESPONSE)).status, NodeStatus)
+        if status.protocol.supported < PROTOCOL_10:
+            return NodeReport(address, status)
+        response = await ask(DIAGNOSTICS_REQUEST, DIAGNOSTICS_RESPONSE, samples, with_delays)
+        return NodeReport(address, status, msgspec.convert(response.report, Diagnostics))
+    except Unavailable as error:
+        return NodeReport(address, reason=error.failure.message)
+    except msgspec.ValidationError as error:
+        return NodeReport(address, reason=f"its report cannot be read: {error}")

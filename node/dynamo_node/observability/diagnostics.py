@@ -1,0 +1,69 @@
+"""The runtime's half of a DiagnosticsResponse: process, settings, traffic and delays."""
+
+import shutil
+import time
+from typing import Any
+
+import msgspec
+
+from dynamo.messages.diagnostics import DiagnosticsRequest
+from dynamo.operations.health.reports import Diagnostics, HostFacts
+from dynamo.wire.version import installed_version
+from dynamo_node.network.descriptors import open_files_limit
+from dynamo_node.observability.traffic import TrafficHistory
+from dynamo_node.runtime.node import Node
+from dynamo_node.runtime.run import is_loopback
+
+
+class DiagnosticsSource:
+    """Describes a running node that admits `clients_limit` clients."""
+
+    def __init__(self, node: Node, traffic: TrafficHistory, clients_limit: int) -> None:
+        self._node, self._traffic, self._clients_limit = node, traffic, clients_limit
+        self._me = node.config.node(node.me)
+        self._started_s = time.monotonic()
+        self._release = installed_version()  # read now: an upgrade replaces it before the restart
+
+    def describe(self, request: DiagnosticsRequest) -> dict[str, Any]:
+        """Return the fields of a `Diagnostics`."""
+        histograms = {"": self._node.metrics.replica_put_ok, **self._node.transit_times}
+        delays = {
+            peer: tuple(histogram.cumulative())
+            for peer, histogram in histograms.items()
+            if request.with_delays
+        }
+        report = Diagnostics(self._read_host(), self._traffic.latest(request.samples), delays)
+        fields: dict[str, Any] = msgspec.to_builtins(report)
+        return fields
+
+    def _read_host(self) -> HostFacts:
+        node, me, storage = self._node, self._me, self._node.engine.figures()
+        return HostFacts(
+            wall_ms=time.time_ns() // 1_000_000,
+            uptime_s=time.monotonic() - self._started_s,
+            release=self._release,
+            skew_limit_ms=node.config.timing.skew_ms_max,
+            exchange_interval_ms=node.config.timing.exchange_interval_ms,
+            open_files_limit=open_files_limit(),
+            clients=sum(isinstance(source, int) for source in node.links()),
+            clients_limit=self._clients_limit,
+            clients_configured=me.limits.clients_max,
+            durability=me.durability,
+            disk_total_bytes=self._measure_disk(),
+            log_bytes=storage.log_bytes,
+            memtable_bytes=storage.memory_bytes,
+            memtable_limit_bytes=storage.memory_bytes_max,
+            hints_limit_bytes=me.limits.hints_bytes_max,
+            damaged_keys=storage.damaged_keys,
+            keys_repaired=node.metrics.keys_repaired + node.metrics.read_repairs,
+            listens_beyond_loopback=not is_loopback(me.listens_at),
+            tls_mode=node.config.security.tls.mode if node.config.security.tls else "",
+            certificate_expiry_s=node.tls.credentials.expiry if node.tls else {},
+            tls_reload_failed=bool(node.tls and node.tls.reload_error),
+        )
+
+    def _measure_disk(self) -> int:
+        try:
+            return 0 if self._me.durability == "memory" else shutil.disk_usage(self._me.data).total
+        except OSError:
+            return 0

@@ -1,0 +1,180 @@
+"""Each fault gives its finding, with the right severity and node, and no other."""
+
+from collections.abc import Collection
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+from msgspec.structs import replace
+
+from dynamo.config import TableConfig
+from dynamo.messages.kv import STATUS_REQUEST
+from dynamo.model.types import NodeId, TableId
+from dynamo.operations.health.diagnosis import diagnose
+from dynamo.operations.health.findings import ClusterReport
+from dynamo.operations.health.reports import (
+    Diagnostics,
+    DiskStatus,
+    HostFacts,
+    NodeReport,
+    NodeStatus,
+    PeerView,
+    RingChange,
+    Versions,
+    fetch_report,
+)
+from dynamo.ring.joint import Rings
+from dynamo.ring.placement import plan
+from dynamo.ring.ring import Member
+
+GIB, DAY_S, NOW_S = 1 << 30, 86_400, 1_800_000_000
+DISK = DiskStatus(used_bytes=GIB, limit_bytes=900 * GIB, free_bytes=50 * GIB, reserve_bytes=GIB)
+HOST = HostFacts(
+    wall_ms=NOW_S * 1000,
+    release="1.0",
+    skew_limit_ms=500,
+    clients_limit=100,
+    clients_configured=100,
+    disk_total_bytes=1000 * GIB,
+    memtable_limit_bytes=100,
+    hints_limit_bytes=100,
+    certificate_expiry_s={"node": NOW_S + 31 * DAY_S, "ca": NOW_S + 900 * DAY_S},
+)
+SLOPPY = TableConfig("cart", TableId(1))
+STRICT = TableConfig("order", TableId(2), r=1, w=3, sloppy=False)
+STRONG = TableConfig("ledger", TableId(3), conflict_rule="strong")
+
+
+def build_cluster(
+    size: int = 3, down: Collection[str] = (), tables: Collection[TableConfig] = (SLOPPY,)
+) -> ClusterReport:
+    names = [f"n{number + 1}" for number in range(size)]
+    ring = plan(tuple(Member(NodeId(name), name, "", 1.0) for name in names), 32, 3).ring
+    nodes = {name: NodeReport("h:1", reason="refused") for name in names}
+    for name in set(names) - set(down):
+        others = [other for other in names if other != name]
+        status = NodeStatus(
+            "serving",
+            peers={other: "down" if other in down else "up" for other in others},
+            members=dict.fromkeys(others, PeerView()),
+            protocol=Versions(10, 10),
+            disk=DISK,
+        )
+        nodes[name] = NodeReport("h:1", status, Diagnostics(HOST))
+    return ClusterReport(Rings(ring), list(tables), nodes)
+
+
+def alter(cluster: ClusterReport, name: str, **fields: Any) -> ClusterReport:
+    """Change fields of a node's status or host facts."""
+    node = cluster.nodes[name]
+    host = {key: fields.pop(key) for key in HostFacts.__struct_fields__ if key in fields}
+    changed = NodeReport("h:1", replace(node.status, **fields), Diagnostics(replace(HOST, **host)))
+    return cluster._replace(nodes={**cluster.nodes, name: changed})
+
+
+def summarize(cluster: ClusterReport) -> list[tuple[str, str, str | None]]:
+    findings = diagnose(cluster).findings
+    assert all(found.problem and found.remedy for _, found in findings)
+    return [(check, found.severity, found.node) for check, found in findings]
+
+
+def test_a_healthy_cluster_has_no_findings() -> None:
+    assert summarize(build_cluster()) == []
+    assert diagnose(build_cluster()).verdict() == "ok"
+
+
+@pytest.mark.parametrize(
+    ("fields", "check", "severity"),
+    [
+        ({"partitions_missing": 3}, "nodes", "warning"),
+        ({"peers": {"n1": "up", "n3": "down"}}, "nodes", "warning"),
+        ({"hints_bytes": 81}, "replication", "warning"),
+        ({"in_sync_age_ms": 700_000}, "replication", "warning"),
+        ({"clients_limit": 40}, "limits", "warning"),
+        ({"clients": 91}, "limits", "warning"),
+        ({"memtable_bytes": 95}, "limits", "warning"),
+        ({"disk": replace(DISK, free_bytes=5 * GIB)}, "disks", "warning"),
+        ({"disk": replace(DISK, used_bytes=850 * GIB)}, "disks", "warning"),
+        ({"disk": replace(DISK, full=True)}, "disks", "critical"),
+        ({"disk": replace(DISK, warning="no space")}, "disks", "warning"),
+        ({"damaged_keys": 1}, "disks", "warning"),
+        ({"durability": "interval"}, "disks", "warning"),
+        ({"certificate_expiry_s": {"node": NOW_S + 29 * DAY_S}}, "certificates", "warning"),
+        ({"certificate_expiry_s": {"ca": NOW_S + DAY_S}}, "certificates", "critical"),
+        ({"certificate_expiry_s": {"node": NOW_S - 1}}, "certificates", "critical"),
+        ({"tls_reload_failed": True}, "certificates", "warning"),
+    ],
+)
+def test_a_fault_of_one_node(fields: dict[str, Any], check: str, severity: str) -> None:
+    cluster = alter(build_cluster(), "n2", **fields)
+    assert summarize(cluster) == [(check, severity, "n2")]
+    assert diagnose(cluster).verdict() == diagnose(cluster).verdict(check) == severity
+
+
+@pytest.mark.parametrize(("mode", "count"), [("", 1), ("optional", 1), ("required", 0)])
+def test_plaintext_beyond_loopback(mode: str, count: int) -> None:
+    cluster = alter(build_cluster(), "n2", listens_beyond_loopback=True, tls_mode=mode)
+    assert summarize(cluster) == [("certificates", "warning", None)] * count
+
+
+def test_work_in_progress_is_healthy() -> None:
+    cluster = alter(build_cluster(), "n1", hints={"n3": 5}, change=RingChange("join n4", 9, 2))
+    assert summarize(cluster) == [("replication", "note", None), ("replication", "note", "n3")]
+    assert diagnose(cluster).verdict() == "ok"
+
+
+@pytest.mark.parametrize(
+    ("size", "down", "table", "failing"),
+    [
+        (3, ["n2"], SLOPPY, []),
+        (3, ["n2"], STRONG, []),
+        (3, ["n2"], STRICT, ["for writes in 32 of 32"]),
+        (3, ["n2", "n3"], SLOPPY, ["for reads and writes in 32 of 32", "1 of 3 members"]),
+        (5, ["n2", "n3"], SLOPPY, []),
+        (5, ["n2", "n3"], STRONG, ["for reads and writes"]),
+    ],
+)
+def test_lost_quorums(size: int, down: list[str], table: TableConfig, failing: list[str]) -> None:
+    findings = diagnose(build_cluster(size, down, [table])).findings
+    critical = [found.problem for _, found in findings if found.severity == "critical"]
+    assert all(text in problem for text, problem in zip(failing, critical, strict=True))
+    assert [found.node for check, found in findings if check == "nodes"] == down
+
+
+def test_a_node_that_only_its_peers_reach_still_counts_for_quorums() -> None:
+    cluster = alter(build_cluster(3, ["n2"], [STRICT]), "n1", peers={"n2": "up", "n3": "up"})
+    assert summarize(cluster) == [("nodes", "warning", "n2")]
+
+
+@pytest.mark.parametrize(
+    ("ahead_ms", "severities"), [(240, []), (300, ["warning"]), (-2000, ["critical"])]
+)
+def test_only_the_wrong_clock_is_blamed(ahead_ms: int, severities: list[str]) -> None:
+    ahead, behind = PeerView(clock_ahead_ms=ahead_ms), PeerView(clock_ahead_ms=-ahead_ms)
+    cluster = alter(build_cluster(), "n2", members={"n1": behind, "n3": behind})
+    cluster = alter(cluster, "n1", members={"n2": ahead, "n3": PeerView()})
+    cluster = alter(cluster, "n3", members={"n2": ahead, "n1": PeerView()})
+    assert summarize(cluster) == [("clocks", severity, "n2") for severity in severities]
+
+
+def test_slow_responses_are_not_mistaken_for_skew() -> None:
+    late = PeerView(clock_ahead_ms=-900)
+    assert summarize(alter(build_cluster(), "n2", members={"n1": late, "n3": late})) == []
+
+
+def test_versions() -> None:
+    cluster = build_cluster()
+    assert summarize(alter(cluster, "n2", release="1.1")) == [("versions", "warning", None)]
+    for name in cluster.nodes:
+        cluster = alter(cluster, name, protocol=Versions(9, 10))
+    assert summarize(cluster) == [("versions", "note", None)]
+
+
+async def test_an_older_node_is_sent_only_a_status_request() -> None:
+    async def ask(kind: int, *_: object) -> object:
+        assert kind == STATUS_REQUEST
+        return SimpleNamespace(status={"state": "serving", "peers": {"n1": "up", "n3": "up"}})
+
+    cluster = build_cluster()
+    nodes = {**cluster.nodes, "n2": await fetch_report(ask, "h:1")}
+    assert summarize(cluster._replace(nodes=nodes)) == [("versions", "warning", None)]

@@ -1,0 +1,51 @@
+"""`dynamo doctor` against real nodes."""
+
+import asyncio
+import json
+from pathlib import Path
+from typing import Any
+
+import pytest
+from cluster_process import until
+from typer.testing import CliRunner
+
+from dynamo_client.cli import app
+from dynamo_node import LocalCluster
+
+pytestmark = pytest.mark.slow
+
+
+async def run_doctor(cluster: LocalCluster, *options: str) -> tuple[int, str]:
+    arguments = ["--seeds", cluster.seeds, *options, "doctor"]
+    result = await asyncio.to_thread(CliRunner().invoke, app, arguments)
+    return result.exit_code, result.stdout
+
+
+def select(report: dict[str, Any], check: str) -> list[dict[str, Any]]:
+    return [found for found in report["findings"] if found["check"] == check]
+
+
+async def test_exit_status_follows_the_worst_finding() -> None:
+    async with LocalCluster() as cluster:
+        status, text = await run_doctor(cluster, "--json")
+        report = json.loads(text)
+        assert (status, report["verdict"], report["not_fully_checked"]) == (5, "warning", [])
+        assert [found["node"] for found in select(report, "disks")] == ["n1", "n2", "n3"]
+        assert "durability: fsync" in select(report, "disks")[0]["remedy"]
+
+        await cluster.stop("n2")
+        await cluster.stop("n3")
+        await until(lambda: not cluster.node("n1").is_linked("n3"), "n1 has lost its peers")
+        status, text = await run_doctor(cluster)
+        assert status == 1
+        assert "critical: No quorum for reads and writes" in text
+        assert "dynamo member commit replace n2 NEW" in text
+
+
+async def test_a_healthy_node_exits_with_zero(tmp_path: Path) -> None:
+    async with LocalCluster(nodes=1, path=tmp_path) as cluster:
+        status, text = await run_doctor(cluster, "--json")
+    report = json.loads(text)
+    machine = select(report, "disks") + select(report, "limits")  # this host may be short of either
+    assert report["findings"] == machine
+    assert status == (5 if machine else 0)
