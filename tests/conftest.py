@@ -1,6 +1,7 @@
 """Settings shared by all tests."""
 
 import gc
+import os
 
 from hypothesis import HealthCheck, settings
 
@@ -13,6 +14,10 @@ settings.register_profile(
     suppress_health_check=[*_loaded.suppress_health_check, HealthCheck.too_slow],
 )
 settings.load_profile("untimed")
+
+# The shell may be set up for a secure cluster, and `connect` would apply that to every test.
+for _name in [name for name in os.environ if name.startswith(("DYNAMO_TLS_", "DYNAMO_ACCESS_"))]:
+    del os.environ[_name]
 
 gc.set_threshold(20_000)
 

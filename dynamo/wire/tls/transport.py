@@ -29,6 +29,7 @@ RECORD_BYTES: Final = 1 << 14
 LINGER_S: Final = 1.0
 """How long a refused peer has to read the reason. Closing at once could reset the connection."""
 
+_NO_TLS: Final = "the node does not use TLS; enable it, or connect without (see DYNAMO_TLS_CA)"
 _ALERT, _HANDSHAKE = 0x15, 0x16
 _SNIFF_BYTES: Final = 4
 _UNDECIDED, _HANDSHAKING, _ENCRYPTED, _PLAINTEXT, _FAILED = range(5)
@@ -50,7 +51,7 @@ class TlsProtocol(asyncio.Protocol):
         allows_plaintext: bool = False,
         among: set["TlsProtocol"],
     ) -> None:
-        """The protocol is in `among` while it is connected and may be using TLS."""
+        """The protocol is in `among` while it is connected."""
         self.inner = inner
         self._is_server, self._allows_plaintext = is_server, allows_plaintext
         self._registry = among
@@ -67,6 +68,11 @@ class TlsProtocol(asyncio.Protocol):
     def session(self) -> ssl.SSLObject | None:
         """The TLS session, once it is established."""
         return self._session if self._state == _ENCRYPTED else None
+
+    @property
+    def is_plaintext(self) -> bool:
+        """Whether the peer chose plaintext on a port that allows it."""
+        return self._state == _PLAINTEXT
 
     @property
     def held_bytes(self) -> int:
@@ -163,13 +169,12 @@ class TlsProtocol(asyncio.Protocol):
             self._state = _HANDSHAKING
             self._continue_handshake(first)
         elif not self._is_server and first.startswith(MAGIC):
-            self.fail(PeerWithoutTls("the node does not use TLS; enable it, or connect without"))
+            self.fail(PeerWithoutTls(_NO_TLS))
         elif not self._is_server:
             port = (self.raw.get_extra_info("peername") or ("", 0))[1]
             self.fail(TlsFailed(describe_mismatch(first, port)))
         elif self._allows_plaintext:
             self._state = _PLAINTEXT
-            self._registry.discard(self)
             self._release_held()
             self.inner.data_received(first)
         else:

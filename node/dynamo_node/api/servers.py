@@ -120,7 +120,8 @@ class NodeGauges:
         tls = self._node.tls
         if tls is None:
             return TlsState()
-        return TlsState(tuple(tls.credentials.expiry.items()), bool(tls.reload_error))
+        plaintext = sum(connection.is_plaintext for connection in tls.credentials.connections)
+        return TlsState(tuple(tls.credentials.expiry.items()), bool(tls.reload_error), plaintext)
 
     def _free_bytes(self) -> int:
         if self._me.durability == "memory":

@@ -145,7 +145,8 @@ class NodeTls:
         if trusted - self.credentials.trusted:
             # Otherwise the holder of a stolen certificate could stay connected for ever.
             for connection in list(self.credentials.connections):
-                connection.end(TlsFailed("a CA was removed; reconnect"))
+                if not connection.is_plaintext:
+                    connection.end(TlsFailed("a CA was removed; reconnect"))
 
     def _warn_of_expiry(self) -> None:
         now_s = time.time()

@@ -236,6 +236,11 @@ CATALOG: dict[str, list[MetricSpec]] = {
             "tls_reload_failed",
             "1 while the certificate files are invalid and the previous ones stay in use.",
         ),
+        MetricSpec(
+            "gauge",
+            "tls_plaintext_connections",
+            "Open plaintext connections that were accepted in TLS mode `optional`, on all ports.",
+        ),
         MetricSpec("gauge", "link_up", "1 for each connected peer.", labels=("peer",)),
         MetricSpec("gauge", "link_queued_bytes", "Unsent bytes for the peer.", labels=("peer",)),
         MetricSpec(

@@ -85,6 +85,7 @@ class TlsState(NamedTuple):
 
     tls_certificate_expiry_timestamp_seconds: tuple[tuple[str, float], ...] = ()
     tls_reload_failed: bool = False
+    tls_plaintext_connections: int = 0
 
 
 class MetricSources(NamedTuple):

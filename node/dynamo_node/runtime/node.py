@@ -19,7 +19,7 @@ import structlog
 
 from dynamo.config import ClusterConfig, TableConfig
 from dynamo.coordination.writes.write_window import WriteWindow
-from dynamo.errors import CorruptData, DynamoError, StorageFailed
+from dynamo.errors import CorruptData, DynamoError, StorageFailed, TlsFailed
 from dynamo.kernel.kernel import Kernel
 from dynamo.kernel.node_core import NodeCore, RejoinRequired
 from dynamo.messages.batch import BatchResponse, ReplicaRecords
@@ -168,7 +168,8 @@ class Node:
         """Unregister a closed link and notify the core."""
         source = link.tag
         if link.violation is not None and not isinstance(source, str):
-            log.warning("protocol violation", client=link.address, reason=reason)
+            event = "TLS failed" if isinstance(link.violation, TlsFailed) else "protocol violation"
+            log.warning(event, client=link.address, reason=reason)
         if source is None or self._links.get(source) is not link:  # type: ignore[call-overload]
             return
         del self._links[source]  # type: ignore[arg-type]

@@ -85,7 +85,7 @@ def run(options: RunOptions, serve: Serve) -> int:
             supervisor.ready({"name": node.name, "pid": os.getpid(), **details})
 
     tls = NodeTls.load(config.security, node.name)  # before the directory is claimed
-    _warn_if_unprotected(config, node)
+    warn_if_unprotected(config, node)
     if options.join is not None and not is_owned(Path(node.data)):
         # Check the seeds and ports first, so that a mistake does not claim the directory.
         asyncio.run(fetch_topology(options.join, config, tls))
@@ -103,7 +103,8 @@ def run(options: RunOptions, serve: Serve) -> int:
     return status
 
 
-def _warn_if_unprotected(config: ClusterConfig, node: NodeConfig) -> None:
+def warn_if_unprotected(config: ClusterConfig, node: NodeConfig) -> None:
+    """Log a warning if other machines can reach the node without proving who they are."""
     security = config.security
     if is_loopback(node.listens_at):
         return

@@ -1,0 +1,247 @@
+"""`dynamo-node certs`, the TLS settings, and the errors for unusable certificate files."""
+
+import json
+import os
+import shutil
+import subprocess
+from collections.abc import Callable
+from dataclasses import replace
+from datetime import timedelta
+from pathlib import Path
+
+import pytest
+from cryptography.hazmat.primitives import serialization
+from structlog.testing import capture_logs
+
+from dynamo.config import ConfigError, SecurityConfig, TlsConfig, builtin
+from dynamo.errors import InvalidCertificate, InvalidRequest
+from dynamo.wire.tls import Tls, identity_from
+from dynamo_client import connect
+from dynamo_node import LocalCluster
+from dynamo_node.certificates import CertificateDirectory, issuing
+from dynamo_node.cli import main
+from dynamo_node.config.loader import parse, render
+from dynamo_node.local.cluster_directory import ClusterDirectory
+from dynamo_node.local.secure import secure_config
+from dynamo_node.network.tls import NodeTls
+from dynamo_node.runtime.directory import CannotStart
+from dynamo_node.runtime.run import warn_if_unprotected
+
+Certs = Callable[..., tuple[object, str]]
+
+
+@pytest.fixture
+def directory(tmp_path: Path) -> CertificateDirectory:
+    certificates = CertificateDirectory(tmp_path / "certs")
+    certificates.initialize(builtin(2).nodes)
+    return certificates
+
+
+@pytest.fixture
+def certs(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> Certs:
+    """Run `dynamo-node certs`; return the exit status and the output."""
+
+    def run(*arguments: str) -> tuple[object, str]:
+        with pytest.raises(SystemExit) as exit:
+            main(["certs", *arguments, "--dir", str(tmp_path / "certs")])
+        return exit.value.code, "".join(capsys.readouterr())
+
+    return run
+
+
+def load(directory: CertificateDirectory, **settings: str) -> NodeTls:
+    return NodeTls.load(SecurityConfig(TlsConfig(directory=str(directory.path), **settings)), "n1")
+
+
+def test_the_commands_create_a_working_directory(certs: Certs, tmp_path: Path) -> None:
+    assert certs("create-ca")[0] == 0
+    assert certs("create-node", "n1", "*", "--host", "Bücher.example", "--host", "10.0.0.1")[0] == 0
+    assert certs("create-node", "n1", "--force")[0] == 0
+    assert certs("create-client", "alice@example.com")[0] == 0
+    rows = {row["file"]: row for row in json.loads(certs("list", "--json")[1])["certificates"]}
+    assert {file: row["role"] for file, row in rows.items()} == {
+        "ca.crt": "ca",
+        "client.alice@example.com.crt": "client",
+        "node.crt": "node",
+        "node.n1.crt": "node",
+    }
+    assert {"xn--bcher-kva.example", "10.0.0.1", "localhost"} < set(rows["node.n1.crt"]["hosts"])
+    assert {key.stat().st_mode & 0o777 for key in tmp_path.glob("certs/*.key")} == {0o600}
+    directory = CertificateDirectory(tmp_path / "certs")
+    assert load(directory) is not None
+    assert load(directory, cert="node.crt", key="node.key") is not None
+
+
+@pytest.mark.parametrize(
+    ("arguments", "cause"),
+    [
+        (("create-ca",), "exists"),
+        (("create-node", "n1"), "--force"),
+        (("create-node", "../n9"), "must be 1 to 64"),
+        (("create-node", "n9", "--host", "db:7400"), "not a host name"),
+        (("create-client", "*"), "must be 1 to 64"),
+    ],
+)
+def test_a_refused_command_changes_no_file(
+    directory: CertificateDirectory, certs: Certs, arguments: tuple[str, ...], cause: str
+) -> None:
+    before = {file: file.read_bytes() for file in directory.path.iterdir()}
+    status, output = certs(*arguments)
+    assert status == 1
+    assert cause in output
+    assert {file: file.read_bytes() for file in directory.path.iterdir()} == before
+
+
+def test_init_renews_only_what_is_missing_or_near_expiry(
+    directory: CertificateDirectory, certs: Certs
+) -> None:
+    directory.create_node("n2", days=5, force=True)
+    created = [Path(line).name for line in certs("init")[1].splitlines()]
+    assert created == ["node.n2.crt", "node.n3.crt"]
+    assert "up to date" in certs("init")[1]
+
+
+def test_a_ca_is_retired_only_once_nothing_needs_it(
+    directory: CertificateDirectory, certs: Certs
+) -> None:
+    assert certs("create-ca", "--rotate")[0] == 0
+    assert len(load(directory).credentials.trusted) == 2
+    assert "signed by an old CA" in certs("retire-ca")[1]
+    assert certs("init", "--force")[0] == certs("retire-ca")[0] == 0
+    assert len(load(directory).credentials.trusted) == 1
+
+
+@pytest.mark.parametrize(
+    ("settings", "cause"),
+    [
+        ({"ca": "absent"}, "CA file .*absent cannot be read: No such file"),
+        ({"ca": "ca.key"}, "CA file .* has no certificate in PEM format"),
+        ({"ca": "."}, "not a regular file"),
+        ({"ca": "pipe"}, "not a regular file"),
+        ({"ca": "other/ca.crt"}, "node.n1.crt is not signed by a trusted CA"),
+        ({"cert": "damaged.crt"}, "certificate file .* is damaged"),
+        ({"key": "damaged.key"}, "key file .* is damaged"),
+        ({"key": "ca.crt"}, "has no private key in PEM format"),
+        ({"key": "node.n2.key"}, "does not match"),
+        ({"key": "locked.key"}, "has a passphrase"),
+        ({"cert": "node.n2.crt", "key": "node.n2.key"}, "of node 'n2', not .*dynamo://node/n1"),
+        ({"cert": "client.root.crt", "key": "client.root.key"}, "extended key usage"),
+    ],
+)
+def test_a_node_names_what_is_wrong_with_its_files(
+    directory: CertificateDirectory, settings: dict[str, str], cause: str
+) -> None:
+    path = directory.path
+    CertificateDirectory(path / "other").create_ca()
+    os.mkfifo(path / "pipe")
+    for suffix in ("crt", "key"):
+        lines = (path / f"node.n1.{suffix}").read_text().splitlines(keepends=True)
+        (path / f"damaged.{suffix}").write_text("".join([lines[0], *lines[2:]]))
+    key = serialization.load_pem_private_key((path / "node.n1.key").read_bytes(), None)
+    encryption = serialization.BestAvailableEncryption(b"secret")
+    (path / "locked.key").write_bytes(
+        key.private_bytes(serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, encryption)
+    )
+    with pytest.raises(CannotStart, match=cause):
+        load(directory, **settings)
+
+
+def test_a_node_refuses_a_certificate_outside_its_validity(
+    directory: CertificateDirectory, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    directory.create_node("n1", days=-1, force=True)
+    with pytest.raises(CannotStart, match="has expired"):
+        load(directory)
+    monkeypatch.setattr(issuing, "BACKDATE", timedelta(days=-1))
+    directory.create_node("n1", force=True)
+    with pytest.raises(CannotStart, match="not valid yet"):
+        load(directory)
+
+
+def test_only_the_uri_makes_a_certificate_a_nodes() -> None:
+    lookalikes = [("DNS", "dynamo://node/n1"), ("URI", "x:dynamo://node/n1"), ("DNS", "n1")]
+    subject = [[("commonName", "dynamo://node/n1")]]
+    identity = identity_from({"subject": subject, "subjectAltName": lookalikes})
+    assert (identity.role, identity.is_node("n1")) == ("client", False)
+    assert not identity_from({"subject": [[("commonName", "*")]]}).is_node("n1")
+    assert identity_from({"subject": [[("commonName", n)] for n in ("root", "eve")]}).name == ""
+
+
+def test_bad_client_arguments_are_refused_without_showing_a_key(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    pem = "-----BEGIN PRIVATE KEY-----\nsecret"
+    for files in [("",), ("ca", None, "key"), ("ca", "cert", pem), ("ca", "cert", pem.encode())]:
+        with pytest.raises(InvalidCertificate) as raised:
+            Tls(*files)
+        assert "secret" not in str(raised.value)
+    with pytest.raises(InvalidRequest, match="pass Tls"):
+        connect("127.0.0.1:1", tls=True)
+    monkeypatch.setenv("DYNAMO_TLS_CERT", "client.crt")
+    with pytest.raises(InvalidCertificate, match="without a CA"):
+        connect("127.0.0.1:1")
+
+
+def test_the_settings_round_trip_and_an_empty_section_turns_tls_on() -> None:
+    plain = render(builtin())
+    assert "security:" not in plain
+    assert parse(plain + "security:\n  tls:\n").security.tls == TlsConfig()
+    for tls in (TlsConfig(), TlsConfig("optional", "a b", cert="{name}.pem")):
+        config = replace(builtin(), security=SecurityConfig(tls))
+        assert parse(render(config)) == config
+    for text in ("{tls: true}", "{tls: {mode: off}}", "{tls: {ca: 1}}", "{tls: {crt: a}}"):
+        with pytest.raises(ConfigError, match=r"security\.tls"):
+            parse(f"{plain}security: {text}\n")
+
+
+def test_a_secure_directory_stays_secure_even_if_moved(tmp_path: Path) -> None:
+    ClusterDirectory(tmp_path / "a").adopt(secure_config(builtin(1), tmp_path / "a"))
+    ca = (tmp_path / "a/certs/ca.crt").read_bytes()
+    moved = (tmp_path / "a").rename(tmp_path / "b")
+    config = ClusterDirectory(moved).adopt(builtin(1))
+    assert config.security == secure_config(builtin(1), moved).security
+    assert (moved / "certs/ca.crt").read_bytes() == ca
+
+
+@pytest.mark.parametrize(
+    ("address", "tls", "warns"),
+    [
+        ("127.0.0.1", None, False),
+        ("0.0.0.0", None, True),
+        ("0.0.0.0", TlsConfig(mode="optional"), True),
+        ("0.0.0.0", TlsConfig(client_certificates="optional"), True),
+        ("0.0.0.0", TlsConfig(), False),
+    ],
+)
+def test_an_unprotected_listener_is_reported(address: str, tls: TlsConfig, warns: bool) -> None:
+    config = replace(builtin(1), security=SecurityConfig(tls))
+    with capture_logs() as logs:
+        warn_if_unprotected(config, replace(config.nodes[0], listen_address=address))
+    assert ["remedy" in entry for entry in logs] == [True] * warns
+
+
+@pytest.mark.long
+@pytest.mark.external
+@pytest.mark.skipif(shutil.which("openssl") is None, reason="needs openssl")
+async def test_rsa_certificates_from_openssl_with_an_intermediate(tmp_path: Path) -> None:
+    def issue(name: str, issuer: str, *extensions: str) -> None:
+        command = f"openssl req -x509 -newkey rsa:2048 -nodes -subj /CN={name} -config /dev/null"
+        command += f" -keyout {name}.key -out {name}.crt"
+        command += f" -CA {issuer}.crt -CAkey {issuer}.key" if issuer else ""
+        command += "".join(f" -addext {extension}" for extension in extensions)
+        subprocess.run(command.split(), cwd=tmp_path, check=True, capture_output=True)
+        if issuer == "middle":
+            with (tmp_path / f"{name}.crt").open("a") as chain:
+                chain.write((tmp_path / "middle.crt").read_text())
+
+    issue("ca", "", "basicConstraints=CA:true")
+    issue("middle", "ca", "basicConstraints=CA:true")
+    issue("tls", "middle", "subjectAltName=URI:dynamo://node/*")
+    issue("alice", "middle", "extendedKeyUsage=clientAuth")
+    security = SecurityConfig(TlsConfig(directory=str(tmp_path), cert="tls.crt", key="tls.key"))
+    async with (
+        LocalCluster(config=replace(builtin(2), security=security)) as cluster,
+        connect(cluster.seeds, tls=Tls(tmp_path / "ca.crt", tmp_path / "alice.crt")) as db,
+    ):
+        await db.table("cart").put("k", 1, w=2, timeout_ms=15_000)
+        assert (await db.table("cart").get("k", timeout_ms=15_000)).value == 1
