@@ -125,8 +125,9 @@ peers: $(MEASURED)
 	$(BENCH) peers --page docs/internals/other-stores.md
 
 # Real nodes killed, stopped, wiped and cut off under load; docs/internals/chaos.md. Repeat: make chaos SEED=42.
+# SECURE=1 turns on TLS, authorization and encryption at rest.
 chaos: $(INSTALLED)
-	$(BIN)/dynamo-bench chaos $(if $(SEED),--seed $(SEED))
+	$(BIN)/dynamo-bench chaos $(if $(SEED),--seed $(SEED)) $(if $(SECURE),--secure)
 
 # Buys the shop's whole stock while its processes are killed. Repeat with SEED=42.
 chaos-shop: $(INSTALLED)

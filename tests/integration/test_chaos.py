@@ -136,3 +136,13 @@ def test_detects_lost_writes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) ->
     assert re.search(r"violation .*does not show acknowledged", result.output)
     assert "NO  every item that was written before the load is there at the end" in result.output
     assert re.search(r"(ledger|basket)/i\d+ is missing", result.output)
+
+
+@pytest.mark.long
+async def test_guarantees_hold_with_security_on(tmp_path: Path) -> None:
+    options = ("--secure", "--seconds", "20", "--seed", "7", "--faults", "wipe,partition")
+    _, report, err = await chaos(tmp_path, *options)
+    assert report, err
+    assert (report["secure"], report["violations"]) == (True, [])
+    assert report["faults"]
+    assert [claim for claim in failed_claims(report) if LATENCY_CLAIM not in claim] == [], report

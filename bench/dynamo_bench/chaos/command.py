@@ -67,6 +67,9 @@ def chaos(
         typer.Option(help="Node durability; with interval or memory a crash may lose writes."),
     ] = "fsync",
     network: NetworkOption = None,
+    secure: Annotated[
+        bool, typer.Option("--secure", help="Use TLS, authorization and encryption at rest.")
+    ] = False,
     clients: Annotated[int, typer.Option(min=1, max=8, help="Client processes.")] = 2,
     keys: Annotated[int, typer.Option(min=10, help="Keys in each of the two tables.")] = 200,
     items: Items = None,
@@ -99,6 +102,7 @@ def chaos(
         durability=durability,
         network=network or _default_network(),
         items=_default_items(schedule) if items is None else items,
+        secure=secure,
     )
     outcome = uvloop.run(run(plan, lambda text: out.print(text, style="dim", soft_wrap=True)))
     _report(out, plan, outcome, json_output)

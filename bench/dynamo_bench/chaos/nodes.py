@@ -8,6 +8,7 @@ import json
 import shutil
 import signal
 import socket
+import ssl
 import sys
 import time
 from collections.abc import Callable, Mapping, Sequence
@@ -19,6 +20,7 @@ from typing import Any
 from dynamo.config import Durability
 from dynamo_bench.chaos.network.addresses import NodeAddress
 from dynamo_bench.chaos.schedule import zone_of
+from dynamo_bench.chaos.security import ClusterSecrets
 from dynamo_bench.harness.cluster import CannotMeasure
 from dynamo_bench.harness.http import fetch_page, parse_values
 
@@ -50,6 +52,7 @@ class NodeGroup:
         tables: Mapping[str, Any] = TABLES,
         timing: Mapping[str, Any] | str = "local",
         shaping: Mapping[str, Any] | None = None,
+        secrets: ClusterSecrets | None = None,
     ) -> None:
         """`limits` and `shaping` are per node; `joining` names nodes that start later.
 
@@ -70,13 +73,18 @@ class NodeGroup:
         initial = {name: configs[name] for name in self.names}
         cluster = {"name": "chaos", "id": token_hex(16)}
         shared = {"cluster": cluster, "tables": tables, "timing": timing}
+        tls = None
+        if secrets is not None:
+            shared["security"], tls = secrets.settings, secrets.client.dial_context()
         common = _write_config(directory / "cluster.yml", {**shared, "nodes": initial})
-        self.by_name = {name: Daemon(name, common, addresses[name], None) for name in self.names}
+        self.by_name = {
+            name: Daemon(name, common, addresses[name], None, tls) for name in self.names
+        }
         """Past, current and future members."""
         for name in joining:
             nodes = {**initial, name: configs[name]}
             own = _write_config(directory / f"cluster-{name}.yml", {**shared, "nodes": nodes})
-            self.by_name[name] = Daemon(name, own, addresses[name], lambda: self.seeds)
+            self.by_name[name] = Daemon(name, own, addresses[name], lambda: self.seeds, tls)
         self.left: list[int] = []
         """Exit statuses of former members."""
 
@@ -147,11 +155,16 @@ class Daemon:
     """One node across restarts."""
 
     def __init__(
-        self, name: str, config: Path, site: NodeAddress, seeds: Callable[[], list[str]] | None
+        self,
+        name: str,
+        config: Path,
+        site: NodeAddress,
+        seeds: Callable[[], list[str]] | None,
+        tls: ssl.SSLContext | None = None,
     ) -> None:
         """`seeds` returns the current members for a joining node; None for an initial member."""
         self.name, self.directory, self._seeds = name, config.with_name(name), seeds
-        self._config, self._site = config, site
+        self._config, self._site, self._tls = config, site, tls
         self._log = config.with_name(f"{name}.log")
         self._process: asyncio.subprocess.Process | None = None
         self._ready_socket: socket.socket | None = None
@@ -255,7 +268,7 @@ class Daemon:
             self._ready_socket = None
 
     async def _http(self, path: str) -> str | None:
-        return await fetch_page(self._site.control, self._site.port + METRICS, path)
+        return await fetch_page(self._site.control, self._site.port + METRICS, path, self._tls)
 
 
 def _write_config(file: Path, config: Mapping[str, Any]) -> Path:

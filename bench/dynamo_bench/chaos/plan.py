@@ -30,6 +30,7 @@ class ChaosPlan(NamedTuple):
     network: Network = "proxy"
     items: int = 0
     """Cold items: written before the load and verified after it."""
+    secure: bool = False
 
 
 class ChaosResult(NamedTuple):

@@ -57,6 +57,7 @@ def as_json(plan: ChaosPlan, outcome: ChaosResult) -> dict[str, object]:
     return {
         "seed": plan.schedule.seed,
         "nodes": plan.nodes,
+        "secure": plan.secure,
         "maximum_ops_per_s": None if outcome.maximum is None else round(outcome.maximum, 1),
         "rate_per_s": round(outcome.rate, 1),
         "windows": [_window(window) for window in outcome.windows],

@@ -28,6 +28,7 @@ from dynamo_bench.chaos.network.proxy import Proxy
 from dynamo_bench.chaos.nodes import GRPC, METRICS, SLOPPY, TABLES, N, NodeGroup
 from dynamo_bench.chaos.plan import ChaosPlan, ChaosResult, Log
 from dynamo_bench.chaos.schedule import JOIN_COUNTS, Fault, node_names
+from dynamo_bench.chaos.security import ClusterSecrets, client_environment
 from dynamo_bench.harness.clients import ClientProcesses
 from dynamo_bench.harness.cluster import free_base_port
 
@@ -69,6 +70,7 @@ class ChaosRun:
         names = [*node_names(plan.nodes), *joining]
         base = free_base_port((PROXY_OFFSET, LISTEN_OFFSET, GRPC, METRICS), len(names))
         self._conditions = NetworkConditions(names)
+        self._secrets = secrets = ClusterSecrets(directory, names) if plan.secure else None
         self._network: Proxy | Namespaces
         if plan.network == "namespaces":
             self._network = Namespaces(self._conditions, names, base)
@@ -76,8 +78,10 @@ class ChaosRun:
         else:
             addresses = assign_addresses(names, base + PROXY_OFFSET, base + LISTEN_OFFSET)
             ports = {name: (site.port, site.listen_port) for name, site in addresses.items()}
-            self._network = Proxy(self._conditions, ports)
-        self._nodes = NodeGroup(directory, addresses, self._limits(), plan.durability, joining)
+            self._network = Proxy(self._conditions, ports, secrets)
+        self._nodes = NodeGroup(
+            directory, addresses, self._limits(), plan.durability, joining, secrets=secrets
+        )
         self._injected: list[tuple[InjectedFault, float | None]] = []
         self._skipped: list[str] = []
         self._watched: list[RebuildRead] = []
@@ -88,10 +92,12 @@ class ChaosRun:
         self._late_s, self._changing = 0.0, False
         """Total overrun of membership changes, and whether one is in progress."""
         keys = [(table, f"k{n}".encode()) for table in TABLES for n in range(plan.keys)]
-        self._auditor = Auditor(addresses, keys)
+        self._auditor = Auditor(addresses, keys, secrets.client if secrets else None)
         self._faults = FaultInjector(self._nodes, self._conditions, self._ballast, self._auditor)
 
     async def execute(self, stack: AsyncExitStack) -> ChaosResult:
+        variables = self._secrets.root.environment() if self._secrets else {}
+        stack.enter_context(client_environment(variables))
         if self._full_disk_nodes:
             ballast_task = asyncio.create_task(self._ballast.keep())
             stack.push_async_callback(_cancel, ballast_task)

@@ -1,6 +1,7 @@
 """Fetches and parses a node's /metrics and /health pages."""
 
 import asyncio
+import ssl
 from collections.abc import Callable
 from http import HTTPStatus
 
@@ -10,11 +11,13 @@ from prometheus_client.samples import Sample
 TIMEOUT_S = 2.0
 
 
-async def fetch_page(host: str, port: int, path: str) -> str | None:
+async def fetch_page(
+    host: str, port: int, path: str, tls: ssl.SSLContext | None = None
+) -> str | None:
     """Return the response body, or None on any error or a status other than 200."""
     try:
         async with asyncio.timeout(TIMEOUT_S):
-            reader, writer = await asyncio.open_connection(host, port)
+            reader, writer = await asyncio.open_connection(host, port, ssl=tls)
             writer.write(f"GET {path} HTTP/1.0\r\n\r\n".encode())
             answer = (await reader.read()).decode()
             writer.close()

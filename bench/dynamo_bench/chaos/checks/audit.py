@@ -32,6 +32,7 @@ from dynamo.ring import Ring
 from dynamo.ring.hashing import partition_of, token_of
 from dynamo.testing.checkers.guarantees import are_equivalent
 from dynamo.wire import Callbacks, Hello, Link, LinkSet, Message
+from dynamo.wire.tls import Credentials
 from dynamo_bench.chaos.load.journal import KeyRef
 from dynamo_bench.chaos.network.addresses import NodeAddress
 from dynamo_bench.chaos.nodes import TABLES, N
@@ -57,13 +58,19 @@ class ReplicaRead(NamedTuple):
 class Auditor:
     """Control connections to all nodes, as a context manager."""
 
-    def __init__(self, addresses: Mapping[str, NodeAddress], refs: Sequence[KeyRef]) -> None:
+    def __init__(
+        self,
+        addresses: Mapping[str, NodeAddress],
+        refs: Sequence[KeyRef],
+        credentials: Credentials | None = None,
+    ) -> None:
         self._addresses, self.refs = addresses, refs
         self._waiting: dict[int, asyncio.Future[Message]] = {}
         self._numbers = count(1)
         self._links: dict[str, Link] = {}
         self._dialing = asyncio.Lock()
-        self._set = LinkSet(Callbacks(self._hello, _opened, self._received, self._lost))
+        callbacks = Callbacks(self._hello, _opened, self._received, self._lost)
+        self._set = LinkSet(callbacks, credentials=credentials)
         self.ring: Ring | None = None
 
     async def __aenter__(self) -> "Auditor":

@@ -5,6 +5,9 @@ to control each direction of each pair separately.
 
 EOFs and resets are forwarded after the queued data. On a held link they arrive only when the hold
 ends, as on a real partitioned network.
+
+With TLS the proxy must decrypt to read the handshake, so it ends the caller's session and opens
+another to the node, with the same two certificates.
 """
 
 import asyncio
@@ -15,16 +18,24 @@ from typing import cast
 
 from dynamo.errors import ProtocolViolation
 from dynamo.wire import Hello, HelloDecoder
+from dynamo.wire.tls import CertificateIdentity, identity_of
 from dynamo_bench.chaos.network.addresses import HOST
 from dynamo_bench.chaos.network.conditions import CLIENTS, NetworkConditions
 from dynamo_bench.chaos.network.flow import Flow
+from dynamo_bench.chaos.security import ClusterSecrets
 
 PortPair = tuple[int, int]
 """(proxy port, node port)"""
 
 
 class Proxy:
-    def __init__(self, conditions: NetworkConditions, ports: Mapping[str, PortPair]) -> None:
+    def __init__(
+        self,
+        conditions: NetworkConditions,
+        ports: Mapping[str, PortPair],
+        secrets: ClusterSecrets | None = None,
+    ) -> None:
+        self.secrets = secrets
         self.conditions, self._ports = conditions, ports
         self.connections: dict[ProxiedConnection, None] = {}
         self._servers: list[asyncio.Server] = []
@@ -51,7 +62,11 @@ class Proxy:
             await server.wait_closed()
 
     def _protocol_factory(self, node: str, port: int) -> Callable[[], asyncio.Protocol]:
-        return lambda: ProxiedConnection(self, node, port).near
+        def accept() -> asyncio.Protocol:
+            near = ProxiedConnection(self, node, port).near
+            return near if self.secrets is None else self.secrets.accept_as(node, near)
+
+        return accept
 
     def _changed(self) -> None:
         for connection in list(self.connections):
@@ -103,6 +118,10 @@ class ProxiedConnection:
     def ended(self) -> None:
         self._proxy.connections.pop(self, None)
 
+    def _wrap_far(self) -> asyncio.Protocol:
+        secrets = self._proxy.secrets
+        return self.far if secrets is None else secrets.dial_as(self.near.identity(), self.far)
+
     async def _dial(self, hello: Hello) -> None:
         dialer = CLIENTS if hello.role == "client" else hello.name
         conditions = self._proxy.conditions
@@ -112,7 +131,7 @@ class ProxiedConnection:
             return
         loop = asyncio.get_running_loop()
         try:
-            await loop.create_connection(lambda: self.far, HOST, self._port)
+            await loop.create_connection(self._wrap_far, HOST, self._port)
         except OSError:
             self.abort()
             return
@@ -140,6 +159,9 @@ class ProxySocket(asyncio.Protocol):
         """`has_ended`: no more input. `is_lost`: the socket is closed."""
         self._is_finished = False
         """Whether the other side's EOF or reset has been forwarded."""
+
+    def identity(self) -> CertificateIdentity | None:
+        return None if self._transport is None else identity_of(self._transport)
 
     # asyncio callbacks
 
