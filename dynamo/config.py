@@ -300,11 +300,38 @@ class SecurityConfig:
     encryption_key_file: str = ""
     """Encrypt the node's data with the keys in this file, from `dynamo-node keys create`. The path
     is relative to the working directory. Once set, the node cannot start without it."""
+    authorization: Literal["disabled", "permissive", "required"] = "disabled"
+    """`required` denies whatever no role grants, and needs `tls.mode: required`. `permissive`
+    serves such requests and records them in the audit log; use it to introduce users."""
+    admins: tuple[str, ...] = ("root",)
+    """The names in client certificates that may do everything. No command can change them, so no
+    command can lock everybody out."""
+
+    def __post_init__(self) -> None:
+        path, mode = "security.authorization", self.authorization
+        check_choice(path, mode, ("disabled", "permissive", "required"))
+        if not isinstance(self.admins, list | tuple) or not self.admins:
+            raise ConfigError(
+                "security.admins", f"{self.admins!r} must list at least one name, such as [root]"
+            )
+        object.__setattr__(self, "admins", tuple(self.admins))
+        for name in self.admins:
+            check_name("security.admins", name)
+        if mode != "disabled" and self.tls is None:
+            raise ConfigError(path, f"{mode} needs TLS to identify anybody; add security.tls")
+        if mode == "required" and self.tls is not None and self.tls.mode != "required":
+            raise ConfigError(
+                path,
+                "required needs security.tls.mode: required, or a plaintext client could pose as a "
+                "node; use permissive until then",
+            )
 
     @property
     def requires_client_certificates(self) -> bool:
         """Whether a TLS client without a certificate is refused."""
-        return self.tls is not None and self.tls.client_certificates != "optional"
+        if self.tls is not None and self.tls.client_certificates == "auto":
+            return self.authorization == "disabled"
+        return self.tls is not None and self.tls.client_certificates == "required"
 
 
 @dataclass(frozen=True)

@@ -4,6 +4,7 @@ The core passes errors as `Failure` values; clients and API servers turn them in
 
     at fault    exception            a retry on another node may help
     caller      InvalidRequest       no
+    caller      AccessDenied         no
     cluster     Unavailable          yes
     disk        CorruptData          yes
     peer        ProtocolViolation    no
@@ -104,6 +105,30 @@ class Overloaded(Unavailable):
     kind = "overloaded"
 
 
+class RateLimited(Overloaded):
+    """The user or table is over its rate limit; retry after `failure.retry_after_ms`."""
+
+    kind = "rate limited"
+
+
+class AccessDenied(DynamoError):
+    """Authorization refused the request; nothing was changed."""
+
+    kind = "access denied"
+
+
+class Unauthenticated(AccessDenied):
+    """The caller has no valid access key, and no certificate of a known user."""
+
+    kind = "unauthenticated"
+
+
+class PermissionDenied(AccessDenied):
+    """None of the user's roles grants the request."""
+
+    kind = "permission denied"
+
+
 class CorruptData(DynamoError):
     """Stored data failed its checksum or cannot be decoded."""
 
@@ -170,6 +195,9 @@ class Code(IntEnum):
     NOT_SERVING = 13
     WRITE_TOO_OLD = 14
     CURSOR_TOO_OLD = 15
+    UNAUTHENTICATED = 16
+    PERMISSION_DENIED = 17
+    RATE_LIMITED = 18
 
 
 class Failure(NamedTuple):
@@ -217,6 +245,9 @@ ERRORS: dict[Code, type[DynamoError]] = {
     Code.NOT_SERVING: Unavailable,
     Code.WRITE_TOO_OLD: Unavailable,
     Code.CURSOR_TOO_OLD: CursorTooOld,
+    Code.UNAUTHENTICATED: Unauthenticated,
+    Code.PERMISSION_DENIED: PermissionDenied,
+    Code.RATE_LIMITED: RateLimited,
 }
 
 GRPC_STATUS: dict[Code, str] = {
@@ -235,5 +266,8 @@ GRPC_STATUS: dict[Code, str] = {
     Code.NOT_SERVING: "UNAVAILABLE",
     Code.WRITE_TOO_OLD: "ABORTED",
     Code.CURSOR_TOO_OLD: "OUT_OF_RANGE",
+    Code.UNAUTHENTICATED: "UNAUTHENTICATED",
+    Code.PERMISSION_DENIED: "PERMISSION_DENIED",
+    Code.RATE_LIMITED: "RESOURCE_EXHAUSTED",
 }
 """Statuses are given by name so that the core does not import grpc."""

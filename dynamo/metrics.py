@@ -165,6 +165,9 @@ class Metrics:
         "overloaded",
         "invalid_requests",
         "deadline_exceeded",
+        "requests_unauthenticated",
+        "requests_denied",
+        "requests_rate_limited",
         "corrupt_records",
         "rebuilt_partitions",
         "rebuilt_records",
@@ -205,6 +208,7 @@ class Metrics:
         self.hedges = self.forwards = self.fallback_coordinations = 0
         self.too_many_siblings = self.overloaded = self.deadline_exceeded = 0
         self.invalid_requests = 0
+        self.requests_unauthenticated = self.requests_denied = self.requests_rate_limited = 0
         # Repair and cleanup
         self.read_repairs = self.repairs_dropped = self.corrupt_records = 0
         self.rebuilt_partitions = self.rebuilt_records = 0

@@ -49,6 +49,7 @@ TARGETS = (
     Target("sync/table.py", "table.py", "self._table", ("Table",)),
     Target("sync/strong.py", "strong.py", "self._table", ("StrongTable",), ("with_codec",)),
     Target("sync/documents.py", "documents.py", "self._part", CRDTS, ("of",)),
+    Target("sync/security.py", "security.py", "self._security", ("Security",)),
     Target("sync_backups.py", "backups/__init__.py", "backups"),
 )
 SYNC_NAMES = {"Maximum": "Extreme", "Minimum": "Extreme"}

@@ -7,6 +7,7 @@ async with connect("127.0.0.1:7400") as db:
 """
 
 from dynamo.errors import (
+    AccessDenied,
     CorruptData,
     CursorTooOld,
     DeadlineExceeded,
@@ -18,15 +19,19 @@ from dynamo.errors import (
     InvalidRequest,
     KeyTooLarge,
     Overloaded,
+    PermissionDenied,
     ProtocolViolation,
     QuorumNotReached,
+    RateLimited,
     TlsFailed,
     TooManySiblings,
+    Unauthenticated,
     Unavailable,
     UnknownTable,
     ValueTooLarge,
     WrongCluster,
 )
+from dynamo.security.access_keys import AccessKey
 from dynamo.wire.tls import Tls
 from dynamo_client._requests.batch.operations import Write
 from dynamo_client.codecs import JSON, MSGPACK, RAW, Codec
@@ -55,6 +60,8 @@ __all__ = [
     "JSON",
     "MSGPACK",
     "RAW",
+    "AccessDenied",
+    "AccessKey",
     "CannotDecode",
     "CannotEncode",
     "Change",
@@ -82,8 +89,10 @@ __all__ = [
     "NotFound",
     "OutcomeUnknown",
     "Overloaded",
+    "PermissionDenied",
     "ProtocolViolation",
     "QuorumNotReached",
+    "RateLimited",
     "Session",
     "Siblings",
     "StrongChange",
@@ -95,6 +104,7 @@ __all__ = [
     "Tls",
     "TlsFailed",
     "TooManySiblings",
+    "Unauthenticated",
     "Unavailable",
     "UnknownTable",
     "ValueTooLarge",

@@ -6,6 +6,7 @@ async with connect("127.0.0.1:7400") as db:
 """
 
 import asyncio
+import os
 from contextlib import AsyncExitStack
 from types import TracebackType
 from typing import Any, Literal
@@ -18,6 +19,7 @@ from dynamo.messages.membership import AdminResponse
 from dynamo.model.types import NodeId
 from dynamo.records.operation_token import decode_operation
 from dynamo.ring import Ring
+from dynamo.security.access_keys import AccessKey
 from dynamo.wire.tls import Credentials, Tls
 from dynamo_client._cluster.calls import CLOSED, Calls
 from dynamo_client._cluster.clock import ClusterClock
@@ -35,6 +37,7 @@ from dynamo_client._requests.single import DirectCall
 from dynamo_client._runtime.forks import ForkGuard
 from dynamo_client.codecs import MSGPACK, Codec
 from dynamo_client.errors import FORKED, OTHER_LOOP, Closed
+from dynamo_client.security import Security
 from dynamo_client.session import Session
 from dynamo_client.strong import StrongTable, strong_outcome
 from dynamo_client.table import Table
@@ -49,6 +52,7 @@ def connect(
     connect_timeout_ms: int = 3000,
     session: bool | bytes = False,
     tls: Tls | Literal[False] | None = None,
+    access_key: str | AccessKey | None = None,
 ) -> "Database":
     """Return a database to open with `async with`. One reachable seed is enough.
 
@@ -59,14 +63,19 @@ def connect(
     `session`: True to put all tables in one session, or the token of a session to resume.
     `tls`: the certificate files, or False for plaintext. By default DYNAMO_TLS_CA, DYNAMO_TLS_CERT
     and DYNAMO_TLS_KEY name them, if they are set.
+    `access_key`: `ID:SECRET`, by default DYNAMO_ACCESS_KEY. It needs TLS. If it is empty, the
+    client certificate names the user.
 
-    Opening raises NoNodeAnswered, WrongCluster, IncompatiblePeer, TlsFailed, InvalidCertificate or,
-    for a bad token, InvalidRequest.
+    Opening raises NoNodeAnswered, WrongCluster, IncompatiblePeer, TlsFailed, InvalidCertificate,
+    Unauthenticated or, for a bad token, InvalidRequest.
     """
     if reads not in READS:
         raise InvalidRequest(f"reads={reads!r} must be 'client' or 'server'")
     if not (tls is None or tls is False or isinstance(tls, Tls)):
         raise InvalidRequest(f"tls is a {type(tls).__name__}; pass Tls(ca, cert, key) or False")
+    if access_key is None and tls is not False:
+        access_key = os.environ.get("DYNAMO_ACCESS_KEY")
+    files = Tls.from_environment() if tls is None else tls or None
     return Database(
         seeds=parse_seeds(*seeds),
         reads=reads,
@@ -75,7 +84,8 @@ def connect(
         cluster=_parse_fingerprint(cluster),
         connect_timeout_ms=connect_timeout_ms,
         session=session,
-        tls=Tls.from_environment() if tls is None else tls or None,
+        tls=files,
+        access_key=_parse_access_key(access_key, has_tls=files is not None),
     )
 
 
@@ -92,8 +102,9 @@ class Database:
         connect_timeout_ms: int,
         session: bool | bytes,
         tls: Tls | None = None,
+        access_key: AccessKey | None = None,
     ) -> None:
-        self._tls = tls
+        self._tls, self._access_key = tls, access_key
         self._seeds, self._reads, self._codec, self._cluster = seeds, reads, codec, cluster
         self._timeout_ms, self._connect_timeout_ms = timeout_ms, connect_timeout_ms
         self._stack = AsyncExitStack()
@@ -139,6 +150,11 @@ class Database:
         """The codec of tables that are opened without one."""
         return self._codec
 
+    @property
+    def security(self) -> Security:
+        """Users, roles, access keys, rate limits and the audit log."""
+        return Security(self, self._require_router())
+
     def clone(self) -> "Database":
         """Return an unopened database with the same options, which continues this one's session."""
         return Database(
@@ -150,6 +166,7 @@ class Database:
             connect_timeout_ms=self._connect_timeout_ms,
             session=self._session_option if self._session is None else self._session.token(),
             tls=self._tls,
+            access_key=self._access_key,
         )
 
     async def require_table(self, name: str) -> None:
@@ -334,7 +351,9 @@ class Database:
         """Connect to the seeds, fetch the cluster view and start refreshing it."""
         calls, clock = Calls(), ClusterClock()
         credentials = None if self._tls is None else Credentials(self._tls)
-        links = ConnectionPool(calls, self._cluster, self._connect_timeout_ms, credentials)
+        links = ConnectionPool(
+            calls, self._cluster, self._connect_timeout_ms, credentials, self._access_key
+        )
         self._guard = ForkGuard(calls, links)
         await self._stack.enter_async_context(links)
         self._stack.callback(calls.stop, CLOSED)
@@ -407,6 +426,14 @@ class Database:
 async def _cancel_and_wait(task: "asyncio.Task[None]") -> None:
     task.cancel()
     await asyncio.wait([task])
+
+
+def _parse_access_key(key: str | AccessKey | None, *, has_tls: bool) -> AccessKey | None:
+    if not isinstance(key, str | AccessKey | None):
+        raise InvalidRequest(f"access_key is a {type(key).__name__}; pass ID:SECRET as a str")
+    if key and not has_tls:
+        raise InvalidRequest("an access key is only sent over TLS; set DYNAMO_TLS_CA or pass tls")
+    return AccessKey.parse(key) if key and isinstance(key, str) else key or None
 
 
 def _parse_fingerprint(cluster: str | bytes | None) -> bytes:

@@ -43,6 +43,9 @@ from dynamo.repair.handoff.transfers import COPIED, Transfers, decode_copied
 from dynamo.repair.recovery.rebuild import MISSING, encode_partitions
 from dynamo.ring.joint import Rings
 from dynamo.ring.ring import Ring
+from dynamo.security.audit.service import AuditService
+from dynamo.security.peers import Peers
+from dynamo.security.replication import PolicyService
 
 _TRANSFER_ID_OFFSET = 1 << 31
 """Keeps the request ids of transfers apart from those of the kernel."""
@@ -127,6 +130,10 @@ class NodeCore:
         """The configuration with the current epoch's tables."""
         if membership.state.founder or self.topology.since(identity.node):
             self._note_membership()
+        peers = Peers(identity.node, lambda: self.topology.members, upgrades.versions)
+        run = f"{identity.actor} {identity.epoch} {identity.started_ms}"
+        self.policies = PolicyService(peers, run, store, config.security)
+        self.audit = AuditService(peers, store)
         self._transfers: Transfers | None = None
         self.diagnostics = DiagnosticsService()
         self.epoch = self.topology.epoch
@@ -267,7 +274,13 @@ class NodeCore:
         self._transfers = self._build_transfers(topology, copied)
         rings = Rings(topology.ring, topology.target, topology.moved, topology.given_up)
         epoch = EpochContext(
-            self.reconfiguration, rings, self._transfers, topology.schema, missing, self.diagnostics
+            self.reconfiguration,
+            rings,
+            self._transfers,
+            topology.schema,
+            missing,
+            self.diagnostics,
+            (self.policies, self.audit),
         )
         kernel = Kernel(self.config, self._identity, self._store, self._metrics, epoch, before)
         self.reconfiguration.hints = kernel.hints.owed

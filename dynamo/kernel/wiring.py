@@ -82,6 +82,8 @@ class EpochContext(NamedTuple):
     missing: frozenset[PartitionId]
     """Owned partitions that must be rebuilt before they count for reads."""
     diagnostics: DiagnosticsService
+    security: tuple[Component, ...]
+    """The policy and the audit log."""
 
 
 class Components:
@@ -212,6 +214,7 @@ class Components:
         components: list[Component] = [
             epoch.reconfiguration,  # First: the epoch must be the first message on a new link.
             epoch.reconfiguration.upgrades,
+            *epoch.security,
             self.rebuild,
             HintDelivery(
                 self.hints, HANDOFF, self._new_ids(HANDOFF), state.peers.up, self.replica.absorb

@@ -11,6 +11,7 @@ AntiEntropyRequest ──▶ StatusResponse         a client triggers a round
 from typing import Any, NamedTuple, TypeAlias
 
 from dynamo.merkle.tree import CHILDREN_BYTES, LEAVES, NODES
+from dynamo.messages.permissions import CLUSTER_ADMIN
 from dynamo.messages.registry import declare
 from dynamo.messages.validation import (
     are_keyed_rows,
@@ -256,4 +257,4 @@ class AntiEntropyRequest(NamedTuple):
     id: int
 
 
-ANTI_ENTROPY_REQUEST = declare(AntiEntropyRequest, 49, from_clients=True)
+ANTI_ENTROPY_REQUEST = declare(AntiEntropyRequest, 49, from_clients=True, permission=CLUSTER_ADMIN)

@@ -8,6 +8,7 @@ ReplicaPuts ────────▶ ReplicaPutsStored   coordinator to repli
 from collections.abc import Sequence
 from typing import Any, Final, NamedTuple, TypeAlias
 
+from dynamo.messages.permissions import READ_BATCH, READ_STORED_KEYS, WRITE_BATCH
 from dynamo.messages.registry import Recovery, declare
 from dynamo.messages.validation import (
     are_all,
@@ -81,7 +82,12 @@ class BatchPut(NamedTuple):
 
 
 BATCH_PUT = declare(
-    BatchPut, 80, check=_check_put, from_clients=True, recovery=Recovery.SLOPPY_ONLY
+    BatchPut,
+    80,
+    check=_check_put,
+    from_clients=True,
+    permission=WRITE_BATCH,
+    recovery=Recovery.SLOPPY_ONLY,
 )
 
 
@@ -101,7 +107,12 @@ class BatchGet(NamedTuple):
 
 
 BATCH_GET = declare(
-    BatchGet, 81, check=_check_get, from_clients=True, recovery=Recovery.SLOPPY_ONLY
+    BatchGet,
+    81,
+    check=_check_get,
+    from_clients=True,
+    permission=READ_BATCH,
+    recovery=Recovery.SLOPPY_ONLY,
 )
 
 
@@ -130,6 +141,7 @@ REPLICA_GETS = declare(
     83,
     check=_check_replica_gets,
     from_clients=True,
+    permission=READ_STORED_KEYS,
     epoch_check=True,
     recovery=Recovery.REFUSE,
 )

@@ -2,6 +2,7 @@
 
 from typing import Any, NamedTuple
 
+from dynamo.messages.permissions import ANY_USER
 from dynamo.messages.registry import declare
 
 
@@ -16,7 +17,7 @@ class DiagnosticsRequest(NamedTuple):
 
 
 DIAGNOSTICS_REQUEST = declare(
-    DiagnosticsRequest, 225, check=lambda raw: raw[2] >= 0, from_clients=True
+    DiagnosticsRequest, 225, check=lambda raw: raw[2] >= 0, from_clients=True, permission=ANY_USER
 )
 
 

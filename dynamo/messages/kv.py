@@ -10,6 +10,13 @@ from typing import Any, Final, NamedTuple
 
 from dynamo.errors import Code, Failure
 from dynamo.messages.anti_entropy import Floor, are_floors
+from dynamo.messages.permissions import (
+    ANY_USER,
+    CLUSTER_ADMIN,
+    READ_ITEM,
+    READ_STORED_KEY,
+    WRITE_ITEM,
+)
 from dynamo.messages.registry import Recovery, declare
 from dynamo.messages.validation import (
     are_records,
@@ -52,7 +59,7 @@ class Put(NamedTuple):
     """0 selects the table's TTL (dynamo.messages.ttl)."""
 
 
-PUT = declare(Put, 10, from_clients=True, recovery=Recovery.SLOPPY_ONLY)
+PUT = declare(Put, 10, from_clients=True, permission=WRITE_ITEM, recovery=Recovery.SLOPPY_ONLY)
 
 
 class Get(NamedTuple):
@@ -72,7 +79,7 @@ class Get(NamedTuple):
     """Respond only once the result is durable on W owners."""
 
 
-GET = declare(Get, 11, from_clients=True, recovery=Recovery.SLOPPY_ONLY)
+GET = declare(Get, 11, from_clients=True, permission=READ_ITEM, recovery=Recovery.SLOPPY_ONLY)
 
 
 class OutcomeRequest(NamedTuple):
@@ -88,7 +95,9 @@ class OutcomeRequest(NamedTuple):
     operation: OperationId
 
 
-OUTCOME_REQUEST = declare(OutcomeRequest, 12, from_clients=True, recovery=Recovery.REFUSE)
+OUTCOME_REQUEST = declare(
+    OutcomeRequest, 12, from_clients=True, permission=WRITE_ITEM, recovery=Recovery.REFUSE
+)
 
 
 class RepairRequest(NamedTuple):
@@ -99,7 +108,11 @@ class RepairRequest(NamedTuple):
 
 
 REPAIR_REQUEST = declare(
-    RepairRequest, 13, check=lambda raw: len(raw[1]) >= ITEM_KEY_BYTES_MIN, from_clients=True
+    RepairRequest,
+    13,
+    check=lambda raw: len(raw[1]) >= ITEM_KEY_BYTES_MIN,
+    from_clients=True,
+    permission=READ_STORED_KEY,
 )
 
 
@@ -110,7 +123,7 @@ class ClusterRequest(NamedTuple):
     id: int
 
 
-CLUSTER_REQUEST = declare(ClusterRequest, 14, from_clients=True)
+CLUSTER_REQUEST = declare(ClusterRequest, 14, from_clients=True, permission=ANY_USER)
 
 
 class CompactRequest(NamedTuple):
@@ -120,7 +133,7 @@ class CompactRequest(NamedTuple):
     id: int
 
 
-COMPACT_REQUEST = declare(CompactRequest, 140, from_clients=True)
+COMPACT_REQUEST = declare(CompactRequest, 140, from_clients=True, permission=CLUSTER_ADMIN)
 
 
 class StatusRequest(NamedTuple):
@@ -130,7 +143,7 @@ class StatusRequest(NamedTuple):
     id: int
 
 
-STATUS_REQUEST = declare(StatusRequest, 15, from_clients=True)
+STATUS_REQUEST = declare(StatusRequest, 15, from_clients=True, permission=ANY_USER)
 
 
 class ReplicaPut(NamedTuple):
@@ -163,7 +176,13 @@ class ReplicaGet(NamedTuple):
 
 
 REPLICA_GET = declare(
-    ReplicaGet, 21, check=check_key, from_clients=True, epoch_check=True, recovery=Recovery.REFUSE
+    ReplicaGet,
+    21,
+    check=check_key,
+    from_clients=True,
+    permission=READ_STORED_KEY,
+    epoch_check=True,
+    recovery=Recovery.REFUSE,
 )
 
 

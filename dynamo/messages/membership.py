@@ -2,9 +2,11 @@
 
 from typing import Any, NamedTuple
 
+from dynamo.messages.permissions import ADMIN_COMMAND, ANY_USER, PUBLIC
 from dynamo.messages.registry import declare
 
 FINALIZE_UPGRADE = "finalize upgrade"
+TABLE_COMMANDS = ("create table", "alter table", "drop table")
 
 EPOCH_LIMIT = 1 << 62
 
@@ -59,7 +61,7 @@ class ClientEpoch(NamedTuple):
     epoch: int
 
 
-CLIENT_EPOCH = declare(ClientEpoch, 55, check=_is_epoch, from_clients=True)
+CLIENT_EPOCH = declare(ClientEpoch, 55, check=_is_epoch, from_clients=True, permission=PUBLIC)
 
 
 class AdminRequest(NamedTuple):
@@ -87,7 +89,7 @@ class AdminRequest(NamedTuple):
     fields: tuple[Any, ...]
 
 
-ADMIN_REQUEST = declare(AdminRequest, 56, from_clients=True)
+ADMIN_REQUEST = declare(AdminRequest, 56, from_clients=True, permission=ADMIN_COMMAND)
 
 
 class AdminResponse(NamedTuple):
@@ -110,7 +112,7 @@ class TopologyRequest(NamedTuple):
     id: int
 
 
-TOPOLOGY_REQUEST = declare(TopologyRequest, 58, from_clients=True)
+TOPOLOGY_REQUEST = declare(TopologyRequest, 58, from_clients=True, permission=ANY_USER)
 
 
 class TopologyResponse(NamedTuple):

@@ -9,6 +9,7 @@ from typing import Any, Final, NamedTuple, Protocol, TypeAlias
 
 import mmh3
 
+from dynamo.messages.permissions import READ_RANGE
 from dynamo.messages.registry import Recovery, declare
 from dynamo.messages.strong import version_context
 from dynamo.messages.validation import (
@@ -71,7 +72,14 @@ class Query(NamedTuple):
     r: int
 
 
-QUERY = declare(Query, 70, check=_check_query, from_clients=True, recovery=Recovery.REFUSE)
+QUERY = declare(
+    Query,
+    70,
+    check=_check_query,
+    from_clients=True,
+    permission=READ_RANGE,
+    recovery=Recovery.REFUSE,
+)
 
 
 class QueryKeys(NamedTuple):
@@ -88,7 +96,9 @@ class QueryKeys(NamedTuple):
     limit: int
 
 
-QUERY_KEYS = declare(QueryKeys, 74, check=_check_query_keys, from_clients=True)
+QUERY_KEYS = declare(
+    QueryKeys, 74, check=_check_query_keys, from_clients=True, permission=READ_RANGE
+)
 
 
 class QueryResponse(NamedTuple):

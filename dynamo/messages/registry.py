@@ -14,6 +14,7 @@ from types import UnionType
 from typing import Any, Final, TypeAlias, Union, get_args, get_origin
 
 from dynamo.errors import ProtocolViolation
+from dynamo.messages.permissions import Permission
 from dynamo.util.tuples import has_types, new_tuple
 
 Message: TypeAlias = tuple[Any, ...]
@@ -37,6 +38,7 @@ class MessageSpec:
         message_type: Any,
         check: Callable[[Message], bool] | None,
         from_clients: bool,
+        permission: Permission | None,
         epoch_check: bool,
         recovery: Recovery,
     ) -> None:
@@ -44,9 +46,11 @@ class MessageSpec:
         self.message_type: type[Message] = message_type
         self.types: tuple[type, ...] = tuple([choices[0] for choices in fields])
         self.alternatives: tuple[type, ...] = tuple([choices[-1] for choices in fields])
+        self.fields: tuple[str, ...] = message_type._fields
         self.has_deadline: bool = "deadline_ms" in message_type._fields
         self.check = check
         self.from_clients = from_clients
+        self.permission = permission
         self.epoch_check = epoch_check
         self.recovery = recovery
 
@@ -61,6 +65,7 @@ def declare(
     *,
     check: Callable[[Message], bool] | None = None,
     from_clients: bool = False,
+    permission: Permission | None = None,
     epoch_check: bool = False,
     recovery: Recovery = Recovery.SERVE,
 ) -> int:
@@ -71,6 +76,7 @@ def declare(
     Args:
         check: Validates ranges and nested values, once the top-level types are known to match.
         from_clients: Whether clients may send it to a node. Otherwise only members may.
+        permission: What a client needs to send it. Without one, authorization refuses everybody.
         epoch_check: Whether to refuse it from a sender that has not seen the latest joint epoch.
         recovery: How to treat it after disk loss (`dynamo.kernel.recovery_guard`).
     """
@@ -78,7 +84,7 @@ def declare(
     if kind in SPECS:
         owner = SPECS[kind].message_type.__name__
         raise ValueError(f"kind {kind} belongs to {owner}; choose an unused number for {name}")
-    spec = MessageSpec(message_type, check, from_clients, epoch_check, recovery)
+    spec = MessageSpec(message_type, check, from_clients, permission, epoch_check, recovery)
     header = ["kind"]
     if spec.has_deadline:
         header += ["id", "deadline_ms"]

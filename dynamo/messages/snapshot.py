@@ -8,6 +8,7 @@ DigestsRequest ─────────────────────�
 
 from typing import Any, NamedTuple
 
+from dynamo.messages.permissions import CLUSTER_ADMIN, READ_CLUSTER, unaudited
 from dynamo.messages.registry import declare
 from dynamo.messages.validation import (
     are_all,
@@ -28,7 +29,7 @@ class BeginSnapshot(NamedTuple):
     id: int
 
 
-BEGIN_SNAPSHOT = declare(BeginSnapshot, 130, from_clients=True)
+BEGIN_SNAPSHOT = declare(BeginSnapshot, 130, from_clients=True, permission=READ_CLUSTER)
 
 
 class SnapshotBegun(NamedTuple):
@@ -57,7 +58,7 @@ class ReadSnapshot(NamedTuple):
     until: ItemKey
 
 
-READ_SNAPSHOT = declare(ReadSnapshot, 131, from_clients=True)
+READ_SNAPSHOT = declare(ReadSnapshot, 131, from_clients=True, permission=unaudited(READ_CLUSTER))
 
 
 class SnapshotPage(NamedTuple):
@@ -82,7 +83,9 @@ class BeginRestore(NamedTuple):
     writers: tuple[Actor, ...]
 
 
-BEGIN_RESTORE = declare(BeginRestore, 134, check=_check_begin_restore, from_clients=True)
+BEGIN_RESTORE = declare(
+    BeginRestore, 134, check=_check_begin_restore, from_clients=True, permission=CLUSTER_ADMIN
+)
 
 
 class PutRestored(NamedTuple):
@@ -94,7 +97,13 @@ class PutRestored(NamedTuple):
     items: tuple[tuple[ItemKey, bytes], ...]
 
 
-PUT_RESTORED = declare(PutRestored, 135, check=lambda raw: are_records(raw[3]), from_clients=True)
+PUT_RESTORED = declare(
+    PutRestored,
+    135,
+    check=lambda raw: are_records(raw[3]),
+    from_clients=True,
+    permission=unaudited(CLUSTER_ADMIN),
+)
 
 
 class EndRestore(NamedTuple):
@@ -104,7 +113,7 @@ class EndRestore(NamedTuple):
     id: int
 
 
-END_RESTORE = declare(EndRestore, 136, from_clients=True)
+END_RESTORE = declare(EndRestore, 136, from_clients=True, permission=CLUSTER_ADMIN)
 
 
 class Restored(NamedTuple):
@@ -125,7 +134,9 @@ class DigestsRequest(NamedTuple):
     id: int
 
 
-DIGESTS_REQUEST = declare(DigestsRequest, 138, from_clients=True)
+DIGESTS_REQUEST = declare(
+    DigestsRequest, 138, from_clients=True, permission=unaudited(READ_CLUSTER)
+)
 
 
 class DigestsResponse(NamedTuple):

@@ -6,6 +6,7 @@ ChangesRequest ─▶ ChangesResponse   coordinator to every member
 
 from typing import Any, NamedTuple
 
+from dynamo.messages.permissions import READ_CHANGES
 from dynamo.messages.registry import declare
 from dynamo.messages.strong import BallotFields, is_ballot
 from dynamo.messages.validation import (
@@ -30,7 +31,7 @@ class Watch(NamedTuple):
     cursor: bytes
 
 
-WATCH = declare(Watch, 100, from_clients=True)
+WATCH = declare(Watch, 100, from_clients=True, permission=READ_CHANGES)
 
 
 class WatchResponse(NamedTuple):

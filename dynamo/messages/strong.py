@@ -10,6 +10,7 @@ epoch, counter, proposer).
 
 from typing import Any, NamedTuple, TypeAlias
 
+from dynamo.messages.permissions import READ_ITEM, READ_STORED_KEY, WRITE_ITEM
 from dynamo.messages.registry import declare
 from dynamo.model.keys import ITEM_KEY_BYTES_MIN
 from dynamo.model.types import ItemKey, OperationId, TableId
@@ -67,7 +68,7 @@ class StrongPut(NamedTuple):
     """See `Put`."""
 
 
-STRONG_PUT = declare(StrongPut, 90, from_clients=True)
+STRONG_PUT = declare(StrongPut, 90, from_clients=True, permission=WRITE_ITEM)
 
 
 class StrongGet(NamedTuple):
@@ -82,7 +83,7 @@ class StrongGet(NamedTuple):
     sort_key: bytes
 
 
-STRONG_GET = declare(StrongGet, 91, from_clients=True)
+STRONG_GET = declare(StrongGet, 91, from_clients=True, permission=READ_ITEM)
 
 
 class StrongTouch(NamedTuple):
@@ -100,7 +101,7 @@ class StrongTouch(NamedTuple):
     ttl_ms: int
 
 
-STRONG_TOUCH = declare(StrongTouch, 99, from_clients=True)
+STRONG_TOUCH = declare(StrongTouch, 99, from_clients=True, permission=WRITE_ITEM)
 
 
 class StrongResponse(NamedTuple):
@@ -155,7 +156,11 @@ class AcceptorStateRequest(NamedTuple):
 
 
 ACCEPTOR_STATE_REQUEST = declare(
-    AcceptorStateRequest, 95, check=_check_state_request, from_clients=True
+    AcceptorStateRequest,
+    95,
+    check=_check_state_request,
+    from_clients=True,
+    permission=READ_STORED_KEY,
 )
 
 

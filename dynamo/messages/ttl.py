@@ -3,6 +3,7 @@
 from typing import NamedTuple
 
 from dynamo.errors import Code, Failure
+from dynamo.messages.permissions import WRITE_ITEM
 from dynamo.messages.registry import Recovery, declare
 from dynamo.model.types import TableId
 from dynamo.util.durations import TTL_MS_MAX, TTL_MS_MIN
@@ -25,7 +26,7 @@ class Touch(NamedTuple):
     w: int
 
 
-TOUCH = declare(Touch, 120, from_clients=True, recovery=Recovery.REFUSE)
+TOUCH = declare(Touch, 120, from_clients=True, permission=WRITE_ITEM, recovery=Recovery.REFUSE)
 
 
 class TouchResponse(NamedTuple):

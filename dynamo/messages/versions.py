@@ -6,6 +6,7 @@ ReplicaVersionsRequest ─▶ ReplicaVersionsResponse   coordinator to owners
 
 from typing import Any, NamedTuple, TypeAlias
 
+from dynamo.messages.permissions import READ_ITEM
 from dynamo.messages.registry import declare
 from dynamo.messages.strong import BallotFields, is_ballot
 from dynamo.messages.validation import (
@@ -60,6 +61,7 @@ STRONG_VERSIONS = declare(
     104,
     check=lambda raw: is_ballot(raw[8]) and is_ballot(raw[9]),
     from_clients=True,
+    permission=READ_ITEM,
 )
 
 

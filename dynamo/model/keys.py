@@ -38,6 +38,11 @@ def item_key(
     return ItemKey(prefix.to_bytes(6, "big") + partition_key + _END + sort_key)
 
 
+def escape_key(partition_key: bytes) -> bytes:
+    """Return a partition key, or a prefix of one, as it appears in item keys."""
+    return partition_key.replace(b"\x00", b"\x00\xff")
+
+
 def item_key_bytes_max(limits: Limits) -> int:
     """Return the longest possible item key, in which every partition key byte is escaped."""
     return 6 + 2 * limits.key_bytes_max + len(_END) + limits.sort_key_bytes_max

@@ -20,6 +20,8 @@ def is_transient_overload(failure: Failure) -> bool:
     """
     if failure.code == Code.OVERLOADED:
         return DISK_FULL not in failure.message
+    if failure.code == Code.RATE_LIMITED:
+        return True
     return failure.code == Code.QUORUM_NOT_REACHED and any(
         cause == MEMORY_FULL for _, cause in failure.causes
     )

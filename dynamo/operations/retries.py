@@ -5,6 +5,7 @@
     wrong ring                ELSEWHERE, on the new ring   LATER
     overloaded, not serving   ELSEWHERE                    LATER
     replica memtable full     LATER                        LATER
+    rate limited              LATER                        LATER
     corrupt data              ELSEWHERE                    END
     connection lost           ELSEWHERE                    ELSEWHERE, on reconnect
     quorum not reached        ELSEWHERE if the failure     END
@@ -79,6 +80,8 @@ class Attempts:
         self.failure = failure
         self._open |= failure.unknown
         code = failure.code
+        if code == Code.RATE_LIMITED:
+            return RetryStep.LATER
         if code == Code.QUORUM_NOT_REACHED:
             if is_transient_overload(failure):
                 return RetryStep.LATER

@@ -75,6 +75,13 @@ class Hello(NamedTuple):
     roster: str = ""
     """These three are for a starting node (dynamo.membership.founding). A node that is itself
     waiting to start sends no `incarnation`."""
+    access_key: str = ""
+    """From a client, over TLS only: `ID:SECRET`."""
+    relayed_user: str | None = None
+    """From a node that connects for a client: the name in the client's certificate, or empty."""
+
+    def __repr__(self) -> str:
+        return f"Hello({self._replace(access_key=self.access_key and '***')._asdict()})"
 
 
 class Refusal(NamedTuple):
@@ -193,6 +200,12 @@ def _decode(body: bytes) -> Hello | Refusal:
         members=_read_optional(fields, "members", tuple[tuple[_Text, _Address], ...]),
         relays=fields.get("relays") is True,
         relay_to=_read_optional(fields, "relay_to", _Text),
+        access_key=_read_optional(fields, "access_key", _Text),
+        relayed_user=(
+            None
+            if fields.get("relayed_user") is None
+            else _read_text(fields, "relayed_user", TEXT_MAX)
+        ),
         token=_read_optional(fields, "token", _Text),
         zone=_read_optional(fields, "zone", _Text),
         roster=_read_optional(fields, "roster", _Text),

@@ -95,6 +95,12 @@ class _FailureCodeEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_FailureCo
     """Changes after the cursor are no longer retained: start a new Watch, then scan the table. Status
     OUT_OF_RANGE.
     """
+    FAILURE_CODE_UNAUTHENTICATED: _FailureCode.ValueType  # 16
+    """The call has no valid access key or certificate of a known user. Status UNAUTHENTICATED."""
+    FAILURE_CODE_PERMISSION_DENIED: _FailureCode.ValueType  # 17
+    """None of the user's roles grants the request. Status PERMISSION_DENIED."""
+    FAILURE_CODE_RATE_LIMITED: _FailureCode.ValueType  # 18
+    """The user or table is over its rate limit; wait for `retry_after_ms`. Status RESOURCE_EXHAUSTED."""
 
 class FailureCode(_FailureCode, metaclass=_FailureCodeEnumTypeWrapper):
     """The reason for a failure. Numbers are never reassigned."""
@@ -135,6 +141,12 @@ FAILURE_CODE_CURSOR_TOO_OLD: FailureCode.ValueType  # 15
 """Changes after the cursor are no longer retained: start a new Watch, then scan the table. Status
 OUT_OF_RANGE.
 """
+FAILURE_CODE_UNAUTHENTICATED: FailureCode.ValueType  # 16
+"""The call has no valid access key or certificate of a known user. Status UNAUTHENTICATED."""
+FAILURE_CODE_PERMISSION_DENIED: FailureCode.ValueType  # 17
+"""None of the user's roles grants the request. Status PERMISSION_DENIED."""
+FAILURE_CODE_RATE_LIMITED: FailureCode.ValueType  # 18
+"""The user or table is over its rate limit; wait for `retry_after_ms`. Status RESOURCE_EXHAUSTED."""
 Global___FailureCode: _TypeAlias = FailureCode  # noqa: Y015
 
 @_typing.final

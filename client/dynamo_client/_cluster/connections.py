@@ -19,6 +19,7 @@ from typing import Protocol
 from dynamo.errors import ProtocolViolation, WrongCluster
 from dynamo.messages.membership import CLIENT_EPOCH
 from dynamo.model.types import NodeId
+from dynamo.security.access_keys import AccessKey
 from dynamo.wire import Callbacks, Hello, Link, LinkLimits, LinkSet, Message, reason_of
 from dynamo.wire.tls import Credentials
 from dynamo_client._cluster.peer import Peer
@@ -57,9 +58,10 @@ class ConnectionPool:
         cluster: bytes,
         dial_timeout_ms: int,
         credentials: Credentials | None = None,
+        access_key: AccessKey | None = None,
     ) -> None:
         """`cluster` is the expected fingerprint; if empty, the first node's is adopted."""
-        self.cluster, self.credentials = cluster, credentials
+        self.cluster, self.credentials, self.access_key = cluster, credentials, access_key
         self.peers: dict[NodeId, Peer] = {}
         self.relayed: dict[NodeId, Peer] = {}
         """Members that are linked through another node (`dynamo_client._cluster.relays`)."""
@@ -74,7 +76,7 @@ class ConnectionPool:
         """Members whose first dial since `keep`, or since their link was lost, has not ended."""
         limits = LinkLimits(handshake_timeout_ms=dial_timeout_ms, goodbye_timeout_ms=200)
         callbacks = Callbacks(
-            lambda _: client_hello(), self._on_open, self._on_messages, self._on_lost
+            lambda _: client_hello(access_key), self._on_open, self._on_messages, self._on_lost
         )
         self._set = LinkSet(callbacks, limits, credentials)
 
@@ -291,6 +293,7 @@ class ConnectionPool:
         self._notify()
 
 
-def client_hello() -> Hello:
+def client_hello(access_key: AccessKey | None = None) -> Hello:
     """Return this client's Hello. It has no fingerprint: the pool checks the node's instead."""
-    return Hello("client", f"python {os.getpid()}", b"")
+    key = "" if access_key is None else access_key.reveal()
+    return Hello("client", f"python {os.getpid()}", b"", access_key=key)

@@ -3,7 +3,14 @@
 import asyncio
 from contextlib import suppress
 
-from dynamo.errors import DynamoError, IncompatiblePeer, ProtocolViolation, TlsFailed, WrongCluster
+from dynamo.errors import (
+    DynamoError,
+    IncompatiblePeer,
+    ProtocolViolation,
+    TlsFailed,
+    Unauthenticated,
+    WrongCluster,
+)
 from dynamo.wire import reason_of
 from dynamo_client._cluster.calls import Calls
 from dynamo_client._cluster.clock import ClusterClock
@@ -28,8 +35,8 @@ async def fetch_first_view(
 ) -> View:
     """Query all seeds concurrently and return the first view.
 
-    Raises WrongCluster, IncompatiblePeer or TlsFailed if every seed fails that way, otherwise
-    NoNodeAnswered.
+    Raises Unauthenticated if a seed rejects the credentials; WrongCluster, IncompatiblePeer or
+    TlsFailed if every seed fails that way; otherwise NoNodeAnswered.
     """
 
     async def fetch(seed: Seed) -> View:
@@ -67,6 +74,9 @@ async def wait_for_dials(links: ConnectionPool) -> None:
 
 
 def _combine_errors(seeds: tuple[Seed, ...], errors: dict[Seed, BaseException]) -> Exception:
+    for error in errors.values():
+        if isinstance(error, Unauthenticated):
+            return error
     for kind in (WrongCluster, IncompatiblePeer, TlsFailed):
         if errors and all(isinstance(error, kind) for error in errors.values()):
             return kind(str(next(iter(errors.values()))))

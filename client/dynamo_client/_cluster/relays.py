@@ -82,7 +82,8 @@ class Relays:
                 del self._links.relayed[node]
                 self._calls.on_link_lost(peer, reason or "the relay was lost")
 
-        hello = client_hello()._replace(cluster=self._links.cluster, relay_to=node)
+        hello = client_hello(self._links.access_key)
+        hello = hello._replace(cluster=self._links.cluster, relay_to=node)
         callbacks = Callbacks(lambda _: hello, lambda *_: None, on_messages, on_lost)
         link = await self._links.dial_with(address, callbacks)
         try:

@@ -104,5 +104,7 @@ def _find_readable(links: list[Link]) -> list[Link]:
 
 async def _fetch_once(seeds: tuple[Seed, ...], like: ConnectionPool) -> View:
     calls = Calls()
-    async with ConnectionPool(calls, like.cluster, LOOKUP_TIMEOUT_MS, like.credentials) as links:
+    async with ConnectionPool(
+        calls, like.cluster, LOOKUP_TIMEOUT_MS, like.credentials, like.access_key
+    ) as links:
         return await fetch_first_view(seeds, links, calls, ClusterClock(), LOOKUP_TIMEOUT_MS)

@@ -7,6 +7,7 @@ from typing import NoReturn
 
 from dynamo_client.cli.application import app
 from dynamo_client.cli.commands import (  # noqa: F401 (importing a module registers its commands)
+    audit,
     batches,
     compaction,
     doctor,
@@ -20,6 +21,7 @@ from dynamo_client.cli.commands import (  # noqa: F401 (importing a module regis
     status,
     tables,
     upgrade,
+    users,
     watch,
 )
 

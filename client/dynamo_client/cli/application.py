@@ -15,6 +15,7 @@ SECTIONS = {
     "CRDTs": ("count", "add", "remove", "field"),
     "Tables and backups": ("table", "export", "import", "snapshot", "restore"),
     "Monitoring": ("status", "doctor", "ring", "hints", "transfers"),
+    "Security": ("user", "role", "limit", "audit"),
     "Maintenance": ("member", "repair", "compact", "upgrade"),
 }
 
@@ -75,6 +76,10 @@ def options(
             help="Its key, if not the certificate's path with the suffix .key.",
         ),
     ] = None,
+    access_key_file: Annotated[
+        Path | None,
+        typer.Option(metavar="FILE", help="Log in with this access key, not DYNAMO_ACCESS_KEY."),
+    ] = None,
     version: Version = False,
 ) -> None:
     """Read, write and administer a dynamo-kv cluster.
@@ -82,4 +87,6 @@ def options(
     Exit status: 0 success, 1 not applied or unreachable, 2 usage error, 3 not found, 4 outcome
     unknown.
     """
-    context.obj = GlobalOptions(seeds, as_json, timeout_ms, session, (tls_ca, tls_cert, tls_key))
+    context.obj = GlobalOptions(
+        seeds, as_json, timeout_ms, session, (tls_ca, tls_cert, tls_key), access_key_file
+    )

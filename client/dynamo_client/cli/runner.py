@@ -1,6 +1,7 @@
 """Run a command against the cluster and turn its result into output and an exit status."""
 
 import asyncio
+import os
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
@@ -8,7 +9,10 @@ from pathlib import Path
 
 import typer
 
-from dynamo.errors import DynamoError
+from dynamo.errors import DynamoError, InvalidRequest
+from dynamo.inputs.errors import InputError
+from dynamo.inputs.source import read_text
+from dynamo.security.access_keys import AccessKey, redact
 from dynamo.wire.tls import Tls
 from dynamo_client.cli import output
 from dynamo_client.cli.result import CommandResult
@@ -29,6 +33,7 @@ class GlobalOptions:
     session: Path | None
     tls_files: tuple[str | None, str | None, str | None] = (None, None, None)
     """The CA, certificate and key."""
+    access_key_file: Path | None = None
 
 
 def run(
@@ -49,6 +54,7 @@ def run(
             connect_timeout_ms=connect_timeout_ms,
             session=session,
             tls=Tls.from_options(*options.tls_files) or False,
+            access_key=_read_access_key(options.access_key_file),
         ) as db:
             try:
                 return await action(db)
@@ -63,6 +69,18 @@ def run(
     else:
         output.print_text(result.lines, result.notes)
     raise typer.Exit(result.status)
+
+
+def _read_access_key(file: Path | None) -> str:
+    if file is None:
+        return os.environ.get("DYNAMO_ACCESS_KEY", "")
+    try:
+        return AccessKey.parse(read_text(file)).reveal()
+    except OSError as error:
+        problem = f"{error.strerror}; check the path and permissions"
+    except (InputError, InvalidRequest) as error:
+        problem = str(error)
+    raise InvalidRequest(redact(f"cannot use {file} as an access key file: {problem}"))
 
 
 @contextmanager

@@ -4,6 +4,7 @@ import asyncio
 from functools import partial
 from typing import Literal, Self, TypedDict, Unpack
 
+from dynamo.security.access_keys import AccessKey
 from dynamo.wire.tls import Tls
 from dynamo_client._requests.operations import Reads
 from dynamo_client.codecs import MSGPACK, Codec
@@ -23,6 +24,7 @@ class ClientOptions(TypedDict, total=False):
     cluster: str | bytes | None
     connect_timeout_ms: int
     tls: Tls | Literal[False] | None
+    access_key: str | AccessKey | None
 
 
 class Client:

@@ -16,6 +16,7 @@ from types import TracebackType
 from typing import Any, Literal, Self, TypeVar, Unpack
 
 from dynamo.errors import (
+    AccessDenied,
     CorruptData,
     CursorTooOld,
     DeadlineExceeded,
@@ -27,16 +28,20 @@ from dynamo.errors import (
     InvalidRequest,
     KeyTooLarge,
     Overloaded,
+    PermissionDenied,
     ProtocolViolation,
     QuorumNotReached,
+    RateLimited,
     TlsFailed,
     TooManySiblings,
+    Unauthenticated,
     Unavailable,
     UnknownTable,
     ValueTooLarge,
     WrongCluster,
 )
 from dynamo.ring import Ring
+from dynamo.security.access_keys import AccessKey
 from dynamo.wire.tls import Tls
 from dynamo_client import database as asynchronous
 from dynamo_client._requests.batch.operations import Write
@@ -60,6 +65,7 @@ from dynamo_client.streams.strong_entries import StrongEntry
 from dynamo_client.strong import Conflict, StrongItem, StrongWrite
 from dynamo_client.sync.group import Group
 from dynamo_client.sync.iterators import Changes, Entries
+from dynamo_client.sync.security import Security
 from dynamo_client.sync.strong import StrongTable
 from dynamo_client.sync.table import Session, Table
 
@@ -67,6 +73,8 @@ __all__ = [
     "JSON",
     "MSGPACK",
     "RAW",
+    "AccessDenied",
+    "AccessKey",
     "CannotDecode",
     "CannotEncode",
     "Change",
@@ -94,8 +102,10 @@ __all__ = [
     "NotFound",
     "OutcomeUnknown",
     "Overloaded",
+    "PermissionDenied",
     "ProtocolViolation",
     "QuorumNotReached",
+    "RateLimited",
     "Session",
     "Siblings",
     "StrongChange",
@@ -107,6 +117,7 @@ __all__ = [
     "Tls",
     "TlsFailed",
     "TooManySiblings",
+    "Unauthenticated",
     "Unavailable",
     "UnknownTable",
     "ValueTooLarge",
@@ -128,6 +139,7 @@ def connect(
     connect_timeout_ms: int = 3000,
     session: bool | bytes = False,
     tls: Tls | Literal[False] | None = None,
+    access_key: str | AccessKey | None = None,
 ) -> "Database":
     """Return a database to open with `with`. See `dynamo_client.connect` for the arguments."""
     return Database(
@@ -140,6 +152,7 @@ def connect(
             connect_timeout_ms=connect_timeout_ms,
             session=session,
             tls=tls,
+            access_key=access_key,
         )
     )
 
@@ -189,6 +202,11 @@ class Database:
     def session(self, token: bytes = b"") -> "Session":
         """Start a session, or resume one from its token. Raises InvalidRequest."""
         return Session(self._connector, token, self._codec)
+
+    @property
+    def security(self) -> Security:
+        """Users, roles, access keys, rate limits and the audit log."""
+        return Security(self._connector)
 
     def token(self) -> bytes:
         """Return the token of this connection's session. Raises InvalidRequest without one."""

@@ -36,7 +36,7 @@ from dynamo.membership.reconfiguration.epochs import (
 from dynamo.membership.reconfiguration.member_commands import plan_member_command
 from dynamo.membership.reconfiguration.paxos import Holds, PaxosMessage, Voter
 from dynamo.membership.reconfiguration.quorum_transition import QuorumTransition
-from dynamo.membership.reconfiguration.table_commands import TABLE_COMMANDS, plan_table_command
+from dynamo.membership.reconfiguration.table_commands import plan_table_command
 from dynamo.membership.topology import Topology, with_schema
 from dynamo.membership.upgrade import UpgradeManager
 from dynamo.messages.events import Broadcast, Disconnect, Effect, Send, Source
@@ -46,6 +46,7 @@ from dynamo.messages.membership import (
     EPOCH_REPORT,
     FINALIZE_UPGRADE,
     NEW_EPOCH,
+    TABLE_COMMANDS,
     TOPOLOGY_RESPONSE,
     AdminRequest,
     AdminResponse,

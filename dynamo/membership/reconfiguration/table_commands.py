@@ -15,8 +15,6 @@ from dynamo.messages.membership import AdminRequest
 from dynamo.model.schema import Options, Schema
 from dynamo.protocol import PROTOCOL_10, PROTOCOL_MAX
 
-TABLE_COMMANDS = ("create table", "alter table", "drop table")
-
 
 def plan_table_command(
     command: AdminRequest, topology: Topology, limits: Limits, protocol: int = PROTOCOL_MAX

@@ -216,9 +216,12 @@ class BatchService:
         response_type: type[T],
         left_ms: Callable[[], int],
     ) -> T:
-        """Resend an item as `single` if a ring change interrupted it; else raise its failure."""
+        """Resend an item as `single` if it may succeed alone; else raise its failure.
+
+        A ring change interrupts a whole message, and one forbidden key denies it.
+        """
         first = failure_of(response)
-        if first.code != Code.WRONG_RING or left_ms() <= 0:
+        if first.code not in (Code.WRONG_RING, Code.PERMISSION_DENIED) or left_ms() <= 0:
             raise to_error(first)
         try:
             return await self._api.send(single, response_type, left_ms())

@@ -92,7 +92,10 @@ class _Retries:
 
 
 def _is_overload(response: object) -> bool:
-    return isinstance(response, Failed) and is_transient_overload(failure_of(response))
+    """A rate-limited caller waits by itself, or it would hold the call slots of the others."""
+    if not isinstance(response, Failed) or response.code == Code.RATE_LIMITED:
+        return False
+    return is_transient_overload(failure_of(response))
 
 
 def _mark_retry(write: BatchWriteFields, previous: Failed) -> BatchWriteFields:

@@ -37,6 +37,7 @@ from dynamo.records.operation_token import OperationToken, decode_operation
 from dynamo.records.restamping import compute_value_stamp, raise_stamp
 from dynamo.records.sessions import SessionReadCheck, SessionState
 from dynamo.ring import partition_of, token_of
+from dynamo.security.guard import Guard
 from dynamo_node.api.errors import RequestFailed, to_error, to_failure
 from dynamo_node.api.node_api import NodeApi, Request
 from dynamo_node.api.operation_ids import OperationIds, WriteId
@@ -111,8 +112,11 @@ class WriteReceipt(NamedTuple):
 class ApiService:
     """The API of one node, shared by all its callers."""
 
-    def __init__(self, node: NodeApi, ids: OperationIds, calls_max: int) -> None:
-        self.node = node
+    def __init__(
+        self, node: NodeApi, ids: OperationIds, calls_max: int, guard: Guard | None = None
+    ) -> None:
+        """Without the node's `guard`, all callers are anonymous."""
+        self.node, self.guard = node, guard
         self.ids = ids
         self.is_stopping = False
         self.on_stop: set[Callable[[], object]] = set()

@@ -16,7 +16,7 @@ def certificate_path(directory: Path) -> Path:
 def secure_config(config: ClusterConfig, directory: Path) -> ClusterConfig:
     """Return `config` with every protection on, and its secrets under `directory`."""
     tls = TlsConfig(directory=str(certificate_path(directory)))
-    return replace(config, security=replace(config.security, tls=tls))
+    return replace(config, security=replace(config.security, authorization="required", tls=tls))
 
 
 def is_secured(config: ClusterConfig, directory: Path) -> bool:

@@ -3,7 +3,8 @@
     client ── Hello(relay_to=n3) ──▶ n1 ── Hello(role=client) ──▶ n3
            ◀──── RELAY_READY ──────     then messages pass unchanged in both directions
 
-The target sees an ordinary client. Both links have the usual bounds, and each ends with the other.
+The target sees an ordinary client, with the credentials that the relay passes on.
+Both links have the usual bounds, and each ends with the other.
 The client names a member, never an address, so a relay leads nowhere outside the cluster.
 """
 
@@ -11,9 +12,12 @@ import asyncio
 from functools import partial
 from typing import Self
 
+from dynamo.errors import DynamoError
 from dynamo.model.types import NodeId
+from dynamo.security.principals import Credentials
 from dynamo.wire import Callbacks, Hello, Link, LinkLimits, LinkSet, Message
 from dynamo.wire.handshake import RELAY_READY
+from dynamo_node.api.callers import read_link_credentials
 from dynamo_node.network.discovery import Discovery
 from dynamo_node.network.tls import credentials_of
 from dynamo_node.runtime.node import Node
@@ -59,18 +63,35 @@ class Relays:
 
     def _start(self, client: Link, hello: Hello) -> None:
         me, target = self._node.me, NodeId(hello.relay_to)
+        credentials, guard = read_link_credentials(client, hello), self._node.guard
+        try:
+            guard.authenticate(guard.open_session(credentials))
+        except DynamoError as error:
+            client.close(str(error))
+            return
         if not self._node.is_linked(target):
             client.close(f"{me} has no link to {target}")
         elif len(self._tasks) >= self._capacity:
             client.close(f"{me} already relays {self._capacity} connections; try another node")
         else:
-            task = asyncio.create_task(self._relay(client, hello.name, target))
+            task = asyncio.create_task(self._relay(client, hello.name, credentials, target))
             task.add_done_callback(lambda _: self._tasks.pop(client))
             self._tasks[client] = task
 
-    async def _relay(self, client: Link, name: str, target: NodeId) -> None:
+    async def _relay(
+        self, client: Link, name: str, credentials: Credentials, target: NodeId
+    ) -> None:
         """Pass messages on until cancelled by the end of the client's link."""
-        hello = Hello("client", name, self._node.config.fingerprint(), version_max=client.version)
+        config = self._node.config
+        hello = Hello(
+            "client",
+            name,
+            config.fingerprint(),
+            version_max=client.version,
+            relayed_user=credentials.user,
+        )
+        if config.security.tls is not None and config.security.tls.mode == "required":
+            hello = hello._replace(access_key=credentials.access_key)  # Never over plaintext.
 
         def on_open(upstream: Link, theirs: Hello) -> None:
             client.receive_with(partial(_forward, upstream))

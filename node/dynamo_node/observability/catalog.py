@@ -73,6 +73,17 @@ CATALOG: dict[str, list[MetricSpec]] = {
             "Operations rejected because they arrived after their deadline.",
             old_name="too_late",
         ),
+        MetricSpec(
+            "counter",
+            "requests_unauthenticated",
+            "Messages without valid credentials. Permissive mode counts and serves them.",
+        ),
+        MetricSpec(
+            "counter",
+            "requests_denied",
+            "Messages that no role of the user grants. Permissive mode counts and serves them.",
+        ),
+        MetricSpec("counter", "requests_rate_limited", "Messages rejected by a rate limit."),
         MetricSpec("gauge", "operations_in_flight", "Client operations in progress."),
         MetricSpec(
             "gauge",

@@ -15,11 +15,12 @@ from collections.abc import Callable
 from itertools import count
 from typing import Any, Final
 
+import msgspec
 import structlog
 
 from dynamo.config import ClusterConfig, TableConfig
 from dynamo.coordination.writes.write_window import WriteWindow
-from dynamo.errors import CorruptData, DynamoError, StorageFailed, TlsFailed
+from dynamo.errors import CorruptData, DynamoError, ProtocolViolation, StorageFailed, TlsFailed
 from dynamo.kernel.kernel import Kernel
 from dynamo.kernel.node_core import NodeCore, RejoinRequired
 from dynamo.messages.batch import BatchResponse, ReplicaRecords
@@ -37,9 +38,9 @@ from dynamo.messages.events import (
     Source,
     Tick,
 )
-from dynamo.messages.kv import GetResponse, ReplicaMerged, ReplicaPage, ReplicaRecord
-from dynamo.messages.membership import ADMIN_REQUEST
+from dynamo.messages.kv import GetResponse, ReplicaMerged, ReplicaPage, ReplicaRecord, failed
 from dynamo.messages.query import QueryResponse, ReplicaRange
+from dynamo.messages.registry import SPECS
 from dynamo.messages.snapshot import SnapshotPage
 from dynamo.messages.stream import ChangesResponse, WatchResponse
 from dynamo.messages.strong import AcceptorStateResponse, StrongResponse
@@ -48,11 +49,15 @@ from dynamo.metrics import TRANSIT_BOUNDS_MS, Histogram, Metrics
 from dynamo.model.types import Instant, NodeId
 from dynamo.protocol import PROTOCOL_MIN
 from dynamo.repair.recovery.boot import ROLLED_BACK, Boot
+from dynamo.security.audit.chain import AuditEntry
+from dynamo.security.guard import REVIEWED, AuthSession, Guard
+from dynamo.security.principals import Credentials
 from dynamo.storage.port import Engine
 from dynamo.util.tuples import new_tuple
 from dynamo.wire.frames import pack_message
 from dynamo.wire.handshake import Hello
 from dynamo.wire.link import Link
+from dynamo_node.api.callers import CURRENT_SESSION, read_link_credentials
 from dynamo_node.api.node_api import Request, Response
 from dynamo_node.api.retries import send_with_retries
 from dynamo_node.network.tls import NodeTls
@@ -92,6 +97,11 @@ class Node:
         self.transit_times: dict[NodeId, Histogram] = {}
         """One-way transit times of frames from each member, in ms."""
         self._client_ids = count(1)
+        self.guard = Guard(
+            core.policies, core.audit, metrics, core.config, core.epoch, _read_clocks
+        )
+        self._sessions: dict[Source, AuthSession] = {}
+        core.audit.on_entry = self._on_audit_entry
         self._calls: dict[int, asyncio.Future[Response]] = {}
         self._call_ids = count(1)
         # The rest of a link's send buffer is for small writes, reads and repair.
@@ -149,13 +159,16 @@ class Node:
         if self._drained is not None:
             link.close(f"{self.me} is stopping")
         elif hello.role == "client":
-            link.tag = next(self._client_ids)
-            self._links[link.tag] = link
+            link.tag = client = next(self._client_ids)
+            self._links[client] = link
+            self._sessions[client] = self.guard.open_session(read_link_credentials(link, hello))
         else:
             self._peer_opened(link, hello)
 
     def received(self, link: Link, messages: list[Any]) -> None:
         """Feed the messages of one frame to the core."""
+        if type(link.tag) is int and self.guard.is_active:
+            messages = self._admit(link, self._sessions[link.tag], messages)
         for first in range(0, len(messages), MESSAGES_AT_ONCE_MAX):
             if link.tag is None or not link.is_open:
                 return
@@ -174,6 +187,7 @@ class Node:
             return
         del self._links[source]  # type: ignore[arg-type]
         if isinstance(source, int):
+            del self._sessions[source]
             if not (reason is None or reason.startswith("goodbye") or link.violation):
                 log.info("client disconnected", address=link.address, reason=reason)
             self.feed(ClientGone(source))
@@ -209,9 +223,8 @@ class Node:
             if self._drained is not None:
                 self._drained.set()
             return
-        now = new_tuple(Instant, (time.monotonic() * 1000, time.time_ns() // 1_000_000))
         try:
-            self._handle(event, now)
+            self._handle(event, _read_clocks())
         except (CorruptData, StorageFailed, RejoinRequired) as error:
             # The core tolerates a corrupt record, but not a corrupt table or a failed disk: every
             # later request would fail too.
@@ -219,6 +232,7 @@ class Node:
             return
         if self.core.epoch != self._epoch:
             self._epoch = self.core.epoch
+            self.guard.use_tables(self.core.config, self._epoch)
             log.info("ring changed", epoch=self._epoch, change=self.core.topology.change)
             self.members_changed.set()
         if self.driver is not None:
@@ -256,12 +270,21 @@ class Node:
         self._calls[id] = answer
         try:
             request: Any = message
-            if message[0] == ADMIN_REQUEST:  # Admin commands have their own timeout.
-                raw = tuple(request._replace(id=id))
-            else:
-                raw = tuple(request._replace(id=id, deadline_ms=deadline_ms))
-            self.feed(Received(LOCAL_CALLS, (raw,)))
-            return await answer
+            if SPECS[message[0]].has_deadline:
+                request = request._replace(id=id, deadline_ms=deadline_ms)
+            else:  # Admin commands have their own timeout.
+                request = request._replace(id=id)
+            if not self.guard.is_active:
+                self.feed(Received(LOCAL_CALLS, (tuple(request),)))
+                return await answer
+            session = CURRENT_SESSION.get() or self.guard.open_session(Credentials())
+            if (failure := self.guard.check(session, request)) is not None:
+                return failed(id, failure)
+            self.feed(Received(LOCAL_CALLS, (tuple(request),)))
+            response = await answer
+            if type(response) in REVIEWED:
+                response = self.guard.review(session, response)
+            return response
         finally:
             del self._calls[id]
 
@@ -283,6 +306,27 @@ class Node:
     def tables(self) -> tuple[TableConfig, ...]:
         """Return the current tables."""
         return self.core.config.tables
+
+    def _admit(self, link: Link, session: AuthSession, messages: list[Any]) -> list[Any]:
+        """Answer the messages that a client may not send, and return the others."""
+        try:
+            accepted, refusals = self.guard.admit(session, messages)
+        except ProtocolViolation as violation:
+            self._perform([Disconnect(link.tag, str(violation))])  # type: ignore[arg-type]
+            return []
+        for refusal in refusals:
+            link.send(refusal)
+        return accepted
+
+    def _on_audit_entry(self, name: str, entry: AuditEntry) -> None:
+        log.info("audit", log=name, **msgspec.structs.asdict(entry))
+        self.kernel.components.scheduler.wake(self.core.audit)
+        self._loop.call_soon(self._flush_audit)
+
+    def _flush_audit(self) -> None:
+        """A denial reaches no handler, so nothing else would commit its entry."""
+        if self.driver is not None and not self.driver.is_closing:
+            self.feed(Tick())
 
     def _handle(self, event: Event, now: Instant) -> None:
         """Process an event, then the queued writes for which it made space."""
@@ -310,7 +354,10 @@ class Node:
                 if effect.to == LOCAL_CALLS:
                     self._answer_call(effect.message)
                 elif (link := links.get(effect.to)) is not None:
-                    link.send(effect.message, estimate_size(effect.message))
+                    message = effect.message
+                    if type(message) in REVIEWED and effect.to in self._sessions:
+                        message = self.guard.review(self._sessions[effect.to], message)
+                    link.send(message, estimate_size(message))
             elif type(effect) is Broadcast:
                 packed = pack_message(effect.message)
                 for to in effect.to:
@@ -409,6 +456,10 @@ class RolledBack(DynamoError):
     """This node's disk was restored from an older copy. It rebuilds after a restart."""
 
     kind = "rolled back"
+
+
+def _read_clocks() -> Instant:
+    return new_tuple(Instant, (time.monotonic() * 1000, time.time_ns() // 1_000_000))
 
 
 def estimate_size(message: Any) -> int:

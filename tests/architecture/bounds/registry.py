@@ -9,6 +9,7 @@ from bounds.batches import BATCHES
 from bounds.bound import Bound
 from bounds.connections import CONNECTIONS, LOGS
 from bounds.console import CONSOLE
+from bounds.security import SECURITY, SECURITY_OTHER_LIMITS
 from bounds.shop import SHOP, SHOP_OTHER_LIMITS
 from bounds.streams import STREAMS
 
@@ -468,6 +469,7 @@ BOUNDS: dict[str, tuple[Bound, ...]] = {
     "Items": ITEMS,
     "Storage": STORE,
     "Change streams": STREAMS,
+    "Security": SECURITY,
     "Connections": CONNECTIONS,
     "Console": CONSOLE,
     "Logs": LOGS,
@@ -510,6 +512,7 @@ OTHER_LIMITS: dict[str, str] = {
     "dynamo.inputs.yaml_files:DEPTH_MAX": "nesting of a YAML file",
     "dynamo.inputs.yaml_files:ALIAS_VALUES_MAX": "alias expansion in a YAML file",
     "dynamo_client.backups.transfer.reader:TRACKED_KEYS_MAX": "duplicate detection in an import",
+    **SECURITY_OTHER_LIMITS,
     **SHOP_OTHER_LIMITS,
 }
 """Names ending in `max` that do not limit a growing resource."""

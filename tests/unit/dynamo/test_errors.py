@@ -6,6 +6,7 @@ import pytest
 from dynamo.errors import (
     ERRORS,
     GRPC_STATUS,
+    AccessDenied,
     Code,
     CorruptData,
     DynamoError,
@@ -24,7 +25,7 @@ def all_kinds(kind: type[DynamoError]) -> list[type[DynamoError]]:
 @pytest.mark.parametrize("code", list(Code))
 def test_every_code_has_an_exception_and_a_status(code: Code) -> None:
     kind = ERRORS[code]
-    assert issubclass(kind, InvalidRequest | Unavailable | CorruptData)
+    assert issubclass(kind, InvalidRequest | AccessDenied | Unavailable | CorruptData)
     status = grpc.StatusCode[GRPC_STATUS[code]]
     assert status not in (grpc.StatusCode.OK, grpc.StatusCode.UNKNOWN, grpc.StatusCode.INTERNAL)
     error = Failure(code, "a reason", unknown=True).error()
@@ -41,7 +42,7 @@ def test_a_failure_survives_the_wire(code: Code) -> None:
 
 def test_code_numbers_are_stable() -> None:
     assert set(ERRORS) == set(GRPC_STATUS) == set(Code)
-    assert [code.value for code in Code] == list(range(1, 16))
+    assert [code.value for code in Code] == list(range(1, 19))
 
 
 def test_caller_errors_have_no_retryable_status() -> None:

@@ -1,7 +1,7 @@
 """Decorators that turn `handler(self, request, timeout_ms)` into a gRPC method.
 
-They count the call against the limit, choose its timeout and report errors as statuses. The
-servicer must have an `api` attribute, its ApiService.
+They authenticate the caller, count the call against the limit, choose its timeout and report errors
+as statuses. The servicer must have an `api` attribute, its ApiService.
 """
 
 from collections.abc import AsyncIterator, Awaitable, Callable
@@ -12,6 +12,8 @@ from google.protobuf.message import Message
 from grpc.aio import ServicerContext
 
 from dynamo.errors import DynamoError
+from dynamo.security.principals import Credentials
+from dynamo_node.api.callers import CURRENT_SESSION, read_credentials
 from dynamo_node.api.grpc.errors import render_status
 from dynamo_node.api.service import (
     DEADLINE_MS_DEFAULT,
@@ -35,8 +37,8 @@ def unary(
     def decorate(handler: UnaryHandler) -> Method:
         @wraps(handler)  # The pipeline calls the unwrapped handler.
         async def method(servicer: Any, request: Message, context: Context) -> Message:
-            timeout_ms = _begin_call(servicer.api, context, default_ms)
             try:
+                timeout_ms = _begin_call(servicer.api, context, default_ms)
                 return await handler(servicer, request, timeout_ms)
             except DynamoError as error:
                 operation_id = getattr(request, "operation_id", "") if is_write else None
@@ -51,8 +53,8 @@ def streaming(handler: StreamHandler) -> Method:
     """Wrap a handler that yields pages. Writing them explicitly lets a slow reader time out."""
 
     async def method(servicer: Any, request: Message, context: Context) -> None:
-        timeout_ms = _begin_call(servicer.api, context, DEADLINE_MS_MAX)
         try:
+            timeout_ms = _begin_call(servicer.api, context, DEADLINE_MS_MAX)
             await deliver(handler(servicer, request, timeout_ms), context.write, timeout_ms)
         except DynamoError as error:
             await context.abort_with_status(render_status(error, None))
@@ -79,6 +81,17 @@ def get_optional(request: Message, field: str) -> Any:
 
 
 def _begin_call(api: ApiService, context: Context, default_ms: int) -> int:
+    if api.guard is not None and api.guard.is_active:
+        session = api.guard.open_session(_read_credentials(context))
+        CURRENT_SESSION.set(session)  # Each call has a task, and so a context, of its own.
+        api.guard.authenticate(session)
     if api.begin_call():
         context.add_done_callback(lambda _: api.end_call())  # type: ignore[arg-type]
     return choose_timeout_ms(context.time_remaining(), default_ms)
+
+
+def _read_credentials(call: Any) -> Credentials:
+    connection, header = call.connection, call.headers.get(b"authorization", b"")
+    return read_credentials(
+        header.decode("latin-1"), connection.identity, connection.address, connection.is_encrypted
+    )

@@ -13,6 +13,7 @@ from typing import Any
 from grpc_health.v1 import health, health_pb2, health_pb2_grpc
 from grpc_reflection.v1alpha import reflection, reflection_pb2_grpc
 
+from dynamo.security.guard import Guard
 from dynamo.wire.endpoints import Wrapper
 from dynamo_node.api.grpc.kv import KvServicer
 from dynamo_node.api.grpc.options import GrpcOptions as GrpcOptions
@@ -83,6 +84,7 @@ async def start_grpc(
     port: int,
     *,
     tls: Wrapper | None = None,
+    guard: Guard | None = None,
     options: GrpcOptions = _DEFAULTS,
 ) -> GrpcServer:
     """Serve the node's API. Health is NOT_SERVING until `set_serving(True)`.
@@ -91,7 +93,7 @@ async def start_grpc(
     Raises CannotStart if the port is unavailable.
     """
     ids = OperationIds(secrets.randbits(64), options.skew_ms_max, _wall_ms)
-    api = ApiService(node, ids, options.calls_max)
+    api = ApiService(node, ids, options.calls_max, guard)
     server = Listener(options, tls)
     health_servicer = add_services(server, api)
     try:

@@ -15,6 +15,7 @@ from dynamo.messages import gossip as d
 from dynamo.messages import kv as m
 from dynamo.messages import membership as c
 from dynamo.messages import query as q
+from dynamo.messages import security as a
 from dynamo.messages import snapshot as s
 from dynamo.messages import stream as w
 from dynamo.messages import strong as p
@@ -107,6 +108,16 @@ SAMPLES: list[Any] = [
     q.RegisterQuery(q.REGISTER_QUERY, 27, KEY[:6], KEY, False, 10, b"", 1),  # type: ignore[arg-type]
     q.ReplicaQuery(q.REPLICA_QUERY, 27, KEY[:6], KEY, False, 10, b""),  # type: ignore[arg-type]
     q.ReplicaRange(q.REPLICA_RANGE, 27, ((KEY, b"record"),), True),  # type: ignore[arg-type]
+    a.PolicyCommand(a.POLICY_COMMAND, 1, "create role", ("shop",)),
+    a.PolicyQuery(a.POLICY_QUERY, 1),
+    a.WhoAmI(a.WHO_AM_I, 1),
+    a.PolicyResponse(a.POLICY_RESPONSE, 1, "done", "", {"unconfirmed": ()}),
+    a.PolicyVersion(a.POLICY_VERSION, (("n1/a 1 0", 2),)),
+    a.PolicyFetch(a.POLICY_FETCH),
+    a.PolicyState(a.POLICY_STATE, b"policy"),
+    a.AuditRequest(a.AUDIT_REQUEST, 1, "actions", 0),
+    a.AuditPage(a.AUDIT_PAGE, 1, 1, (b"{}",), 1, b"hash", ("n2",)),
+    a.AuditHeads(a.AUDIT_HEADS, (("actions", 1, b"hash"),), ()),
     s.BeginSnapshot(s.BEGIN_SNAPSHOT, 28),
     s.SnapshotBegun(s.SNAPSHOT_BEGUN, 28, 1, "n1/a", 0, ("n2",)),  # type: ignore[arg-type]
     s.ReadSnapshot(s.READ_SNAPSHOT, 29, b"", KEY),  # type: ignore[arg-type]

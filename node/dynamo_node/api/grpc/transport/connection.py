@@ -66,6 +66,16 @@ class Connection(asyncio.Protocol):
         """The holder of the client's verified certificate. Valid from the first call on."""
         return identity_of(self.transport)
 
+    @cached_property
+    def is_encrypted(self) -> bool:
+        """Whether the client uses TLS. Valid from the first call on."""
+        return self.transport.get_extra_info("ssl_object") is not None
+
+    @cached_property
+    def address(self) -> str:
+        """The client's HOST:PORT."""
+        return ":".join(map(str, (self.transport.get_extra_info("peername") or ())[:2]))
+
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.transport = cast(asyncio.Transport, transport)
         self.session.initiate_connection(

@@ -1,0 +1,230 @@
+"""Manage users, roles, access keys and rate limits, and read the audit log: `db.security`.
+
+await db.security.create_role("shop")
+await db.security.grant("shop", "write", "cart", prefix="eu/")
+await db.security.create_user("alice", roles=["shop"])
+key = await db.security.create_key("alice")      # connect(..., access_key=key.reveal())
+"""
+
+import secrets
+from collections.abc import Iterable, Mapping, Sequence
+from typing import TYPE_CHECKING, Any, Literal, NamedTuple
+
+from dynamo.errors import Code, Failure, IncompatiblePeer, InvalidRequest, Unavailable
+from dynamo.messages.security import (
+    AUDIT_PAGE,
+    AUDIT_REQUEST,
+    POLICY_COMMAND,
+    POLICY_QUERY,
+    POLICY_RESPONSE,
+    WHO_AM_I,
+    AuditPage,
+    PolicyResponse,
+)
+from dynamo.model.types import NodeId
+from dynamo.protocol import PROTOCOL_10
+from dynamo.security.access_keys import RANDOM_BYTES, AccessKey
+from dynamo.security.audit.chain import LOGS, AuditEntry, Head, decode_entry, verify_log
+from dynamo.wire.frames import pack_message
+from dynamo_client._cluster.router import Router
+from dynamo_client._requests.arguments import as_key
+
+if TYPE_CHECKING:
+    from dynamo_client.database import Database
+
+TIMEOUT_MS = 5000
+"""Longer than a node waits for its peers to confirm a change."""
+
+AccessLevel = Literal["read", "write", "admin"]
+Unconfirmed = tuple[str, ...]
+"""The members that do not have a change yet. They get it when they reconnect."""
+
+
+class AuditReport(NamedTuple):
+    """The result of verifying one log of one node."""
+
+    node: str
+    log: str
+    entries: int
+    anchor: str
+    """Keep it outside the cluster, and pass it to a later verification."""
+    witnesses: tuple[str, ...]
+    """The members against whose memory the node has checked its logs since it started."""
+    problems: list[str]
+
+
+class Security:
+    """All methods but `whoami` need admin on `*`, and raise AccessDenied otherwise.
+
+    A change is durable on a majority and on every connected member when its method returns. It
+    raises InvalidRequest if it is refused, and Unavailable if it was not confirmed.
+    """
+
+    def __init__(self, database: "Database", router: Router) -> None:
+        self._database, self._router = database, router
+
+    async def whoami(self) -> dict[str, Any]:
+        """Return this connection's `user` (None if anonymous), its `grants` and the node's mode."""
+        return (await self._ask_any(WHO_AM_I)).result
+
+    async def describe(self) -> dict[str, Any]:
+        """Return `users` with their roles and key ids, `roles`, `table_limits` and `admins`."""
+        return (await self._ask_any(POLICY_QUERY)).result
+
+    async def create_user(self, user: str, *, roles: Sequence[str] = ()) -> Unconfirmed:
+        """Create a user, who logs in with a certificate of that name or with an access key."""
+        return await self._change(
+            "create user", user, (roles,) if isinstance(roles, str) else tuple(roles)
+        )
+
+    async def drop_user(self, user: str) -> Unconfirmed:
+        """Remove a user and its keys. Its certificates stop working too."""
+        return await self._change("drop user", user)
+
+    async def add_role(self, user: str, role: str) -> Unconfirmed:
+        """Give a user a role."""
+        return await self._change("add role", user, role)
+
+    async def remove_role(self, user: str, role: str) -> Unconfirmed:
+        """Take a role from a user."""
+        return await self._change("remove role", user, role)
+
+    async def create_key(self, user: str) -> AccessKey:
+        """Create an access key. The cluster never returns its secret again."""
+        key = AccessKey.generate(secrets.token_bytes(RANDOM_BYTES))
+        await self._change("create key", user, key.reveal())
+        return key
+
+    async def revoke_key(self, key: str | AccessKey) -> Unconfirmed:
+        """Revoke an access key, given as itself, its id or `ID:SECRET`."""
+        id = key.id if isinstance(key, AccessKey) else str(key).partition(":")[0]
+        return await self._change("revoke key", id)
+
+    async def create_role(self, role: str) -> Unconfirmed:
+        """Create a role without grants."""
+        return await self._change("create role", role)
+
+    async def drop_role(self, role: str) -> Unconfirmed:
+        """Remove a role, also from its users."""
+        return await self._change("drop role", role)
+
+    async def grant(
+        self, role: str, access: AccessLevel, table: str, *, prefix: str | bytes = b""
+    ) -> Unconfirmed:
+        """Grant access to a table, or `*` for all, where the partition key starts with `prefix`.
+
+        `write` includes `read`, and `admin` both. The table need not exist yet.
+        """
+        return await self._change("grant", role, access, table, as_key(prefix))
+
+    async def revoke(
+        self, role: str, access: AccessLevel, table: str, *, prefix: str | bytes = b""
+    ) -> Unconfirmed:
+        """Remove the grant that was made with the same arguments."""
+        return await self._change("revoke", role, access, table, as_key(prefix))
+
+    async def limit_user(self, user: str, per_second: int | None) -> Unconfirmed:
+        """Limit the items per second that a user may request from each node; None removes it."""
+        return await self._change("limit user", user, _encode_rate(per_second))
+
+    async def limit_table(self, table: str, per_second: int | None) -> Unconfirmed:
+        """Limit the items per second that each node serves from a table; None removes it."""
+        return await self._change("limit table", table, _encode_rate(per_second))
+
+    async def read_audit(self, node: str, log: str, *, last: int | None = None) -> list[AuditEntry]:
+        """Return a node's `actions` or `denials`, oldest first; with `last`, only that many."""
+        after = 0
+        if last is not None:
+            after = max((await self._read_page(node, log, 1 << 62)).last - last, 0)
+        entries, _ = await self._read_log(node, log, after)
+        return [entry for entry in map(decode_entry, entries.values()) if entry is not None]
+
+    async def verify_audit(self, anchors: Iterable[str] = ()) -> list[AuditReport]:
+        """Check the hash chains of all members' logs. An unreachable member is a problem.
+
+        `anchors` come from an earlier call; each log must still contain its anchor.
+        """
+        heads = dict(map(_parse_anchor, anchors))
+        members = dict.fromkeys((*self._router.view.rings.members, *(node for node, _ in heads)))
+        return [await self._verify(node, log, heads) for node in members for log in LOGS]
+
+    async def _verify(
+        self, node: str, log: str, anchors: Mapping[tuple[str, str], Head]
+    ) -> AuditReport:
+        try:
+            entries, page = await self._read_log(node, log, 0)
+        except Unavailable as error:
+            return AuditReport(node, log, 0, "", (), [f"unreachable: {error}"])
+        head = Head(page.last, page.last_hash)
+        problems = verify_log(entries, head, anchors.get((node, log)))
+        anchor = f"{node}/{log}/{head.number}/{head.hash.hex()}"
+        return AuditReport(node, log, len(entries), anchor, page.witnesses, problems)
+
+    async def _read_log(
+        self, node: str, log: str, after: int
+    ) -> tuple[dict[int, bytes], AuditPage]:
+        """Return the entries by number, and the page that reached the head."""
+        entries: dict[int, bytes] = {}
+        while True:
+            page = await self._read_page(node, log, after)
+            entries.update(enumerate(page.entries, page.first))
+            after = page.first + len(page.entries) - 1
+            if after >= page.last or not page.entries:
+                return entries, page
+
+    async def _read_page(self, node: str, log: str, after: int) -> AuditPage:
+        if log not in LOGS:
+            raise InvalidRequest(f"no audit log is called {log!r}; use {' or '.join(LOGS)}")
+        if node not in self._router.view.rings.members:
+            raise Failure(Code.NOT_SERVING, f"{node} is not a member").error()
+        page: AuditPage = await self._ask(NodeId(node), AUDIT_REQUEST, AUDIT_PAGE, log, after)
+        return page
+
+    async def _change(self, action: str, *fields: object) -> Unconfirmed:
+        try:
+            pack_message(fields)
+        except (TypeError, ValueError, OverflowError) as error:
+            raise InvalidRequest(f"invalid arguments for `{action}`: {error}") from None
+        try:
+            response = await self._ask_any(POLICY_COMMAND, action, fields)
+        except Unavailable as error:  # The command may have arrived.
+            raise error.failure._replace(unknown=True).error() from None
+        if response.verdict == "refused":
+            raise InvalidRequest(response.text)
+        if response.verdict != "done":
+            raise Failure(
+                Code.NOT_SERVING, response.text, unknown=response.verdict == "open"
+            ).error()
+        return tuple(response.result["unconfirmed"])
+
+    async def _ask_any(self, kind: int, *body: object) -> PolicyResponse:
+        peer = self._router.pick_any()
+        if peer is None:
+            raise Failure(Code.NOT_SERVING, "no node is linked").error()
+        response: PolicyResponse = await self._ask(peer.node, kind, POLICY_RESPONSE, *body)
+        return response
+
+    async def _ask(self, node: NodeId, kind: int, wanted: int, *body: object) -> Any:
+        peer = self._router.peer(node)
+        if peer is not None and peer.link is not None and peer.link.version < PROTOCOL_10:
+            raise IncompatiblePeer(f"{node} runs a release without users and roles; upgrade it")
+        return await self._database.ask(node, kind, wanted, *body, timeout_ms=TIMEOUT_MS)
+
+
+def _encode_rate(per_second: int | None) -> int:
+    if per_second is not None and (type(per_second) is not int or per_second < 1):
+        raise InvalidRequest(f"per_second={per_second!r} must be a positive integer, or None")
+    return per_second or 0
+
+
+def _parse_anchor(text: str) -> tuple[tuple[str, str], Head]:
+    try:
+        node, log, number, hash = text.split("/")
+        head = Head(int(number), bytes.fromhex(hash))
+        if log in LOGS and head.number >= 0 and len(head.hash) == (32 if head.number else 0):
+            return (node, log), head
+    except ValueError:
+        pass
+    raise InvalidRequest(
+        f"{text!r} is not an anchor; use a NODE/LOG/NUMBER/HASH that `dynamo audit verify` printed"
+    )

@@ -1,0 +1,298 @@
+"""The one place where client messages are authenticated, authorized, rate limited and audited.
+
+    native link, gRPC or HTTP call ─▶ admit ─▶ core ─▶ review ─▶ caller
+
+Invariant: a session caches its principal only for one `Directory`. A change of the policy or the
+tables replaces the directory, so it applies to the next message of every open connection.
+"""
+
+import re
+from collections.abc import Callable, Sequence
+from typing import Any, Final, NamedTuple
+
+from dynamo.config import ClusterConfig
+from dynamo.errors import Code, Failure, ProtocolViolation
+from dynamo.messages.kv import REPLICA_REFUSED, ReplicaRefused, StatusResponse, failed
+from dynamo.messages.membership import AdminResponse
+from dynamo.messages.permissions import Access, Scope
+from dynamo.messages.registry import SPECS, Message, parse
+from dynamo.messages.security import PolicyResponse
+from dynamo.messages.stream import WatchResponse
+from dynamo.metrics import Metrics
+from dynamo.model.keys import escape_key, table_of_key
+from dynamo.model.types import Instant
+from dynamo.security.audit.service import AuditService
+from dynamo.security.authorization import TABLE_BYTES, Targets, authorize, deny, find_targets
+from dynamo.security.commands import describe_grant
+from dynamo.security.principals import Credentials, Directory, Principal
+from dynamo.security.rate_limits import Bucket, charge, update_buckets
+from dynamo.security.replication import PolicyService
+
+REVIEWED: Final = frozenset({AdminResponse, PolicyResponse, StatusResponse, WatchResponse})
+"""The responses that must pass through `Guard.review`."""
+OPEN_COMMANDS_MAX: Final = 64
+"""Commands per session whose verdict is awaited for the audit log."""
+
+
+class _Shortcut(NamedTuple):
+    """Allows a kind of message without parsing it, if one field names a wholly granted table."""
+
+    field: int
+    tables: frozenset[int | bytes]
+    """Their ids, as numbers and as they appear in item keys."""
+
+
+class AuthSession:
+    """One connection or call."""
+
+    __slots__ = ("commands", "credentials", "directory", "principal", "shortcuts")
+
+    def __init__(self, credentials: Credentials) -> None:
+        self.credentials = credentials
+        self.directory: Directory | None = None
+        self.principal: Principal | Failure = Failure(Code.UNAUTHENTICATED)
+        self.shortcuts: dict[int, _Shortcut] = {}
+        self.commands: dict[int, str] = {}
+
+    @property
+    def user(self) -> str:
+        """The authenticated name as of the last check, or an empty string."""
+        return self.principal.name if isinstance(self.principal, Principal) else ""
+
+
+class Guard:
+    """Enforces the policy on one node."""
+
+    def __init__(
+        self,
+        policies: PolicyService,
+        audit: AuditService,
+        metrics: Metrics,
+        config: ClusterConfig,
+        epoch: int,
+        now: Callable[[], Instant],
+    ) -> None:
+        self._policies, self._audit, self._metrics, self._now = policies, audit, metrics, now
+        self._mode = config.security.authorization
+        self._user_buckets: dict[str, Bucket] = {}
+        self._table_buckets: dict[str, Bucket] = {}
+        policies.on_change = self._rebuild
+        self.use_tables(config, epoch)
+
+    def use_tables(self, config: ClusterConfig, epoch: int) -> None:
+        """Switch to the tables of a new ring epoch."""
+        self._config, self._epoch = config, epoch
+        self._rebuild()
+
+    def open_session(self, credentials: Credentials) -> AuthSession:
+        """Return the state to keep for a caller."""
+        return AuthSession(credentials)
+
+    def authenticate(self, session: AuthSession) -> None:
+        """Raise Unauthenticated or Unavailable unless the caller may read cluster metadata."""
+        principal = self._identify(session)
+        if isinstance(principal, Failure) and self._mode == "required":
+            self._record_denial(session, "authenticate", principal, is_enforced=True)
+            raise principal.error()
+
+    def admit(
+        self, session: AuthSession, messages: list[Message]
+    ) -> tuple[list[Message], list[Message]]:
+        """Return the messages for the core, and the responses to the others.
+
+        Raises ProtocolViolation for a malformed message or one that only nodes may send.
+        """
+        if session.directory is not self._directory:
+            self._identify(session)
+        if _all_take_shortcuts(session.shortcuts, messages):
+            return messages, []
+        accepted: list[Message] = []
+        responses: list[Message] = []
+        for raw in messages:
+            message: Any = parse(raw)
+            failure = self.check(session, message)
+            if failure is None:
+                accepted.append(raw)
+            elif SPECS[raw[0]].epoch_check:  # The client then asks a coordinator.
+                responses.append(ReplicaRefused(REPLICA_REFUSED, message.id, failure.message))
+            elif "id" in message._fields:
+                responses.append(failed(message.id, failure))
+        return accepted, responses
+
+    def check(self, session: AuthSession, message: Any) -> Failure | None:
+        """Return why a parsed message is refused, or count it against the rate limits."""
+        spec, principal = SPECS[message.kind], self._identify(session)
+        permission = spec.permission
+        if permission is None or not spec.from_clients:
+            reason = f"{type(message).__name__} is not allowed on this connection"
+            if self._mode != "disabled":
+                denial = Failure(Code.PERMISSION_DENIED, reason)
+                self._record_denial(session, _name_action(message), denial, is_enforced=True)
+            raise ProtocolViolation(reason)
+        if permission.scope is Scope.PUBLIC:
+            return None
+        targets = find_targets(permission.scope, message)
+        if self._mode != "disabled":
+            if isinstance(principal, Failure):
+                failure: Failure | None = principal
+            else:
+                failure = authorize(principal, permission, message, targets, self._config)
+            if failure is not None:
+                is_enforced = self._mode == "required" or permission.scope is Scope.SECURITY
+                self._record_denial(session, _name_action(message), failure, is_enforced)
+                if is_enforced:
+                    return self._blame_stale_ring(message, failure)
+            if permission.is_audited:
+                self._record_request(session, message)
+        return self._charge(session.user, targets) if targets else None
+
+    def review(self, session: AuthSession, response: Any) -> Any:
+        """Return a response as the caller may see it now, and audit the verdict of a command."""
+        if self._mode == "disabled":
+            return response
+        if isinstance(response, StatusResponse):
+            return response._replace(status=self.redact_status(session, response.status))
+        if isinstance(response, WatchResponse):
+            return self._filter_changes(session, response)
+        if (action := session.commands.pop(response.id, None)) is not None:
+            self._record(session, action, response.verdict, response.text)
+        elif isinstance(response, PolicyResponse) and "user" in response.result:
+            principal = self._identify(session)
+            if isinstance(principal, Principal):
+                grants = [describe_grant(grant) for grant in principal.grants]
+                response.result.update(user=principal.name, grants=grants)
+        return response
+
+    def redact_status(self, session: AuthSession, status: dict[str, Any]) -> dict[str, Any]:
+        """Return a node's status without the hot keys that the caller may not read."""
+        if self._mode != "required" or "hottest" not in status:
+            return status
+        hottest = [
+            item
+            for item in status["hottest"]
+            if escape_key(item["key"]).startswith(self._readable(session, item["table"]))
+        ]
+        return {**status, "hottest": hottest}
+
+    def _rebuild(self) -> None:
+        policies = self._policies
+        self.is_active: bool = policies.is_needed
+        """Whether messages must pass through `admit`."""
+        directory = Directory(policies.policy, self._config, is_current=policies.is_current)
+        self._directory = directory
+        self._shortcuts: dict[Principal, dict[int, _Shortcut]] = {}
+        self._user_buckets = update_buckets(self._user_buckets, "user", directory.user_rates)
+        self._table_buckets = update_buckets(self._table_buckets, "table", directory.table_rates)
+
+    def _identify(self, session: AuthSession) -> Principal | Failure:
+        if session.directory is not self._directory:
+            principal = self._directory.authenticate(session.credentials)
+            session.directory, session.principal, session.shortcuts = self._directory, principal, {}
+            if isinstance(principal, Principal) and principal.grants:
+                if principal not in self._shortcuts:
+                    self._shortcuts[principal] = self._find_shortcuts(principal)
+                session.shortcuts = self._shortcuts[principal]
+        return session.principal
+
+    def _find_shortcuts(self, principal: Principal) -> dict[int, _Shortcut]:
+        if principal.name in self._user_buckets:
+            return {}
+        granted: dict[Access, frozenset[int | bytes]] = {}
+        for access in Access:
+            ids = [
+                table.id
+                for table in self._config.tables
+                if b"" in principal.prefixes(table.name, access)
+                and table.name not in self._table_buckets
+            ]
+            granted[access] = frozenset([*ids, *[id.to_bytes(4) for id in ids]])
+        fields = {Scope.ITEM: "table", Scope.BATCH: "table", Scope.STORED_KEY: "key"}
+        return {
+            kind: _Shortcut(spec.fields.index(fields[permission.scope]), granted[permission.access])
+            for kind, spec in SPECS.items()
+            if (permission := spec.permission) is not None
+            and permission.scope in fields
+            and not permission.is_audited
+        }
+
+    def _readable(self, session: AuthSession, table: str) -> tuple[bytes, ...]:
+        principal = self._identify(session)
+        return principal.prefixes(table, Access.READ) if isinstance(principal, Principal) else ()
+
+    def _filter_changes(self, session: AuthSession, page: WatchResponse) -> Message:
+        """A long poll may outlast a revocation, and reports keys outside the caller's prefixes."""
+        table = self._config.table_by_id(table_of_key(page.keys[0])) if page.keys else None
+        if self._mode != "required" or not page.keys:
+            return page
+        prefixes = self._readable(session, table.name) if table else ()
+        if not prefixes:
+            principal = self._identify(session)
+            if isinstance(principal, Principal):
+                return failed(page.id, deny(principal, Access.READ, "the table"))
+            return failed(page.id, principal)
+        kept = [
+            at for at, key in enumerate(page.keys) if key.startswith(prefixes, TABLE_BYTES.stop)
+        ]
+        marks = tuple(page.marks[at] for at in kept) if page.marks else ()
+        return page._replace(keys=tuple(page.keys[at] for at in kept), marks=marks)
+
+    def _blame_stale_ring(self, message: Any, failure: Failure) -> Failure:
+        """The client may know a table that this node does not know yet."""
+        if failure.code is Code.UNKNOWN_TABLE and getattr(message, "epoch", 0) > self._epoch:
+            return Failure(Code.WRONG_RING, f"the ring has epoch {self._epoch} here; retry")
+        return failure
+
+    def _charge(self, user: str, targets: Targets) -> Failure | None:
+        costs: list[tuple[Bucket, int]] = []
+        for id, keys in targets.items():
+            table = self._config.table_by_id(id)
+            buckets = self._user_buckets.get(user), table and self._table_buckets.get(table.name)
+            costs += [(bucket, len(keys)) for bucket in buckets if bucket]
+        failure = charge(costs, self._now().monotonic_ms) if costs else None
+        self._metrics.requests_rate_limited += failure is not None
+        return failure
+
+    def _record_request(self, session: AuthSession, message: Any) -> None:
+        action = _name_action(message)
+        is_command = "action" in message._fields
+        if is_command:
+            if len(session.commands) >= OPEN_COMMANDS_MAX:
+                del session.commands[next(iter(session.commands))]
+            session.commands[message.id] = action
+        self._record(session, action, "requested", repr(list(message.fields)) if is_command else "")
+
+    def _record(self, session: AuthSession, action: str, result: str, detail: str) -> None:
+        address = session.credentials.address
+        self._audit.record_action(session.user, address, action, result, detail, self._now())
+
+    def _record_denial(
+        self, session: AuthSession, action: str, failure: Failure, is_enforced: bool
+    ) -> None:
+        if failure.code is Code.UNAUTHENTICATED:
+            self._metrics.requests_unauthenticated += 1
+        elif failure.code is Code.PERMISSION_DENIED:
+            self._metrics.requests_denied += 1
+        else:
+            return
+        result, cause = "denied" if is_enforced else "would deny", failure.message.partition(";")[0]
+        address = session.credentials.address
+        self._audit.record_denial(session.user, address, action, result, cause, self._now())
+
+
+def _all_take_shortcuts(shortcuts: dict[int, _Shortcut], messages: Sequence[Message]) -> bool:
+    """The hot path. A field of the wrong type may pass here, but not the kernel's parser."""
+    try:
+        for raw in messages:
+            field, tables = shortcuts[raw[0]]
+            value = raw[field]
+            if (value if type(value) is int else value[TABLE_BYTES]) not in tables:
+                return False
+    except (LookupError, TypeError):
+        return False
+    return True
+
+
+def _name_action(message: Any) -> str:
+    """Return a command's action, or the words of the message's class name."""
+    action: str = getattr(message, "action", "")
+    return action[:64] or re.sub(r"(?<=.)(?=[A-Z])", " ", type(message).__name__).lower()

@@ -1,0 +1,235 @@
+"""Keeps the policy on every node's disk, and runs the commands that change it.
+
+    command ─▶ change and persist ─▶ PolicyVersion to all ─▶ they fetch, merge, persist, announce
+
+Invariant: a node announces only what it holds durably. Every node announces every change, so the
+policy spreads along any path of links. A command is acknowledged once all connected members hold
+it, and succeeds only if they are a majority.
+
+A node that has just started may have missed a revocation. Until it has caught up with one peer it
+is not *current*, and serves only the administrators of cluster.yml.
+"""
+
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import Any, Final, NamedTuple
+
+from dynamo.component import Component, Handler, OnDurable
+from dynamo.config import SecurityConfig
+from dynamo.errors import CorruptData, InvalidRequest
+from dynamo.messages.events import Disconnect, Effect, Send, Source
+from dynamo.messages.security import (
+    POLICY_FETCH,
+    POLICY_RESPONSE,
+    POLICY_STATE,
+    POLICY_VERSION,
+    PolicyCommand,
+    PolicyFetch,
+    PolicyQuery,
+    PolicyResponse,
+    PolicyState,
+    PolicyVersion,
+    WhoAmI,
+)
+from dynamo.model.types import Instant, NodeId
+from dynamo.ports import RecordStore
+from dynamo.security.access_keys import redact
+from dynamo.security.commands import LIMIT_TABLE, Planner, describe_policy
+from dynamo.security.peers import Peers
+from dynamo.security.policy import EMPTY_POLICY, Policy, TableLimit, Version, includes
+
+POLICY: Final = "policy"
+"""Metadata name of the encoded policy."""
+POLICY_BYTES_MAX: Final = 512 << 10
+"""About 2,500 users with a key and a role each. Raising it: each change pauses the nodes longer."""
+COMMANDS_MAX: Final = 64
+"""Commands that wait for confirmations."""
+CONFIRM_MS: Final = 2000.0
+"""How long a command waits for connected members, and a node for a peer's policy."""
+
+
+class _PendingCommand(NamedTuple):
+    source: Source
+    id: int
+    version: Version
+    until_ms: float
+
+
+class PolicyService(Component):
+    """One node's copy of the policy. It outlives the per-epoch kernels."""
+
+    def __init__(
+        self, peers: Peers, actor: str, store: RecordStore, config: SecurityConfig
+    ) -> None:
+        """`actor` must be unique to this run of the node."""
+        self._peers, self._actor, self._store, self._config = peers, actor, store, config
+        self.on_change: Callable[[], None] = lambda: None
+        self.policy = _load(store)
+        self._durable = self.policy.version
+        self._has_caught_up = peers.members() == (peers.me,)
+        self._announced: dict[NodeId, Version] = {}
+        """What each connected peer holds."""
+        self._told: set[NodeId] = set()
+        self._fetch: tuple[NodeId, float] | None = None
+        """The peer whose policy is awaited, and until when."""
+        self._commands: list[_PendingCommand] = []
+
+    @property
+    def is_current(self) -> bool:
+        """Whether this node has caught up with a peer since it started, or has no peers."""
+        return self._has_caught_up or self._peers.members() == (self._peers.me,)
+
+    @property
+    def is_needed(self) -> bool:
+        """Whether requests must be checked: authorization is on, or a table has a rate limit."""
+        return self._config.authorization != "disabled" or bool(self.policy.find(TableLimit))
+
+    def handlers(self) -> dict[type[Any], Handler]:
+        return {
+            PolicyCommand: self._run_command,
+            PolicyQuery: self._describe,
+            WhoAmI: self._describe_anonymous,
+            PolicyVersion: self._on_version,
+            PolicyFetch: self._on_fetch,
+            PolicyState: self._on_state,
+        }
+
+    def advance(self, up: set[NodeId], now_ms: float) -> list[Effect]:
+        """Announce the version on new links, and end overdue fetches and commands."""
+        if self._fetch is not None and now_ms >= self._fetch[1]:
+            silent, self._fetch = self._fetch[0], None
+            self._announced[silent] = self._announced.pop(silent)  # Ask the others first.
+        is_in_use = self.policy.version or self._config.authorization != "disabled"
+        return [*self._announce(self._peers.linked() if is_in_use else ()), *self._proceed(now_ms)]
+
+    def lost(self, node: NodeId, reason: str, now_ms: float) -> list[Effect]:
+        self._announced.pop(node, None)
+        self._told.discard(node)
+        if self._fetch is not None and self._fetch[0] == node:
+            self._fetch = None
+        return self._proceed(now_ms)
+
+    def deadline(self) -> float | None:
+        due = [command.until_ms for command in self._commands[:1]]
+        return min(due if self._fetch is None else [*due, self._fetch[1]], default=None)
+
+    def status(self, now_ms: float) -> dict[str, Any]:
+        mode = self._config.authorization
+        return {
+            "authorization": {"mode": mode, "is_current": mode == "disabled" or self.is_current}
+        }
+
+    def _run_command(self, source: Source, message: PolicyCommand, now: Instant) -> list[Effect]:
+        me, is_disabled = self._peers.me, self._config.authorization == "disabled"
+        if len(self._commands) >= COMMANDS_MAX:
+            return [_respond(source, message.id, "busy", f"{me} has too many open commands; retry")]
+        try:
+            if is_disabled and message.action != LIMIT_TABLE:
+                raise InvalidRequest(
+                    f"authorization is disabled on {me}; set security.authorization to permissive "
+                    "or required in cluster.yml and restart it"
+                )
+            planner = Planner(self.policy, self._config.admins, now.wall_ms)
+            change = planner.plan(message.action, message.fields)
+            policy = self.policy.changed(self._actor, *change)
+            if change.added and len(policy.encoded) > POLICY_BYTES_MAX:
+                raise InvalidRequest(
+                    f"the policy would exceed {POLICY_BYTES_MAX} bytes; remove unused keys or users"
+                )
+        except InvalidRequest as error:
+            return [_respond(source, message.id, "refused", redact(str(error)))]
+        until_ms = now.monotonic_ms + CONFIRM_MS
+        self._commands.append(_PendingCommand(source, message.id, policy.version, until_ms))
+        self._adopt(policy)
+        return []
+
+    def _describe(self, source: Source, message: PolicyQuery, now: Instant) -> list[Effect]:
+        result = {**describe_policy(self.policy), "admins": self._config.admins}
+        return [_respond(source, message.id, "done", result=result)]
+
+    def _describe_anonymous(self, source: Source, message: WhoAmI, now: Instant) -> list[Effect]:
+        """The guard adds the user, whom only it knows."""
+        result = {"user": None, "grants": (), "authorization": self._config.authorization}
+        return [_respond(source, message.id, "done", result=result)]
+
+    def _on_version(self, source: NodeId, message: PolicyVersion, now: Instant) -> list[Effect]:
+        self._announced[source] = dict(message.version)
+        return [*self._announce([source]), *self._proceed(now.monotonic_ms)]
+
+    def _on_fetch(self, source: NodeId, message: PolicyFetch, now: Instant) -> list[Effect]:
+        return [Send(source, PolicyState(POLICY_STATE, self.policy.encoded))]
+
+    def _on_state(self, source: NodeId, message: PolicyState, now: Instant) -> list[Effect]:
+        try:
+            theirs = Policy.decoded(message.policy)
+        except InvalidRequest as error:
+            return [Disconnect(source, str(error))]
+        if not includes(self.policy.version, theirs.version):
+            self._adopt(self.policy.merged(theirs))
+        self._fetch = None
+        return self._proceed(now.monotonic_ms)
+
+    def _adopt(self, policy: Policy) -> None:
+        self.policy = policy
+        self._store.put_meta(POLICY, policy.encoded, OnDurable(partial(self._on_durable, policy)))
+        self.on_change()
+
+    def _on_durable(self, policy: Policy, now_ms: float) -> list[Effect]:
+        self._durable = policy.version
+        self._told.clear()
+        return [*self._announce(self._peers.linked()), *self._finish_commands(now_ms)]
+
+    def _announce(self, nodes: Sequence[NodeId]) -> list[Effect]:
+        untold = [node for node in nodes if node not in self._told]
+        self._told.update(untold)
+        message = PolicyVersion(POLICY_VERSION, tuple(self._durable.items()))
+        return [Send(node, message) for node in untold]
+
+    def _proceed(self, now_ms: float) -> list[Effect]:
+        """Fetch from one peer that is ahead, and answer the commands that are confirmed."""
+        effects = self._finish_commands(now_ms)
+        own = self.policy.version
+        ahead = [node for node, version in self._announced.items() if not includes(own, version)]
+        if self._announced and not ahead and not self._has_caught_up:
+            self._has_caught_up = True
+            self.on_change()
+        if ahead and self._fetch is None:
+            self._fetch = ahead[0], now_ms + CONFIRM_MS
+            effects.append(Send(ahead[0], PolicyFetch(POLICY_FETCH)))
+        return effects
+
+    def _finish_commands(self, now_ms: float) -> list[Effect]:
+        members, effects = self._peers.members(), list[Effect]()
+        held = {**self._announced, self._peers.me: self._durable}
+        while self._commands:
+            source, id, version, until_ms = self._commands[0]
+            lacking = [node for node in members if not includes(held.get(node, {}), version)]
+            if now_ms < until_ms and not {self._peers.me, *self._peers.linked()}.isdisjoint(
+                lacking
+            ):
+                break
+            del self._commands[0]
+            verdict, text = "done", ""
+            if 2 * len(lacking) >= len(members):
+                verdict = "open"
+                text = (
+                    f"no majority confirmed the change ({', '.join(lacking)} did not); it is in "
+                    f"effect on {self._peers.me} and spreads when they reconnect"
+                )
+            effects.append(_respond(source, id, verdict, text, {"unconfirmed": tuple(lacking)}))
+        return effects
+
+
+def _load(store: RecordStore) -> Policy:
+    """A corrupt policy counts as empty, which denies everything until peers supply theirs."""
+    try:
+        data = store.get_meta(POLICY)
+    except CorruptData:
+        return EMPTY_POLICY
+    return Policy.decoded(data) if data else EMPTY_POLICY
+
+
+def _respond(
+    to: Source, id: int, verdict: str, text: str = "", result: dict[str, Any] | None = None
+) -> Send:
+    return Send(to, PolicyResponse(POLICY_RESPONSE, id, verdict, text, result or {}))
