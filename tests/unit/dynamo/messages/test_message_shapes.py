@@ -156,7 +156,8 @@ def test_a_message_is_parsed_as_itself(sample: Any) -> None:
 def test_a_wrong_field_count_is_rejected(sample: Any) -> None:
     raw = tuple(sample)
     for wrong in (raw[:-1], (*raw, 0), raw[:1], (*raw, None)):
-        assert_rejected(wrong)
+        if wrong != tuple(sample):  # A message may have no field but its kind.
+            assert_rejected(wrong)
 
 
 @pytest.mark.parametrize("sample", SAMPLES, ids=IDS)

@@ -1,0 +1,52 @@
+"""Bounds of the policy and the audit log."""
+
+from bounds.bound import Bound
+
+_AUDIT = "dynamo.security.audit"
+_TESTS = "unit/dynamo/security"
+_FLOOD_TEST = (
+    f"{_TESTS}/test_audit_log.py::test_a_flood_of_denials_is_summarized_and_displaces_no_action"
+)
+
+SECURITY: tuple[Bound, ...] = (
+    Bound(
+        "users, roles, grants and access keys",
+        ("dynamo.security.replication:POLICY_BYTES_MAX",),
+        "InvalidRequest for additions; removals always work",
+        "",
+        f"{_TESTS}/test_policy_commands.py::test_a_full_policy_refuses_additions_but_not_revocations",
+    ),
+    Bound(
+        "policy changes awaiting confirmation",
+        ("dynamo.security.replication:COMMANDS_MAX",),
+        "Unavailable (not applied)",
+        "",
+        f"{_TESTS}/test_policy_replication.py::test_open_commands_are_bounded_and_time_out",
+    ),
+    Bound(
+        "commands per connection whose verdict is audited",
+        ("dynamo.security.guard:OPEN_COMMANDS_MAX",),
+        "only the request of the oldest is recorded",
+        "",
+        f"{_TESTS}/test_guard.py::test_commands_awaiting_a_verdict_are_bounded",
+    ),
+    Bound(
+        "entries of each audit log, and per response",
+        (f"{_AUDIT}.log:ENTRIES_MAX", f"{_AUDIT}.service:PAGE_ENTRIES_MAX"),
+        "the oldest are overwritten; the rest is requested",
+        "",
+        _FLOOD_TEST,
+    ),
+    Bound(
+        "denials recorded per 10 s",
+        (f"{_AUDIT}.service:DENIALS_PER_WINDOW",),
+        "one entry counts the rest",
+        "dynamo_requests_denied_total",
+        _FLOOD_TEST,
+    ),
+)
+SECURITY_OTHER_LIMITS = {
+    f"{_AUDIT}.log:DETAIL_CHARS_MAX": "text of an audit entry",
+    "dynamo.security.commands:PREFIX_BYTES_MAX": "key prefix of a grant",
+    "dynamo.security.commands:RATE_MAX": "numeric range",
+}
