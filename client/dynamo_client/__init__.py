@@ -55,6 +55,7 @@ from dynamo_client.streams.strong_changes import StrongChange
 from dynamo_client.streams.strong_entries import StrongEntry
 from dynamo_client.strong import Conflict, StrongItem, StrongTable, StrongWrite
 from dynamo_client.table import Table
+from dynamo_client.typed_values import typed
 
 __all__ = [
     "JSON",
@@ -111,4 +112,5 @@ __all__ = [
     "Write",
     "WrongCluster",
     "connect",
+    "typed",
 ]

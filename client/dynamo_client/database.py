@@ -28,6 +28,7 @@ from dynamo_client._cluster.discovery import fetch_first_view, wait_for_dials
 from dynamo_client._cluster.router import Router
 from dynamo_client._cluster.seeds import Seed, parse_seeds
 from dynamo_client._cluster.table_lookup import TableLookup
+from dynamo_client._cluster.urls import find_url
 from dynamo_client._cluster.view import View
 from dynamo_client._requests import admin
 from dynamo_client._requests.batch.operations import BatchOperations
@@ -56,7 +57,8 @@ def connect(
 ) -> "Database":
     """Return a database to open with `async with`. One reachable seed is enough.
 
-    `seeds`: HOST:PORT addresses, as separate arguments or comma-separated.
+    `seeds`: HOST:PORT addresses, as separate arguments or comma-separated; or one URL, whose
+    options override the arguments.
     `reads`: whether the client (fewer hops) or a coordinator reads the replicas.
     `timeout_ms`, `codec`: the defaults for operations and tables.
     `cluster`: connect only to the cluster with this fingerprint, as reported by `status`.
@@ -69,6 +71,13 @@ def connect(
     Opening raises NoNodeAnswered, WrongCluster, IncompatiblePeer, TlsFailed, InvalidCertificate,
     Unauthenticated or, for a bad token, InvalidRequest.
     """
+    if url := find_url(seeds):
+        seeds, tls = (url.seeds,), url.select_tls(tls)
+        reads, codec = url.options.get("reads", reads), url.options.get("codec", codec)
+        timeout_ms = url.options.get("timeout_ms", timeout_ms)
+        connect_timeout_ms = url.options.get("connect_timeout_ms", connect_timeout_ms)
+        cluster = url.options.get("cluster", cluster)
+        access_key = url.options.get("access_key", access_key)
     if reads not in READS:
         raise InvalidRequest(f"reads={reads!r} must be 'client' or 'server'")
     if not (tls is None or tls is False or isinstance(tls, Tls)):

@@ -18,6 +18,7 @@ PACKAGES = (
     "dynamo_bench",
     "dynamo_shop",
     "dynamo_protos",
+    "dynamo_pytest",
 )
 
 LAYERS: dict[int, tuple[str, ...]] = {
@@ -179,6 +180,8 @@ def may_import(importer: str, imported: str) -> bool:
 
 def _application_may_import(package: str, imported: str) -> bool:
     if imported in ("dynamo_client", "dynamo_client.sync"):
+        return True
+    if (package, imported) == ("dynamo_pytest", "dynamo_node"):
         return True
     if find_layer(imported) in (
         (IO_LAYER, "inputs"),

@@ -11,7 +11,6 @@ import json
 import re
 import signal
 import sys
-import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -20,7 +19,7 @@ from typing import Any, NamedTuple
 import pytest
 from cluster_process import Program, until
 
-from dynamo_node import LocalCluster
+from dynamo_node import ThreadedCluster
 
 ROOT = Path(__file__).parents[2]
 BLOCK = re.compile(
@@ -74,24 +73,8 @@ EXAMPLES = [
 @pytest.fixture(scope="module")
 def seed() -> Iterator[str]:
     """A cluster in a thread of its own, so that an example may run a loop in this one."""
-    seeds: list[str] = []
-    started, ended = threading.Event(), threading.Event()
-
-    async def serve() -> None:
-        async with LocalCluster() as cluster:
-            seeds.append(cluster.seeds.split(",")[0])
-            started.set()
-            await asyncio.get_running_loop().run_in_executor(None, ended.wait)
-
-    thread = threading.Thread(target=asyncio.run, args=(serve(),))
-    thread.start()
-    try:
-        assert started.wait(30), "the cluster did not start"
-        yield seeds[0]
-    finally:
-        ended.set()
-        thread.join(30)
-    assert not thread.is_alive()
+    with ThreadedCluster() as cluster:
+        yield cluster.seeds.split(",")[0]
 
 
 @pytest.fixture(scope="module")

@@ -30,10 +30,8 @@ def parse_seeds(*texts: str) -> tuple[Seed, ...]:
 
 
 def _parse_seed(text: str) -> Seed:
-    if "://" in text:
-        raise InvalidRequest(
-            f"{text!r} is not a valid seed; write HOST:PORT without {text.split('://')[0]}://"
-        )
+    if "://" in text or "@" in text:  # It may hold a secret: do not show it.
+        raise InvalidRequest("a seed has a scheme or a key; write HOST:PORT, or one dynamo:// URL")
     host, colon, port = text.rpartition(":")
     if not colon or text.endswith("]"):
         host, port = text, str(DEFAULT_PORT)

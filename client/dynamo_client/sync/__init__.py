@@ -68,6 +68,7 @@ from dynamo_client.sync.iterators import Changes, Entries
 from dynamo_client.sync.security import Security
 from dynamo_client.sync.strong import StrongTable
 from dynamo_client.sync.table import Session, Table
+from dynamo_client.typed_values import typed
 
 __all__ = [
     "JSON",
@@ -124,6 +125,7 @@ __all__ = [
     "Write",
     "WrongCluster",
     "connect",
+    "typed",
 ]
 
 T = TypeVar("T")

@@ -1,0 +1,144 @@
+"""A Django cache backend on a strong table, so that `add` and `incr` are atomic.
+
+An item is `[expiry in Unix seconds or None, pickle]`. The stored expiry lets `incr` keep it, and
+allows timeouts below the store's shortest TTL.
+"""
+
+import pickle
+import time
+from collections.abc import Callable, Iterable, Sequence
+from datetime import timedelta
+from typing import Any, NamedTuple
+
+from asgiref.sync import sync_to_async
+from django.core.cache.backends.base import DEFAULT_TIMEOUT, BaseCache
+from django.core.exceptions import ImproperlyConfigured
+
+from dynamo_client.django.tables import clamp_ttl, hash_key, open_table
+from dynamo_client.sync import Conflict, DynamoError, StrongItem, StrongTable
+
+DEFAULT_TABLE = "django_cache"
+READABLE_KEY_LENGTH = 250
+"""Longer keys are hashed. 250 characters always fit the store's 1 KiB."""
+BATCH_ITEMS = 100
+CONTENTION_TIMEOUT_S = 5.0
+
+
+class _Entry(NamedTuple):
+    expires_at_s: float | None
+    pickled: bytes
+
+    @property
+    def is_live(self) -> bool:
+        return self.expires_at_s is None or self.expires_at_s > time.time()
+
+    @property
+    def ttl(self) -> timedelta | str:
+        return "never" if self.expires_at_s is None else clamp_ttl(self.expires_at_s - time.time())
+
+
+class DynamoCache(BaseCache):  # type: ignore[misc]
+    """`LOCATION` is a connection URL; `OPTIONS` may name a `TABLE`."""
+
+    def __init__(self, location: str | Sequence[str], params: dict[str, Any]) -> None:
+        super().__init__(params)
+        if not location:
+            raise ImproperlyConfigured(
+                "set the cache's LOCATION, such as 'dynamo://127.0.0.1:7400'"
+            )
+        self._url = location if isinstance(location, str) else ",".join(location)
+        self._table_name = params.get("OPTIONS", {}).get("TABLE", DEFAULT_TABLE)
+
+    def get(self, key: str, default: Any = None, version: int | None = None) -> Any:
+        entry = _read_entry(self._table.get(self._build_key(key, version)))
+        return default if entry is None else pickle.loads(entry.pickled)
+
+    def get_many(self, keys: Iterable[str], version: int | None = None) -> dict[str, Any]:
+        wanted, found = list(keys), {}
+        for start in range(0, len(wanted), BATCH_ITEMS):
+            batch = wanted[start : start + BATCH_ITEMS]
+            items = self._table.batch_get([self._build_key(key, version) for key in batch])
+            for key, item in zip(batch, items, strict=True):
+                if isinstance(item, DynamoError):  # for example, the batch was too large
+                    item = self._table.get(self._build_key(key, version))
+                if entry := _read_entry(item):
+                    found[key] = pickle.loads(entry.pickled)
+        return found
+
+    def set(
+        self, key: str, value: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None
+    ) -> None:
+        entry = self._build_entry(value, timeout)
+        self._table.put(self._build_key(key, version), list(entry), ttl=entry.ttl)
+
+    def add(
+        self, key: str, value: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None
+    ) -> bool:
+        new = self._build_entry(value, timeout)
+        return self._change(key, version, lambda old: None if old else new) is not None
+
+    def touch(self, key: str, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> bool:
+        expires_at_s = self.get_backend_timeout(timeout)
+        touched = self._change(key, version, lambda old: old and _Entry(expires_at_s, old.pickled))
+        return touched is not None
+
+    def incr(self, key: str, delta: int = 1, version: int | None = None) -> Any:
+        def increment(old: _Entry | None) -> _Entry | None:
+            return old and old._replace(pickled=pickle.dumps(pickle.loads(old.pickled) + delta))
+
+        entry = self._change(key, version, increment)
+        if entry is None:
+            raise ValueError(f"Key '{key}' not found")
+        return pickle.loads(entry.pickled)
+
+    async def aincr(self, key: str, delta: int = 1, version: int | None = None) -> Any:
+        """Unlike Django's default, which reads and then sets, this is atomic."""
+        return await sync_to_async(self.incr)(key, delta, version)
+
+    def delete(self, key: str, version: int | None = None) -> bool:
+        stored_key = self._build_key(key, version)
+        item = self._table.get(stored_key)
+        if item.found:
+            self._table.delete(stored_key)
+        return _read_entry(item) is not None
+
+    def clear(self) -> None:
+        """Delete every item of the table, whatever its key prefix."""
+        for entry in self._table.scan():
+            self._table.delete(entry.key)
+
+    @property
+    def _table(self) -> StrongTable:
+        return open_table(self._url, self._table_name)
+
+    def _build_key(self, key: str, version: int | None) -> str:
+        full: str = self.make_and_validate_key(key, version=version)
+        return full if len(full) <= READABLE_KEY_LENGTH and full.isprintable() else hash_key(full)
+
+    def _build_entry(self, value: Any, timeout: Any) -> _Entry:
+        return _Entry(self.get_backend_timeout(timeout), pickle.dumps(value))
+
+    def _change(
+        self, key: str, version: int | None, change: Callable[[_Entry | None], _Entry | None]
+    ) -> _Entry | None:
+        """Atomically store and return `change(live entry)`, unless that is None."""
+        stored_key, deadline_s = (
+            self._build_key(key, version),
+            time.monotonic() + CONTENTION_TIMEOUT_S,
+        )
+        item = self._table.get(stored_key)
+        while (new := change(_read_entry(item))) is not None:
+            try:
+                self._table.put(stored_key, list(new), if_version=item.version, ttl=new.ttl)
+            except Conflict as conflict:
+                if time.monotonic() > deadline_s:
+                    raise
+                item = conflict.item
+            else:
+                break
+        return new
+
+
+def _read_entry(item: StrongItem) -> _Entry | None:
+    entry = _Entry(*item.value) if item.found else None
+    return entry if entry and entry.is_live else None

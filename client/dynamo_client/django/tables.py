@@ -1,0 +1,40 @@
+"""The connection and tables that the Django backends share."""
+
+from datetime import timedelta
+from functools import cache
+from hashlib import sha256
+
+from dynamo.util.durations import TTL_MS_MAX, TTL_MS_MIN
+from dynamo_client.sync import Client, InvalidRequest, StrongTable, UnknownTable
+
+
+@cache
+def get_client(url: str) -> Client:
+    """Django creates backends per thread or request; one client serves the whole process."""
+    return Client(url)
+
+
+@cache
+def open_table(url: str, name: str) -> StrongTable:
+    """Return a strong table, creating it if it is missing. A failure is not cached."""
+    client = get_client(url)
+    table = client.strong(name)
+    try:
+        table.get("probe")
+    except UnknownTable:
+        try:
+            client.create_table(name, conflict_rule="strong")
+        except InvalidRequest:
+            if name not in client.tables():  # otherwise another process was first
+                raise
+    return table
+
+
+def hash_key(key: str) -> str:
+    """Return a key of fixed length, whatever the original contains."""
+    return sha256(key.encode("utf-8", "surrogatepass")).hexdigest()
+
+
+def clamp_ttl(seconds: float) -> timedelta:
+    """Return the nearest TTL that the store accepts."""
+    return timedelta(milliseconds=min(max(seconds * 1000, TTL_MS_MIN), TTL_MS_MAX))

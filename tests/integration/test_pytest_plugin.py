@@ -1,0 +1,58 @@
+"""The pytest plugin, in a user's project with its own pytest process."""
+
+import subprocess
+import sys
+
+import pytest
+
+CONFIG = """
+cluster: {name: shop, id: local}
+nodes: {a: {port: 7400}}
+tables: {orders: {n: 1, r: 1, w: 1}}
+"""
+TESTS = """
+import sys
+
+import pytest
+
+
+def test_the_plugin_imports_the_store_only_when_used():
+    assert "dynamo" not in sys.modules
+
+
+@pytest.mark.parametrize("repeat", range(2))
+def test_each_test_has_an_empty_cluster_from_the_configured_file(dynamo_db, repeat):
+    orders = dynamo_db.table("orders")
+    assert not orders.get("a").found
+    orders.put("a", 1)
+
+
+@pytest.mark.dynamo(nodes=3)
+@pytest.mark.asyncio
+async def test_a_node_stops_and_starts(dynamo_cluster, dynamo_async_db):
+    cart = dynamo_async_db.table("cart")
+    await cart.put("a", 1)
+    dynamo_cluster.stop("n2")
+    assert (await cart.get("a")).value == 1
+    dynamo_cluster.start("n2")
+    assert (await cart.get("a", r=3)).value == 1
+
+
+@pytest.mark.dynamo(config="missing.yml")
+def test_a_missing_file(dynamo_url):
+    raise AssertionError("the fixture should have failed")
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.integration
+def test_fixtures_in_a_users_project(tmp_path):
+    (tmp_path / "tables.yml").write_text(CONFIG)
+    (tmp_path / "pytest.ini").write_text(
+        "[pytest]\ndynamo_config = tables.yml\nasyncio_default_fixture_loop_scope = function\n"
+    )
+    (tmp_path / "test_app.py").write_text(TESTS)
+    command = [sys.executable, "-m", "pytest", "-q", "-Werror", "--strict-markers", "--tb=short"]
+    done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=120)
+    assert "4 passed, 1 error" in done.stdout, done.stdout + done.stderr
+    assert "ConfigError: missing.yml" in done.stdout.replace(f"{tmp_path}/", "")

@@ -1,0 +1,134 @@
+"""The session engine and the cache backend, through Django's own middleware and cache API."""
+
+import time
+from concurrent.futures import ThreadPoolExecutor
+from types import SimpleNamespace
+
+import django
+import pytest
+from django.conf import settings
+from django.contrib.sessions.backends.base import CreateError, UpdateError
+from django.core.cache import cache
+from django.http import HttpResponse
+from django.test import Client
+from django.urls import path
+from django.views.decorators.cache import cache_page
+
+from dynamo_client import sync
+from dynamo_client.django import tables
+from dynamo_client.django.sessions import SessionStore
+from dynamo_node import ThreadedCluster
+
+pytestmark = pytest.mark.slow
+urlpatterns = []
+
+
+def count_visits(request):
+    request.session["visits"] = request.session.get("visits", 0) + 1
+    return HttpResponse(str(request.session["visits"]))
+
+
+def log_out(request):
+    request.session.flush()
+    return HttpResponse()
+
+
+@pytest.fixture(scope="module", autouse=True)
+def url():
+    with ThreadedCluster() as cluster:
+        url = f"dynamo://{cluster.seeds}?timeout_ms=20000&connect_timeout_ms=20000"
+        if not settings.configured:
+            settings.configure(SECRET_KEY="test")
+        backend = {"BACKEND": "dynamo_client.django.cache.DynamoCache", "LOCATION": url}
+        with django.test.override_settings(
+            ROOT_URLCONF=__name__,
+            ALLOWED_HOSTS=["testserver"],
+            MIDDLEWARE=["django.contrib.sessions.middleware.SessionMiddleware"],
+            SESSION_ENGINE="dynamo_client.django.sessions",
+            DYNAMO_URL=url,
+            CACHES={"default": backend},
+        ):
+            django.setup()
+            clock = cache_page(60)(lambda request: HttpResponse(str(time.time_ns())))
+            urlpatterns[:] = [path("", count_visits), path("out", log_out), path("clock", clock)]
+            yield url
+        tables.get_client(url).close()
+
+
+def test_a_session_lasts_until_logout_and_its_cookie_is_not_stored(url):
+    browser = Client()
+    assert [browser.get("/").content for _ in range(2)] == [b"1", b"2"]
+    cookie = browser.cookies["sessionid"].value
+    with sync.connect(url) as database:
+        stored = [entry.key for entry in database.strong("django_session").scan()]
+    assert stored
+    assert cookie.encode() not in stored
+    browser.get("/out")
+    browser.cookies["sessionid"] = cookie
+    assert browser.get("/").content == b"1"
+    assert browser.cookies["sessionid"].value != cookie
+
+
+def test_an_oversized_cookie_starts_a_new_session():
+    browser = Client()
+    browser.cookies["sessionid"] = "x" * 4000
+    assert browser.get("/").content == b"1"
+
+
+def test_a_late_save_does_not_undo_a_logout():
+    first = SessionStore()
+    first["user"] = 1
+    first.save()
+    late = SessionStore(first.session_key)
+    late["page"] = 2
+    with pytest.raises(CreateError):
+        SessionStore(first.session_key).save(must_create=True)
+    first.flush()
+    with pytest.raises(UpdateError):
+        late.save()
+    assert not late.exists(late.session_key)
+
+
+def test_a_session_that_expired_in_the_past_is_gone():
+    session = SessionStore()
+    session["user"] = 1
+    session.set_expiry(-10)
+    session.save()
+    assert SessionStore(session.session_key).load() == {}
+
+
+def test_a_cached_view_is_rendered_once():
+    assert Client().get("/clock").content == Client().get("/clock").content
+
+
+def test_cache_operations():
+    cache.set_many({"a": {1, 2}, "b": None})
+    assert cache.get_many(["a", "b", "missing"]) == {"a": {1, 2}, "b": None}
+    assert (cache.add("a", 0), cache.add("c", 0)) == (False, True)
+    assert (cache.delete("c"), cache.delete("c")) == (True, False)
+    assert cache.incr_version("a") == 2
+    assert (cache.get("a"), cache.get("a", version=2)) == (None, {1, 2})
+    with pytest.raises(ValueError, match="not found"):
+        cache.incr("missing")
+    cache.clear()
+    assert not cache.has_key("b")
+
+
+def test_incr_keeps_the_expiry_and_touch_changes_it(monkeypatch):
+    cache.set_many({"counted": 1, "extended": 1, "shortened": 1}, 100)
+    cache.set("instant", 1, 0)
+    assert cache.incr("counted") == 2
+    assert cache.touch("extended", None)
+    assert cache.touch("shortened", 0)
+    assert not cache.touch("instant")
+    assert cache.get("shortened") is None
+    later = SimpleNamespace(time=lambda: time.time() + 101, monotonic=time.monotonic)
+    monkeypatch.setattr("dynamo_client.django.cache.time", later)
+    assert cache.get_many(["counted", "extended"]) == {"extended": 1}
+    assert cache.add("counted", 0)
+
+
+def test_add_and_incr_are_atomic_across_threads():
+    with ThreadPoolExecutor(4) as pool:
+        assert sum(pool.map(lambda _: cache.add("hits", 0), range(8))) == 1
+        assert sorted(pool.map(lambda _: cache.incr("hits"), range(20))) == list(range(1, 21))
