@@ -38,6 +38,7 @@ from dynamo_bench.suites import batches as batches_suite
 from dynamo_bench.suites import catch_up, scale
 from dynamo_bench.suites import strong as strong_suite
 from dynamo_bench.suites.grpc.command import grpc
+from dynamo_bench.suites.security import security
 from dynamo_bench.suites.space import space
 from dynamo_bench.suites.sync_client import sync_client
 from dynamo_bench.tuning.command import tune
@@ -48,7 +49,7 @@ from dynamo_client import RAW, connect
 
 SECTIONS = {
     "Choose N, R and W": ("tune", "predict", "sweep", "report"),
-    "Benchmark the store": ("run", "batches", "strong", "space", "behind", "paper"),
+    "Benchmark the store": ("run", "batches", "strong", "space", "security", "behind", "paper"),
     "Compare performance": ("compare", "yardstick", "history", "peers", "grpc"),
     "Benchmark the shop": ("shop", "shoppers", "boutique"),
     "Inject faults": ("chaos", "chaos-shop"),
@@ -69,6 +70,7 @@ app.command()(chaos)
 app.command()(retail)
 app.command()(history)
 app.command()(grpc)
+app.command()(security)
 app.command()(space)
 app.command("sync")(sync_client)
 app.command()(paper)

@@ -5,12 +5,14 @@ import os
 import shutil
 import tempfile
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any
 
+from dynamo.config import ClusterConfig, builtin
 from dynamo.process.child import ChildProcess, describe_exit, python_command, tie_to_parent
 from dynamo.process.ports import find_base_port
+from dynamo_node.config.renderer import render
 
 NODES = 3
 PORTS = range(21_000, 30_000, 300)
@@ -20,6 +22,8 @@ PORT_GROUPS = (0, 100, 200)
 START_TIMEOUT_S = 60.0
 STOP_TIMEOUT_S = 60.0
 
+Configure = Callable[[ClusterConfig, Path], ClusterConfig]
+
 
 class CannotMeasure(Exception):
     """A benchmark could not be set up or completed."""
@@ -28,8 +32,11 @@ class CannotMeasure(Exception):
 class Cluster:
     """Three durable nodes. Leaving the context stops them and deletes their data."""
 
-    def __init__(self, directory: Path | None = None) -> None:
-        self._parent = directory
+    def __init__(
+        self, directory: Path | None = None, *, configure: Configure | None = None
+    ) -> None:
+        """`configure` changes the built-in configuration; it also gets the data directory."""
+        self._parent, self._configure = directory, configure
         self._process: ChildProcess | None = None
         self._details: dict[str, Any] = {}
 
@@ -65,8 +72,8 @@ class Cluster:
         """Start all nodes and return the seconds until they were ready."""
         ready_file = self._path / "ready.json"
         ready_file.unlink(missing_ok=True)
-        options = ["--nodes", str(NODES), "--data", str(self._path / "data")]
-        options += ["--port", str(self._port), "--ready-file", str(ready_file), "--no-restart"]
+        options = [*self._cluster_options(), "--data", str(self.data)]
+        options += ["--ready-file", str(ready_file), "--no-restart"]
         started_s = time.perf_counter()
         self._process = ChildProcess(tie_to_parent(python_command("dynamo_node", "up", *options)))
         self._details = await wait_until_ready(self._process, ready_file, START_TIMEOUT_S)
@@ -84,6 +91,15 @@ class Cluster:
     def anonymous_bytes(self) -> dict[str, int]:
         """Return each node's resident memory, excluding file pages (RssAnon)."""
         return {node["name"]: _rss_anon(node["pid"]) for node in self._details["nodes"]}
+
+    def _cluster_options(self) -> list[str]:
+        if self._configure is None:
+            return ["--nodes", str(NODES), "--port", str(self._port)]
+        file = self._path / "cluster.yml"
+        file.write_text(
+            render(self._configure(builtin(NODES, port=self._port), self.data)), "utf-8"
+        )
+        return ["--config", str(file)]
 
     async def _remove(self) -> None:
         try:
