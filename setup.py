@@ -61,6 +61,7 @@ HOT_MODULES = [
     "node/dynamo_node/runtime/node.py",
     "node/dynamo_node/runtime/storage_driver.py",
     "dynamo/merkle/tree.py",
+    "dynamo/merkle/forest.py",
     "dynamo/records/fingerprint.py",
     "dynamo/ring/hashing.py",
     "dynamo/ring/joint.py",

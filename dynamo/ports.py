@@ -9,6 +9,7 @@ The string constants here are wire or disk values: do not reword them.
 from collections.abc import Collection, Hashable
 from typing import Any, NamedTuple, Protocol
 
+from dynamo.merkle.forest import Forest
 from dynamo.model.types import ItemKey
 
 MEMORY_FULL = "memory full"
@@ -89,6 +90,10 @@ class RecordStore(Protocol):
     @property
     def damaged_keys(self) -> Collection[bytes]:
         """Keys of corrupt records that have not been replaced, up to DAMAGED_KEYS_MAX."""
+
+    @property
+    def forest(self) -> Forest:
+        """The Merkle trees, which the store saves along with its records."""
 
     def get(self, key: ItemKey) -> bytes | None:
         """Return the latest record, even if it is not yet durable. Raises CorruptData."""

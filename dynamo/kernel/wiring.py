@@ -105,7 +105,7 @@ class Components:
         self._first_id = identity.first_request()
         vectors = previous.repair.stable_vectors if previous else None
         self.repair: RepairState = build_repair_state(
-            store, ring, identity, config.tables, epoch.missing, vectors
+            store, ring, identity, config.tables, epoch.missing, vectors, epoch.rings.target
         )
         trees, vectors = self.repair.trees, self.repair.stable_vectors
         state = CoordinatorState(

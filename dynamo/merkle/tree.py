@@ -55,8 +55,24 @@ class HashTree:
         self._root ^= delta
         self._folded = False
 
-    def clear(self) -> None:
-        self._hashes, self._root, self._folded = _EMPTY, 0, True
+    def merge(self, other: "HashTree") -> None:
+        """XOR another tree in: this adds its items, or removes those that are in both."""
+        for leaf, hashed in enumerate(other._hashes[FIRST_LEAF:]):
+            if hashed:
+                self.change(leaf, 0, hashed)
+
+    def is_untouched(self) -> bool:
+        """Return whether the tree has never held an item."""
+        return self._hashes is _EMPTY
+
+    def dump(self) -> bytes:
+        """Return the leaves in the machine's byte order, which LMDB's files also use."""
+        return self._hashes[FIRST_LEAF:].tobytes()
+
+    def load(self, leaves: bytes) -> None:
+        """Replace the content with the result of `dump`."""
+        self._hashes, self._folded = array("Q", bytes(8 * FIRST_LEAF) + leaves), False
+        self._root = self._nodes()[ROOT]
 
     def __eq__(self, other: object) -> bool:
         return isinstance(other, HashTree) and self._nodes() == other._nodes()

@@ -37,12 +37,14 @@ def build_repair_state(
     tables: tuple[TableConfig, ...],
     missing: frozenset[PartitionId] = frozenset(),
     former: StableVectors | None = None,
+    target: Ring | None = None,
 ) -> RepairState:
     """Build the state for one epoch. A corrupt record resets its partition's matches and vectors.
 
     `missing` partitions were lost with a disk. `former` has the previous epoch's vectors.
+    `target` is the ring of a change in progress.
     """
-    trees = MerkleStore(store, ring, writer.node, tables)
+    trees = MerkleStore(store, ring, writer.node, tables, target)
     in_sync = SyncStatus(writer.node, ring, trees.names())
     replication_factors = sorted(set(trees.copies.values()))
     names = [(PartitionId(p), n) for p in range(ring.partitions) for n in replication_factors]

@@ -10,7 +10,7 @@ group, and all later groups are in the log.
 """
 
 from collections import deque
-from collections.abc import Hashable, Iterable, Iterator
+from collections.abc import Callable, Hashable, Iterable, Iterator
 from contextlib import suppress
 from functools import partial
 from itertools import chain
@@ -19,6 +19,7 @@ from typing import Any, Final
 from zlib_ng.zlib_ng import crc32
 
 from dynamo.errors import CorruptData, StorageFailed
+from dynamo.merkle.forest import Forest
 from dynamo.model.types import ItemKey
 from dynamo.ports import COPIED, DAMAGED_KEYS_MAX, DISK_FULL, MEMORY_FULL, ChangeLogPage, KeyWrites
 from dynamo.storage.files import DiskFull, Files
@@ -54,6 +55,10 @@ SEGMENTS_MAX: Final = 6
 
 CHANGES: Final = "changed keys"
 """The metadata name under which checkpoints store the change index."""
+LEAVES: Final = "merkle leaves"
+"""The metadata name under which checkpoints store the Merkle trees."""
+JOURNAL: Final = "merkle journal"
+"""The entry of a log group that holds its changes to the Merkle trees."""
 
 _ABSENT: Final = b"no record: the key is not among these writes"
 """A sentinel compared by identity. None means deleted, and this saves a second dict lookup."""
@@ -65,12 +70,19 @@ class Group:
     """A group commit: encoded on the event loop, then written and synced by `run`."""
 
     def __init__(
-        self, log: Log, codec: ValueCodec, number: int, writes: Writes, tokens: list[Hashable]
+        self,
+        log: Log,
+        codec: ValueCodec,
+        number: int,
+        writes: Writes,
+        tokens: list[Hashable],
+        journal: bytes | None,
     ) -> None:
         self.number, self.writes = number, writes
         self.tokens = tokens
         self._log = log
-        self._payload = codec.encode_group(number, encode_writes(writes))
+        logged = writes if journal is None else {**writes, JOURNAL: journal}
+        self._payload = codec.encode_group(number, encode_writes(logged))
         self._checksum = crc32(self._payload)
 
     def run(self) -> None:
@@ -126,10 +138,11 @@ class LogEngine:
         """Pending keys that change streams skip: copies, removals and metadata."""
         self._pending_bytes = 0
         self._tokens: list[Hashable] = []
-        self._sealed: deque[tuple[Writes, list[Hashable]]] = deque()
+        self._sealed: deque[tuple[Writes, list[Hashable], bytes | None]] = deque()
         self._number = 0
         self._changed = ChangedKeys()
-        self._frozen_changes = b""
+        self.forest = Forest(journaled=True)
+        self._frozen_states: dict[str, Callable[[], bytes]] = {}
         self._in_flight: Group | None = None
         self._frozen_number: int | None = None
         self._frozen_log_bytes = self._covered_log_bytes = 0
@@ -169,6 +182,7 @@ class LogEngine:
     def put(self, key: ItemKey, record: bytes, token: Hashable) -> None:
         """Store a record. `synced` returns `token` once it is durable."""
         assert key, "an item key is never empty"
+        self.forest.check_write(key)
         if token is COPIED:
             token = None
             if key not in self._pending:
@@ -181,10 +195,11 @@ class LogEngine:
         """Return whether all writes of `key` are synced."""
         in_flight = () if self._in_flight is None else self._in_flight.writes
         is_pending = key in self._pending or key in in_flight
-        return not is_pending and all(key not in writes for writes, _ in self._sealed)
+        return not is_pending and all(key not in writes for writes, _, _ in self._sealed)
 
     def delete(self, key: ItemKey, token: Hashable) -> None:
         """Remove a record; reads see the removal at once."""
+        self.forest.check_write(key)
         self._has_deletes = True
         self._silent.add(key)
         self._set(key, None, 0, token)
@@ -292,12 +307,12 @@ class LogEngine:
         if self._in_flight is not None:
             return None
         if not self._sealed:
-            if not self._pending:
+            if not self._pending and not self.forest.has_journal():
                 return None
             self._seal()
-        writes, tokens = self._sealed.popleft()
+        writes, tokens, journal = self._sealed.popleft()
         self._number += 1
-        self._in_flight = Group(self._log, self._codec, self._number, writes, tokens)
+        self._in_flight = Group(self._log, self._codec, self._number, writes, tokens, journal)
         return self._in_flight
 
     def synced(self, group: WriteGroup) -> list[Hashable]:
@@ -322,6 +337,7 @@ class LogEngine:
         return (
             self._frozen_number is not None
             or self._is_memory_half_full()
+            or self.forest.wants_snapshot
             or self._log.appended_bytes - self._covered_log_bytes >= self._options.log_bytes_max
             or self._log.segments() > SEGMENTS_MAX
             or (self._compactor is not None and self._compactor.wants_checkpoint())
@@ -389,13 +405,16 @@ class LogEngine:
         stored = read_position(self._table)
         self._key_usage = key_usage.read_key_usage(self._table.get_meta, self._codec.keyring)
         position = stored or Position(0, 0, begun=False, clean=False)
-        self._changed = load_changed_keys(self._read_change_index(), position.number)
+        self._changed = load_changed_keys(self._read_derived(CHANGES), position.number)
+        if leaves := self._read_derived(LEAVES):
+            self.forest.restore(leaves, position.number)
         replay = Replay(position, self._replay, self._codec)
         replay.run(self._files, new_table=stored is None)
         self._number = replay.last_number
         self._has_deletes = None in self._newest.values()
         if replay.damaged:
             self._changed = ChangedKeys(self._number)
+            self.forest.replay(None)
         if stored is None:
             write_position(self._table, position)
         self._format = position.format
@@ -464,20 +483,23 @@ class LogEngine:
             self._seal()
 
     def _seal(self) -> None:
-        self._sealed.append((self._pending, self._tokens))
+        self._sealed.append((self._pending, self._tokens, self.forest.take_journal()))
         self._changed.add(self._pending, self._silent, self._pending_bytes)
         self._pending, self._tokens, self._pending_bytes = {}, [], 0
         self._silent = set()
 
     def _freeze(self) -> None:
         """Freeze the memtable at a group boundary: it matches the groups up to `_frozen_number`."""
-        if self._pending:
+        if self._pending or self.forest.has_journal():
             self._seal()
         self._frozen, self._active = self._active, Memtable()
         self._newest = self._active.entries
         self._frozen_number = self._number + len(self._sealed)
         self._frozen_log_bytes = self._log.appended_bytes
-        self._frozen_changes = self._changed.packed()
+        self._frozen_states = {
+            CHANGES: partial(bytes, self._changed.packed()),
+            LEAVES: self.forest.snapshot(self._frozen_number),
+        }
         self._has_deletes = False
         if self._compactor is not None:
             self._compactor.memtable_frozen()
@@ -528,7 +550,7 @@ class LogEngine:
             log=self._log,
             number=number,
             slice_bytes=self._options.slice_bytes,
-            states={CHANGES: self._frozen_changes},
+            states=self._frozen_states,
             clean=clean,
             codec=self._codec,
             format=self._format,
@@ -540,14 +562,15 @@ class LogEngine:
             step()
         self.checkpointed(self._running)
 
-    def _read_change_index(self) -> bytes | None:
-        """Return the last checkpoint's change index, or None if it is absent or corrupt."""
+    def _read_derived(self, name: str) -> bytes | None:
+        """Return a state that the engine can do without, or None if it is absent or corrupt."""
         try:
-            return read_state(self._table, CHANGES, self._codec)
+            return read_state(self._table, name, self._codec)
         except CorruptData:
             return None
 
     def _replay(self, writes: Writes) -> None:
+        self.forest.replay(writes.pop(JOURNAL, None))
         silent = {key for key, record in writes.items() if record is None or type(key) is str}
         self._changed.add(writes, silent, sum([len(record or b"") for record in writes.values()]))
         for key, record in writes.items():

@@ -3,8 +3,11 @@
 There is one tree per owned (partition, N), because tables with the same N have the same owners.
 Records carry their own hash, so a put adds only three key hashes and an XOR.
 
-Invariant: a built tree matches the store. While a partition is being scanned, writes at or before
-the cursor update its trees; later keys are left to the scan.
+The trees belong to the store's `Forest`, so they survive epochs and restarts. Only the tables that
+enter or leave a tree are scanned. The tombstone sweep audits the trees against the records.
+
+Invariant: a built tree matches the store. While a partition is being scanned or audited, writes at
+or before the cursor update the result; later keys are left to the scan.
 """
 
 from collections.abc import Callable, Collection, Hashable
@@ -12,9 +15,10 @@ from typing import Any, Final
 
 from dynamo.config import TableConfig
 from dynamo.errors import CorruptData
+from dynamo.merkle.forest import Forest, Layout
 from dynamo.merkle.tree import HashTree, leaf_of
-from dynamo.model.keys import partition_bounds, partition_of_key, table_of_key
-from dynamo.model.types import ItemKey, NodeId, PartitionId
+from dynamo.model.keys import partition_bounds, partition_of_key, table_bounds, table_of_key
+from dynamo.model.types import ItemKey, NodeId, PartitionId, TableId
 from dynamo.ports import DAMAGED_KEYS_MAX, ChangeLogPage, KeyWrites, Pinned, RecordStore
 from dynamo.records.codec import MARK_AT, MARK_BYTES, compute_mark, decode_record
 from dynamo.records.fingerprint import fingerprint
@@ -31,34 +35,67 @@ TreeName = tuple[PartitionId, int]
 _NO_KEY: Final = ItemKey(b"")
 
 
+class _Scan:
+    """Collects the hashes of the tables that enter or leave one partition's trees."""
+
+    def __init__(self, partition: PartitionId, before: Layout, after: Layout) -> None:
+        self.partition = partition
+        self.leaving = [table for table, n in before.items() if after.get(table) != n]
+        self.entering = [table for table, n in after.items() if before.get(table) != n]
+        self._factors: dict[TableId, list[int]] = {table: [before[table]] for table in self.leaving}
+        for table in self.entering:
+            self._factors.setdefault(table, []).append(after[table])
+        self._ranges = [table_bounds(partition, table) for table in sorted(self._factors)]
+        self.cursor, self.until = self._ranges[0][0], self._ranges[-1][1]
+        self.found: dict[int, HashTree] = {}
+
+    def has_passed(self, key: ItemKey) -> bool:
+        return self._ranges[0][0] < key <= self.cursor
+
+    def add(self, key: ItemKey, delta: int) -> None:
+        for n in self._factors.get(table_of_key(key), []):
+            if n not in self.found:
+                self.found[n] = HashTree()
+            self.found[n].change(leaf_of(key), 0, delta)
+
+    def advance(self, last: ItemKey) -> None:
+        """Move the cursor to `last`, or further if that is in a table that stays as it is."""
+        self.cursor = next(max(last, first) for first, until in self._ranges if last < until)
+
+
 class MerkleStore:
     """A `RecordStore` that hashes every write."""
 
     def __init__(
-        self, store: RecordStore, ring: Ring, me: NodeId, tables: tuple[TableConfig, ...]
+        self,
+        store: RecordStore,
+        ring: Ring,
+        me: NodeId,
+        tables: tuple[TableConfig, ...],
+        target: Ring | None = None,
     ) -> None:
+        """Partitions of the `target` ring are hashed too, while they are copied."""
         self._store = store
+        self.forest: Forest = store.forest
         self.lost: Callable[[PartitionId], None] = lambda _: None
-        """Called with the partition when a corrupt record is found."""
-        self.copies = {table.id: table.n for table in tables}
+        """Called with the partition when a record is found corrupt or missing."""
+        self.copies: dict[TableId, int] = {}
         """N by table."""
-        owned_by_n = {n: ring.primaries_of(me, n) for n in sorted(set(self.copies.values()))}
-        self._trees = {
-            (partition, n): HashTree() for n, owned in owned_by_n.items() for partition in owned
+        factors = sorted({table.n for table in tables})
+        self._names = {(each, n): None for n in factors for each in ring.primaries_of(me, n)}
+        self._hashed = {
+            n: {*ring.primaries_of(me, n), *(target or ring).primaries_of(me, n)} for n in factors
         }
-        self._by_prefix = {
-            partition.to_bytes(2, "big") + table.id.to_bytes(4, "big"): self._trees[
-                partition, table.n
-            ]
-            for table in tables
-            for partition in owned_by_n[table.n]
-        }
-        """The trees by key prefix (partition and table)."""
-        self._unbuilt = dict.fromkeys(sorted({partition for partition, _ in self._trees}))
-        self._cursors: dict[bytes, ItemKey] = {}
-        """The last key scanned, by two-byte partition prefix."""
+        self._layouts: dict[PartitionId, Layout] = {}
+        self._unbuilt: dict[PartitionId, None] = {}
+        self.forest.on_clear = self._schedule_scan
+        self._scan: _Scan | None = None
+        self._audit_first = self._audit_cursor = _NO_KEY
+        self._audit_root = 0
+        """The XOR of the hashes of the records between those two keys."""
         self._last_key = _NO_KEY
         self._last_record: bytes | None = None
+        self.set_tables(tables)
 
     # RecordStore
 
@@ -122,14 +159,35 @@ class MerkleStore:
 
     # Merkle trees
 
+    def set_tables(self, tables: tuple[TableConfig, ...]) -> None:
+        """Schedule the scans that make the trees cover these tables, whose N must have trees."""
+        self.copies.clear()
+        self.copies.update({table.id: table.n for table in tables})
+        self._layouts = {}
+        for n, partitions in self._hashed.items():
+            layout = {table.id: n for table in tables if table.n == n}
+            for partition in partitions:
+                self._layouts.setdefault(partition, {}).update(layout)
+        for partition in self.forest.partitions():
+            self._drop_unneeded_trees(partition)
+        self._unbuilt = {
+            partition: None
+            for partition in sorted(self._layouts)
+            if self.forest.layout(partition) != self._layouts[partition]
+        }
+        self._scan = None
+        self._audit_first = self._audit_cursor = _NO_KEY
+
     def tree(self, name: TreeName) -> HashTree | None:
         """Return a tree, or None if it is not owned or not built yet."""
-        return None if name[0] in self._unbuilt else self._trees.get(name)
+        if name[0] in self._unbuilt or name not in self._names:
+            return None
+        return self.forest.tree(name[0], name[1])
 
     def name_of(self, key: ItemKey) -> TreeName | None:
         """Return the name of an item's tree, or None if this node is not an owner."""
         name = partition_of_key(key), self.copies.get(table_of_key(key), 0)
-        return name if name in self._trees else None
+        return name if name in self._names else None
 
     def covers(self, name: TreeName, key: ItemKey) -> bool:
         """Whether an item belongs to a tree."""
@@ -144,7 +202,7 @@ class MerkleStore:
 
     def names(self) -> Collection[TreeName]:
         """Return the names of all local trees, built or not."""
-        return self._trees.keys()
+        return self._names.keys()
 
     def unbuilt_count(self) -> int:
         """Return the number of partitions still to scan."""
@@ -154,29 +212,80 @@ class MerkleStore:
         """Do one step of building the missing trees."""
         left = ROWS_MAX
         while left > 0 and self._unbuilt:
-            left -= SCAN_ROWS + self._scan_partition(next(iter(self._unbuilt)), left)
+            if self._scan is None:
+                partition = next(iter(self._unbuilt))
+                self._scan = _Scan(
+                    partition, self.forest.layout(partition), self._layouts[partition]
+                )
+            left -= SCAN_ROWS + self._continue_scan(self._scan, left)
+        if not self._unbuilt:
+            self.forest.finish_scans()
 
-    def _scan_partition(self, partition: PartitionId, rows_max: int) -> int:
-        """Hash the next rows of a partition and return their number."""
-        first, until = partition_bounds(partition)
-        prefix = first[:2]
-        rows = self._store.scan(self._cursors.get(prefix, first), until, rows_max)
+    def audit(
+        self, partition: PartitionId, after: ItemKey, rows: list[tuple[ItemKey, bytes]], last: bool
+    ) -> None:
+        """Check the trees against the `rows` that a sweep has just read after a key.
+
+        Saved hashes would otherwise hide a record that the disk lost without a checksum error.
+        """
+        first, _ = partition_bounds(partition)
+        if after == first and partition not in self._unbuilt:
+            self._audit_first, self._audit_cursor, self._audit_root = first, first, 0
+        if last:
+            self.forest.next_audit = partition + 1
+        if (self._audit_first, self._audit_cursor) != (first, after):
+            return
         for key, record in rows:
-            if (tree := self._by_prefix.get(key[:6])) is not None:
-                tree.change(leaf_of(key), 0, fingerprint(key, record))
+            if key[:6] in self.forest.by_prefix:
+                self._audit_root ^= fingerprint(key, record)
+        if not last:
+            self._audit_cursor = rows[-1][0]
+            return
+        self._audit_first = self._audit_cursor = _NO_KEY
+        if self._audit_root != self.forest.combined_root(partition):
+            self._invalidate(partition)
+
+    def _drop_unneeded_trees(self, partition: PartitionId) -> None:
+        """Remove the trees that keep none of their tables, which takes no scan."""
+        before, after = self.forest.layout(partition), self._layouts.get(partition, {})
+        kept = {n for table, n in before.items() if after.get(table) == n}
+        for table, n in before.items():
+            if n not in kept:
+                self.forest.set_n(partition, table, 0)
+
+    def _continue_scan(self, scan: _Scan, rows_max: int) -> int:
+        """Hash the next rows of a partition and return their number."""
+        rows = self._store.scan(scan.cursor, scan.until, rows_max)
+        for key, record in rows:
+            scan.add(key, fingerprint(key, record))
         if len(rows) == rows_max:
-            self._cursors[prefix] = rows[-1][0]
+            scan.advance(rows[-1][0])
         else:
-            self._cursors[prefix] = until
-            del self._unbuilt[partition]
-            self._report_corruption(partition)
+            self._finish_scan(scan)
         return len(rows)
 
-    def _report_corruption(self, partition: PartitionId) -> None:
+    def _finish_scan(self, scan: _Scan) -> None:
+        partition, layout = scan.partition, self._layouts[scan.partition]
+        self._scan = None
+        if self._report_corruption(partition) and scan.leaving:
+            self.forest.clear(partition)  # the hash of a corrupt record cannot be removed
+            return
+        del self._unbuilt[partition]
+        if scan.found:
+            self.forest.apply_scan(partition, layout, scan.found)
+            return
+        for table in scan.leaving:
+            self.forest.set_n(partition, table, 0)
+        for table in scan.entering:
+            self.forest.set_n(partition, table, layout[table])
+
+    def _report_corruption(self, partition: PartitionId) -> bool:
         """Check for corrupt records, which scans skip silently."""
         damaged, prefix = self._store.damaged_keys, partition.to_bytes(2, "big")
-        if damaged and (len(damaged) >= DAMAGED_KEYS_MAX or any(k[:2] == prefix for k in damaged)):
+        found = len(damaged) >= DAMAGED_KEYS_MAX or any(key[:2] == prefix for key in damaged)
+        if found:
             self.lost(partition)
+        return found
 
     def list_items(
         self, name: TreeName, leaves: Collection[int], after: ItemKey, upto: ItemKey
@@ -200,8 +309,8 @@ class MerkleStore:
 
     def validate(self) -> None:
         """Assert that the trees match the store. For tests only: it reads every record."""
-        for (partition, n), tree in self._trees.items():
-            if partition not in self._unbuilt:
+        for partition, n in self._names:
+            if (tree := self.tree((partition, n))) is not None:
                 fresh = HashTree()
                 for key, record in self._store.scan(*partition_bounds(partition), 1 << 30):
                     mark = record[MARK_AT : MARK_AT + MARK_BYTES]
@@ -211,9 +320,10 @@ class MerkleStore:
                 assert fresh == tree, f"the tree of partition {partition}, N={n} is stale"
 
     def _update_tree(self, key: ItemKey, record: bytes | None) -> None:
-        """Swap the old record's hash for the new one, unless the scan has yet to reach the key."""
-        tree = self._by_prefix.get(key[:6])
-        if tree is None or (self._unbuilt and key > self._cursors.get(key[:2], _NO_KEY)):
+        """Swap the old record's hash for the new one, in the key's tree and in passes under way."""
+        is_hashed = key[:6] in self.forest.by_prefix
+        scan = self._scan if self._scan is not None and self._scan.has_passed(key) else None
+        if not is_hashed and scan is None:
             return
         before = self._last_record
         if key != self._last_key:
@@ -222,13 +332,24 @@ class MerkleStore:
             except CorruptData:
                 self._invalidate(partition_of_key(key))
                 return
-        tree.change(leaf_of(key), fingerprint(key, before), fingerprint(key, record))
+        delta = fingerprint(key, before) ^ fingerprint(key, record)
+        if scan is not None:
+            scan.add(key, delta)
+        if is_hashed:
+            self.forest.change(key, leaf_of(key), delta)
+            if key <= self._audit_cursor and key > self._audit_first:
+                self._audit_root ^= delta
 
     def _invalidate(self, partition: PartitionId) -> None:
-        """Rebuild a partition's trees, because a corrupt record's hash cannot be removed."""
+        """Rebuild a partition's trees, because a lost record's hash cannot be removed."""
         self.lost(partition)
-        for name, tree in self._trees.items():
-            if name[0] == partition:
-                tree.clear()
-        self._cursors.pop(partition.to_bytes(2, "big"), None)
-        self._unbuilt[partition] = None
+        self.forest.clear(partition)
+
+    def _schedule_scan(self, partition: PartitionId) -> None:
+        """Restart all work on a partition whose trees were cleared."""
+        if self._layouts.get(partition):
+            self._unbuilt[partition] = None
+        if self._scan is not None and self._scan.partition == partition:
+            self._scan = None
+        if self._audit_first == partition_bounds(partition)[0]:
+            self._audit_first = self._audit_cursor = _NO_KEY

@@ -138,22 +138,26 @@ class TombstoneGc(Component):
     def _sweep_step(self, up: set[NodeId]) -> bool:
         """Scan the next rows and return whether the sweep has more."""
         if not self._sweep:
-            self._sweep = sorted({partition for partition, _ in self._trees.names()}, reverse=True)
+            # Resuming where the last boot stopped lets a node that restarts often cover everything.
+            start = self._trees.forest.next_audit
+            owned = {partition for partition, _ in self._trees.names()}
+            self._sweep = sorted(owned, key=lambda each: (each < start, each), reverse=True)
         left = ROWS_MAX
         while left > 0 and self._sweep:
             partition = self._sweep[-1]
             first, until = partition_bounds(partition)
-            rows = self._trees.scan(max(self._after, first), until, left)
+            after = self._after or first
+            rows = self._trees.scan(after, until, left)
+            is_last = len(rows) < left
+            self._trees.audit(partition, after, rows, is_last)
             for key, record in rows:
                 if record[-1] in _TOMBSTONE_LAST_BYTES:
                     self._add_candidate(key, record)
                 self._ttl_reaper.reap(key, record, up)
-            self._after = rows[-1][0] if len(rows) == left else until
-            if len(rows) < left:
+            self._after = ItemKey(b"") if is_last else rows[-1][0]
+            if is_last:
                 self._sweep.pop()
             left -= len(rows) + 1
-        if not self._sweep:
-            self._after = ItemKey(b"")
         return bool(self._sweep)
 
     def _add_candidate(self, key: ItemKey, data: bytes) -> None:

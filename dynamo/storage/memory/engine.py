@@ -7,6 +7,7 @@ from collections.abc import Hashable
 from itertools import islice
 from typing import Any
 
+from dynamo.merkle.forest import Forest
 from dynamo.model.types import ItemKey
 from dynamo.ports import COPIED, MEMORY_FULL, ChangeLogPage, KeyWrites
 from dynamo.storage.memory.changed_keys import ChangedKeys
@@ -54,6 +55,7 @@ class MemoryEngine:
         self._in_flight: MemoryGroup | None = None
         self.damaged_keys: dict[bytes, None] = {}
         """Always empty."""
+        self.forest = Forest()
 
     def open(self) -> Recovery:
         return Recovery(fresh=True, clean=False, damaged=False)
@@ -66,6 +68,7 @@ class MemoryEngine:
         return None if record is None else record[:size]
 
     def put(self, key: ItemKey, record: bytes, token: Hashable) -> None:
+        self.forest.check_write(key)
         old = self._records.get(key)
         if old is None:
             self._index.add(key)
@@ -86,6 +89,7 @@ class MemoryEngine:
         return key not in self._pending and key not in in_flight
 
     def delete(self, key: ItemKey, token: Hashable) -> None:
+        self.forest.check_write(key)
         old = self._records.pop(key, None)
         if old is not None:
             self._index.discard(key)

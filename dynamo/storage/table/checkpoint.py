@@ -94,7 +94,7 @@ class Checkpoint:
         log: Log,
         number: int,
         slice_bytes: int,
-        states: dict[str, bytes],
+        states: dict[str, Callable[[], bytes]],
         *,
         clean: bool,
         codec: ValueCodec,
@@ -102,7 +102,7 @@ class Checkpoint:
     ) -> None:
         """`number` is the last group in `frozen` and must be synced.
 
-        `states` is further metadata as of that group.
+        `states` encode further metadata as of that group.
         """
         self._frozen = frozen
         self._table = table
@@ -112,9 +112,8 @@ class Checkpoint:
         self._codec, self._format = codec, format
         self._slice_bytes = slice_bytes
         self._index = KeyIndex()
-        self._states = {
-            _state_name(name): codec.encode(name.encode(), state) for name, state in states.items()
-        }
+        self._encoders = states
+        self._states: dict[str, bytes] = {}
         self._complete = False
 
     def slices(self) -> Iterator[Slice]:
@@ -141,6 +140,8 @@ class Checkpoint:
         if not self._complete:
             self._table.write(items, {})
             return size
+        for name, encode in self._encoders.items():
+            self._states[_state_name(name)] = self._codec.encode(name.encode(), encode())
         generation, begun = self._log.first_needed(self._number)
         position = Position(self._number, generation, begun, self._clean, self._format)
         self._table.write(items, {**self._states, **_position_meta(position)})

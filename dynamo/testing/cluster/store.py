@@ -14,8 +14,12 @@ from random import Random
 from typing import Any, NamedTuple
 
 from dynamo.errors import CorruptData, StorageFailed
-from dynamo.model.types import ItemKey, NodeId
+from dynamo.merkle.tree import HashTree, leaf_of
+from dynamo.model.keys import partition_bounds, partition_of_key, table_of_key
+from dynamo.model.types import ItemKey, NodeId, PartitionId
+from dynamo.ports import RecordStore
 from dynamo.records.codec import decode_record
+from dynamo.records.fingerprint import fingerprint
 from dynamo.repair.handoff.hints import hint_key, is_hint_key, parse_hint_key
 from dynamo.repair.recovery.boot import IDENTITY, decode_identity
 from dynamo.storage.engine import LogEngine
@@ -53,6 +57,20 @@ JOB_CALLS_MAX = 4
 
 class Violation(AssertionError):
     """The system under test violated a guarantee."""
+
+
+def find_stale_trees(store: RecordStore) -> set[PartitionId]:
+    """Return the partitions whose Merkle trees differ from the hashes of their records."""
+    stale: set[PartitionId] = set()
+    for partition in store.forest.partitions():
+        layout = store.forest.layout(partition)
+        fresh = {n: HashTree() for n in layout.values()}
+        for key, record in store.scan(*partition_bounds(partition), 1 << 30):
+            if n := layout.get(table_of_key(key)):
+                fresh[n].change(leaf_of(key), 0, fingerprint(key, record))
+        if any(tree.dump() != store.forest.tree(partition, n).dump() for n, tree in fresh.items()):
+            stale.add(partition)
+    return stale
 
 
 class Table(MemoryTable):
@@ -211,6 +229,7 @@ class TrackedEngine:
         self.compact, self.disk_status = real.compact, real.disk_status
         self.is_durable, self.pinned = real.is_durable, real.pinned
         self.changed, self.written = real.changed, real.written
+        self.forest = real.forest
         self._disk = disk
         self._unsynced: deque[tuple[ItemKey | str, bytes | None]] = deque()
 
@@ -286,6 +305,9 @@ class Store:
         recovery = self.engine.real.open()
         if recovery.damaged:
             raise Violation(f"{self.disk.name}: a crash looks like damage to recovery")
+        corrupt = {partition_of_key(key) for key in self.disk.damaged}
+        if stale := find_stale_trees(self.engine).difference(corrupt):
+            raise Violation(f"{self.disk.name}: stale Merkle trees were restored: {sorted(stale)}")
         return recovery
 
     def write_through(self) -> None:

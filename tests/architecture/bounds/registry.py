@@ -188,6 +188,13 @@ OPERATIONS: tuple[Bound, ...] = (
         "::test_invalid_ranges_and_nested_values_are_rejected",
     ),
     Bound(
+        "Merkle trees saved by a checkpoint",
+        ("dynamo.merkle.forest:SAVED_TREES_MAX",),
+        "the other partitions are scanned after a restart",
+        "dynamo_merkle_trees_pending",
+        "unit/dynamo/storage/test_saved_trees.py::test_a_snapshot_is_bounded",
+    ),
+    Bound(
         "records transferred per anti-entropy step",
         (
             "dynamo.repair.anti_entropy.merkle_diff:PUSH_BYTES_MAX",

@@ -15,6 +15,7 @@ from dynamo.coordination.writes.outcomes import NOT_APPLIED, OutcomeCoordinator
 from dynamo.coordination.writes.put import PutCoordinator
 from dynamo.kernel.kernel import Kernel
 from dynamo.kernel.requests import RequestRouter
+from dynamo.merkle.forest import Forest
 from dynamo.messages.events import Ack, Send, Source
 from dynamo.messages.kv import REPLICA_RECORD, ReplicaPut, ReplicaRecord, ReplicaRefused
 from dynamo.model.types import Actor, NodeId
@@ -472,6 +473,11 @@ MUTATIONS = {
         ((TombstoneGc, "_root", _always_equal),),
         _DELETES,
         seed=7,
+    ),
+    "merkle journal not replayed": Mutation(
+        "After a crash the trees lack the writes since the last checkpoint.",
+        ((Forest, "replay", lambda *_: None),),
+        SMALL._replace(kinds=("crash",)),
     ),
     **ttl.MUTATIONS,
     **repairs.MUTATIONS,

@@ -7,6 +7,7 @@ from pathlib import Path
 
 from dynamo.encryption.keyring import Keyring
 from dynamo.model.types import ItemKey
+from dynamo.ports import RecordStore
 from dynamo.storage import DiskFull, EngineOptions, open_engine
 from dynamo.storage.offline import read_store
 from dynamo.storage.port import ValueFormats
@@ -35,14 +36,15 @@ class RealStore:
     def file(self) -> os.stat_result:
         return (self.path / "table" / "data.mdb").stat()
 
-    def write(self, writes: dict[bytes, bytes | None]) -> None:
-        """Apply and sync the writes; None deletes."""
+    def write(self, writes: dict[bytes, bytes | None], through: RecordStore | None = None) -> None:
+        """Apply and sync the writes, optionally `through` a wrapper. None deletes."""
+        store = through or self.engine
         for key, value in writes.items():
             if value is None:
-                self.engine.delete(ItemKey(key), None)
+                store.delete(ItemKey(key), None)
                 self.model.pop(key, None)
             else:
-                self.engine.put(ItemKey(key), value, None)
+                store.put(ItemKey(key), value, None)
                 self.model[key] = value
         self.state += b"."
         self.engine.put_meta("state", self.state)

@@ -1,0 +1,214 @@
+"""All Merkle trees of one store. They outlive ring epochs and restarts (decision 096).
+
+    checkpoint:  a snapshot of the leaves, stamped with the last log group that it covers
+    log group:   a journal of the changes to the leaves that the group's writes caused
+
+A partition's *layout* lists the tables that are hashed, each with its N. There is one tree per N.
+
+Invariant: each tree is the XOR of the hashes of the records in its tables. Whatever could break
+that clears the partition, which is then scanned again. Replay may restore fewer tables than were
+hashed before a crash, but never a wrong hash.
+"""
+
+import struct
+from collections.abc import Callable, Iterator
+from functools import partial
+from typing import Final
+
+import msgpack
+from zlib_ng import zlib_ng
+
+from dynamo.merkle.tree import LEAVES, ROOT, HashTree
+from dynamo.model.types import PartitionId, TableId
+
+Layout = dict[TableId, int]
+"""N by table."""
+
+SAVED_TREES_MAX: Final = 2048
+"""Non-empty trees in a snapshot, 8 KiB each; the other partitions are scanned after a restart.
+Raising it: larger checkpoints on nodes that own thousands of partitions."""
+
+_FORMAT: Final = 1
+# A journal entry is two words: `partition · table · action`, and an argument. An action below
+# LEAVES is a leaf, and its argument is XORed into that leaf.
+_ACTION_BITS: Final = 12
+_SET_N: Final = LEAVES
+_CLEAR: Final = LEAVES + 1
+_ENTRY: Final = struct.Struct("<QQ")
+
+_SavedPartition = tuple[int, list[tuple[int, int]], list[tuple[int, bytes]]]
+
+
+class Forest:
+    """The trees, and the journal of their changes since the last log group."""
+
+    def __init__(self, *, journaled: bool = False) -> None:
+        """With `journaled`, the owner must call `take_journal` for every log group."""
+        self._journaled = journaled
+        self._journal: list[int] = []
+        self._layouts: dict[PartitionId, Layout] = {}
+        self._trees: dict[PartitionId, dict[int, HashTree]] = {}
+        self.by_prefix: dict[bytes, tuple[HashTree, int]] = {}
+        """Each hashed table's tree and journal address, by key prefix (partition and table)."""
+        self._hashed_key: bytes | None = None
+        self._has_unsaved_scan = False
+        self.wants_snapshot = False
+        """Whether a checkpoint would spare the next start a scan."""
+        self.next_audit = 0
+        """The partition at which the sweep resumes after a restart."""
+        self.on_clear: Callable[[PartitionId], None] = lambda _: None
+
+    def partitions(self) -> list[PartitionId]:
+        """Return the partitions that have a hashed table."""
+        return list(self._layouts)
+
+    def layout(self, partition: PartitionId) -> Layout:
+        """Return a copy of a partition's layout."""
+        return dict(self._layouts.get(partition, {}))
+
+    def tree(self, partition: PartitionId, n: int) -> HashTree:
+        """Return the tree for an N, which is empty if no hashed table has that N."""
+        return self._trees.get(partition, {}).get(n) or HashTree()
+
+    def combined_root(self, partition: PartitionId) -> int:
+        """Return the XOR of all item hashes in a partition."""
+        root = 0
+        for tree in self._trees.get(partition, {}).values():
+            root ^= tree.hash(ROOT)
+        return root
+
+    def change(self, key: bytes, leaf: int, delta: int) -> None:
+        """Account for the write of `key` that follows, whose table must be hashed."""
+        tree, address = self.by_prefix[key[:6]]
+        tree.change(leaf, 0, delta)
+        self._hashed_key = key
+        if self._journaled:
+            self._journal += (address | leaf, delta)
+
+    def check_write(self, key: bytes) -> None:
+        """Clear the partition unless `change` announced this write. Engines call it for each."""
+        if key is self._hashed_key:
+            self._hashed_key = None
+        elif key[:6] in self.by_prefix:
+            self.clear(PartitionId(key[0] << 8 | key[1]))
+
+    def set_n(self, partition: PartitionId, table: TableId, n: int) -> None:
+        """Add a table to a layout, or remove it with N = 0.
+
+        The table must have no records in the partition, unless its whole tree is being removed.
+        """
+        self._set_n(partition, table, n)
+        self._log(_address(partition, table) | _SET_N, n)
+
+    def apply_scan(
+        self, partition: PartitionId, layout: Layout, found: dict[int, HashTree]
+    ) -> None:
+        """Change a layout. `found` has, by N, the hashes of the records that enter or leave."""
+        for table, n in self.layout(partition).items():
+            if layout.get(table) != n:
+                self._set_n(partition, table, 0)
+        for table, n in layout.items():
+            self._set_n(partition, table, n)
+        for n, tree in found.items():
+            self._trees[partition][n].merge(tree)
+        # These hashes are too many for the log, so only the next snapshot saves them.
+        self._log(_address(partition, 0) | _CLEAR, 0)
+        self._has_unsaved_scan = True
+
+    def finish_scans(self) -> None:
+        """Ask for a snapshot if a scan found hashes that are not saved."""
+        self.wants_snapshot = self._has_unsaved_scan
+
+    def clear(self, partition: PartitionId) -> None:
+        """Forget a partition's trees."""
+        self._clear(partition)
+        self._log(_address(partition, 0) | _CLEAR, 0)
+        self.on_clear(partition)
+
+    # Persistence
+
+    def has_journal(self) -> bool:
+        """Return whether there are changes for the next log group."""
+        return bool(self._journal)
+
+    def take_journal(self) -> bytes | None:
+        """Return the changes since the last call, or None if there are no trees to keep."""
+        words, self._journal = self._journal, []
+        return struct.pack(f"<{len(words)}Q", *words) if self._layouts else None
+
+    def replay(self, journal: bytes | None) -> None:
+        """Apply a log group's journal. A group without one, as older releases write, clears all."""
+        if journal is None:
+            for partition in self.partitions():
+                self._clear(partition)
+            return
+        for word, argument in _ENTRY.iter_unpack(journal):
+            prefix, action = word >> _ACTION_BITS, word & (1 << _ACTION_BITS) - 1
+            if action == _CLEAR:
+                self._clear(PartitionId(prefix >> 32))
+            elif action == _SET_N:
+                self._set_n(PartitionId(prefix >> 32), TableId(prefix & 0xFFFFFFFF), argument)
+            elif (entry := self.by_prefix.get(prefix.to_bytes(6, "big"))) is not None:
+                entry[0].change(action, 0, argument)
+
+    def snapshot(self, number: int) -> Callable[[], bytes]:
+        """Copy the leaves as of log group `number`; return an encoder that any thread may call."""
+        assert not self._journal, "the snapshot is not at a group boundary"
+        self._has_unsaved_scan = self.wants_snapshot = False
+        return partial(_encode_snapshot, number, self.next_audit, list(self._copy_partitions()))
+
+    def restore(self, data: bytes, number: int) -> None:
+        """Load a snapshot, unless the table has moved on from it or its format is unknown."""
+        form, stamp, *fields = msgpack.unpackb(data)
+        if (form, stamp) != (_FORMAT, number):
+            return
+        self.next_audit, packed = fields
+        for partition, layout, trees in msgpack.unpackb(zlib_ng.decompress(packed)):
+            for table, n in layout:
+                self._set_n(partition, table, n)
+            for n, leaves in trees:
+                self._trees[partition][n].load(leaves)
+
+    def _copy_partitions(self) -> Iterator[_SavedPartition]:
+        left = SAVED_TREES_MAX
+        for partition, layout in self._layouts.items():
+            trees = self._trees[partition]
+            saved = [(n, tree.dump()) for n, tree in trees.items() if not tree.is_untouched()]
+            if len(saved) <= left:
+                left -= len(saved)
+                yield partition, list(layout.items()), saved
+
+    def _set_n(self, partition: PartitionId, table: TableId, n: int) -> None:
+        layout = self._layouts.setdefault(partition, {})
+        trees = self._trees.setdefault(partition, {})
+        address = _address(partition, table)
+        prefix = (address >> _ACTION_BITS).to_bytes(6, "big")
+        if n:
+            layout[table] = n
+            self.by_prefix[prefix] = trees.setdefault(n, HashTree()), address
+        elif table in layout:
+            before = layout.pop(table)
+            del self.by_prefix[prefix]
+            if before not in layout.values():
+                del trees[before]
+        if not layout:
+            del self._layouts[partition], self._trees[partition]
+
+    def _clear(self, partition: PartitionId) -> None:
+        for table in self.layout(partition):
+            self._set_n(partition, table, 0)
+
+    def _log(self, word: int, argument: int) -> None:
+        if self._journaled:
+            self._journal += (word, argument)
+
+
+def _address(partition: int, table: int) -> int:
+    return (partition << 32 | table) << _ACTION_BITS
+
+
+def _encode_snapshot(number: int, next_audit: int, partitions: list[_SavedPartition]) -> bytes:
+    # The leaves of a small store are mostly zeros.
+    packed = zlib_ng.compress(msgpack.packb(partitions), 1)
+    encoded: bytes = msgpack.packb((_FORMAT, number, next_audit, packed))
+    return encoded
