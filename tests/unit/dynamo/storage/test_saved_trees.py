@@ -51,8 +51,9 @@ class TreeHistory(History):
         self.store.write(dict.fromkeys(keys), self.trees)
 
     def recover(self) -> None:
-        """Write past the trees, as `dynamo-node recover` does."""
+        """Write past the trees, as `dynamo-node recover` does before the next start."""
         self.store.write(dict([self.draw_writes().popitem()]))
+        self.wrap()
 
     def grow(self) -> None:
         for _ in range(self.random.choice((1, 3, 30))):
