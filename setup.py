@@ -56,6 +56,7 @@ HOT_MODULES = [
     "dynamo/storage/table/heap.py",
     "dynamo/storage/wal/segment.py",
     "dynamo/wire/transit_time.py",
+    "dynamo/security/shortcuts.py",
     "dynamo/wire/link.py",
     "dynamo/wire/sender.py",
     "node/dynamo_node/runtime/node.py",

@@ -7,8 +7,8 @@ tables replaces the directory, so it applies to the next message of every open c
 """
 
 import re
-from collections.abc import Callable, Sequence
-from typing import Any, Final, NamedTuple
+from collections.abc import Callable
+from typing import Any, Final
 
 from dynamo.config import ClusterConfig
 from dynamo.errors import Code, Failure, ProtocolViolation
@@ -27,19 +27,12 @@ from dynamo.security.commands import describe_grant
 from dynamo.security.principals import Credentials, Directory, Principal
 from dynamo.security.rate_limits import Bucket, charge, update_buckets
 from dynamo.security.replication import PolicyService
+from dynamo.security.shortcuts import Shortcut, all_take_shortcuts, find_shortcuts
 
 REVIEWED: Final = frozenset({AdminResponse, PolicyResponse, StatusResponse, WatchResponse})
 """The responses that must pass through `Guard.review`."""
 OPEN_COMMANDS_MAX: Final = 64
 """Commands per session whose verdict is awaited for the audit log."""
-
-
-class _Shortcut(NamedTuple):
-    """Allows a kind of message without parsing it, if one field names a wholly granted table."""
-
-    field: int
-    tables: frozenset[int | bytes]
-    """Their ids, as numbers and as they appear in item keys."""
 
 
 class AuthSession:
@@ -51,7 +44,7 @@ class AuthSession:
         self.credentials = credentials
         self.directory: Directory | None = None
         self.principal: Principal | Failure = Failure(Code.UNAUTHENTICATED)
-        self.shortcuts: dict[int, _Shortcut] = {}
+        self.shortcuts: dict[int, Shortcut] = {}
         self.commands: dict[int, str] = {}
 
     @property
@@ -104,7 +97,7 @@ class Guard:
         """
         if session.directory is not self._directory:
             self._identify(session)
-        if _all_take_shortcuts(session.shortcuts, messages):
+        if all_take_shortcuts(session.shortcuts, messages):
             return messages, []
         accepted: list[Message] = []
         responses: list[Message] = []
@@ -180,7 +173,7 @@ class Guard:
         """Whether messages must pass through `admit`."""
         directory = Directory(policies.policy, self._config, is_current=policies.is_current)
         self._directory = directory
-        self._shortcuts: dict[Principal, dict[int, _Shortcut]] = {}
+        self._shortcuts: dict[Principal, dict[int, Shortcut]] = {}
         self._user_buckets = update_buckets(self._user_buckets, "user", directory.user_rates)
         self._table_buckets = update_buckets(self._table_buckets, "table", directory.table_rates)
 
@@ -194,26 +187,11 @@ class Guard:
                 session.shortcuts = self._shortcuts[principal]
         return session.principal
 
-    def _find_shortcuts(self, principal: Principal) -> dict[int, _Shortcut]:
+    def _find_shortcuts(self, principal: Principal) -> dict[int, Shortcut]:
         if principal.name in self._user_buckets:
             return {}
-        granted: dict[Access, frozenset[int | bytes]] = {}
-        for access in Access:
-            ids = [
-                table.id
-                for table in self._config.tables
-                if b"" in principal.prefixes(table.name, access)
-                and table.name not in self._table_buckets
-            ]
-            granted[access] = frozenset([*ids, *[id.to_bytes(4) for id in ids]])
-        fields = {Scope.ITEM: "table", Scope.BATCH: "table", Scope.STORED_KEY: "key"}
-        return {
-            kind: _Shortcut(spec.fields.index(fields[permission.scope]), granted[permission.access])
-            for kind, spec in SPECS.items()
-            if (permission := spec.permission) is not None
-            and permission.scope in fields
-            and not permission.is_audited
-        }
+        tables = [each for each in self._config.tables if each.name not in self._table_buckets]
+        return find_shortcuts(principal, tables)
 
     def _readable(self, session: AuthSession, table: str) -> tuple[bytes, ...]:
         principal = self._identify(session)
@@ -277,19 +255,6 @@ class Guard:
         result, cause = "denied" if is_enforced else "would deny", failure.message.partition(";")[0]
         address = session.credentials.address
         self._audit.record_denial(session.user, address, action, result, cause, self._now())
-
-
-def _all_take_shortcuts(shortcuts: dict[int, _Shortcut], messages: Sequence[Message]) -> bool:
-    """The hot path. A field of the wrong type may pass here, but not the kernel's parser."""
-    try:
-        for raw in messages:
-            field, tables = shortcuts[raw[0]]
-            value = raw[field]
-            if (value if type(value) is int else value[TABLE_BYTES]) not in tables:
-                return False
-    except (LookupError, TypeError):
-        return False
-    return True
 
 
 def _name_action(message: Any) -> str:

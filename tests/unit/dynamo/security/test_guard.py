@@ -9,10 +9,11 @@ from hypothesis import strategies as st
 
 from dynamo.errors import Code, ProtocolViolation
 from dynamo.messages.batch import BATCH_GET, REPLICA_GETS, BatchGet, ReplicaGets
-from dynamo.messages.kv import GET, REPLICA_GET, Failed, Get, ReplicaGet, ReplicaRefused
+from dynamo.messages.kv import GET, PUT, REPLICA_GET, Failed, Get, Put, ReplicaGet, ReplicaRefused
 from dynamo.messages.membership import ADMIN_REQUEST, AdminRequest
 from dynamo.messages.permissions import READ_ITEM, READ_RANGE, READ_STORED_KEY, Access
 from dynamo.messages.query import QUERY, Query
+from dynamo.messages.registry import SPECS
 from dynamo.messages.security import POLICY_COMMAND, WHO_AM_I, PolicyCommand, WhoAmI
 from dynamo.messages.stream import WATCH_RESPONSE, WatchResponse
 from dynamo.model.keys import item_key, register_key
@@ -23,6 +24,7 @@ from dynamo.security.authorization import authorize, find_targets
 from dynamo.security.guard import OPEN_COMMANDS_MAX, AuthSession
 from dynamo.security.policy import Grant
 from dynamo.security.principals import Credentials, Principal
+from dynamo.security.shortcuts import all_take_shortcuts, find_shortcuts
 from dynamo.testing.cluster.in_memory import CART, SESSION
 
 CONFIG = GuardedCluster().config
@@ -70,6 +72,29 @@ def test_no_allowed_range_holds_a_forbidden_key(
     span = KeyRange(ItemKey(head + after), ItemKey(head + until))
     if span.holds([stored(key)]) and may_read(prefix, READ_RANGE, query(span)):
         assert key.startswith(prefix)
+
+
+@given(
+    grants=st.lists(st.tuples(st.sampled_from(Access), st.sampled_from(["cart", "*"]), keys)),
+    table=st.sampled_from([CART, SESSION]),
+    wanted=st.lists(keys, min_size=1, max_size=2),
+)
+def test_the_hot_path_agrees_with_the_full_check(
+    grants: list[tuple[Access, str, bytes]], table: TableId, wanted: list[bytes]
+) -> None:
+    principal = Principal("alice", [Grant("role", *grant) for grant in grants])
+    shortcuts = find_shortcuts(principal, CONFIG.tables)
+    for message in (
+        Get(GET, 1, 0, 0, table, wanted[0], b"", 0),
+        Put(PUT, 1, 0, 0, table, wanted[0], b"", None, b"", b"", 0),
+        BatchGet(BATCH_GET, 1, 0, 0, table, tuple((key, b"") for key in wanted), 0),
+        ReplicaGet(REPLICA_GET, 1, stored(wanted[0], table), None),
+        ReplicaGets(REPLICA_GETS, 1, 0, tuple(stored(key, table) for key in wanted)),
+    ):
+        permission = SPECS[message.kind].permission
+        targets = find_targets(permission.scope, message)
+        is_allowed = authorize(principal, permission, message, targets, CONFIG) is None
+        assert all_take_shortcuts(shortcuts, [tuple(message)]) == is_allowed
 
 
 def test_a_scan_needs_the_whole_table() -> None:
