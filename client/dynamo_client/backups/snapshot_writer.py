@@ -19,7 +19,7 @@ from itertools import groupby
 from operator import itemgetter
 
 from dynamo.config import TableConfig
-from dynamo.errors import Code, CorruptData, DynamoError, Failure
+from dynamo.errors import AccessDenied, Code, CorruptData, DynamoError, Failure
 from dynamo.messages.snapshot import (
     BEGIN_SNAPSHOT,
     READ_SNAPSHOT,
@@ -57,6 +57,8 @@ class SnapshotSources:
         """Pin a node's current data. Return None if that fails."""
         try:
             begun: SnapshotBegun = await self._db.ask(node, BEGIN_SNAPSHOT, SNAPSHOT_BEGUN)
+        except AccessDenied:
+            raise
         except DynamoError as error:
             self._mark_incomplete(node, str(error))
             return None
@@ -70,6 +72,8 @@ class SnapshotSources:
             page: SnapshotPage = await self._db.ask(
                 node, READ_SNAPSHOT, SNAPSHOT_PAGE, after, until, timeout_ms=PAGE_TIMEOUT_MS
             )
+        except AccessDenied:
+            raise
         except DynamoError as error:
             self._mark_incomplete(node, str(error))
             return None

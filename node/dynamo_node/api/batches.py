@@ -202,12 +202,24 @@ class BatchService:
     async def _send(
         self, message: BatchGet | BatchPut, left_ms: Callable[[], int]
     ) -> Sequence[Any]:
-        count = len(message.items if isinstance(message, BatchGet) else message.writes)
+        rows: Any = message.items if isinstance(message, BatchGet) else message.writes
+        count = len(rows)
         try:
             send = partial(self._api.send, message, BatchResponse)
             return (await self._slots.run(count, send, left_ms)).answers
         except DynamoError as error:
-            return [failed(0, to_failure(error))] * count
+            failure = to_failure(error)
+        if failure.code != Code.PERMISSION_DENIED or count == 1:
+            return [failed(0, failure)] * count
+        # One forbidden key denies a whole message, but each item has a result of its own.
+        singles = [
+            message._replace(items=(row,))
+            if isinstance(message, BatchGet)
+            else message._replace(writes=(row,))
+            for row in rows
+        ]
+        parts = await asyncio.gather(*[self._send(single, left_ms) for single in singles])
+        return list(chain.from_iterable(parts))
 
     async def _resend(
         self,
@@ -216,12 +228,9 @@ class BatchService:
         response_type: type[T],
         left_ms: Callable[[], int],
     ) -> T:
-        """Resend an item as `single` if it may succeed alone; else raise its failure.
-
-        A ring change interrupts a whole message, and one forbidden key denies it.
-        """
+        """Resend an item as `single` if a ring change interrupted it; else raise its failure."""
         first = failure_of(response)
-        if first.code not in (Code.WRONG_RING, Code.PERMISSION_DENIED) or left_ms() <= 0:
+        if first.code != Code.WRONG_RING or left_ms() <= 0:
             raise to_error(first)
         try:
             return await self._api.send(single, response_type, left_ms())

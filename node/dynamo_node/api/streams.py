@@ -38,8 +38,15 @@ IDLE_MS = 5000
 """A change stream ends after this long without a change, or of retrying one request, because its
 node may be partitioned. Raising it: consumers leave such a node later; lowering it: more calls."""
 
-_TRANSIENT = (Code.QUORUM_NOT_REACHED, Code.DEADLINE_EXCEEDED, Code.NOT_SERVING, Code.WRONG_RING)
-"""Overload is excluded: a stream that waited would keep holding its call slot."""
+_TRANSIENT = (
+    Code.QUORUM_NOT_REACHED,
+    Code.DEADLINE_EXCEEDED,
+    Code.NOT_SERVING,
+    Code.WRONG_RING,
+    Code.RATE_LIMITED,
+)
+"""Overload is excluded: a stream that waited would keep holding its call slot. A rate limit is not,
+or a stream would never get past a page with more changes than the limit."""
 
 T = TypeVar("T")
 

@@ -208,7 +208,9 @@ class Node:
         return all(other in self._links or other in self.unreachable for other in others)
 
     def is_serving(self) -> bool:
-        """Return whether the node accepts requests and has no partitions left to rebuild."""
+        """Return whether the node accepts its users' requests and has nothing left to rebuild."""
+        if self.config.security.authorization == "required" and not self.core.policies.is_current:
+            return False
         return self._drained is None and not self.kernel.missing_partitions()
 
     def links(self) -> dict[Source, Link]:

@@ -145,7 +145,7 @@ def grant(
 
     async def action(db: Database) -> CommandResult:
         unconfirmed = await db.security.grant(name, access.value, table, prefix=prefix)
-        result = _report(f"granted {access} on {table} to {name}", unconfirmed)
+        result = _report(f"granted {_describe(access, table, prefix)} to {name}", unconfirmed)
         if table == "*" or table in db.view().by_name:
             return result
         return result._replace(notes=(*result.notes, f"there is no table {table} yet"))
@@ -158,7 +158,7 @@ def revoke(
     context: typer.Context, name: RoleName, access: Access, table: Table, prefix: Prefix = ""
 ) -> None:
     """Remove a grant, also on open connections."""
-    done = f"revoked {access} on {table} from {name}"
+    done = f"revoked {_describe(access, table, prefix)} from {name}"
     _change(context, done, lambda s: s.revoke(name, access.value, table, prefix=prefix))
 
 
@@ -250,6 +250,10 @@ async def _warn_if_open(db: Database) -> tuple[str, ...]:
         for name, mode in modes.items()
         if mode != "required"
     )
+
+
+def _describe(access: Level, table: str, prefix: str) -> str:
+    return f"{access} on {table}" + (f" with prefix {prefix!r}" if prefix else "")
 
 
 def _format_grant(grant: dict[str, Any]) -> tuple[str, str, str]:

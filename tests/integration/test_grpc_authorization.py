@@ -1,0 +1,246 @@
+"""The allow/deny matrix of every RPC and pipeline operation, revocation and rate limits."""
+
+from base64 import b64encode
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from pathlib import Path
+from typing import Any
+
+import grpc
+import pytest
+from google.protobuf import descriptor_pool, message_factory
+from google.rpc.error_details_pb2 import RetryInfo  # type: ignore[import-untyped]
+from grpc import StatusCode
+from grpc_status import rpc_status
+from secure_cluster import SecureCluster, secure_cluster
+
+from dynamo_client import AccessKey
+from dynamo_node.api.grpc.server import add_services
+from dynamo_node.api.operation_ids import OperationIds
+from dynamo_node.api.servers import run_servers
+from dynamo_node.api.service import ApiService
+from dynamo_protos import kv_pb2, kv_pb2_grpc, pipeline_pb2, pipeline_pb2_grpc
+
+pytestmark = pytest.mark.slow
+
+TIMEOUT_S = 15
+LEVELS = ("public", "user", "read", "write", "admin")
+NEEDS = {
+    "grpc.health.v1.Health.Check": "public",
+    "grpc.health.v1.Health.Watch": "public",
+    "grpc.reflection.v1alpha.ServerReflection.ServerReflectionInfo": "public",
+    "dynamo.v1.KV.Get": "read",
+    "dynamo.v1.KV.BatchGet": "read",
+    "dynamo.v1.KV.Query": "read",
+    "dynamo.v1.KV.Scan": "read",
+    "dynamo.v1.KV.Watch": "read",
+    "dynamo.v1.KV.Put": "write",
+    "dynamo.v1.KV.BatchPut": "write",
+    "dynamo.v1.KV.Delete": "write",
+    "dynamo.v1.KV.Change": "write",
+    "dynamo.v1.KV.Touch": "write",
+    "dynamo.v1.KV.GetOutcome": "write",
+    "dynamo.v1.StrongKV.Get": "read",
+    "dynamo.v1.StrongKV.BatchGet": "read",
+    "dynamo.v1.StrongKV.Put": "write",
+    "dynamo.v1.StrongKV.BatchPut": "write",
+    "dynamo.v1.StrongKV.Touch": "write",
+    "dynamo.v1.StrongKV.GetOutcome": "write",
+    "dynamo.v1.Tables.List": "user",
+    "dynamo.v1.Tables.Describe": "user",
+    "dynamo.v1.Tables.Create": "admin",
+    "dynamo.v1.Tables.Alter": "admin",
+    "dynamo.v1.Tables.Drop": "admin",
+    "dynamo.v1.Pipeline.Execute": "user",
+    "get": "read",
+    "put": "write",
+    "delete": "write",
+    "change": "write",
+    "touch": "write",
+    "strong_get": "read",
+    "strong_put": "write",
+    "strong_touch": "write",
+}
+"""The least that each RPC and each operation of the pipeline needs. Add new ones here."""
+OPERATIONS = pipeline_pb2.Operation.DESCRIPTOR.fields_by_name
+DENIALS = {
+    kv_pb2.FAILURE_CODE_UNAUTHENTICATED: StatusCode.UNAUTHENTICATED,
+    kv_pb2.FAILURE_CODE_PERMISSION_DENIED: StatusCode.PERMISSION_DENIED,
+}
+
+
+class MethodList:
+    """Stands in for a server, to learn which methods the node registers."""
+
+    def __init__(self) -> None:
+        self.names: list[str] = []
+
+    def add_registered_method_handlers(self, service: str, methods: dict[str, Any]) -> None:
+        self.names += [f"{service}.{name}" for name in methods]
+
+    def add_generic_rpc_handlers(self, handlers: Any) -> None:
+        pass
+
+
+@asynccontextmanager
+async def serving() -> AsyncIterator[tuple[SecureCluster, grpc.aio.Channel]]:
+    async with secure_cluster() as cluster:
+        me = cluster.config.node("n1")
+        async with run_servers(cluster.node("n1"), me), open_channel(cluster) as channel:
+            yield cluster, channel
+
+
+def open_channel(cluster: SecureCluster, user: str = "") -> grpc.aio.Channel:
+    tls = cluster.client_tls(user) if user else cluster.ca_only
+    files = [Path(file).read_bytes() if file else None for file in (tls.ca, tls.key, tls.cert)]
+    port = cluster.config.node("n1").grpc_port
+    return grpc.aio.secure_channel(f"127.0.0.1:{port}", grpc.ssl_channel_credentials(*files))
+
+
+def bearer(key: AccessKey | None) -> dict[str, Any]:
+    metadata = [("authorization", f"Bearer {key.reveal()}")] if key else []
+    return {"metadata": metadata, "timeout": TIMEOUT_S}
+
+
+def fill(request: Any, name: str) -> Any:
+    """Address a request, and the one item of a batch, to a table of the right kind."""
+    table = "ledger" if "strong" in name.lower() else "cart"
+    values = {
+        "table": "document" if name.lower().endswith("change") else table,
+        "name": "cart" if name.endswith("Describe") else "extra",
+        "key": b"k",
+        "ttl_ms": 60_000,
+        "count": 1,
+        "operation_id": "lookup" if name.endswith("Outcome") else "",
+    }
+    fields = dict(request.DESCRIPTOR.fields_by_name)
+    for field in fields.keys() & values.keys():
+        setattr(request, field, values[field])
+    for field in fields.keys() & {"items", "writes"}:
+        fill(getattr(request, field).add(), name)
+    if name.endswith("Alter"):
+        request.fields.ttl = "1h"
+    return request
+
+
+def find_denial(message: Any) -> StatusCode:
+    """Return the status of a denial among a response's per-item results, or OK."""
+    if isinstance(message, kv_pb2.FailureInfo):
+        return DENIALS.get(message.code, StatusCode.INVALID_ARGUMENT)
+    for field, value in message.ListFields():
+        if field.name in ("results", "failure", "error"):
+            return find_denial(value[0] if field.name == "results" else value)
+    return StatusCode.OK
+
+
+async def call(channel: grpc.aio.Channel, name: str, key: AccessKey | None) -> StatusCode:
+    """Call an RPC, or the pipeline with one operation, and read the first response."""
+    full_name = "dynamo.v1.Pipeline.Execute" if name in OPERATIONS else name
+    method = descriptor_pool.Default().FindMethodByName(full_name)
+    request = fill(message_factory.GetMessageClass(method.input_type)(), name)
+    if name in OPERATIONS:
+        fill(getattr(request.operations.add(), name), name)
+    response_type: Any = message_factory.GetMessageClass(method.output_type)
+    path = f"/{method.containing_service.full_name}/{method.name}"
+    send = channel.unary_stream(path, type(request).SerializeToString, response_type.FromString)
+    stream = send(request, **bearer(key))
+    try:
+        return find_denial(await stream.read())
+    except grpc.aio.AioRpcError as error:
+        return error.code()
+    finally:
+        stream.cancel()
+
+
+async def read_keys(watch: Any, count: int) -> set[bytes]:
+    seen: set[bytes] = set()
+    while len(seen) < count:
+        seen.update(item.key for item in (await watch.read()).items)
+    return seen
+
+
+async def test_each_rpc_is_allowed_from_exactly_its_level() -> None:
+    async with serving() as (cluster, channel):
+        methods = MethodList()
+        add_services(methods, ApiService(cluster.node("n1"), OperationIds(1, 500, int), 1))
+        assert NEEDS.keys() == {*methods.names, *OPERATIONS}, "list every RPC in NEEDS"
+        keys: dict[str, AccessKey | None] = {"public": None}
+        keys["user"] = await cluster.add_user("user", ("admin", "session", ""))
+        for level in LEVELS[2:]:
+            tables = ("cart", "ledger", "document", "extra")
+            keys[level] = await cluster.add_user(level, *[(level, table, "") for table in tables])
+        for level, key in keys.items():
+            denied = StatusCode.PERMISSION_DENIED if key else StatusCode.UNAUTHENTICATED
+            assert {name: await call(channel, name, key) for name in NEEDS} == {
+                name: StatusCode.OK if LEVELS.index(level) >= LEVELS.index(needed) else denied
+                for name, needed in NEEDS.items()
+            }, level
+
+
+async def test_certificates_and_authorization_headers() -> None:
+    async with serving() as (cluster, channel):
+        key = await cluster.add_user("alice", ("read", "cart", ""))
+        for user, code in (("alice", StatusCode.OK), ("nobody", StatusCode.UNAUTHENTICATED)):
+            async with open_channel(cluster, user) as own:
+                assert await call(own, "dynamo.v1.KV.Get", None) is code
+        get, request = kv_pb2_grpc.KVStub(channel).Get, kv_pb2.GetRequest(table="cart", key=b"k")
+        basic = f"Basic {b64encode(key.reveal().encode()).decode()}"
+        await get(request, metadata=[("authorization", basic)], timeout=TIMEOUT_S)
+        for header in (key.reveal(), "Bearer", f"Basic {key.reveal()}", f"Bearer {key.secret}"):
+            with pytest.raises(grpc.aio.AioRpcError) as raised:
+                await get(request, metadata=[("authorization", header)], timeout=TIMEOUT_S)
+            assert raised.value.code() is StatusCode.UNAUTHENTICATED
+            assert key.secret not in repr(raised.value)
+
+
+async def test_open_streams_follow_prefixes_and_revocations() -> None:
+    async with serving() as (cluster, channel):
+        key = await cluster.add_user("alice", ("write", "cart", "eu/"))
+        watch = kv_pb2_grpc.KVStub(channel).Watch(kv_pb2.WatchRequest(table="cart"), **bearer(key))
+        await watch.read()
+        await cluster.root.table("cart").put("us/1", "hidden")
+        pipeline = pipeline_pb2_grpc.PipelineStub(channel).Execute(**bearer(key))
+        request = pipeline_pb2.PipelineRequest()
+        for name in (b"eu/1", b"us/2", b"eu/2"):
+            request.operations.add(put=kv_pb2.PutRequest(table="cart", key=name, value=b"v"))
+
+        async def execute() -> list[int]:
+            await pipeline.write(request)
+            return [result.error.status for result in (await pipeline.read()).results]
+
+        assert await execute() == [0, StatusCode.PERMISSION_DENIED.value[0], 0]
+        assert not (await cluster.root.table("cart").get("us/2")).found
+        assert await read_keys(watch, 2) == {b"eu/1", b"eu/2"}
+
+        await cluster.root.security.revoke_key(key)
+        assert await execute() == [StatusCode.UNAUTHENTICATED.value[0]] * 3
+        await cluster.root.table("cart").put("eu/3", "too late")
+        with pytest.raises(grpc.aio.AioRpcError) as raised:
+            await read_keys(watch, 1)
+        assert raised.value.code() is StatusCode.UNAUTHENTICATED
+        pipeline.cancel()
+
+
+async def test_a_rate_limit_has_a_retry_delay_and_does_not_starve_a_watch() -> None:
+    async with serving() as (cluster, channel):
+        key, stub = await cluster.add_user("alice", ("read", "*", "")), kv_pb2_grpc.KVStub(channel)
+        watch = stub.Watch(kv_pb2.WatchRequest(table="cart"), **bearer(key))
+        await watch.read()
+        await cluster.root.security.limit_user("alice", 50)
+        await cluster.root.table("cart").batch_put([(f"k{number}", 1) for number in range(70)])
+        assert len(await read_keys(watch, 70)) == 70
+        watch.cancel()
+
+        await cluster.root.security.limit_user("alice", None)
+        await cluster.root.security.limit_table("session", 1)
+        items = [kv_pb2.ItemName(key=b"%d" % number) for number in range(100)]
+        await stub.BatchGet(kv_pb2.BatchGetRequest(table="session", items=items), **bearer(key))
+        with pytest.raises(grpc.aio.AioRpcError) as raised:
+            await stub.Get(kv_pb2.GetRequest(table="session", key=b"k"), **bearer(key))
+        assert raised.value.code() is StatusCode.RESOURCE_EXHAUSTED
+        failure, retry = kv_pb2.FailureInfo(), RetryInfo()
+        details = rpc_status.from_call(raised.value).details
+        assert details[0].Unpack(failure)
+        assert details[1].Unpack(retry)
+        assert failure.code == kv_pb2.FAILURE_CODE_RATE_LIMITED
+        assert 0 < failure.retry_after_ms == retry.retry_delay.ToMilliseconds() <= 100_000
