@@ -34,6 +34,7 @@ __all__ = [
     "ClusterConfig",
     "ConfigError",
     "ConflictRule",
+    "ConsoleConfig",
     "Durability",
     "Limits",
     "NodeConfig",
@@ -192,7 +193,7 @@ class NodeConfig:
     grpc_port: int = 0
     """gRPC port; 0 means `port` + 100."""
     metrics_port: int = 0
-    """HTTP port for /metrics and /health; 0 means `port` + 200."""
+    """HTTP port for /console, /metrics and /health; 0 means `port` + 200."""
     address: str = "127.0.0.1"
     """Advertised address. Use a non-loopback address only on a trusted network."""
     listen_address: str = ""
@@ -293,9 +294,34 @@ class TlsConfig:
 
 
 @dataclass(frozen=True)
+class ConsoleConfig:
+    """The web console at /console on the metrics port."""
+
+    access: Literal["local", "status", "open", "disabled"] = "local"
+    """Who is served without credentials, while `authorization` is not `required`: `local` only the
+    node's own host; `status` also other hosts, without keys and values; `open` everyone.
+    `disabled` always turns the console off."""
+    hosts: tuple[str, ...] = ()
+    """DNS names by which browsers reach the console without TLS, besides `localhost` and the node's
+    `address`. Other names are refused, which defeats DNS rebinding."""
+
+    def __post_init__(self) -> None:
+        path, hosts = "security.console", self.hosts
+        check_choice(f"{path}.access", self.access, ("local", "status", "open", "disabled"))
+        if not isinstance(hosts, list | tuple) or not all(
+            isinstance(host, str) and re.fullmatch(r"[\w.-]+", host) for host in hosts
+        ):
+            raise ConfigError(
+                f"{path}.hosts", f"{hosts!r} must list names without ports, such as [db.internal]"
+            )
+        object.__setattr__(self, "hosts", tuple(hosts))
+
+
+@dataclass(frozen=True)
 class SecurityConfig:
     """Protection of connections and data. These settings may differ between nodes."""
 
+    console: ConsoleConfig = field(default_factory=ConsoleConfig)
     tls: TlsConfig | None = None
     encryption_key_file: str = ""
     """Encrypt the node's data with the keys in this file, from `dynamo-node keys create`. The path

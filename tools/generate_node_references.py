@@ -8,7 +8,15 @@ from itertools import pairwise
 from pathlib import Path
 from typing import get_args
 
-from dynamo.config import ClusterConfig, NodeConfig, SecurityConfig, Shaping, TableConfig, TlsConfig
+from dynamo.config import (
+    ClusterConfig,
+    ConsoleConfig,
+    NodeConfig,
+    SecurityConfig,
+    Shaping,
+    TableConfig,
+    TlsConfig,
+)
 from dynamo.limits import MIB, PRESETS, Limits, NodeLimits, Timing
 from dynamo_node.observability.catalog import CATALOG
 
@@ -23,6 +31,7 @@ SECTIONS = {
     "tables.NAME": TableConfig,
     "security": SecurityConfig,
     "security.tls": TlsConfig,
+    "security.console": ConsoleConfig,
     "limits": Limits,
     "timing": Timing,
 }

@@ -1,6 +1,6 @@
 """Checks of what the members can do together: membership, quorums and replication."""
 
-from collections.abc import Iterator, Set
+from collections.abc import Iterator
 
 from dynamo.config import TableConfig
 from dynamo.model.types import PartitionId
@@ -98,7 +98,7 @@ def check_quorums(cluster: ClusterReport) -> Iterator[Finding]:
 
 
 def _count_unavailable(
-    cluster: ClusterReport, table: TableConfig, quorum: int, up: Set[str]
+    cluster: ClusterReport, table: TableConfig, quorum: int, up: set[str]
 ) -> int:
     """Count the partitions without `quorum` live nodes, in the ring or in a change's target."""
 
@@ -115,7 +115,7 @@ def _count_unavailable(
 
 def check_replication(cluster: ClusterReport) -> Iterator[Finding]:
     """Find ring changes, undelivered hints and stalled anti-entropy."""
-    if (change := cluster.ring_change()) is not None:
+    if (change := cluster.newest_status().change) is not None:
         waits = "".join(f"; {count} wait: {reason}" for reason, count in change.waiting.items())
         yield Finding(
             "note",

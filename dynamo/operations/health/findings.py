@@ -4,7 +4,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Literal, NamedTuple, TypeAlias
 
 from dynamo.config import TableConfig
-from dynamo.operations.health.reports import HostFacts, NodeReport, NodeStatus, RingChange
+from dynamo.operations.health.reports import HostFacts, NodeReport, NodeStatus
 from dynamo.ring.joint import Rings
 
 Severity: TypeAlias = Literal["critical", "warning", "note"]
@@ -43,7 +43,7 @@ class ClusterReport(NamedTuple):
         """Return the reachable members that have a link to `member`."""
         return [name for name, status in self.statuses() if status.peers.get(member) == "up"]
 
-    def ring_change(self) -> RingChange | None:
-        """Return the change in progress according to the member with the newest epoch."""
+    def newest_status(self) -> NodeStatus:
+        """Return the status of the member that knows the newest ring epoch."""
         statuses = [node.status for node in self.nodes.values()]
-        return max(statuses, key=lambda status: status.ring_epoch, default=NodeStatus()).change
+        return max(statuses, key=lambda status: status.ring_epoch, default=NodeStatus())

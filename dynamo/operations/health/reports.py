@@ -109,6 +109,11 @@ class NodeStatus(Struct, frozen=True):
     change: RingChange | None = None
     hottest: tuple[HotKey, ...] = ()
 
+    @property
+    def hint_count(self) -> int:
+        """The hints that the node keeps, for all owners."""
+        return sum(self.hints.values())
+
 
 class HostFacts(Struct, frozen=True):
     """A node's process, settings and machine."""

@@ -124,6 +124,9 @@ class StatusReporter(Reporter):
                 sep="",
             )
         self._print_membership_changes()
+        if config.security.console.access != "disabled" and (nodes := self._supervised_nodes()):
+            url = f"{scheme}://{nodes[0].place(nodes[0].metrics_port)}/console"
+            show(Text.assemble("console  ", (url, "bold")))
         if variables := self._client_environment():
             settings = " ".join(f"{name}={shlex.quote(path)}" for name, path in variables.items())
             show(Text("to connect as root, with `dynamo` or from Python:"))

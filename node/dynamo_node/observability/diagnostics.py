@@ -26,10 +26,10 @@ class DiagnosticsSource:
 
     def describe(self, request: DiagnosticsRequest) -> dict[str, Any]:
         """Return the fields of a `Diagnostics`."""
-        histograms = {"": self._node.metrics.replica_put_ok, **self._node.transit_times}
+        histograms = [("", self._node.metrics.replica_put_ok), *self._node.transit_times.items()]
         delays = {
             peer: tuple(histogram.cumulative())
-            for peer, histogram in histograms.items()
+            for peer, histogram in histograms
             if request.with_delays
         }
         report = Diagnostics(self._read_host(), self._traffic.latest(request.samples), delays)

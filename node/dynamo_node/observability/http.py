@@ -19,6 +19,7 @@ from dynamo.wire.endpoints import Wrapper
 from dynamo.wire.tls import identity_of
 from dynamo.wire.wrong_protocol import HTTP_METHODS
 from dynamo_node.runtime.directory import CannotStart
+from dynamo_node.runtime.node import Node
 
 if TYPE_CHECKING:
     from aiohttp.web import AppRunner
@@ -40,8 +41,9 @@ class MetricsHttp:
         ready: Callable[[], bool],
         timeout_s: float,
         connections_max: int,
+        console_of: Node | None,
     ) -> None:
-        self._registry, self._ready = registry, ready
+        self._registry, self._ready, self._console_of = registry, ready, console_of
         self.timeout_s, self._connections_max = timeout_s, connections_max
         self._open: dict[asyncio.Transport, None] = {}
         self._server: asyncio.Server | None = None
@@ -103,7 +105,7 @@ class MetricsHttp:
             return None
         from dynamo_node.observability.routes import start_application
 
-        return await start_application(self._registry, self._ready)
+        return await start_application(self._registry, self._ready, self._console_of)
 
 
 class _Connection(asyncio.Protocol):
@@ -206,12 +208,14 @@ async def start_metrics_http(
     connections_max: int = CONNECTIONS_MAX,
     tls: Wrapper | None = None,
     requires_certificate: bool = False,
+    console_of: Node | None = None,
 ) -> MetricsHttp:
     """Serve /metrics and /health until `stop`. Raises CannotStart if the port cannot be used.
 
     With `requires_certificate`, a TLS client that presented none may only get /health.
+    With `console_of`, that node's console is served too.
     """
-    server = MetricsHttp(registry, ready, timeout_s, connections_max)
+    server = MetricsHttp(registry, ready, timeout_s, connections_max, console_of)
     try:
         return await server.listen(host, port, tls, requires_certificate)
     except OSError as error:

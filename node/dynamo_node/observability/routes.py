@@ -1,6 +1,7 @@
 """The aiohttp application on the node's HTTP port. `http` imports it on the first request.
 
 GET /metrics -> 200 text       GET /health -> 200 or 503 JSON
+/console/… -> the web console
 other path -> 404 · other method -> 405
 """
 
@@ -15,12 +16,15 @@ from aiohttp.typedefs import Handler
 from prometheus_client import CollectorRegistry, generate_latest
 from prometheus_client.exposition import CONTENT_TYPE_LATEST
 
+from dynamo_node.api.console.app import build_console
+from dynamo_node.runtime.node import Node
+
 BODY_BYTES_MAX = 4 << 10
 SHUTDOWN_TIMEOUT_S = 1.0
 
 
 async def start_application(
-    registry: CollectorRegistry, ready: Callable[[], bool]
+    registry: CollectorRegistry, ready: Callable[[], bool], console_of: Node | None
 ) -> web.AppRunner:
     """Return a runner whose `server` handles connections. The caller must clean it up."""
 
@@ -39,6 +43,8 @@ async def start_application(
     app = web.Application(middlewares=[_serve_one_request], client_max_size=BODY_BYTES_MAX)
     app.router.add_get("/metrics", serve_metrics, allow_head=False)
     app.router.add_get("/health", serve_health, allow_head=False)
+    if console_of is not None:
+        app.add_subapp("/console", build_console(console_of))
     app.on_response_prepare.append(_hide_server_version)
     logger = logging.getLogger(__name__)
     logger.addFilter(_is_server_fault)
@@ -61,7 +67,7 @@ async def _serve_one_request(request: web.Request, handler: Handler) -> web.Stre
         response = await handler(request)
     except web.HTTPException as error:
         if isinstance(error, web.HTTPNotFound):
-            error.text = "not found; use /metrics or /health\n"
+            error.text = "not found; use /console, /metrics or /health\n"
         error.force_close()
         raise
     response.force_close()

@@ -10,4 +10,11 @@ CONSOLE: tuple[Bound, ...] = (
         "",
         "unit/dynamo_node/test_traffic_history.py::test_oldest_samples_are_dropped",
     ),
+    Bound(
+        "links from the console to members",
+        ("dynamo_node.api.console.data.members:LINKS_MAX",),
+        "pages wait for a free link, until their timeout",
+        "",
+        "unit/dynamo_node/console/test_console_pages.py::test_links_to_members_are_bounded",
+    ),
 )

@@ -1,0 +1,5 @@
+"""The web console at /console (docs/guide/console.md, decision 113).
+
+`app` routes a request, `access` admits it, `data` queries the members as a client would, and
+`views` turns the result into HTML in a worker thread. The console never changes the cluster.
+"""

@@ -1,0 +1,165 @@
+"""The console's routes. Pages are rendered on the server; a small script refreshes them."""
+
+import asyncio
+from collections.abc import AsyncIterator, Awaitable, Callable
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
+from http import HTTPStatus
+from typing import Any
+from urllib.parse import parse_qsl
+
+from aiohttp import web
+from aiohttp.typedefs import Handler
+
+from dynamo.errors import DynamoError, InvalidRequest
+from dynamo_node.api.console.access import SECURITY_HEADERS, PageError, Viewer, admit, check_site
+from dynamo_node.api.console.data.items import ItemReader
+from dynamo_node.api.console.data.members import LINKS_MAX, Connect, MemberDialer
+from dynamo_node.api.console.data.monitor import Monitor, read_wall_ms
+from dynamo_node.api.console.data.predictions import Predictor
+from dynamo_node.api.console.views.rendering import PAGES, STATIC_FILES, render_page
+from dynamo_node.network.descriptors import budget_of
+from dynamo_node.runtime.node import Node
+
+PAGE_TIMEOUT_S = 4.0
+"""Below the HTTP port's timeout, so that the viewer gets an error page."""
+
+Context = dict[str, Any]
+Query = dict[str, bytes]
+Loader = Callable[[Connect, Viewer, Query], Awaitable[Context]]
+
+
+def build_console(node: Node) -> web.Application:
+    """Return the application to mount at /console."""
+    console = Console(node)
+    app = web.Application(middlewares=[console.guard])
+    for name in PAGES:
+        for path in ("", "/") if name == "overview" else (f"/{name}",):
+            app.router.add_get(path, partial(console.serve_page, name))
+    app.router.add_get("/static/{name}", _serve_static)
+    app.cleanup_ctx.append(console.run)
+    return app
+
+
+class Console:
+    """The state that outlives a request."""
+
+    def __init__(self, node: Node) -> None:
+        self._node = node
+        self._dialer = MemberDialer(node, min(LINKS_MAX, budget_of(node).metrics // 2))
+        self._monitor = Monitor(node)
+        self._predictor = Predictor()
+        self._renderer = ThreadPoolExecutor(1, "console")
+        self._loaders: dict[str, Loader] = {"keys": self._load_keys, "quorums": self._load_quorums}
+
+    async def run(self, app: web.Application) -> AsyncIterator[None]:
+        """Hold the links, the thread and the worker process while the application runs."""
+        async with self._dialer.links:
+            yield
+            await self._predictor.stop()
+            self._renderer.shutdown(wait=False, cancel_futures=True)
+
+    @web.middleware
+    async def guard(self, request: web.Request, handler: Handler) -> web.StreamResponse:
+        """Refuse other sites, turn errors into pages, and add the security headers."""
+        try:
+            if not request.path.startswith("/console/static/"):  # the error page needs these
+                check_site(request, self._node)
+            async with asyncio.timeout(PAGE_TIMEOUT_S):
+                response = await handler(request)
+        except (PageError, DynamoError, TimeoutError, web.HTTPClientError) as error:
+            problem = _explain(error)
+            response = await self._render("error", {"error": problem}, problem.status)
+        response.headers.update(SECURITY_HEADERS)
+        response.headers.setdefault("Cache-Control", "no-store")
+        return response
+
+    async def serve_page(self, name: str, request: web.Request) -> web.Response:
+        """Admit the viewer, fetch the page's data and render it."""
+        viewer = admit(request, self._node)
+        connect = partial(self._dialer.connect, viewer)
+        load = self._loaders.get(name, self._load_cluster)
+        context = await load(connect, viewer, _parse_query(request))
+        problem = context.get("error")
+        context |= {"viewer": viewer, "me": self._node.me, "name": self._node.config.name}
+        return await self._render(name, context, problem.status if problem else HTTPStatus.OK)
+
+    async def _load_cluster(
+        self, connect: Connect, viewer: Viewer, query: Query, with_delays: bool = False
+    ) -> Context:
+        cluster = await self._monitor.fetch(connect, with_delays)
+        now_ms = read_wall_ms()
+        return {
+            "cluster": cluster,
+            "traffic": self._monitor.traffic.points(now_ms),
+            "now_ms": now_ms,
+        }
+
+    async def _load_quorums(self, connect: Connect, viewer: Viewer, query: Query) -> Context:
+        context = await self._load_cluster(connect, viewer, query, with_delays=True)
+        cluster = context["cluster"]
+        sizes = sorted({table.n for table in cluster.tables}) or [cluster.rings.ring.n_max]
+        n = next((size for size in sizes if query.get("n") == b"%d" % size), sizes[-1])
+        return {**context, "sizes": sizes, "n": n, "forecast": self._predictor.predict(cluster, n)}
+
+    async def _load_keys(self, connect: Connect, viewer: Viewer, query: Query) -> Context:
+        context = await self._load_cluster(connect, viewer, query)
+        key, sort_key = query.get("key") or None, query.get("sort_key", b"")
+        cursor = query.get("cursor", b"")
+        context |= dict.fromkeys(("table", "item", "page", "error"))
+        context |= {"key": key, "sort_key": sort_key, "is_continued": bool(cursor)}
+        try:
+            if not viewer.may_see_keys:
+                raise PageError(
+                    HTTPStatus.FORBIDDEN,
+                    "Keys and values are hidden from other hosts",
+                    "Open the console on the node's own host, or turn on authorization.",
+                )
+            if "table" not in query:
+                return context
+            name = query["table"].decode(errors="replace")
+            context["table"] = table = self._node.table_by_name(name)
+            if table is None:
+                title = f"No table is called {name[:64]}"
+                raise PageError(HTTPStatus.NOT_FOUND, title, "Choose one from the list.")
+            reader = ItemReader(self._node, connect)
+            if key is not None:  # first, because the query below may repair the item
+                context["item"] = await reader.read_item(table, key, sort_key)
+            if not sort_key:
+                context["page"] = await reader.read_page(table, key, cursor)
+        except (PageError, DynamoError) as error:
+            context["error"] = _explain(error)
+        return context
+
+    async def _render(self, name: str, context: Context, status: HTTPStatus) -> web.Response:
+        loop = asyncio.get_running_loop()
+        html = await loop.run_in_executor(self._renderer, render_page, name, context)
+        return web.Response(status=status, text=html, content_type="text/html")
+
+
+async def _serve_static(request: web.Request) -> web.Response:
+    """Pages add a digest of the content to these URLs, so browsers may keep the files."""
+    file = STATIC_FILES.get(request.match_info["name"])
+    if file is None:
+        raise web.HTTPNotFound
+    headers = {"Content-Type": file.type, "Cache-Control": "max-age=31536000, immutable"}
+    return web.Response(body=file.content, headers=headers)
+
+
+def _parse_query(request: web.Request) -> Query:
+    """Keep the values as bytes, because a key need not be text."""
+    pairs = parse_qsl(request.rel_url.raw_query_string, errors="surrogateescape")
+    return {name: value.encode(errors="surrogateescape") for name, value in pairs}
+
+
+def _explain(error: Exception) -> PageError:
+    if isinstance(error, PageError):
+        return error
+    if isinstance(error, web.HTTPException):
+        return PageError(HTTPStatus(error.status), error.reason, "The console has no such page.")
+    if isinstance(error, InvalidRequest):
+        return PageError(HTTPStatus.BAD_REQUEST, "Invalid request", str(error))
+    if isinstance(error, TimeoutError):
+        remedy = "The node is busy, or members respond slowly. Try again."
+        return PageError(HTTPStatus.SERVICE_UNAVAILABLE, "The page timed out", remedy)
+    return PageError(HTTPStatus.SERVICE_UNAVAILABLE, "The cluster did not respond", str(error))

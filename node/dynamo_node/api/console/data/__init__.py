@@ -1,0 +1,1 @@
+"""What the console reads from the cluster. This runs on the event loop."""

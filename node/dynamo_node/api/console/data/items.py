@@ -1,0 +1,143 @@
+"""Read pages of keys, and one item from each of its replicas."""
+
+import asyncio
+from functools import partial
+from typing import NamedTuple
+
+from dynamo.config import TableConfig
+from dynamo.errors import InvalidRequest, Unavailable
+from dynamo.messages.kv import REPLICA_GET, ReplicaRecord
+from dynamo.messages.query import QUERY, QUERY_KEYS, QUERY_RESPONSE, PageItem, QueryResponse
+from dynamo.messages.strong import STRONG_GET, STRONG_RESPONSE
+from dynamo.model.keys import item_key, parse_item_key
+from dynamo.model.ranges import (
+    KeyRange,
+    RangeScan,
+    build_query_range,
+    build_scan_range,
+    encode_cursor,
+)
+from dynamo.model.types import ItemKey, NodeId, PartitionId
+from dynamo.operations.strong_pages import resolve_page
+from dynamo.records.record import RetryWindow
+from dynamo.ring import partition_of, token_of
+from dynamo_node.api.console.data.members import TIMEOUT_MS, Connect, MemberLink
+from dynamo_node.runtime.node import Node
+
+PAGE_ITEMS = 25
+PAGE_BYTES_TARGET = 4 << 20
+SCAN_TIME_S = 1.0
+"""A scan of a sparse table ends its page after this long."""
+DEADLINE_MS = TIMEOUT_MS * 2 // 3
+"""Shorter than the link's timeout, so that the coordinator's explanation arrives first."""
+
+
+class KeyPage(NamedTuple):
+    """Items in storage order, and the cursor of the next page in hex, if there is one."""
+
+    items: list[PageItem]
+    cursor: str
+
+
+class ReplicaCopy(NamedTuple):
+    """A node's encoded record, None if it has none, or the `problem` with reading it."""
+
+    node: NodeId
+    is_owner: bool
+    record: bytes | None = None
+    problem: str = ""
+
+
+class ItemCopies(NamedTuple):
+    """One item on its owners and fallback nodes. A strong item has only its agreed value."""
+
+    partition: PartitionId
+    owners: tuple[NodeId, ...]
+    window: RetryWindow
+    copies: tuple[ReplicaCopy, ...] = ()
+    payload: bytes | None = None
+    version: int = 0
+
+
+class ItemReader:
+    """The requests behind the key browser. They raise InvalidRequest or Unavailable."""
+
+    def __init__(self, node: Node, connect: Connect) -> None:
+        self._node, self._connect = node, connect
+
+    async def read_page(self, table: TableConfig, key: bytes | None, cursor: bytes) -> KeyPage:
+        """List the items of one partition key, or of the whole table, from a page's cursor."""
+        scan: RangeScan | None = self._plan_scan(table, key, cursor)
+        items: list[PageItem] = []
+        loop, size = asyncio.get_running_loop(), 0
+        deadline_s = loop.time() + SCAN_TIME_S
+        async with self._connect(self._node.me) as link:
+            while scan is not None:
+                page = await _query(link, table, scan.span, PAGE_ITEMS - len(items))
+                items += page.items
+                size += sum(len(payload) for _, payloads, _ in page.items for payload in payloads)
+                scan = scan.behind(page.upto)
+                if len(items) >= PAGE_ITEMS or size > PAGE_BYTES_TARGET or loop.time() > deadline_s:
+                    break
+        return KeyPage(items, "" if scan is None else encode_cursor(scan.span.after).hex())
+
+    async def read_item(self, table: TableConfig, key: bytes, sort_key: bytes) -> ItemCopies:
+        """Read every replica directly, which repairs nothing."""
+        rings, partition = self._node.kernel.state.rings, self._locate(table, key, sort_key)
+        stored_key = item_key(partition, table.id, key, sort_key)
+        owners = rings.owners(partition, table.n)
+        item = ItemCopies(partition, owners, self._node.kernel.state.window)
+        if table.is_strong:
+            async with self._connect(self._node.me) as link:
+                payload, version = await _read_strong(link, stored_key)
+            return item._replace(payload=payload, version=version)
+        nodes = (*owners, *rings.fallbacks(partition, table.n)[: table.n if table.sloppy else 0])
+        copies = await asyncio.gather(
+            *(self._read_copy(ReplicaCopy(at, at in owners), stored_key) for at in nodes)
+        )
+        return item._replace(copies=tuple(at for at in copies if at.is_owner or at.record))
+
+    async def _read_copy(self, copy: ReplicaCopy, key: ItemKey) -> ReplicaCopy:
+        try:
+            async with self._connect(copy.node) as link:
+                response = await link.request(REPLICA_GET, key, None)
+        except Unavailable as error:
+            return copy._replace(problem=error.failure.message)
+        if isinstance(response, ReplicaRecord):
+            return copy._replace(record=response.record)
+        return copy._replace(problem=response.cause)
+
+    def _locate(self, table: TableConfig, key: bytes, sort_key: bytes = b"") -> PartitionId:
+        limits = self._node.config.limits
+        for name, size, limit in (
+            ("key", len(key), limits.key_bytes_max),
+            ("sort key", len(sort_key), limits.sort_key_bytes_max),
+        ):
+            if size > limit:
+                raise InvalidRequest(f"the {name} has {size:,} bytes; use at most {limit:,}")
+        return partition_of(token_of(table.id, key), self._node.config.partitions)
+
+    def _plan_scan(self, table: TableConfig, key: bytes | None, cursor: bytes) -> RangeScan:
+        if key is None:
+            scan = build_scan_range(table.id, self._node.config.partitions)
+        else:
+            partition, limit = self._locate(table, key), self._node.config.limits.sort_key_bytes_max
+            scan = build_query_range(partition, table.id, key, sort_key_bytes_max=limit)
+        try:
+            return scan.resumed(bytes.fromhex(cursor.decode())) if cursor else scan
+        except ValueError:
+            raise InvalidRequest("the cursor is invalid; start again at the first page") from None
+
+
+async def _query(link: MemberLink, table: TableConfig, span: KeyRange, limit: int) -> QueryResponse:
+    fields = (DEADLINE_MS, 0, *span, limit)
+    if table.is_strong:
+        keys = await link.ask(QUERY_KEYS, QUERY_RESPONSE, *fields)
+        return await resolve_page(keys, limit, partial(_read_strong, link))
+    page: QueryResponse = await link.ask(QUERY, QUERY_RESPONSE, *fields, 0)
+    return page
+
+
+async def _read_strong(link: MemberLink, key: ItemKey) -> tuple[bytes | None, int]:
+    response = await link.ask(STRONG_GET, STRONG_RESPONSE, DEADLINE_MS, 0, *parse_item_key(key)[1:])
+    return response.payload, response.version

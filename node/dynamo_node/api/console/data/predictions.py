@@ -1,0 +1,112 @@
+"""Predict each quorum's latency and staleness from the cluster's delays, in a subprocess.
+
+The model needs numpy and a second of CPU, and it belongs to `dynamo_bench`, which a node may not
+import. `WORKER` reads one JSON object from stdin and writes one to stdout.
+"""
+
+import asyncio
+import os
+from collections.abc import Sequence
+from contextlib import suppress
+from typing import Literal
+
+import msgspec
+from msgspec import Struct
+
+from dynamo.model.types import PartitionId
+from dynamo.operations.health.findings import ClusterReport
+from dynamo.process.child import describe_exit, python_command
+
+WORKER = python_command("dynamo_bench.tuning.pbs.console_worker")
+TIMEOUT_S = 60.0
+KEEP_S = 60.0
+"""How long a prediction is shown before the next is computed."""
+RETRY_S = 10.0
+
+
+class QuorumPrediction(Struct, frozen=True):
+    """One R and W (dynamo_bench.tuning.pbs.wars.Prediction)."""
+
+    r: int
+    w: int
+    read_p50_ms: float
+    read_p999_ms: float
+    write_p50_ms: float
+    write_p999_ms: float
+    p_consistent_at_0: float
+    t_visibility_999_ms: float
+    stale_shares: tuple[float, ...]
+    """The share of stale reads at each of `Forecast.ages_ms`."""
+
+
+class Forecast(Struct, frozen=True):
+    """The predictions for one N, or the `detail` of why there are none."""
+
+    state: Literal["ready", "computing", "not installed", "too few samples", "incomplete", "failed"]
+    detail: str = ""
+    trials: int = 0
+    ages_ms: tuple[float, ...] = ()
+    quorums: tuple[QuorumPrediction, ...] = ()
+
+
+class Predictor:
+    """Runs one worker at a time, however many pages ask, and keeps its result for a while."""
+
+    def __init__(self, command: Sequence[str] = WORKER) -> None:
+        self._command = command
+        self._results: dict[int, tuple[float, Forecast]] = {}
+        """By N: the loop time at which a forecast becomes outdated, and the forecast."""
+        self._task: asyncio.Task[None] | None = None
+
+    def predict(self, cluster: ClusterReport, n: int) -> Forecast:
+        """Return the latest forecast at once, and start a new one if it is outdated."""
+        if silent := [name for name, node in cluster.nodes.items() if not node.diagnostics.delays]:
+            return Forecast("incomplete", ", ".join(silent))
+        outdated_s, forecast = self._results.get(n, (0.0, Forecast("computing")))
+        if asyncio.get_running_loop().time() >= outdated_s and (
+            self._task is None or self._task.done()
+        ):
+            ring = cluster.rings.ring
+            request = {
+                "delays": {name: node.diagnostics.delays for name, node in cluster.nodes.items()},
+                "owners": [
+                    ring.preference_list(PartitionId(at), n) for at in range(ring.partitions)
+                ],
+            }
+            self._task = asyncio.create_task(self._update(n, msgspec.json.encode(request)))
+        return forecast
+
+    async def stop(self) -> None:
+        """End the worker, if one is running."""
+        if self._task is not None:
+            self._task.cancel()
+            await asyncio.wait([self._task])
+
+    async def _update(self, n: int, request: bytes) -> None:
+        try:
+            forecast = await self._run_worker(request)
+        except TimeoutError:
+            forecast = Forecast("failed", f"it did not finish in {TIMEOUT_S:.0f} s")
+        except (OSError, msgspec.DecodeError) as error:
+            forecast = Forecast("failed", str(error))
+        keep_s = KEEP_S if forecast.state in ("ready", "not installed") else RETRY_S
+        self._results[n] = asyncio.get_running_loop().time() + keep_s, forecast
+
+    async def _run_worker(self, request: bytes) -> Forecast:
+        pipe, environment = asyncio.subprocess.PIPE, {**os.environ, "OMP_NUM_THREADS": "1"}
+        worker = await asyncio.create_subprocess_exec(
+            *self._command, stdin=pipe, stdout=pipe, stderr=pipe, env=environment
+        )
+        try:
+            async with asyncio.timeout(TIMEOUT_S):
+                output, errors = await worker.communicate(request)
+        finally:
+            with suppress(ProcessLookupError):
+                worker.kill()
+            status = await worker.wait()
+        if status:
+            last_line = errors.decode(errors="replace").strip().rpartition("\n")[2]
+            if "No module named" in last_line:
+                return Forecast("not installed", last_line)
+            return Forecast("failed", last_line or describe_exit(status))
+        return msgspec.json.decode(output, type=Forecast)

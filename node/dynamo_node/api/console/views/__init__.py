@@ -1,0 +1,1 @@
+"""Turn the console's data into HTML. This runs in a thread, on immutable values only."""

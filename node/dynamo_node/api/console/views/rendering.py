@@ -1,0 +1,105 @@
+"""The templates and static files. All text is escaped, and control characters are made visible."""
+
+from hashlib import sha256
+from pathlib import Path
+from typing import Any, NamedTuple
+from urllib.parse import urlencode
+
+from jinja2 import Environment, FileSystemLoader, StrictUndefined
+from markupsafe import Markup, escape
+
+from dynamo.model.keys import parse_item_key
+from dynamo.operations.health.diagnosis import CHECKS, diagnose
+from dynamo.terminal import escape_controls
+from dynamo.util.quantities import format_bytes, format_count, format_elapsed
+from dynamo_node.api.console.views import charts, numbers, replicas, ring, values
+
+PAGES = {
+    "overview": "Overview",
+    "ring": "Ring",
+    "replication": "Replication",
+    "storage": "Storage",
+    "tables": "Tables",
+    "keys": "Keys",
+    "quorums": "Quorums",
+}
+_ROOT = Path(__file__).parent.parent
+_TYPES = {".css": "text/css", ".js": "text/javascript", ".svg": "image/svg+xml"}
+
+
+class StaticFile(NamedTuple):
+    """A stylesheet, script or image."""
+
+    type: str
+    content: bytes
+
+
+STATIC_FILES = {
+    path.name: StaticFile(f"{_TYPES[path.suffix]}; charset=utf-8", path.read_bytes())
+    for path in (_ROOT / "static").iterdir()
+    if path.suffix in _TYPES
+}
+
+
+def render_page(name: str, context: dict[str, Any]) -> str:
+    """Render the template `name`, with a diagnosis if the context has the cluster's reports."""
+    diagnosis = diagnose(context["cluster"]) if "cluster" in context else None
+    template = _ENVIRONMENT.get_template(f"{name}.html")
+    return template.render(context, page_name=name, diagnosis=diagnosis)
+
+
+def _locate_page(name: str, **query: object) -> str:
+    path = "/console" if name == "overview" else f"/console/{name}"
+    arguments = urlencode({key: value for key, value in query.items() if value})
+    return f"{path}?{arguments}" if arguments else path
+
+
+def _locate_static(name: str) -> str:
+    return f"/console/static/{name}?v={sha256(STATIC_FILES[name].content).hexdigest()[:12]}"
+
+
+def _mark_code(text: str) -> Markup:
+    """Show the parts between backticks as code."""
+    parts = escape_controls(text).split("`")
+    code = Markup("<code>{}</code>")
+    return Markup().join(code.format(x) if at % 2 else escape(x) for at, x in enumerate(parts))
+
+
+def _finalize(value: object) -> object:
+    is_text = isinstance(value, str) and not isinstance(value, Markup)
+    return escape_controls(str(value)) if is_text else value
+
+
+_ENVIRONMENT = Environment(
+    loader=FileSystemLoader(_ROOT / "templates"),
+    autoescape=True,
+    auto_reload=False,
+    finalize=_finalize,
+    undefined=StrictUndefined,
+    trim_blocks=True,
+    lstrip_blocks=True,
+)
+_ENVIRONMENT.globals.update(
+    PAGES=PAGES,
+    CHECKS=CHECKS,
+    url=_locate_page,
+    static=_locate_static,
+    charts=charts,
+    count_coverage=ring.count_coverage,
+    draw_ring=ring.draw_ring,
+    compare_replicas=replicas.compare_replicas,
+    preview_item=values.preview_item,
+)
+_ENVIRONMENT.filters.update(
+    bytes=format_bytes,
+    elapsed=format_elapsed,
+    counted=format_count,
+    number=numbers.format_number,
+    ms=numbers.format_ms,
+    percent=numbers.format_percent,
+    utc=numbers.format_utc,
+    key=values.format_key,
+    value=values.decode_value,
+    parts=parse_item_key,
+    code=_mark_code,
+)

@@ -1,0 +1,101 @@
+"""Compare the replicas of one item."""
+
+from functools import partial, reduce
+from typing import Literal, NamedTuple
+
+from dynamo.config import TableConfig
+from dynamo.coordination.identity import EPOCH_BITS
+from dynamo.errors import CorruptData
+from dynamo.model.hlc import stamp_ms
+from dynamo.model.types import NodeId
+from dynamo.records.codec import decode_document_value, decode_record, live_payloads
+from dynamo.records.expiry import live_values
+from dynamo.records.record import EMPTY_RECORD, Record, merge
+from dynamo_node.api.console.data.items import ItemCopies, ReplicaCopy
+from dynamo_node.api.console.views.values import describe_document
+
+
+class Sibling(NamedTuple):
+    """A live value, and the dot of the write that stored it."""
+
+    dot: str
+    written_ms: int
+    expires_ms: int | None
+    payload: bytes
+
+
+class ReplicaState(NamedTuple):
+    """One node's record, relative to the merge of all."""
+
+    copy: ReplicaCopy
+    state: Literal["current", "behind", "missing", "no record", "unreadable"]
+    version: list[tuple[str, str]]
+    """The version vector: each entry's short and full text."""
+    siblings: list[Sibling]
+
+
+class ItemState(NamedTuple):
+    """What a read of all replicas would return, and each replica's part in it."""
+
+    siblings: list[Sibling]
+    fields: list[tuple[str, str, str]]
+    """For a CRDT document, in place of the siblings."""
+    has_record: bool
+    replicas: list[ReplicaState]
+
+
+def compare_replicas(item: ItemCopies, table: TableConfig, now_ms: int) -> ItemState:
+    """Merge the records as a coordinator would, and say which replicas lack a write."""
+    records: dict[NodeId, Record] = {}
+    copies = []
+    for copy in item.copies:
+        try:
+            if copy.record is not None:
+                records[copy.node] = decode_record(copy.record)
+            copies.append(copy)
+        except CorruptData as error:
+            copies.append(copy._replace(problem=str(error)))
+    join = partial(merge, rule=table.conflict_rule, window=item.window)
+    merged = reduce(join, records.values(), EMPTY_RECORD)
+    replicas = [_compare(copy, records.get(copy.node), merged, now_ms) for copy in copies]
+    fields = []
+    if table.conflict_rule == "crdt":
+        entries = map(decode_document_value, live_payloads(merged, "crdt", now_ms))
+        fields = describe_document(entries)
+    return ItemState(_list_siblings(merged, now_ms), fields, bool(records), replicas)
+
+
+def _compare(copy: ReplicaCopy, record: Record | None, merged: Record, now_ms: int) -> ReplicaState:
+    if copy.problem:
+        return ReplicaState(copy, "unreadable", [], [])
+    if record is None:
+        return ReplicaState(copy, "missing" if live_values(merged, now_ms) else "no record", [], [])
+    version = []
+    for actor, counter in sorted(record.history.vector.items()):
+        gaps = "".join(f", not {a}–{b}" for a, b in record.history.gaps.get(actor, ()))
+        version.append((_format_dot(actor, counter), f"{actor}: up to {counter}{gaps}"))
+    # Compare live values too: replicas may have closed different gaps in equal histories.
+    vector = record.history.vector
+    is_current = set(record.values) == set(merged.values) and all(
+        vector.get(actor, 0) >= counter for actor, counter in merged.history.vector.items()
+    )
+    state: Literal["current", "behind"] = "current" if is_current else "behind"
+    return ReplicaState(copy, state, version, _list_siblings(record, now_ms))
+
+
+def _list_siblings(record: Record, now_ms: int) -> list[Sibling]:
+    return [
+        Sibling(
+            _format_dot(value.actor, value.counter),
+            stamp_ms(value.stamp),
+            record.expiries.get(value.operation),
+            value.payload or b"",
+        )
+        for value in live_values(record, now_ms)
+    ]
+
+
+def _format_dot(actor: str, counter: int) -> str:
+    """Return `node:boot.sequence`, without the node's incarnation."""
+    boot, sequence = divmod(counter, 1 << EPOCH_BITS)
+    return f"{actor.partition('/')[0]}:{boot}.{sequence}"

@@ -1,0 +1,85 @@
+"""Show stored keys and values as text. Nodes do not know a table's codec, so this guesses."""
+
+import json
+from collections.abc import Iterable, Sequence
+from typing import Any, NamedTuple
+
+import msgpack
+
+from dynamo.config import TableConfig
+from dynamo.crdt.documents import list_crdts
+from dynamo.records.codec import decode_document_value
+from dynamo.records.record import Value
+
+VALUE_CHARS_SHOWN = 4000
+PREVIEW_CHARS_SHOWN = 120
+DECODED_BYTES = 64 << 10
+"""Larger values are shown undecoded, because decoding holds the GIL."""
+
+
+class ValueText(NamedTuple):
+    """A value, possibly shortened."""
+
+    text: str
+    encoding: str
+    is_shortened: bool
+
+
+def format_key(key: bytes) -> str:
+    """Return UTF-8 as it is and other bytes as escapes."""
+    return key.decode(errors="backslashreplace")
+
+
+def decode_value(payload: bytes, length: int = VALUE_CHARS_SHOWN) -> ValueText:
+    """Try msgpack, which is the default codec, then UTF-8, then fall back to hex."""
+    try:
+        text, encoding = _format_msgpack(payload), "msgpack"
+    except (ValueError, TypeError, RecursionError):
+        try:
+            text, encoding = payload.decode(), "text"
+        except UnicodeDecodeError:
+            text, encoding = payload[:length].hex(" "), "bytes"
+    return ValueText(text[:length], encoding, len(text) > length)
+
+
+def describe_document(entries: Iterable[Value]) -> list[tuple[str, str, str]]:
+    """Return the path, type and value of each CRDT in a document."""
+    rows = []
+    for path, kind, value in list_crdts(entries, lambda payload: decode_value(payload).text):
+        text = "{" + ", ".join(sorted(value)) + "}" if isinstance(value, set) else str(value)
+        rows.append((".".join(path), kind.name.lower(), _shorten(text, VALUE_CHARS_SHOWN)))
+    return rows
+
+
+def preview_item(table: TableConfig, payloads: Sequence[bytes]) -> str:
+    """Return one line for a list of items."""
+    if table.conflict_rule == "crdt":
+        rows = describe_document(map(decode_document_value, payloads))
+        text = ", ".join(f"{path or kind}: {value}" for path, kind, value in rows)
+    else:
+        text = decode_value(payloads[0]).text
+    return _shorten(text, PREVIEW_CHARS_SHOWN)
+
+
+def _format_msgpack(payload: bytes) -> str:
+    if len(payload) > DECODED_BYTES:
+        raise ValueError("too large to decode")
+    value = msgpack.unpackb(payload, strict_map_key=False, use_list=False, ext_hook=_format_ext)
+    return json.dumps(_to_json_types(value), ensure_ascii=False)
+
+
+def _to_json_types(value: Any) -> Any:
+    if isinstance(value, dict):
+        return {str(_to_json_types(key)): _to_json_types(each) for key, each in value.items()}
+    if isinstance(value, tuple):
+        return list(map(_to_json_types, value))
+    return value if value is None or isinstance(value, str | int | float) else repr(value)
+
+
+def _format_ext(code: int, data: bytes) -> str:
+    """The client's own extensions are text, such as `decimal:19.90`."""
+    return format_key(data)
+
+
+def _shorten(text: str, length: int) -> str:
+    return text if len(text) <= length else text[:length] + "…"
