@@ -13,7 +13,7 @@ from selenium.webdriver import ActionChains, Chrome
 from selenium.webdriver.common.by import By
 from selenium.webdriver.support.select import Select
 
-from dynamo_client import connect
+from dynamo_client import Tls, connect
 from dynamo_node.api.console.views.rendering import PAGES
 
 pytestmark = [pytest.mark.integration, pytest.mark.slow, pytest.mark.long, pytest.mark.external]
@@ -109,3 +109,18 @@ async def test_browsing_a_busy_cluster(browser: Chrome, tmp_path: Path) -> None:
 
         browser.get(url.replace("127.0.0.1", "rebound.test"))
         assert "not known as rebound.test" in read_text(browser, "h1")
+
+
+async def test_signing_in_to_a_secure_cluster(browser: Chrome, tmp_path: Path) -> None:
+    async with ClusterProcess(tmp_path / "data", 1, "--secure") as cluster:
+        certificates = cluster.data / "certs"
+        tls = Tls(certificates / "ca.crt", certificates / "client.root.crt")
+        async with connect(cluster.seeds, tls=tls, **TIMEOUTS) as db:
+            await db.security.create_user("ann")
+            key = await db.security.create_key("ann")
+            browser.get(f"{await find_url(cluster)}/ring")
+            browser.find_element(By.NAME, "access_key").send_keys(f"{key.reveal()}\n")
+            await wait_for(browser, "aside footer", "User ann")
+            assert read_text(browser, "h1") == "Ring"
+            await db.security.revoke_key(key)
+            await wait_for(browser, "h1", "Sign in")

@@ -9,7 +9,7 @@ from typing import Any, NamedTuple, TypeAlias
 import msgspec
 from msgspec import Struct
 
-from dynamo.errors import Unavailable
+from dynamo.errors import AccessDenied, Unavailable
 from dynamo.messages.diagnostics import DIAGNOSTICS_REQUEST, DIAGNOSTICS_RESPONSE
 from dynamo.messages.kv import STATUS_REQUEST, STATUS_RESPONSE
 from dynamo.protocol import PROTOCOL_10, PROTOCOL_MIN
@@ -198,5 +198,7 @@ async def fetch_report(
         return NodeReport(address, status, msgspec.convert(response.report, Diagnostics))
     except Unavailable as error:
         return NodeReport(address, reason=error.failure.message)
+    except AccessDenied as error:  # members may differ while authorization is turned on
+        return NodeReport(address, reason=str(error))
     except msgspec.ValidationError as error:
         return NodeReport(address, reason=f"its report cannot be read: {error}")

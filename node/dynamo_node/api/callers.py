@@ -7,6 +7,7 @@ from contextlib import contextmanager
 from contextvars import ContextVar
 from dataclasses import replace
 
+from dynamo.config import SecurityConfig
 from dynamo.security.guard import AuthSession
 from dynamo.security.principals import Credentials
 from dynamo.wire import Hello, Link
@@ -54,6 +55,13 @@ def read_link_credentials(link: Link, hello: Hello) -> Credentials:
         address = f"relayed by {credentials.node}"
         return replace(credentials, user=hello.relayed_user, node="", address=address)
     return credentials
+
+
+def speak_for(hello: Hello, credentials: Credentials, security: SecurityConfig) -> Hello:
+    """Return the handshake with which a node connects to a member on a caller's behalf."""
+    is_always_encrypted = security.tls is not None and security.tls.mode == "required"
+    access_key = credentials.access_key if is_always_encrypted else ""
+    return hello._replace(relayed_user=credentials.user, access_key=access_key)
 
 
 def _build_credentials(

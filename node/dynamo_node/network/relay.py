@@ -17,7 +17,7 @@ from dynamo.model.types import NodeId
 from dynamo.security.principals import Credentials
 from dynamo.wire import Callbacks, Hello, Link, LinkLimits, LinkSet, Message
 from dynamo.wire.handshake import RELAY_READY
-from dynamo_node.api.callers import read_link_credentials
+from dynamo_node.api.callers import read_link_credentials, speak_for
 from dynamo_node.network.discovery import Discovery
 from dynamo_node.network.tls import credentials_of
 from dynamo_node.runtime.node import Node
@@ -83,15 +83,8 @@ class Relays:
     ) -> None:
         """Pass messages on until cancelled by the end of the client's link."""
         config = self._node.config
-        hello = Hello(
-            "client",
-            name,
-            config.fingerprint(),
-            version_max=client.version,
-            relayed_user=credentials.user,
-        )
-        if config.security.tls is not None and config.security.tls.mode == "required":
-            hello = hello._replace(access_key=credentials.access_key)  # Never over plaintext.
+        hello = Hello("client", name, config.fingerprint(), version_max=client.version)
+        hello = speak_for(hello, credentials, config.security)
 
         def on_open(upstream: Link, theirs: Hello) -> None:
             client.receive_with(partial(_forward, upstream))

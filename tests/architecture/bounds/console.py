@@ -17,4 +17,11 @@ CONSOLE: tuple[Bound, ...] = (
         "",
         "unit/dynamo_node/console/test_console_pages.py::test_links_to_members_are_bounded",
     ),
+    Bound(
+        "browser sessions",
+        ("dynamo_node.api.console.sessions:SESSIONS_MAX",),
+        "the oldest ends",
+        "",
+        "unit/dynamo_node/console/test_console_roles.py::test_sessions_expire_and_are_bounded",
+    ),
 )

@@ -11,7 +11,10 @@ from urllib.parse import urlsplit
 
 from aiohttp import web
 
+from dynamo.errors import Unauthenticated
+from dynamo.security.guard import AuthSession
 from dynamo.wire.tls import identity_of
+from dynamo_node.api.callers import read_credentials
 from dynamo_node.runtime.node import Node
 from dynamo_node.runtime.run import is_loopback
 
@@ -44,6 +47,7 @@ class Viewer(NamedTuple):
 
     may_see_keys: bool
     """False hides all keys and values. Otherwise the viewer's roles decide, if there are any."""
+    session: AuthSession
 
 
 def check_site(request: web.Request, node: Node) -> None:
@@ -71,14 +75,26 @@ def check_site(request: web.Request, node: Node) -> None:
         )
 
 
-def admit(request: web.Request, node: Node) -> Viewer:
-    """Return what the sender may see. Raises PageError."""
-    setting = node.config.security.console.access
-    has_certificate = request.transport is not None and identity_of(request.transport) is not None
-    if setting == "open" or has_certificate or _is_local(request):
-        return Viewer(may_see_keys=True)
-    if setting == "status":
-        return Viewer(may_see_keys=False)
+def admit(request: web.Request, node: Node, access_key: str = "") -> Viewer:
+    """Identify the sender by `access_key`, or else by its header or certificate.
+
+    Raises PageError, Unauthenticated (without a message if there are no credentials), Unavailable.
+    """
+    identity = None if request.transport is None else identity_of(request.transport)
+    if identity is not None and identity.role == "node":
+        identity = None  # Members accept only users from a console.
+    header = f"Bearer {access_key}" if access_key else request.headers.get("Authorization")
+    credentials = read_credentials(header, identity, request.remote or "", _is_encrypted(request))
+    session, security = node.guard.open_session(credentials), node.config.security
+    if security.authorization == "required":
+        if not header and identity is None:
+            raise Unauthenticated  # A first visit is not a denial for the audit log.
+        node.guard.authenticate(session)
+        return Viewer(True, session)
+    if security.console.access == "open" or identity is not None or _is_local(request):
+        return Viewer(True, session)
+    if security.console.access == "status":
+        return Viewer(False, session)
     port = node.config.node(node.me).metrics_port
     raise PageError(
         HTTPStatus.FORBIDDEN,

@@ -1,6 +1,7 @@
 """The console's routes. Pages are rendered on the server; a small script refreshes them."""
 
 import asyncio
+import re
 from collections.abc import AsyncIterator, Awaitable, Callable
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
@@ -11,18 +12,21 @@ from urllib.parse import parse_qsl
 from aiohttp import web
 from aiohttp.typedefs import Handler
 
-from dynamo.errors import DynamoError, InvalidRequest
+from dynamo.errors import AccessDenied, DynamoError, InvalidRequest, RateLimited, Unauthenticated
 from dynamo_node.api.console.access import SECURITY_HEADERS, PageError, Viewer, admit, check_site
 from dynamo_node.api.console.data.items import ItemReader
 from dynamo_node.api.console.data.members import LINKS_MAX, Connect, MemberDialer
 from dynamo_node.api.console.data.monitor import Monitor, read_wall_ms
 from dynamo_node.api.console.data.predictions import Predictor
+from dynamo_node.api.console.sessions import SessionStore
 from dynamo_node.api.console.views.rendering import PAGES, STATIC_FILES, render_page
 from dynamo_node.network.descriptors import budget_of
 from dynamo_node.runtime.node import Node
 
 PAGE_TIMEOUT_S = 4.0
 """Below the HTTP port's timeout, so that the viewer gets an error page."""
+
+_OWN_PAGE = re.compile(r"/console([/?][!-~]*)?")
 
 Context = dict[str, Any]
 Query = dict[str, bytes]
@@ -36,6 +40,8 @@ def build_console(node: Node) -> web.Application:
     for name in PAGES:
         for path in ("", "/") if name == "overview" else (f"/{name}",):
             app.router.add_get(path, partial(console.serve_page, name))
+    app.router.add_post("/sign-in", console.sign_in)
+    app.router.add_post("/sign-out", console.sign_out)
     app.router.add_get("/static/{name}", _serve_static)
     app.cleanup_ctx.append(console.run)
     return app
@@ -49,6 +55,9 @@ class Console:
         self._dialer = MemberDialer(node, min(LINKS_MAX, budget_of(node).metrics // 2))
         self._monitor = Monitor(node)
         self._predictor = Predictor()
+        self._sessions = SessionStore()
+        self._cookie = f"__Host-dynamo-{node.config.node(node.me).metrics_port}"
+        """Browsers send a host's cookies to all its ports, which may be different nodes."""
         self._renderer = ThreadPoolExecutor(1, "console")
         self._loaders: dict[str, Loader] = {"keys": self._load_keys, "quorums": self._load_quorums}
 
@@ -76,13 +85,56 @@ class Console:
 
     async def serve_page(self, name: str, request: web.Request) -> web.Response:
         """Admit the viewer, fetch the page's data and render it."""
-        viewer = admit(request, self._node)
+        access_key = self._sessions.find_key(request.cookies.get(self._cookie, ""))
+        try:
+            viewer = admit(request, self._node, access_key)
+        except Unauthenticated as error:
+            self._sessions.close(request.cookies.get(self._cookie, ""))
+            return await self._ask_for_key(str(error), request.raw_path)
         connect = partial(self._dialer.connect, viewer)
         load = self._loaders.get(name, self._load_cluster)
         context = await load(connect, viewer, _parse_query(request))
         problem = context.get("error")
-        context |= {"viewer": viewer, "me": self._node.me, "name": self._node.config.name}
+        context |= {
+            "name": self._node.config.name,
+            "me": self._node.me,
+            "user": viewer.session.user,
+            "may_see_keys": viewer.may_see_keys,
+            "may_sign_out": bool(access_key),
+        }
         return await self._render(name, context, problem.status if problem else HTTPStatus.OK)
+
+    async def sign_in(self, request: web.Request) -> web.Response:
+        """Exchange a valid access key for a session cookie."""
+        if self._node.config.security.authorization != "required":
+            raise web.HTTPNotFound
+        form = dict(parse_qsl((await request.read()).decode("latin-1")))
+        access_key, target = form.get("access_key", "").strip(), form.get("next", "")
+        target = target if _OWN_PAGE.fullmatch(target) else "/console"
+        try:
+            admit(request, self._node, access_key)
+        except Unauthenticated as error:
+            return await self._ask_for_key(str(error), target)
+        return self._redirect(target, self._sessions.open(access_key))
+
+    async def sign_out(self, request: web.Request) -> web.Response:
+        """End the session."""
+        self._sessions.close(request.cookies.get(self._cookie, ""))
+        return self._redirect("/console", "")
+
+    def _redirect(self, target: str, token: str) -> web.Response:
+        response = web.Response(status=HTTPStatus.SEE_OTHER, headers={"Location": target})
+        max_age = None if token else 0
+        response.set_cookie(
+            self._cookie, token, max_age=max_age, secure=True, httponly=True, samesite="Lax"
+        )
+        return response
+
+    async def _ask_for_key(self, problem: str, target: str) -> web.Response:
+        context = {"problem": problem, "next": target}
+        response = await self._render("sign_in", context, HTTPStatus.UNAUTHORIZED)
+        response.headers["WWW-Authenticate"] = "Bearer"
+        return response
 
     async def _load_cluster(
         self, connect: Connect, viewer: Viewer, query: Query, with_delays: bool = False
@@ -122,7 +174,7 @@ class Console:
             if table is None:
                 title = f"No table is called {name[:64]}"
                 raise PageError(HTTPStatus.NOT_FOUND, title, "Choose one from the list.")
-            reader = ItemReader(self._node, connect)
+            reader = ItemReader(self._node, connect, viewer.session)
             if key is not None:  # first, because the query below may repair the item
                 context["item"] = await reader.read_item(table, key, sort_key)
             if not sort_key:
@@ -156,7 +208,13 @@ def _explain(error: Exception) -> PageError:
     if isinstance(error, PageError):
         return error
     if isinstance(error, web.HTTPException):
-        return PageError(HTTPStatus(error.status), error.reason, "The console has no such page.")
+        return PageError(
+            HTTPStatus(error.status), error.reason, "The console cannot serve this request."
+        )
+    if isinstance(error, AccessDenied):
+        return PageError(HTTPStatus.FORBIDDEN, "Permission denied", str(error))
+    if isinstance(error, RateLimited):
+        return PageError(HTTPStatus.TOO_MANY_REQUESTS, "Rate limit reached", str(error))
     if isinstance(error, InvalidRequest):
         return PageError(HTTPStatus.BAD_REQUEST, "Invalid request", str(error))
     if isinstance(error, TimeoutError):

@@ -10,6 +10,7 @@ import pytest_asyncio
 from served_console import ConsoleClient, serve_console
 
 from dynamo.model.types import NodeId
+from dynamo.security.principals import Credentials
 from dynamo_client import RAW, Database, connect
 from dynamo_node import LocalCluster
 from dynamo_node.api.console.access import Viewer
@@ -114,8 +115,8 @@ async def test_paging_lists_every_key_once(console: ConsoleClient, db: Database)
         ("/console/keys?table=cart&cursor=zz%FF", 400, "cursor is invalid"),
         ("/console/keys?table=cart&cursor=00ff", 400, "invalid cursor"),
         ("/console/keys?table=cart&key=" + "k" * 5000, 400, "5,000 bytes"),
-        ("/console/nothing", 404, "no such page"),
-        ("/console/static/..%2Fapp.py", 404, "no such page"),
+        ("/console/nothing", 404, "Not Found"),
+        ("/console/static/..%2Fapp.py", 404, "Not Found"),
     ],
     ids=["table", "cursor", "checksum", "key", "page", "file"],
 )
@@ -126,7 +127,8 @@ async def test_bad_addresses(console: ConsoleClient, path: str, status: int, exp
 
 
 async def test_links_to_members_are_bounded(cluster: LocalCluster) -> None:
-    dialer, viewer, member = MemberDialer(cluster.node("n1"), 2), Viewer(True), NodeId("n2")
+    node, member = cluster.node("n1"), NodeId("n2")
+    dialer, viewer = MemberDialer(node, 2), Viewer(True, node.guard.open_session(Credentials()))
     async with dialer.links, AsyncExitStack() as first, AsyncExitStack() as others:
         await first.enter_async_context(dialer.connect(viewer, member))
         await others.enter_async_context(dialer.connect(viewer, member))
@@ -144,7 +146,9 @@ async def test_a_stopped_node_shows_on_every_page() -> None:
     ):
         await cluster.stop("n3")
         await db.table("cart").put("alice", 1, w=3)  # n3 is one of its owners
-        overview = await console.get("/console", lambda page: "1 hint for n3" in page.text("health"))
+        overview = await console.get(
+            "/console", lambda page: "1 hint for n3" in page.text("health")
+        )
         assert "dynamo member commit replace n3 NEW" in overview.text("health")
         for name, section, expected in (
             ("ring", "coverage", "2 of 3 owners 192 partitions"),

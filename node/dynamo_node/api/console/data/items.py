@@ -6,7 +6,7 @@ from typing import NamedTuple
 
 from dynamo.config import TableConfig
 from dynamo.errors import InvalidRequest, Unavailable
-from dynamo.messages.kv import REPLICA_GET, ReplicaRecord
+from dynamo.messages.kv import REPLICA_GET, ReplicaGet, ReplicaRecord
 from dynamo.messages.query import QUERY, QUERY_KEYS, QUERY_RESPONSE, PageItem, QueryResponse
 from dynamo.messages.strong import STRONG_GET, STRONG_RESPONSE
 from dynamo.model.keys import item_key, parse_item_key
@@ -21,6 +21,7 @@ from dynamo.model.types import ItemKey, NodeId, PartitionId
 from dynamo.operations.strong_pages import resolve_page
 from dynamo.records.record import RetryWindow
 from dynamo.ring import partition_of, token_of
+from dynamo.security.guard import AuthSession
 from dynamo_node.api.console.data.members import TIMEOUT_MS, Connect, MemberLink
 from dynamo_node.runtime.node import Node
 
@@ -60,10 +61,10 @@ class ItemCopies(NamedTuple):
 
 
 class ItemReader:
-    """The requests behind the key browser. They raise InvalidRequest or Unavailable."""
+    """The requests behind the key browser. They raise DynamoError."""
 
-    def __init__(self, node: Node, connect: Connect) -> None:
-        self._node, self._connect = node, connect
+    def __init__(self, node: Node, connect: Connect, session: AuthSession) -> None:
+        self._node, self._connect, self._session = node, connect, session
 
     async def read_page(self, table: TableConfig, key: bytes | None, cursor: bytes) -> KeyPage:
         """List the items of one partition key, or of the whole table, from a page's cursor."""
@@ -91,6 +92,10 @@ class ItemReader:
             async with self._connect(self._node.me) as link:
                 payload, version = await _read_strong(link, stored_key)
             return item._replace(payload=payload, version=version)
+        # Each replica checks again, but would report a denial as its own refusal.
+        request = ReplicaGet(REPLICA_GET, 0, stored_key, None)
+        if (failure := self._node.guard.check(self._session, request)) is not None:
+            raise failure.error()
         nodes = (*owners, *rings.fallbacks(partition, table.n)[: table.n if table.sloppy else 0])
         copies = await asyncio.gather(
             *(self._read_copy(ReplicaCopy(at, at in owners), stored_key) for at in nodes)

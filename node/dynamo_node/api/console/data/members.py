@@ -16,6 +16,7 @@ from dynamo.messages.membership import CLIENT_EPOCH
 from dynamo.messages.registry import parse
 from dynamo.model.types import NodeId
 from dynamo.wire import Callbacks, Hello, Link, LinkLimits, LinkSet, Message, reason_of
+from dynamo_node.api.callers import speak_for
 from dynamo_node.api.console.access import Viewer
 from dynamo_node.network.tls import credentials_of
 from dynamo_node.runtime.node import Node
@@ -111,7 +112,8 @@ class MemberDialer:
     async def connect(self, viewer: Viewer, member: NodeId) -> AsyncIterator[MemberLink]:
         """Connect to a member as the viewer. Raises Unavailable."""
         host, port = self._locate(member)
-        hello, connection = self._hello._replace(expects=member), MemberLink()
+        hello = speak_for(self._hello, viewer.session.credentials, self._node.config.security)
+        hello, connection = hello._replace(expects=member), MemberLink()
         async with self._slots:
             try:
                 try:
