@@ -1,0 +1,35 @@
+"""Remove the members whose pods an upgrade is about to delete, one at a time.
+
+Usage: scale_down.py STATEFULSET REPLICAS. A failure aborts the upgrade with all pods in place.
+"""
+
+import json
+import re
+import subprocess
+import sys
+
+DYNAMO = ("dynamo", "--timeout-ms", "10000")
+
+
+def find_surplus(stateful_set: str, replicas: int) -> list[str]:
+    """Return the members, including joining ones, whose ordinal is `replicas` or higher."""
+    status = subprocess.run([*DYNAMO, "--json", "status"], stdout=subprocess.PIPE, text=True)
+    if status.returncode:
+        sys.exit(f"cannot list the members: {status.stdout}to upgrade anyway, pass --no-hooks")
+    pattern = re.compile(rf"{re.escape(stateful_set)}-(\d+)")
+    pods = filter(None, map(pattern.fullmatch, json.loads(status.stdout)["nodes"]))
+    return [pod[0] for pod in pods if int(pod[1]) >= replicas]
+
+
+def run(*arguments: str) -> None:
+    """Run a `dynamo` command and exit if it fails."""
+    if status := subprocess.run([*DYNAMO, *arguments]).returncode:
+        sys.exit(status)
+
+
+if __name__ == "__main__":
+    wanted = sys.argv[1], int(sys.argv[2])
+    while find_surplus(*wanted):
+        run("transfers", "--wait")  # It may be one of these removals, from an earlier attempt.
+        if surplus := find_surplus(*wanted):
+            run("member", "commit", "leave", surplus[-1], "--wait")

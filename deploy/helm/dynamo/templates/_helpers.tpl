@@ -1,0 +1,75 @@
+{{/* Always contains `dynamo`, which the alerts match on, and leaves room for suffixes. */}}
+{{- define "dynamo.name" -}}
+{{- $release := .Release.Name | replace "." "-" | trunc 45 | trimSuffix "-" -}}
+{{- if contains "dynamo" $release }}{{ $release }}{{ else }}{{ $release }}-dynamo{{ end -}}
+{{- end }}
+
+{{- define "dynamo.domain" -}}
+{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}
+{{- end }}
+
+{{- define "dynamo.labels" -}}
+app.kubernetes.io/name: dynamo
+app.kubernetes.io/instance: {{ .Release.Name | quote }}
+{{- end }}
+
+{{- define "dynamo.nodeLabels" -}}
+{{ include "dynamo.labels" . }}
+app.kubernetes.io/component: node
+{{- end }}
+
+{{- define "dynamo.ports" -}}
+- {name: native, port: 7400, targetPort: native}
+- {name: grpc, port: 7500, targetPort: grpc}
+- {name: http, port: 7600, targetPort: http}
+{{- end }}
+
+{{- define "dynamo.pod" -}}
+automountServiceAccountToken: false
+enableServiceLinks: false
+imagePullSecrets: {{ toJson .Values.imagePullSecrets }}
+nodeSelector: {{ toJson .Values.placement.nodeSelector }}
+tolerations: {{ toJson .Values.placement.tolerations }}
+securityContext:
+  runAsNonRoot: true
+  runAsUser: 10001
+  runAsGroup: 10001
+  fsGroup: 10001
+  fsGroupChangePolicy: OnRootMismatch
+  seccompProfile: {type: RuntimeDefault}
+{{- end }}
+
+{{- define "dynamo.container" -}}
+image: {{ printf "%s:%s" .Values.image.repository (.Values.image.tag | default .Chart.AppVersion) | quote }}
+imagePullPolicy: {{ .Values.image.pullPolicy }}
+securityContext:
+  allowPrivilegeEscalation: false
+  readOnlyRootFilesystem: true
+  capabilities: {drop: [ALL]}
+{{- end }}
+
+{{/* cluster.yml without its nodes: a change to this part restarts the pods, and scaling does not. */}}
+{{- define "dynamo.settings" -}}
+{{- $node := dict "port" 7400 "listen_address" "0.0.0.0" -}}
+{{- if .Values.encryption.secretName -}}
+{{- $_ := set $node "encryption_key_file" "/etc/dynamo-encryption/keys" -}}
+{{- end -}}
+cluster:
+  name: {{ include "dynamo.name" . }}
+  id: {{ .Values.cluster.id | default (printf "%s/%s" .Release.Namespace .Release.Name | sha256sum | trunc 32) | quote }}
+  partitions: {{ int .Values.cluster.partitions }}
+defaults:
+  node: {{ toJson (mergeOverwrite $node .Values.nodeDefaults) }}
+tables: {{ toJson .Values.tables }}
+timing: {{ toJson .Values.timing }}
+limits: {{ toJson .Values.limits }}
+{{- if .Values.tls.secretName }}
+security:
+  tls: {mode: {{ .Values.tls.mode }}, directory: /etc/dynamo-tls, cert: tls.crt, key: tls.key}
+  {{- if ne .Values.authorization "disabled" }}
+  authorization: {{ .Values.authorization }}
+  {{- end }}
+{{- else if ne .Values.authorization "disabled" }}
+{{- fail "authorization needs TLS; set tls.secretName" }}
+{{- end }}
+{{- end }}

@@ -1,0 +1,16 @@
+{{- $name := include "dynamo.name" . }}
+{{- if lt (int .Values.cluster.partitions) (mul 4 .Values.replicas) }}
+{{- fail (printf "%v partitions are too few for %v replicas; each needs 4" .Values.cluster.partitions .Values.replicas) }}
+{{- end }}
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: {{ $name }}
+  labels: {{- include "dynamo.labels" . | nindent 4 }}
+data:
+  cluster.yml: |
+    {{- include "dynamo.settings" . | nindent 4 }}
+    nodes:
+      {{- range until (int .Values.replicas) }}
+      {{ $name }}-{{ . }}: {address: {{ $name }}-{{ . }}.{{ $name }}-peers.{{ include "dynamo.domain" $ }}}
+      {{- end }}

@@ -1,0 +1,109 @@
+{{- $name := include "dynamo.name" . }}
+{{- $scheme := ternary "https" "http" (not (empty .Values.tls.secretName)) }}
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  name: {{ $name }}
+  labels: {{- include "dynamo.labels" . | nindent 4 }}
+spec:
+  replicas: {{ int .Values.replicas }}
+  serviceName: {{ $name }}-peers
+  # Founding needs all pods at once. Updates still replace one pod at a time.
+  podManagementPolicy: Parallel
+  updateStrategy: {type: RollingUpdate}
+  minReadySeconds: 10
+  selector:
+    matchLabels: {{- include "dynamo.nodeLabels" . | nindent 6 }}
+  template:
+    metadata:
+      labels: {{- include "dynamo.nodeLabels" . | nindent 8 }}
+      annotations:
+        checksum/settings: {{ include "dynamo.settings" . | sha256sum | quote }}
+    spec:
+      {{- include "dynamo.pod" . | nindent 6 }}
+      priorityClassName: {{ .Values.placement.priorityClassName | quote }}
+      terminationGracePeriodSeconds: 60
+      topologySpreadConstraints:
+        - maxSkew: 1
+          topologyKey: topology.kubernetes.io/zone
+          whenUnsatisfiable: {{ .Values.placement.zoneSpread }}
+          labelSelector:
+            matchLabels: {{- include "dynamo.nodeLabels" . | nindent 14 }}
+      {{- if .Values.placement.onePodPerHost }}
+      affinity:
+        podAntiAffinity:
+          requiredDuringSchedulingIgnoredDuringExecution:
+            - topologyKey: kubernetes.io/hostname
+              labelSelector:
+                matchLabels: {{- include "dynamo.nodeLabels" . | nindent 18 }}
+      {{- end }}
+      containers:
+        - name: node
+          {{- include "dynamo.container" . | nindent 10 }}
+          command:
+            - dynamo-node
+            - run
+            - --auto
+            - --config=/etc/dynamo/cluster.yml
+            - --name=$(POD_NAME)
+            - --zone=$(POD_ZONE)
+            - --data=/var/lib/dynamo/data
+            {{- if .Values.cluster.existing }}
+            - --join={{ $name }}.{{ include "dynamo.domain" . }}:7400
+            {{- end }}
+          env:
+            - name: POD_NAME
+              valueFrom: {fieldRef: {fieldPath: metadata.name}}
+            # Kubernetes 1.35 and later copy this label from the host. Otherwise it is empty.
+            - name: POD_ZONE
+              valueFrom: {fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}}
+            {{- range .Values.extraEnv }}
+            - {{ toJson . }}
+            {{- end }}
+          ports:
+            - {name: native, containerPort: 7400}
+            - {name: grpc, containerPort: 7500}
+            - {name: http, containerPort: 7600}
+          # The HTTP port opens once the log is replayed and the node has found its cluster.
+          startupProbe:
+            tcpSocket: {port: http}
+            periodSeconds: 5
+            failureThreshold: 720
+          readinessProbe:
+            httpGet: {port: http, path: /health, scheme: {{ upper $scheme }}}
+            periodSeconds: 5
+            timeoutSeconds: 5
+          # Any response will do: a rebuilding node answers 503 and must not be restarted.
+          livenessProbe:
+            exec: {command: [curl, -sk, --max-time, "10", "{{ $scheme }}://127.0.0.1:7600/health"]}
+            periodSeconds: 15
+            timeoutSeconds: 12
+            failureThreshold: 8
+          resources: {{ toJson .Values.resources }}
+          volumeMounts:
+            - {name: data, mountPath: /var/lib/dynamo}
+            - {name: config, mountPath: /etc/dynamo, readOnly: true}
+            - {name: tmp, mountPath: /tmp}
+            {{- if .Values.tls.secretName }}
+            - {name: tls, mountPath: /etc/dynamo-tls, readOnly: true}
+            {{- end }}
+            {{- if .Values.encryption.secretName }}
+            - {name: encryption, mountPath: /etc/dynamo-encryption, readOnly: true}
+            {{- end }}
+      volumes:
+        - {name: config, configMap: {name: {{ $name }}}}
+        - {name: tmp, emptyDir: {}}
+        {{- with .Values.tls.secretName }}
+        - {name: tls, secret: {secretName: {{ quote . }}, defaultMode: 0440}}
+        {{- end }}
+        {{- with .Values.encryption.secretName }}
+        - {name: encryption, secret: {secretName: {{ quote . }}, defaultMode: 0440}}
+        {{- end }}
+  volumeClaimTemplates:
+    - metadata: {name: data}
+      spec:
+        accessModes: [ReadWriteOnce]
+        {{- if kindIs "string" .Values.storage.storageClassName }}
+        storageClassName: {{ quote .Values.storage.storageClassName }}
+        {{- end }}
+        resources: {requests: {storage: {{ .Values.storage.size }}}}

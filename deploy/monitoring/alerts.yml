@@ -1,0 +1,231 @@
+# Prometheus rules for dynamo-kv. Each alert has an entry in docs/guide/runbook.md.
+# A cluster is one (namespace, job), and the job's name must contain `dynamo`.
+
+groups:
+  - name: dynamo-slo
+    rules:
+      # The objectives over 30 days, as the share of requests that may be bad.
+      - record: dynamo:slo_budget:ratio
+        labels: {slo: availability}
+        expr: vector(0.001)
+      - record: dynamo:slo_budget:ratio
+        labels: {slo: latency}
+        expr: vector(0.01)
+
+      # Python clients read from the replicas without a coordinator, and turn to one on a failure.
+      # Their successful reads are estimated as the replica reads at R = 2 that no get explains.
+      - record: dynamo:slo_requests:rate2m
+        labels: {slo: availability}
+        expr: |
+          sum by (namespace, job) (rate(dynamo_operation_seconds_count{operation!~"replica_.*"}[2m]))
+          + clamp_min(
+              sum by (namespace, job) (rate(dynamo_operation_seconds_count{operation="replica_get",outcome="ok"}[2m])) / 2
+              - sum by (namespace, job) (rate(dynamo_operation_seconds_count{operation="get"}[2m])), 0)
+      - record: dynamo:slo_bad_requests:rate2m
+        labels: {slo: availability}
+        expr: |
+          clamp_min(
+            sum by (namespace, job) (rate(dynamo_operation_seconds_count{operation!~"replica_.*",outcome!="ok"}[2m]))
+            - sum by (namespace, job) (rate(dynamo_invalid_requests_total[2m])), 0)
+
+      # Successful puts and gets that took over 100 ms at the coordinator.
+      - record: dynamo:slo_requests:rate2m
+        labels: {slo: latency}
+        expr: sum by (namespace, job) (rate(dynamo_operation_seconds_count{operation=~"put|get",outcome="ok"}[2m]))
+      - record: dynamo:slo_bad_requests:rate2m
+        labels: {slo: latency}
+        expr: |
+          dynamo:slo_requests:rate2m{slo="latency"} - ignoring (slo)
+          sum by (namespace, job) (rate(dynamo_operation_seconds_bucket{operation=~"put|get",outcome="ok",le="0.1"}[2m]))
+
+      # 1 uses up the budget in exactly 30 days.
+      - record: dynamo:slo_burn_rate:5m
+        expr: |
+          sum_over_time(dynamo:slo_bad_requests:rate2m[5m]) / (sum_over_time(dynamo:slo_requests:rate2m[5m]) > 0)
+          / on (slo) group_left dynamo:slo_budget:ratio
+      - record: dynamo:slo_burn_rate:30m
+        expr: |
+          sum_over_time(dynamo:slo_bad_requests:rate2m[30m]) / (sum_over_time(dynamo:slo_requests:rate2m[30m]) > 0)
+          / on (slo) group_left dynamo:slo_budget:ratio
+      - record: dynamo:slo_burn_rate:1h
+        expr: |
+          sum_over_time(dynamo:slo_bad_requests:rate2m[1h]) / (sum_over_time(dynamo:slo_requests:rate2m[1h]) > 0)
+          / on (slo) group_left dynamo:slo_budget:ratio
+      - record: dynamo:slo_burn_rate:6h
+        expr: |
+          sum_over_time(dynamo:slo_bad_requests:rate2m[6h]) / (sum_over_time(dynamo:slo_requests:rate2m[6h]) > 0)
+          / on (slo) group_left dynamo:slo_budget:ratio
+      - record: dynamo:slo_burn_rate:3d
+        expr: |
+          sum_over_time(dynamo:slo_bad_requests:rate2m[3d]) / (sum_over_time(dynamo:slo_requests:rate2m[3d]) > 0)
+          / on (slo) group_left dynamo:slo_budget:ratio
+
+      - alert: DynamoErrorBudgetBurnFast
+        expr: |
+          (dynamo:slo_burn_rate:1h > 14.4 and dynamo:slo_burn_rate:5m > 14.4)
+          or (dynamo:slo_burn_rate:6h > 6 and dynamo:slo_burn_rate:30m > 6)
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.job }} is using up its {{ $labels.slo }} budget within days"
+          runbook: docs/guide/runbook.md#dynamoerrorbudgetburnfast
+      - alert: DynamoErrorBudgetBurnSlow
+        expr: dynamo:slo_burn_rate:3d > 1 and dynamo:slo_burn_rate:6h > 1
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }} is on course to miss its {{ $labels.slo }} objective"
+          runbook: docs/guide/runbook.md#dynamoerrorbudgetburnslow
+
+  - name: dynamo-nodes
+    rules:
+      - alert: DynamoNodeDown
+        expr: up{job=~".*dynamo.*"} == 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} cannot be scraped"
+          runbook: docs/guide/runbook.md#dynamonodedown
+      - alert: DynamoQuorumAtRisk
+        expr: |
+          count by (namespace, job) (up{job=~".*dynamo.*"} == 0 or dynamo_partitions_missing > 0) > 1
+          or sum by (namespace, job) (up{job=~".*dynamo.*"}) == 0
+          or min by (namespace, job) (dynamo_members_unreachable) > 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "Several nodes of {{ $labels.job }} are down or rebuilding"
+          runbook: docs/guide/runbook.md#dynamoquorumatrisk
+      - alert: DynamoMetricsAbsent
+        expr: absent(up{job=~".*dynamo.*"})
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "Prometheus has no dynamo-kv target"
+          runbook: docs/guide/runbook.md#dynamometricsabsent
+      - alert: DynamoPeerUnreachable
+        expr: dynamo_members_unreachable > 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} cannot reach a member"
+          runbook: docs/guide/runbook.md#dynamopeerunreachable
+      - alert: DynamoPeerFlapping
+        expr: avg_over_time(dynamo_members_flapping[10m]) > 0.2
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} keeps losing and regaining a member"
+          runbook: docs/guide/runbook.md#dynamopeerflapping
+      - alert: DynamoNodeRestarting
+        expr: changes(process_start_time_seconds{job=~".*dynamo.*"}[30m]) > 3
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has restarted more than three times in 30 minutes"
+          runbook: docs/guide/runbook.md#dynamonoderestarting
+      - alert: DynamoClockSkew
+        expr: abs(dynamo_clock_ahead_seconds) > 0.25
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The clocks of {{ $labels.instance }} and {{ $labels.peer }} differ by over 250 ms"
+          runbook: docs/guide/runbook.md#dynamoclockskew
+      - alert: DynamoRingChangeStuck
+        expr: max by (namespace, job) (dynamo_ring_change_running) == 1
+        for: 6h
+        labels: {severity: warning}
+        annotations:
+          summary: "A membership change of {{ $labels.job }} has not finished in six hours"
+          runbook: docs/guide/runbook.md#dynamoringchangestuck
+
+  - name: dynamo-data
+    rules:
+      - alert: DynamoWritesBlocked
+        expr: avg_over_time(dynamo_writes_blocked[5m]) > 0.5
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} rejects writes: its disk or memtable is full"
+          runbook: docs/guide/runbook.md#dynamowritesblocked
+      - alert: DynamoDiskFilling
+        expr: |
+          predict_linear(dynamo_disk_free_bytes[6h], 24 * 3600) < 0
+          and dynamo_disk_free_bytes offset 1h
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: "The disk of {{ $labels.instance }} will be full within a day"
+          runbook: docs/guide/runbook.md#dynamodiskfilling
+      - alert: DynamoCorruptRecords
+        expr: increase(dynamo_corrupt_records_total[1h]) > 0 or dynamo_damaged_keys > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has found corrupt records"
+          runbook: docs/guide/runbook.md#dynamocorruptrecords
+      - alert: DynamoRebuildStalled
+        expr: dynamo_partitions_missing > 0 and changes(dynamo_partitions_missing[15m]) == 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} is not making progress with its rebuild"
+          runbook: docs/guide/runbook.md#dynamorebuildstalled
+      - alert: DynamoHintsRejected
+        expr: increase(dynamo_hints_refused_total[10m]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has no room for more hints"
+          runbook: docs/guide/runbook.md#dynamohintsrejected
+      - alert: DynamoAntiEntropyBehind
+        expr: dynamo_in_sync_age_seconds > 600
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has a partition that was not found in sync for ten minutes"
+          runbook: docs/guide/runbook.md#dynamoantientropybehind
+      - alert: DynamoReplicasDiverging
+        expr: dynamo_repair_alarm > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} repairs more than 0.1 % of the records that it serves"
+          runbook: docs/guide/runbook.md#dynamoreplicasdiverging
+
+  - name: dynamo-security
+    rules:
+      - alert: DynamoCertificateExpiring
+        expr: dynamo_tls_certificate_expiry_timestamp_seconds - time() < 14 * 86400
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "The {{ $labels.certificate }} certificate of {{ $labels.instance }} expires within 14 days"
+          runbook: docs/guide/runbook.md#dynamocertificateexpiring
+      - alert: DynamoCertificateExpiryImminent
+        expr: dynamo_tls_certificate_expiry_timestamp_seconds - time() < 2 * 86400
+        for: 10m
+        labels: {severity: critical}
+        annotations:
+          summary: "The {{ $labels.certificate }} certificate of {{ $labels.instance }} expires within two days"
+          runbook: docs/guide/runbook.md#dynamocertificateexpiryimminent
+      - alert: DynamoCertificateReloadFailed
+        expr: dynamo_tls_reload_failed == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} cannot load its new certificate"
+          runbook: docs/guide/runbook.md#dynamocertificatereloadfailed
+      - alert: DynamoRequestsDenied
+        expr: |
+          sum by (namespace, job) (
+            rate(dynamo_requests_denied_total[5m]) + rate(dynamo_requests_unauthenticated_total[5m])) > 0.1
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }} keeps denying requests"
+          runbook: docs/guide/runbook.md#dynamorequestsdenied
+      - alert: DynamoRequestsRateLimited
+        expr: sum by (namespace, job) (rate(dynamo_requests_rate_limited_total[5m])) > 1
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }} keeps rejecting requests at a rate limit"
+          runbook: docs/guide/runbook.md#dynamorequestsratelimited
