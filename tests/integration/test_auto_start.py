@@ -4,7 +4,9 @@ import asyncio
 import shutil
 import signal
 from collections.abc import AsyncIterator
+from contextlib import closing
 from dataclasses import replace
+from http.client import HTTPConnection
 from pathlib import Path
 
 import pytest
@@ -54,6 +56,13 @@ class Hosts:
 
     async def until_logged(self, text: str, *names: str) -> None:
         await until(lambda: all(self.logged(name, text) for name in names), f"{names}: {text}")
+
+    def health(self, name: str) -> int:
+        with closing(
+            HTTPConnection("127.0.0.1", self.port + 199 + int(name[1:]), timeout=10)
+        ) as http:
+            http.request("GET", "/health")
+            return http.getresponse().status
 
     @property
     def seeds(self) -> str:
@@ -169,6 +178,8 @@ async def test_a_node_that_left_rejoins_only_with_an_empty_directory(hosts: Host
     async with connect(hosts.seeds) as db:
         assert (await db.change_members("leave", "n5")).verdict == "won"
     await hosts.until_members(*FOUNDERS, "n4")
+    await until(lambda: hosts.health("n5") == 503, "a non-member is not ready")
+    assert hosts.health("n4") == 200
     await hosts.stop("n5")
     refused = await run(*hosts.command("n5"))
     assert refused.status == 3

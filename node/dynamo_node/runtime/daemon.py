@@ -66,6 +66,7 @@ async def serve(
             )
         except StoppedWhileWaiting:
             return
+        node.serves_only_as_member = starter is not None
         await stack.enter_async_context(run_servers(node, me))
         is_new = starter is not None and not node.engine.get_meta(WAS_MEMBER)
         _warn_of_reduced_budget(node, me)

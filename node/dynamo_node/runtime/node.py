@@ -117,6 +117,8 @@ class Node:
         """Set, then replaced, when a peer's reconnect probe asks this node to dial it."""
         self.unreachable: set[NodeId] = set()
         """Members whose last connection attempt failed."""
+        self.serves_only_as_member = False
+        """Set for `run --auto`, whose health check keeps a load balancer away from a non-member."""
         self._rebuilding = core.kernel.missing_partitions()
         self._loop = asyncio.get_running_loop()
         self.driver: StorageDriver | None = None
@@ -210,6 +212,8 @@ class Node:
     def is_serving(self) -> bool:
         """Return whether the node accepts its users' requests and has nothing left to rebuild."""
         if self.config.security.authorization == "required" and not self.core.policies.is_current:
+            return False
+        if self.serves_only_as_member and self.me not in self.core.topology.members:
             return False
         return self._drained is None and not self.kernel.missing_partitions()
 

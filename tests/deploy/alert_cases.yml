@@ -1,0 +1,135 @@
+# Input for test_alert_rules.py: series in promtool's notation, one sample a minute, and every alert
+# that fires at the end, with its `slo` label if it has one. Series get job="dynamo" and, unless they
+# have one, instance="n1". A healthy `up` series is added unless the case has its own.
+
+- name: healthy
+  minutes: 90
+  series:
+    dynamo_operation_seconds_count{operation="put",outcome="ok"}: 0+60000x90
+    dynamo_operation_seconds_bucket{operation="put",outcome="ok",le="0.1"}: 0+59700x90
+    dynamo_operation_seconds_count{operation="put",outcome="unknown"}: 0+30x90
+    dynamo_operation_seconds_count{operation="get",outcome="failed"}: &zero "0x90"
+    dynamo_operation_seconds_count{operation="replica_get",outcome="ok"}: *zero
+    dynamo_invalid_requests_total: *zero
+    dynamo_disk_free_bytes: 1000000-1x90
+    dynamo_members_unreachable: 0x80 1 0x9
+    dynamo_writes_blocked: 0x86 1 0x3
+    dynamo_partitions_missing: 100-1x90
+    dynamo_tls_certificate_expiry_timestamp_seconds{certificate="node"}: 9000000x90
+  firing: []
+
+- name: two percent of the puts fail
+  minutes: 20
+  series:
+    dynamo_operation_seconds_count{operation="put",outcome="ok"}: 0+980x20
+    dynamo_operation_seconds_count{operation="put",outcome="unknown"}: 0+20x20
+    dynamo_operation_seconds_count{operation="get",outcome="failed"}: *zero
+    dynamo_operation_seconds_count{operation="replica_get",outcome="ok"}: *zero
+    dynamo_invalid_requests_total: *zero
+  firing: [DynamoErrorBudgetBurnFast availability]
+
+- name: the page ends soon after the failures, but the budget is still overspent
+  minutes: 70
+  series:
+    dynamo_operation_seconds_count{operation="put",outcome="ok"}: 0+900x70
+    dynamo_operation_seconds_count{operation="put",outcome="unknown"}: 0+100x30 3000x40
+    dynamo_operation_seconds_count{operation="get",outcome="failed"}: *zero
+    dynamo_operation_seconds_count{operation="replica_get",outcome="ok"}: *zero
+    dynamo_invalid_requests_total: *zero
+  firing: [DynamoErrorBudgetBurnSlow availability]
+
+- name: failures that are the callers' fault
+  minutes: 20
+  series:
+    dynamo_operation_seconds_count{operation="put",outcome="ok"}: 0+500x20
+    dynamo_operation_seconds_count{operation="get",outcome="failed"}: 0+500x20
+    dynamo_operation_seconds_count{operation="replica_get",outcome="ok"}: *zero
+    dynamo_invalid_requests_total: 0+500x20
+  firing: []
+
+- name: rare failures among direct reads
+  minutes: 20
+  series:
+    dynamo_operation_seconds_count{operation="get",outcome="failed"}: 0+1x20
+    dynamo_operation_seconds_count{operation="replica_get",outcome="ok"}: 0+20000x20
+    dynamo_invalid_requests_total: *zero
+  firing: []
+
+- name: a fifth of the puts is slow
+  minutes: 20
+  series:
+    dynamo_operation_seconds_count{operation="put",outcome="ok"}: 0+1000x20
+    dynamo_operation_seconds_bucket{operation="put",outcome="ok",le="0.1"}: 0+800x20
+  firing: [DynamoErrorBudgetBurnFast latency]
+
+- name: one node is down
+  minutes: 5
+  series:
+    up: 1x5
+    up{instance="n2"}: "0x5"
+    dynamo_members_unreachable: 1x5
+  firing: [DynamoNodeDown, DynamoPeerUnreachable]
+
+- name: one node is down while another rebuilds
+  minutes: 5
+  series:
+    up: 1x5
+    up{instance="n2"}: "0x5"
+    dynamo_partitions_missing: 9x5
+  firing: [DynamoNodeDown, DynamoQuorumAtRisk]
+
+- name: the targets are gone
+  minutes: 15
+  series: {up: 1 stale}
+  firing: [DynamoMetricsAbsent]
+
+- name: an unstable node
+  minutes: 30
+  series:
+    dynamo_members_flapping: 1x30
+    process_start_time_seconds: 0+60x30
+    dynamo_clock_ahead_seconds{peer="n2"}: -0.3x30
+  firing: [DynamoPeerFlapping, DynamoNodeRestarting, DynamoClockSkew]
+
+- name: a ring change that never ends
+  minutes: 370
+  series: {dynamo_ring_change_running: 1x370}
+  firing: [DynamoRingChangeStuck]
+
+- name: a bad disk
+  minutes: 130
+  series:
+    dynamo_writes_blocked: 1x130
+    dynamo_disk_free_bytes: 1000-1x130
+    dynamo_corrupt_records_total: 0x100 1x30
+  firing: [DynamoWritesBlocked, DynamoDiskFilling, DynamoCorruptRecords]
+
+- name: repair does not keep up
+  minutes: 40
+  series:
+    dynamo_partitions_missing: 7x40
+    dynamo_hints_refused_total: 0+1x40
+    dynamo_in_sync_age_seconds: 0+60x40
+    dynamo_repair_alarm: 1x40
+  firing: [DynamoRebuildStalled, DynamoHintsRejected, DynamoAntiEntropyBehind, DynamoReplicasDiverging]
+
+- name: a certificate has a week left, and its successor is broken
+  minutes: 15
+  series:
+    dynamo_tls_certificate_expiry_timestamp_seconds{certificate="node"}: 604800x15
+    dynamo_tls_reload_failed: 1x15
+  firing: [DynamoCertificateExpiring, DynamoCertificateReloadFailed]
+
+- name: the CA has a day left
+  minutes: 15
+  series:
+    dynamo_tls_certificate_expiry_timestamp_seconds{certificate="ca"}: 86400x15
+  firing: [DynamoCertificateExpiring, DynamoCertificateExpiryImminent]
+
+- name: refused clients
+  minutes: 25
+  series:
+    dynamo_requests_denied_total: *zero
+    dynamo_requests_unauthenticated_total: 0+60x25
+    dynamo_requests_rate_limited_total: 0+600x25
+  firing: [DynamoRequestsDenied, DynamoRequestsRateLimited]
