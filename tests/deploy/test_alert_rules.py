@@ -44,6 +44,8 @@ with connect(sys.argv[1], reads="server") as db:
 
 def test_configurations_are_valid() -> None:
     run_tool("promtool", "check", "config", MONITORING / "prometheus.yml")
+    plain = (MONITORING / "prometheus.yml").read_text()
+    assert plain in (MONITORING.parent / "compose/secure/prometheus.yml").read_text()
     run_tool("amtool", "check-config", MONITORING / "alertmanager.yml")
 
 
@@ -69,7 +71,9 @@ def start_monitor(site: Compose, service: str, *command: str) -> Container:
     """Start a service on its Compose mounts. Only its intervals are shortened."""
     mounts = {"/var/lib/data": site.engine.volume(service)}
     for target, source in site.mounts_of(site.model["services"][service]).items():
-        if source.is_file():
+        if target.startswith("/etc/") and source.is_dir():
+            mounts[target] = source
+        elif source.is_file():
             mounts[target] = site.engine.root / source.name
             text = source.read_text().replace("_interval: 15s", "_interval: 2s")
             mounts[target].write_text(text.replace("group_wait: 30s", "group_wait: 1s"))
@@ -87,7 +91,7 @@ async def query(prometheus: Container, expression: str) -> list[Document]:
 
 
 async def test_dashboard_has_data_and_a_killed_node_is_reported(engine: Engine) -> None:
-    site = Compose(engine, "compose.yml")
+    site = Compose(engine, "compose.yml", "secure/compose.yml")
     await site.scale(3)
     await until_members(site, 3)
     client_of(site).start(["python", "-c", LOAD, site.seeds])
@@ -108,8 +112,7 @@ async def test_dashboard_has_data_and_a_killed_node_is_reported(engine: Engine) 
     for expression in read_dashboard_queries():
         for variable, value in variables.items():
             expression = expression.replace(variable, value)
-        if "dynamo_tls_" not in expression:  # see test_secure_deployments.py
-            await eventually(lambda e=expression: has_data(e), expression)
+        await eventually(lambda e=expression: has_data(e), expression)
     assert await query(prometheus, FIRING) == []
 
     async def was_sent(notice: str) -> bool:

@@ -20,6 +20,8 @@ EVERYTHING = {
     "storage": {"storageClassName": "fast"},
     "placement": {"onePodPerHost": False, "tolerations": [{"operator": "Exists"}]},
     "tls": {"secretName": "node", "adminSecretName": "root"},
+    "authorization": "required",
+    "encryption": {"secretName": "keys"},
     "podMonitor": {"enabled": True, "clientSecretName": "prometheus", "labels": {"team": "a"}},
     "extraEnv": [{"name": "TZ", "value": "UTC"}],
 }
@@ -79,7 +81,7 @@ def test_chart_rejects_bad_values(values: Document, problem: str) -> None:
         render_chart(values)
 
 
-@pytest.mark.parametrize("files", [["compose.yml"]])
+@pytest.mark.parametrize("files", [["compose.yml"], ["compose.yml", "secure/compose.yml"]])
 def test_compose_mounts_existing_files_and_publishes_on_loopback(files: list[str]) -> None:
     model = read_compose(*files)
     for node in load(Path(model["configs"]["cluster"]["file"])).nodes:

@@ -1,12 +1,25 @@
 """Each deployment's own start command, through a cluster's life, with ever new IP addresses."""
 
+import os
+import re
+import shlex
 import shutil
 import signal
+from pathlib import Path
 
 import pytest
-from containers import Engine
-from deploy_files import needs
-from orchestrators import Compose, Kubernetes, Orchestrator, Systemd, until_members, use_items
+from cluster_process import until
+from containers import UID, Engine
+from deploy_files import ROOT, needs
+from orchestrators import (
+    Compose,
+    Kubernetes,
+    Orchestrator,
+    Systemd,
+    client_of,
+    until_members,
+    use_items,
+)
 
 pytestmark = needs("helm", "docker-compose", "curl", "ip", "setpriv", "unshare")
 
@@ -40,11 +53,79 @@ async def live_through_everything(site: Orchestrator) -> None:
         await use_items(site, "read")
 
 
+async def create_secrets(engine: Engine) -> dict[str, Path]:
+    """Follow the deployment guide; lay each Secret out as the kubelet does."""
+    guide = (ROOT / "docs/guide/deployment.md").read_text().partition("### Secrets")[2]
+    work = engine.volume("work")
+    operator = engine.create("operator", {"/var/lib/work": work}, directory="/var/lib/work")
+    for command in re.findall(r"^dynamo-node .*", guide, re.MULTILINE):
+        await operator.check(*shlex.split(command.replace("NAMESPACE", "shop")))
+    secrets = {}
+    for name, options in re.findall(r"^kubectl create secret generic (\S+) (.*)", guide, re.M):
+        secrets[name] = directory = engine.root / name
+        (directory / "..data").mkdir(parents=True)
+        for key, file in re.findall(r"--from-file=(?:(\S+)=)?(\S+)", options):
+            link = directory / (key or Path(file).name)
+            link.symlink_to(f"..data/{link.name}")
+            link.write_bytes((work / file).read_bytes())
+            os.chown(link, 0, UID)
+            link.chmod(0o440)
+    return secrets
+
+
+async def check_security(site: Orchestrator) -> None:
+    """A client without a certificate is refused, and no value is readable on a disk."""
+    ca = f"--tls-ca={site.client_env['DYNAMO_TLS_CA']}"
+    stranger = site.engine.create("stranger", site.client_mounts, {"DYNAMO_SEEDS": site.seeds})
+    for options, problem in (((), "TLS"), ((ca,), "unauthenticated")):
+        status, out = await stranger.run("dynamo", "--json", *options, "get", "cart", "key 1")
+        assert status == 1
+        assert problem in out
+    assert not any(b"canary" in file.read_bytes() for file in list_files(site))
+
+
+def list_files(site: Orchestrator) -> list[Path]:
+    return [file for file in site.engine.volume(site.name(0)).rglob("*") if file.is_file()]
+
+
 async def test_helm_chart(engine: Engine) -> None:
     site = Kubernetes(engine, TABLES, {})
     await live_through_everything(site)
+    assert any(b"canary" in file.read_bytes() for file in list_files(site))
     ring = await engine.containers["client"].check("dynamo", "ring")
     assert all(f"zone-{number}" in ring for number in range(3))
+
+
+async def test_helm_chart_with_security(engine: Engine) -> None:
+    values = {
+        "tls": {"secretName": "dynamo-node", "adminSecretName": "dynamo-root"},
+        "authorization": "required",
+        "encryption": {"secretName": "dynamo-keys"},
+    }
+    site = Kubernetes(engine, TABLES | values, await create_secrets(engine))
+    await live_through_everything(site)
+    await check_security(site)
+
+
+async def test_helm_chart_without_tables_for_an_existing_cluster(engine: Engine) -> None:
+    site = Kubernetes(engine, {}, {})
+    await site.scale(3)
+    await until_members(site, 3)
+    await client_of(site).check("dynamo", "table", "create", "cart")
+    await use_items(site, "write")
+    site.values = {"cluster": {"existing": True}}
+    await site.scale(4)
+    await until_members(site, 4)
+    await use_items(site, "read")
+
+    names = [site.name(index) for index in range(4)]
+    for name in names:
+        await engine.remove(name)
+        shutil.rmtree(engine.volume(name))
+    for name in names:
+        site.start(name)
+    logs = [engine.containers[name].log for name in names]
+    await until(lambda: all("no running node" in "".join(log) for log in logs), "all wait")
 
 
 async def test_helm_refuses_to_scale_below_the_replication_factor(engine: Engine) -> None:
@@ -58,6 +139,12 @@ async def test_helm_refuses_to_scale_below_the_replication_factor(engine: Engine
 
 async def test_compose(engine: Engine) -> None:
     await live_through_everything(Compose(engine, "compose.yml"))
+
+
+async def test_compose_with_security(engine: Engine) -> None:
+    site = Compose(engine, "compose.yml", "secure/compose.yml")
+    await live_through_everything(site)
+    await check_security(site)
 
 
 async def test_systemd_unit(engine: Engine) -> None:

@@ -51,9 +51,6 @@ securityContext:
 {{/* cluster.yml without its nodes: a change to this part restarts the pods, and scaling does not. */}}
 {{- define "dynamo.settings" -}}
 {{- $node := dict "port" 7400 "listen_address" "0.0.0.0" -}}
-{{- if .Values.encryption.secretName -}}
-{{- $_ := set $node "encryption_key_file" "/etc/dynamo-encryption/keys" -}}
-{{- end -}}
 cluster:
   name: {{ include "dynamo.name" . }}
   id: {{ .Values.cluster.id | default (printf "%s/%s" .Release.Namespace .Release.Name | sha256sum | trunc 32) | quote }}
@@ -63,12 +60,13 @@ defaults:
 tables: {{ toJson .Values.tables }}
 timing: {{ toJson .Values.timing }}
 limits: {{ toJson .Values.limits }}
-{{- if .Values.tls.secretName }}
 security:
+{{- if .Values.encryption.secretName }}
+  encryption_key_file: /etc/dynamo-encryption/keys
+{{- end }}
+{{- if .Values.tls.secretName }}
   tls: {mode: {{ .Values.tls.mode }}, directory: /etc/dynamo-tls, cert: tls.crt, key: tls.key}
-  {{- if ne .Values.authorization "disabled" }}
   authorization: {{ .Values.authorization }}
-  {{- end }}
 {{- else if ne .Values.authorization "disabled" }}
 {{- fail "authorization needs TLS; set tls.secretName" }}
 {{- end }}

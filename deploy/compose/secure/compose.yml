@@ -1,0 +1,48 @@
+# Adds TLS, authorization and encryption at rest. From the parent directory:
+#
+#   docker compose -f compose.yml -f secure/compose.yml up --detach --wait
+#
+# All nodes share one volume of secrets, including the CA's key, which suits one machine only.
+
+x-node: &node
+  depends_on: {secrets: {condition: service_completed_successfully}}
+  volumes: ["secrets:/var/lib/dynamo-secrets:ro"]
+  # For `docker compose exec n1 dynamo …`.
+  environment:
+    DYNAMO_TLS_CA: /var/lib/dynamo-secrets/certs/ca.crt
+    DYNAMO_TLS_CERT: /var/lib/dynamo-secrets/certs/client.root.crt
+
+services:
+  n1: *node
+  n2: *node
+  n3: *node
+
+  # Creates what is missing, renews expiring certificates, and publishes the CA's certificate.
+  secrets:
+    image: dynamo-kv:0.1.0
+    build: {context: ../.., dockerfile: deploy/Dockerfile}
+    network_mode: none
+    healthcheck: {disable: true}
+    configs: [{source: cluster, target: /etc/dynamo/cluster.yml}]
+    volumes: ["secrets:/var/lib/dynamo-secrets", "ca:/var/lib/dynamo"]
+    command:
+      - sh
+      - -ec
+      - |
+        cd /var/lib/dynamo-secrets
+        dynamo-node certs init --config /etc/dynamo/cluster.yml
+        test -e keys || dynamo-node keys create keys
+        chmod 0755 /var/lib/dynamo
+        install -m 0644 certs/ca.crt /var/lib/dynamo/ca.crt
+
+  prometheus:
+    volumes:
+      - ./secure/prometheus.yml:/etc/prometheus/prometheus.yml:ro
+      - ca:/etc/dynamo-ca:ro
+
+configs:
+  cluster: {file: secure/cluster.yml}
+
+volumes:
+  secrets:
+  ca:

@@ -1,0 +1,18 @@
+# ../../monitoring/prometheus.yml, scraping over TLS.
+
+global:
+  scrape_interval: 15s
+  evaluation_interval: 15s
+
+rule_files: [alerts.yml]
+
+alerting:
+  alertmanagers:
+    - static_configs: [{targets: ["alertmanager:9093"]}]
+
+scrape_configs:
+  # One job per cluster. The alerts and the dashboard need `dynamo` in its name.
+  - job_name: dynamo
+    static_configs: [{targets: ["n1:7600", "n2:7600", "n3:7600"]}]
+    scheme: https
+    tls_config: {ca_file: /etc/dynamo-ca/ca.crt}
