@@ -23,6 +23,7 @@ from dynamo.messages.kv import (
     ReplicaRecord,
     StatusResponse,
 )
+from dynamo.messages.permissions import ANY_USER
 from dynamo.messages.registry import SPECS, Recovery, declare
 from dynamo.messages.versions import STRONG_VERSIONS
 from dynamo.model.types import Instant, ItemKey, NodeId
@@ -76,7 +77,9 @@ REQUEST = SizeRequest(SIZE_REQUEST, 1, 100, ItemKey(b"12345678"))
 
 @pytest.fixture
 def declared() -> Iterator[None]:
-    declare(SizeRequest, SIZE_REQUEST, from_clients=True, recovery=Recovery.REFUSE)
+    declare(
+        SizeRequest, SIZE_REQUEST, from_clients=True, permission=ANY_USER, recovery=Recovery.REFUSE
+    )
     yield
     del SPECS[SIZE_REQUEST]
 
