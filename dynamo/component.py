@@ -68,7 +68,7 @@ class Component:
     """The lowest share to which the throttle may slow it."""
 
     def handlers(self) -> dict[type[Any], Handler]:
-        """Return the handlers of the message types it owns. Called once per epoch."""
+        """Return the handlers of the message types it owns. Called once per kernel."""
         return {}
 
     def acknowledged(
@@ -113,6 +113,9 @@ class Component:
     def fail_in_flight(self, now_ms: float) -> Sequence[Decision]:
         """Fail client requests in flight on an epoch change; clients retry against the new ring."""
         return []
+
+    def tables_changed(self) -> None:
+        """Refresh what is derived from the tables, after a revision changed them in place."""
 
     def pace(self, share: float) -> None:
         """Run at this fraction of full speed, with 0 < share <= 1."""

@@ -158,10 +158,10 @@ class Timing:
     """Anti-entropy interval for each pair of owners. Raising it leaves unread keys divergent
     longer; lowering it adds idle traffic."""
     tombstone_age_ms: int = 86_400_000
-    """Minimum tombstone age for GC, which also waits for all owners. Raising it keeps more
-    tombstones; lowering it makes outcome queries and late retries return `unknown` sooner. It must
-    exceed `retry_window_ms` plus client clock skew, and the hour for which sessions keep contexts,
-    or their reads of deleted items fail."""
+    """Minimum tombstone age for GC in tables of every kind, which also waits for all owners.
+    Raising it keeps more tombstones; lowering it makes outcome queries and late retries return
+    `unknown` sooner. It must exceed `retry_window_ms` plus client clock skew, and the hour for
+    which sessions keep contexts, or their reads of deleted items fail."""
     reconnect_delay_ms_min: int = 50
     """Initial reconnect backoff, which doubles with jitter. Lowering it dials more often."""
     reconnect_delay_ms_max: int = 2000

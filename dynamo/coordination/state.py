@@ -9,6 +9,7 @@ from dynamo.coordination.failures import ARRIVED_LATE
 from dynamo.coordination.identity import Identity
 from dynamo.coordination.peers import Peers
 from dynamo.coordination.request_ids import SHARED, RequestIds
+from dynamo.coordination.tables import Tables
 from dynamo.coordination.writes.counters import CounterConfirmations
 from dynamo.coordination.writes.non_owner import FencedKeys
 from dynamo.coordination.writes.record_cache import RecordCache
@@ -49,13 +50,14 @@ class GcWatermarks(Protocol):
 
 
 class CoordinatorState:
-    """The ring, tables, store and peer state of one node during one ring epoch."""
+    """The ring, tables, store and peer state of one node during one base epoch."""
 
     __slots__ = (
         "_watermarks",
         "admission",
         "config",
         "confirmations",
+        "epoch",
         "fenced",
         "identity",
         "limits",
@@ -106,7 +108,9 @@ class CoordinatorState:
         self.confirmations = CounterConfirmations()
         self.versions = ProtocolVersions()
         self.limits, self.timing = config.limits, config.timing
-        self.tables: dict[TableId, TableConfig] = {table.id: table for table in config.tables}
+        self.tables: dict[TableId, TableConfig] = Tables(config.tables)
+        self.epoch = rings.epoch
+        """The epoch that clients see. `ring` keeps the base epoch across revisions."""
         self.window = RetryWindow(config.limits.operations_max, config.limits.retry_window_ms)
 
     @property
@@ -153,7 +157,7 @@ class CoordinatorState:
         return ClusterResponse(
             CLUSTER_RESPONSE,
             id,
-            self.ring.as_value(),
+            self.ring.at(self.epoch).as_value(),
             tuple(map(table_as_value, self.config.tables)),
             astuple(self.limits),
             {str(node): address for node, address in addresses.items()},
@@ -169,12 +173,16 @@ class CoordinatorState:
         """Return a request's effective timeout; 0 selects the configured default."""
         return min(deadline_ms, DEADLINE_MS_MAX) or self.timing.request_timeout_ms
 
+    def is_current(self, epoch: int) -> bool:
+        """Return whether a client's epoch has this node's ring. 0 stands for any."""
+        return epoch == 0 or self.ring.epoch <= epoch <= self.epoch
+
     def check_deadline_and_epoch(self, deadline_ms: int, epoch: int) -> Failure | None:
         """Return a failure if the request is late or was routed by another ring."""
         if deadline_ms < 0:
             return ARRIVED_LATE
-        if epoch and epoch != self.ring.epoch:
-            message = f"the ring has epoch {self.ring.epoch}, not {epoch}; refresh it and retry"
+        if not self.is_current(epoch):
+            message = f"the ring has epoch {self.epoch}, not {epoch}; refresh it and retry"
             return Failure(Code.WRONG_RING, message)
         return None
 

@@ -1,4 +1,4 @@
-"""Event dispatch for one node during one epoch: `handle(event, now) -> effects`.
+"""Event dispatch for one node during one base epoch: `handle(event, now) -> effects`.
 
     Received ─────────▶ parse ─▶ the handler of the message's type
     Persisted ────────▶ count local copies, acknowledge to peers
@@ -200,7 +200,7 @@ class Kernel:
             "metrics_port": state.config.node(self._me).metrics_port,
             "actor": state.identity.actor,
             "epoch": state.identity.epoch,
-            "ring_epoch": state.ring.epoch,
+            "ring_epoch": state.epoch,
             "state": "rebuilding" if self.missing_partitions() else condition,
             "disk": disk,
             "partitions": len(self.components.owned),

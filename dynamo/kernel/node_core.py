@@ -1,12 +1,13 @@
-"""A node across ring epochs: one kernel per epoch, and the state that outlives them.
+"""A node across ring epochs: one kernel per base epoch, and the state that outlives them.
 
     event -> deadline check -> epoch check and recovery guard -> kernel -> effects
     new epoch -> fail requests in flight -> persist the missing partitions, then the epoch
               -> build the next kernel over the same store and links
+    revision -> persist the epoch -> change the kernel's tables in place
 
 Invariants:
 
-- No operation spans two epochs. Its messages would pass the epoch check on links that already
+- No operation spans two base epochs. Its messages would pass the epoch check on links that already
   announce the new ring.
 - After an epoch change, an owned partition counts for reads only if it counted before, was copied
   during the change, or was gained solely by a larger N. Any other is rebuilt first.
@@ -27,14 +28,20 @@ from dynamo.kernel.diagnostics import DiagnosticsService
 from dynamo.kernel.kernel import Kernel
 from dynamo.kernel.recovery_guard import check_request, downgrade_acks
 from dynamo.kernel.wiring import EpochContext
-from dynamo.membership.reconfiguration.epochs import EPOCH_STATE, EpochState, load_epoch_state
+from dynamo.membership.reconfiguration.epochs import (
+    EPOCH_STATE,
+    EpochState,
+    PersistState,
+    load_epoch_state,
+)
 from dynamo.membership.reconfiguration.manager import ReconfigurationManager
 from dynamo.membership.reconfiguration.paxos import Acceptor, Voter
-from dynamo.membership.topology import Topology, initial_topology
+from dynamo.membership.topology import Topology, has_same_quorums, initial_topology
 from dynamo.membership.upgrade import UpgradeManager
 from dynamo.messages.events import ClientGone, Effect, Event, Received, Send
 from dynamo.messages.kv import REPLICA_REFUSED, ReplicaRefused
 from dynamo.messages.registry import SPECS
+from dynamo.messages.validation import list_tables
 from dynamo.metrics import Metrics
 from dynamo.model.schema import founding_schema
 from dynamo.model.types import Instant, NodeId, PartitionId
@@ -137,6 +144,8 @@ class NodeCore:
         self._transfers: Transfers | None = None
         self.diagnostics = DiagnosticsService()
         self.epoch = self.topology.epoch
+        self._applied = self.topology
+        """The topology that the kernel works with."""
         self.kernel = self._build_kernel(missing, membership.copied, None)
         self._draining = False
 
@@ -183,14 +192,20 @@ class NodeCore:
 
     def _filter_requests(self, event: Received) -> tuple[Received, list[Effect]]:
         """Apply the epoch check and the recovery guard. A stale peer is sent the current epoch."""
-        source = event.source
+        source, schema = event.source, self.topology.schema
         is_behind = self.reconfiguration.is_behind_barrier(source)
         sloppy = frozenset(table.id for table in self.config.tables if table.sloppy)
         accepted: list[tuple[Any, ...]] = []
         refused: list[Effect] = []
         for raw in event.messages:
             spec = SPECS.get(raw[0]) if raw else None
-            if is_behind and spec and spec.epoch_check and len(raw) > 1 and type(raw[1]) is int:
+            if (
+                spec is not None
+                and spec.epoch_check
+                and len(raw) > 1
+                and type(raw[1]) is int
+                and (is_behind or any(map(schema.is_dropped, list_tables(raw))))
+            ):
                 refusal = ReplicaRefused(REPLICA_REFUSED, raw[1], BEHIND)
                 refused.append(Send(source, refusal))
             elif (
@@ -205,12 +220,19 @@ class NodeCore:
         return Received(source, accepted), refused
 
     def _adopt(self, now: Instant) -> list[Effect]:
-        """Replace the kernel with one for the newly adopted epoch."""
+        """Switch to the newly adopted epoch: in place, or with a new kernel."""
         keep, self.reconfiguration.adopted = self.reconfiguration.adopted, None
         assert keep is not None, "no epoch to adopt"
+        previous, self._applied = self._applied, self.topology
+        is_revision = self.topology.revision > 0 and self.topology.base_epoch == previous.base_epoch
+        if is_revision and has_same_quorums(previous, self.topology):
+            self._persist_epoch(keep)
+            schema = self.topology.schema
+            self.kernel.components.revise(self.config, schema, self.epoch, now.monotonic_ms)
+            return []
         before, ring, me = self.kernel, self.topology.ring, self._identity.node
         since, was_member = self.topology.since(me), me in before.state.rings.members
-        if since > before.state.ring.epoch and self._store.get_meta(WAS_MEMBER):
+        if since > before.state.epoch and self._store.get_meta(WAS_MEMBER):
             # `dynamo-node recover` matches this text in quarantined directories.
             raise RejoinRequired(f"{me} is a member since epoch {since}, and was one before")
         if was_member or since:
@@ -229,14 +251,18 @@ class NodeCore:
         before.components.repair.stable_vectors.regroup(
             {table.id: table.n for table in tables}, ring.partitions
         )
-        announcements = self.reconfiguration.keep(keep)
-        assert not announcements, "an epoch was announced before it was durable"
+        self._persist_epoch(keep)
         self._identity.renew()
-        self.config, self.epoch = self.config.with_tables(tables), self.topology.epoch
         self.kernel = self._build_kernel(missing, frozenset(), before)
         if self._draining:
             self.kernel.drain()
         return effects + self.kernel.begin(now)
+
+    def _persist_epoch(self, keep: PersistState) -> None:
+        announcements = self.reconfiguration.keep(keep)
+        assert not announcements, "an epoch was announced before it was durable"
+        self.config = self.config.with_tables(self.topology.schema.effective_tables())
+        self.epoch = self.topology.epoch
 
     def _note_membership(self) -> None:
         """Must be called before anything is written as a member."""
@@ -272,12 +298,14 @@ class NodeCore:
     ) -> Kernel:
         topology = self.topology
         self._transfers = self._build_transfers(topology, copied)
-        rings = Rings(topology.ring, topology.target, topology.moved, topology.given_up)
+        ring = topology.ring.at(topology.base_epoch) if topology.revision else topology.ring
+        rings = Rings(ring, topology.target, topology.moved, topology.given_up)
         epoch = EpochContext(
             self.reconfiguration,
             rings,
             self._transfers,
             topology.schema,
+            topology.epoch,
             missing,
             self.diagnostics,
             (self.policies, self.audit),

@@ -11,7 +11,7 @@ from dynamo.errors import CorruptData
 from dynamo.kernel.scheduler import Scheduler
 from dynamo.messages.events import Disconnect
 from dynamo.messages.kv import ReplicaPage
-from dynamo.model.keys import is_register_key, item_of_register, table_of_key
+from dynamo.model.keys import is_register_key, table_of_key
 from dynamo.model.types import Instant, ItemKey, NodeId
 from dynamo.repair.anti_entropy.service import AntiEntropy
 from dynamo.repair.gc.dropped_tables import DroppedTableCleanup
@@ -20,6 +20,7 @@ from dynamo.repair.handoff.transfers import Transfers
 from dynamo.repair.recovery.rebuild import Rebuild
 from dynamo.replica.replica import Replica
 from dynamo.strong.acceptor_store import AcceptorStore
+from dynamo.strong.gc.copies import RegisterCopies
 
 
 class PageRouter:
@@ -36,10 +37,14 @@ class PageRouter:
         dropped: DroppedTableCleanup,
     ) -> None:
         self._state, self._vectors = state, vectors
-        self._replica, self._acceptors = replica, acceptors
+        self._replica = replica
         self._scheduler = scheduler
         self._anti_entropy, self._rebuild, self._transfers = anti_entropy, rebuild, transfers
         self._dropped = dropped
+        self._registers: dict[Rebuild, RegisterCopies] = {}
+        for copying in filter(None, (rebuild, transfers)):
+            copies = RegisterCopies(state, state.store, acceptors, is_transfer=copying is transfers)
+            self._registers[copying], copying.on_copied = copies, copies.complete
 
     def route(self, source: NodeId, message: ReplicaPage, now: Instant) -> Sequence[Decision]:
         """Pass a page to the component that requested it, merging its records if it is a copy."""
@@ -52,21 +57,22 @@ class PageRouter:
             self._vectors.learn(message.floors)
             try:
                 for key, record in message.items:
-                    if not self._dropped.covers(key):
+                    if not (is_register_key(key) or self._dropped.covers(key)):
                         self._state.metrics.rebuilt_records += self._merge(key, record)
+                self._state.metrics.rebuilt_records += self._registers[copying].merge_page(
+                    source, *copying.requested(message.id), message, self._dropped.covers
+                )
             except CorruptData as error:
                 return [Disconnect(source, str(error))]
         now_ms, up = now.monotonic_ms, self._state.peers.up
         return copying.page(source, message, now_ms) + copying.advance(up, now_ms)
 
     def _merge(self, key: ItemKey, record: bytes) -> bool:
-        """Merge a record or register; return whether it changed anything.
+        """Merge a record; return whether it changed anything.
 
         A page includes tables whose N excludes this node. Those are skipped, because no delete
         would ever reach the copy.
         """
-        if is_register_key(key):
-            return self._acceptors.copy(item_of_register(key), record)
         if table_of_key(key) in self._state.tables and not self._state.owns(key):
             return False
         return self._replica.absorb(key, record, copied=True)

@@ -28,6 +28,7 @@ from dynamo.messages.kv import (
     REPLICA_REFUSED,
     ReplicaDigest,
     ReplicaGet,
+    ReplicaPage,
     ReplicaPut,
     ReplicaRecord,
     ReplicaRefused,
@@ -40,6 +41,7 @@ from dynamo.protocol import PROTOCOL_MIN
 from dynamo.repair.backup.snapshot import BEGINNING, SnapshotService
 from dynamo.repair.handoff.hints import HintStore
 from dynamo.replica.replica import Replica
+from dynamo.strong.gc.floors import FLOORS_ROW, Floors
 
 
 class ReplicaService(Component):
@@ -51,11 +53,17 @@ class ReplicaService(Component):
         replica: Replica,
         hints: HintStore,
         snapshots: SnapshotService,
+        floors: Floors,
     ) -> None:
-        self._state, self._replica = state, replica
+        self._state, self._replica, self._floors = state, replica, floors
         self._hints, self._snapshots = hints, snapshots
-        self._narrow = {id for id, table in state.tables.items() if table.n < state.ring.n_max}
+        self._narrow: set[int] = set()
         """Tables with a smaller N, which this node may not own in a partition that it holds."""
+        self.tables_changed()
+
+    def tables_changed(self) -> None:
+        state = self._state
+        self._narrow = {id for id, table in state.tables.items() if table.n < state.ring.n_max}
 
     def handlers(self) -> dict[type[Any], Handler]:
         return {ReplicaPuts: self._put_many, ReplicaGets: self._get_many, ReplicaScan: self._scan}
@@ -91,7 +99,11 @@ class ReplicaService(Component):
 
     def _scan(self, source: NodeId, message: ReplicaScan, now: Instant) -> list[Effect]:
         protocol = self._state.versions.links.get(source, PROTOCOL_MIN)
-        return [self._replica.scan(source, message, protocol)]
+        response = self._replica.scan(source, message, protocol)
+        page, floors = response.message, self._floors.encoded
+        if floors and isinstance(page, ReplicaPage):
+            return [Send(source, page._replace(items=((FLOORS_ROW, floors), *page.items)))]
+        return [response]
 
     def _put_many(self, source: Source, message: ReplicaPuts, now: Instant) -> list[Effect]:
         return self._replica.put_many(source, message, now.monotonic_ms)

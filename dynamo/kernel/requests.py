@@ -62,9 +62,15 @@ class RequestRouter:
         self._owners_change = state.rings.target is not None or any(
             table.extra for table in state.tables.values()
         )
-        self._owning_all = frozenset(
-            table.id for table in state.tables.values() if state.rings.owns_all(state.me, table.n)
-        )
+        self._owning_all: frozenset[int] = frozenset()
+        self.tables_changed()
+
+    def tables_changed(self) -> None:
+        """Find the tables of which this node owns every partition."""
+        state = self._state
+        factors = {table.n for table in state.tables.values()}
+        whole = {n for n in factors if state.rings.owns_all(state.me, n)}
+        self._owning_all = frozenset(id for id, table in state.tables.items() if table.n in whole)
 
     def handlers(self) -> dict[type[Any], Handler]:
         return {Put: self._put, Get: self._get, OutcomeRequest: self._look_up_outcome}

@@ -92,6 +92,10 @@ class Scheduler(Component):
     def fail_in_flight(self, now_ms: float) -> list[Decision]:
         return [decision for each in self.components for decision in each.fail_in_flight(now_ms)]
 
+    def tables_changed(self) -> None:
+        for component in self.components:
+            self.wake(component).tables_changed()
+
     def admitted(self) -> int:
         return sum([component.admitted() for component in self._admitting])
 

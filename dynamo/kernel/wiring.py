@@ -8,6 +8,7 @@ from dynamo.config import ClusterConfig
 from dynamo.coordination.batch import BatchCoordinator
 from dynamo.coordination.forwarding import Forwarder
 from dynamo.coordination.identity import Identity
+from dynamo.coordination.reads.empty_partitions import EmptyPartitionSkipper
 from dynamo.coordination.reads.get import GetCoordinator
 from dynamo.coordination.reads.query import QueryCoordinator
 from dynamo.coordination.reads.read_repair import ReadRepair
@@ -20,6 +21,7 @@ from dynamo.coordination.request_ids import (
     RequestIds,
 )
 from dynamo.coordination.state import CoordinatorState
+from dynamo.coordination.tables import Tables
 from dynamo.coordination.writes.keyed_puts import KeyedPuts
 from dynamo.coordination.writes.outcomes import OutcomeCoordinator
 from dynamo.coordination.writes.put import PutCoordinator
@@ -43,6 +45,7 @@ from dynamo.model.keys import (
 from dynamo.model.schema import Schema
 from dynamo.model.types import Instant, ItemKey, PartitionId
 from dynamo.ports import RecordStore
+from dynamo.protocol import PROTOCOL_10
 from dynamo.repair.anti_entropy.service import AntiEntropy
 from dynamo.repair.backup.restore import RestoreService
 from dynamo.repair.backup.snapshot import SnapshotService
@@ -63,10 +66,12 @@ from dynamo.replica.range_reader import RangeReader
 from dynamo.replica.replica import Replica
 from dynamo.ring.joint import Rings
 from dynamo.strong.acceptor_store import AcceptorStore
+from dynamo.strong.gc.floors import Floors
+from dynamo.strong.gc.former_owner import RegisterCleanup
+from dynamo.strong.gc.removal import TombstoneRemoval
+from dynamo.strong.gc.sweep import RegisterSweep
 from dynamo.strong.page_votes import PageVotes
-from dynamo.strong.register_cleanup import RegisterCleanup
 from dynamo.strong.service import StrongCoordinator
-from dynamo.strong.ttl_reaper import StrongTtlReaper
 from dynamo.util.rng import SeededRng
 
 
@@ -79,6 +84,8 @@ class EpochContext(NamedTuple):
     transfers: Transfers | None
     """Copies the partitions that this node gains in that change."""
     schema: Schema
+    number: int
+    """The epoch. `rings` carry its base epoch."""
     missing: frozenset[PartitionId]
     """Owned partitions that must be rebuilt before they count for reads."""
     diagnostics: DiagnosticsService
@@ -117,12 +124,12 @@ class Components:
             vectors,
             previous.state if previous else None,
         )
-        state.versions = reconfiguration.upgrades.versions
+        state.versions, state.epoch = reconfiguration.upgrades.versions, epoch.number
         self.state: CoordinatorState = state
         self.owned = epoch.rings.of(identity.node, ring.n_max)
         may_be_rolled_back = identity.epoch > 1 and previous is None and len(ring.members) > 1
         self.readable = ReadablePartitions(self.owned - epoch.missing, may_be_rolled_back)
-        self._strong_tables = frozenset(table.id for table in config.tables if table.is_strong)
+        self._strong_tables = {table.id for table in config.tables if table.is_strong}
         ready = self.readable.ready
 
         self.replica = Replica(
@@ -146,8 +153,14 @@ class Components:
             metrics,
             identity.hint_dropped,
         )
+        floors = Floors(store, lambda table: reconfiguration.topology.schema.is_dropped(table))
         self._acceptors = AcceptorStore(
-            ring.epoch, identity.actor, store, self._build_abstention_check(), self.replica.damaged
+            state,
+            identity.actor,
+            store,
+            self._build_abstention_check(),
+            self.replica.damaged,
+            floors,
         )
 
         self.puts = PutCoordinator(state, self.hints)
@@ -171,10 +184,16 @@ class Components:
         )
         self.gap_compaction = self._build_gap_compaction()
         self.swim: SwimService = previous.swim if previous else self._build_swim()
-        self.swim.ring_changed([*state.rings.members], ring.epoch)
-        self.strong = self._build_strong()
-        self.snapshots = SnapshotService(trees, ring.epoch, identity.actor, ready, self.hints.kept)
-        self.replica_service = ReplicaService(state, self.replica, self.hints, self.snapshots)
+        self.swim.ring_changed([*state.rings.members], state.epoch)
+        self.strong: StrongCoordinator = self._build_strong()
+        if previous is not None and previous.state.ring.epoch == ring.epoch:
+            self.strong.continue_from(previous.strong)
+        self.snapshots = SnapshotService(
+            trees, lambda: state.epoch, identity.actor, ready, self.hints.kept
+        )
+        self.replica_service = ReplicaService(
+            state, self.replica, self.hints, self.snapshots, floors
+        )
         self._keyed_puts = KeyedPuts(state, self.puts, self.replica, now)
         self.requests = RequestRouter(
             state,
@@ -190,7 +209,7 @@ class Components:
         self._dropped = DroppedTableCleanup(trees, self.hints, epoch.schema, ring.partitions)
 
         scheduled = self.list_scheduled()
-        self.scheduler = Scheduler([*scheduled, self._build_throttle(scheduled)])
+        self.scheduler: Scheduler = Scheduler([*scheduled, self._build_throttle(scheduled)])
         self.responses = ResponseRouter(
             self.puts, self.gets, self.foreground, self.scheduler, reconfiguration
         )
@@ -210,6 +229,8 @@ class Components:
         """Return the components that the scheduler runs, in calling order. Called once."""
         state, epoch = self.state, self._epoch
         votes = PageVotes(self.repair.trees, self._earliest_wall_ms)
+        ranges = self._build_range_reader(votes)
+        skipper = EmptyPartitionSkipper(state, ranges.is_empty)
         restore = self._build_restore()
         components: list[Component] = [
             epoch.reconfiguration,  # First: the epoch must be the first message on a new link.
@@ -224,8 +245,9 @@ class Components:
             self._build_former_owner_handoff(),
             self.gap_compaction,
             self.swim,
-            self._build_range_reader(votes),
-            QueryCoordinator(state, votes),
+            ranges,
+            QueryCoordinator(state, votes, skipper),
+            skipper,
             self.snapshots,
             restore,
             self._build_change_reader(),
@@ -234,7 +256,7 @@ class Components:
             self._acceptors,
             self.strong,
             RegisterCleanup(state.me, state.rings, state.config.tables, self._store),
-            self._build_strong_ttl_reaper(),
+            *self._build_register_gc(restore),
             self.batches,
             self.batches.reads,
             self.replica_service,
@@ -245,6 +267,20 @@ class Components:
         if epoch.transfers is not None:
             components.append(epoch.transfers)
         return components
+
+    def revise(self, config: ClusterConfig, schema: Schema, epoch: int, now_ms: float) -> None:
+        """Apply a revision. Requests in flight and background work continue."""
+        state, tables = self.state, self.state.tables
+        assert isinstance(tables, Tables), "the tables cannot be changed in place"
+        state.config, state.epoch = config, epoch
+        tables.replace(config.tables, now_ms)
+        self.repair.trees.set_tables(config.tables)
+        self._strong_tables.clear()
+        self._strong_tables.update(id for id, table in tables.items() if table.is_strong)
+        self._dropped.follow(schema)
+        self.swim.ring_changed([*state.rings.members], epoch)
+        self.requests.tables_changed()
+        self.scheduler.tables_changed()
 
     def in_flight(self) -> int:
         """Return the number of unanswered client operations."""
@@ -340,17 +376,21 @@ class Components:
             self._earliest_wall_ms,
         )
 
-    def _build_strong_ttl_reaper(self) -> StrongTtlReaper:
+    def _build_register_gc(self, restore: RestoreService) -> list[Component]:
         state = self.state
-        return StrongTtlReaper(
-            state.me,
-            state.rings,
-            state.config.tables,
-            self._store,
-            float(state.timing.exchange_interval_ms),
-            self._earliest_wall_ms,
-            self.strong.schedule_repair,
+
+        def rewrite(key: ItemKey, now_ms: float, mark_ms: int = 0) -> None:
+            self.scheduler.wake(self.strong).schedule_repair(key, now_ms, mark_ms)
+
+        def may_collect() -> bool:
+            is_stable = state.rings.target is None and restore.is_over()
+            return is_stable and state.protocol >= PROTOCOL_10
+
+        removal = TombstoneRemoval(
+            state.ring.epoch, self._acceptors, state.shared_ids.next, rewrite, state.metrics
         )
+        clock_ms = self._earliest_wall_ms
+        return [removal, RegisterSweep(state, self._store, clock_ms, may_collect, rewrite, removal)]
 
     def _build_range_reader(self, votes: PageVotes) -> RangeReader:
         return RangeReader(
@@ -383,7 +423,7 @@ class Components:
         return RestoreService(
             self.repair.trees,
             state.identity.actor,
-            state.ring.epoch,
+            lambda: state.epoch,
             state.rings.target is not None,
             state.owns_untrusted,
             merge,

@@ -7,6 +7,9 @@
 
 Invariant: `ring` and `target` carry the epoch's number. The old members vote during a joint epoch,
 so a change can be cancelled if the joining node dies.
+
+A *revision* is an epoch that changes no owner, voter or quorum, such as a new table. Nodes apply it
+in place, and keep working with each other under the last other epoch, the *base* (decision 092).
 """
 
 from functools import lru_cache
@@ -21,6 +24,8 @@ from dynamo.model.types import NodeId
 from dynamo.ring.ring import Ring
 
 FORMAT_VERSION = 5
+REVISION_FORMAT = 6
+"""Used only by revisions, which need protocol 10."""
 FOUNDED = "founded"
 _EXTENSION_TYPES: dict[object, list[type]] = {
     1: [],
@@ -28,6 +33,7 @@ _EXTENSION_TYPES: dict[object, list[type]] = {
     3: [bool, list],
     4: [bool, list, list],
     FORMAT_VERSION: [bool, list, list, list],
+    REVISION_FORMAT: [bool, list, list, list, int],
 }
 """Types of the fields after `addresses`, by format version. Older formats remain readable."""
 FORCED_STEP = 1000
@@ -55,6 +61,13 @@ class Topology(NamedTuple):
     entered: tuple[tuple[NodeId, int], ...] = ()
     """The epoch in which each non-founder last joined."""
     schema: Schema = NO_SCHEMA
+    revision: int = 0
+    """The number of revisions since the base epoch."""
+
+    @property
+    def base_epoch(self) -> int:
+        """The newest epoch that was not a revision."""
+        return self.ring.epoch - self.revision
 
     @property
     def epoch(self) -> int:
@@ -109,6 +122,7 @@ class Topology(NamedTuple):
                     (NodeId(str(node)), int(at)) for each in extensions[2:3] for node, at in each
                 ),
                 Schema.from_value(extensions[3]) if len(extensions) > 3 else NO_SCHEMA,
+                extensions[4] if len(extensions) > 4 else 0,
             )
         except (ValueError, TypeError, msgpack.UnpackException) as error:
             raise InvalidRequest(f"malformed topology: {error}") from error
@@ -119,6 +133,8 @@ class Topology(NamedTuple):
         """Raise InvalidRequest if the voters are invalid or the two rings are incompatible."""
         if not self.voters or len(set(self.voters)) != len(self.voters):
             raise InvalidRequest("a topology needs voters, each once")
+        if not 0 <= self.revision < self.epoch or (self.revision and self.is_joint):
+            raise InvalidRequest(f"epoch {self.epoch} cannot be revision {self.revision}")
         if self.target is None:
             return
         for name in ("epoch", "partitions", "n_max"):
@@ -137,7 +153,10 @@ def _encode(topology: Topology) -> bytes:
         topology.addresses,
     )
     extensions = (topology.moved, topology.given_up, topology.entered, topology.schema.as_value())
-    packed: bytes = msgpack.packb((FORMAT_VERSION, *fields, *extensions))
+    value: tuple[object, ...] = (FORMAT_VERSION, *fields, *extensions)
+    if topology.revision:
+        value = (REVISION_FORMAT, *fields, *extensions, topology.revision)
+    packed: bytes = msgpack.packb(value)
     return packed
 
 
@@ -176,6 +195,25 @@ def with_schema(before: Topology, schema: Schema, change: str) -> Topology:
         change=change,
         moved=before.moved or fewer,
         schema=schema,
+        revision=0,
+    )
+
+
+def as_revision(before: Topology, after: Topology) -> Topology:
+    """Mark the next epoch as a revision if it qualifies. Protocol 10 must be active."""
+    if not has_same_quorums(before, after):
+        return after
+    return after._replace(revision=before.revision + 1)
+
+
+def has_same_quorums(before: Topology, after: Topology) -> bool:
+    """Return whether two epochs have the same owners, voters, Merkle trees and table quorums."""
+    old, new = before.ring, after.ring
+    return (
+        not (before.is_joint or after.is_joint)
+        and (old.members, old.owners, old.n_max) == (new.members, new.owners, new.n_max)
+        and (before.voters, before.given_up) == (after.voters, after.given_up)
+        and before.schema.has_same_quorums(after.schema)
     )
 
 
@@ -211,6 +249,8 @@ def is_valid_successor(before: Topology, after: Topology) -> bool:
     The ring may change only to the target of a joint epoch, and the schema only in an epoch of its
     own. This stops a node with a stale cluster.yml from overwriting the topology.
     """
+    if after.revision and after != as_revision(before, after._replace(revision=0)):
+        return False
     rings, n_max = [before.ring] if after.is_joint else [before.ring, before.target], None
     if after.schema != before.schema:
         if after.schema.version != after.epoch or before.is_joint or after.is_joint:
@@ -231,7 +271,12 @@ def with_voter(before: Topology, voter: Voter) -> Topology:
     change = f"{voter.node} has a new disk" if target is None else before.change
     target = None if target is None else target.at(epoch)
     return before._replace(
-        ring=ring.at(epoch), target=target, voters=voters, change=change, given_up=given_up
+        ring=ring.at(epoch),
+        target=target,
+        voters=voters,
+        change=change,
+        given_up=given_up,
+        revision=0,
     )
 
 
@@ -246,6 +291,7 @@ def force_epoch(before: Topology, lost: frozenset[NodeId], proposer: Voter) -> T
         voters=voters,
         change=f"forced: {before.change.removeprefix('forced: ')}",
         given_up=tuple(sorted({*before.given_up, *lost})),
+        revision=0,
     )
 
 

@@ -2,6 +2,7 @@
 
 Query, QueryKeys ────────────▶ QueryResponse
 ReplicaQuery, RegisterQuery ─▶ ReplicaRange, ReplicaSame or ReplicaRefused
+EmptyCheck ──────────────────▶ EmptyCount or ReplicaRefused
 """
 
 from collections.abc import Sequence
@@ -18,11 +19,14 @@ from dynamo.messages.validation import (
     are_records,
 )
 from dynamo.model.keys import partition_of_key, table_bounds, table_of_key
-from dynamo.model.types import ItemKey, Stamp
+from dynamo.model.types import ItemKey, PartitionId, Stamp, TableId
 from dynamo.records.codec import DIGEST_BYTES
 
 NO_VOTE: Final = b""
 """In a ReplicaRange of a strong table: the replica has the key but cannot vouch for its value."""
+
+EMPTY_CHECK_PARTITIONS_MAX: Final = 256
+"""Partitions in an EmptyCheck. Each costs its owner a seek on the event loop."""
 
 PageItem: TypeAlias = tuple[ItemKey, tuple[bytes, ...], bytes]
 """Key, values and context. In a strong table the context is the version."""
@@ -56,6 +60,10 @@ def _check_values(raw: tuple[Any, ...]) -> bool:
     return are_keyed_rows(raw[2], (bytes, tuple, bytes)) and all(
         are_all(item[1], bytes) for item in raw[2]
     )
+
+
+def _check_partitions(raw: tuple[Any, ...]) -> bool:
+    return len(raw[4]) <= EMPTY_CHECK_PARTITIONS_MAX and are_all(raw[4], int)
 
 
 class Query(NamedTuple):
@@ -104,7 +112,8 @@ QUERY_KEYS = declare(
 class QueryResponse(NamedTuple):
     """Key, siblings and context of each item.
 
-    The page, which may have no items, ends at `upto`; that is empty at the end of the range.
+    The page, which may have no items, ends at `upto`; that is empty at the end of the range. In a
+    scan it may instead lie in a later partition: the table is empty up to that partition's end.
     """
 
     kind: int
@@ -151,6 +160,32 @@ class RegisterQuery(NamedTuple):
 
 
 REGISTER_QUERY = declare(RegisterQuery, 160, check=_check_replica_query)
+
+
+class EmptyCheck(NamedTuple):
+    """Ask how many of these partitions, from the first, have no row of a table. Protocol 10."""
+
+    kind: int
+    id: int
+    epoch: int
+    table: TableId
+    partitions: tuple[PartitionId, ...]
+
+
+EMPTY_CHECK = declare(
+    EmptyCheck, 188, check=_check_partitions, recovery=Recovery.REFUSE, epoch_check=True
+)
+
+
+class EmptyCount(NamedTuple):
+    """That number. It stops at a partition for which the replica does not count."""
+
+    kind: int
+    id: int
+    empty: int
+
+
+EMPTY_COUNT = declare(EmptyCount, 189, check=lambda raw: raw[2] >= 0)
 
 
 class VoteCodec(Protocol):

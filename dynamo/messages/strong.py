@@ -3,6 +3,7 @@
     StrongPut, StrongGet, StrongTouch ────▶ StrongResponse or Failed
     PrepareRequest, AcceptorStateRequest ─▶ AcceptorStateResponse
     AcceptRequest ────────────────────────▶ Accepted
+    TombstoneCheck ───────────────────────▶ TombstonesHeld, and then RemoveTombstones
 
 An acceptor may instead respond with BallotRejected or ReplicaRefused. A ballot is encoded as (ring
 epoch, counter, proposer).
@@ -12,10 +13,13 @@ from typing import Any, NamedTuple, TypeAlias
 
 from dynamo.messages.permissions import READ_ITEM, READ_STORED_KEY, WRITE_ITEM
 from dynamo.messages.registry import declare
+from dynamo.messages.validation import are_keyed_rows, are_keys
 from dynamo.model.keys import ITEM_KEY_BYTES_MIN
 from dynamo.model.types import ItemKey, OperationId, TableId
 
 BallotFields: TypeAlias = tuple[int, int, str]
+Tombstone: TypeAlias = tuple[ItemKey, BallotFields]
+"""A deleted item and the ballot under which its owners accepted that."""
 COUNTER_LIMIT = 1 << 62
 """No proposer reaches this counter, so a ballot that does is malformed."""
 
@@ -44,6 +48,10 @@ def _check_state_request(raw: tuple[Any, ...]) -> bool:
 
 def _check_state_response(raw: tuple[Any, ...]) -> bool:
     return is_ballot(raw[2])
+
+
+def _check_tombstones(raw: tuple[Any, ...]) -> bool:
+    return are_keyed_rows(raw[-1], (bytes, tuple)) and all(is_ballot(row[1]) for row in raw[-1])
 
 
 class StrongPut(NamedTuple):
@@ -167,7 +175,8 @@ ACCEPTOR_STATE_REQUEST = declare(
 class AcceptorStateResponse(NamedTuple):
     """The last accepted ballot, and its value unless the requester has it.
 
-    `voted` is False if the acceptor only copied the value from another owner.
+    `voted` is False if the acceptor only copied the value from another owner. A promise for an
+    absent register has the null ballot and the table's floor (dynamo.strong.gc.floors).
     """
 
     kind: int
@@ -199,6 +208,40 @@ class BallotRejected(NamedTuple):
 
 
 BALLOT_REJECTED = declare(BallotRejected, 98, check=lambda raw: 0 <= raw[2] < COUNTER_LIMIT)
+
+
+class TombstoneCheck(NamedTuple):
+    """Ask an owner which of these it has durably accepted last. Protocol 10."""
+
+    kind: int
+    id: int
+    epoch: int
+    tombstones: tuple[Tombstone, ...]
+
+
+TOMBSTONE_CHECK = declare(TombstoneCheck, 185, check=_check_tombstones)
+
+
+class TombstonesHeld(NamedTuple):
+    """The items for which the owner has that tombstone."""
+
+    kind: int
+    id: int
+    keys: tuple[ItemKey, ...]
+
+
+TOMBSTONES_HELD = declare(TombstonesHeld, 186, check=lambda raw: are_keys(raw[2]))
+
+
+class RemoveTombstones(NamedTuple):
+    """Every owner has had these tombstones: remove the registers that have not changed since."""
+
+    kind: int
+    epoch: int
+    tombstones: tuple[Tombstone, ...]
+
+
+REMOVE_TOMBSTONES = declare(RemoveTombstones, 187, check=_check_tombstones)
 
 
 def version_context(version: int) -> bytes:

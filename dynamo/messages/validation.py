@@ -2,7 +2,8 @@
 
 from typing import Any, Final
 
-from dynamo.model.keys import ITEM_KEY_BYTES_MIN
+from dynamo.model.keys import ITEM_KEY_BYTES_MIN, table_of_key
+from dynamo.model.types import ItemKey
 from dynamo.util.tuples import has_types
 
 OWNER_CHARS_MAX = 63
@@ -17,6 +18,19 @@ def are_all(values: tuple[Any, ...], expected: type) -> bool:
 
 def are_optional_bytes(values: tuple[Any, ...]) -> bool:
     return all(value is None or type(value) is bytes for value in values)
+
+
+def list_tables(raw: tuple[Any, ...]) -> list[int]:
+    """Return the tables of an unparsed replica request, judging by its first key or list of keys.
+
+    A list holds keys, or rows that start with one.
+    """
+    for field in raw:
+        if type(field) is bytes or type(field) is tuple:
+            rows = field if type(field) is tuple else (field,)
+            keys = [row[0] if type(row) is tuple and row else row for row in rows]
+            return [table_of_key(ItemKey(k)) for k in keys if type(k) is bytes and len(k) >= 6]
+    return []
 
 
 def are_keys(keys: tuple[Any, ...]) -> bool:

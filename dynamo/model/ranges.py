@@ -52,10 +52,13 @@ class RangeScan(NamedTuple):
     """The ring's partition count for a scan; 0 for a query."""
 
     def behind(self, upto: ItemKey) -> "RangeScan | None":
-        """Return the remainder after a page, or None. An empty `upto` means the range ended."""
-        if upto:
+        """Return the remainder after a page, or None.
+
+        An empty `upto` means that the span ended; one in a later partition, that that one did too.
+        """
+        if upto and upto[:2] == self.span.after[:2]:
             return self._replace(span=self.span.behind(upto))
-        partition = PartitionId(partition_of_key(self.span.after) + 1)
+        partition = PartitionId(partition_of_key(upto or self.span.after) + 1)
         if partition >= self.partitions:
             return None
         return self._replace(span=KeyRange(*table_bounds(partition, table_of_key(self.span.after))))

@@ -127,6 +127,15 @@ class Schema(NamedTuple):
             dropped=_with_id(self.dropped, dropped_id),
         )
 
+    def has_same_quorums(self, other: "Schema") -> bool:
+        """Return whether both use the same values of N, and common tables the same quorums."""
+        quorums = {table.id: _quorums(table) for table in self.tables}
+        return (
+            not (self.before or other.before)
+            and {table.n for table in self.tables} == {table.n for table in other.tables}
+            and all(quorums.get(each.id) in (None, _quorums(each)) for each in other.tables)
+        )
+
     def finish_transitions(self) -> "Schema":
         """Return the schema with all quorum transitions finished."""
         return self._replace(before=())

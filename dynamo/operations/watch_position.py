@@ -1,6 +1,7 @@
 """A change stream's position in the versions of one strong item (decision 036).
 
-Invariant: delivered version numbers are consecutive. A gap is reported as CURSOR_TOO_OLD.
+Invariant: delivered version numbers are consecutive, except after a deletion, when the item may
+have been collected (decision 093). Any other gap is reported as CURSOR_TOO_OLD.
 """
 
 from typing import NamedTuple
@@ -17,6 +18,7 @@ class WatchPosition(NamedTuple):
 
     number: int = 0
     upto: BallotFields = UNKNOWN
+    is_deleted: bool = False
 
     def covers(self, mark: BallotFields) -> bool:
         """Return whether everything up to the ballot `mark` has been delivered."""
@@ -29,7 +31,10 @@ class WatchPosition(NamedTuple):
         unseen = [
             (number, payload) for number, payload in response.versions if number > self.number
         ]
-        if self.number and unseen and unseen[0][0] > self.number + 1:
+        if self.number and not self.is_deleted and unseen and unseen[0][0] > self.number + 1:
             reason = f"version {self.number + 1} of an item is no longer retained"
             return Failure(Code.CURSOR_TOO_OLD, f"{reason}; start a new watch and reread the table")
-        return unseen, WatchPosition(unseen[-1][0] if unseen else self.number, response.upto)
+        if not unseen:
+            return unseen, self._replace(upto=response.upto)
+        number, payload = unseen[-1]
+        return unseen, WatchPosition(number, response.upto, payload is None)

@@ -14,8 +14,11 @@ from dynamo.errors import CorruptData
 from dynamo.messages.events import Effect, Send, Source
 from dynamo.messages.kv import REPLICA_REFUSED, REPLICA_SAME, ReplicaRefused, ReplicaSame
 from dynamo.messages.query import (
+    EMPTY_COUNT,
     NO_VOTE,
     REPLICA_RANGE,
+    EmptyCheck,
+    EmptyCount,
     RegisterQuery,
     ReplicaQuery,
     ReplicaRange,
@@ -23,10 +26,12 @@ from dynamo.messages.query import (
     digest_of,
 )
 from dynamo.model.keys import (
+    TABLE_ID_MAX,
     is_register_key,
     item_of_register,
     partition_of_key,
     register_key,
+    table_bounds,
     table_of_key,
 )
 from dynamo.model.ranges import KeyRange
@@ -64,7 +69,35 @@ class RangeReader(Component):
         self._votes, self._epoch = votes, epoch
 
     def handlers(self) -> dict[type[Any], Handler]:
-        return {ReplicaQuery: self.answer, RegisterQuery: self.answer}
+        return {
+            ReplicaQuery: self.answer,
+            RegisterQuery: self.answer,
+            EmptyCheck: self._count_empty,
+        }
+
+    def is_empty(self, partition: PartitionId, table: TableId) -> bool:
+        """Return whether this replica counts for a partition and has no row of a table in it."""
+        if partition not in self._ready:
+            return False
+        after, until = table_bounds(partition, table)
+        if not self._owns(after):
+            return False
+        if table in self._strong:
+            if self._abstains(partition):
+                return False
+            after, until = register_key(after), register_key(until)
+        if self._store.scan(after, until, 1):
+            return False
+        return not (self._store.damaged_keys and self._is_damaged(KeyRange(after, until), until))
+
+    def _count_empty(self, source: Source, message: EmptyCheck, now: Instant) -> list[Effect]:
+        count = 0
+        if message.epoch == self._epoch and 0 <= message.table <= TABLE_ID_MAX:
+            for partition in message.partitions:
+                if not self.is_empty(partition, message.table):
+                    break
+                count += 1
+        return [Send(source, EmptyCount(EMPTY_COUNT, message.id, count))]
 
     def answer(
         self, source: Source, message: ReplicaQuery | RegisterQuery, now: Instant

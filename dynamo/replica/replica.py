@@ -376,7 +376,7 @@ class Replica:
         self._store.put_meta(BARRIER, b"", OnDurable(lambda _: [answer]))
         return []
 
-    def scan(self, source: Source, message: ReplicaScan, protocol: int = PROTOCOL_MIN) -> Effect:
+    def scan(self, source: Source, message: ReplicaScan, protocol: int = PROTOCOL_MIN) -> Send:
         """Return one page of a partition for a rebuilding peer whose link uses `protocol`."""
         found = self._rows(message.partition, message.after)
         size = 0

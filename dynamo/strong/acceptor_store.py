@@ -2,7 +2,7 @@
 
 A vote must never be forgotten or cast twice, so an owner abstains if:
 
-  - the request is from another ring epoch, which has its own voter set;
+  - the request is from another base epoch, which has its own voter set, or for an unknown table;
   - its incarnation has no vote yet: it lost its promises with its disk, and an old round may
     still complete until the other owners have an epoch that names the new incarnation;
   - it has not finished copying the partition;
@@ -12,18 +12,22 @@ A vote must never be forgotten or cast twice, so an owner abstains if:
 Each acknowledged value has its own log entry, from which `chain` recovers old versions. A register
 copied from another owner is reported to proposers but is not a vote for reads.
 
+An absent register has its table's floor (`gc.floors`). During a ring change, a new owner does not
+report values of earlier epochs: they may have been collected since, and the old owners decide.
+
 For a corrupt register the owner refuses reads and prepares. It still knows the *fence*, a ballot
 above all its promises, and may accept a value at or above it. That repairs the register, provided a
 majority of the other owners completed the prepare phase.
 """
 
 from bisect import bisect_right
-from collections.abc import Callable
-from typing import Any
+from collections.abc import Callable, Iterable, Mapping
+from typing import Any, Protocol
 
 import msgpack
 
 from dynamo.component import Component, Decision, Handler, OnDurable
+from dynamo.config import TableConfig
 from dynamo.errors import CorruptData
 from dynamo.messages.events import Send, Source
 from dynamo.messages.kv import REPLICA_REFUSED, ReplicaRefused
@@ -38,6 +42,7 @@ from dynamo.messages.strong import (
     AcceptRequest,
     BallotRejected,
     PrepareRequest,
+    Tombstone,
 )
 from dynamo.messages.versions import (
     REPLICA_VERSIONS_RESPONSE,
@@ -45,11 +50,14 @@ from dynamo.messages.versions import (
     ReplicaVersionsRequest,
     ReplicaVersionsResponse,
 )
-from dynamo.model.keys import partition_of_key, register_key
-from dynamo.model.types import Actor, Instant, ItemKey, PartitionId
-from dynamo.ports import BARRIER, BEHIND, COPIED, CORRUPT, RecordStore
+from dynamo.model.keys import partition_of_key, register_key, table_of_key
+from dynamo.model.types import Actor, Instant, ItemKey, NodeId, PartitionId, TableId
+from dynamo.ports import BARRIER, BEHIND, COPIED, CORRUPT, MEMORY_FULL, RecordStore
+from dynamo.ring.joint import Rings
 from dynamo.strong.acceptor import INITIAL_ACCEPTOR, NO_BALLOT, Acceptor, Ballot
 from dynamo.strong.chain import build_link
+from dynamo.strong.gc.floors import NO_FLOOR, Floor, Floors
+from dynamo.strong.register import decode_register
 
 FENCE = "fence of promises"
 """Metadata name of (epoch, counter), which exceeds every promised ballot."""
@@ -59,23 +67,33 @@ ONLY_COPIED = "has copied it, and not voted for it"
 LINKS_BYTES_MAX = 1 << 20
 """Bytes of old versions per response, exceeded only to make progress. Raising it lengthens event
 loop pauses; lowering it makes lagging consumers send more requests."""
+_NO_VALUE_SUFFIX = INITIAL_ACCEPTOR.encoded()[1 + len(msgpack.packb(NO_BALLOT)) :]
+
+
+class AcceptorView(Protocol):
+    """The parts of `dynamo.coordination.state` that an acceptor uses."""
+
+    me: NodeId
+    rings: Rings
+    epoch: int
+    tables: dict[TableId, TableConfig]
 
 
 class AcceptorStore(Component):
-    # Read-only. From protocol 10, an export uses it to read expiry times.
-
     def __init__(
         self,
-        epoch: int,
+        state: AcceptorView,
         actor: Actor,
         store: RecordStore,
         abstains: Callable[[PartitionId], str],
         damaged: list[ItemKey],
+        floors: Floors,
     ) -> None:
         """`abstains` returns why this node cannot vote in a partition, or an empty string. Corrupt
         register keys are appended to `damaged` for repair."""
-        self._epoch, self._actor, self._store, self.abstains = epoch, actor, store, abstains
-        self._damaged = damaged
+        self._state, self._epoch = state, state.rings.epoch
+        self._actor, self._store, self.abstains = actor, store, abstains
+        self._damaged, self.floors = damaged, floors
         self._unsynced: dict[ItemKey, Ballot] = {}
         """Each item's last accepted ballot, until it is durable."""
         fence = store.get_meta(FENCE)
@@ -92,7 +110,33 @@ class AcceptorStore(Component):
 
     def held(self, key: ItemKey) -> Acceptor:
         """Return the newest state, durable or not. A corrupt register has promised the fence."""
-        return self._read(key) or Acceptor(self._fence)
+        return self._read(key) or self._build_fenced(key)
+
+    def find_tombstones(
+        self, epoch: int, tombstones: Iterable[Tombstone]
+    ) -> dict[ItemKey, Acceptor]:
+        """Return those of the tombstones that are this node's last, durable votes."""
+        found: dict[ItemKey, Acceptor] = {}
+        if epoch != self._epoch or self._store.refusal() == MEMORY_FULL:
+            return found
+        for key, ballot in tombstones:
+            state = None if self.abstains(partition_of_key(key)) else self._read(key)
+            if state is None or state.accepted != ballot or not state.is_vote:
+                continue
+            if _is_deleted(state) and self._store.is_durable(register_key(key)):
+                found[key] = state
+        return found
+
+    def remove(self, registers: Mapping[ItemKey, Acceptor]) -> None:
+        """Delete registers, after raising their tables' floors over them."""
+        floors: dict[TableId, Floor] = {}
+        for key, state in registers.items():
+            table = table_of_key(key)
+            floors[table] = floors.get(table, NO_FLOOR).merged(Floor.covering(state))
+        if floors:
+            self.floors.raise_to(floors)
+        for key in registers:
+            self._store.delete(register_key(key), None)
 
     def copy(self, key: ItemKey, data: bytes) -> bool:
         """Merge a register from a partition copy, and return whether it was newer."""
@@ -109,10 +153,24 @@ class AcceptorStore(Component):
         store_key = register_key(key)
         try:
             data = self._store.get(store_key)
-            return INITIAL_ACCEPTOR if data is None else Acceptor.decoded(data)
+            if data is None:
+                return Acceptor(self.floors.of(table_of_key(key)).promised)
+            return Acceptor.decoded(data)
         except CorruptData:
             self._damaged.append(store_key)
             return None
+
+    def _build_fenced(self, key: ItemKey) -> Acceptor:
+        """Return the state assumed for a corrupt register."""
+        return Acceptor(max(self._fence, self.floors.of(table_of_key(key)).promised))
+
+    def _may_be_collected(self, key: ItemKey, state: Acceptor) -> bool:
+        """Return whether this is an old value at a node that is only becoming its owner."""
+        rings = self._state.rings
+        if rings.target is None or state.accepted.epoch == self._epoch:
+            return False
+        n = self._state.tables[table_of_key(key)].n
+        return self._state.me not in rings.ring.preference_list(partition_of_key(key), n)
 
     def _on_prepare(self, source: Source, message: PrepareRequest, now: Instant) -> list[Decision]:
         ballot = Ballot(*message.ballot)
@@ -122,6 +180,8 @@ class AcceptorStore(Component):
         after = state.promise(ballot)
         if after is None:
             return self._reject_ballot(source, message.id, state)
+        if state.accepted == NO_BALLOT or self._may_be_collected(message.key, state):
+            state = Acceptor(value=self.floors.of(table_of_key(message.key)).as_value())
         response = AcceptorStateResponse(
             ACCEPTOR_STATE_RESPONSE, message.id, state.accepted[:], state.value, state.is_vote
         )
@@ -187,9 +247,11 @@ class AcceptorStore(Component):
         records, reaches = self._store.written(store_key, message.position if same_actor else 0)
         if known > NO_BALLOT:  # a known ballot takes precedence over the cursor
             records = self._store.written(store_key, 0).records
+        # Log replay adds promises. One that follows a collection would break the ballot order.
+        values = [record for record in records if not _is_only_promise(record)]
         links: list[LinkFields] = []
         truncated, size = False, 0
-        for record in records[bisect_right(records, known, key=_accepted_under) :]:
+        for record in values[bisect_right(values, known, key=_accepted_under) :]:
             if truncated := size > LINKS_BYTES_MAX and links[-1][-1] > known:
                 break
             state = Acceptor.decoded(record)
@@ -221,13 +283,16 @@ class AcceptorStore(Component):
         writes: bool = True,
     ) -> tuple[Acceptor | None, list[Decision]]:
         """Return (state, []) if this node may vote, or (None, refusal)."""
-        cause = BEHIND if epoch != self._epoch else self.abstains(partition_of_key(message.key))
+        newest = self._epoch if writes else self._state.epoch  # clients name revisions too
+        cause = BEHIND
+        if self._epoch <= epoch <= newest and table_of_key(message.key) in self._state.tables:
+            cause = self.abstains(partition_of_key(message.key))
         if not cause and writes:
             cause = self._store.refusal() or ""
         if not cause:
             state = self._read(message.key)
             if state is None and type(message) is AcceptRequest:
-                state = Acceptor(self._fence)
+                state = self._build_fenced(message.key)
             if state is not None:
                 return state, []
             cause = CORRUPT
@@ -249,6 +314,17 @@ class AcceptorStore(Component):
             self._store.put(register_key(key), after.encoded(), COPIED)
             self._store.put_meta(BARRIER, b"", answer)
         return []
+
+
+def _is_deleted(state: Acceptor) -> bool:
+    try:
+        return bool(state.value) and decode_register(state.value).payload is None
+    except CorruptData:
+        return False
+
+
+def _is_only_promise(record: bytes) -> bool:
+    return record.endswith(_NO_VALUE_SUFFIX) and _accepted_under(record) == NO_BALLOT
 
 
 def _accepted_under(record: bytes) -> Ballot:

@@ -58,6 +58,7 @@ class WriteRound:
         "against",
         "ballot",
         "decided",
+        "floors",
         "next_counter",
         "rejected_by_counter",
         "value",
@@ -76,6 +77,8 @@ class WriteRound:
         self._holders: set[NodeId] = set()
         self.value = b""
         """The newest accepted value among the promises."""
+        self.floors: list[bytes] = []
+        """What acceptors without a value reported. It matters only if none has one."""
         self.decided: Ballot | None = None
         """The ballot of that value, if it is known to be decided."""
 
@@ -83,6 +86,8 @@ class WriteRound:
         """Return whether this promise completes a quorum. `voted` is False for a copied value."""
         if accepted > self._newest:
             self._newest, self.value, self._holders = accepted, value, set()
+        elif value and self._newest == NO_BALLOT:
+            self.floors.append(value)
         if voted and accepted == self._newest:
             self._holders.add(node)
         is_quorum = self._count_vote(node)

@@ -11,11 +11,15 @@ The item's history is therefore the path back from the newest decided value.
 A majority has logged each version. If the nodes that did not respond are no majority, the others
 return everything decided since the cursor, and a base that none of them returns was delivered
 before the cursor.
+
+A value written after the item was collected has no base. Every owner logged the tombstone, whose
+base is the last version, so the path continues at the newest base that is below that value.
 """
 
 from collections.abc import Set as AbstractSet
 from typing import NamedTuple
 
+from dynamo.messages.strong import COUNTER_LIMIT
 from dynamo.messages.versions import LinkFields, ReplicaVersionsResponse
 from dynamo.model.types import NodeId
 from dynamo.strong.acceptor import NO_BALLOT, Acceptor, Ballot
@@ -31,6 +35,11 @@ class ChainLink(NamedTuple):
     payload: bytes | None
     steps: tuple[bytes | None, ...] | None
     base: Ballot
+
+    @property
+    def may_follow_collection(self) -> bool:
+        """Whether it has no base, although earlier versions may have existed."""
+        return self.base == NO_BALLOT and self.changes > len(self.versions())
 
     def versions(self) -> list[tuple[int, bytes | None]]:
         """Return (version, payload) for each version since the base."""
@@ -60,7 +69,7 @@ class VersionQuery(NamedTuple):
     known: Ballot
     """The last delivered ballot; NO_BALLOT if the consumer has only a cursor."""
     mark: Ballot
-    """The ballot that the result must reach."""
+    """The ballot that the result must reach; NO_BALLOT for the item's current value."""
     epoch: int
     voter_set: VoterSet
     """The owners in that epoch."""
@@ -107,8 +116,13 @@ class VersionChain:
     def resolve(self) -> VersionPage | None:
         """Return the proven versions, or None if the responses are insufficient."""
         self._missing, query = None, self._query
+        mark = (
+            query.mark if query.mark > NO_BALLOT else max(self._held_ballots(), default=NO_BALLOT)
+        )
+        if mark == NO_BALLOT and self._truncated_at is None:
+            return None  # it may have been collected: only a new value shows what was before
         for upto in self._decided_ballots():
-            if upto < query.mark if self._truncated_at is None else upto <= query.known:
+            if upto < mark if self._truncated_at is None else upto <= query.known:
                 break
             if (versions := self._versions_up_to(upto)) is not None:
                 return VersionPage(versions, upto, self._truncated_at is not None)
@@ -130,10 +144,14 @@ class VersionChain:
         epoch = self._query.epoch if self._missing is None else self._missing.epoch
         return self._answered >= self._nodes or self._may_decide(incomplete, epoch)
 
+    def _held_ballots(self) -> set[Ballot]:
+        """Return the ballots that a quorum has accepted last."""
+        is_quorum = self._query.voter_set.is_quorum
+        return {ballot for ballot, nodes in self._votes.items() if is_quorum(nodes)}
+
     def _decided_ballots(self) -> list[Ballot]:
         """Return the ballots known to be decided, newest first."""
-        is_quorum, truncated_at = self._query.voter_set.is_quorum, self._truncated_at
-        decided = {ballot for ballot, nodes in self._votes.items() if is_quorum(nodes)}
+        decided, truncated_at = self._held_ballots(), self._truncated_at
         decided |= {link.base for link in self._links.values()} | {self._query.known}
         return sorted(
             [each for each in decided if truncated_at is None or each <= truncated_at], reverse=True
@@ -145,10 +163,24 @@ class VersionChain:
         while at > known and (link := self._links.get(at)) is not None:
             path.append(link)
             at = link.base
+            if link.may_follow_collection:
+                earlier = self._find_base_below(link.ballot)
+                if earlier is None:
+                    return None
+                at = earlier
         if at > known and (known > NO_BALLOT or not self._precedes_cursor(at)):
             self._missing = at
             return None
-        return tuple([each for link in reversed(path) for each in link.versions()])
+        # A value without a base may repeat the versions of a decided value that it did not know of.
+        return tuple(dict(each for link in reversed(path) for each in link.versions()).items())
+
+    def _find_base_below(self, ballot: Ballot) -> Ballot | None:
+        """Return the newest decided ballot below this one, or None if some may be missing."""
+        for bound in (ballot, Ballot(ballot.epoch - 1, COUNTER_LIMIT, "")):
+            if not self._precedes_cursor(bound):
+                self._missing = bound
+                return None
+        return max(link.base for link in self._links.values() if link.base < ballot)
 
     def _precedes_cursor(self, at: Ballot) -> bool:
         """Return whether a decided value that no node returned must precede the cursor."""

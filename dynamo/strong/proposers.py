@@ -12,7 +12,7 @@ and a timeout reports its outcome as unknown.
 """
 
 from collections.abc import Callable
-from functools import partial
+from functools import partial, reduce
 
 from dynamo.errors import Code, CorruptData, Failure
 from dynamo.messages.events import Broadcast, Effect
@@ -37,6 +37,8 @@ from dynamo.strong.register import (
     decide,
     decode_register,
     encode_register,
+    mark_deleted,
+    merge_absent,
 )
 from dynamo.strong.requests import CoordinatorView, RequestTracker, StrongRequest, read
 from dynamo.util.timers import TimerWheel
@@ -97,7 +99,7 @@ class Proposer:
         self._prepared: dict[ItemKey, tuple[Ballot, Ballot]] = {}
         """(promised next ballot, accepted ballot) of the last round won, by item."""
         self._voter_sets: dict[tuple[PartitionId, int], VoterSet] = {}
-        self._counter = 0
+        self.counter = 0
 
     def voter_set(self, key: ItemKey) -> VoterSet:
         rings, n = self._state.rings, self._state.tables[table_of_key(key)].n
@@ -149,7 +151,7 @@ class Proposer:
         self, node: NodeId, id: int, cause: str, now_ms: float, counter: int = 0
     ) -> list[Effect]:
         """Count a refusal. `counter` is that of a competing ballot, if any."""
-        self._counter = max(self._counter, counter)
+        self.counter = max(self.counter, counter)
         item = self._by_request_id.get(id)
         if item is None or item.round is None or not item.round.refused(node, cause, counter):
             return []
@@ -193,9 +195,9 @@ class Proposer:
             return self._propose(item, now_ms)
         epoch = self._state.rings.epoch
         if local.promised.epoch == epoch:
-            self._counter = max(self._counter, local.promised.counter)
-        self._counter += 1
-        item.round = WriteRound(item.voter_set, Ballot(epoch, self._counter, self._me))
+            self.counter = max(self.counter, local.promised.counter)
+        self.counter += 1
+        item.round = WriteRound(item.voter_set, Ballot(epoch, self.counter, self._me))
         id = self._start_phase(item, now_ms)
         return [
             Broadcast(nodes, PrepareRequest(PREPARE_REQUEST, id, item.key, item.round.ballot[:]))
@@ -204,6 +206,8 @@ class Proposer:
     def _apply(self, register: Register, request: StrongRequest) -> tuple[Register, ChangeOutcome]:
         """Return the register after a request, and the request's outcome."""
         if request.change is None:
+            if request.mark_ms:
+                register = mark_deleted(register, request.mark_ms)
             return register, read(register.version, register.payload)
         retried = request.change.retried or request.tried
         return decide(register, request.change._replace(retried=retried), self._window)
@@ -215,7 +219,8 @@ class Proposer:
         if not item.voter_set.is_quorum(nodes):
             return self._fail_without_quorum(item, {}, now_ms)
         try:
-            register = decode_register(item.round.value, item.round.decided)
+            value = item.round.value or reduce(merge_absent, item.round.floors, b"")
+            register = decode_register(value, item.round.decided)
             register = apply_expiry(register, self._expiry_clock_ms)
         except CorruptData as error:
             return self._drop(item, Failure(Code.CORRUPT_DATA, str(error)), now_ms)
@@ -229,11 +234,11 @@ class Proposer:
             register, outcome = self._apply(register, request)
             request.tried |= outcome.verdict is Verdict.APPLIED
             item.proposed.append((request, outcome))
-        self._counter += 1
+        self.counter += 1
         item.round.value = encode_register(register)
-        item.round.propose(self._counter)
+        item.round.propose(self.counter)
         id, ballot, value = self._start_phase(item, now_ms), item.round.ballot[:], item.round.value
-        accept = AcceptRequest(ACCEPT_REQUEST, id, item.key, ballot, value, self._counter)
+        accept = AcceptRequest(ACCEPT_REQUEST, id, item.key, ballot, value, self.counter)
         return [Broadcast(nodes, accept)]
 
     def _start_phase(self, item: _ItemQueue, now_ms: float) -> int:

@@ -4,7 +4,8 @@ Invariant: an operation has one outcome. `decide` repeats the first verdict for 
 register remembers the operation.
 
 Versions count applied changes and are never reused. Readers see version 0 for an absent item, even
-after a delete, so expecting version 0 means expecting no value.
+after a delete, so expecting version 0 means expecting no value. An absent register starts from its
+table's floor (`gc.floors`), so an item's next version after a delete may skip numbers.
 
 For change streams, each register names its *base*, the last register known to be decided, and
 carries the payloads in between (see `chain`). There are some only after a batched round or a round
@@ -85,7 +86,12 @@ class Register(NamedTuple):
     steps: tuple[bytes | None, ...] | None = None
     """Payloads between the base and the newest version; None if unchanged since the base."""
     expires_ms: int = 0
-    """Expiry time; 0 for none."""
+    """Expiry time; 0 for none. In a deleted item, when it was marked for collection."""
+
+    @property
+    def newest_stamp(self) -> int:
+        """The highest stamp of any operation that reached this register."""
+        return max(self.floor, operation_stamp(self.outcomes[-1][0]) if self.outcomes else 0)
 
     @property
     def version(self) -> int:
@@ -126,7 +132,7 @@ def decide(
     for known, version in outcomes:
         if known.endswith(identity):
             return register, _recorded_outcome(register, version)
-    newest = max(floor, operation_stamp(outcomes[-1][0])) if outcomes else floor
+    newest = register.newest_stamp
     # An idempotency key has no age: an outcome lookup cannot rule out that it was dropped.
     if operation_stamp(operation) <= floor or (expected == NEVER and floor and is_keyed(operation)):
         return register, ChangeOutcome(Verdict.FORGOTTEN, newest)
@@ -151,11 +157,26 @@ def decide(
 
 def apply_expiry(register: Register, wall_ms: Callable[[], int]) -> Register:
     """Delete an expired value as a new version; otherwise return `register` itself."""
-    if not register.expires_ms or wall_ms() < register.expires_ms:
+    if not register.expires_ms or register.payload is None or wall_ms() < register.expires_ms:
         return register
     changes, current, floor, outcomes, base, steps, _ = register
     steps = () if steps is None else (*steps, current)
     return Register(changes + 1, None, floor, outcomes, base, steps)
+
+
+def mark_deleted(register: Register, wall_ms: int) -> Register:
+    """Start a deleted item's wait for collection, unless it has begun."""
+    is_unmarked = register.payload is None and not register.expires_ms
+    return register._replace(expires_ms=wall_ms) if is_unmarked else register
+
+
+def merge_absent(one: bytes, other: bytes) -> bytes:
+    """Combine the floors that two acceptors report for an absent register. Raises CorruptData."""
+    if not one or one == other:
+        return other
+    first, second = decode_register(one), decode_register(other)
+    changes, floor = max(first.changes, second.changes), max(first.floor, second.floor)
+    return encode_register(Register(changes, None, floor))
 
 
 def _apply_touch(register: Register, change: RegisterChange) -> tuple[Register, ChangeOutcome]:

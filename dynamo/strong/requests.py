@@ -3,7 +3,7 @@
 from collections.abc import Callable
 from typing import Any, Protocol, TypeAlias
 
-from dynamo.config import Limits, TableConfig
+from dynamo.config import Limits, TableConfig, Timing
 from dynamo.errors import Code, Failure
 from dynamo.messages.events import Effect, Send, Source
 from dynamo.messages.kv import failed
@@ -40,6 +40,7 @@ class CoordinatorView(Protocol):
     me: NodeId
     rings: Rings
     limits: Limits
+    timing: Timing
     tables: dict[TableId, TableConfig]
     metrics: Metrics
     peers: Any
@@ -55,6 +56,9 @@ class CoordinatorView(Protocol):
     def timeout_ms(self, deadline_ms: int) -> int:
         """Return the effective timeout of a request."""
 
+    def check_deadline_and_epoch(self, deadline_ms: int, epoch: int) -> Failure | None:
+        """Return a failure if the request is late or was routed by another ring."""
+
     def count_refusal(self, failure: Failure) -> None:
         """Count a rejected request in the metrics."""
 
@@ -67,7 +71,7 @@ class CoordinatorView(Protocol):
 class StrongRequest:
     """An admitted read or change."""
 
-    __slots__ = ("change", "id", "is_open", "key", "source", "started_ms", "tried")
+    __slots__ = ("change", "id", "is_open", "key", "mark_ms", "source", "started_ms", "tried")
 
     def __init__(
         self, source: Source, id: int, key: ItemKey, change: RegisterChange | None, now_ms: float
@@ -78,6 +82,8 @@ class StrongRequest:
         """Not answered yet."""
         self.tried = False
         """Whether an acceptor may have a value that includes this change."""
+        self.mark_ms = 0
+        """If set, the wall-clock time with which to mark the item if it is deleted."""
 
 
 class RequestTracker:
@@ -183,10 +189,8 @@ class RequestTracker:
 
     def _validate(self, message: StrongMessage) -> Failure | None:
         state = self._state
-        if message.deadline_ms < 0:
-            return Failure(Code.DEADLINE_EXCEEDED, "the deadline passed before the request arrived")
-        if message.epoch and message.epoch != state.rings.epoch:
-            return Failure(Code.WRONG_RING, f"the ring has epoch {state.rings.epoch}")
+        if failure := state.check_deadline_and_epoch(message.deadline_ms, message.epoch):
+            return failure
         failure = state.refusal(message.table, message.key, message.sort_key, 0, strong=True)
         if failure is None and isinstance(message, StrongTouch):
             return validate_touch_ttl(message.ttl_ms, state.tables[message.table].ttl_ms)

@@ -50,7 +50,7 @@ time again. Raising it slows contended reads if an owner hangs; lowering it make
 REPAIR_DELAY_MS = 50.0
 """Delay before a repair round. Raising it leaves a corrupt register without a vote longer; lowering
 it wastes rounds while there is no quorum."""
-REPAIRS_MAX = 100
+REPAIRS_MAX = 128
 """Pending repairs. Others are dropped and rediscovered later."""
 
 
@@ -137,21 +137,29 @@ class StrongCoordinator(Component):
         self._reads.clear()
         return effects
 
-    def schedule_repair(self, key: ItemKey, now_ms: float) -> None:
-        """Schedule a no-op round, which rewrites a corrupt register or deletes an expired value."""
+    def continue_from(self, previous: "StrongCoordinator") -> None:
+        """Avoid the ballots that an earlier kernel used in the same base epoch."""
+        self._proposer.counter = previous._proposer.counter
+
+    def schedule_repair(self, key: ItemKey, now_ms: float, mark_ms: int = 0) -> None:
+        """Schedule a no-op round, which rewrites a corrupt register or deletes an expired value.
+
+        With `mark_ms`, a wall-clock time, it also marks a deleted item for collection.
+        """
         if key not in self._repairs and len(self._repairs) < REPAIRS_MAX:
             self._repairs.add(key)
-            self._timers.add(now_ms + REPAIR_DELAY_MS, partial(self._run_repair, key))
+            self._timers.add(now_ms + REPAIR_DELAY_MS, partial(self._run_repair, key, mark_ms))
 
-    def _run_repair(self, key: ItemKey, now_ms: float) -> list[Effect]:
+    def _run_repair(self, key: ItemKey, mark_ms: int, now_ms: float) -> list[Effect]:
         self._repairs.discard(key)
         if table_of_key(key) not in self._state.tables:
             return []  # the key itself is damaged
-        return self._propose_noop(key, now_ms)
+        return self._propose_noop(key, now_ms, mark_ms)
 
-    def _propose_noop(self, key: ItemKey, now_ms: float) -> list[Effect]:
+    def _propose_noop(self, key: ItemKey, now_ms: float, mark_ms: int = 0) -> list[Effect]:
         """Have a quorum accept the newest value under a new ballot."""
         request = StrongRequest(INTERNAL_SOURCE, 0, key, None, now_ms)
+        request.mark_ms = mark_ms
         self._timers.add(now_ms + self._state.timeout_ms(0), partial(self._expire, request))
         return self._proposer.add(request, now_ms)
 

@@ -893,8 +893,8 @@ class Entry(_message.Message):
     version: _builtins.int
     """In strong tables: the item's version, as in StrongItem."""
     number: _builtins.int
-    """In strong tables: rises by one with each change, including deletions. Use it to detect repeats
-    in a Watch.
+    """In strong tables: rises by one with each change, including deletions, and may skip after
+    one. Use it to detect repeats in a Watch.
     """
     @_builtins.property
     def values(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:

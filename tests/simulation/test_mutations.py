@@ -1,15 +1,16 @@
 """A checker detects each mutation at its pinned seed, and that seed passes without the mutation."""
 
 import pytest
-from mutations import catalog, strong
+from mutations import catalog, collection, strong
 from mutations.mutation import Mutation, apply_mutation
 
 from dynamo.testing.cluster.store import Store
 from dynamo.testing.runner.scenario import DEFAULT, RunResult, Scenario
 from dynamo.testing.runner.strong_scenario import StrongResult, StrongScenario
 
-MUTATIONS = catalog.MUTATIONS | strong.MUTATIONS
-QUICK = list(MUTATIONS)[::3]
+STRONG = strong.MUTATIONS | collection.MUTATIONS
+MUTATIONS = catalog.MUTATIONS | STRONG
+QUICK = [*list(catalog.MUTATIONS | strong.MUTATIONS)[::3], "floor forgets versions"]
 SEARCH_SEEDS = 200
 LIMIT_MS = 40_000.0
 """Twice the virtual time of a healthy run."""
@@ -17,7 +18,7 @@ LIMIT_MS = 40_000.0
 
 def run_scenario(name: str, seed: int) -> RunResult | StrongResult:
     config = MUTATIONS[name].config
-    if name in strong.MUTATIONS:
+    if name in STRONG:
         return StrongScenario(seed, None if config == DEFAULT else config).run()
     return Scenario(seed, config._replace(limit_ms=LIMIT_MS)).run()
 

@@ -5,7 +5,9 @@ from collections import Counter
 import pytest
 
 from dynamo.coordination.reads import query
+from dynamo.coordination.reads.empty_partitions import EmptyPartitionSkipper
 from dynamo.coordination.reads.pages import tally_votes
+from dynamo.testing.runner.strong_scenario import draw_collection_config
 from dynamo.testing.workloads.strong_queries import StrongQueryScenario
 
 
@@ -28,3 +30,19 @@ def test_the_checker_finds_a_page_that_trusts_one_replica(monkeypatch: pytest.Mo
     )
     violations = (StrongQueryScenario(seed).run().violation for seed in range(20))
     assert any("not linearizable" in violation for violation in violations)
+
+
+@pytest.mark.slow
+@pytest.mark.long
+def test_skipped_partitions_are_linearizable_reads(monkeypatch: pytest.MonkeyPatch) -> None:
+    def run(seed: int):
+        return StrongQueryScenario(seed, draw_collection_config(seed)).run()
+
+    results = [run(seed) for seed in range(6)]
+    assert not [result.violation for result in results if result.violation]
+    assert sum(result.outcomes["query skipped"] for result in results)
+    count = EmptyPartitionSkipper._count
+    monkeypatch.setattr(
+        EmptyPartitionSkipper, "_count", lambda self, node, id, _: count(self, node, id, 1000)
+    )
+    assert any("not linearizable" in run(seed).violation for seed in range(20))

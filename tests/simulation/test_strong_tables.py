@@ -3,7 +3,7 @@
 import pytest
 from mutations.strong import CORRUPTION
 
-from dynamo.testing.runner.strong_scenario import StrongScenario
+from dynamo.testing.runner.strong_scenario import StrongScenario, draw_collection_config
 from dynamo.testing.workloads.strong import CALLS_MAX, UNKNOWN_MAX
 
 SEEDS, QUICK_SEEDS, DAMAGED_SEEDS, CHUNK = 150, 20, 5, 10
@@ -41,3 +41,18 @@ def test_corrupt_registers_are_repaired_without_loss(first: int) -> None:
         assert not result.violation, f"seed {seed}: {result.violation}"
         damages += result.faults.get("damaged value", 0)
     assert damages >= DAMAGED_SEEDS
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "seeds",
+    [range(2), *(pytest.param(range(at, at + 10), marks=pytest.mark.long) for at in (2, 12, 22))],
+    ids=str,
+)
+def test_deleted_items_are_collected_under_faults(seeds: range) -> None:
+    collected = 0
+    for seed in seeds:
+        result = StrongScenario(seed, draw_collection_config(seed)).run()
+        assert not result.violation, f"seed {seed}: {result.violation}"
+        collected += result.outcomes["collected under faults"]
+    assert collected >= len(seeds)

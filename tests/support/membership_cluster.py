@@ -204,7 +204,7 @@ class MembershipCluster(InMemoryCluster):
 
     def epochs(self) -> dict[NodeId, int]:
         """Return the ring epoch that each running node serves."""
-        return {name: core.kernel.state.ring.epoch for name, core in self.cores.items()}
+        return {name: core.kernel.state.epoch for name, core in self.cores.items()}
 
 
 def is_ring_error(response: Any, unknown: bool) -> bool:

@@ -26,7 +26,7 @@ class StrongChange(StrongEntry):
 
     @property
     def number(self) -> int:
-        """The item's change count. It rises by one with each change, including deletions."""
+        """It rises by one with each change, including deletions, and may skip after one."""
         return int.from_bytes(self.context, "big")
 
     @property

@@ -21,7 +21,9 @@ from dynamo.coordination.failures import (
     read_failure,
 )
 from dynamo.coordination.peers import SUSPECT_AFTER_MS
+from dynamo.coordination.reads.empty_partitions import EmptyPartitionSkipper
 from dynamo.coordination.reads.pages import (
+    NO_KEY,
     RangeResponse,
     merged_page,
     select_visible,
@@ -49,7 +51,7 @@ from dynamo.messages.query import (
     VoteCodec,
     digest_of,
 )
-from dynamo.model.keys import partition_of_key, table_of_key
+from dynamo.model.keys import partition_of_key, table_bounds, table_of_key
 from dynamo.model.ranges import KeyRange
 from dynamo.model.types import Instant, NodeId, Stamp
 from dynamo.protocol import PROTOCOL_10, PROTOCOL_MIN
@@ -61,6 +63,9 @@ pauses and less data buffered for a slow client."""
 TIEBREAK_MS_MIN = 20.0
 """The shortest wait for the remaining owners of a strong page. Raising it: slower pages beside a
 stalled owner; lowering it: more items are read one by one."""
+SKIP_WAIT_MS_MIN = 100.0
+"""The shortest wait for owners to confirm empty partitions. Raising it: slower scans beside a
+stalled owner; lowering it: a busy cluster reads empty partitions one by one."""
 
 
 class _PendingQuery:
@@ -96,8 +101,10 @@ class QueryCoordinator(Component):
 
     tag = QUERIES
 
-    def __init__(self, state: CoordinatorState, votes: VoteCodec) -> None:
-        self._state, self._votes = state, votes
+    def __init__(
+        self, state: CoordinatorState, votes: VoteCodec, skipper: EmptyPartitionSkipper
+    ) -> None:
+        self._state, self._votes, self._skipper = state, votes, skipper
         self._ids = RequestIds(QUERIES, state.identity.first_request())
         self._open: dict[int, _PendingQuery] = {}
         self._timers: TimerWheel[int] = TimerWheel(TIMER_GRAIN_MS)
@@ -258,6 +265,8 @@ class QueryCoordinator(Component):
         """Merge the R responses, respond, and request read repair for items that differ."""
         state, request = self._state, query.request
         rule = state.tables[table_of_key(request.after)].conflict_rule
+        if _is_empty_end_of_partition(query):
+            return self._finish_empty(id, query, now_ms)
         if rule == "strong":
             return self._finish_strong(id, query, now_ms)
         try:
@@ -275,6 +284,21 @@ class QueryCoordinator(Component):
         owner = query.answers[0][0]
         repairs = [Send(owner, RepairRequest(REPAIR_REQUEST, key)) for key in page.differing]
         return [Send(query.source, response), *repairs]
+
+    def _finish_empty(self, id: int, query: _PendingQuery, now_ms: float) -> list[Decision]:
+        """Respond to a scan that found no row, skipping the empty partitions that follow."""
+        state, request, elapsed_ms = self._state, query.request, now_ms - query.started_ms
+        self._close(id)
+        state.metrics.query_ok.observe(elapsed_ms)
+        page = Send(query.source, QueryResponse(QUERY_RESPONSE, request.id, (), NO_KEY, Stamp(0)))
+        table, partition = (
+            state.tables[table_of_key(request.after)],
+            partition_of_key(request.after),
+        )
+        wait_ms = min(max(SKIP_WAIT_MS_MIN, 4 * elapsed_ms), (query.deadline_ms - now_ms) / 2)
+        return [
+            *self._skipper.extend(page, table, partition, request.r or table.r, now_ms, wait_ms)
+        ]
 
     def _finish_strong(self, id: int, query: _PendingQuery, now_ms: float) -> list[Decision]:
         """Respond, unless further owners may still resolve items on which the others disagree."""
@@ -305,3 +329,11 @@ class QueryCoordinator(Component):
         self._state.metrics.query_failed.observe(now_ms - query.started_ms)
         failure = read_failure(query.read, code, message)
         return [Send(query.source, failed(query.request.id, failure))]
+
+
+def _is_empty_end_of_partition(query: _PendingQuery) -> bool:
+    """Return whether this is a page of a scan in which no replica has a row."""
+    after, until, reverse = query.key_range
+    if reverse or any(answer.items for _, answer in query.answers):
+        return False
+    return until == table_bounds(partition_of_key(after), table_of_key(after))[1]

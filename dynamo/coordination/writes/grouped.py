@@ -253,7 +253,7 @@ class GroupedPuts:
     def _can_group(self, put: Put) -> bool:
         """Return whether the table and the cluster's state allow the fast path."""
         state = self._state
-        is_current = put.epoch in (0, state.ring.epoch) and put.deadline_ms >= 0
+        is_current = state.is_current(put.epoch) and put.deadline_ms >= 0
         table = state.tables[put.table]
         is_plain = table.conflict_rule != "crdt" and not table.extra
         none_silent = state.peers.silent.isdisjoint(state.peers.up)

@@ -295,7 +295,14 @@ class EpochPaxos:
         if self._proposer is None or message.epoch != self._proposer.epoch:
             return []
         decided = self._proposer.accepted(message)
-        return [] if decided is None else self._on_decided(decided)
+        if decided is None:
+            return []
+        effects = self._on_decided(decided)
+        if not self.topology.revision:
+            return effects
+        # Ahead of the clients' notification: a node refuses clients that know a later epoch.
+        others = [node for node in self.topology.members if node != self._me.node]
+        return [*(SendPaxos(node, decided) for node in others), *effects]
 
     def _on_decided(self, message: Decided) -> list[EpochEffect]:
         """Adopt a newly decided epoch, and announce it once it is durable."""

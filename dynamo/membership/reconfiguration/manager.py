@@ -4,9 +4,10 @@
     joint epoch or altered tables ──▶ periodic EpochReports ──▶ all ready ──▶ final epoch
     decided epoch ──▶ `adopted` ──▶ NodeCore builds a kernel for it
 
-The barrier is the newest epoch that was joint or changed tables. Replica requests are rejected from
-former members and from senders that have not announced that epoch, so a stale coordinator cannot
-reach a quorum. A disk loss may have erased the barrier; until that is ruled out, every request is
+The barrier is the newest epoch that was joint or changed tables, other than a revision. Replica
+requests are rejected from former members and from senders that have not announced that epoch, so a
+stale coordinator cannot reach a quorum. A sender that has missed only revisions is checked for
+dropped tables. A disk loss may have erased the barrier; until that is ruled out, every request is
 checked (`dynamo.kernel.recovery_guard`).
 
 The manager outlives the per-epoch kernels.
@@ -276,14 +277,17 @@ class ReconfigurationManager(Component):
         return [_to_send(send) for send in then]
 
     def _compute_barrier(self) -> int:
-        return self._barrier_epoch() if self.is_epoch_confirmed else UNREACHABLE_EPOCH
+        if not self.is_epoch_confirmed:
+            return UNREACHABLE_EPOCH
+        return max(self._barrier_epoch(), self.topology.schema.version)
 
     def _barrier_epoch(self) -> int:
         """Return the newest epoch that changed tables or may have been joint; 0 if none."""
-        topology, tables = self.topology, self.topology.schema.version
+        topology, base = self.topology, self.topology.base_epoch
+        tables = min(topology.schema.version, base)
         if not topology.moved:
             return tables if tables > 1 else 0
-        return max(tables, topology.epoch if topology.is_joint else topology.epoch - 1)
+        return max(tables, base if topology.is_joint else base - 1)
 
     def _start_tracking(self) -> None:
         """Track the ring change or quorum transition that this epoch starts, if any."""

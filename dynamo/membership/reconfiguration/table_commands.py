@@ -10,7 +10,7 @@ from typing import Any
 
 from dynamo.errors import Code, Failure, InvalidRequest
 from dynamo.limits import Limits
-from dynamo.membership.topology import Topology, with_schema
+from dynamo.membership.topology import Topology, as_revision, with_schema
 from dynamo.messages.membership import AdminRequest
 from dynamo.model.schema import Options, Schema
 from dynamo.protocol import PROTOCOL_10, PROTOCOL_MAX
@@ -29,7 +29,7 @@ def plan_table_command(
     schema = _apply(command.action, name, options, topology, limits)
     planned = with_schema(topology, schema, f"{command.action} {name}")
     planned.ring.validate()  # peers disconnect a node that proposes an invalid ring
-    return planned
+    return as_revision(topology, planned) if protocol >= PROTOCOL_10 else planned
 
 
 def _apply(action: str, name: str, options: Options, topology: Topology, limits: Limits) -> Schema:

@@ -46,7 +46,7 @@ class RestoreService(Component):
         self,
         store: RecordStore,
         actor: Actor,
-        epoch: int,
+        epoch: Callable[[], int],
         is_changing: bool,
         owns: Callable[[ItemKey], bool],
         absorb: Callable[[ItemKey, bytes], bool],
@@ -97,7 +97,7 @@ class RestoreService(Component):
         if self._phase not in (BEGUN, LOADING):
             failure = Failure(Code.INVALID_REQUEST, "no snapshot is being restored")
             return _refuse(source, request.id, failure)
-        if request.epoch != self._epoch:
+        if request.epoch != self._epoch():
             return _refuse(source, request.id, Failure(Code.WRONG_RING, "the members have changed"))
         if (cause := self._store.refusal()) is not None:
             full = Failure(Code.OVERLOADED, cause, retry_after_ms=RETRY_MS)

@@ -55,7 +55,7 @@ class SnapshotService(Component):
     def __init__(
         self,
         store: MerkleStore,
-        epoch: int,
+        epoch: Callable[[], int],
         actor: Actor,
         ready: AbstractSet[PartitionId],
         hinted: Callable[[], Iterable[NodeId]],
@@ -122,7 +122,7 @@ class SnapshotService(Component):
         response = SnapshotBegun(
             SNAPSHOT_BEGUN,
             request.id,
-            self._epoch,
+            self._epoch(),
             self._actor,
             len(lacking),
             tuple(self._hinted()),

@@ -16,7 +16,7 @@ from dynamo.model.keys import (
     table_bounds,
     table_of_key,
 )
-from dynamo.model.schema import Schema
+from dynamo.model.schema import NO_SCHEMA, Schema
 from dynamo.model.types import ItemKey, NodeId, PartitionId, TableId
 from dynamo.ports import MEMORY_FULL, RecordStore
 from dynamo.repair.handoff.hints import HintStore
@@ -38,17 +38,26 @@ class DroppedTableCleanup(Component):
         self, store: RecordStore, hints: HintStore, schema: Schema, partitions: int
     ) -> None:
         """`store` must be the wrapper that maintains the Merkle trees."""
-        self._store, self._hints, self._schema = store, hints, schema
-        self._key_ranges = [
-            key_range
-            for partition in map(PartitionId, reversed(range(partitions)))
-            for first, last in schema.dropped
-            for key_range in _key_ranges(partition, TableId(first), TableId(last))
-        ]
-        self._owners: list[NodeId] = sorted(hints.kept()) if schema.dropped else []
+        self._store, self._hints, self._partitions = store, hints, partitions
+        self._schema = NO_SCHEMA
+        self._remaining: dict[tuple[int, int], int] = {}
+        """The number of key ranges still to clean, by range of table ids."""
+        self._owners: list[NodeId] = []
         """Owners whose hints are still to be scanned."""
         self._after = ItemKey(b"")
         self._due_ms, self._pause_ms = 0.0, PAUSE_MS
+        self.follow(schema)
+
+    def follow(self, schema: Schema) -> None:
+        """Add the tables that were dropped since the previous schema."""
+        for first, last in set(schema.dropped).difference(self._schema.dropped):
+            # Adjacent ids merge into one range, which takes over the work of its parts.
+            self._remaining = {
+                ids: left for ids, left in self._remaining.items() if not first <= ids[0] <= last
+            }
+            self._remaining[first, last] = 2 * self._partitions
+            self._owners, self._after = sorted(self._hints.kept()), ItemKey(b"")
+        self._schema = schema
 
     def pace(self, share: float) -> None:
         assert 0 < share <= 1, "share out of range"
@@ -60,7 +69,7 @@ class DroppedTableCleanup(Component):
         return self._schema.is_dropped(table_of_key(item))
 
     def advance(self, up: set[NodeId], now_ms: float) -> list[Effect]:
-        if now_ms < self._due_ms or not (self._key_ranges or self._owners):
+        if now_ms < self._due_ms or not (self._remaining or self._owners):
             return []
         if self._store.refusal() == MEMORY_FULL:  # deletes need memtable space too
             self._due_ms = now_ms + RETRY_MS
@@ -70,16 +79,21 @@ class DroppedTableCleanup(Component):
             self._delete_hints(self._owners[-1])
             return []
         for _ in range(RANGES_AT_ONCE):
-            if not self._key_ranges or self._delete_rows(*self._key_ranges[-1]):
+            if not self._remaining:
                 break
-            self._key_ranges.pop()
+            ids, left = next(iter(self._remaining.items()))
+            if self._delete_rows(*_key_range(2 * self._partitions - left, *ids)):
+                break
+            self._remaining[ids] -= 1
+            if left == 1:
+                del self._remaining[ids]
         return []
 
     def deadline(self) -> float | None:
-        return self._due_ms if self._key_ranges or self._owners else None
+        return self._due_ms if self._remaining or self._owners else None
 
     def status(self, now_ms: float) -> dict[str, Any]:
-        return {"places_of_dropped_tables": len(self._key_ranges)}
+        return {"places_of_dropped_tables": sum(self._remaining.values())}
 
     def _delete_rows(self, first: ItemKey, until: ItemKey) -> int:
         """Delete the next rows of a range, including corrupt ones, and return their number."""
@@ -100,9 +114,10 @@ class DroppedTableCleanup(Component):
             self._owners.pop()
 
 
-def _key_ranges(
-    partition: PartitionId, first: TableId, last: TableId
-) -> tuple[tuple[ItemKey, ItemKey], ...]:
-    """Return the exclusive bounds of these tables' records and registers in a partition."""
-    after, until = table_bounds(partition, first)[0], table_bounds(partition, last)[1]
-    return (after, until), (register_key(after), register_key(until))
+def _key_range(index: int, first: int, last: int) -> tuple[ItemKey, ItemKey]:
+    """Return the exclusive bounds of these tables' records, or registers if `index` is odd, in
+    partition `index // 2`."""
+    partition = PartitionId(index // 2)
+    after, _ = table_bounds(partition, TableId(first))
+    _, until = table_bounds(partition, TableId(last))
+    return (register_key(after), register_key(until)) if index % 2 else (after, until)

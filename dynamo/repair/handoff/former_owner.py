@@ -172,6 +172,8 @@ class FormerOwnerHandoff(Component):
     def _read_page(self, table_range: TableRange) -> dict[ItemKey, bytes]:
         first, until = table_bounds(*table_range)
         records: dict[ItemKey, bytes] = {}
+        if table_range[1] not in self._trees.copies:  # dropped by a revision
+            return records
         size = 0
         for key, record in self._trees.scan(max(self._after, first), until, PAGE_ROWS_MAX):
             size += len(record)

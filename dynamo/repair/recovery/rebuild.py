@@ -39,10 +39,12 @@ MISSING = "missing partitions"
 class _Scan:
     """An outstanding page request."""
 
-    __slots__ = ("node", "partition", "sent_ms")
+    __slots__ = ("after", "node", "partition", "sent_ms")
 
-    def __init__(self, node: NodeId, partition: PartitionId, sent_ms: float) -> None:
-        self.node, self.partition, self.sent_ms = node, partition, sent_ms
+    def __init__(
+        self, node: NodeId, partition: PartitionId, after: ItemKey, sent_ms: float
+    ) -> None:
+        self.node, self.partition, self.after, self.sent_ms = node, partition, after, sent_ms
 
 
 class _PausedScan(NamedTuple):
@@ -90,6 +92,8 @@ class Rebuild(Component):
         self._not_before_ms: dict[tuple[PartitionId, NodeId], float] = {}
         self._retry_ms = 0.0
         self.total = len(missing)
+        self.on_copied: Callable[[PartitionId, Sequence[NodeId]], None] = lambda *_: None
+        """Called with a partition and the sources read, before its completion is logged."""
 
     def pace(self, share: float) -> None:
         assert 0 < share <= 1, "share out of range"
@@ -146,13 +150,18 @@ class Rebuild(Component):
             self._copied[partition].add(node)
         if not self._is_complete(partition):
             return []
-        del self._copied[partition]
+        read = self._copied.pop(partition).union(self._partial.get(partition, ()))
+        self.on_copied(partition, sorted(read))
         return self._on_complete(partition)
 
     def waits_for(self, source: Source, id: int) -> bool:
         """Return whether `id` is an open rebuild scan that reads from `source`."""
         scan = self._scans.get(id)
         return scan is not None and scan.node == source
+
+    def requested(self, id: int) -> tuple[PartitionId, ItemKey]:
+        """Return the partition of an open scan, and the key after which its page starts."""
+        return self._scans[id].partition, self._scans[id].after
 
     def deadline(self) -> float | None:
         if not self._copied:
@@ -216,7 +225,7 @@ class Rebuild(Component):
         self, node: NodeId, partition: PartitionId, after: ItemKey, now_ms: float
     ) -> Send:
         id = self._next_id()
-        self._scans[id] = _Scan(node, partition, now_ms)
+        self._scans[id] = _Scan(node, partition, after, now_ms)
         return Send(node, ReplicaScan(REPLICA_SCAN, id, partition, after))
 
 

@@ -27,6 +27,8 @@ class RegisterResult(NamedTuple):
 class RegisterState(NamedTuple):
     changes: int
     payload: bytes | None
+    is_exact: bool = True
+    """False if the count may be higher, because no client has seen it since a collection."""
 
     @property
     def version(self) -> int:
@@ -54,3 +56,18 @@ def step(state: RegisterState, call: RegisterCall) -> RegisterState | None:
     after = RegisterState(state.changes + 1, request.payload)
     fits = result is None or result[:2] == (Verdict.APPLIED, after.changes)
     return after if fits else None
+
+
+def step_with_collection(state: RegisterState, call: RegisterCall) -> RegisterState | None:
+    """Like `step`, but the version that follows a deletion may be any higher number."""
+    request, result = call.request, call.result
+    if state.payload is None or not state.is_exact:
+        seen = 0 if result is None else result.version
+        if result is not None and result.verdict is Verdict.APPLIED:
+            seen -= 1
+        elif result is None and state.payload is not None:
+            seen = request.expected  # if it has no effect, it can be ordered last instead
+        is_exact = seen >= state.changes and (seen > 0 or result is not None)
+        state = RegisterState(max(seen, state.changes), state.payload, is_exact)
+    after = step(state, call)
+    return None if after is None else after._replace(is_exact=state.is_exact)

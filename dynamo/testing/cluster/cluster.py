@@ -148,7 +148,7 @@ class Machine:
             and process.links.is_fully_connected()
             and process.kernel is not None
             and process.kernel.missing_partitions() == 0
-            and process.kernel.state.ring.epoch == self.cluster.topology.epoch
+            and process.kernel.state.epoch == self.cluster.topology.epoch
         )
 
     def _serve(self, process: Process) -> None:

@@ -39,7 +39,17 @@ class Endpoint(Protocol):
 class Route:
     """The current conditions from one machine to another."""
 
-    __slots__ = ("blocked", "delay_ms", "duplicate", "reorder", "rng", "silent")
+    __slots__ = (
+        "blocked",
+        "bytes",
+        "delay_ms",
+        "duplicate",
+        "echo_ms",
+        "messages",
+        "reorder",
+        "rng",
+        "silent",
+    )
 
     def __init__(self, rng: Random) -> None:
         self.rng = rng
@@ -47,6 +57,10 @@ class Route:
         """Mean extra delay."""
         self.duplicate = self.reorder = 0.0
         """Probabilities per message."""
+        self.echo_ms = 0.0
+        """The longest extra delay of a duplicate."""
+        self.messages = self.bytes = 0
+        """What has been sent so far."""
         self.blocked = 0
         """The number of active faults that prevent new connections."""
         self.silent = 0
@@ -148,8 +162,11 @@ class Connection:
         """
         if not self._open[side] or self._broken:
             return
-        messages = unpackb(_pack(messages), use_list=False, strict_map_key=False)
+        packed = _pack(messages)
+        messages = unpackb(packed, use_list=False, strict_map_key=False)
         network, route, world = self._network, self._routes[side], self._network.world
+        route.messages += len(messages)
+        route.bytes += len(packed)
         due = max(world.now + network.latency_ms(route), self._last_due_ms[side])
         if route.reorder and not reliable and route.rng.random() < route.reorder:
             network.counts["reordered"] += 1
@@ -160,6 +177,8 @@ class Connection:
         if route.duplicate and not reliable and route.rng.random() < route.duplicate:
             network.counts["duplicated"] += 1
             later = due - world.now + network.latency_ms(route)
+            if route.echo_ms:
+                later += route.echo_ms * route.rng.random()
             if duplicates := tuple(message for message in messages if message[0] != PUT):
                 world.at(later, self._arrive, 1 - side, duplicates, world.now)
 

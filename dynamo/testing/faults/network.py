@@ -11,6 +11,8 @@ EPISODE_MS = (50.0, 900.0)
 FLAP_MS = (15.0, 120.0)
 """How long a flapping link stays up, or down, at a time."""
 
+ECHO_MS = 1000.0
+
 Heal = Callable[[], None]
 Episode = tuple[float, Heal]
 """An active fault: its duration in ms and the function that ends it."""
@@ -25,7 +27,10 @@ class NetworkFaults:
         "partition",
         "one-way",
         "flapping",
+        "echo",
     )
+    OPTIONAL: ClassVar = ("echo",)
+    """Kinds that only some scenarios ask for."""
 
     def __init__(self, cluster: Cluster) -> None:
         self._cluster, self._world, self._network = cluster, cluster.world, cluster.network
@@ -41,6 +46,14 @@ class NetworkFaults:
         return self._on_routes(
             lambda route, on: setattr(route, "duplicate", 0.2 * on), clients=False
         )
+
+    def echo(self) -> Episode:
+        """Deliver messages between nodes a second time, much later."""
+
+        def change(route: Route, on: int) -> None:
+            route.duplicate, route.echo_ms = 0.5 * on, ECHO_MS * on
+
+        return self._on_routes(change, clients=False)
 
     def reordering(self) -> Episode:
         return self._on_routes(lambda route, on: setattr(route, "reorder", 0.3 * on))

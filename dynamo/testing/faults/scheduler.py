@@ -22,7 +22,7 @@ from dynamo.testing.faults.network import Episode, Heal, NetworkFaults
 from dynamo.testing.runner.script import PlannedFault
 
 KINDS: tuple[str, ...] = (
-    *NetworkFaults.KINDS,
+    *(kind for kind in NetworkFaults.KINDS if kind not in NetworkFaults.OPTIONAL),
     *MachineFaults.KINDS,
     *MemberFaults.KINDS,
     *(kind for kind in DiskFaults.KINDS if kind not in DiskFaults.SILENT),

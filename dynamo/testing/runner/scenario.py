@@ -114,6 +114,8 @@ class ScenarioConfig(NamedTuple):
     """The fraction of writes that clients send twice, without marking the copy as a retry."""
     replays: bool = False
     """Whether writes reported as not applied are delivered again."""
+    rest_ms: float = 0.0
+    """The longest time for which clients leave a deleted strong item alone, so it is collected."""
     limit_ms: float = LIMIT_MS
     """Virtual time after which an unfinished run fails."""
 

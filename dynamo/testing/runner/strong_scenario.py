@@ -1,11 +1,13 @@
 """One simulated run against a strong table (P7).
 
 Clients and watchers work under faults. After healing, every member reads every item. Each item's
-history must be linearizable, and the watchers must have received every version.
+history must be linearizable, and the watchers must have received every version. With `rest_ms`,
+all items are finally deleted, must be collected, and are written again.
 """
 
 from collections import Counter
 from collections.abc import Callable
+from dataclasses import replace
 from typing import NamedTuple
 
 from dynamo.config import TableConfig
@@ -14,7 +16,8 @@ from dynamo.messages.kv import OutcomeRequest, Put
 from dynamo.model.types import NodeId, TableId
 from dynamo.testing.checkers.convergence import list_corrupt_records
 from dynamo.testing.checkers.linearizability import is_linearizable
-from dynamo.testing.checkers.register_model import INITIAL_STATE, step
+from dynamo.testing.checkers.register_model import INITIAL_STATE, step, step_with_collection
+from dynamo.testing.checkers.registers import collects_tombstones, has_deleted_registers
 from dynamo.testing.cluster.cluster import Cluster
 from dynamo.testing.cluster.store import Violation
 from dynamo.testing.cluster.world import Trace, World
@@ -52,6 +55,15 @@ def draw_strong_config(seed: int) -> ScenarioConfig:
     return config._replace(options=options, watchers=WATCHERS)
 
 
+def draw_collection_config(seed: int) -> ScenarioConfig:
+    """Draw a configuration in which deleted items are collected while faults go on."""
+    config = draw_strong_config(seed)
+    timing = replace(config.timing, exchange_interval_ms=40, tombstone_age_ms=300)
+    return config._replace(
+        timing=timing, rest_ms=600.0, partitions=32, kinds=(*config.kinds, "echo")
+    )
+
+
 class StrongScenario:
     def __init__(
         self, seed: int, config: ScenarioConfig | None = None, trace: Trace | None = None
@@ -62,7 +74,9 @@ class StrongScenario:
         nodes = config.nodes or 3
         cluster_config = build_cluster_config(config, nodes + config.spares)
         self._cluster = Cluster(self._world, cluster_config, self, config.options, config.spares)
-        self.histories = [ItemHistory(LEDGER, b"k%d" % number) for number in range(config.keys)]
+        self.histories = [
+            ItemHistory(LEDGER, b"k%d" % number, config.rest_ms) for number in range(config.keys)
+        ]
         self._counts: Counter[str] = Counter()
         self._clients = [
             StrongClient(self._cluster, number, self.histories, self._counts, config.duplicates)
@@ -111,8 +125,11 @@ class StrongScenario:
         while list_corrupt_records(self._cluster):
             self._read_all()
         self._read_all()
+        if self._config.rest_ms:
+            self._collect_all()
+        model = step_with_collection if collects_tombstones(self._cluster) else step
         for history in self.histories:
-            if not is_linearizable([*history.calls, *history.expiries], INITIAL_STATE, step):
+            if not is_linearizable([*history.calls, *history.expiries], INITIAL_STATE, model):
                 raise Violation(f"the history of {history.key!r} is not linearizable")
         for watcher in self._watchers:
             watcher.end()
@@ -121,6 +138,23 @@ class StrongScenario:
         )
         for watcher in self._watchers:
             watcher.check()
+
+    def _collect_all(self) -> None:
+        self._counts["collected under faults"] = sum(
+            len(machine.disk.removed) for machine in self._cluster.machines.values()
+        )
+        self._write_all(None)
+        self._run_until(
+            lambda: not has_deleted_registers(self._cluster), "deleted items are never collected"
+        )
+        self._write_all(b"again")
+
+    def _write_all(self, payload: bytes | None) -> None:
+        for history in self.histories:
+            self._clients[0].write(history, payload)
+        self._run_until(
+            lambda: not any(each.in_flight for each in self.histories), "a final write never ends"
+        )
 
     def _read_all(self) -> None:
         """Read every item through every member."""

@@ -54,8 +54,10 @@ CALLER_ERRORS = (
 class ItemHistory:
     """All calls on one item."""
 
-    def __init__(self, table: TableId, key: bytes) -> None:
-        self.table, self.key = table, key
+    def __init__(self, table: TableId, key: bytes, rest_ms: float = 0.0) -> None:
+        """`rest_ms`: the longest time for which no call starts after a delete."""
+        self.table, self.key, self.rest_ms = table, key, rest_ms
+        self.rests_until_ms = 0.0
         self.calls: list[RegisterCall] = []
         self.expiries: list[RegisterCall] = []
         """One optional pseudo-call for each value with a TTL."""
@@ -107,6 +109,7 @@ class StrongClient:
         rng = self._rng
         change = rng.random() < 0.65
         available = [history for history in self._histories if history.has_room(change=change)]
+        available = [each for each in available if each.rests_until_ms <= self._world.now]
         if not available:
             self.done = not any(history.has_room(change=False) for history in self._histories)
             if not self.done:
@@ -120,7 +123,15 @@ class StrongClient:
         seen = self._seen.get(history.key, NO_VALUE)
         expected = rng.choice((ANY_VERSION, NO_VALUE, seen, seen, seen))
         payload = None if rng.random() < 0.15 else b"%s-%d" % (self.name.encode(), self._sequence)
+        if payload is None and history.rest_ms:
+            expected = ANY_VERSION
+            history.rests_until_ms = self._world.now + history.rest_ms * rng.random()
         self._change(history, RegisterRequest(payload, expected))
+
+    def write(self, history: ItemHistory, payload: bytes | None) -> None:
+        """Put or delete unconditionally. Call it once `work` is done."""
+        history.in_flight += 1
+        self._change(history, RegisterRequest(payload, ANY_VERSION))
 
     def read(
         self, history: ItemHistory, then: Callable[[bool], None], node: NodeId | None = None

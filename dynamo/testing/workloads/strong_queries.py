@@ -1,23 +1,24 @@
 """The strong-table scenario with range reads in place of most gets.
 
 An item that a page returns or omits enters the history as a read, so the linearizability checker
-covers queries.
+covers queries. Some start in the preceding partition, and so may skip the item's as empty.
 """
 
 from collections.abc import Callable
 from typing import Any
 
 from dynamo.messages.query import QUERY_KEYS, QueryKeys, QueryResponse
-from dynamo.model.keys import item_key, table_bounds
-from dynamo.model.types import NodeId
+from dynamo.model.keys import item_key, partition_of_key, table_bounds
+from dynamo.model.types import NodeId, PartitionId
 from dynamo.ring.hashing import partition_of, token_of
 from dynamo.strong.register import Verdict
 from dynamo.testing.checkers.register_model import RegisterRequest, RegisterResult
 from dynamo.testing.cluster.store import Violation
+from dynamo.testing.runner.scenario import ScenarioConfig
 from dynamo.testing.runner.strong_scenario import CLIENTS, StrongScenario, draw_strong_config
 from dynamo.testing.workloads.strong import DEADLINE_MS, TIMEOUT_MS, ItemHistory, StrongClient
 
-QUERY_SHARE = 0.8
+QUERY_SHARE, PRECEDING_SHARE = 0.8, 0.3
 PAGE_LIMIT = 100
 THINK_MS = 80.0
 """Long enough that items are often idle; a page cannot resolve one that is being written."""
@@ -37,14 +38,20 @@ class QueryingClient(StrongClient):
         began, table = self._world.now, history.table
         partition = partition_of(token_of(table, history.key), self._cluster.config.partitions)
         key = item_key(partition, table, history.key, b"")
+        first = PartitionId(max(0, partition - (self._rng.random() < PRECEDING_SHARE)))
 
         def on_response(page: Any) -> None:
             if not isinstance(page, QueryResponse):
                 self._counts["query failed"] += 1
                 then(False)
                 return
-            if page.upto:
+            last = partition_of_key(page.upto) if page.upto else first
+            if page.upto and last == first:
                 raise Violation(f"a page of {len(page.items)} items is truncated")
+            if last < partition:
+                get(history, then, node)
+                return
+            self._counts["query skipped"] += first < partition
             item = next((each for each in page.items if each[0] == key), None)
             if item is None:
                 self._counts["query omitted"] += 1
@@ -60,7 +67,7 @@ class QueryingClient(StrongClient):
             self._record_call(history, began, RegisterRequest(is_read=True), result)
             then(True)
 
-        after, until = table_bounds(partition, table)
+        after, until = table_bounds(first, table)
         id = self._calls.next_id()
         query = QueryKeys(QUERY_KEYS, id, DEADLINE_MS, 0, after, until, False, PAGE_LIMIT)
         coordinator = node or self._rng.choice(self._cluster.topology.members)
@@ -74,8 +81,8 @@ class QueryingClient(StrongClient):
 class StrongQueryScenario(StrongScenario):
     """One seeded run with querying clients."""
 
-    def __init__(self, seed: int) -> None:
-        super().__init__(seed, draw_strong_config(seed)._replace(watchers=0))
+    def __init__(self, seed: int, config: ScenarioConfig | None = None) -> None:
+        super().__init__(seed, (config or draw_strong_config(seed))._replace(watchers=0))
         self._clients = [
             QueryingClient(self._cluster, number, self.histories, self._counts)
             for number in range(CLIENTS)

@@ -1,8 +1,8 @@
 """A change stream consumer that must receive every version of every strong item, in order.
 
 It fetches changed keys, then their versions, and sometimes restarts from its last cursor. Version
-numbers reveal gaps at once. At the end, every write that began after the stream did must have been
-delivered with the right payload.
+numbers reveal gaps at once, except after a deletion that may have been collected. At the end, every
+write that began after the stream did must have been delivered with the right payload.
 """
 
 from collections import Counter, deque
@@ -16,6 +16,7 @@ from dynamo.messages.strong import BallotFields
 from dynamo.messages.versions import STRONG_VERSIONS, StrongVersions, VersionsResponse
 from dynamo.model.types import ItemKey
 from dynamo.strong.register import Verdict
+from dynamo.testing.checkers.registers import collects_tombstones
 from dynamo.testing.cluster.cluster import Cluster
 from dynamo.testing.cluster.store import Violation
 from dynamo.testing.workloads.batches import LOST, UNREACHABLE
@@ -25,6 +26,8 @@ from dynamo.testing.workloads.strong import DEADLINE_MS, TIMEOUT_MS, ItemHistory
 RETRY_MS = 20.0
 RESTART_SHARE = 0.1
 """The probability, per page, that the consumer restarts and keeps only its cursor."""
+STALL_SHARE = 0.1
+"""The probability, per page, that it stalls long enough for resting items to be collected."""
 UNKNOWN: BallotFields = (0, 0, "")
 
 
@@ -40,6 +43,7 @@ class StrongWatcher:
         self._calls = Calls(cluster, self.name)
         self._items = {cluster.item(each.table, each.key): each for each in histories}
         self._table = histories[0].table
+        self._may_collect = collects_tombstones(cluster)
         self._cursor = self._next_cursor = b""
         self._since_ms = 0.0
         """Writes that began after this time must be delivered."""
@@ -113,7 +117,11 @@ class StrongWatcher:
             for _ in range(self._rng.randrange(len(self._pending))):
                 self._pending.pop()
             self._next_cursor, self._known = self._cursor, {}
-        self._advance()
+        rest_ms = next(iter(self._items.values())).rest_ms
+        if rest_ms and self._pending and self._rng.random() < STALL_SHARE:
+            self._world.at(2 * rest_ms * self._rng.random(), self._advance)
+        else:
+            self._advance()
 
     def _ask_versions(self, key: ItemKey, mark: BallotFields) -> None:
         _, known = self._known.get(key, (0, UNKNOWN))
@@ -141,9 +149,10 @@ class StrongWatcher:
         for number, payload in response.versions:
             if number <= last:
                 continue
-            if delivered and number > max(delivered) + 1:
+            newest = max(delivered, default=number)
+            if number > newest + 1 and not (self._may_collect and delivered[newest] is None):
                 raise Violation(
-                    f"{self.name} got version {number} of {history.key!r} after {max(delivered)}"
+                    f"{self.name} got version {number} of {history.key!r} after {newest}"
                 )
             if delivered.setdefault(number, payload) != payload:
                 raise Violation(f"{history.key!r} was {delivered[number]!r} and is {payload!r}")

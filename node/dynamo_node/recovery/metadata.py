@@ -19,6 +19,7 @@ from dynamo.repair.backup.restore import RESTORING
 from dynamo.repair.recovery.boot import IDENTITY, ROLLED_BACK, decode_identity
 from dynamo.repair.recovery.rebuild import MISSING, decode_partitions, encode_partitions
 from dynamo.strong.acceptor_store import FENCE
+from dynamo.strong.gc.floors import FLOORS, decode_floors, encode_floors, merge_floors
 
 GetMeta = Callable[[str], bytes | None]
 Partitions = frozenset[PartitionId]
@@ -129,6 +130,8 @@ def merge_watermarks(current: GetMeta, old: GetMeta, topology: Topology) -> dict
             merged[name] = value
     if fences := [value for value in (current(FENCE), old(FENCE)) if value]:
         merged[FENCE] = max(fences, key=msgpack.unpackb)
+    if collected := merge_floors(*(decode_floors(meta(FLOORS) or b"") for meta in (current, old))):
+        merged[FLOORS] = encode_floors(collected)
     for partition in range(topology.ring.partitions):
         for n in range(1, topology.ring.n_max + 1):
             name = f"settled {partition} {n}"

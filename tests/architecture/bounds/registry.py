@@ -57,7 +57,26 @@ OPERATIONS: tuple[Bound, ...] = (
         "unit/dynamo/strong/test_proposers.py::test_ballot_cache_is_bounded",
     ),
     Bound(
-        "corrupt or expired strong items queued for repair",
+        "removals of deleted strong items that wait for their owners",
+        ("dynamo.strong.gc.removal:CHECKS_MAX",),
+        "the oldest is abandoned, and repeated by the next sweep",
+        "",
+        "unit/dynamo/strong/test_collection.py::test_pending_checks_are_bounded",
+    ),
+    Bound(
+        "scan pages that wait to skip empty partitions",
+        (
+            "dynamo.coordination.reads.empty_partitions:PENDING_MAX",
+            "dynamo.coordination.reads.empty_partitions:PEERS_MAX",
+            "dynamo.messages.query:EMPTY_CHECK_PARTITIONS_MAX",
+        ),
+        "the page skips fewer partitions, or none",
+        "",
+        "unit/dynamo/coordination/test_empty_partitions.py"
+        "::test_waiting_pages_are_bounded_and_time_out",
+    ),
+    Bound(
+        "corrupt, expired or deleted strong items queued for a round",
         ("dynamo.strong.service:REPAIRS_MAX",),
         "the rest are queued when they are next found",
         "",

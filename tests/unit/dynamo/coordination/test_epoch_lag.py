@@ -9,9 +9,9 @@ from dynamo.ports import BEHIND, UNKNOWN_TABLE
 from dynamo.ring.hashing import partition_of, token_of
 
 
-def put_to_new_table(lagging):
+def put_to_new_table(lagging, old_release=()):
     """Send n1 a write, owned by n1 to n3, that reaches `lagging` before the table's epoch does."""
-    cluster = MembershipCluster(5, partitions=32)
+    cluster = MembershipCluster(5, partitions=32, old_release=old_release)
     for node in lagging:
         cluster.hold(node)
     assert cluster.admin(N1, "create table", "new", {"n": 3, "r": 2, "w": 2}).verdict == "won"
@@ -31,8 +31,14 @@ def put_to_new_table(lagging):
     return cluster, put
 
 
-def test_write_to_a_new_table_is_retried_if_the_owners_lag():
+def test_revision_reaches_the_owners_before_a_write_to_its_table():
     cluster, put = put_to_new_table(lagging=(N2, N3))
+    assert cluster.answers[put.id].kind == PUT_RESPONSE
+    assert cluster.stores[N2].get(cluster.place(put.key, put.table)[1]) is not None
+
+
+def test_write_to_a_new_table_is_retried_if_the_owners_lag():
+    cluster, put = put_to_new_table(lagging=(N2, N3), old_release=(N4,))
     assert is_ring_error(cluster.answers[put.id], unknown=True)
     assert cluster.ask(N1, put._replace(id=cluster.next_id())).kind == PUT_RESPONSE
     cluster.stop(N1)

@@ -105,6 +105,11 @@ SAMPLES: list[Any] = [
     q.Query(q.QUERY, 26, 1000, 1, KEY[:6], KEY, True, 10, 0),  # type: ignore[arg-type]
     q.QueryKeys(q.QUERY_KEYS, 26, 1000, 1, KEY[:6], KEY, True, 10),  # type: ignore[arg-type]
     q.QueryResponse(q.QUERY_RESPONSE, 26, ((KEY, (b"a", b"b"), b"c"),), KEY, 5),  # type: ignore[arg-type]
+    q.EmptyCheck(q.EMPTY_CHECK, 27, 1, 1, (3, 4)),  # type: ignore[arg-type]
+    q.EmptyCount(q.EMPTY_COUNT, 27, 2),
+    p.TombstoneCheck(p.TOMBSTONE_CHECK, 27, 1, ((KEY, (1, 2, "n1")),)),
+    p.TombstonesHeld(p.TOMBSTONES_HELD, 27, (KEY,)),
+    p.RemoveTombstones(p.REMOVE_TOMBSTONES, 1, ((KEY, (1, 2, "n1")),)),
     q.RegisterQuery(q.REGISTER_QUERY, 27, KEY[:6], KEY, False, 10, b"", 1),  # type: ignore[arg-type]
     q.ReplicaQuery(q.REPLICA_QUERY, 27, KEY[:6], KEY, False, 10, b""),  # type: ignore[arg-type]
     q.ReplicaRange(q.REPLICA_RANGE, 27, ((KEY, b"record"),), True),  # type: ignore[arg-type]

@@ -5,6 +5,7 @@ from typing import Any
 
 import pytest
 from disk_cluster import CLIENT, DiskCluster
+from membership_cluster import N1, MembershipCluster
 
 from dynamo.errors import Code
 from dynamo.messages.kv import Failed
@@ -19,11 +20,12 @@ from dynamo.messages.strong import (
     StrongResponse,
 )
 from dynamo.messages.versions import STRONG_VERSIONS, StrongVersions, VersionsResponse
-from dynamo.model.types import Actor, Instant, ItemKey, NodeId, TableId
+from dynamo.model.types import Actor, Instant, NodeId, TableId
 from dynamo.storage.memory import register_writes
 from dynamo.storage.memory.engine import MemoryEngine
 from dynamo.strong import acceptor_store, register
 from dynamo.strong.acceptor_store import AcceptorStore
+from dynamo.strong.gc.floors import Floors
 from dynamo.strong.register import ANY_VERSION, encode_register
 
 LEDGER, KEY = TableId(8), b"k"
@@ -178,13 +180,14 @@ def test_evicted_history_reports_cursor_too_old(monkeypatch: pytest.MonkeyPatch)
 def test_value_replaced_before_the_sync_is_not_acknowledged() -> None:
     """It could never return the replaced value from its log."""
     store = MemoryEngine()
-    owner = AcceptorStore(1, Actor("n1/a"), store, lambda _: "", [])
+    state = MembershipCluster().cores[N1].kernel.state
+    owner = AcceptorStore(state, Actor("n1/a"), store, lambda _: "", [], Floors(store, bool))
     ask = owner.handlers()[AcceptRequest]
     for counter in (1, 5):
         value = encode_register(register.Register(counter))
         ballot = (1, counter, f"p{counter}")
         request = AcceptRequest(
-            ACCEPT_REQUEST, counter, ItemKey(bytes(9)), ballot, value, counter + 1
+            ACCEPT_REQUEST, counter, state.place(LEDGER, b"k", b"")[1], ballot, value, counter + 1
         )
         assert ask(NodeId("n2"), request, Instant(0.0, 0)) == []
     group = store.take_group()

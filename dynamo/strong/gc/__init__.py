@@ -1,0 +1,1 @@
+"""Garbage collection of strong items (decision 093)."""

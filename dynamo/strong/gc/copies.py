@@ -1,0 +1,112 @@
+"""Merges the registers of a partition copy, and drops those that were collected meanwhile.
+
+A rolled-back disk, or a former owner, may hold a value whose tombstone has since been removed from
+all owners. Nothing would then outrank it.
+
+Invariant: when a copy completes, each local register is held by a source or is above the floor. The
+sources overlap every majority, so a value that all of them lack was collected or never decided.
+"""
+
+from collections.abc import Callable, Iterator, Sequence
+
+from dynamo.errors import CorruptData
+from dynamo.messages.kv import ReplicaPage
+from dynamo.model.keys import (
+    is_register_key,
+    item_of_register,
+    register_bounds,
+    table_of_key,
+)
+from dynamo.model.types import ItemKey, NodeId, PartitionId
+from dynamo.ports import RecordStore
+from dynamo.strong.acceptor import NO_BALLOT, Acceptor
+from dynamo.strong.acceptor_store import AcceptorStore, AcceptorView
+from dynamo.strong.gc.floors import FLOORS_ROW, decode_floors
+
+ROWS_AT_ONCE = 32
+"""Registers per store scan; small because they may be large."""
+
+
+class RegisterCopies:
+    """The register side of a rebuild, or of a ring change's transfers."""
+
+    def __init__(
+        self,
+        state: AcceptorView,
+        store: RecordStore,
+        acceptors: AcceptorStore,
+        *,
+        is_transfer: bool,
+    ) -> None:
+        self._state, self._store, self._acceptors = state, store, acceptors
+        self._is_transfer = is_transfer
+        self._lacking: dict[PartitionId, dict[NodeId, set[ItemKey]]] = {}
+        """The local items that each source of an unfinished copy lacks; usually none."""
+
+    def merge_page(
+        self,
+        source: NodeId,
+        partition: PartitionId,
+        after: ItemKey,
+        page: ReplicaPage,
+        is_dropped: Callable[[ItemKey], bool],
+    ) -> int:
+        """Merge the registers of the page that follows `after`, and return how many were newer.
+
+        Raises CorruptData. A source that is rebuilding, or no owner, may have stale ones itself.
+        """
+        rows = {item_of_register(key): data for key, data in page.items if is_register_key(key)}
+        floors = rows.pop(item_of_register(FLOORS_ROW), b"")
+        self._acceptors.floors.raise_to(decode_floors(floors))
+        lacking = self._lacking.setdefault(partition, {})
+        if not (after and page.whole):
+            lacking[source] = set()
+        if not page.whole and source not in self._state.rings.given_up:
+            return 0
+        if floors and page.whole and (page.last or page.items):
+            last = None if page.last else page.items[-1][0]
+            lacking.setdefault(source, set()).update(
+                key
+                for key in self._list_below_floor(partition, after, last)
+                if key not in rows or Acceptor.decoded(rows[key]).accepted == NO_BALLOT
+            )
+        owned = [key for key in rows if source in self._owners(partition, key)]
+        return sum(self._acceptors.copy(key, rows[key]) for key in owned if not is_dropped(key))
+
+    def complete(self, partition: PartitionId, sources: Sequence[NodeId]) -> None:
+        """Remove the registers that all `sources`, which were read to their end, lack."""
+        lacking, me = self._lacking.pop(partition, {}), self._state.me
+        stale: dict[ItemKey, Acceptor] = {}
+        for key in sorted(set[ItemKey]().union(*lacking.values())):
+            owners, held = self._owners(partition, key), self._acceptors.held(key)
+            asked = [lacking.get(node, set()) for node in sources if node in owners]
+            # The sources suffice only for the tables that this copy is for.
+            is_copied = (me in owners) != self._is_transfer
+            is_lacking = bool(asked) and all(key in keys for keys in asked)
+            if is_copied and is_lacking and self._is_below_floor(key, held):
+                stale[key] = held
+        self._acceptors.remove(stale)
+
+    def _owners(self, partition: PartitionId, key: ItemKey) -> tuple[NodeId, ...]:
+        """Return an item's owners before any change in progress; for an unknown table, everyone."""
+        table, rings = self._state.tables.get(table_of_key(key)), self._state.rings
+        return rings.members if table is None else rings.ring.preference_list(partition, table.n)
+
+    def _is_below_floor(self, key: ItemKey, held: Acceptor) -> bool:
+        return NO_BALLOT < held.accepted <= self._acceptors.floors.of(table_of_key(key)).promised
+
+    def _list_below_floor(
+        self, partition: PartitionId, after: ItemKey, last: ItemKey | None
+    ) -> Iterator[ItemKey]:
+        """Yield the local items in a page's range that are old enough to have been collected."""
+        first, until = register_bounds(partition)
+        after, until = max(first, after), until if last is None else ItemKey(last + b"\0")
+        while after < until and (rows := self._store.scan(after, until, ROWS_AT_ONCE)):
+            after = rows[-1][0]
+            for stored_key, data in rows:
+                key = item_of_register(stored_key)
+                try:
+                    if self._is_below_floor(key, Acceptor.decoded(data)):
+                        yield key
+                except CorruptData:
+                    continue  # it has no vote until a round replaces it

@@ -1,0 +1,254 @@
+"""Collection of deleted and expired strong items, with late messages and stale disks."""
+
+from typing import Any
+
+import pytest
+from membership_cluster import N1, N2, N3, N4, MembershipCluster
+from test_votes import KEYS, LEDGER
+
+from dynamo.errors import Code, CorruptData
+from dynamo.messages.strong import (
+    ACCEPT_REQUEST,
+    REMOVE_TOMBSTONES,
+    STRONG_GET,
+    STRONG_PUT,
+    TOMBSTONES_HELD,
+    StrongGet,
+    StrongPut,
+)
+from dynamo.model.keys import REGISTERS
+from dynamo.model.types import NodeId
+from dynamo.records.idempotency import keyed_operation
+from dynamo.records.record import RETRIED_MS, operation_id
+from dynamo.strong.gc import removal
+from dynamo.strong.gc.floors import decode_floors
+from dynamo.strong.register import ANY_VERSION, NO_VALUE
+from dynamo.testing.cluster.in_memory import Envelope
+
+KEY, AGE_MS = KEYS[0], 1000
+
+
+class RecordingCluster(MembershipCluster):
+    """Keeps all peer messages, and loses those of the kinds in `lost_kinds`."""
+
+    def __init__(self, founding: int = 3, **options: Any) -> None:
+        self.seen: list[Envelope] = []
+        self.lost_kinds: set[int] = set()
+        super().__init__(founding, exchange_interval_ms=100, tombstone_age_ms=AGE_MS, **options)
+
+    def receive(self, envelope: Envelope) -> bool:
+        self.seen.append(envelope)
+        return envelope.message[0] in self.lost_kinds or super().receive(envelope)
+
+    def build_put(
+        self, key: bytes, payload: bytes | None, expected: int = ANY_VERSION
+    ) -> StrongPut:
+        id = self.next_id()
+        operation = operation_id(self.now(N1).wall_ms << 16 | id, 1, id)
+        return StrongPut(STRONG_PUT, id, 0, 0, LEDGER, key, b"", expected, payload, operation)
+
+    def write(self, key: bytes, payload: bytes | None) -> int:
+        return int(self.ask(N1, self.build_put(key, payload)).version)
+
+    def read_everywhere(self, key: bytes) -> set[bytes | None]:
+        """Read through each member, with each other member cut off in turn."""
+        found, members = set(), self.cores[N1].topology.members
+        for absent in members:
+            self.partition_network(absent)
+            for node in set(members) - {absent}:
+                get = StrongGet(STRONG_GET, self.next_id(), 0, 0, LEDGER, key, b"")
+                found.add(self.ask(node, get).payload)
+        self.partition_network()
+        return found
+
+    def count_registers(self) -> int:
+        return sum(len(store.scan(*REGISTERS, 1000)) for store in self.stores.values())
+
+    def collect(self) -> None:
+        self.pass_ms(3 * AGE_MS)
+        assert self.count_registers() == 0
+
+    def replay(self, kind: int) -> None:
+        envelopes = [each for each in self.seen if each.message[0] == kind]
+        assert envelopes
+        self.wires += envelopes
+        self.settle()
+
+
+def deleted(**options: Any) -> RecordingCluster:
+    cluster = RecordingCluster(**options)
+    assert (cluster.write(KEY, b"old"), cluster.write(KEY, None)) == (1, 2)
+    return cluster
+
+
+def test_deleted_item_is_removed_after_the_tombstone_age_and_versions_continue() -> None:
+    cluster = deleted()
+    cluster.pass_ms(AGE_MS)
+    assert cluster.count_registers() == 3
+    cluster.collect()
+    for node in (N1, N2, N3):
+        cluster.stop(node)
+        cluster.start(node)
+    cluster.settle()
+    assert cluster.read_everywhere(KEY) == {None}
+    assert cluster.ask(N2, cluster.build_put(KEY, b"new", NO_VALUE)).version == 3
+
+
+def test_expired_items_and_failed_conditions_leave_nothing() -> None:
+    cluster = RecordingCluster()
+    assert cluster.ask(N1, cluster.build_put(KEY, b"lock")._replace(ttl_ms=1000)).version == 1
+    assert cluster.ask(N1, cluster.build_put(KEYS[1], b"never", 7)).version == NO_VALUE
+    cluster.pass_ms(1000)
+    cluster.collect()
+
+
+def test_live_items_stay() -> None:
+    cluster = deleted()
+    cluster.write(KEYS[1], b"live")
+    cluster.pass_ms(3 * AGE_MS)
+    assert cluster.count_registers() == 3
+    assert cluster.write(KEYS[1], b"still") == 2
+
+
+def test_nothing_is_collected_while_an_owner_is_unreachable() -> None:
+    cluster = RecordingCluster()
+    cluster.write(KEY, b"old")
+    cluster.partition_network(N3)
+    cluster.write(KEY, None)
+    cluster.pass_ms(3 * AGE_MS)
+    assert cluster.count_registers() == 3
+    cluster.partition_network()
+    cluster.collect()
+
+
+def test_nothing_changes_before_the_upgrade_is_finalized() -> None:
+    cluster = deleted(old_release=(N3,))
+    before = [store.scan(*REGISTERS, 10) for store in cluster.stores.values()]
+    cluster.pass_ms(3 * AGE_MS)
+    assert [store.scan(*REGISTERS, 10) for store in cluster.stores.values()] == before
+
+
+def test_late_accept_does_not_bring_the_value_back() -> None:
+    cluster = deleted()
+    cluster.seen = [each for each in cluster.seen if b"old" in repr(each.message).encode()]
+    late = list(cluster.seen)
+    cluster.collect()
+    cluster.seen = late
+    cluster.replay(ACCEPT_REQUEST)
+    assert cluster.read_everywhere(KEY) == {None}
+
+
+def test_late_removal_spares_a_new_value() -> None:
+    cluster = deleted()
+    cluster.collect()
+    cluster.write(KEY, b"new")
+    cluster.replay(REMOVE_TOMBSTONES)
+    assert cluster.count_registers() == 3
+    assert cluster.read_everywhere(KEY) == {b"new"}
+
+
+def test_lost_removal_is_repeated() -> None:
+    cluster = deleted()
+    cluster.lost_kinds = {REMOVE_TOMBSTONES}
+    while cluster.count_registers() == 3:
+        cluster.pass_ms(50)
+    assert cluster.count_registers() == 2
+    cluster.lost_kinds = set()
+    cluster.collect()
+
+
+def test_late_retry_is_not_applied_again() -> None:
+    cluster = RecordingCluster()
+    put = cluster.build_put(KEY, b"old")
+    cluster.ask(N1, put)
+    cluster.write(KEY, None)
+    cluster.collect()
+    response = cluster.ask(N2, put._replace(id=cluster.next_id(), retried=True))
+    assert (response.code, response.unknown) == (Code.WRITE_TOO_OLD, True)
+    assert cluster.read_everywhere(KEY) == {None}
+
+
+def test_idempotency_key_is_kept_for_its_window() -> None:
+    cluster = RecordingCluster()
+    put = cluster.build_put(KEY, None)
+    cluster.ask(N1, put._replace(operation=keyed_operation(cluster.now(N1).wall_ms << 16, b"key")))
+    cluster.pass_ms(3 * AGE_MS)
+    assert cluster.count_registers() == 3
+    cluster.wall_origin_ms += RETRIED_MS
+    cluster.collect()
+
+
+def test_versions_continue_after_every_disk_is_replaced() -> None:
+    cluster = deleted()
+    cluster.collect()
+    for node in (N1, N2, N3):
+        cluster.lose_disk(node)
+        cluster.pass_ms(3000)
+    assert cluster.write(KEY, b"new") == 3
+
+
+def copy_registers(cluster: RecordingCluster) -> list[tuple[Any, bytes]]:
+    for key in KEYS:
+        cluster.write(key, b"old")
+    rows = {row for store in cluster.stores.values() for row in store.scan(*REGISTERS, 1000)}
+    return sorted(rows)
+
+
+def delete_all_but_one(cluster: RecordingCluster) -> None:
+    for key in KEYS[1:]:
+        cluster.write(key, None)
+    cluster.pass_ms(3 * AGE_MS)
+    assert cluster.count_registers() == 3
+
+
+def plant(cluster: RecordingCluster, node: NodeId, rows: list[tuple[Any, bytes]]) -> None:
+    for key, data in rows:
+        cluster.stores[node].put(key, data, None)
+
+
+def test_rolled_back_disk_drops_what_was_collected() -> None:
+    cluster = RecordingCluster()
+    image = copy_registers(cluster)
+    delete_all_but_one(cluster)
+    cluster.lose_disk(N3)
+    plant(cluster, N3, image)
+    cluster.pass_ms(3000)
+    assert cluster.count_registers() == 3
+    assert [cluster.read_everywhere(key) for key in KEYS[:2]] == [{b"old"}, {None}]
+
+
+def test_returning_owner_neither_offers_nor_keeps_what_was_collected() -> None:
+    cluster = RecordingCluster(4)
+    image = copy_registers(cluster)
+    delete_all_but_one(cluster)
+    ring = cluster.first.ring
+    unowned = [row for row in image if N2 not in ring.owners[row[0][7]][:3]]
+    assert len(unowned) > 1
+    plant(cluster, N2, unowned)  # as if it had not finished cleaning up after an earlier change
+    response = cluster.admin(N1, "leave", N4)
+    assert response is not None
+    assert response.verdict == "won"
+    for key in KEYS[1::2]:
+        assert cluster.ask(N2, cluster.build_put(key, b"never", 1)).payload is None
+    assert cluster.cores[N1].topology.is_joint
+    cluster.pass_ms(2000)
+    assert not cluster.cores[N1].topology.is_joint
+    assert {value for key in KEYS[1:] for value in cluster.read_everywhere(key)} == {None}
+
+
+def test_pending_checks_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(removal, "CHECKS_MAX", 2)
+    cluster = deleted()
+    cluster.lost_kinds = {TOMBSTONES_HELD}
+    cluster.pass_ms(3 * AGE_MS)
+    responses = [each for each in cluster.seen if each.message[0] == TOMBSTONES_HELD]
+    cluster.lost_kinds, cluster.seen = set(), responses[:2]
+    cluster.replay(TOMBSTONES_HELD)
+    assert cluster.count_registers() == 3, "the first check was abandoned"
+    cluster.collect()
+
+
+@pytest.mark.parametrize("data", [b"\x01", b"\x91\x01", b"\x91\x94\x01\x02\x03\x04", b"\xc1"])
+def test_malformed_floors_are_corrupt_data(data: bytes) -> None:
+    with pytest.raises(CorruptData):
+        decode_floors(data)
