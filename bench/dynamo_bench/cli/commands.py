@@ -18,6 +18,7 @@ from dynamo_bench.baseline.history import append_run
 from dynamo_bench.baseline.load import Load
 from dynamo_bench.baseline.targets import WORKLOADS, BenchCase
 from dynamo_bench.chaos.command import chaos
+from dynamo_bench.cli.options import Directory, Json, ValueBytes
 from dynamo_bench.harness.cluster import Cluster
 from dynamo_bench.harness.connection import open_loads
 from dynamo_bench.harness.machine import load_average, machine_facts
@@ -37,10 +38,12 @@ from dynamo_bench.shop.year.command import shop_year
 from dynamo_bench.suites import batches as batches_suite
 from dynamo_bench.suites import catch_up, scale
 from dynamo_bench.suites import strong as strong_suite
+from dynamo_bench.suites.growth.command import growth
 from dynamo_bench.suites.grpc.command import grpc
 from dynamo_bench.suites.security import security
 from dynamo_bench.suites.space import space
 from dynamo_bench.suites.sync_client import sync_client
+from dynamo_bench.suites.tables.commands import ranges, table_changes
 from dynamo_bench.tuning.command import tune
 from dynamo_bench.tuning.pbs.command import predict
 from dynamo_bench.tuning.sweep.command import sweep
@@ -49,7 +52,18 @@ from dynamo_client import RAW, connect
 
 SECTIONS = {
     "Choose N, R and W": ("tune", "predict", "sweep", "report"),
-    "Benchmark the store": ("run", "batches", "strong", "space", "security", "behind", "paper"),
+    "Benchmark the store": (
+        "run",
+        "batches",
+        "strong",
+        "ranges",
+        "table-changes",
+        "growth",
+        "space",
+        "security",
+        "behind",
+        "paper",
+    ),
     "Compare performance": ("compare", "yardstick", "history", "peers", "grpc"),
     "Benchmark the shop": ("shop", "shoppers", "boutique"),
     "Inject faults": ("chaos", "chaos-shop"),
@@ -71,6 +85,9 @@ app.command()(retail)
 app.command()(history)
 app.command()(grpc)
 app.command()(security)
+app.command()(growth)
+app.command()(ranges)
+app.command()(table_changes)
 app.command()(space)
 app.command("sync")(sync_client)
 app.command()(paper)
@@ -88,12 +105,6 @@ app.command()(tune)
 DOWNLOADED = Path("build/online_retail.csv.gz")
 
 Seeds = Annotated[str, typer.Option(metavar="HOST:PORT[,…]", help="Nodes to connect to.")]
-Json = Annotated[bool, typer.Option("--json", help="Print the result as JSON.")]
-ValueBytes = Annotated[int, typer.Option(min=1, help="Value size in bytes.")]
-Directory = Annotated[
-    Path | None,
-    typer.Option("--dir", help="Directory for temporary data; must be on a real disk."),
-]
 
 
 @app.command()

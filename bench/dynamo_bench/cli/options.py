@@ -1,13 +1,21 @@
-"""Parsing of comma-separated options."""
+"""Shared options, and the parsing of comma-separated ones."""
 
 from collections.abc import Iterable
-from typing import TypeVar
+from pathlib import Path
+from typing import Annotated, TypeVar
 
 import typer
 
 T = TypeVar("T")
 REPLICA_COUNTS = range(1, 10)
 """Valid replication factors."""
+
+Json = Annotated[bool, typer.Option("--json", help="Print the result as JSON.")]
+ValueBytes = Annotated[int, typer.Option(min=1, help="Value size in bytes.")]
+Directory = Annotated[
+    Path | None,
+    typer.Option("--dir", help="Directory for temporary data; must be on a real disk."),
+]
 
 
 def parse_choices(text: str, choices: Iterable[T], option: str) -> list[T]:

@@ -30,19 +30,23 @@ class CannotMeasure(Exception):
 
 
 class Cluster:
-    """Three durable nodes. Leaving the context stops them and deletes their data."""
+    """Durable nodes. Leaving the context stops them and deletes their data."""
 
     def __init__(
-        self, directory: Path | None = None, *, configure: Configure | None = None
+        self,
+        directory: Path | None = None,
+        *,
+        configure: Configure | None = None,
+        nodes: int = NODES,
     ) -> None:
         """`configure` changes the built-in configuration; it also gets the data directory."""
-        self._parent, self._configure = directory, configure
+        self._parent, self._configure, self._nodes = directory, configure, nodes
         self._process: ChildProcess | None = None
         self._details: dict[str, Any] = {}
 
     async def __aenter__(self) -> "Cluster":
         self._path = Path(tempfile.mkdtemp(prefix="dynamo-bench-", dir=self._parent))
-        self._port = free_base_port()
+        self._port = free_base_port(nodes=self._nodes)
         try:
             await self.start()
         except BaseException:
@@ -67,6 +71,10 @@ class Cluster:
     def data(self) -> Path:
         """The directory that contains each node's directory."""
         return self._path / "data"
+
+    def addresses(self, port: str) -> list[tuple[str, int]]:
+        """Return each node's host, with its `grpc_port` or `metrics_port`."""
+        return [(node["address"], node[port]) for node in self._details["nodes"]]
 
     async def start(self) -> float:
         """Start all nodes and return the seconds until they were ready."""
@@ -94,10 +102,10 @@ class Cluster:
 
     def _cluster_options(self) -> list[str]:
         if self._configure is None:
-            return ["--nodes", str(NODES), "--port", str(self._port)]
+            return ["--nodes", str(self._nodes), "--port", str(self._port)]
         file = self._path / "cluster.yml"
         file.write_text(
-            render(self._configure(builtin(NODES, port=self._port), self.data)), "utf-8"
+            render(self._configure(builtin(self._nodes, port=self._port), self.data)), "utf-8"
         )
         return ["--config", str(file)]
 

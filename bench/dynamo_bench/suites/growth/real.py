@@ -1,0 +1,72 @@
+"""Measures the costs in a cluster of real processes, through their metrics."""
+
+import asyncio
+import time
+from itertools import cycle
+from pathlib import Path
+
+from dynamo_bench.baseline.load import Load
+from dynamo_bench.harness.cluster import CannotMeasure, Cluster
+from dynamo_bench.harness.cpu import read_cpu_s
+from dynamo_bench.harness.http import fetch_page, parse_samples
+from dynamo_bench.harness.measure import Operate, closed_loop
+from dynamo_bench.suites.growth.costs import VALUE_BYTES, Costs, Usage, compute_per_operation
+from dynamo_client import RAW, StrongTable, connect
+
+KEYS, IN_FLIGHT = 4096, 64
+IDLE_S = 10.0
+"""One anti-entropy interval."""
+
+
+async def measure_real(nodes: int, seconds: float, directory: Path | None) -> Costs:
+    """Idle, and then run each load for `seconds`. Raises CannotMeasure."""
+    async with (
+        Cluster(directory, nodes=nodes) as cluster,
+        connect(cluster.seeds, codec=RAW) as database,
+    ):
+        load, ledger = (
+            Load(database.table("cart"), KEYS, VALUE_BYTES),
+            database.strong("ledger"),
+        )
+        await load.fill()
+        await asyncio.sleep(min(seconds, IDLE_S))  # until the first comparisons are over
+        idle_s = min(3 * seconds, IDLE_S)
+        used, _ = await _measure(cluster, [], idle_s)
+        idle, operations = used.times(1 / (nodes * idle_s)), {}
+        for name, workers in (
+            ("put", [load.worker("put", at, IN_FLIGHT) for at in range(IN_FLIGHT)]),
+            ("get", [load.worker("get", at, IN_FLIGHT) for at in range(IN_FLIGHT)]),
+            ("strong put", [_put_strong(ledger, at) for at in range(IN_FLIGHT)]),
+        ):
+            used, count = await _measure(cluster, workers, seconds)
+            if not count:
+                raise CannotMeasure(f"no {name} succeeded on {nodes} nodes")
+            operations[name] = compute_per_operation(used, idle, nodes * seconds, count)
+        return Costs(nodes, False, idle, operations)
+
+
+def _put_strong(table: StrongTable, worker: int) -> Operate:
+    keys, value = cycle([b"%d-%d" % (worker, number) for number in range(4)]), bytes(VALUE_BYTES)
+    return lambda: table.put(next(keys), value)
+
+
+async def _measure(cluster: Cluster, workers: list[Operate], seconds: float) -> tuple[Usage, int]:
+    """Return the usage of a load and its operations. The CPU time excludes the scrapes."""
+    before = await _read_traffic(cluster)
+    cpu_s, until_s = read_cpu_s(cluster.pids), time.perf_counter() + seconds
+    stats = await closed_loop(workers, seconds)
+    await asyncio.sleep(max(0.0, until_s - time.perf_counter()))
+    cpu_us = (read_cpu_s(cluster.pids) - cpu_s) * 1e6
+    return (await _read_traffic(cluster)).minus(before)._replace(cpu_us=cpu_us), stats.operations
+
+
+async def _read_traffic(cluster: Cluster) -> Usage:
+    totals = {"dynamo_link_messages_total": 0.0, "dynamo_link_bytes_total": 0.0}
+    addresses = cluster.addresses("metrics_port")
+    pages = await asyncio.gather(*(fetch_page(*address, "/metrics") for address in addresses))
+    for page in pages:
+        if page is None:
+            raise CannotMeasure("a node did not serve its metrics in time; use fewer nodes")
+        for sample in parse_samples(page, lambda line: line.startswith(tuple(totals))):
+            totals[sample.name] += sample.value * (sample.labels["direction"] == "out")
+    return Usage(*totals.values())

@@ -1,0 +1,1 @@
+"""Benchmarks of range reads and of table changes."""
