@@ -84,6 +84,8 @@ class Calls:
         self.retries = TokenBucket(RETRY_SHARE, RETRY_BURST)
         self.large_write_bytes = 0
         """The size of the large values that single writes have in flight."""
+        self.grouped_reads = 0
+        """The number of gets in flight in groups, each of which takes only one slot."""
         self.hedging = Hedging()
         self._mean_ms = 0.0
         self.on_epoch_announced: Callable[[int], object] = lambda _: None
@@ -106,6 +108,9 @@ class Calls:
 
     def future(self) -> Future:
         return self._scheduler.create_future()
+
+    def call_soon(self, callback: Callable[[], object]) -> None:
+        self._scheduler.call_soon(callback)
 
     async def sleep(self, duration_ms: float) -> None:
         future = self.future()
@@ -199,6 +204,10 @@ class Calls:
         """Stop arming the scheduler's timer. No call may be open."""
         self._wheel.clear()
         self._armed_ms = -inf
+
+    @property
+    def are_timers_suspended(self) -> bool:
+        return self._armed_ms < 0
 
     def next_timer_ms(self) -> float:
         """Return when the earliest timer is due, or infinity."""

@@ -42,6 +42,8 @@ class Router:
         self.relays = Relays(links, calls)
         self._owners: dict[int, tuple[Peer, ...]] = {}
         """Keyed by N and partition packed into an int, which hashes faster than a tuple."""
+        self._owner_sets: dict[int, frozenset[Peer]] = {}
+        self._distinct_sets: dict[frozenset[Peer], frozenset[Peer]] = {}
         self._refreshing: asyncio.Task[None] | None = None
         self._comparing: asyncio.Task[None] | None = None
         self._suspected_ms = 0.0
@@ -59,6 +61,16 @@ class Router:
             nodes = self.view.rings.owners(partition, min(n, self.view.ring.n_max))
             owners = tuple(self._connect_peer(node) for node in nodes)
             self._owners[cache_key] = owners
+        return owners
+
+    def owner_set(self, partition: PartitionId, n: int) -> frozenset[Peer]:
+        """Return the partition's owners in a form that ignores their order."""
+        cache_key = n * PARTITIONS_MAX + partition
+        owners = self._owner_sets.get(cache_key)
+        if owners is None:
+            owners = frozenset(self.owners(partition, n))
+            # Equal sets share one object, which dictionaries compare faster.
+            owners = self._owner_sets[cache_key] = self._distinct_sets.setdefault(owners, owners)
         return owners
 
     def peer(self, node: NodeId) -> Peer | None:
@@ -184,6 +196,8 @@ class Router:
     def _install_view(self, view: View) -> None:
         self.view = view
         self._owners.clear()
+        self._owner_sets.clear()
+        self._distinct_sets.clear()
         members = {node for node in view.rings.members if node in view.addresses}
         self.links.announce_epoch(view.ring.epoch)
         self.links.drop(node for node in list(self.links.peers) if node not in members)

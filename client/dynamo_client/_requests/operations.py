@@ -30,16 +30,18 @@ from dynamo.model.ranges import KeyRange, RangeScan, build_query_range, build_sc
 from dynamo.model.types import ItemKey, NodeId, OperationId, PartitionId, TableId
 from dynamo.operations.overload import is_transient_overload
 from dynamo.records.codec import decode_record, encode_context, live_payloads
+from dynamo.records.expiry_times import NEVER
 from dynamo.records.operation_token import encode_operation
-from dynamo.records.record import Record, highest_stamp, reader_context
+from dynamo.records.record import EMPTY_RECORD, Record, highest_stamp, reader_context
 from dynamo.records.restamping import compute_value_stamp, raise_stamp, required_stamp, restamp
 from dynamo.ring import partition_of, token_of
 from dynamo.util.tuples import new_tuple
 from dynamo_client._cluster.router import Router
 from dynamo_client._requests.arguments import as_context, as_flag, as_key, as_quorum
 from dynamo_client._requests.coordinated import CoordinatedCall
+from dynamo_client._requests.grouped_read import ReadCoalescer
 from dynamo_client._requests.key_locks import KeyLocks
-from dynamo_client._requests.partial_decode import decode_if_identical
+from dynamo_client._requests.partial_decode import decode_sole_value
 from dynamo_client._requests.quorum_read import ReplicaRead
 from dynamo_client._requests.single import DirectCall
 from dynamo_client._requests.ttl import parse_ttl_ms
@@ -132,7 +134,7 @@ class Operations:
 
     def __init__(self, router: Router, reads: Reads) -> None:
         self._router, self._calls, self._clock = router, router.calls, router.clock
-        self._reads = reads
+        self._reads, self._coalescer = reads, ReadCoalescer(router)
         self.key_locks = KeyLocks()
 
     def place(
@@ -167,14 +169,26 @@ class Operations:
             # Clients never write records, so a blocking repair needs a coordinator.
             repair = as_flag("blocking_repair", handle.blocking_repair)
             return await self._get_from_coordinator(place, handle.codec, r, deadline_ms, repair)
-        read = self._start_read(place, r, deadline_ms)
-        try:
-            response = await read.future
-        except CancelledError:
-            self._calls.drop(read)
-            raise
+        table, key, sort_key, partition, _ = place
+        quorum = (table.r if r is None else as_quorum("R", r, table)) + table.extra
+        stored_key = item_key(partition, table.id, key, sort_key)
+        future = self._coalescer.add(table, partition, stored_key, quorum, deadline_ms)
+        if future is not None:
+            response = await future
+            if response is None or type(response) is bytes:
+                return self._resolve_record(place, handle.codec, stored_key, response)
+        else:
+            calls = self._calls
+            calls.hedging.budget.earn()
+            read = ReplicaRead(self._router, stored_key, partition, table.n, quorum, deadline_ms)
+            calls.begin(read, calls.now_ms())
+            try:
+                response = await read.future
+            except CancelledError:
+                calls.drop(read)
+                raise
         if type(response) is QuorumRead:
-            return self._resolve_read(place, handle.codec, read.key, response)
+            return self._resolve_read(place, handle.codec, stored_key, response)
         if response.code is Code.WRONG_RING:
             # The ring changed during the read; repeat it on the new ring.
             return await self.get(handle, raw_key, raw_sort_key, r, TimeLimit(0.0, deadline_ms))
@@ -389,31 +403,40 @@ class Operations:
     def left_ms(self, deadline_ms: float) -> float:
         return deadline_ms - self._calls.now_ms()
 
-    def _start_read(self, place: ItemLocation, r: object, deadline_ms: float) -> ReplicaRead:
-        table, key, sort_key, partition, _ = place
-        quorum, calls = as_quorum("R", r, table) + table.extra, self._calls
-        calls.hedging.budget.earn()
-        stored_key = item_key(partition, table.id, key, sort_key)
-        read = ReplicaRead(self._router, stored_key, partition, table.n, quorum, deadline_ms)
-        calls.begin(read, calls.now_ms())
-        return read
-
     def _resolve_read(
         self, place: ItemLocation, codec: Codec, key: ItemKey, read: QuorumRead
     ) -> Item:
-        """Merge the replicas' records, with a fast path for identical single-value records."""
+        """Merge the replicas' records, and have stale ones repaired."""
+        first = read.answers[0][1]
+        for _, data in read.answers:
+            if data != first:
+                record, stale = read.merged(place.table.conflict_rule, self._router.view.window)
+                if stale:
+                    self._request_read_repair(place, key)
+                return self._build_from_record(place, codec, key, record)
+        return self._resolve_record(place, codec, key, first)
+
+    def _resolve_record(
+        self, place: ItemLocation, codec: Codec, key: ItemKey, data: bytes | None
+    ) -> Item:
+        """Decode a record on which the replicas agree, with a fast path for a single value."""
+        if data is None:
+            return self._build_from_record(place, codec, key, EMPTY_RECORD)
+        sole_value = None if place.table.conflict_rule == "crdt" else decode_sole_value(data)
+        if sole_value is None:
+            return self._build_from_record(place, codec, key, decode_record(data))
+        payload, stamp, expiry_ms = sole_value
         now_ms = self._calls.now_ms()
-        wall_ms, rule = self._clock.wall_ms(now_ms), place.table.conflict_rule
-        sole_value = None if rule == "crdt" else decode_if_identical(read)
-        if sole_value is not None:
-            data, (payload, stamp, expiry_ms) = sole_value
-            self._clock.observe(stamp, now_ms)
-            return build_single_item(codec, key, data, None if expiry_ms <= wall_ms else payload)
-        record, stale = read.merged(rule, self._router.view.window)
-        if stale:
-            self._request_read_repair(place, key)
+        self._clock.observe(stamp, now_ms)
+        has_expired = expiry_ms != NEVER and expiry_ms <= self._clock.wall_ms(now_ms)
+        return build_single_item(codec, key, data, None if has_expired else payload)
+
+    def _build_from_record(
+        self, place: ItemLocation, codec: Codec, key: ItemKey, record: Record
+    ) -> Item:
+        now_ms = self._calls.now_ms()
         self._clock.observe(highest_stamp(record), now_ms)
-        payloads = live_payloads(record, rule, wall_ms)
+        payloads = live_payloads(record, place.table.conflict_rule, self._clock.wall_ms(now_ms))
         return build_item(codec, payloads, partial(_context_of, key, record))
 
     async def _get_from_coordinator(

@@ -12,7 +12,6 @@ from typing import Any, Final, TypeAlias
 from msgspec import DecodeError, Raw
 from msgspec.msgpack import Decoder
 
-from dynamo.coordination.reads.quorum_read import QuorumRead
 from dynamo.records.codec import DIGEST_BYTES, EXPIRING_FORMAT, RECORD_FORMAT, RETRIED_FORMAT
 from dynamo.records.expiry_times import NEVER
 
@@ -38,13 +37,3 @@ def decode_sole_value(data: bytes) -> SoleValue | None:
     value: tuple[Any, ...] = parts[-1][0]
     _, _, stamp, operation, payload = value
     return payload, stamp, parts[-2].get(operation, NEVER) if form == EXPIRING_FORMAT else NEVER
-
-
-def decode_if_identical(read: QuorumRead) -> tuple[bytes, SoleValue] | None:
-    """Return the record and its only value if all replicas agree, otherwise None."""
-    first = read.answers[0][1]
-    for _, data in read.answers:
-        if data != first:
-            return None
-    value = None if first is None else decode_sole_value(first)
-    return None if first is None or value is None else (first, value)

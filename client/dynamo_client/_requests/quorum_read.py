@@ -62,10 +62,11 @@ class ReplicaRead:
         n: int,
         r: int,
         deadline_ms: float,
+        future: Future | None = None,
     ) -> None:
         self.id = 0
         self._router, self._calls = router, router.calls
-        self.future: Future = self._calls.future()
+        self.future: Future = self._calls.future() if future is None else future
         self.key, self._partition, self._n, self.deadline_ms = key, partition, n, deadline_ms
         self._read = QuorumRead(r + router.extra(partition, n))
         self._epoch = router.view.ring.epoch

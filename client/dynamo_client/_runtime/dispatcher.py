@@ -75,7 +75,7 @@ class Dispatcher:
 
         self.is_stepping = False
         self.flushes: list[Callable[[], object]] = []
-        """One for each link that stepping has written to."""
+        """The flushes of the links and the read coalescer that stepping has written to."""
         self.has_new_work = False
         """Whether stepping scheduled a callback that the thread's current sleep does not cover."""
         self.interrupt: BaseException | None = None

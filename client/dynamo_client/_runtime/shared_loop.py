@@ -7,6 +7,7 @@ from ssl import SSLError
 from typing import Any
 
 from dynamo.wire import Link
+from dynamo_client._requests.grouped_read import ReadCoalescer
 from dynamo_client._runtime.dispatcher import Dispatcher
 from dynamo_client._runtime.event_loop import (
     BackgroundLoop,
@@ -17,6 +18,8 @@ from dynamo_client._runtime.event_loop import (
 
 READ_BYTES_MAX = 64 << 10
 """Replaces asyncio's 256 KiB read buffer, which glibc may map and unmap for each read."""
+
+_FLUSHERS = (Link, ReadCoalescer)
 
 
 def create_loop() -> BackgroundLoop:
@@ -35,10 +38,10 @@ class SharedLoop(BackgroundLoop):
         super().__init__(_DispatchingSelector(sockets, self.dispatcher))
 
     def call_soon(self, callback: Any, *args: Any, context: Any = None) -> Any:  # type: ignore[override]
-        """Schedule a callback, except that the dispatcher flushes the links that it wrote to."""
+        """Schedule a callback, except that the dispatcher runs the flushes that it caused."""
         dispatcher = self.dispatcher
         if dispatcher.is_stepping:
-            if type(getattr(callback, "__self__", None)) is Link and not args:
+            if type(getattr(callback, "__self__", None)) in _FLUSHERS and not args:
                 dispatcher.flushes.append(callback)
                 return None
             dispatcher.has_new_work = True

@@ -9,7 +9,6 @@ import asyncio
 from collections.abc import Sequence
 from typing import Any, Final, NamedTuple, TypeAlias
 
-from dynamo.coordination.reads.quorum_read import QuorumRead
 from dynamo.errors import (
     ERRORS,
     Code,
@@ -31,7 +30,6 @@ from dynamo.messages.batch import (
 )
 from dynamo.messages.kv import GET_RESPONSE, PUT_RESPONSE, Failed, failure_of
 from dynamo.messages.registry import parse
-from dynamo.model.types import NodeId
 from dynamo.operations.overload import Backoff, is_transient_overload
 from dynamo.ring import partition_of, token_of
 from dynamo.util.tuples import has_types
@@ -262,9 +260,7 @@ class BatchOperations(Operations):
                 payload = None if end <= wall_ms else payload
                 found = build_single_item(batch.codec, key, data, payload)
             else:
-                read = QuorumRead(1)
-                read.answers.append((NodeId(""), data))
-                found = self._resolve_read(batch.places.at(index), batch.codec, key, read)
+                found = self._resolve_record(batch.places.at(index), batch.codec, key, data)
         except DynamoError as error:
             batch.take(index, error, 0)
         else:

@@ -1,0 +1,243 @@
+"""Coalesces concurrent gets into one message per replica (decision 089).
+
+    gets of one event loop iteration ─▶ same table, R and owners ─▶ one GroupedRead ─▶ each future
+
+Invariant: a get is answered from its group only if R replicas returned the same version of its
+item, after the get was issued. Otherwise it is repeated as a single read, which merges and repairs.
+A group chooses replicas, hedges and fails over exactly like a single read.
+"""
+
+from typing import Any, Final, TypeAlias
+
+from dynamo.config import TableConfig
+from dynamo.errors import Code, Failure, ProtocolViolation
+from dynamo.messages.batch import REPLICA_GETS, REPLICA_RECORDS
+from dynamo.messages.kv import REPLICA_REFUSED, ReplicaRefused
+from dynamo.messages.registry import parse
+from dynamo.model.keys import partition_of_key
+from dynamo.model.types import ItemKey, PartitionId
+from dynamo.records.codec import DIGEST_BYTES
+from dynamo.wire import Message
+from dynamo_client._cluster.peer import IN_FLIGHT_MAX, Peer
+from dynamo_client._cluster.router import Router
+from dynamo_client._cluster.scheduler import Future
+from dynamo_client._requests.quorum_read import ReplicaRead
+
+GROUP_ITEMS_MAX: Final = 32
+"""Raising it saves messages; lowering it lets the client and the nodes work at the same time."""
+GROUP_ITEMS_MIN: Final = 3
+"""Fewer reads are cheaper one by one."""
+DEADLINE_SPREAD_MS: Final = 5.0
+"""A group has the latest deadline of its reads, at most this much after the earliest."""
+
+Found: TypeAlias = tuple[bytes | None, ...]
+
+
+class GroupedRead(ReplicaRead):
+    """Reads items with the same owners. Each item's future gets the agreed record (None if there
+    is none), or the result of a single read."""
+
+    __slots__ = (
+        "_digests",
+        "_keys",
+        "_quorum",
+        "_records",
+        "_refused",
+        "_was_rejected",
+        "first_deadline_ms",
+        "futures",
+    )
+
+    def __init__(
+        self, router: Router, key: ItemKey, n: int, quorum: int, deadline_ms: float
+    ) -> None:
+        """`key` is any of the items, for its owners."""
+        completion: Any = _Completion(self)
+        super().__init__(router, key, partition_of_key(key), n, quorum, deadline_ms, completion)
+        self._quorum, self.first_deadline_ms = quorum, deadline_ms
+        self._keys: list[ItemKey] = []
+        self.futures: list[Future] = []
+        self._records: list[Found] = []
+        self._digests: list[Found] = []
+        self._refused: set[int] = set()
+        self._was_rejected = False
+
+    def add(self, key: ItemKey, deadline_ms: float) -> Future:
+        """Add an item before the group begins."""
+        future = self._calls.future()
+        self._keys.append(key)
+        self.futures.append(future)
+        if deadline_ms > self.deadline_ms:
+            self.deadline_ms = deadline_ms
+        return future
+
+    def begin(self, now_ms: float) -> None:
+        """Send the group, or its items one by one if they are few or the client has no room."""
+        calls, count = self._calls, len(self._keys)
+        is_full = calls.grouped_reads + count > IN_FLIGHT_MAX
+        if count < GROUP_ITEMS_MIN or is_full or calls.failure is not None:
+            self.future.set_result(None)
+            return
+        calls.grouped_reads += count
+        calls.hedging.budget.earn()
+        calls.begin(self, now_ms)
+
+    def on_response(self, peer: Peer, message: Message, now_ms: float) -> None:
+        """Handle a replica's records, digests or rejection."""
+        response: Any = parse(message)
+        if message[0] == REPLICA_RECORDS and len(response.refused) >= len(self._keys):
+            response = ReplicaRefused(REPLICA_REFUSED, self.id, "every item was refused")
+        if response[0] != REPLICA_RECORDS:
+            self._was_rejected = True
+            self._handle_rejection(peer, response, now_ms)
+            return
+        if len(response.found) > len(self._keys):
+            raise ProtocolViolation("more records than keys")
+        if peer not in self._sent_ms:
+            return
+        took_ms = now_ms - self._sent_ms.pop(peer)
+        peer.record_response(took_ms)
+        (self._digests if peer in self._digest_peers else self._records).append(response.found)
+        self._refused.update(response.refused)
+        if self._read.answer(peer.node, None):
+            self._calls.hedging.record_response(took_ms)
+            self._calls.finish(self, self._read)
+
+    def release(self) -> None:
+        super().release()
+        self._calls.grouped_reads -= len(self._keys)
+
+    def _send(self, peer: Peer, now_ms: float, known: bytes | None) -> None:
+        assert peer.link is not None, "only linked nodes are asked"
+        self._sent_ms[peer] = now_ms
+        peer.record_request(now_ms)
+        peer.link.send((REPLICA_GETS, self.id, 0 if known is None else len(self._keys), self._keys))
+
+    def complete(self, result: Any) -> None:
+        """Pass the group's outcome on to its items; None means that it was not sent."""
+        now_ms = self._calls.now_ms()
+        if result is None:
+            self._read_all_alone(now_ms)
+        elif type(result) is not Failure:
+            self._resolve_items(now_ms)
+        elif self._was_rejected and result.code is Code.QUORUM_NOT_REACHED:
+            self._read_all_alone(now_ms)  # the rejection may be about only some of the items
+        else:
+            for future in self.futures:
+                if not future.done():
+                    future.set_result(result)
+
+    def _resolve_items(self, now_ms: float) -> None:
+        records, disputed = self._records[0], self._refused
+        for other in self._records[1:]:
+            disputed.update(_find_differences(records, other))
+        if self._digests:
+            digests = tuple([None if data is None else data[:DIGEST_BYTES] for data in records])
+            for other in self._digests:
+                disputed.update(_find_differences(digests, other))
+        disputed.update(range(len(records), len(self._keys)))  # they did not fit the response
+        for index, future in enumerate(self.futures):
+            if index in disputed:
+                self._read_alone(index, now_ms)
+            elif not future.done():
+                future.set_result(records[index])
+
+    def _read_all_alone(self, now_ms: float) -> None:
+        for index in range(len(self._keys)):
+            self._read_alone(index, now_ms)
+
+    def _read_alone(self, index: int, now_ms: float) -> None:
+        key, future, calls = self._keys[index], self.futures[index], self._calls
+        if future.done():  # cancelled
+            return
+        if calls.failure is not None:
+            future.set_result(calls.failure)
+            return
+        partition = partition_of_key(key)
+        read = ReplicaRead(
+            self._router, key, partition, self._n, self._quorum, self.deadline_ms, future
+        )
+        read._epoch = self._epoch  # N and R are those of the group's ring
+        calls.hedging.budget.earn()
+        calls.begin(read, now_ms)
+
+
+class _Completion:
+    """Stands in for a group's future, whose callbacks would take another loop iteration."""
+
+    __slots__ = ("_group",)
+
+    def __init__(self, group: GroupedRead) -> None:
+        self._group: GroupedRead | None = group
+
+    def done(self) -> bool:
+        return self._group is None
+
+    def result(self) -> None:
+        return None
+
+    def set_result(self, result: Any) -> None:
+        group, self._group = self._group, None
+        assert group is not None, "a group completes once"
+        group.complete(result)
+
+
+class ReadCoalescer:
+    """Collects gets until the end of the event loop's iteration, while the client is busy."""
+
+    __slots__ = ("_calls", "_count", "_groups", "_router", "_was_busy")
+
+    def __init__(self, router: Router) -> None:
+        self._router, self._calls = router, router.calls
+        self._groups: dict[tuple[int, int, frozenset[Peer]], GroupedRead] = {}
+        self._count = 0
+        """Gets in this iteration."""
+        self._was_busy = False
+
+    def add(
+        self,
+        table: TableConfig,
+        partition: PartitionId,
+        key: ItemKey,
+        quorum: int,
+        deadline_ms: float,
+    ) -> Future | None:
+        """Return the get's future, or None if it should be sent alone."""
+        if self._router.view.rings.target is not None:
+            return None  # while data moves, the quorum differs by partition
+        if not self._count and not self._begin_iteration():
+            return None
+        name = table.id, quorum, self._router.owner_set(partition, table.n)
+        group = self._groups.get(name)
+        if group is None:
+            group = GroupedRead(self._router, key, table.n, quorum, deadline_ms)
+            self._groups[name] = group
+        elif not 0 <= deadline_ms - group.first_deadline_ms <= DEADLINE_SPREAD_MS:
+            self._groups.pop(name).begin(self._calls.now_ms())
+            return self.add(table, partition, key, quorum, deadline_ms)
+        self._count += 1
+        future = group.add(key, deadline_ms)
+        if len(group.futures) == GROUP_ITEMS_MAX:
+            self._groups.pop(name).begin(self._calls.now_ms())
+        return future
+
+    def flush(self) -> None:
+        """Begin the groups of this iteration."""
+        groups, self._groups, now_ms = self._groups, {}, self._calls.now_ms()
+        self._was_busy, self._count = self._count >= GROUP_ITEMS_MIN, 0
+        for group in groups.values():
+            group.begin(now_ms)
+
+    def _begin_iteration(self) -> bool:
+        """Schedule `flush`, unless the client is idle or a blocked caller runs the loop."""
+        calls = self._calls
+        if not (self._was_busy or calls.in_flight) or calls.are_timers_suspended:
+            return False
+        calls.call_soon(self.flush)
+        return True
+
+
+def _find_differences(expected: Found, found: Found) -> list[int]:
+    if found == expected:
+        return []
+    return [at for at, each in enumerate(expected) if at >= len(found) or found[at] != each]
