@@ -2,6 +2,7 @@
 
     BatchPut ─┬▶ items with the same owners: replicated as a group (`writes.grouped`)
               └▶ other items: single Puts, sent to this node
+    Puts of one frame ─▶ grouped likewise, but admitted and answered one by one (decision 089)
     BatchGet ─┬▶ items that this node owns: confirmed as a group (`reads.grouped`)
               └▶ other items: single Gets, sent to this node
     BatchResponse ◀─ the items' responses, once all have arrived
@@ -35,6 +36,7 @@ from dynamo.messages.kv import (
     Failed,
     Get,
     GetResponse,
+    Put,
     failed,
 )
 from dynamo.model.types import Instant, NodeId
@@ -43,6 +45,21 @@ _RESPONSE_TOO_LARGE: Final = Failure(
     Code.VALUE_TOO_LARGE,
     f"the batch's values exceed {ANSWERS_BYTES_MAX} bytes; read this item alone",
 )
+
+DEADLINE_SPREAD_MS: Final = 10
+"""How much the deadlines of coalesced puts may differ; all of them get that of the first."""
+
+
+def can_share_group(first: Put, put: Put) -> bool:
+    """Return whether a client's put may be coalesced with an earlier one of its frame."""
+    _, _, deadline_ms, epoch, table, _, _, _, _, _, w, strict, retried, _ = put
+    return (
+        (epoch, table, w, strict) == (first.epoch, first.table, first.w, first.strict)
+        and not (retried or first.retried)
+        and deadline_ms > 0
+        and first.deadline_ms > 0
+        and abs(deadline_ms - first.deadline_ms) <= DEADLINE_SPREAD_MS
+    )
 
 
 class BatchCoordinator(Component):
@@ -67,6 +84,23 @@ class BatchCoordinator(Component):
     def handlers(self) -> dict[type[Any], Handler]:
         return {BatchPut: self._put, BatchGet: self._get, ReplicaPutsStored: self._count_stored}
 
+    def coalesce(
+        self, source: Source, puts: list[Put], now: Instant
+    ) -> tuple[list[Decision], list[Put]]:
+        """Start a client's puts that `can_share_group`; return those that must start singly."""
+        if self._is_recovering():
+            return [], puts
+        batch = PendingBatch(source, 0, 0)
+        batch.is_coalesced = True
+        started: list[GroupResult] = []
+        left: list[Put] = []
+        for result in self._groups.begin(batch, puts, now):
+            if isinstance(result, SinglePut):
+                left.append(result.put)
+            else:
+                started.append(result)
+        return self._resolve(started), left
+
     def complete_item(self, answer: Any) -> list[Send]:
         """Record the response to an item's single request; the last one completes the batch."""
         id = answer[1]
@@ -78,6 +112,8 @@ class BatchCoordinator(Component):
             self._maybe_applied.discard(id)
             if type(answer) is Failed:
                 answer = answer._replace(unknown=True)
+        if batch.is_coalesced:
+            return [Send(batch.source, answer._replace(id=index))]
         return self._answer_item(batch, index, answer)
 
     def _answer_item(self, batch: PendingBatch, index: int, answer: Any) -> list[Send]:
@@ -91,8 +127,9 @@ class BatchCoordinator(Component):
 
     def validate(self) -> None:
         left = sum(batch.left for batch in self._open.values())
-        grouped = self.admitted() + self.reads.admitted()
-        assert left == len(self._items) + grouped, "an unanswered item is not tracked"
+        singles = sum([not batch.is_coalesced for batch, _ in self._items.values()])
+        grouped = self._groups.batch_items() + self.reads.admitted()
+        assert left == singles + grouped, "an unanswered item is not tracked"
         assert all(batch.left for batch in self._open.values()), "an answered batch still waits"
         assert self._maybe_applied <= self._items.keys(), "an answered item is still in doubt"
         self._groups.validate()

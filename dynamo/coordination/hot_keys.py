@@ -16,6 +16,7 @@ from math import log
 from typing import Any, Final, NamedTuple
 
 from dynamo.coordination.state import CoordinatorState
+from dynamo.messages.batch import ReplicaGets
 from dynamo.messages.kv import Get, Put, ReplicaGet, ReplicaPut
 from dynamo.messages.registry import parse
 from dynamo.model.keys import item_key_bytes_max, parse_item_key
@@ -85,23 +86,35 @@ class HotKeys:
         self._key_bytes_max = item_key_bytes_max(state.limits)
         self._hitters = HeavyHitters()
         self._since_ms, self._random = 0.0, 1
-        self.ahead = SAMPLED
+        self._items_ahead = self.ahead = SAMPLED
         """Messages until the next sample. The kernel subtracts each frame's count and calls
         `sample` when this becomes negative."""
 
     def sample(self, messages: Sequence[tuple[Any, ...]], now_ms: float) -> None:
         """Take the samples that fall in this frame, whose messages must all be valid."""
         while self.ahead < 0:
-            key = self._extract_key(messages[self.ahead])
-            if key is not None:
-                self._hitters.add(key, self._weight(now_ms))
-            # Skip 1 to 127 messages (Knuth's MMIX generator), since workloads may be periodic.
-            self._random = (self._random * 6364136223846793005 + 1442695040888963407) % (1 << 64)
-            self.ahead += 1 + (self._random >> 33) % (2 * SAMPLED - 1)
+            self.ahead += self._add_sample(self._extract_key(messages[self.ahead]), now_ms)
+
+    def sample_items(self, message: Any, now_ms: float) -> None:
+        """Sample a ReplicaGets or ReplicaPuts as if each item were a message."""
+        is_read = isinstance(message, ReplicaGets)
+        items: tuple[Any, ...] = message.keys if is_read else message.items
+        self._items_ahead -= len(items)
+        while self._items_ahead < 0:
+            item = items[self._items_ahead]
+            self._items_ahead += self._add_sample(item if is_read else item[0], now_ms)
 
     def status(self, now_ms: float) -> list[dict[str, Any]]:
         """Return the hottest items with lower bounds on their traffic share and request rate."""
         return list(self._describe(self._weight(now_ms)))
+
+    def _add_sample(self, key: ItemKey | None, now_ms: float) -> int:
+        """Count the key if it is valid, and return the distance to the next sample."""
+        if key is not None and self._is_valid(key):
+            self._hitters.add(key, self._weight(now_ms))
+        # Skip 1 to 127 messages (Knuth's MMIX generator), since workloads may be periodic.
+        self._random = (self._random * 6364136223846793005 + 1442695040888963407) % (1 << 64)
+        return 1 + (self._random >> 33) % (2 * SAMPLED - 1)
 
     def _describe(self, sample_weight: float) -> Iterator[dict[str, Any]]:
         hitters, tables = self._hitters, self._state.tables
@@ -128,18 +141,14 @@ class HotKeys:
         return float(2.0**exponent)
 
     def _extract_key(self, raw: tuple[Any, ...]) -> ItemKey | None:
-        """Return the valid item key that a message reads or writes, if any."""
-        message, tables = parse(raw), self._state.tables
-        if isinstance(message, Get | Put):
-            if message.table not in tables:
-                return None
-            key = self._state.place(message.table, message.key, message.sort_key)[1]
-        elif isinstance(message, ReplicaGet | ReplicaPut):
-            key = message.key
-        else:
-            return None
+        """Return the item key that a message reads or writes, if any."""
+        message = parse(raw)
+        if isinstance(message, Get | Put) and message.table in self._state.tables:
+            return self._state.place(message.table, message.key, message.sort_key)[1]
+        return message.key if isinstance(message, ReplicaGet | ReplicaPut) else None
+
+    def _is_valid(self, key: ItemKey) -> bool:
         try:
-            known = len(key) <= self._key_bytes_max and parse_item_key(key)[1] in tables
+            return len(key) <= self._key_bytes_max and parse_item_key(key)[1] in self._state.tables
         except ValueError:  # A client may send a malformed key.
-            return None
-        return key if known else None
+            return False

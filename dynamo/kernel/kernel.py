@@ -13,10 +13,13 @@ from typing import Any
 
 from dynamo.component import AllAgree, Component, Decision, Handler, NeedsRepair, OnDurable, Rebuilt
 from dynamo.config import ClusterConfig
+from dynamo.coordination.batch import can_share_group
 from dynamo.coordination.hot_keys import HotKeys
 from dynamo.coordination.identity import Identity
+from dynamo.coordination.writes.grouped import COALESCED_MIN
 from dynamo.errors import ProtocolViolation
 from dynamo.kernel.wiring import Components, EpochContext
+from dynamo.messages.batch import ReplicaGets, ReplicaPuts
 from dynamo.messages.events import (
     Ack,
     Broadcast,
@@ -39,6 +42,7 @@ from dynamo.messages.kv import (
     Failed,
     GetResponse,
     OutcomeResponse,
+    Put,
     PutResponse,
     RepairRequest,
     ReplicaGet,
@@ -246,17 +250,40 @@ class Kernel:
             self.state.peers.record_message(source)
             if self._readable.unconfirmed:
                 self._readable.confirm()
+        may_coalesce = isinstance(source, int) and len(event.messages) >= COALESCED_MIN
+        puts: list[Put] = []
         try:
             for raw in event.messages:
-                message = parse(raw)
-                decisions = handlers[type(message)](source, message, now)
+                message: Any = parse(raw)
+                kind = type(message)
+                if puts and not (kind is Put and can_share_group(puts[0], message)):
+                    self._start_puts(source, puts, now)
+                if may_coalesce and kind is Put:
+                    puts.append(message)
+                    continue
+                decisions = handlers[kind](source, message, now)
                 if decisions:
                     self._perform(decisions, now)
+                if kind is ReplicaGets or kind is ReplicaPuts:
+                    self._hot_keys.sample_items(message, now.monotonic_ms)
+            if puts:
+                self._start_puts(source, puts, now)
             self._hot_keys.ahead -= len(event.messages)
             if self._hot_keys.ahead < 0:
                 self._hot_keys.sample(event.messages, now.monotonic_ms)
         except ProtocolViolation as violation:
+            self._start_puts(source, puts, now)
             self._effects.append(Disconnect(source, str(violation)))
+
+    def _start_puts(self, source: Source, run: list[Put], now: Instant) -> None:
+        """Start consecutive puts of a client, as groups where possible, and empty `run`."""
+        puts = run.copy()
+        run.clear()
+        if len(puts) >= COALESCED_MIN:
+            decisions, puts = self.components.batches.coalesce(source, puts, now)
+            self._perform(decisions, now)
+        for put in puts:
+            self._perform(self._client_handlers[Put](source, put, now), now)
 
     def _perform(self, decisions: Sequence[Decision], now: Instant) -> None:
         """Carry out the local decisions and collect the rest as effects."""

@@ -1,4 +1,4 @@
-"""The fast path for batch puts: items with the same owners are replicated and counted as a group.
+"""Replicates and counts puts with the same owners as a group: a batch's, or those of one frame.
 
     build each record as a single put would
       -> store locally; one ReplicaPuts and one ReplicaPutsStored per other owner
@@ -11,11 +11,11 @@ if this node does not own it, an owner is silent, or an absent owner has fallbac
 """
 
 from collections.abc import Callable
-from typing import NamedTuple, TypeAlias
+from typing import Final, NamedTuple, TypeAlias
 
 from dynamo.component import AllAgree, Decision, NeedsRepair, OnDurable
 from dynamo.coordination.failures import TIMED_OUT
-from dynamo.coordination.peers import SILENT_AFTER_MS
+from dynamo.coordination.peers import NOTICED_AFTER_MS, SILENT_AFTER_MS
 from dynamo.coordination.request_ids import BATCHES, RequestIds
 from dynamo.coordination.state import TIMER_GRAIN_MS, CoordinatorState
 from dynamo.coordination.writes.put import GAPS_MAX
@@ -28,7 +28,7 @@ from dynamo.coordination.writes.record_builder import (
 from dynamo.errors import Code, Failure
 from dynamo.messages.batch import BYTES_AT_ONCE_TARGET, REPLICA_PUTS, ReplicaPuts
 from dynamo.messages.events import Broadcast, Source
-from dynamo.messages.factories import put_response
+from dynamo.messages.factories import put_response, send
 from dynamo.messages.kv import Put, failed
 from dynamo.messages.registry import Message
 from dynamo.model.keys import partition_of_key
@@ -41,12 +41,14 @@ from dynamo.util.timers import TimerWheel
 class PendingBatch:
     """The per-item responses of one batch request."""
 
-    __slots__ = ("answers", "bytes", "id", "left", "source")
+    __slots__ = ("answers", "bytes", "id", "is_coalesced", "left", "source")
 
     def __init__(self, source: Source, id: int, items: int) -> None:
         self.source, self.id, self.left = source, id, items
         self.answers: list[Message | None] = [None] * items
         self.bytes = 0
+        self.is_coalesced = False
+        """Whether the items are separate requests. Each keeps its id and is answered at once."""
 
     def take(self, index: int, answer: Message) -> bool:
         """Record an item's response and return whether the batch is complete."""
@@ -65,6 +67,9 @@ class SinglePut(NamedTuple):
     is_awaited: bool = True
     """The client has not yet been given this item's result."""
 
+
+COALESCED_MIN: Final = 3
+"""Fewer separate puts with the same owners are cheaper one by one."""
 
 GroupResult: TypeAlias = PendingBatch | SinglePut | Decision
 """A `PendingBatch` here is complete and ready to be sent."""
@@ -131,7 +136,7 @@ class GroupedPuts:
         self._in_flight = 0
 
     def begin(self, batch: PendingBatch, puts: list[Put], now: Instant) -> list[GroupResult]:
-        """Start the puts of a batch. Each put's id is its index in the batch."""
+        """Start the puts of a batch. Unless coalesced, a put's id is its index."""
         state, results = self._state, list[GroupResult]()
         table = state.tables.get(puts[0].table)
         if table is None or not self._can_group(puts[0]):
@@ -140,27 +145,33 @@ class GroupedPuts:
         needed, now_ms = puts[0].w or table.w, now.monotonic_ms
         until_ms = now_ms + state.timeout_ms(puts[0].deadline_ms)
         reachable: dict[tuple[NodeId, ...], tuple[NodeId, ...]] = {}
-        groups: dict[tuple[NodeId, ...], _Group] = {}
+        by_replicas: dict[tuple[NodeId, ...], list[tuple[Put, PartitionId, ItemKey]]] = {}
         for put in puts:
             partition, key = state.place(put.table, put.key, put.sort_key)
             owners = state.owners(partition, table)
             present = reachable.get(owners)
             if present is None:
                 present = reachable[owners] = self._select_replicas(owners, partition, put, needed)
-            built = self._build_and_store(put, partition, key, now, usual) if present else None
-            if built is None:
-                results.append(SinglePut(batch, put))
+            by_replicas.setdefault(present, []).append((put, partition, key))
+        payer = self._payer(batch)
+        for present, placed in by_replicas.items():
+            if not present or (batch.is_coalesced and len(placed) < COALESCED_MIN):
+                results += [SinglePut(batch, put) for put, _, _ in placed]
                 continue
-            group = groups.get(present)
-            if group is None or group.size > BYTES_AT_ONCE_TARGET:
-                if group is not None:
+            whole = len(present) == table.n
+            group = _Group(batch, present, needed, now_ms, until_ms, whole)
+            for put, partition, key in placed:
+                built = self._build_and_store(payer, put, partition, key, now, usual)
+                if built is None:
+                    results.append(SinglePut(batch, put))
+                    continue
+                if group.size > BYTES_AT_ONCE_TARGET:
                     self._replicate(group, results)
-                whole = len(present) == len(owners)
-                group = groups[present] = _Group(batch, present, needed, now_ms, until_ms, whole)
-            group.items.append(_GroupItem(put, key, built))
-            group.size += len(built.data)
-        for group in groups.values():
-            self._replicate(group, results)
+                    group = _Group(batch, present, needed, now_ms, until_ms, whole)
+                group.items.append(_GroupItem(put, key, built))
+                group.size += len(built.data)
+            if group.items:
+                self._replicate(group, results)
         return results
 
     def stored(
@@ -183,6 +194,8 @@ class GroupedPuts:
         group.whole &= whole
         if merged:
             group.differs.update(merged)
+            if not group.answered and self._needs_merged_records(group):
+                refused = (*refused, *merged)
         for index in refused:
             self._detach(group, index, now_ms, results)
         if group.acks == group.needed and not group.answered:
@@ -229,6 +242,12 @@ class GroupedPuts:
             if now_ms >= group.until_ms:
                 del self._open[id]
                 self._fail(group, Code.DEADLINE_EXCEEDED, now_ms, results)
+                continue
+            for node in group.pending:
+                if node != self._state.me:
+                    self._state.peers.note_slow_write(node, now_ms)
+            if now_ms < group.started_ms + SILENT_AFTER_MS:
+                self._timers.add(group.started_ms + SILENT_AFTER_MS, id)
             elif self._group_has_fallbacks(group):
                 self._split(id, group, now_ms, results)
         self._timers.skip_to(self._open)  # A needless wake-up would poll every component.
@@ -240,6 +259,12 @@ class GroupedPuts:
     def in_flight(self) -> int:
         """Return the number of unanswered items."""
         return self._in_flight
+
+    def batch_items(self) -> int:
+        """Return the number of unanswered items that belong to batch requests."""
+        groups = [group for group in self._open.values() if not group.batch.is_coalesced]
+        unanswered = [item for group in groups if not group.answered for item in group.items]
+        return len(unanswered) - unanswered.count(None)
 
     def validate(self) -> None:
         left = 0
@@ -262,6 +287,18 @@ class GroupedPuts:
             is_current and is_plain and none_silent and is_writable and state.rings.target is None
         )
 
+    def _payer(self, batch: PendingBatch) -> Source:
+        """Return the source that admission control charges. Batches have a limit of their own."""
+        return batch.source if batch.is_coalesced else self._state.me
+
+    def _needs_merged_records(self, group: _Group) -> bool:
+        """A separate `lww` put reports a replica's future stamp, for which it needs the record."""
+        for item in group.items:
+            if item is not None and group.batch.is_coalesced:
+                table = self._state.tables.get(item.put.table)
+                return table is not None and table.conflict_rule == "lww"
+        return False
+
     def _select_replicas(
         self, owners: tuple[NodeId, ...], partition: PartitionId, put: Put, needed: int
     ) -> tuple[NodeId, ...]:
@@ -278,7 +315,13 @@ class GroupedPuts:
         return present
 
     def _build_and_store(
-        self, put: Put, partition: PartitionId, key: ItemKey, now: Instant, usual: BatchPutLimits
+        self,
+        payer: Source,
+        put: Put,
+        partition: PartitionId,
+        key: ItemKey,
+        now: Instant,
+        usual: BatchPutLimits,
     ) -> BuiltRecord | None:
         """Admit the item and store its record. Return None to leave it to a single put."""
         state = self._state
@@ -286,11 +329,11 @@ class GroupedPuts:
             return None  # needs a lookup first (dynamo.coordination.writes.keyed_puts)
         if not usual.covers(put) and check_put(state, put, now.wall_ms) is not None:
             return None
-        if state.admission.enter(state.me) is not None:
+        if state.admission.enter(payer) is not None:
             return None
         built = build_record(state, put, partition, key, now.wall_ms)
         if isinstance(built, Failure):
-            state.admission.leave(state.me)
+            state.admission.leave(payer)
             return None
         state.store.put(key, built.data, None)
         return built
@@ -300,7 +343,7 @@ class GroupedPuts:
         state, id = self._state, self._ids.next()
         self._open[id] = group
         self._in_flight += len(group.items)
-        self._timers.add(group.started_ms + SILENT_AFTER_MS, id)
+        self._timers.add(group.started_ms + NOTICED_AFTER_MS, id)
         self._timers.add(group.until_ms, id)
         state.store.put_meta(
             BARRIER, b"", OnDurable(lambda now_ms: self._count_local_copy(id, now_ms))
@@ -324,11 +367,10 @@ class GroupedPuts:
         state, group.answered = self._state, True
         items = [item for item in group.items if item is not None]
         for item in items:
-            index, built = item.put.id, item.built
-            if group.batch.take(index, put_response(index, built.context, built.stamp)):
-                results.append(group.batch)
+            id, built = item.put.id, item.built
+            _answer(group.batch, id, put_response(id, built.context, built.stamp), results)
         if items:
-            state.admission.leave(state.me, len(items))
+            state.admission.leave(self._payer(group.batch), len(items))
         state.metrics.put_ok.observe(now_ms - group.started_ms, len(items))
         self._in_flight -= len(items)
 
@@ -356,7 +398,7 @@ class GroupedPuts:
             return
         group.items[index] = None
         if not group.answered:
-            self._state.admission.leave(self._state.me)
+            self._state.admission.leave(self._payer(group.batch))
             self._in_flight -= 1
         left_ms = max(1, int(group.until_ms - now_ms))
         put = item.put._replace(deadline_ms=left_ms, retried=True)
@@ -373,11 +415,10 @@ class GroupedPuts:
         failure = Failure(code, "", needed, group.acks, asked, causes, unknown=True)
         for item in group.items:
             if item is not None:
-                if group.batch.take(item.put.id, failed(item.put.id, failure)):
-                    results.append(group.batch)
+                _answer(group.batch, item.put.id, failed(item.put.id, failure), results)
                 results.append(NeedsRepair(item.key))
                 self._state.metrics.put_unknown.observe(now_ms - group.started_ms)
-                self._state.admission.leave(self._state.me)
+                self._state.admission.leave(self._payer(group.batch))
                 self._in_flight -= 1
 
     def _group_has_fallbacks(self, group: _Group) -> bool:
@@ -389,3 +430,10 @@ class GroupedPuts:
     def _has_fallbacks(self, partition: PartitionId, put: Put) -> bool:
         table = self._state.tables[put.table]
         return table.sloppy and not put.strict and bool(self._state.fallbacks(partition, table))
+
+
+def _answer(batch: PendingBatch, id: int, response: Message, results: list[GroupResult]) -> None:
+    if batch.is_coalesced:
+        results.append(send(batch.source, response))
+    elif batch.take(id, response):
+        results.append(batch)

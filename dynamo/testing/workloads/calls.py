@@ -49,13 +49,21 @@ class Calls:
 
     def send_batched(self, begin: Callable[[], None]) -> None:
         """Send the requests that `begin` makes as batches."""
-        self._batch = requests = list[PendingRequest]()
-        try:
-            begin()
-        finally:
-            self._batch = None
-        for request in combine_requests(requests, self.next_id):
+        for request in combine_requests(self._collect(begin), self.next_id):
             self.call(*request)
+
+    def send_in_one_frame(self, begin: Callable[[], None]) -> None:
+        """Send the requests that `begin` makes to the first one's node, together if connected."""
+        requests = self._collect(begin)
+        node = requests[0].node
+        if node not in self._connections:
+            for request in requests:
+                self.call(*request)
+            return
+        self._connections[node].send(DIALER, tuple(request.message for request in requests))
+        for _, message, then, timeout_ms in requests:
+            self._pending[message.id] = (then, node)
+            self._world.at(timeout_ms, self._time_out, message.id)
 
     def send_one_way(self, node: NodeId, message: Message) -> None:
         """Send a message that has no response, if a connection is open."""
@@ -81,6 +89,14 @@ class Calls:
             del self._connections[node]
             for id in [id for id, (_, target) in self._pending.items() if target == node]:
                 self._pending.pop(id)[0](LOST)
+
+    def _collect(self, begin: Callable[[], None]) -> list[PendingRequest]:
+        self._batch = requests = list[PendingRequest]()
+        try:
+            begin()
+        finally:
+            self._batch = None
+        return requests
 
     def _connect(self, node: NodeId, message: Message, then: Then, timeout_ms: float) -> None:
         if node not in self._connections:

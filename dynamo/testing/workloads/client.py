@@ -103,6 +103,10 @@ class Client:
         """Send the requests that `begin` makes as batches."""
         self._calls.send_batched(begin)
 
+    def send_in_one_frame(self, begin: Done) -> None:
+        """Send the requests that `begin` makes to one node, in one frame."""
+        self._calls.send_in_one_frame(begin)
+
     # writes
 
     def write(

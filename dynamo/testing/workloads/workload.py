@@ -13,6 +13,7 @@ from dynamo.testing.workloads.client import Client
 CONTEXTS_MAX = 4
 """Contexts kept per key, so that clients can write with stale ones."""
 BATCH_ITEMS_MAX = 5
+BURST_ITEMS_MAX = 8
 THINK_MS = 5.0
 
 
@@ -29,6 +30,7 @@ class Mix(NamedTuple):
     delete_blind: float = 3
     get_blocking: float = 0
     batch: float = 0
+    burst: float = 0
 
 
 DEFAULT_MIX = Mix()
@@ -134,15 +136,7 @@ class _Session:
         rng, table = self._rng, history.table
         same_table = [each for each in self._workload.histories if each.table == table]
         chosen = rng.sample(same_table, min(len(same_table), rng.randint(2, BATCH_ITEMS_MAX)))
-        self._workload.begun += len(chosen) - 1
-        left = len(chosen)
-
-        def one_done() -> None:
-            nonlocal left
-            left -= 1
-            if not left:
-                self.next()
-
+        one_done = self._count_down(len(chosen))
         kind = rng.choice(("put", "get", "get replicas"))
 
         def begin() -> None:
@@ -158,6 +152,31 @@ class _Session:
 
         node = rng.choice(self._client.owners(history))
         self._client.send_batched(begin)
+
+    def _burst(self, history: KeyHistory) -> None:
+        """Send separate puts of one table in one frame, which the coordinator coalesces."""
+        same_table = [each for each in self._workload.histories if each.table == history.table]
+        chosen = self._rng.choices(same_table, k=self._rng.randint(3, BURST_ITEMS_MAX))
+        one_done = self._count_down(len(chosen))
+
+        def begin() -> None:
+            for index, each in enumerate(chosen):
+                then, payload = self._save_context(each, one_done), b"%d/" % index + self._payload()
+                self._client.write(each, payload, self._contexts(each)[-1], then)
+
+        self._client.send_in_one_frame(begin)
+
+    def _count_down(self, items: int) -> Callable[[], None]:
+        """Count `items` as begun; return a callback that continues once all have called it."""
+        self._workload.begun += items - 1
+
+        def one_done() -> None:
+            nonlocal items
+            items -= 1
+            if not items:
+                self.next()
+
+        return one_done
 
     def _update(self, history: KeyHistory) -> None:
         read = self._client.read if self._rng.random() < 0.5 else self._client.read_replicas

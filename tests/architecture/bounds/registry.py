@@ -527,6 +527,7 @@ OTHER_LIMITS: dict[str, str] = {
     "dynamo.wire.tls.credentials:PEM_BYTES_MAX": "how much of a file is searched for a PEM label",
     "dynamo.protocol:PROTOCOL_MAX": "protocol version",
     "dynamo_client.backups.manifest:BUFFER_BYTES_MAX": "record size in a verified snapshot",
+    "dynamo_client._requests.grouped_read:GROUP_ITEMS_MAX": "gets per message; the next begins",
     "dynamo_client._runtime.dispatcher:EVENTS_MAX": "sockets read per poll",
     "dynamo_client._runtime.shared_loop:READ_BYTES_MAX": "size of one read",
     "dynamo_client._cluster.router:EAGER_MAX": "cluster size for connecting eagerly",

@@ -3,19 +3,31 @@
 from typing import Any
 
 from dynamo.coordination.reads.grouped import GroupedGets
-from dynamo.coordination.writes.grouped import PendingBatch
+from dynamo.coordination.writes.grouped import GroupedPuts, PendingBatch
 from dynamo.testing.runner.scenario import ScenarioConfig
 from dynamo.testing.workloads.workload import Mix
 from mutations.mutation import Mutation
 
-_take = PendingBatch.take
+_take, _replicate = PendingBatch.take, GroupedPuts._replicate
 
 
 def _store_in_arrival_order(self: PendingBatch, index: int, answer: Any) -> bool:
     return _take(self, len(self.answers) - self.left, answer)
 
 
+def _respond_at_once(self: GroupedPuts, group: Any, results: Any) -> None:
+    _replicate(self, group, results)
+    if group.batch.is_coalesced:
+        group.needed = 0
+        self._respond(group, group.started_ms, results)
+
+
 MUTATIONS = {
+    "coalesced puts are acknowledged before they are stored": Mutation(
+        "A read misses an acknowledged write.",
+        ((GroupedPuts, "_replicate", _respond_at_once),),
+        ScenarioConfig(mix=Mix(burst=60)),
+    ),
     "a grouped get ignores differing digests": Mutation(
         "A batch read returns the coordinator's stale record.",
         ((GroupedGets, "_find_unconfirmed", lambda self, group, message: []),),

@@ -108,7 +108,7 @@ async def test_requests_for_unreachable_owners_are_forwarded() -> None:
         async with connect(cluster.seeds) as db:
             cart = db.table("cart")
             await asyncio.gather(*(cart.put(f"k{number}", number) for number in range(40)))
-            found = await asyncio.gather(*(cart.get(f"k{number}") for number in range(40)))
+            found = [await cart.get(f"k{number}") for number in range(40)]
             assert [item.value for item in found] == list(range(40))
         assert all(node.requests(PUT) and node.requests(REPLICA_GET) for node in _nodes(cluster))
 

@@ -1,0 +1,146 @@
+"""Concurrent gets share messages, and each still behaves like a single get."""
+
+import asyncio
+from collections.abc import AsyncIterator
+from typing import Any
+
+import pytest
+from fake_cluster import FakeCluster, FakeNode, Raw, fake_cluster, hang_up, reply, silent
+
+from dynamo.messages.batch import REPLICA_GETS, REPLICA_RECORDS
+from dynamo.messages.kv import REPAIR_REQUEST, REPLICA_GET, REPLICA_REFUSED
+from dynamo.model.types import ItemKey
+from dynamo.wire import Link
+from dynamo_client import RAW, CannotDecode, Database, DeadlineExceeded, Unavailable, connect
+
+KEYS = [f"k{number}" for number in range(10)]
+ALL_KEYS = ItemKey(b"\x00"), ItemKey(b"\xff" * 9)
+
+
+@pytest.fixture
+async def cluster() -> AsyncIterator[FakeCluster]:
+    async with fake_cluster() as cluster:
+        yield cluster
+
+
+@pytest.fixture
+async def db(cluster: FakeCluster) -> AsyncIterator[Database]:
+    async with connect(cluster.seeds) as db:
+        for key in KEYS:
+            await db.table("cart").put(key, key, w=3)
+        yield db
+        assert db._router is not None
+        assert db._router.calls.grouped_reads == 0
+
+
+async def get_all(db: Database, keys: list[str] = KEYS, **options: Any) -> list[Any]:
+    gets = [db.table("cart").get(key, **options) for key in keys]
+    found = await asyncio.gather(*gets, return_exceptions=True)
+    return [each if isinstance(each, BaseException) else each.values for each in found]
+
+
+async def test_concurrent_gets_share_messages(db: Database, cluster: FakeCluster) -> None:
+    assert await get_all(db, [*KEYS, "missing", "k1"], r=3) == [*([k] for k in KEYS), [], ["k1"]]
+    groups = cluster.requests(REPLICA_GETS)
+    assert sorted((digests, len(keys)) for _, _, digests, keys in groups) == [
+        (0, 11),
+        (11, 11),
+        (11, 11),
+    ]
+    assert len(cluster.requests(REPLICA_GET)) == 3, "only the first get found the client idle"
+
+
+@pytest.mark.parametrize("stale", ["n1", "n2", "n3"])
+async def test_a_stale_replica_is_outvoted_and_repaired(
+    db: Database, cluster: FakeCluster, stale: str
+) -> None:
+    cart, old = db.table("cart"), cluster[stale].engine.scan(*ALL_KEYS, 100)
+    await cart.update("k4", lambda _: "new", w=3)
+    await cart.put("added", "new", w=3)
+    for key, _ in cluster[stale].engine.scan(*ALL_KEYS, 100):
+        cluster[stale].engine.delete(key, None)
+    for key, record in old:
+        cluster[stale].engine.put(key, record, None)
+    found = await get_all(db, [*KEYS, "added"], r=3)
+    assert found == [["new" if key in ("k4", "added") else key] for key in (*KEYS, "added")]
+    while len(cluster.requests(REPAIR_REQUEST)) < 2:
+        await get_all(db, ["k4", "added"], r=3)
+
+
+def refuse_one(node: FakeNode, link: Link, message: Raw) -> None:
+    link.send((REPLICA_RECORDS, message[1], (None,), (0,)))
+
+
+def refuse_all(node: FakeNode, link: Link, message: Raw) -> None:
+    count = len(message[3])
+    link.send((REPLICA_RECORDS, message[1], (None,) * count, tuple(range(count))))
+
+
+@pytest.mark.parametrize("node", ["n1", "n2", "n3"])
+@pytest.mark.parametrize(
+    "fault",
+    [
+        silent,
+        hang_up,
+        refuse_one,
+        refuse_all,
+        reply(REPLICA_REFUSED, "rebuilding"),
+        reply(REPLICA_RECORDS, (), ()),
+        reply(REPLICA_RECORDS, (None,) * 99, ()),
+    ],
+)
+async def test_a_faulty_replica_changes_no_result(
+    db: Database, cluster: FakeCluster, node: str, fault: Any
+) -> None:
+    cluster[node].rule(REPLICA_GETS, fault)
+    assert await get_all(db) == [[key] for key in KEYS]
+
+
+async def test_a_group_that_all_replicas_refuse_is_read_singly(
+    db: Database, cluster: FakeCluster
+) -> None:
+    for node in cluster.nodes.values():
+        node.rule(REPLICA_GETS, reply(REPLICA_REFUSED, "one of the keys is denied"))
+    assert await get_all(db) == [[key] for key in KEYS]
+
+
+async def test_each_get_keeps_its_own_deadline(db: Database, cluster: FakeCluster) -> None:
+    for node in cluster.nodes.values():
+        node.rule(REPLICA_GETS, silent)
+        node.rule(REPLICA_GET, silent)
+    patient = asyncio.ensure_future(get_all(db))
+    assert {type(error) for error in await get_all(db, timeout_ms=30)} == {DeadlineExceeded}
+    assert not patient.done()
+    await db.__aexit__(None, None, None)
+    assert all(isinstance(error, Unavailable) for error in await patient)
+
+
+async def test_cancelling_one_get_spares_the_others(db: Database) -> None:
+    gets = [asyncio.ensure_future(db.table("cart").get(key)) for key in KEYS]
+    await asyncio.sleep(0)
+    gets.pop(5).cancel()
+    assert [item.value for item in await asyncio.gather(*gets)] == KEYS[:5] + KEYS[6:]
+
+
+async def test_an_undecodable_value_fails_only_its_own_get(db: Database) -> None:
+    await db.table("cart", RAW).put("bad", b"\xc1", w=3)
+    *found, error = await get_all(db, [*KEYS, "bad"])
+    assert found == [[key] for key in KEYS]
+    assert isinstance(error, CannotDecode)
+
+
+async def test_values_beyond_one_response_are_all_returned(db: Database) -> None:
+    table, value = db.table("cart", RAW), bytes(400_000)
+    for key in "abcdef":
+        await table.put(key, value + key.encode(), w=3)
+    found = await asyncio.gather(*(table.get(key) for key in "abcdef"))
+    assert [item.value for item in found] == [value + key.encode() for key in "abcdef"]
+
+
+async def test_gets_with_different_owners_are_not_mixed() -> None:
+    async with fake_cluster(5) as cluster, connect(cluster.seeds) as db:
+        keys = [f"k{number}" for number in range(100)]
+        await db.table("cart").batch_put([(key, key) for key in keys], w=3)
+        assert await get_all(db, keys) == [[key] for key in keys]
+        assert cluster.requests(REPLICA_GETS)
+        assert len(cluster.requests(REPLICA_GET)) < 50
