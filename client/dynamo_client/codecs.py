@@ -69,7 +69,7 @@ def _pack(value: Any) -> bytes:
     try:
         # Exact built-in types always unpack. The enclosing list takes up the one nesting level
         # that msgpack can write but not read.
-        payload = msgpack.Packer(strict_types=True).pack([value])
+        payload = msgpack.Packer(strict_types=True, default=_tuple_to_list).pack([value])
     except (TypeError, ValueError, OverflowError):
         payload = msgpack.packb(value, default=pack_extension)
     else:
@@ -80,6 +80,12 @@ def _pack(value: Any) -> bytes:
         problem = f"it could not be read back ({error!r}); use simpler keys or less nesting"
         raise ValueError(problem) from None
     return payload
+
+
+def _tuple_to_list(value: object) -> list[Any]:
+    if type(value) is not tuple:
+        raise TypeError("not an exact built-in type")
+    return list(value)
 
 
 def _unpack(payload: bytes) -> Any:

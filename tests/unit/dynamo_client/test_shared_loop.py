@@ -1,6 +1,7 @@
 """The blocking client's requests in the calling thread: hand-over, interrupts and nesting."""
 
 import asyncio
+import gc
 import itertools
 import signal
 import sys
@@ -203,5 +204,6 @@ def test_an_interrupt_anywhere_reaches_the_caller_and_spares_the_connection(
         table.put("check", b"%d" % point)
         assert table.get("check").value == b"%d" % point
         point, misses = point + stride, 0
+    gc.collect()  # coroutines that were interrupted before they began warn here, not later
     assert point > 50
     put_until_borrowed(db, lambda: None)
