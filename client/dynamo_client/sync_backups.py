@@ -4,20 +4,87 @@ from pathlib import Path
 
 from dynamo_client import backups
 from dynamo_client.backups.manifest import Manifest
+from dynamo_client.backups.repository.catalog import Backup
+from dynamo_client.backups.repository.writer import FULL_EVERY
 from dynamo_client.backups.restorer import Restored
+from dynamo_client.backups.table_restorer import RestoredTable
 from dynamo_client.sync import Database
 
 # Generated below this line by tools/generate_sync.py; do not edit.
 
 
-def snapshot(db: Database, directory: str | Path) -> Manifest:
+def snapshot(
+    db: Database,
+    directory: str | Path,
+    *,
+    key_file: str | Path | None = None,
+    plaintext: bool = False,
+) -> Manifest:
     """Write an online snapshot of the whole cluster to a new directory."""
-    return db.wait(lambda: backups.snapshot(db._database, directory))
+    return db.wait(
+        lambda: backups.snapshot(db._database, directory, key_file=key_file, plaintext=plaintext)
+    )
 
 
-def restore(db: Database, directory: str | Path) -> Restored:
-    """Restore a snapshot into a new cluster of any size. Call it again to resume."""
-    return db.wait(lambda: backups.restore(db._database, directory))
+def create_backup(
+    db: Database,
+    location: str | Path,
+    *,
+    keep: int | None = None,
+    keep_for: str | None = None,
+    full_every: int = FULL_EVERY,
+    key_file: str | Path | None = None,
+    plaintext: bool = False,
+) -> Backup:
+    """Back up the changes since the last backup to a directory or `s3://BUCKET/PREFIX`."""
+    return db.wait(
+        lambda: backups.create_backup(
+            db._database,
+            location,
+            keep=keep,
+            keep_for=keep_for,
+            full_every=full_every,
+            key_file=key_file,
+            plaintext=plaintext,
+        )
+    )
+
+
+def restore(
+    db: Database,
+    directory: str | Path,
+    *,
+    backup: str | None = None,
+    key_file: str | Path | None = None,
+) -> Restored:
+    """Restore a snapshot or backup into a new cluster of any size. Call it again to resume."""
+    return db.wait(
+        lambda: backups.restore(db._database, directory, backup=backup, key_file=key_file)
+    )
+
+
+def restore_table(
+    db: Database,
+    directory: str | Path,
+    table: str,
+    *,
+    as_table: str | None = None,
+    overwrite: bool = False,
+    backup: str | None = None,
+    key_file: str | Path | None = None,
+) -> RestoredTable:
+    """Restore one table's items as new writes; the cluster may be in service."""
+    return db.wait(
+        lambda: backups.restore_table(
+            db._database,
+            directory,
+            table,
+            as_table=as_table,
+            overwrite=overwrite,
+            backup=backup,
+            key_file=key_file,
+        )
+    )
 
 
 def export_table(db: Database, table: str, file: str | Path, *, resume: bool = False) -> int:

@@ -25,7 +25,7 @@ class NoKeyFile(KeyUnavailable):
         """Return the error for data that needs this key."""
         return NoKeyFile(
             f"the data is encrypted with key {key_id}, but no key file was given; pass --key-file, "
-            "or set security.encryption_key_file to start a node"
+            "or for a node set security.encryption_key_file"
         )
 
 

@@ -21,6 +21,11 @@ BOOTSTRAP_PROTOCOL = "bootstrap protocol"
 """Metadata names. A store without them is at PROTOCOL_MIN."""
 
 
+def has_protocol_10(get_meta: Callable[[str], bytes | None]) -> bool:
+    """Return whether a store's metadata rules out a rollback to protocol 9."""
+    return int(get_meta(ACTIVE_PROTOCOL) or PROTOCOL_MIN) >= PROTOCOL_10
+
+
 class UpgradeManager(Component):
     """One node's view of the protocol versions, kept across ring epochs."""
 

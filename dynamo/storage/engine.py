@@ -18,6 +18,7 @@ from typing import Any, Final
 
 from zlib_ng.zlib_ng import crc32
 
+from dynamo.encryption.keyring import Keyring
 from dynamo.errors import CorruptData, StorageFailed
 from dynamo.merkle.forest import Forest
 from dynamo.model.types import ItemKey
@@ -30,6 +31,7 @@ from dynamo.storage.port import (
     EngineFigures,
     EngineOptions,
     FormatSource,
+    MetaCheck,
     RunningCheckpoint,
     ValueFormats,
     WriteGroup,
@@ -59,6 +61,11 @@ LEAVES: Final = "merkle leaves"
 """The metadata name under which checkpoints store the Merkle trees."""
 JOURNAL: Final = "merkle journal"
 """The entry of a log group that holds its changes to the Merkle trees."""
+
+NOT_FINALIZED: Final = (
+    "cannot encrypt data that the previous release must still be able to read; start without "
+    "encryption and run `dynamo upgrade finalize` first"
+)
 
 _ABSENT: Final = b"no record: the key is not among these writes"
 """A sentinel compared by identity. None means deleted, and this saves a second dict lookup."""
@@ -397,10 +404,11 @@ class LogEngine:
 
     # Opening and closing
 
-    def open(self) -> Recovery:
+    def open(self, is_finalized: MetaCheck | None = None) -> Recovery:
         """Recover from the table and the log. Raises CorruptData, DiskFull, StorageFailed.
 
-        Raises KeyUnavailable, before it changes anything, if a key in use is missing.
+        Raises KeyUnavailable, before it changes anything, if a key in use is missing. Data in
+        the plain format is encrypted only if `is_finalized` confirms that no rollback can follow.
         """
         stored = read_position(self._table)
         self._key_usage = key_usage.read_key_usage(self._table.get_meta, self._codec.keyring)
@@ -419,7 +427,11 @@ class LogEngine:
             write_position(self._table, position)
         self._format = position.format
         is_empty = self._number == 0 and not replay.segments
-        self._register_key(position, is_new=stored is None, is_empty=is_empty)
+        if self._codec.keyring is not None:
+            is_plain = stored is not None and position.format == FORMAT and not is_empty
+            if is_plain and not (is_finalized and is_finalized(self.get_meta)):
+                raise StorageFailed(NOT_FINALIZED)
+            self._register_key(self._codec.keyring, position, is_empty=is_empty)
         if self._format == WRAPPED_FORMAT:
             self._table.start_packing()
         has_old_keys = len(self._key_usage) > 1
@@ -504,17 +516,10 @@ class LogEngine:
         if self._compactor is not None:
             self._compactor.memtable_frozen()
 
-    def _register_key(self, position: Position, *, is_new: bool, is_empty: bool) -> None:
+    def _register_key(self, keyring: Keyring, position: Position, *, is_empty: bool) -> None:
         """List the active key as in use, before anything is written with it."""
-        keyring = self._codec.keyring
-        if keyring is None or keyring.active_id in self._key_usage:
+        if keyring.active_id in self._key_usage:
             return
-        if position.format == FORMAT and not (is_new or is_empty):
-            raise StorageFailed(
-                "cannot encrypt a store that the previous release must still be able to read; "
-                "start the node without the key file, run `dynamo upgrade finalize`, "
-                "stop it with SIGTERM, and set the key file again"
-            )
         if not (self._key_usage or is_empty):
             self._key_usage = {key_usage.PLAINTEXT: b""}
         self._key_usage |= key_usage.active_key(keyring)

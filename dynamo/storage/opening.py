@@ -11,7 +11,7 @@ from dynamo.errors import StorageFailed
 from dynamo.storage.engine import LogEngine
 from dynamo.storage.files import OsFiles
 from dynamo.storage.memory.engine import MemoryEngine
-from dynamo.storage.port import Engine, EngineOptions
+from dynamo.storage.port import Engine, EngineOptions, MetaCheck
 from dynamo.storage.system import file_size_limit
 from dynamo.storage.table.compaction import Compactor
 from dynamo.storage.table.lmdb_table import LmdbTable
@@ -23,17 +23,19 @@ FILE_BYTES_MIN = 16 << 20
 
 
 def open_engine(
-    path: str, options: EngineOptions, keyring: Keyring | None = None
+    path: str,
+    options: EngineOptions,
+    keyring: Keyring | None = None,
+    is_finalized: MetaCheck | None = None,
 ) -> tuple[Engine, Recovery]:
     """Open or create the store in `path`; return the engine and the result of recovery.
 
-    With `keyring` the store is encrypted from now on. Blocks while the log is replayed. Raises
-    DirectoryInUse, CorruptData, DiskFull, StorageFailed, KeyUnavailable.
+    With `keyring` the store is encrypted from now on; see `LogEngine.open`. Blocks while the log is
+    replayed. Raises DirectoryInUse, CorruptData, DiskFull, StorageFailed, KeyUnavailable.
     """
-    engine: Engine
     if options.durability == "memory":
-        engine = MemoryEngine(options)
-        return engine, engine.open()
+        in_memory = MemoryEngine(options)
+        return in_memory, in_memory.open()
     limit = file_size_limit()
     if limit < FILE_BYTES_MIN:
         raise StorageFailed(
@@ -50,7 +52,7 @@ def open_engine(
         files.release()
         raise
     try:
-        return engine, engine.open()
+        return engine, engine.open(is_finalized)
     except BaseException:
         engine.close()
         raise

@@ -61,6 +61,8 @@ class ValueFormats(NamedTuple):
     compressed_tables: frozenset[int] = frozenset()
 
 
+MetaCheck = Callable[[Callable[[str], bytes | None]], bool]
+"""A test of a store's node metadata, given its `get_meta`."""
 FormatSource = Callable[[], ValueFormats]
 
 

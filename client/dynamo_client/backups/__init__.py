@@ -1,30 +1,101 @@
-"""Snapshot, restore, export and import (docs/guide/backups.md). All raise DynamoError.
+"""Snapshot, backup, restore, export and import (docs/guide/backups.md). All raise DynamoError.
 
 File I/O blocks the caller's event loop, so a server should use `dynamo_client.sync_backups` in a
 separate thread or process.
 """
 
+import asyncio
 from pathlib import Path
 
-from dynamo_client.backups import restorer
+from dynamo_client.backups import restorer, table_restorer
+from dynamo_client.backups.keys import choose_keyring, load_optional_keyring
 from dynamo_client.backups.manifest import Manifest
 from dynamo_client.backups.progress import Progress
+from dynamo_client.backups.repository.catalog import Backup, Catalog
+from dynamo_client.backups.repository.locations import open_location
+from dynamo_client.backups.repository.retention import Retention, prune
+from dynamo_client.backups.repository.writer import FULL_EVERY, take_backup
 from dynamo_client.backups.restorer import Restored
 from dynamo_client.backups.snapshot_writer import take_snapshot
+from dynamo_client.backups.sources import open_source
+from dynamo_client.backups.table_restorer import RestoredTable
 from dynamo_client.backups.transfer.exporter import export_file
 from dynamo_client.backups.transfer.importer import import_file
 from dynamo_client.backups.transfer.reader import ImportOptions
 from dynamo_client.database import Database
 
 
-async def snapshot(db: Database, directory: str | Path) -> Manifest:
-    """Write an online snapshot of the whole cluster to a new directory."""
-    return await take_snapshot(db, str(directory), _silent_progress())
+async def snapshot(
+    db: Database,
+    directory: str | Path,
+    *,
+    key_file: str | Path | None = None,
+    plaintext: bool = False,
+) -> Manifest:
+    """Write an online snapshot of the whole cluster to a new directory.
+
+    `key_file` encrypts it. An encrypted cluster requires either that or `plaintext`.
+    """
+    keyring = await choose_keyring(db, key_file, plaintext)
+    return await take_snapshot(db, str(directory), _silent_progress(), keyring)
 
 
-async def restore(db: Database, directory: str | Path) -> Restored:
-    """Restore a snapshot into a new cluster of any size. Call it again to resume."""
-    return await restorer.restore(db, str(directory), _silent_progress())
+async def create_backup(
+    db: Database,
+    location: str | Path,
+    *,
+    keep: int | None = None,
+    keep_for: str | None = None,
+    full_every: int = FULL_EVERY,
+    key_file: str | Path | None = None,
+    plaintext: bool = False,
+) -> Backup:
+    """Back up the changes since the last backup to a directory or `s3://BUCKET/PREFIX`.
+
+    With `keep` (a count) or `keep_for` (such as `30d`), older backups are then deleted. Every
+    `full_every`th backup is a full one. The other arguments are those of `snapshot`.
+    """
+    retention, place = Retention(keep, keep_for), open_location(str(location))
+    keyring = await choose_keyring(db, key_file, plaintext)
+    backup = await take_backup(db, place, keyring, full_every, _silent_progress())
+    await asyncio.to_thread(lambda: prune(Catalog(place), retention))
+    return backup
+
+
+async def restore(
+    db: Database,
+    directory: str | Path,
+    *,
+    backup: str | None = None,
+    key_file: str | Path | None = None,
+) -> Restored:
+    """Restore a snapshot or backup into a new cluster of any size. Call it again to resume.
+
+    Missing tables are created. `backup` selects a backup by id or number instead of the newest.
+    """
+    keyring = load_optional_keyring(key_file)
+    return await restorer.restore(db, str(directory), _silent_progress(), backup, keyring)
+
+
+async def restore_table(
+    db: Database,
+    directory: str | Path,
+    table: str,
+    *,
+    as_table: str | None = None,
+    overwrite: bool = False,
+    backup: str | None = None,
+    key_file: str | Path | None = None,
+) -> RestoredTable:
+    """Restore one table's items as new writes; the cluster may be in service.
+
+    The table, or `as_table`, is created if needed. It must be empty unless `overwrite` is true.
+    """
+    keyring = load_optional_keyring(key_file)
+    source = await asyncio.to_thread(open_source, str(directory), backup, keyring)
+    return await table_restorer.restore_table(
+        db, source, table, as_table or table, overwrite, _silent_progress()
+    )
 
 
 async def export_table(db: Database, table: str, file: str | Path, *, resume: bool = False) -> int:

@@ -3,7 +3,8 @@
     DIR/records          alternating keys and records as msgpack `bin`, in key order
     DIR/manifest.json    metadata, the SHA-256 of `records`, and its own checksum
 
-The directory is named DIR.partial until it is complete. Both checksums are verified before use.
+The directory is named DIR.partial until it is complete. Both checksums are verified before use. In
+format 2 each record is encrypted, with its key as associated data.
 """
 
 import json
@@ -18,11 +19,13 @@ from typing import Any, BinaryIO
 
 import msgpack
 
+from dynamo.encryption.errors import NoKeyFile
+from dynamo.encryption.keyring import Keyring, read_key_id
 from dynamo.errors import CorruptData, InvalidRequest
 from dynamo.inputs.json_files import read_json
 from dynamo.model.types import ItemKey
 
-FORMAT = 1
+FORMAT, ENCRYPTED_FORMAT = 1, 2
 RECORDS, MANIFEST = "records", "manifest.json"
 BUFFER_BYTES_MAX = 64 << 20
 """An upper bound on the size of one record."""
@@ -51,12 +54,14 @@ class Manifest:
 class RecordWriter:
     """Appends records to a new snapshot and checksums them."""
 
-    def __init__(self, file: BinaryIO) -> None:
-        self._file, self._hash = file, sha256()
+    def __init__(self, file: BinaryIO, keyring: Keyring | None) -> None:
+        self._file, self._hash, self._keyring = file, sha256(), keyring
         self._pack = msgpack.Packer(autoreset=True).pack
         self.items = self.bytes = 0
 
     def write(self, key: ItemKey, record: bytes) -> None:
+        if self._keyring is not None:
+            record = self._keyring.encrypt(record, key)
         data = self._pack(key) + self._pack(record)
         self._hash.update(data)
         self._file.write(data)
@@ -65,11 +70,19 @@ class RecordWriter:
 
     def complete_manifest(self, manifest: Manifest) -> Manifest:
         """Return the manifest with the totals and checksum of the records written."""
-        return replace(manifest, items=self.items, bytes=self.bytes, sha256=self._hash.hexdigest())
+        return replace(
+            manifest,
+            items=self.items,
+            bytes=self.bytes,
+            sha256=self._hash.hexdigest(),
+            format=FORMAT if self._keyring is None else ENCRYPTED_FORMAT,
+        )
 
 
 @contextmanager
-def new_snapshot(name: str, manifest: Manifest) -> Iterator[RecordWriter]:
+def new_snapshot(
+    name: str, manifest: Manifest, keyring: Keyring | None = None
+) -> Iterator[RecordWriter]:
     """Create a snapshot atomically; `manifest` is written on exit and may change until then.
 
     Raises InvalidRequest if the directory exists or cannot be written.
@@ -82,11 +95,11 @@ def new_snapshot(name: str, manifest: Manifest) -> Iterator[RecordWriter]:
         partial.mkdir(parents=True)
         try:
             with (partial / RECORDS).open("wb") as file:
-                records = RecordWriter(file)
+                records = RecordWriter(file, keyring)
                 yield records
                 sync_file(file)
             with (partial / MANIFEST).open("wb") as file:
-                file.write(_encode_manifest(records.complete_manifest(manifest)))
+                file.write(encode_fields(asdict(records.complete_manifest(manifest))))
                 sync_file(file)
             sync_directory(partial)
             partial.rename(directory)
@@ -102,20 +115,13 @@ def read_manifest(name: str) -> Manifest:
     """Read a manifest. Raises InvalidRequest if it is missing, CorruptData if it is damaged."""
     file = Path(name) / MANIFEST
     try:
-        fields = read_json(file)
-        check = fields.pop("check")
-        if fields["format"] > FORMAT:
-            raise InvalidRequest(f"{name} has format {fields['format']}; use a newer `dynamo`")
-        manifest = Manifest(**fields)
+        return Manifest(**check_fields(read_json(file), str(file), ENCRYPTED_FORMAT))
     except OSError as error:
         raise InvalidRequest(
             f"{name} is not a snapshot: {file}: {error.strerror}; use a `dynamo snapshot` directory"
         ) from None
     except (AttributeError, KeyError, TypeError, ValueError) as error:
         raise CorruptData(f"{file} is damaged: {error!r}") from None
-    if _checksum(fields) != check:
-        raise CorruptData(f"{file} is damaged: checksum mismatch; use another copy")
-    return manifest
 
 
 def verify(name: str, manifest: Manifest) -> None:
@@ -143,8 +149,30 @@ def read_records(name: str) -> Iterator[tuple[ItemKey, bytes]]:
         yield from zip(parts, parts, strict=True)
 
 
-def _encode_manifest(manifest: Manifest) -> bytes:
-    fields = asdict(manifest)
+def read_plain_records(
+    name: str, manifest: Manifest, keyring: Keyring | None
+) -> Iterator[tuple[ItemKey, bytes]]:
+    """Like `read_records`, but decrypt an encrypted snapshot. Raises KeyUnavailable."""
+    for key, record in read_records(name):
+        if manifest.format == FORMAT:
+            yield key, record
+        elif keyring is None:
+            raise NoKeyFile.for_key(read_key_id(record))
+        else:
+            yield key, keyring.decrypt(record, key)
+
+
+def check_fields(fields: dict[str, Any], file: str, newest_format: int) -> dict[str, Any]:
+    """Verify and remove the checksum of `encode_fields`. Raises CorruptData, InvalidRequest."""
+    if fields.pop("check") != _checksum(fields):
+        raise CorruptData(f"{file} is damaged: checksum mismatch; use another copy")
+    if fields["format"] > newest_format:
+        raise InvalidRequest(f"{file} has format {fields['format']}; use a newer `dynamo`")
+    return fields
+
+
+def encode_fields(fields: dict[str, Any]) -> bytes:
+    """Return a manifest's fields as JSON, with a checksum."""
     return json.dumps({**fields, "check": _checksum(fields)}, indent=2, ensure_ascii=False).encode()
 
 

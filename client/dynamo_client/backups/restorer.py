@@ -7,9 +7,11 @@ new actor ids, so no dot is reused.
 import asyncio
 from collections import defaultdict
 from collections.abc import Iterator, Mapping
+from dataclasses import fields
 from typing import Any, NamedTuple
 
 from dynamo.config import TableConfig
+from dynamo.encryption.keyring import Keyring
 from dynamo.errors import Code, Failure, InvalidRequest, Unavailable
 from dynamo.messages.snapshot import (
     BEGIN_RESTORE,
@@ -25,13 +27,13 @@ from dynamo.model.types import ItemKey, NodeId, PartitionId, TableId
 from dynamo.records.fingerprint import fingerprint
 from dynamo.ring import partition_of, token_of
 from dynamo_client._cluster.view import View
-from dynamo_client.backups.manifest import Manifest, read_manifest, read_records, verify
+from dynamo_client.backups.manifest import Manifest
 from dynamo_client.backups.progress import TRANSFER_TIMEOUT_MS, Progress, run_concurrently
+from dynamo_client.backups.sources import open_source
 from dynamo_client.database import Database
 
 BATCH_ITEMS = 512
 """Records per batch. Raising it speeds up a restore but pauses the nodes for longer."""
-BATCH_BYTES = 2 << 20
 REQUEST_TIMEOUT_MS = 10_000.0
 """How long a node may take to make a batch durable."""
 RETRY_PAUSE_MS = 100
@@ -48,20 +50,33 @@ class Restored(NamedTuple):
     """The partitions in which some owner's data differs from the snapshot."""
 
 
-async def restore(db: Database, name: str, progress: Progress) -> Restored:
-    """Verify a snapshot, send it and compare Merkle roots. Resumable. Raises DynamoError."""
-    manifest = read_manifest(name)
-    await asyncio.to_thread(verify, name, manifest)
-    view = db.view()
-    tables = _match_tables(manifest, view)
+async def restore(
+    db: Database,
+    name: str,
+    progress: Progress,
+    backup: str | None = None,
+    keyring: Keyring | None = None,
+) -> Restored:
+    """Verify a snapshot or backup, send it and compare Merkle roots. Raises DynamoError.
+
+    Missing tables are created once the cluster has accepted the restore. Resumable.
+    """
+    source = await asyncio.to_thread(open_source, name, backup, keyring)
+    manifest, view = source.manifest, db.view()
+    missing = [table for table in manifest.tables if not check_table(view, table)]
     writers = tuple(manifest.writers.values())
     finished = await _broadcast(db, BEGIN_RESTORE, bytes.fromhex(manifest.sha256), writers)
     if finished.issuperset(view.rings.members):
         raise InvalidRequest(
             "this snapshot is already fully restored; to repeat it, use a new cluster"
         )
+    for saved in missing:
+        await create_table(db, saved)
+    view = db.view()
+    tables = {saved["id"]: view.table(saved["name"]) for saved in manifest.tables}
     expected: Digests = defaultdict(int)
-    for batch in _batches(_place_records(name, tables, view)):
+    async for records in source.batches(BATCH_ITEMS):
+        batch = list(_place_records(records, tables, view))
         await _send(db, batch, view, finished)
         for partition, table, key, record in batch:
             if not table.is_strong:  # Merkle trees do not cover strong tables
@@ -99,39 +114,40 @@ class PlacedRecord(NamedTuple):
     record: bytes
 
 
-def _match_tables(manifest: Manifest, view: View) -> dict[int, TableConfig]:
-    """Map the snapshot's table ids to the new cluster's tables. Raises InvalidRequest."""
-    found: dict[int, TableConfig] = {}
-    for old in manifest.tables:
-        new = view.by_name.get(old["name"])
-        if new is None or new.conflict_rule != old["conflict_rule"]:
-            rule = f"{old['name']} with the conflict rule {old['conflict_rule']}"
-            raise InvalidRequest(f"the new cluster needs a table {rule}; create it first")
-        found[old["id"]] = new
-    return found
+def check_table(view: View, saved: dict[str, Any]) -> bool:
+    """Return whether a saved table exists. Raises InvalidRequest if it has another rule."""
+    name, rule = saved["name"], saved["conflict_rule"]
+    table = view.by_name.get(name)
+    if table is not None and table.conflict_rule != rule:
+        raise InvalidRequest(
+            f"table {name} has the conflict rule {table.conflict_rule}, but its backup needs "
+            f"{rule}; drop the table, or restore it alone with --table and --as"
+        )
+    return table is not None
+
+
+async def create_table(db: Database, saved: dict[str, Any]) -> None:
+    """Create a table with its saved settings, lowering N, R and W to fit the cluster."""
+    # Defaults are left out, because a cluster of an older release rejects newer settings.
+    settings = {
+        field.name: saved[field.name]
+        for field in fields(TableConfig)
+        if field.name not in ("id", "name")
+        and saved.get(field.name, field.default) != field.default
+    }
+    n = min(saved["n"], db.ring().holders)
+    settings |= {"n": n, "r": min(saved["r"], n), "w": min(saved["w"], n)}
+    await db.create_table(saved["name"], timeout_ms=TRANSFER_TIMEOUT_MS, **settings)
 
 
 def _place_records(
-    name: str, tables: Mapping[int, TableConfig], view: View
+    records: list[tuple[ItemKey, bytes]], tables: Mapping[int, TableConfig], view: View
 ) -> Iterator[PlacedRecord]:
-    for old_key, record in read_records(name):
+    for old_key, record in records:
         _, old, key, sort_key = parse_item_key(old_key)
         table = tables[old]
         partition = partition_of(token_of(TableId(table.id), key), view.ring.partitions)
         yield PlacedRecord(partition, table, item_key(partition, table.id, key, sort_key), record)
-
-
-def _batches(items: Iterator[PlacedRecord]) -> Iterator[list[PlacedRecord]]:
-    batch: list[PlacedRecord] = []
-    size = 0
-    for item in items:
-        batch.append(item)
-        size += len(item.record)
-        if len(batch) == BATCH_ITEMS or size >= BATCH_BYTES:
-            yield batch
-            batch, size = [], 0
-    if batch:
-        yield batch
 
 
 async def _send(db: Database, batch: list[PlacedRecord], view: View, finished: set[NodeId]) -> None:

@@ -11,7 +11,7 @@ fewer than W nodes are unreadable. For a strong item, the highest accepted ballo
 import asyncio
 from collections import deque
 from collections.abc import AsyncIterator, Sequence
-from contextlib import suppress
+from contextlib import asynccontextmanager, suppress
 from dataclasses import asdict
 from datetime import UTC, datetime
 from heapq import merge as merge_sorted
@@ -19,6 +19,7 @@ from itertools import groupby
 from operator import itemgetter
 
 from dynamo.config import TableConfig
+from dynamo.encryption.keyring import Keyring
 from dynamo.errors import AccessDenied, Code, CorruptData, DynamoError, Failure
 from dynamo.messages.snapshot import (
     BEGIN_SNAPSHOT,
@@ -131,8 +132,26 @@ class SortedRun:
         return taken
 
 
-async def take_snapshot(db: Database, name: str, progress: Progress) -> Manifest:
+async def take_snapshot(
+    db: Database, name: str, progress: Progress, keyring: Keyring | None = None
+) -> Manifest:
     """Write a snapshot to a new directory. Raises DynamoError."""
+    async with read_snapshot(db) as (manifest, records):
+        with new_snapshot(name, manifest, keyring) as writer:
+            async for key, record in records:
+                writer.write(key, record)
+                progress.add()
+    return writer.complete_manifest(manifest)
+
+
+@asynccontextmanager
+async def read_snapshot(
+    db: Database,
+) -> AsyncIterator[tuple[Manifest, AsyncIterator[tuple[ItemKey, bytes]]]]:
+    """Pin every node and yield the merged records in key order. Raises DynamoError.
+
+    The manifest has no totals, and its `lacking` grows while the records are read.
+    """
     view, nodes = db.view(), SnapshotSources(db)
     begun = await asyncio.gather(*map(nodes.begin, view.rings.members))
     pinned = {
@@ -155,13 +174,16 @@ async def take_snapshot(db: Database, name: str, progress: Progress) -> Manifest
         for node, response in pinned.items()
         for owner in response.hinted
     ]
-    with new_snapshot(name, manifest) as records:
+
+    async def merge_records() -> AsyncIterator[tuple[ItemKey, bytes]]:
         async for key, copies in _merge_runs(runs):
             if (table := view.tables.get(table_of_key(key))) is not None:
-                records.write(key, _merge_copies(copies, table, view.window))
-                progress.add()
+                yield key, _merge_copies(copies, table, view.window)
+
+    try:
+        yield manifest, merge_records()
+    finally:
         await asyncio.gather(*map(nodes.end, pinned))
-    return records.complete_manifest(manifest)
 
 
 async def _merge_runs(runs: Sequence[SortedRun]) -> AsyncIterator[tuple[ItemKey, list[bytes]]]:

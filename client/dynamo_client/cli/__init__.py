@@ -8,6 +8,7 @@ from typing import NoReturn
 from dynamo_client.cli.application import app
 from dynamo_client.cli.commands import (  # noqa: F401 (importing a module registers its commands)
     audit,
+    backup,
     batches,
     compaction,
     doctor,

@@ -13,7 +13,7 @@ SECTIONS = {
     "Items": ("get", "put", "delete", "touch", "batch-get", "batch-put", "outcome"),
     "Queries and change streams": ("query", "scan", "watch", "groups"),
     "CRDTs": ("count", "add", "remove", "field"),
-    "Tables and backups": ("table", "export", "import", "snapshot", "restore"),
+    "Tables and backups": ("table", "export", "import", "snapshot", "backup", "restore"),
     "Monitoring": ("status", "doctor", "ring", "hints", "transfers"),
     "Security": ("user", "role", "limit", "audit"),
     "Maintenance": ("member", "repair", "compact", "upgrade"),

@@ -6,6 +6,7 @@ from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
+from typing import NoReturn
 
 import typer
 
@@ -64,7 +65,12 @@ def run(
 
     with exit_on_error(context, is_write):
         result = asyncio.run(connect_and_run())
-    if options.json:
+    finish(context, result)
+
+
+def finish(context: typer.Context, result: CommandResult) -> NoReturn:
+    """Print a command's result and exit with its status."""
+    if context.obj.json:
         output.print_json(result.json)
     else:
         output.print_text(result.lines, result.notes)

@@ -53,7 +53,7 @@ def list_keys(
     """Show each key's id, fingerprint, state and creation time, but no secret."""
     with _exit_on_error():
         keyring = load_keyring(file)
-    rows = [
+    rows: list[dict[str, object]] = [
         {
             "id": key.id,
             "fingerprint": key.fingerprint.hex(),
@@ -65,8 +65,8 @@ def list_keys(
     if as_json:
         typer.echo(json.dumps({"keys": rows}))
         return
-    for cells in [list(rows[0]), *([*row.values()] for row in rows)]:
-        typer.echo(escape_controls("{:<6}{:<13}{:<14}{}".format(*cells)))
+    for row in [{name: name for name in rows[0]}, *rows]:
+        typer.echo(escape_controls("{id:<6}{fingerprint:<13}{state:<14}{created}".format_map(row)))
 
 
 @keys_app.command()

@@ -2,6 +2,7 @@
 
     DIR/cluster.yml   the configuration in use, with the real cluster id
     DIR/certs         with --secure: the CA, and certificates for the nodes and the client root
+    DIR/encryption.key   with --secure: the keys for encryption at rest
     DIR/cluster-id    that id, chosen at creation
     DIR/founding      nodes that have never been ready; only they start with --bootstrap
     DIR/up.lock       held by the running `up`

@@ -4,7 +4,12 @@ from dataclasses import replace
 from pathlib import Path
 
 from dynamo.config import ClusterConfig, TlsConfig
-from dynamo.errors import InvalidCertificate
+from dynamo.encryption.errors import KeyUnavailable, NoKeyFile
+from dynamo.encryption.key_file import create_key_file
+from dynamo.errors import InvalidCertificate, StorageFailed
+from dynamo.membership.upgrade import has_protocol_10
+from dynamo.storage.engine import NOT_FINALIZED
+from dynamo.storage.offline import read_store
 from dynamo_node.runtime.directory import CannotStart
 
 
@@ -13,10 +18,19 @@ def certificate_path(directory: Path) -> Path:
     return directory.absolute() / "certs"
 
 
+def key_path(directory: Path) -> Path:
+    """Return where a local cluster in `directory` keeps its encryption keys."""
+    return directory.absolute() / "encryption.key"
+
+
 def secure_config(config: ClusterConfig, directory: Path) -> ClusterConfig:
     """Return `config` with every protection on, and its secrets under `directory`."""
     tls = TlsConfig(directory=str(certificate_path(directory)))
-    return replace(config, security=replace(config.security, authorization="required", tls=tls))
+    key_file = config.security.encryption_key_file or str(key_path(directory))
+    security = replace(
+        config.security, authorization="required", tls=tls, encryption_key_file=key_file
+    )
+    return replace(config, security=security)
 
 
 def is_secured(config: ClusterConfig, directory: Path) -> bool:
@@ -29,6 +43,25 @@ def create_secrets(config: ClusterConfig, directory: Path) -> None:
     from dynamo_node.certificates import CertificateDirectory  # Plain clusters do not need X.509.
 
     try:
+        key_file = key_path(directory)
+        if config.security.encryption_key_file == str(key_file) and not key_file.exists():
+            for node in config.nodes:
+                _require_encryptable(Path(node.data))
+            create_key_file(key_file)
         CertificateDirectory(certificate_path(directory)).initialize(config.nodes)
-    except InvalidCertificate as error:
+    except (InvalidCertificate, KeyUnavailable, StorageFailed) as error:
         raise CannotStart(str(error)) from None
+
+
+def _require_encryptable(data: Path) -> None:
+    """Check a node's data before a key is created, and before `up` remembers --secure."""
+    if not (data / "table").exists():
+        return
+    try:
+        with read_store(str(data)) as store:
+            if store.states and not has_protocol_10(store.states.get):
+                raise CannotStart(NOT_FINALIZED)
+    except NoKeyFile:
+        raise CannotStart(
+            f"{data} is encrypted, but {key_path(data.parent)} is missing; restore that file"
+        ) from None

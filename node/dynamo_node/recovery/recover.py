@@ -12,6 +12,7 @@ from dynamo.encryption.keyring import Keyring
 from dynamo.errors import StorageFailed
 from dynamo.membership.reconfiguration.epochs import EpochState
 from dynamo.membership.reconfiguration.paxos import Acceptor
+from dynamo.membership.upgrade import has_protocol_10
 from dynamo.model.types import NodeId
 from dynamo.repair.recovery.boot import IDENTITY, DiskState, boot
 from dynamo.storage.offline import Findings, OfflineStore, read_store, verify_store
@@ -64,7 +65,7 @@ def recover_node(
         for path in stores:
             with read_store(str(path), keyring):
                 pass  # a missing key must stop the recovery before it creates a plaintext store
-        engine, _ = open_engine(str(root), _OPTIONS, keyring)
+        engine, _ = open_engine(str(root), _OPTIONS, keyring, has_protocol_10)
         try:
             merger = _Merger(node, engine, merge_all)
             reports = []

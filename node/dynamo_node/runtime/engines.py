@@ -7,6 +7,7 @@ import structlog
 from dynamo.config import NodeConfig
 from dynamo.encryption.key_file import load_keyring
 from dynamo.errors import CorruptData, StorageFailed
+from dynamo.membership.upgrade import has_protocol_10
 from dynamo.process.files import write_atomically
 from dynamo.storage.offline import verify_store
 from dynamo.storage.opening import open_engine
@@ -41,7 +42,7 @@ def open_store(
         if stores := [store.name for store in quarantine.list_stores(root)]:
             log.warning("quarantined data exists; see `dynamo-node recover --help`", stores=stores)
         try:
-            opened, recovery = open_engine(node.data, options, keyring)
+            opened, recovery = open_engine(node.data, options, keyring, has_protocol_10)
         except CorruptData as error:
             if not verify_store(node.data, keyring).problems:
                 raise StorageFailed(

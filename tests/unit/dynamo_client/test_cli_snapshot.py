@@ -120,15 +120,15 @@ def test_completed_snapshot_is_durable(tmp_path: Path, monkeypatch: pytest.Monke
     assert synced[-1] == (tmp_path.name, ["backup"])
 
 
-def test_restore_names_missing_tables(
+def test_restore_names_a_table_with_another_rule(
     old: ClusterThread, new: ClusterThread, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     dynamo(old, "snapshot", tmp_path / "backup")
     whole = manifest_module.read_manifest(str(tmp_path / "backup"))
-    other = replace(whole, tables=[{**whole.tables[0], "name": "basket"}])
-    monkeypatch.setattr("dynamo_client.backups.restorer.read_manifest", lambda _: other)
+    other = replace(whole, tables=[{**whole.tables[0], "name": "session"}])
+    monkeypatch.setattr("dynamo_client.backups.manifest.read_manifest", lambda _: other)
     refused = dynamo(new, "restore", tmp_path / "backup")
-    needed = "needs a table basket with the conflict rule siblings"
+    needed = "session has the conflict rule lww, but its backup needs siblings"
     assert (refused.exit_code, needed in refused.stderr) == (2, True)
 
 
@@ -140,11 +140,11 @@ def test_restore_detects_concurrent_writes(
     read = manifest_module.read_records
 
     def meanwhile(name: str) -> Iterator[Any]:
+        yield from read(name)
         with sync.connect(new.seeds) as db:
             db.table("cart").put("k", "new")
-        yield from read(name)
 
-    monkeypatch.setattr("dynamo_client.backups.restorer.read_records", meanwhile)
+    monkeypatch.setattr("dynamo_client.backups.manifest.read_records", meanwhile)
     restored = dynamo(new, "restore", tmp_path / "backup")
     assert "1 partitions differ" in restored.stderr, restored.stderr
     assert restored.exit_code == 1

@@ -7,7 +7,7 @@ import asyncio
 from contextlib import suppress
 from typing import NamedTuple
 
-from dynamo.config import TableConfig
+from dynamo.config import ConflictRule, TableConfig
 from dynamo.coordination.reads.quorum_read import QuorumRead
 from dynamo.errors import Code, Unavailable
 from dynamo.messages.strong import (
@@ -21,6 +21,7 @@ from dynamo.protocol import PROTOCOL_10
 from dynamo.records.codec import live_payloads
 from dynamo.records.expiry import live_values
 from dynamo.records.expiry_times import NEVER
+from dynamo.records.record import Record
 from dynamo.strong.acceptor import NO_BALLOT
 from dynamo.strong.register import decode_register
 from dynamo_client._requests.quorum_read import ReplicaRead
@@ -56,13 +57,17 @@ async def read_live_values(db: Database, table: TableConfig, key: ItemKey) -> Li
     record, _ = answer.merged(table.conflict_rule, router.view.window)
     if not record.values:
         return None
-    now_ms = router.clock.wall_ms(calls.now_ms())
+    return list_live_values(record, table.conflict_rule, router.clock.wall_ms(calls.now_ms()))
+
+
+def list_live_values(record: Record, rule: ConflictRule, now_ms: int) -> LiveValues:
+    """Return the values of a record that are unexpired at the wall-clock time `now_ms`."""
     expiries_ms = [
         record.expiries.get(value.operation, NEVER) for value in live_values(record, now_ms)
     ]
-    if table.conflict_rule == "crdt":  # a document expires as a whole, with its last entry
+    if rule == "crdt":  # a document expires as a whole, with its last entry
         expiries_ms = sorted(expiries_ms)[-1:]
-    return LiveValues(live_payloads(record, table.conflict_rule, now_ms), tuple(expiries_ms))
+    return LiveValues(live_payloads(record, rule, now_ms), tuple(expiries_ms))
 
 
 async def read_strong_expiry(

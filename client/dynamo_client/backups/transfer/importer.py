@@ -34,7 +34,7 @@ async def import_file(
 
     Raises DynamoError; the rows that `progress` has counted are then complete.
     """
-    writer = _TableWriter(db, table)
+    writer = TableWriter(db, table)
     reader = RowReader(options, writer.check)
     rows = reader.read(file)
     while True:
@@ -63,7 +63,7 @@ def _read_chunk(rows: Iterator[Row]) -> tuple[list[Row], InvalidRequest | None]:
     return chunk, None
 
 
-class _TableWriter:
+class TableWriter:
     """Checks and writes the rows of one table."""
 
     def __init__(self, db: Database, name: str) -> None:
@@ -126,13 +126,14 @@ class _TableWriter:
             return [(payload, row.ttl) for payload in row.payloads]
         now_ms = self._router.clock.wall_ms(self._router.calls.now_ms())
         return [
-            (payload, _compute_ttl(expires_ms, now_ms))
+            (payload, compute_ttl(expires_ms, now_ms))
             for payload, expires_ms in zip(row.payloads, row.expiries_ms, strict=True)
             if expires_ms > now_ms
         ]
 
 
-def _compute_ttl(expires_ms: int, now_ms: int) -> Ttl:
+def compute_ttl(expires_ms: int, now_ms: int) -> Ttl:
+    """Return the TTL that makes a write expire at `expires_ms`, or as near to it as allowed."""
     if expires_ms == NEVER:
         return "never"
     return timedelta(milliseconds=min(max(expires_ms - now_ms, TTL_MS_MIN), TTL_MS_MAX))

@@ -1,12 +1,18 @@
 """`dynamo snapshot` and `dynamo restore`."""
 
+import asyncio
 from typing import Annotated
 
 import typer
 
+from dynamo.errors import InvalidRequest
+from dynamo_client.backups.keys import choose_keyring, load_optional_keyring
+from dynamo_client.backups.manifest import Manifest
 from dynamo_client.backups.progress import Progress
 from dynamo_client.backups.restorer import restore
 from dynamo_client.backups.snapshot_writer import take_snapshot
+from dynamo_client.backups.sources import open_source
+from dynamo_client.backups.table_restorer import restore_table
 from dynamo_client.cli.application import app
 from dynamo_client.cli.output import DONE, NOT_APPLIED
 from dynamo_client.cli.result import CommandResult
@@ -14,30 +20,83 @@ from dynamo_client.cli.runner import progress_reporter, run
 from dynamo_client.database import Database
 
 Directory = Annotated[str, typer.Argument(metavar="DIR", help="The snapshot directory.")]
+KeyFile = Annotated[
+    str | None,
+    typer.Option(
+        envvar="DYNAMO_BACKUP_KEY_FILE",
+        metavar="FILE",
+        help="The keys that encrypt the copy, from `dynamo-node keys create`.",
+    ),
+]
+Plaintext = Annotated[
+    bool, typer.Option("--plaintext", help="Allow an unencrypted copy of an encrypted cluster.")
+]
+BackupId = Annotated[
+    str | None, typer.Option(metavar="ID", help="A backup's id or number. Default: the newest.")
+]
 
 
 @app.command(name="snapshot")
-def snapshot_(context: typer.Context, directory: Directory) -> None:
+def snapshot_(
+    context: typer.Context,
+    directory: Directory,
+    key_file: KeyFile = None,
+    plaintext: Plaintext = False,
+) -> None:
     """Write an online snapshot of the cluster to a new directory."""
 
     async def action(db: Database) -> CommandResult:
-        manifest = await take_snapshot(db, directory, Progress(progress_reporter(context), "items"))
+        keyring = await choose_keyring(db, key_file, plaintext)
+        progress = Progress(progress_reporter(context), "items")
+        manifest = await take_snapshot(db, directory, progress, keyring)
         report = {"directory": directory, "items": manifest.items, "bytes": manifest.bytes}
-        notes = [
-            f"incomplete data from {node}: {reason}" for node, reason in manifest.lacking.items()
-        ]
+        notes = describe_lacking(manifest)
         lines = [f"{manifest.items:,} items, {manifest.bytes:,} bytes"]
-        return CommandResult(DONE, {**report, "lacking": manifest.lacking}, lines, tuple(notes))
+        return CommandResult(DONE, {**report, "lacking": manifest.lacking}, lines, notes)
 
     run(context, action)
 
 
 @app.command(name="restore")
-def restore_(context: typer.Context, directory: Directory) -> None:
-    """Restore a snapshot into a new cluster of any size. Run it again to resume."""
+def restore_(
+    context: typer.Context,
+    directory: Annotated[
+        str,
+        typer.Argument(metavar="DIR", help="A snapshot, or the location of backups."),
+    ],
+    backup: BackupId = None,
+    table: Annotated[
+        str | None, typer.Option(metavar="NAME", help="Restore only this table's items.")
+    ] = None,
+    as_table: Annotated[
+        str | None, typer.Option("--as", metavar="NAME", help="With --table: the table to write.")
+    ] = None,
+    overwrite: Annotated[
+        bool, typer.Option("--overwrite", help="With --table: write to a table that has items.")
+    ] = False,
+    key_file: KeyFile = None,
+) -> None:
+    """Restore a snapshot or backup into a new cluster of any size. Run it again to resume.
+
+    Missing tables are created. With --table the cluster may be in service.
+    """
+
+    async def restore_one(db: Database, name: str) -> CommandResult:
+        keyring = load_optional_keyring(key_file)
+        source = await asyncio.to_thread(open_source, directory, backup, keyring)
+        progress = Progress(progress_reporter(context), "items")
+        done = await restore_table(db, source, name, as_table or name, overwrite, progress)
+        report = {"table": done.table, "items": done.items, "created": done.created}
+        lines = [f"{done.items:,} items in {done.table}, as of {done.manifest.taken}"]
+        return CommandResult(DONE, {"directory": directory, **report}, lines)
 
     async def action(db: Database) -> CommandResult:
-        restored = await restore(db, directory, Progress(progress_reporter(context), "items"))
+        if table is not None:
+            return await restore_one(db, table)
+        if as_table is not None or overwrite:
+            raise InvalidRequest("--as and --overwrite apply to one table; add --table")
+        progress = Progress(progress_reporter(context), "items")
+        restored = await restore(db, directory, progress, backup, load_optional_keyring(key_file))
         items, differing = restored.manifest.items, restored.differing
         report = {"directory": directory, "items": items, "differing": differing}
         lines = [f"{items:,} items, as of {restored.manifest.taken}"]
@@ -47,3 +106,8 @@ def restore_(context: typer.Context, directory: Directory) -> None:
         return CommandResult(NOT_APPLIED, report, lines, (note,))
 
     run(context, action)
+
+
+def describe_lacking(manifest: Manifest) -> tuple[str, ...]:
+    """Return a note for each node that could not be read completely."""
+    return tuple(f"incomplete data from {node}: {why}" for node, why in manifest.lacking.items())

@@ -1,0 +1,32 @@
+"""Choose the encryption key of a snapshot or backup."""
+
+from pathlib import Path
+
+from dynamo.encryption.key_file import load_keyring
+from dynamo.encryption.keyring import Keyring
+from dynamo.errors import InvalidRequest
+from dynamo_client.database import Database
+
+
+def load_optional_keyring(key_file: str | Path | None) -> Keyring | None:
+    """Return the file's keys, or None without a file. Raises KeyUnavailable."""
+    return None if key_file is None else load_keyring(key_file)
+
+
+async def choose_keyring(
+    db: Database, key_file: str | Path | None, plaintext: bool
+) -> Keyring | None:
+    """Return the keys for a new copy of the data. Raises InvalidRequest, KeyUnavailable.
+
+    A copy of an encrypted cluster is unencrypted only on request.
+    """
+    if plaintext and key_file is not None:
+        raise InvalidRequest("--plaintext contradicts the key file; give only one of them")
+    if key_file is None and not plaintext:
+        for name, node in (await db.status())["nodes"].items():
+            if "encryption" in node.get("disk", {}):
+                raise InvalidRequest(
+                    f"{name} encrypts its data, but this copy would be unencrypted; "
+                    "add --key-file, or --plaintext to allow that"
+                )
+    return load_optional_keyring(key_file)

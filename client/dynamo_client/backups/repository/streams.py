@@ -1,0 +1,93 @@
+"""Sorted (key, value) streams, stored as a series of compressed and checksummed parts.
+
+    BACKUP/records.000000    zlib(msgpack [[key, value], ...]), encrypted if there is a key
+
+An empty value means that the key was removed since the parent backup. A part's file name is its
+associated data, so encrypted parts cannot be swapped.
+"""
+
+import zlib
+from collections.abc import Iterable, Iterator, Sequence
+from hashlib import sha256
+from heapq import merge
+from itertools import groupby
+from operator import itemgetter
+from typing import NamedTuple
+
+import msgpack
+
+from dynamo.encryption.keyring import Keyring
+from dynamo.errors import CorruptData
+from dynamo.model.types import ItemKey
+from dynamo_client.backups.repository.locations import Location
+
+PART_BYTES = 4 << 20
+"""Raising it: fewer files, and a reader needs that much more memory for each backup of a chain."""
+ROW_OVERHEAD_BYTES = 128
+"""About the memory that a buffered row needs besides its content."""
+REMOVED = b""
+
+Row = tuple[ItemKey, bytes]
+
+
+class Part(NamedTuple):
+    """One stored file of a stream."""
+
+    size: int
+    sha256: str
+
+
+def part_file(stream: str, number: int) -> str:
+    return f"{stream}.{number:06}"
+
+
+class StreamWriter:
+    """Writes rows, which must arrive in key order. Blocks."""
+
+    def __init__(self, location: Location, stream: str, keyring: Keyring | None) -> None:
+        self._location, self._stream, self._keyring = location, stream, keyring
+        self._rows: list[Row] = []
+        self._bytes = 0
+        self.parts: list[Part] = []
+
+    def write(self, key: ItemKey, value: bytes) -> None:
+        self._rows.append((key, value))
+        self._bytes += len(key) + len(value) + ROW_OVERHEAD_BYTES
+        if self._bytes >= PART_BYTES:
+            self.flush()
+
+    def flush(self) -> None:
+        """Store the buffered rows as a part."""
+        if not self._rows:
+            return
+        file = part_file(self._stream, len(self.parts))
+        content = zlib.compress(msgpack.packb(self._rows), level=1)
+        if self._keyring is not None:
+            content = self._keyring.encrypt(content, file.encode())
+        self._location.write(file, content)
+        self.parts.append(Part(len(content), sha256(content).hexdigest()))
+        self._rows, self._bytes = [], 0
+
+
+def read_stream(
+    location: Location, stream: str, parts: Sequence[Part], keyring: Keyring | None
+) -> Iterator[Row]:
+    """Yield a stream's rows. Blocks. Raises CorruptData, KeyUnavailable, LocationError."""
+    for number, part in enumerate(parts):
+        file = part_file(stream, number)
+        content = location.read(file)
+        if sha256(content).hexdigest() != part.sha256:
+            raise CorruptData(
+                f"{file} in {location.name} is damaged: checksum mismatch; use another backup"
+            )
+        if keyring is not None:
+            content = keyring.decrypt(content, file.encode())
+        yield from msgpack.unpackb(zlib.decompress(content), use_list=False)
+
+
+def overlay(streams: Iterable[Iterator[Row]]) -> Iterator[Row]:
+    """Merge streams, given newest first, into the rows that exist after the newest."""
+    for _, versions in groupby(merge(*streams, key=itemgetter(0)), itemgetter(0)):
+        newest = next(versions)  # `merge` is stable
+        if newest[1] != REMOVED:
+            yield newest
