@@ -37,7 +37,7 @@ run: $(RUNNABLE)
 
 # The wheel for production, in dist/. Compiling takes about six minutes; without a compiler the wheel
 # is pure Python.
-wheel: export PIP_CONSTRAINT = $(CURDIR)/requirements.lock
+wheel: export PIP_CONSTRAINT = requirements.lock
 wheel: | $(BIN)/pip
 	@rm -rf dist/dynamo_kv-*.whl build/lib build/$${DYNAMO_OPTIMIZE:-3}
 	@if $(HAS_COMPILER); then export DYNAMO_COMPILE=1; echo "Compiling the core; this takes some minutes."; \

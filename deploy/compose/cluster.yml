@@ -17,3 +17,7 @@ nodes:
 # Created at the first start; afterwards use `dynamo table`.
 tables:
   cart: {n: 3, r: 2, w: 2, conflict_rule: siblings}
+
+security:
+  # Connections through a published port do not come from the container's own host.
+  console: {access: open}

@@ -12,9 +12,11 @@ from pathlib import Path
 import pytest
 from cluster_process import DEADLINE_S, SMALL_NODE, Program, free_port, pause, run, until
 
-from dynamo.config import builtin
+from dynamo.config import SecurityConfig, builtin
+from dynamo.encryption.key_file import create_key_file
 from dynamo_client import Unavailable, connect
 from dynamo_node.config.renderer import render
+from dynamo_node.recovery.quarantine import move_aside
 
 pytestmark = [pytest.mark.integration, pytest.mark.slow]
 
@@ -30,9 +32,10 @@ class Hosts:
         self.programs: dict[str, Program] = {}
         self.list_nodes(3)
 
-    def list_nodes(self, count: int) -> None:
+    def list_nodes(self, count: int, security: SecurityConfig | None = None) -> None:
         config = builtin(count, str(self.root), self.port, "ab" * 16)
-        (self.root / "cluster.yml").write_text(render(replace(config, partitions=32)))
+        config = replace(config, partitions=32, security=security or SecurityConfig())
+        (self.root / "cluster.yml").write_text(render(config))
 
     def command(self, name: str) -> tuple[str, ...]:
         config = str(self.root / "cluster.yml")
@@ -118,6 +121,8 @@ async def test_first_boot_lost_disk_and_new_member(hosts: Hosts) -> None:
 
 @pytest.mark.long
 async def test_a_majority_of_empty_nodes_waits_and_serves_nothing(hosts: Hosts) -> None:
+    create_key_file(hosts.root / "keys")
+    hosts.list_nodes(3, SecurityConfig(encryption_key_file=str(hosts.root / "keys")))
     hosts.start("n1", "n2")
     await hosts.until_logged("needs every node in cluster.yml: n3", "n1", "n2")
     with pytest.raises(Unavailable, match="waiting for the other nodes"):
@@ -159,6 +164,23 @@ async def test_a_member_that_the_file_omits_prevents_a_second_cluster(hosts: Hos
     await hosts.stop(*FOUNDERS, wipe=True)
     hosts.start(*FOUNDERS)
     await hosts.until_logged("rebuilding missing partitions", *FOUNDERS)
+
+
+@pytest.mark.long
+async def test_quarantined_data_prevents_founding_and_can_be_recovered(hosts: Hosts) -> None:
+    await hosts.found_and_fill()
+    await hosts.stop(*FOUNDERS)
+    for name in FOUNDERS:
+        move_aside(hosts.root / name, "a test")
+    hosts.start(*FOUNDERS)
+    await hosts.until_logged("no running node can be reached", *FOUNDERS)
+    await hosts.stop(*FOUNDERS)
+    for name in FOUNDERS:
+        recovered = await run(*SMALL_NODE, "recover", str(hosts.root / name))
+        assert recovered.status == 0, recovered.all_output()
+    hosts.start(*FOUNDERS)
+    await hosts.until_members(*FOUNDERS)
+    await hosts.check_items()
 
 
 @pytest.mark.long

@@ -21,6 +21,7 @@ tables: {}
 timing: {}
 limits: {}
 nodeDefaults: {}
+console: {}
 
 storage:
   size: 10Gi

@@ -11,7 +11,7 @@ The rules are in `dynamo.membership.founding`. The reports travel in handshakes.
 import asyncio
 import secrets
 from dataclasses import replace
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 import structlog
 
@@ -85,8 +85,9 @@ class AutoStart:
         async with LinkSet(callbacks) as links:
             await listen(links, self._me, self._tls)
             deciding = asyncio.create_task(self._decide(founding))
+            ends: list[asyncio.Future[Any]] = [deciding, self._stop]
             try:
-                await asyncio.wait([deciding, self._stop], return_when=asyncio.FIRST_COMPLETED)
+                await asyncio.wait(ends, return_when=asyncio.FIRST_COMPLETED)
             finally:
                 deciding.cancel()
                 await asyncio.wait([deciding])

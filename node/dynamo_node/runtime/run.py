@@ -112,7 +112,7 @@ def warn_if_unprotected(config: ClusterConfig, node: NodeConfig) -> None:
         remedy = "configure security.tls; see `dynamo-node certs --help`"
     elif security.tls.mode == "optional":
         remedy = "set security.tls.mode to required once every node and client uses TLS"
-    elif not security.requires_client_certificates:
+    elif not security.requires_client_certificates and security.authorization != "required":
         remedy = "require client certificates, or turn on authorization"
     else:
         return

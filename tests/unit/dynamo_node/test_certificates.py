@@ -220,6 +220,13 @@ def test_an_unprotected_listener_is_reported(address: str, tls: TlsConfig, warns
     assert ["remedy" in entry for entry in logs] == [True] * warns
 
 
+def test_a_listener_with_authorization_is_not_reported() -> None:
+    config = replace(builtin(1), security=SecurityConfig(tls=TlsConfig(), authorization="required"))
+    with capture_logs() as logs:
+        warn_if_unprotected(config, replace(config.nodes[0], listen_address="0.0.0.0"))
+    assert not logs
+
+
 @pytest.mark.long
 @pytest.mark.external
 @pytest.mark.skipif(shutil.which("openssl") is None, reason="needs openssl")

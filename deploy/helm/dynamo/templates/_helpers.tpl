@@ -61,6 +61,7 @@ tables: {{ toJson .Values.tables }}
 timing: {{ toJson .Values.timing }}
 limits: {{ toJson .Values.limits }}
 security:
+  console: {{ toJson .Values.console }}
 {{- if .Values.encryption.secretName }}
   encryption_key_file: /etc/dynamo-encryption/keys
 {{- end }}
