@@ -321,7 +321,6 @@ class ConsoleConfig:
 class SecurityConfig:
     """Protection of connections and data. These settings may differ between nodes."""
 
-    console: ConsoleConfig = field(default_factory=ConsoleConfig)
     tls: TlsConfig | None = None
     encryption_key_file: str = ""
     """Encrypt the node's data with the keys in this file, from `dynamo-node keys create`. The path
@@ -332,6 +331,7 @@ class SecurityConfig:
     admins: tuple[str, ...] = ("root",)
     """The names in client certificates that may do everything. No command can change them, so no
     command can lock everybody out."""
+    console: ConsoleConfig = field(default_factory=ConsoleConfig)
 
     def __post_init__(self) -> None:
         path, mode = "security.authorization", self.authorization
