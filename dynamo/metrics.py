@@ -168,6 +168,7 @@ class Metrics:
         "requests_unauthenticated",
         "requests_denied",
         "requests_rate_limited",
+        "cold_reads",
         "corrupt_records",
         "rebuilt_partitions",
         "rebuilt_records",
@@ -209,6 +210,7 @@ class Metrics:
         self.too_many_siblings = self.overloaded = self.deadline_exceeded = 0
         self.invalid_requests = 0
         self.requests_unauthenticated = self.requests_denied = self.requests_rate_limited = 0
+        self.cold_reads = 0
         # Repair and cleanup
         self.read_repairs = self.repairs_dropped = self.corrupt_records = 0
         self.rebuilt_partitions = self.rebuilt_records = 0

@@ -27,6 +27,9 @@ UNKNOWN_TABLE = "unknown table"
 UNSURE = "not sure yet which ring is in force"
 """The replica lost its disk and counts for no strict quorum, though it stores what it is sent."""
 
+PREFETCH_RETRY_MS = 1.0
+"""The delay before background work asks a `Prefetcher` again."""
+
 DAMAGED_KEYS_MAX = 1000
 """Corrupt keys that a store tracks; further ones are detected again when read."""
 
@@ -84,6 +87,30 @@ class KeyWrites(NamedTuple):
     """Whether the list is complete from the requested position."""
 
 
+class Prefetcher:
+    """Loads records into the page cache in the background. This base class has nothing to load.
+
+    A `load_` method returns whether the read can now run without waiting for the disk. If not, the
+    caller repeats the same call later. Skipping it only costs time.
+    """
+
+    is_active = False
+    """While this is false, every `load_` call returns True."""
+
+    def load_keys(self, keys: tuple[ItemKey, ...]) -> bool:
+        """Prepare a `get` of each key."""
+        return True
+
+    def load_range(
+        self, after: ItemKey, until: ItemKey, limit: int, *, reverse: bool = False
+    ) -> bool:
+        """Prepare a `scan` with these arguments."""
+        return True
+
+    def check_faults(self, now_ms: float) -> None:
+        """Update `is_active` from the calling thread's page faults. Call every few ms."""
+
+
 class RecordStore(Protocol):
     """Encoded records by item key."""
 
@@ -94,6 +121,10 @@ class RecordStore(Protocol):
     @property
     def forest(self) -> Forest:
         """The Merkle trees, which the store saves along with its records."""
+
+    @property
+    def prefetcher(self) -> Prefetcher:
+        """Keeps reads of uncached records from blocking the event loop."""
 
     def get(self, key: ItemKey) -> bytes | None:
         """Return the latest record, even if it is not yet durable. Raises CorruptData."""

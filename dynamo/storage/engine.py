@@ -22,7 +22,15 @@ from dynamo.encryption.keyring import Keyring
 from dynamo.errors import CorruptData, StorageFailed
 from dynamo.merkle.forest import Forest
 from dynamo.model.types import ItemKey
-from dynamo.ports import COPIED, DAMAGED_KEYS_MAX, DISK_FULL, MEMORY_FULL, ChangeLogPage, KeyWrites
+from dynamo.ports import (
+    COPIED,
+    DAMAGED_KEYS_MAX,
+    DISK_FULL,
+    MEMORY_FULL,
+    ChangeLogPage,
+    KeyWrites,
+    Prefetcher,
+)
 from dynamo.storage.files import DiskFull, Files
 from dynamo.storage.memory.changed_keys import ChangedKeys, load_changed_keys
 from dynamo.storage.memory.layers import PinnedLayers, merge_layers
@@ -120,7 +128,9 @@ class LogEngine:
         options: EngineOptions = _DEFAULTS,
         compactor: Compactor | None = None,
         codec: ValueCodec | None = None,
+        prefetcher: Prefetcher | None = None,
     ) -> None:
+        self.prefetcher = prefetcher or Prefetcher()
         self._codec = codec or ValueCodec()
         self._formats: FormatSource = ValueFormats
         self._format = FORMAT

@@ -15,6 +15,7 @@ from dynamo.storage.port import Engine, EngineOptions, MetaCheck
 from dynamo.storage.system import file_size_limit
 from dynamo.storage.table.compaction import Compactor
 from dynamo.storage.table.lmdb_table import LmdbTable
+from dynamo.storage.table.prefetch import TablePrefetcher
 from dynamo.storage.values import ValueCodec
 from dynamo.storage.wal.recovery import Recovery
 
@@ -47,7 +48,8 @@ def open_engine(
     try:
         table = LmdbTable(f"{path}/table")
         codec = ValueCodec(keyring)
-        engine = LogEngine(files, table, options, Compactor(table, files, options, codec), codec)
+        compactor = Compactor(table, files, options, codec)
+        engine = LogEngine(files, table, options, compactor, codec, TablePrefetcher(table))
     except BaseException:
         files.release()
         raise

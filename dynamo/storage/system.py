@@ -72,6 +72,33 @@ def punch_hole(handle: int, offset: int, size: int) -> None:
         raise OSError(errno.ENOTSUP, os.strerror(errno.ENOTSUP))
 
 
+def enable_cached_reads(handle: int) -> bool:
+    """Turn off readahead, and return whether `read_cached` works for this file."""
+    if sys.platform != "linux":
+        return False
+    try:
+        os.posix_fadvise(handle, 0, 0, os.POSIX_FADV_RANDOM)
+        read_cached(handle, 0, 1)
+    except (OSError, NotImplementedError, AttributeError):
+        return False
+    return True
+
+
+def read_cached(handle: int, offset: int, size: int) -> bytes | None:
+    """Read from the page cache; return None instead of waiting for the disk. Raises OSError."""
+    buffer = bytearray(size)
+    try:
+        count = os.preadv(handle, [buffer], offset, os.RWF_NOWAIT)
+    except BlockingIOError:
+        return None
+    return bytes(buffer) if count == size or not count else None
+
+
+def count_thread_faults() -> int:
+    """Return how often the calling thread has waited for a mapped page. Linux only."""
+    return resource.getrusage(resource.RUSAGE_THREAD).ru_majflt
+
+
 def file_size_limit() -> int:
     """Return RLIMIT_FSIZE in bytes, or `sys.maxsize` if unlimited."""
     return _soft_limit(resource.RLIMIT_FSIZE)

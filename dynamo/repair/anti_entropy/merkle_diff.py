@@ -28,9 +28,10 @@ from dynamo.messages.kv import REPLICA_PUT, ReplicaPage, ReplicaPut
 from dynamo.metrics import Metrics
 from dynamo.model.keys import partition_bounds
 from dynamo.model.types import Actor, ItemKey
+from dynamo.ports import PREFETCH_RETRY_MS
 from dynamo.records.codec import decode_record, has_valid_digest
 from dynamo.records.fingerprint import fingerprint
-from dynamo.repair.anti_entropy.trees import MerkleStore, TreeName
+from dynamo.repair.anti_entropy.trees import ROWS_MAX, MerkleStore, TreeName
 from dynamo.repair.gc.stable_vectors import StableVectors, is_removed
 
 FEW_LEAVES = 64
@@ -156,6 +157,8 @@ class MerkleDiff(NamedTuple):
         packed = b"".join(leaf.to_bytes(2, "big") for leaf in sorted(leaves))
         after, until = partition_bounds(name[0])
         while after < until:
+            while not self.trees.prefetcher.load_range(after, until, ROWS_MAX):
+                yield Pause(PREFETCH_RETRY_MS)
             listed, end = self.trees.list_items(name, leaves, after, until)
             request = ListItems(LIST_ITEMS, self.next_id(), *name, packed, after, end)
             response: ListItemsResponse = yield DiffRequest(request)

@@ -19,7 +19,7 @@ from dynamo.merkle.forest import Forest, Layout
 from dynamo.merkle.tree import HashTree, leaf_of
 from dynamo.model.keys import partition_bounds, partition_of_key, table_bounds, table_of_key
 from dynamo.model.types import ItemKey, NodeId, PartitionId, TableId
-from dynamo.ports import DAMAGED_KEYS_MAX, ChangeLogPage, KeyWrites, Pinned, RecordStore
+from dynamo.ports import DAMAGED_KEYS_MAX, ChangeLogPage, KeyWrites, Pinned, Prefetcher, RecordStore
 from dynamo.records.codec import MARK_AT, MARK_BYTES, compute_mark, decode_record
 from dynamo.records.fingerprint import fingerprint
 from dynamo.ring.ring import Ring
@@ -77,6 +77,7 @@ class MerkleStore:
         """Partitions of the `target` ring are hashed too, while they are copied."""
         self._store = store
         self.forest: Forest = store.forest
+        self.prefetcher: Prefetcher = store.prefetcher
         self.lost: Callable[[PartitionId], None] = lambda _: None
         """Called with the partition when a record is found corrupt or missing."""
         self.copies: dict[TableId, int] = {}
@@ -217,6 +218,8 @@ class MerkleStore:
                 self._scan = _Scan(
                     partition, self.forest.layout(partition), self._layouts[partition]
                 )
+            if not self.prefetcher.load_range(self._scan.cursor, self._scan.until, ROWS_MAX):
+                return
             left -= SCAN_ROWS + self._continue_scan(self._scan, left)
         if not self._unbuilt:
             self.forest.finish_scans()

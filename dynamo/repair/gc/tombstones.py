@@ -33,7 +33,7 @@ from dynamo.metrics import Metrics
 from dynamo.model.hlc import stamp_ms
 from dynamo.model.keys import partition_bounds
 from dynamo.model.types import Actor, Instant, ItemKey, NodeId, PartitionId
-from dynamo.ports import MEMORY_FULL
+from dynamo.ports import MEMORY_FULL, PREFETCH_RETRY_MS
 from dynamo.records.codec import decode_record
 from dynamo.records.record import Record
 from dynamo.repair.anti_entropy.trees import ROWS_MAX, TreeName
@@ -110,7 +110,7 @@ class TombstoneGc(Component):
         if self._sweep_ms is None:
             self._sweep_ms = self._round_ms = now_ms + interval_ms
         if now_ms >= self._sweep_ms:
-            self._sweep_ms = now_ms + (self._pause_ms if self._sweep_step(up) else interval_ms)
+            self._sweep_ms = now_ms + self._sweep_step(up)
             damaged = islice(self._trees.damaged_keys, DAMAGED_AT_ONCE_MAX)
             return [
                 *self._ttl_reaper.take_effects(),
@@ -135,8 +135,8 @@ class TombstoneGc(Component):
     def status(self, now_ms: float) -> dict[str, Any]:
         return {"tombstones_waiting": self._count()}
 
-    def _sweep_step(self, up: set[NodeId]) -> bool:
-        """Scan the next rows and return whether the sweep has more."""
+    def _sweep_step(self, up: set[NodeId]) -> float:
+        """Scan the next rows and return the delay until the next step, in ms."""
         if not self._sweep:
             # Resuming where the last boot stopped lets a node that restarts often cover everything.
             start = self._trees.forest.next_audit
@@ -147,6 +147,8 @@ class TombstoneGc(Component):
             partition = self._sweep[-1]
             first, until = partition_bounds(partition)
             after = self._after or first
+            if not self._trees.prefetcher.load_range(after, until, ROWS_MAX):
+                return max(PREFETCH_RETRY_MS, self._pause_ms * (1 - left / ROWS_MAX))
             rows = self._trees.scan(after, until, left)
             is_last = len(rows) < left
             self._trees.audit(partition, after, rows, is_last)
@@ -158,7 +160,7 @@ class TombstoneGc(Component):
             if is_last:
                 self._sweep.pop()
             left -= len(rows) + 1
-        return bool(self._sweep)
+        return self._pause_ms if self._sweep else float(self._timing.exchange_interval_ms)
 
     def _add_candidate(self, key: ItemKey, data: bytes) -> None:
         """Track a tombstone if it is old enough and CANDIDATES_MAX allows."""

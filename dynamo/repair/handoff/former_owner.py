@@ -23,7 +23,7 @@ from dynamo.messages.kv import REPLICA_GET, REPLICA_PUT, ReplicaGet, ReplicaPut
 from dynamo.metrics import Metrics
 from dynamo.model.keys import partition_of_key, table_bounds
 from dynamo.model.types import ItemKey, NodeId, PartitionId, TableId
-from dynamo.ports import MEMORY_FULL
+from dynamo.ports import MEMORY_FULL, PREFETCH_RETRY_MS
 from dynamo.records.codec import DIGEST_BYTES
 from dynamo.repair.anti_entropy.trees import MerkleStore
 from dynamo.repair.recovery.boot import FORGOT
@@ -161,6 +161,10 @@ class FormerOwnerHandoff(Component):
             if not self._remaining:
                 self._begin_pass()
                 self._due_ms = now_ms + self._interval_ms
+                return []
+            first, until = table_bounds(*self._remaining[-1])
+            if not self._trees.prefetcher.load_range(max(self._after, first), until, PAGE_ROWS_MAX):
+                self._due_ms = now_ms + PREFETCH_RETRY_MS
                 return []
             if records := self._read_page(self._remaining[-1]):
                 return self._start_page(self._remaining[-1], records, up, now_ms)

@@ -9,7 +9,7 @@ from typing import Any
 
 from dynamo.merkle.forest import Forest
 from dynamo.model.types import ItemKey
-from dynamo.ports import COPIED, MEMORY_FULL, ChangeLogPage, KeyWrites
+from dynamo.ports import COPIED, MEMORY_FULL, ChangeLogPage, KeyWrites, Prefetcher
 from dynamo.storage.memory.changed_keys import ChangedKeys
 from dynamo.storage.memory.key_index import KeyIndex
 from dynamo.storage.memory.layers import PinnedLayers
@@ -56,6 +56,7 @@ class MemoryEngine:
         self.damaged_keys: dict[bytes, None] = {}
         """Always empty."""
         self.forest = Forest()
+        self.prefetcher = Prefetcher()
 
     def open(self) -> Recovery:
         return Recovery(fresh=True, clean=False, damaged=False)

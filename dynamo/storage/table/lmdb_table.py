@@ -17,9 +17,9 @@ from dynamo.errors import CorruptData, StorageFailed
 from dynamo.storage import system
 from dynamo.storage.files import NO_ROOM, DiskFull, make_directory, sync_names
 from dynamo.storage.table import long_keys
-from dynamo.storage.table.heap import Heap, is_pointer
+from dynamo.storage.table.heap import HEAP, Heap, is_pointer
 from dynamo.storage.table.long_keys import DIRECT_BYTES_MAX
-from dynamo.storage.table.pages import HEADER_PAGES, PageFile
+from dynamo.storage.table.pages import HEADER_PAGES, PageFile, Roots, parse_tree
 from dynamo.storage.table.port import Items, TableUsage
 
 MAP_BYTES = 1 << 40
@@ -64,6 +64,7 @@ class LmdbTable:
                 stack.callback(self._environment.close)
                 self._handle = os.open(f"{self.path}/data.mdb", os.O_RDWR)
                 stack.callback(os.close, self._handle)
+                self.has_cached_reads = system.enable_cached_reads(self._handle)
                 self._page_bytes = self._environment.stat()["psize"]
                 self._check_length()
                 self._databases = long_keys.Databases(
@@ -71,6 +72,7 @@ class LmdbTable:
                     buckets=self._environment.open_db(b"buckets"),
                     counters=self._environment.open_db(b"counters"),
                 )
+                self._catalog = self._environment.open_db()
                 self._meta = self._environment.open_db(b"meta")
                 self.heap = None
                 with suppress(lmdb.NotFoundError):
@@ -170,6 +172,20 @@ class LmdbTable:
             return self._reading.get(name.encode(), db=self._meta)
         except lmdb.Error as error:
             self._raise(error)
+
+    def read_roots(self) -> Roots:
+        """Return where a walk of the last commit's pages starts. Raises struct.error."""
+        if self._seen_commits != self._commits:
+            self.refresh()
+        if self._roots is None:
+            try:
+                keys, heap = [self._get(name, b"", self._catalog) for name in (b"keys", HEAP)]
+            except lmdb.Error as error:
+                self._raise(error)
+            self._roots = Roots(
+                self._handle, self._page_bytes, parse_tree(keys), parse_tree(heap) if heap else None
+            )
+        return self._roots
 
     def pinned(self) -> "PinnedLmdbTable":
         try:
@@ -317,6 +333,7 @@ class LmdbTable:
         self._seen_commits = self._commits  # read first, so a concurrent commit forces a refresh
         self._reading = self._environment.begin(self._databases.keys, buffers=True)
         self._get = self._reading.get
+        self._roots: Roots | None = None
 
     def _read_rows(
         self, writing: "lmdb.Transaction[bytes]", items: Items

@@ -10,7 +10,7 @@ import os
 import struct
 import sys
 from bisect import bisect_right
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from functools import lru_cache, partial
 from itertools import pairwise
 from typing import NamedTuple
@@ -45,6 +45,15 @@ class Tree(NamedTuple):
     depth: int
     entries: int
     root: int
+
+
+class Roots(NamedTuple):
+    """The trees that hold the records, in one committed state of an open data file."""
+
+    handle: int
+    page_bytes: int
+    keys: Tree
+    heap: Tree | None
 
 
 class _Header(NamedTuple):
@@ -89,7 +98,7 @@ class PageFile:
         found = {}
         for name, descriptor in self.items(self._header.catalog):
             if len(descriptor) == _TREE.size:
-                found[name] = Tree(*_TREE.unpack(descriptor))
+                found[name] = parse_tree(descriptor)
             else:
                 self._report(f"the descriptor of database {name!r} is damaged")
         return found
@@ -111,11 +120,11 @@ class PageFile:
             for _ in range(tree.depth - 1):
                 page, offsets = self._read_node(number)
                 # The first key of a branch page is a placeholder for the lowest one.
-                after = bisect_right(offsets, key, 1, key=partial(_key_at, page))
-                number = _child_at(page, offsets[after - 1])
+                after = bisect_right(offsets, key, 1, key=partial(key_at, page))
+                number = child_at(page, offsets[after - 1])
             page, offsets = self._read_node(number)
-            index = bisect_right(offsets, key, key=partial(_key_at, page)) - 1
-            found, location = _entry_at(page, offsets[index])
+            index = bisect_right(offsets, key, key=partial(key_at, page)) - 1
+            found, location = entry_at(page, offsets[index])
             if found != key:
                 return None
             if isinstance(location, bytes):
@@ -187,9 +196,9 @@ class PageFile:
                 page = self._read_pages(number, self.page_bytes, _BRANCH if height > 1 else _LEAF)
                 offsets = _node_offsets(page)
                 if height > 1:
-                    stack += [(_child_at(page, at), height - 1) for at in reversed(offsets)]
+                    stack += [(child_at(page, at), height - 1) for at in reversed(offsets)]
                 else:
-                    yield from [_entry_at(page, at) for at in offsets]
+                    yield from [entry_at(page, at) for at in offsets]
             except (ValueError, struct.error) as error:
                 self._report(f"page {number} of data.mdb is damaged: {error}")
 
@@ -217,6 +226,14 @@ class PageFile:
         return data
 
 
+def view_node_offsets(page: bytes, number: int) -> Sequence[int]:
+    """Return the positions of a page's entries, checking only that it is page `number`."""
+    found, _, lower, _ = _PAGE.unpack_from(page)
+    if found != number or lower % 2:
+        raise ValueError("wrong page header")
+    return memoryview(page)[_PAGE.size : lower].cast("H")
+
+
 def _node_offsets(page: bytes) -> tuple[int, ...]:
     _, _, lower, upper = _PAGE.unpack_from(page)
     if not _PAGE.size <= lower <= upper <= len(page):
@@ -227,16 +244,21 @@ def _node_offsets(page: bytes) -> tuple[int, ...]:
     return offsets
 
 
-def _key_at(page: bytes, offset: int) -> bytes:
+def parse_tree(descriptor: bytes | memoryview) -> Tree:
+    """Decode a row of the catalog. Raises struct.error."""
+    return Tree(*_TREE.unpack(descriptor))
+
+
+def key_at(page: bytes, offset: int) -> bytes:
     start = offset + _NODE.size
     return page[start : start + _NODE.unpack_from(page, offset)[2]]
 
 
-def _child_at(page: bytes, offset: int) -> int:
+def child_at(page: bytes, offset: int) -> int:
     return int.from_bytes(page[offset : offset + 6], "little")
 
 
-def _entry_at(page: bytes, offset: int) -> tuple[bytes, bytes | tuple[int, int]]:
+def entry_at(page: bytes, offset: int) -> tuple[bytes, bytes | tuple[int, int]]:
     size, flags, key_size = _NODE.unpack_from(page, offset)
     start = offset + _NODE.size + key_size
     key = page[offset + _NODE.size : start]

@@ -15,6 +15,7 @@ from dynamo.coordination.identity import Identity
 from dynamo.coordination.state import CoordinatorState
 from dynamo.coordination.writes.outcomes import APPLIED, NOT_APPLIED
 from dynamo.errors import StorageFailed
+from dynamo.kernel.cold_reads import ColdReadGate
 from dynamo.kernel.kernel import Kernel
 from dynamo.kernel.node_core import (
     NodeCore,
@@ -70,6 +71,7 @@ from dynamo.testing.cluster.world import WallClock
 from dynamo.testing.workloads.batches import split_batch_put
 
 TICK_MS = 5.0
+POLL_MS = 1.0
 VALIDATED_EVERY, BACKGROUND_VALIDATED_EVERY = 6, 24
 """Events between invariant checks. Violations persist, and checking every event would cost 10%."""
 REJOIN_REQUIRED = "must rejoin"
@@ -129,6 +131,8 @@ class Process:
         self._ticking = False
         self._alarm_ms: float | None = None
         self._events = 0
+        self._gate: ColdReadGate | None = None
+        self._is_polling = False
 
     @property
     def kernel(self) -> Kernel | None:
@@ -181,9 +185,12 @@ class Process:
             environment.ring.partitions,
             decided.wall_ms,
         )
-        self.core = NodeCore(
-            environment.config, identity, engine, Metrics(), membership, decided.missing
+        metrics = Metrics()
+        self.core = core = NodeCore(
+            environment.config, identity, engine, metrics, membership, decided.missing
         )
+        if engine.prefetcher.is_active:
+            self._gate = ColdReadGate(engine.prefetcher, lambda: core.kernel.state, metrics)
         self._adopt_epoch()
 
     def post(self, call: Callable[..., None], *arguments: Any) -> None:
@@ -288,6 +295,24 @@ class Process:
     # events and effects
 
     def feed(self, event: Event) -> None:
+        """Pass an event to the core, unless it has to wait for the disk."""
+        if self._gate is None:
+            self._process(event)
+            return
+        self._process(self._gate.admit(event, self.world.now))
+        if self._gate.parked and not self._is_polling:
+            self._is_polling = True
+            self.world.at(POLL_MS, self.post, self._poll, self._gate)
+
+    def _poll(self, gate: ColdReadGate) -> None:
+        for event in gate.release(self.world.now):
+            if self.alive:
+                self._process(event)
+        self._is_polling = bool(gate.parked)
+        if self._is_polling:
+            self.world.at(POLL_MS, self.post, self._poll, gate)
+
+    def _process(self, event: Event) -> None:
         """Pass an event to the core and perform its effects."""
         core = self.core
         assert core is not None, "events come to started nodes"

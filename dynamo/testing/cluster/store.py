@@ -17,7 +17,7 @@ from dynamo.errors import CorruptData, StorageFailed
 from dynamo.merkle.tree import HashTree, leaf_of
 from dynamo.model.keys import partition_bounds, partition_of_key, table_of_key
 from dynamo.model.types import ItemKey, NodeId, PartitionId
-from dynamo.ports import RecordStore
+from dynamo.ports import Prefetcher, RecordStore
 from dynamo.records.codec import decode_record
 from dynamo.records.fingerprint import fingerprint
 from dynamo.repair.handoff.hints import hint_key, is_hint_key, parse_hint_key
@@ -46,6 +46,8 @@ SYNC_MS = 1.0
 INTERVAL_MS = 40.0
 """The sync period with `interval` durability."""
 SLICE_MS = 2.0
+READ_DELAYS_MS = (0.0, 0.0, 0.0, 1.0, 4.0, 30.0)
+"""The waits of reads from a cold disk."""
 DISK_BYTES = 64 << 20
 DISK_CHECK_MS = 100.0
 """The period of free-space checks."""
@@ -214,6 +216,33 @@ class Disk:
         return SYNC_MS * self.slowness * (0.5 + self.rng.random())
 
 
+class SimulatedPageCache(Prefetcher):
+    """Makes random reads wait, in a run with cold disks."""
+
+    def __init__(self, disk: Disk) -> None:
+        self.is_active = disk.world.has_cold_disks
+        self._disk, self._rng = disk, disk.world.rng(f"page cache {disk.name} {disk.world.now}")
+        self._loaded_ms: dict[Hashable, float] = {}
+
+    def load_keys(self, keys: tuple[ItemKey, ...]) -> bool:
+        return self._load(keys)
+
+    def load_range(
+        self, after: ItemKey, until: ItemKey, limit: int, *, reverse: bool = False
+    ) -> bool:
+        return self._load((after, until))
+
+    def _load(self, read: Hashable) -> bool:
+        if not self.is_active:
+            return True
+        now_ms = self._disk.world.now
+        delay_ms = self._rng.choice(READ_DELAYS_MS) * self._disk.slowness
+        if self._loaded_ms.setdefault(read, now_ms + delay_ms) > now_ms:
+            return False
+        del self._loaded_ms[read]
+        return True
+
+
 class TrackedEngine:
     """Tracks which writes are durable. It wraps the engine, because that may be compiled."""
 
@@ -229,7 +258,7 @@ class TrackedEngine:
         self.compact, self.disk_status = real.compact, real.disk_status
         self.is_durable, self.pinned = real.is_durable, real.pinned
         self.changed, self.written = real.changed, real.written
-        self.forest = real.forest
+        self.forest, self.prefetcher = real.forest, SimulatedPageCache(disk)
         self._disk = disk
         self._unsynced: deque[tuple[ItemKey | str, bytes | None]] = deque()
 

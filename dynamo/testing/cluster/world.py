@@ -26,6 +26,8 @@ class World:
         """Monotonic milliseconds since the beginning."""
         self.events = 0
         self.trace = trace
+        self.has_cold_disks = False
+        """Whether reads miss the page cache. Set it before any node starts."""
         self._heap: list[tuple[float, int, Callable[..., None], tuple[Any, ...]]] = []
         self._sequence = 0
 

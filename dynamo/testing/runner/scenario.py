@@ -88,6 +88,8 @@ class ScenarioConfig(NamedTuple):
     node_limits: NodeLimits = NodeLimits()
     timing: Timing = TIMING
     options: EngineOptions = OPTIONS
+    cold_disks: bool = False
+    """Whether reads miss the page cache, so that requests are parked and overtaken."""
     deaths: int = 0
     """Nodes that die permanently and are replaced, one at a time; at most `spares`."""
     spares: int = 2
@@ -149,6 +151,7 @@ class Scenario:
     ) -> None:
         self.seed, self.config = seed, config
         self.world = World(seed, trace)
+        self.world.has_cold_disks = config.cold_disks
         rng = self.world.rng("shape")
         nodes = config.nodes or rng.choice((3, 3, 4, 5))
         cluster_config = build_cluster_config(config, nodes + config.spares)

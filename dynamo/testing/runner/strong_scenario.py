@@ -73,6 +73,7 @@ class StrongScenario:
         self._world = World(seed, trace)
         nodes = config.nodes or 3
         cluster_config = build_cluster_config(config, nodes + config.spares)
+        self._world.has_cold_disks = config.cold_disks
         self._cluster = Cluster(self._world, cluster_config, self, config.options, config.spares)
         self.histories = [
             ItemHistory(LEDGER, b"k%d" % number, config.rest_ms) for number in range(config.keys)

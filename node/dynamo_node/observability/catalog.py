@@ -230,6 +230,7 @@ CATALOG: dict[str, list[MetricSpec]] = {
             source="refusing",
             old_name="refusing",
         ),
+        MetricSpec("counter", "cold_reads", "Messages parked until their records were cached."),
         MetricSpec("counter", "corrupt_records", "Corrupt records found on this node's disk."),
         MetricSpec("gauge", "damaged_keys", "Corrupt records not yet repaired."),
     ],

@@ -21,6 +21,7 @@ import structlog
 from dynamo.config import ClusterConfig, TableConfig
 from dynamo.coordination.writes.write_window import WriteWindow
 from dynamo.errors import CorruptData, DynamoError, ProtocolViolation, StorageFailed, TlsFailed
+from dynamo.kernel.cold_reads import ColdReadGate
 from dynamo.kernel.kernel import Kernel
 from dynamo.kernel.node_core import NodeCore, RejoinRequired
 from dynamo.messages.batch import BatchResponse, ReplicaRecords
@@ -67,6 +68,12 @@ from dynamo_node.runtime.storage_driver import StorageDriver
 TICK_S: Final = 0.005
 """Timer resolution. Lowering it causes more wake-ups under load."""
 
+POLL_S: Final = 0.001
+"""How often parked requests are checked; the event loop has no shorter timers."""
+SPIN_S: Final = 0.001
+"""How long a lone parked request is checked on every turn of the loop, since an SSD is faster than
+a timer. Raising it: more CPU per cold read on a slow disk."""
+
 MESSAGES_AT_ONCE_MAX: Final = 32
 """Messages of one frame handled between checks that the link is still open. Raising it buffers more
 responses for a client that has stopped reading; lowering it means more calls into the core."""
@@ -106,6 +113,10 @@ class Node:
         self._call_ids = count(1)
         # The rest of a link's send buffer is for small writes, reads and repair.
         self._window = WriteWindow(config.node(me).limits.link_bytes_max // 3)
+        self._prefetcher = engine.prefetcher
+        self._gate = ColdReadGate(engine.prefetcher, lambda: core.kernel.state, metrics)
+        self._is_polling = False
+        self._spin_until_s = 0.0
         self._ticking = False
         self._wakeup: asyncio.TimerHandle | None = None
         self._epoch = core.epoch
@@ -224,6 +235,49 @@ class Node:
     # events and effects
 
     def feed(self, event: Event) -> None:
+        """Pass an event to the core, unless it has to wait for records that are not cached."""
+        if self._prefetcher.is_active or self._gate.parked:
+            self._feed_through_gate(event)
+        else:
+            self._process(event)
+
+    def _feed_through_gate(self, event: Event) -> None:
+        gate = self._gate
+        was_empty = not gate.parked
+        try:
+            event = gate.admit(event, time.monotonic() * 1000)
+        except (CorruptData, StorageFailed) as error:
+            self.fail(error)
+        self._process(event)
+        if gate.is_full():
+            self._release_parked()
+        if was_empty and gate.parked:
+            self._spin_until_s = time.monotonic() + SPIN_S
+        self._schedule_poll()
+
+    def _release_parked(self) -> None:
+        try:
+            for event in self._gate.release(time.monotonic() * 1000):
+                self._process(event)
+        except (CorruptData, StorageFailed) as error:
+            self.fail(error)
+
+    def _schedule_poll(self) -> None:
+        if self._is_polling or not self._gate.parked or self.failed.done():
+            return
+        self._is_polling = True
+        if len(self._gate.parked) == 1 and time.monotonic() < self._spin_until_s:
+            self._loop.call_soon(self._poll)
+        else:
+            self._loop.call_later(POLL_S, self._poll)
+
+    def _poll(self) -> None:
+        self._is_polling = False
+        if self.driver is None or not self.driver.is_closing:
+            self._release_parked()
+            self._schedule_poll()
+
+    def _process(self, event: Event) -> None:
         """Pass an event to the core and perform its effects, unless the node has failed."""
         if self.failed.done():
             if self._drained is not None:
@@ -387,6 +441,7 @@ class Node:
         Every event schedules this check, because it may have added an earlier deadline.
         """
         self._ticking = False
+        self._prefetcher.check_faults(time.monotonic() * 1000)
         if self._rebuilding and not self.kernel.missing_partitions():
             log.info("rebuild complete", partitions=self._rebuilding)
             self._rebuilding = 0

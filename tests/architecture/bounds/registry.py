@@ -207,6 +207,24 @@ OPERATIONS: tuple[Bound, ...] = (
         "::test_invalid_ranges_and_nested_values_are_rejected",
     ),
     Bound(
+        "messages parked until their records are in the page cache",
+        (
+            "dynamo.kernel.cold_reads:PARKED_MAX",
+            "dynamo.kernel.cold_reads:PARKED_BYTES_MAX",
+            "dynamo.storage.table.prefetch:WALKS_MAX",
+        ),
+        "the oldest is handled at once, and the node waits for the disk",
+        "dynamo_cold_reads_total",
+        "unit/dynamo/kernel/test_cold_reads.py::test_the_oldest_message_is_released_at_a_bound",
+    ),
+    Bound(
+        "recently read keys that are assumed to be cached",
+        ("dynamo.kernel.cold_reads:WARM_KEYS_MAX",),
+        "the older of two generations is forgotten",
+        "",
+        "unit/dynamo/kernel/test_cold_reads.py::test_warm_keys_are_forgotten",
+    ),
+    Bound(
         "Merkle trees saved by a checkpoint",
         ("dynamo.merkle.forest:SAVED_TREES_MAX",),
         "the other partitions are scanned after a restart",
@@ -523,6 +541,8 @@ OTHER_LIMITS: dict[str, str] = {
     "dynamo.records.operation_token:KEY_BYTES_MAX": "range of a setting",
     "dynamo.records.operation_token:TOKEN_CHARS_MAX": "argument validation",
     "dynamo.storage.table.long_keys:DIRECT_BYTES_MAX": "key layout threshold",
+    "dynamo.storage.table.page_walk:WALK_BYTES_MAX": "large values prefetched for one read",
+    "dynamo.storage.table.page_walk:WAITS_MAX": "polls before a prefetch gives up",
     "dynamo.wire.handshake:Hello.version_max": "protocol version",
     "dynamo.wire.tls.credentials:PEM_BYTES_MAX": "how much of a file is searched for a PEM label",
     "dynamo.protocol:PROTOCOL_MAX": "protocol version",

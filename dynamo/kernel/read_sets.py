@@ -1,0 +1,151 @@
+"""Predicts which local records a message makes the node read. A wrong guess only costs time."""
+
+from collections.abc import Callable, Iterable
+from typing import Any, Final, NamedTuple
+
+from dynamo.coordination.state import CoordinatorState
+from dynamo.errors import ProtocolViolation
+from dynamo.messages import anti_entropy, batch, kv, query, snapshot, strong, ttl
+from dynamo.messages.registry import SPECS, parse
+from dynamo.model.keys import (
+    is_register_key,
+    partition_bounds,
+    register_bounds,
+    register_key,
+    table_of_key,
+)
+from dynamo.model.types import ItemKey, TableId
+from dynamo.repair.anti_entropy.trees import ROWS_MAX
+from dynamo.repair.backup import snapshot as snapshot_service
+from dynamo.replica.range_reader import RANGE_ITEMS_MAX
+from dynamo.replica.replica import PAGE_ITEMS_MAX
+
+
+class ReadSet(NamedTuple):
+    """Keys, or the arguments of a scan: after, until, limit and reverse."""
+
+    keys: tuple[ItemKey, ...] = ()
+    scan: tuple[ItemKey, ItemKey, int, bool] | None = None
+
+    def count_rows(self) -> int:
+        """Return the most rows that are read."""
+        return len(self.keys) if self.scan is None else self.scan[2]
+
+
+_NOTHING: Final = ReadSet()
+_RESPONSES: Final = frozenset(
+    (
+        kv.REPLICA_STORED,
+        kv.REPLICA_MERGED,
+        kv.REPLICA_SAME,
+        kv.REPLICA_RECORD,
+        kv.REPLICA_DIGEST,
+        kv.PUT_RESPONSE,
+        kv.GET_RESPONSE,
+        batch.REPLICA_RECORDS,
+        batch.REPLICA_PUTS_STORED,
+        query.REPLICA_RANGE,
+        strong.ACCEPTOR_STATE_RESPONSE,
+        strong.ACCEPTED,
+    )
+)
+
+
+def find_read_set(state: CoordinatorState, raw: tuple[Any, ...]) -> ReadSet | None:
+    """Return what an unparsed message reads, or None if it must keep its place on its link."""
+    kind = raw[0] if raw and type(raw[0]) is int else 0
+    if kind in _RESPONSES:
+        return _NOTHING
+    if (spec := SPECS.get(kind)) is None:
+        return None
+    if (predict := _PREDICTORS.get(spec.message_type)) is None:
+        return _NOTHING if spec.has_deadline else None  # client requests are independent
+    try:
+        return predict(state, parse(raw))
+    except ProtocolViolation:
+        return None
+
+
+def _is_strong(state: CoordinatorState, table: TableId) -> bool:
+    config = state.tables.get(table)
+    return config is not None and config.is_strong
+
+
+def _place(state: CoordinatorState, table: TableId, items: Iterable[tuple[Any, ...]]) -> ReadSet:
+    """`items` start with a partition key and a sort key."""
+    if table not in state.tables:
+        return _NOTHING
+    keys = [state.place(table, item[0], item[1])[1] for item in items]
+    return ReadSet(tuple(map(register_key, keys) if _is_strong(state, table) else keys))
+
+
+def _read_item(state: CoordinatorState, message: Any) -> ReadSet:
+    return _place(state, message.table, [(message.key, message.sort_key)])
+
+
+def _read_key(state: CoordinatorState, message: Any) -> ReadSet:
+    return ReadSet((message.key,))
+
+
+def _read_register(state: CoordinatorState, message: Any) -> ReadSet:
+    return ReadSet((register_key(message.key),))
+
+
+def _read_keys(state: CoordinatorState, message: Any) -> ReadSet:
+    return ReadSet(message.keys)
+
+
+def _read_rows(state: CoordinatorState, message: Any) -> ReadSet:
+    return ReadSet(tuple([row[0] for row in message.items]))
+
+
+def _read_range(state: CoordinatorState, message: Any) -> ReadSet:
+    after, until = message.after, message.until
+    if _is_strong(state, table_of_key(after)):
+        after, until = register_key(after), register_key(until)
+    return ReadSet(scan=(after, until, min(message.limit, RANGE_ITEMS_MAX), message.reverse))
+
+
+def _read_partition(state: CoordinatorState, message: kv.ReplicaScan) -> ReadSet:
+    bounds = register_bounds if is_register_key(message.after) else partition_bounds
+    first, until = bounds(message.partition)
+    return ReadSet(scan=(message.after or first, until, PAGE_ITEMS_MAX, False))
+
+
+def _read_listing(state: CoordinatorState, message: anti_entropy.ListItems) -> ReadSet:
+    return ReadSet(scan=(message.after, message.upto, ROWS_MAX, False))
+
+
+def _read_snapshot(state: CoordinatorState, message: snapshot.ReadSnapshot) -> ReadSet:
+    """The pinned view shares all but its newest pages with the table."""
+    return ReadSet(scan=(message.after, message.until, snapshot_service.PAGE_ITEMS_MAX, False))
+
+
+_PREDICTORS: Final[dict[type[Any], Callable[[CoordinatorState, Any], ReadSet]]] = {
+    kv.Put: _read_item,
+    kv.Get: _read_item,
+    kv.OutcomeRequest: _read_item,
+    ttl.Touch: _read_item,
+    strong.StrongPut: _read_item,
+    strong.StrongGet: _read_item,
+    strong.StrongTouch: _read_item,
+    batch.BatchPut: lambda state, message: _place(state, message.table, message.writes),
+    batch.BatchGet: lambda state, message: _place(state, message.table, message.items),
+    kv.ReplicaPut: _read_key,
+    kv.ReplicaGet: _read_key,
+    kv.RepairRequest: _read_key,
+    strong.PrepareRequest: _read_register,
+    strong.AcceptRequest: _read_register,
+    strong.AcceptorStateRequest: _read_register,
+    batch.ReplicaGets: _read_keys,
+    anti_entropy.ReadItems: _read_keys,
+    batch.ReplicaPuts: _read_rows,
+    kv.ReplicaPage: _read_rows,
+    query.Query: _read_range,
+    query.QueryKeys: _read_range,
+    query.ReplicaQuery: _read_range,
+    query.RegisterQuery: _read_range,
+    kv.ReplicaScan: _read_partition,
+    anti_entropy.ListItems: _read_listing,
+    snapshot.ReadSnapshot: _read_snapshot,
+}

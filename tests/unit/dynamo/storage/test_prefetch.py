@@ -1,0 +1,103 @@
+"""A prefetched read of the real table causes no page fault, whatever the table's shape."""
+
+import os
+import time
+from collections.abc import Callable, Iterator
+from functools import partial
+from pathlib import Path
+from random import Random
+
+import pytest
+
+from dynamo.model.types import ItemKey
+from dynamo.storage import system
+from dynamo.storage.table import prefetch
+from dynamo.storage.table.lmdb_table import LmdbTable
+from dynamo.storage.table.prefetch import TablePrefetcher
+
+KEYS = [ItemKey(b"%06d" % number + b"." * 100) for number in range(0, 6000, 2)]
+
+
+@pytest.fixture(params=["plain", "packed"])
+def table(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[LmdbTable]:
+    """Three levels of keys with values of every size class, none of them cached."""
+    random, table = Random(1), LmdbTable(str(tmp_path))
+    if not table.has_cached_reads:
+        table.close()
+        pytest.skip("this system or file system has no non-blocking reads")
+    if request.param == "packed":
+        table.start_packing()
+    sizes = random.choices((20, 1100, 9000, 150_000), (50, 50, 5, 0.5), k=len(KEYS))
+    items = [(key, bytes(size)) for key, size in zip(KEYS, sizes, strict=True)]
+    for first in range(3):
+        table.write([*items[first::3]], {})
+    table.close()
+    with (tmp_path / "data.mdb").open("rb") as file:
+        os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+    table = LmdbTable(str(tmp_path))
+    yield table
+    table.close()
+
+
+def wait_for(load: Callable[[], bool]) -> bool:
+    """Repeat a prefetch until it ends; return whether it had to wait."""
+    has_waited = False
+    while not load():
+        has_waited = True
+        time.sleep(0.001)
+    return has_waited
+
+
+def count_faults(read: Callable[[], object]) -> int:
+    before = system.count_thread_faults()
+    read()
+    return system.count_thread_faults() - before
+
+
+@pytest.mark.slow
+def test_prefetched_gets_do_not_fault(table: LmdbTable) -> None:
+    prefetcher, random, waits = TablePrefetcher(table), Random(2), 0
+    for count in (1, 1, 1, 5, 100, 1):
+        keys = (*random.sample(KEYS, count), ItemKey(b"%06d" % random.randrange(7000)))
+        waits += wait_for(partial(prefetcher.load_keys, keys))
+        assert sum(count_faults(partial(table.get, key)) for key in keys) == 0
+    assert waits
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("reverse", [False, True])
+def test_prefetched_scans_do_not_fault(table: LmdbTable, reverse: bool) -> None:
+    prefetcher, waits = TablePrefetcher(table), 0
+    for first, end, limit in ((5, 9, 50), (100, 900, 1), (1000, 2000, 256), (2700, 2999, 400)):
+        scan = KEYS[first], KEYS[end], limit
+        waits += wait_for(partial(prefetcher.load_range, *scan, reverse=reverse))
+        assert count_faults(partial(table.scan, *scan, reverse=reverse)) == 0
+    assert waits
+
+
+@pytest.mark.slow
+def test_prefetching_stops_while_cached_and_resumes_on_faults(table: LmdbTable) -> None:
+    prefetcher = TablePrefetcher(table)
+    wait_for(partial(prefetcher.load_keys, (KEYS[0],)))
+    prefetcher.check_faults(0.0)
+    for _ in range(prefetch.KEYS_TO_STOP):
+        prefetcher.load_keys((KEYS[0],))
+    assert prefetcher.load_keys(tuple(KEYS[2000:])), "no walk is made"
+    prefetcher.check_faults(prefetch.QUIET_MS)
+    assert not prefetcher.is_active
+    table.scan(KEYS[0], KEYS[-1], 200)
+    prefetcher.check_faults(prefetch.QUIET_MS + 1)
+    assert prefetcher.is_active
+    assert wait_for(partial(prefetcher.load_keys, tuple(KEYS[2000:2500])))
+
+
+@pytest.mark.slow
+def test_a_walk_ends_although_commits_reuse_its_pages(table: LmdbTable) -> None:
+    prefetcher, random = TablePrefetcher(table), Random(3)
+    load = partial(prefetcher.load_range, KEYS[0], KEYS[-1], 2000)
+    assert not load()
+    for _ in range(4):
+        table.write([(key, random.randbytes(3000)) for key in KEYS[::7]], {})
+        table.refresh()
+    wait_for(load)
+    assert len(table.scan(b"", b"9", 9000)) == len(KEYS)
