@@ -100,8 +100,6 @@ class ColdReadGate:
             sent_ms, due_ms = now_ms - event.age_ms, now_ms + PARKED_MS_MAX
             rows = 0 if read_set is None else read_set.count_rows()
             size = _size(message, 4) + rows * _ROW_BYTES
-                0 if read_set is None else read_set.count_rows() * _ROW_BYTES
-            )
             self._park(_Parked(source, message, read_set, size, sent_ms, due_ms))
             is_held = is_held or read_set is None
         if len(passed) == len(event.messages):

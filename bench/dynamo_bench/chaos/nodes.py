@@ -173,6 +173,13 @@ class Daemon:
     def is_up(self) -> bool:
         return self._process is not None and self._process.returncode is None
 
+    @property
+    def pid(self) -> int:
+        """The process id. Raises CannotMeasure if the node is down."""
+        if self._process is None or not self.is_up:
+            raise CannotMeasure(f"{self.name} is not running")
+        return self._process.pid
+
     async def start(self, *, bootstrap: bool = False) -> float:
         """Start the node if it is down; return the seconds until ready. Raises CannotMeasure."""
         if self.is_up:

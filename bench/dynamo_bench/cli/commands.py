@@ -40,6 +40,7 @@ from dynamo_bench.suites import catch_up, scale
 from dynamo_bench.suites import strong as strong_suite
 from dynamo_bench.suites.growth.command import growth
 from dynamo_bench.suites.grpc.command import grpc
+from dynamo_bench.suites.large.command import cold, large
 from dynamo_bench.suites.security import security
 from dynamo_bench.suites.space import space
 from dynamo_bench.suites.sync_client import sync_client
@@ -64,6 +65,7 @@ SECTIONS = {
         "behind",
         "paper",
     ),
+    "Benchmark large data": ("cold", "large"),
     "Compare performance": ("compare", "yardstick", "history", "peers", "grpc"),
     "Benchmark the shop": ("shop", "shoppers", "boutique"),
     "Inject faults": ("chaos", "chaos-shop"),
@@ -84,6 +86,8 @@ app.command()(chaos)
 app.command()(retail)
 app.command()(history)
 app.command()(grpc)
+app.command()(cold)
+app.command()(large)
 app.command()(security)
 app.command()(growth)
 app.command()(ranges)

@@ -98,7 +98,7 @@ class Cluster:
 
     def anonymous_bytes(self) -> dict[str, int]:
         """Return each node's resident memory, excluding file pages (RssAnon)."""
-        return {node["name"]: _rss_anon(node["pid"]) for node in self._details["nodes"]}
+        return {node["name"]: read_anonymous_bytes(node["pid"]) for node in self._details["nodes"]}
 
     def _cluster_options(self) -> list[str]:
         if self._configure is None:
@@ -132,7 +132,8 @@ async def wait_until_ready(
     return details
 
 
-def _rss_anon(pid: int) -> int:
+def read_anonymous_bytes(pid: int) -> int:
+    """Return RssAnon. Raises CannotMeasure, OSError."""
     for line in Path(f"/proc/{pid}/status").read_text().splitlines():
         if line.startswith("RssAnon:"):
             return int(line.split()[1]) * 1024

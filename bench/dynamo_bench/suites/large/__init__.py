@@ -1,0 +1,1 @@
+"""Benchmarks of data that is larger than the page cache, or not in it."""

@@ -1,0 +1,108 @@
+"""Restarts a filled cluster with a cold page cache, and compares its hot keys with a small one."""
+
+import asyncio
+import time
+from collections.abc import AsyncIterator
+from functools import partial
+from itertools import cycle
+from pathlib import Path
+from random import Random
+from statistics import median
+
+from dynamo_bench.harness.cluster import CannotMeasure
+from dynamo_bench.harness.measure import LatencyStats, closed_loop
+from dynamo_bench.suites.large.cluster import LargeCluster, start_cluster
+from dynamo_bench.suites.large.page_cache import evict_files, measure_cached_share
+from dynamo_bench.suites.scale import Check
+from dynamo_client import Table
+
+HOT_KEYS = 2000
+HOT_READERS = 64
+COLD_READERS = 4
+TURNS = 5
+COMPARED_S_MAX = 10.0
+READ_PERCENT_MAX = 5.0
+HOT_RATIO_MIN = 0.8
+
+
+async def measure_restarts(large: LargeCluster, turn_s: float) -> AsyncIterator[Check]:
+    """Yield the figures of a restart of all nodes after a kill, then after a clean stop."""
+    await large.settle()
+    few = large.dataset._replace(keys=min(HOT_KEYS, large.dataset.keys))
+    async with start_cluster(large.nodes.directory.with_name("small"), few) as small:
+        await small.load(0, few.keys)
+        for how in ("kill", "clean stop"):
+            if how == "kill":
+                await asyncio.gather(*(node.kill() for node in large.members))
+            elif any(statuses := await large.nodes.stop()):
+                raise CannotMeasure(f"the nodes did not stop cleanly; exit statuses {statuses}")
+            async for check in _start_cold(large, f"after a {how}"):
+                yield check
+            ratio, _ = await _compare_gets(large, small, turn_s, 0)
+            yield _check_ratio(f"after a {how}: hot gets, to a small cluster", ratio)
+        ratio, p99_ratio = await _compare_gets(large, small, turn_s, COLD_READERS)
+        beside = f"beside {COLD_READERS} readers of random keys"
+        yield Check(f"{beside}: hot gets, to a small cluster", ratio, "×", "", True)
+        yield Check(f"{beside}: their p99, to a small cluster", p99_ratio, "×", "", True)
+
+
+async def _start_cold(cluster: LargeCluster, when: str) -> AsyncIterator[Check]:
+    tables = [node.directory / "table" / "data.mdb" for node in cluster.members]
+    for node in cluster.members:
+        evict_files(node.directory)
+    if _measure_cached_percent(tables) > 1:
+        raise CannotMeasure(
+            f"{cluster.nodes.directory} cannot be evicted from memory; pass a --dir on a real disk"
+        )
+    began_s = time.monotonic()
+    await cluster.nodes.start()
+    yield Check(f"{when}: all nodes ready", time.monotonic() - began_s, "s", "", True)
+    await cluster.wait_until_compared()
+    took_s, percent = time.monotonic() - began_s, _measure_cached_percent(tables)
+    bound = f"< {COMPARED_S_MAX:g}"
+    yield Check(f"{when}: every tree compared", took_s, "s", bound, took_s < COMPARED_S_MAX)
+    bound = f"< {READ_PERCENT_MAX:g}"
+    yield Check(f"{when}: table read by then", percent, "%", bound, percent < READ_PERCENT_MAX)
+
+
+def _measure_cached_percent(tables: list[Path]) -> float:
+    return 100 * max(map(measure_cached_share, tables))
+
+
+def _check_ratio(name: str, ratio: float) -> Check:
+    return Check(name, ratio, "×", f"≥ {HOT_RATIO_MIN}", ratio >= HOT_RATIO_MIN)
+
+
+async def _compare_gets(
+    large: LargeCluster, small: LargeCluster, turn_s: float, cold_readers: int
+) -> tuple[float, float]:
+    """Return the median ratios of rate and p99. The clusters take turns, without a warm-up."""
+    random = Random(1)
+    async with large.connected() as (_, many), small.connected() as (_, few):
+        pairs = [
+            (
+                await _read(large, many, turn_s, cold_readers, random),
+                await _read(small, few, turn_s, cold_readers, random),
+            )
+            for _ in range(TURNS)
+        ]
+    return (
+        median(one.ops_per_s / other.ops_per_s for one, other in pairs),
+        median(one.p99_ms / other.p99_ms for one, other in pairs),
+    )
+
+
+async def _read(
+    cluster: LargeCluster, table: Table, seconds: float, cold_readers: int, random: Random
+) -> LatencyStats:
+    """Return the statistics of the hot gets. Raises CannotMeasure if any get fails."""
+    count, key = cluster.dataset.keys, cluster.dataset.key
+    hot_keys = cycle([key(number) for number in range(0, count, max(1, count // HOT_KEYS))])
+    run = partial(closed_loop, seconds=seconds)
+    hot, cold = await asyncio.gather(
+        run([lambda: table.get(next(hot_keys))] * HOT_READERS),
+        run([lambda: table.get(key(random.randrange(count)))] * cold_readers),
+    )
+    if hot.errors or cold.errors:
+        raise CannotMeasure(f"gets failed: {hot.errors or cold.errors}")
+    return hot
