@@ -16,6 +16,7 @@ from typing import Any, Final, NamedTuple
 
 from dynamo.coordination.state import CoordinatorState
 from dynamo.kernel.read_sets import ReadSet, find_read_set
+from dynamo.messages.batch import REPLICA_GETS
 from dynamo.messages.events import ClientGone, Event, PeerDown, Received, Source
 from dynamo.messages.kv import REPLICA_GET
 from dynamo.metrics import Metrics
@@ -84,13 +85,7 @@ class ColdReadGate:
         is_held = source in self._barriers
         passed: list[tuple[Any, ...]] = []
         for message in event.messages:
-            if (  # the commonest message skips parsing
-                not is_held
-                and len(message) == 4
-                and message[0] == REPLICA_GET
-                and type(message[2]) is bytes
-                and hash(message[2]) in warm
-            ):
+            if not is_held and _is_warm_get(message, warm):
                 passed.append(message)
                 continue
             read_set = find_read_set(self._state(), message)
@@ -202,6 +197,16 @@ class ColdReadGate:
         for key in entry.read_set.keys:
             _decrement(self._by_key, key)
         self._note_warm(entry.read_set)
+
+
+def _is_warm_get(message: tuple[Any, ...], warm: set[int]) -> bool:
+    """Recognize the commonest messages without parsing them."""
+    try:
+        if message[0] == REPLICA_GETS:
+            return warm.issuperset(map(hash, message[3]))
+        return message[0] == REPLICA_GET and hash(message[2]) in warm
+    except (IndexError, TypeError):
+        return False
 
 
 def _decrement(counts: Counter[Any], key: object) -> None:

@@ -8,13 +8,14 @@ from itertools import cycle
 from pathlib import Path
 from random import Random
 from statistics import median
+from typing import NamedTuple
 
 from dynamo_bench.harness.cluster import CannotMeasure
-from dynamo_bench.harness.measure import LatencyStats, closed_loop
+from dynamo_bench.harness.cpu import read_cpu_s
+from dynamo_bench.harness.measure import closed_loop
 from dynamo_bench.suites.large.cluster import LargeCluster, start_cluster
 from dynamo_bench.suites.large.page_cache import evict_files, measure_cached_share
 from dynamo_bench.suites.scale import Check
-from dynamo_client import Table
 
 HOT_KEYS = 2000
 HOT_READERS = 64
@@ -23,6 +24,13 @@ TURNS = 5
 COMPARED_S_MAX = 10.0
 READ_PERCENT_MAX = 5.0
 HOT_RATIO_MIN = 0.8
+
+
+class _Turn(NamedTuple):
+    ops_per_s: float
+    p99_ms: float
+    cpu_s: float
+    """Server CPU time per get."""
 
 
 async def measure_restarts(large: LargeCluster, turn_s: float) -> AsyncIterator[Check]:
@@ -38,9 +46,13 @@ async def measure_restarts(large: LargeCluster, turn_s: float) -> AsyncIterator[
                 raise CannotMeasure(f"the nodes did not stop cleanly; exit statuses {statuses}")
             async for check in _start_cold(large, f"after a {how}"):
                 yield check
-            ratio, _ = await _compare_gets(large, small, turn_s, 0)
-            yield _check_ratio(f"after a {how}: hot gets, to a small cluster", ratio)
-        ratio, p99_ratio = await _compare_gets(large, small, turn_s, COLD_READERS)
+            ratio, _, cpu_ratio = await _compare_gets(large, small, turn_s, 0)
+            name, bound = f"after a {how}: hot gets, to a small cluster", f"≥ {HOT_RATIO_MIN}"
+            yield Check(name, ratio, "×", bound, ratio >= HOT_RATIO_MIN)
+            yield Check(
+                f"after a {how}: their server CPU, to a small cluster", cpu_ratio, "×", "", True
+            )
+        ratio, p99_ratio, _ = await _compare_gets(large, small, turn_s, COLD_READERS)
         beside = f"beside {COLD_READERS} readers of random keys"
         yield Check(f"{beside}: hot gets, to a small cluster", ratio, "×", "", True)
         yield Check(f"{beside}: their p99, to a small cluster", p99_ratio, "×", "", True)
@@ -69,40 +81,30 @@ def _measure_cached_percent(tables: list[Path]) -> float:
     return 100 * max(map(measure_cached_share, tables))
 
 
-def _check_ratio(name: str, ratio: float) -> Check:
-    return Check(name, ratio, "×", f"≥ {HOT_RATIO_MIN}", ratio >= HOT_RATIO_MIN)
-
-
 async def _compare_gets(
     large: LargeCluster, small: LargeCluster, turn_s: float, cold_readers: int
-) -> tuple[float, float]:
-    """Return the median ratios of rate and p99. The clusters take turns, without a warm-up."""
+) -> _Turn:
+    """Return the median ratios, large to small. The clusters take turns, without a warm-up."""
     random = Random(1)
-    async with large.connected() as (_, many), small.connected() as (_, few):
-        pairs = [
-            (
-                await _read(large, many, turn_s, cold_readers, random),
-                await _read(small, few, turn_s, cold_readers, random),
-            )
-            for _ in range(TURNS)
-        ]
-    return (
-        median(one.ops_per_s / other.ops_per_s for one, other in pairs),
-        median(one.p99_ms / other.p99_ms for one, other in pairs),
-    )
+    pairs = [
+        [await _read(cluster, turn_s, cold_readers, random) for cluster in (large, small)]
+        for _ in range(TURNS)
+    ]
+    return _Turn(*[median(one[i] / other[i] for one, other in pairs) for i in range(3)])
 
 
-async def _read(
-    cluster: LargeCluster, table: Table, seconds: float, cold_readers: int, random: Random
-) -> LatencyStats:
-    """Return the statistics of the hot gets. Raises CannotMeasure if any get fails."""
+async def _read(cluster: LargeCluster, seconds: float, cold_readers: int, random: Random) -> _Turn:
+    """Measure the hot gets; other keys are read by a client of their own. Raises CannotMeasure."""
     count, key = cluster.dataset.keys, cluster.dataset.key
     hot_keys = cycle([key(number) for number in range(0, count, max(1, count // HOT_KEYS))])
-    run = partial(closed_loop, seconds=seconds)
-    hot, cold = await asyncio.gather(
-        run([lambda: table.get(next(hot_keys))] * HOT_READERS),
-        run([lambda: table.get(key(random.randrange(count)))] * cold_readers),
-    )
+    run, pids = partial(closed_loop, seconds=seconds), [node.pid for node in cluster.members]
+    async with cluster.connected() as (_, table), cluster.connected() as (_, other):
+        cpu_s = read_cpu_s(pids)
+        hot, cold = await asyncio.gather(
+            run([lambda: table.get(next(hot_keys))] * HOT_READERS),
+            run([lambda: other.get(key(random.randrange(count)))] * cold_readers),
+        )
+        cpu_s = read_cpu_s(pids) - cpu_s
     if hot.errors or cold.errors:
         raise CannotMeasure(f"gets failed: {hot.errors or cold.errors}")
-    return hot
+    return _Turn(hot.ops_per_s, hot.p99_ms, cpu_s / hot.operations)
