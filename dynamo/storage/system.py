@@ -85,7 +85,10 @@ def enable_cached_reads(handle: int) -> bool:
 
 
 def read_cached(handle: int, offset: int, size: int) -> bytes | None:
-    """Read from the page cache; return None instead of waiting for the disk. Raises OSError."""
+    """Read from the page cache; return None instead of waiting for the disk. Raises OSError.
+
+    Beyond the end of the file the result is zeros.
+    """
     buffer = bytearray(size)
     try:
         count = os.preadv(handle, [buffer], offset, os.RWF_NOWAIT)

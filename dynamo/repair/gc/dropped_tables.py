@@ -82,7 +82,9 @@ class DroppedTableCleanup(Component):
             if not self._remaining:
                 break
             ids, left = next(iter(self._remaining.items()))
-            if self._delete_rows(*_key_range(2 * self._partitions - left, *ids)):
+            first, until = _key_range(2 * self._partitions - left, *ids)
+            is_cached = self._store.prefetcher.load_range(first, until, ROWS_AT_ONCE)
+            if not is_cached or self._delete_rows(first, until):
                 break
             self._remaining[ids] -= 1
             if left == 1:

@@ -52,6 +52,7 @@ class LmdbTable:
         )
         self._pins: set[PinnedLmdbTable] = set()
         self._commits = 0
+        self._roots: Roots | None = None
         self.heap: Heap | None = None
         """Present from `start_packing` on."""
         make_directory(path)
@@ -333,7 +334,7 @@ class LmdbTable:
         self._seen_commits = self._commits  # read first, so a concurrent commit forces a refresh
         self._reading = self._environment.begin(self._databases.keys, buffers=True)
         self._get = self._reading.get
-        self._roots: Roots | None = None
+        self._roots = None
 
     def _read_rows(
         self, writing: "lmdb.Transaction[bytes]", items: Items

@@ -42,6 +42,8 @@ _REQUEST_BYTES: Final = 128 << 10
 Result = TypeVar("Result")
 Walk: TypeAlias = Generator[None, None, Result]
 """Yields while it waits for the disk."""
+_Span: TypeAlias = tuple[int, int]
+"""An offset in the file and a size."""
 _Value: TypeAlias = bytes | tuple[int, int]
 """A value, or the first page and the size of one that has pages of its own."""
 
@@ -138,11 +140,10 @@ def _load_values(roots: Roots, values: list[_Value]) -> Walk[None]:
         rows = {row for pointer in pointers for row in heap_rows(pointer, roots.page_bytes)}
         if rows:
             values = values + (yield from _find_values(roots, roots.heap, rows))
-    spans = _split_large_values(roots.page_bytes, values)
-    yield from _load(roots.handle, spans, 1)
+    yield from _load(roots.handle, _split_large_values(roots.page_bytes, values), None)
 
 
-def _split_large_values(page_bytes: int, values: list[_Value]) -> Iterator[tuple[int, int]]:
+def _split_large_values(page_bytes: int, values: list[_Value]) -> Iterator[_Span]:
     left = WALK_BYTES_MAX
     for value in values:
         if isinstance(value, tuple):
@@ -154,36 +155,29 @@ def _split_large_values(page_bytes: int, values: list[_Value]) -> Iterator[tuple
 
 def _read_pages(roots: Roots, numbers: Iterable[int]) -> Walk[dict[int, bytes]]:
     size = roots.page_bytes
-    found = yield from _load(roots.handle, ((number * size, size) for number in numbers), size)
+    found: dict[int, bytes] = {}
+    yield from _load(roots.handle, ((number * size, size) for number in numbers), found)
     return {offset // size: page for offset, page in found.items()}
 
 
-def _load(handle: int, spans: Iterator[tuple[int, int]], tail_bytes: int) -> Walk[dict[int, bytes]]:
-    """Bring (offset, size) spans into the page cache; return the end of each, by offset."""
-    found: dict[int, bytes] = {}
-    missing: list[tuple[int, int]] = []
-    while True:
-        for offset, size in spans:
-            tail = system.read_cached(handle, offset + size - tail_bytes, tail_bytes)
-            if tail is not None:
-                found[offset] = tail
-                continue
+def _load(handle: int, spans: Iterator[_Span], found: dict[int, bytes] | None) -> Walk[None]:
+    """Bring spans into the page cache, and add their content to `found` by offset."""
+
+    def is_missing(span: _Span) -> bool:
+        offset, size = span
+        if (content := system.read_cached(handle, offset, size)) is None:
+            # Repeated on every poll, because a request is dropped when memory is short.
             os.posix_fadvise(handle, offset, size, os.POSIX_FADV_WILLNEED)
-            missing.append((offset, size))
-            if len(missing) == PAGES_AT_ONCE:
-                break
-        if not missing:
-            return found
+        elif found is not None:
+            found[offset] = content
+        return content is None
+
+    while missing := list(islice(filter(is_missing, spans), PAGES_AT_ONCE)):
         for _ in range(WAITS_MAX):
             yield
-            while missing:
-                offset, size = missing[-1]
-                tail = system.read_cached(handle, offset + size - tail_bytes, tail_bytes)
-                if tail is None:  # Repeated, because a request is dropped when memory is short.
-                    os.posix_fadvise(handle, offset, size, os.POSIX_FADV_WILLNEED)
-                    break
-                found[missing.pop()[0]] = tail
-            else:
+            while missing and not is_missing(missing[-1]):
+                missing.pop()
+            if not missing:
                 break
         else:
             raise TimeoutError("the pages did not arrive")

@@ -119,7 +119,10 @@ class RegisterSweep(Component):
         rows: list[tuple[ItemKey, bytes]] = []
         if is_first or (collects and self._passes % BACKUP_PASSES == BACKUP_PASSES - 1):
             first, until = map(register_key, table_bounds(partition, table))
-            rows = self._store.scan(max(first, self._after), until, ROWS_AT_ONCE)
+            after = max(first, self._after)
+            if not self._store.prefetcher.load_range(after, until, ROWS_AT_ONCE):
+                return ROWS_AT_ONCE  # ends this step; the next one finds the rows cached
+            rows = self._store.scan(after, until, ROWS_AT_ONCE)
         tombstones: list[Tombstone] = []
         for stored_key, data in rows:
             try:

@@ -49,9 +49,7 @@ async def measure_restarts(large: LargeCluster, turn_s: float) -> AsyncIterator[
             ratio, _, cpu_ratio = await _compare_gets(large, small, turn_s, 0)
             name, bound = f"after a {how}: hot gets, to a small cluster", f"≥ {HOT_RATIO_MIN}"
             yield Check(name, ratio, "×", bound, ratio >= HOT_RATIO_MIN)
-            yield Check(
-                f"after a {how}: their server CPU, to a small cluster", cpu_ratio, "×", "", True
-            )
+            yield Check(f"after a {how}: their server CPU per get", cpu_ratio, "×", "", True)
         ratio, p99_ratio, _ = await _compare_gets(large, small, turn_s, COLD_READERS)
         beside = f"beside {COLD_READERS} readers of random keys"
         yield Check(f"{beside}: hot gets, to a small cluster", ratio, "×", "", True)

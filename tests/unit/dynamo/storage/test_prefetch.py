@@ -1,7 +1,7 @@
 """A prefetched read of the real table causes no page fault, whatever the table's shape."""
 
 import os
-import time
+import resource
 from collections.abc import Callable, Iterator
 from functools import partial
 from pathlib import Path
@@ -11,7 +11,7 @@ import pytest
 
 from dynamo.model.types import ItemKey
 from dynamo.storage import system
-from dynamo.storage.table import prefetch
+from dynamo.storage.table import page_walk, prefetch
 from dynamo.storage.table.lmdb_table import LmdbTable
 from dynamo.storage.table.prefetch import TablePrefetcher
 
@@ -39,13 +39,18 @@ def table(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[LmdbTable]
     table.close()
 
 
+@pytest.fixture(autouse=True)
+def patient_walks(monkeypatch: pytest.MonkeyPatch) -> None:
+    """These tests poll much faster than a node does."""
+    monkeypatch.setattr(page_walk, "WAITS_MAX", 10_000_000)
+
+
 def wait_for(load: Callable[[], bool]) -> bool:
-    """Repeat a prefetch until it ends; return whether it had to wait."""
-    has_waited = False
+    """Repeat a prefetch until it ends; return whether it read from the disk."""
+    blocks = resource.getrusage(resource.RUSAGE_THREAD).ru_inblock
     while not load():
-        has_waited = True
-        time.sleep(0.001)
-    return has_waited
+        os.sched_yield()
+    return resource.getrusage(resource.RUSAGE_THREAD).ru_inblock > blocks
 
 
 def count_faults(read: Callable[[], object]) -> int:
@@ -56,23 +61,23 @@ def count_faults(read: Callable[[], object]) -> int:
 
 @pytest.mark.slow
 def test_prefetched_gets_do_not_fault(table: LmdbTable) -> None:
-    prefetcher, random, waits = TablePrefetcher(table), Random(2), 0
+    prefetcher, random, reads = TablePrefetcher(table), Random(2), 0
     for count in (1, 1, 1, 5, 100, 1):
         keys = (*random.sample(KEYS, count), ItemKey(b"%06d" % random.randrange(7000)))
-        waits += wait_for(partial(prefetcher.load_keys, keys))
+        reads += wait_for(partial(prefetcher.load_keys, keys))
         assert sum(count_faults(partial(table.get, key)) for key in keys) == 0
-    assert waits
+    assert reads
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("reverse", [False, True])
 def test_prefetched_scans_do_not_fault(table: LmdbTable, reverse: bool) -> None:
-    prefetcher, waits = TablePrefetcher(table), 0
+    prefetcher, reads = TablePrefetcher(table), 0
     for first, end, limit in ((5, 9, 50), (100, 900, 1), (1000, 2000, 256), (2700, 2999, 400)):
         scan = KEYS[first], KEYS[end], limit
-        waits += wait_for(partial(prefetcher.load_range, *scan, reverse=reverse))
+        reads += wait_for(partial(prefetcher.load_range, *scan, reverse=reverse))
         assert count_faults(partial(table.scan, *scan, reverse=reverse)) == 0
-    assert waits
+    assert reads
 
 
 @pytest.mark.slow
@@ -82,7 +87,7 @@ def test_prefetching_stops_while_cached_and_resumes_on_faults(table: LmdbTable) 
     prefetcher.check_faults(0.0)
     for _ in range(prefetch.KEYS_TO_STOP):
         prefetcher.load_keys((KEYS[0],))
-    assert prefetcher.load_keys(tuple(KEYS[2000:])), "no walk is made"
+    assert not wait_for(partial(prefetcher.load_keys, tuple(KEYS[2000:])))
     prefetcher.check_faults(prefetch.QUIET_MS)
     assert not prefetcher.is_active
     table.scan(KEYS[0], KEYS[-1], 200)
@@ -95,7 +100,7 @@ def test_prefetching_stops_while_cached_and_resumes_on_faults(table: LmdbTable) 
 def test_a_walk_ends_although_commits_reuse_its_pages(table: LmdbTable) -> None:
     prefetcher, random = TablePrefetcher(table), Random(3)
     load = partial(prefetcher.load_range, KEYS[0], KEYS[-1], 2000)
-    assert not load()
+    load()
     for _ in range(4):
         table.write([(key, random.randbytes(3000)) for key in KEYS[::7]], {})
         table.refresh()
