@@ -280,7 +280,7 @@ class TlsConfig:
     key: str = "node.{name}.key"
     """The certificate's private key, without a passphrase."""
     client_certificates: Literal["auto", "required", "optional"] = "auto"
-    """Whether TLS clients need a certificate. `auto` requires one unless authorization is on."""
+    """Whether TLS clients need a certificate. `auto`: unless `authorization` is `required`."""
 
     def __post_init__(self) -> None:
         path = "security.tls"
@@ -356,7 +356,7 @@ class SecurityConfig:
     def requires_client_certificates(self) -> bool:
         """Whether a TLS client without a certificate is refused."""
         if self.tls is not None and self.tls.client_certificates == "auto":
-            return self.authorization == "disabled"
+            return self.authorization != "required"
         return self.tls is not None and self.tls.client_certificates == "required"
 
 

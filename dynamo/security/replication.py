@@ -64,7 +64,11 @@ class PolicyService(Component):
         """`actor` must be unique to this run of the node."""
         self._peers, self._actor, self._store, self._config = peers, actor, store, config
         self.on_change: Callable[[], None] = lambda: None
-        self.policy = _load(store)
+        self.was_corrupt = False
+        try:
+            self.policy = load_policy(store.get_meta)
+        except CorruptData:  # Deny everything until peers supply theirs.
+            self.policy, self.was_corrupt = EMPTY_POLICY, True
         self._durable = self.policy.version
         self._has_caught_up = peers.members() == (peers.me,)
         self._announced: dict[NodeId, Version] = {}
@@ -220,12 +224,9 @@ class PolicyService(Component):
         return effects
 
 
-def _load(store: RecordStore) -> Policy:
-    """A corrupt policy counts as empty, which denies everything until peers supply theirs."""
-    try:
-        data = store.get_meta(POLICY)
-    except CorruptData:
-        return EMPTY_POLICY
+def load_policy(get_meta: Callable[[str], bytes | None]) -> Policy:
+    """Return a store's policy. Raises CorruptData."""
+    data = get_meta(POLICY)
     return Policy.decoded(data) if data else EMPTY_POLICY
 
 

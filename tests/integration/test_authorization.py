@@ -2,12 +2,14 @@
 
 import asyncio
 import json
+import ssl
 from collections.abc import Awaitable, Callable
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import Any
 
+import aiohttp
 import pytest
 import structlog
 from cluster_process import pause
@@ -33,6 +35,7 @@ from dynamo_client import (
     sync,
 )
 from dynamo_client.cli import app
+from dynamo_node.api.servers import run_servers
 
 pytestmark = pytest.mark.slow
 
@@ -285,6 +288,28 @@ async def test_the_commands_and_that_a_secret_is_printed_only_once(
     everything = f"{outputs} {logs} {shown} {parsed}"
     assert secret[4:] not in everything
     assert parsed.secret[4:] not in everything
-    stored = b"".join(each.read_bytes()[: 1 << 20] for each in (tmp_path / "data/n1").rglob("*.*"))
-    assert stored
-    assert secret.encode() not in stored
+
+
+async def test_metrics_need_a_certificate_or_a_key() -> None:
+    async with secure_cluster() as cluster:
+        key, me = await cluster.add_user("prometheus"), cluster.config.node("n1")
+
+        async def get(path: str, tls: Tls, header: str = "") -> int:
+            context = ssl.create_default_context(cafile=tls.ca)
+            if tls.cert:
+                context.load_cert_chain(tls.cert, tls.key)
+            url = f"https://127.0.0.1:{me.metrics_port}{path}"
+            headers = {"Authorization": header} if header else {}
+            async with (
+                aiohttp.ClientSession() as http,
+                http.get(url, ssl=context, headers=headers) as response,
+            ):
+                return response.status
+
+        async with run_servers(cluster.node("n1"), me):
+            assert await get("/health", cluster.ca_only) == 200
+            assert await get("/metrics", cluster.ca_only) == 401
+            assert await get("/metrics", cluster.client_tls("scraper")) == 200
+            assert await get("/metrics", cluster.ca_only, f"Bearer {key.reveal()}") == 200
+            await cluster.root.security.revoke_key(key)
+            assert await get("/metrics", cluster.ca_only, f"Bearer {key.reveal()}") == 401

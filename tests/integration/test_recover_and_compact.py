@@ -135,6 +135,8 @@ async def test_recover_restores_votes_of_later_incarnations(tmp_path: Path) -> N
 async def test_recover_salvages_a_single_node(tmp_path: Path) -> None:
     cluster = Cluster(tmp_path, 1)
     await cluster.fill()
+    async with cluster.running() as db:
+        await db.security.limit_table("session", 5)
     file = tmp_path / "n1" / "table" / "data.mdb"
     file.write_bytes(file.read_bytes().replace(b"both before", b"xxxx before"))
     assert run_command("verify", tmp_path) == 1
@@ -143,6 +145,7 @@ async def test_recover_salvages_a_single_node(tmp_path: Path) -> None:
     async with cluster.running() as db:
         assert (await db.table("cart").get("old")).value == "old before"
         assert (await db.strong("accounts").get("alice")).value == 100
+        assert (await db.security.describe())["table_limits"] == {"session": 5}
         assert run_command("verify", tmp_path) == run_command("recover", tmp_path) == 1
     assert run_command("verify", tmp_path / "n1" / "table") == 2
 

@@ -49,7 +49,7 @@ def test_acknowledged_changes_survive(seeds: range, kinds: tuple[str, ...]) -> N
     [
         (Policy, "merged", merge_by_union),
         (Policy, "merged", merge_by_overwriting),
-        (replication, "_load", lambda store: replication.EMPTY_POLICY),
+        (replication, "load_policy", lambda get_meta: replication.EMPTY_POLICY),
         (AuditService, "_own_heads", announce_before_sync),
     ],
     ids=["removals undone", "concurrent changes lost", "policy not persisted", "head not durable"],

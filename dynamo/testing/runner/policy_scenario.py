@@ -37,7 +37,7 @@ class PolicyScenario:
         self._world, self._kinds = World(seed), kinds
         self._rng = self._world.rng("operator")
         config = build_cluster_config(ScenarioConfig(), self._rng.choice((3, 4, 5)) + SPARES)
-        config = replace(config, security=SecurityConfig(TlsConfig(), authorization="required"))
+        config = replace(config, security=SecurityConfig(tls=TlsConfig(), authorization="required"))
         self._cluster = Cluster(self._world, config, self, spares=SPARES)
         self._calls = Calls(self._cluster, "operator")
         self._faults = FaultScheduler(self._cluster, 4, kinds)

@@ -47,6 +47,7 @@ async def run_servers(node: Node, me: NodeConfig) -> AsyncIterator[None]:
             tls=node.tls.wrapper("http") if node.tls else None,
             requires_certificate=node.config.security.requires_client_certificates,
             console_of=None if node.config.security.console.access == "disabled" else node,
+            guard=node.guard,
         )
         stack.push_async_callback(http.stop)
         options = GrpcOptions(connections_max=budget.grpc)

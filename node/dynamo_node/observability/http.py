@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Self, cast
 import structlog
 from prometheus_client import CollectorRegistry
 
+from dynamo.security.guard import Guard
 from dynamo.wire.endpoints import Wrapper
 from dynamo.wire.tls import identity_of
 from dynamo.wire.wrong_protocol import HTTP_METHODS
@@ -42,8 +43,10 @@ class MetricsHttp:
         timeout_s: float,
         connections_max: int,
         console_of: Node | None,
+        guard: Guard | None,
     ) -> None:
         self._registry, self._ready, self._console_of = registry, ready, console_of
+        self._guard = guard
         self.timeout_s, self._connections_max = timeout_s, connections_max
         self._open: dict[asyncio.Transport, None] = {}
         self._server: asyncio.Server | None = None
@@ -105,7 +108,7 @@ class MetricsHttp:
             return None
         from dynamo_node.observability.routes import start_application
 
-        return await start_application(self._registry, self._ready, self._console_of)
+        return await start_application(self._registry, self._ready, self._console_of, self._guard)
 
 
 class _Connection(asyncio.Protocol):
@@ -209,13 +212,15 @@ async def start_metrics_http(
     tls: Wrapper | None = None,
     requires_certificate: bool = False,
     console_of: Node | None = None,
+    guard: Guard | None = None,
 ) -> MetricsHttp:
     """Serve /metrics and /health until `stop`. Raises CannotStart if the port cannot be used.
 
     With `requires_certificate`, a TLS client that presented none may only get /health.
     With `console_of`, that node's console is served too.
+    With `guard`, it authenticates the requests for /metrics that have no certificate.
     """
-    server = MetricsHttp(registry, ready, timeout_s, connections_max, console_of)
+    server = MetricsHttp(registry, ready, timeout_s, connections_max, console_of, guard)
     try:
         return await server.listen(host, port, tls, requires_certificate)
     except OSError as error:

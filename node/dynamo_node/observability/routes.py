@@ -16,6 +16,10 @@ from aiohttp.typedefs import Handler
 from prometheus_client import CollectorRegistry, generate_latest
 from prometheus_client.exposition import CONTENT_TYPE_LATEST
 
+from dynamo.errors import Unauthenticated, Unavailable
+from dynamo.security.guard import Guard
+from dynamo.wire.tls import identity_of
+from dynamo_node.api.callers import read_credentials
 from dynamo_node.api.console.app import build_console
 from dynamo_node.runtime.node import Node
 
@@ -24,11 +28,16 @@ SHUTDOWN_TIMEOUT_S = 1.0
 
 
 async def start_application(
-    registry: CollectorRegistry, ready: Callable[[], bool], console_of: Node | None
+    registry: CollectorRegistry,
+    ready: Callable[[], bool],
+    console_of: Node | None,
+    guard: Guard | None,
 ) -> web.AppRunner:
     """Return a runner whose `server` handles connections. The caller must clean it up."""
 
     async def serve_metrics(request: web.Request) -> web.Response:
+        if guard is not None and guard.is_active:
+            _authenticate_scraper(request, guard)
         headers = {"Content-Type": CONTENT_TYPE_LATEST}
         return web.Response(body=generate_latest(registry), headers=headers)
 
@@ -58,6 +67,24 @@ async def start_application(
     )
     await runner.setup()
     return runner
+
+
+def _authenticate_scraper(request: web.Request, guard: Guard) -> None:
+    """Any certificate will do, so that monitoring works while a node cannot confirm its users."""
+    if request.transport is not None and identity_of(request.transport) is not None:
+        return
+    header, address = request.headers.get("Authorization"), request.remote or ""
+    is_encrypted = request.get_extra_info("sslcontext") is not None
+    try:
+        guard.authenticate(
+            guard.open_session(read_credentials(header, None, address, is_encrypted))
+        )
+    except Unauthenticated as error:
+        raise web.HTTPUnauthorized(
+            text=f"{error}\n", headers={"WWW-Authenticate": "Bearer"}
+        ) from None
+    except Unavailable as error:
+        raise web.HTTPServiceUnavailable(text=f"{error}\n") from None
 
 
 @web.middleware

@@ -15,6 +15,7 @@ from dynamo.membership.reconfiguration.paxos import Acceptor
 from dynamo.membership.upgrade import has_protocol_10
 from dynamo.model.types import NodeId
 from dynamo.repair.recovery.boot import IDENTITY, DiskState, boot
+from dynamo.security.replication import POLICY, load_policy
 from dynamo.storage.offline import Findings, OfflineStore, read_store, verify_store
 from dynamo.storage.opening import open_engine
 from dynamo.storage.port import Engine, EngineOptions
@@ -123,6 +124,8 @@ class _Merger:
         self._current = metadata.merge_metadata(current, usable, is_complete=self._is_complete)
         if merged or self._current != current:
             self._put(metadata.merge_watermarks(self._engine.get_meta, source.states.get, topology))
+        if (policy := load_policy(source.states.get)).version:
+            self._put({POLICY: load_policy(self._engine.get_meta).merged(policy).encoded})
         return SourceReport(path, source.findings, merged, [table.name for table in conflicts])
 
     def commit(self) -> int:

@@ -109,6 +109,8 @@ class Node:
         )
         self._sessions: dict[Source, AuthSession] = {}
         core.audit.on_entry = self._on_audit_entry
+        if core.policies.was_corrupt:
+            log.warning("the stored users and roles are corrupt; without a peer, create them again")
         self._calls: dict[int, asyncio.Future[Response]] = {}
         self._call_ids = count(1)
         # The rest of a link's send buffer is for small writes, reads and repair.

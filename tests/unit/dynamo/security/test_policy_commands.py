@@ -108,3 +108,9 @@ def test_a_full_policy_refuses_additions_but_not_revocations(
 def test_unsafe_settings_are_rejected(settings: dict[str, Any], cause: str) -> None:
     with pytest.raises(ConfigError, match=cause):
         SecurityConfig(**settings)
+
+
+@pytest.mark.parametrize("mode", ["disabled", "permissive", "required"])
+def test_certificates_become_optional_only_once_roles_are_enforced(mode: Any) -> None:
+    security = SecurityConfig(tls=TlsConfig(), authorization=mode)
+    assert security.requires_client_certificates == (mode != "required")

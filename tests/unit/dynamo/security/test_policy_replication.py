@@ -2,7 +2,7 @@
 
 from guarded_cluster import N1, N2, N3, GuardedCluster, login, make_key
 
-from dynamo.errors import Code
+from dynamo.errors import Code, CorruptData
 from dynamo.messages.events import Received
 from dynamo.messages.security import (
     POLICY_COMMAND,
@@ -12,7 +12,8 @@ from dynamo.messages.security import (
     PolicyVersion,
 )
 from dynamo.protocol import PROTOCOL_MIN
-from dynamo.security.replication import COMMANDS_MAX, CONFIRM_MS
+from dynamo.security.replication import COMMANDS_MAX, CONFIRM_MS, POLICY
+from dynamo.storage.memory.engine import MemoryEngine
 from dynamo.testing.cluster.in_memory import CLIENT
 
 ALICE = make_key()
@@ -65,6 +66,22 @@ def test_a_node_with_an_empty_disk_gets_the_policy_from_a_peer() -> None:
     cluster = with_alice()
     cluster.restart(N1, wipe=True)
     assert cluster.read(login(key=ALICE)) is Code.NOT_SERVING
+    cluster.link_all()
+    cluster.settle()
+    assert holders(cluster) == {N1, N2, N3}
+
+
+def test_a_corrupt_policy_is_replaced_by_a_peers() -> None:
+    class CorruptStore(MemoryEngine):
+        def get_meta(self, name: str) -> bytes | None:
+            if name == POLICY or name.startswith("audit"):
+                raise CorruptData(name)
+            return super().get_meta(name)
+
+    cluster = with_alice()
+    cluster.stores[N2] = CorruptStore()
+    cluster.restart(N2)
+    assert cluster.cores[N2].policies.was_corrupt
     cluster.link_all()
     cluster.settle()
     assert holders(cluster) == {N1, N2, N3}
