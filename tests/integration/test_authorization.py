@@ -100,7 +100,15 @@ async def test_grants_and_revocations_apply_to_every_operation(tmp_path: Path) -
             keys = [f"{region}/{number}" for number in range(8) for region in ("eu", "us")]
             for table in (db.table("session"), db.strong("ledger")):
                 written = await table.batch_put([(each, 1) for each in keys])
-                for results in (written, await table.batch_get(keys)):
+                puts = [table.put(each, 2) for each in keys]
+                gets = [table.get(each) for each in keys]
+                for results in (
+                    written,
+                    await table.batch_get(keys),
+                    await asyncio.gather(*puts, return_exceptions=True),
+                    await asyncio.gather(*gets, return_exceptions=True),
+                ):
+                    assert not any(isinstance(each, Exception) for each in results[::2])
                     assert [type(each) is PermissionDenied for each in results] == [False, True] * 8
 
             await cluster.root.create_table("orders")
