@@ -30,7 +30,7 @@ SECONDS_PER_CELL ?= 10
 # The tests start hundreds of processes, which start faster from bytecode.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: run wheel test test-all test-external test-fast test-upgrade test-lowest generate background check tidy types real virtual compiled compiled-if-possible test-compiled test-compiled-if-possible compiler javascript sim sim-shop chaos chaos-shop bench bench-shop bench-million paper peers kernel data protos clean
+.PHONY: run wheel test test-all test-external test-fast test-upgrade test-lowest generate background check tidy types real virtual compiled compiled-if-possible test-compiled test-compiled-if-possible compiler javascript fuzz sim sim-shop chaos chaos-shop bench bench-shop bench-million paper peers kernel data protos clean
 
 run: $(RUNNABLE)
 	@$(BIN)/dynamo-node up --data data
@@ -96,6 +96,13 @@ virtual: $(INSTALLED)
 # minimize a failure.
 sim: $(INSTALLED)
 	$(BIN)/python -m dynamo.testing $(if $(SEED),--seed $(SEED) $(if $(SHRINK),--shrink),--seeds $(SEEDS) --jobs 2)
+
+# Coverage-guided fuzzing of the handshake, the frames and a node's connection, in one process.
+FUZZ_SECONDS ?= 30
+fuzz: $(INSTALLED)
+	$(BIN)/pip install --quiet --disable-pip-version-check -c requirements.lock -e '.[dev,fuzz]'
+	for target in handshake frames connection; do \
+	    $(BIN)/python tests/fuzz/run_fuzzer.py $$target build/fuzz/$$target -max_total_time=$(FUZZ_SECONDS) || exit; done
 
 # The shop's services in virtual time, 2,000 schedules; docs/guide/shop.md. Fewer: SEEDS=100; one: SEED=42.
 sim-shop: SEEDS = 2000

@@ -217,6 +217,8 @@ class NodeConfig:
     often."""
     limits: NodeLimits = field(default_factory=NodeLimits)
     shaping: Shaping = field(default_factory=Shaping)
+    tracing: bool = False
+    """Export OpenTelemetry traces. It needs the `tracing` extra."""
 
     def __post_init__(self) -> None:
         port = self.port if isinstance(self.port, int) else 0
@@ -242,6 +244,7 @@ class NodeConfig:
             raise ConfigError(f"{path}.weight", f"{self.weight!r} must be a number from 0 to 1e6")
         check_choice(f"{path}.durability", self.durability, get_args(Durability))
         check_integer(f"{path}.interval_ms", self.interval_ms, 1)
+        check_boolean(f"{path}.tracing", self.tracing)
         self.limits.validate(f"{path}.limits")
         self.shaping.validate(f"{path}.shaping")
 

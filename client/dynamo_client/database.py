@@ -20,6 +20,7 @@ from dynamo.model.types import NodeId
 from dynamo.records.operation_token import decode_operation
 from dynamo.ring import Ring
 from dynamo.security.access_keys import AccessKey
+from dynamo.tracing import INSTALL_HINT, is_installed
 from dynamo.wire.tls import Credentials, Tls
 from dynamo_client._cluster.calls import CLOSED, Calls
 from dynamo_client._cluster.clock import ClusterClock
@@ -54,6 +55,7 @@ def connect(
     session: bool | bytes = False,
     tls: Tls | Literal[False] | None = None,
     access_key: str | AccessKey | None = None,
+    tracing: bool = False,
 ) -> "Database":
     """Return a database to open with `async with`. One reachable seed is enough.
 
@@ -67,6 +69,7 @@ def connect(
     and DYNAMO_TLS_KEY name them, if they are set.
     `access_key`: `ID:SECRET`, by default DYNAMO_ACCESS_KEY. It needs TLS. If it is empty, the
     client certificate names the user.
+    `tracing`: record reads and writes with the application's OpenTelemetry tracer provider.
 
     Opening raises NoNodeAnswered, WrongCluster, IncompatiblePeer, TlsFailed, InvalidCertificate,
     Unauthenticated or, for a bad token, InvalidRequest.
@@ -82,6 +85,8 @@ def connect(
         raise InvalidRequest(f"reads={reads!r} must be 'client' or 'server'")
     if not (tls is None or tls is False or isinstance(tls, Tls)):
         raise InvalidRequest(f"tls is a {type(tls).__name__}; pass Tls(ca, cert, key) or False")
+    if tracing and not is_installed():
+        raise InvalidRequest(INSTALL_HINT)
     if access_key is None and tls is not False:
         access_key = os.environ.get("DYNAMO_ACCESS_KEY")
     files = Tls.from_environment() if tls is None else tls or None
@@ -95,6 +100,7 @@ def connect(
         session=session,
         tls=files,
         access_key=_parse_access_key(access_key, has_tls=files is not None),
+        tracing=tracing,
     )
 
 
@@ -112,8 +118,9 @@ class Database:
         session: bool | bytes,
         tls: Tls | None = None,
         access_key: AccessKey | None = None,
+        tracing: bool = False,
     ) -> None:
-        self._tls, self._access_key = tls, access_key
+        self._tls, self._access_key, self._tracing = tls, access_key, tracing
         self._seeds, self._reads, self._codec, self._cluster = seeds, reads, codec, cluster
         self._timeout_ms, self._connect_timeout_ms = timeout_ms, connect_timeout_ms
         self._stack = AsyncExitStack()
@@ -175,6 +182,7 @@ class Database:
             connect_timeout_ms=self._connect_timeout_ms,
             session=self._session_option if self._session is None else self._session.token(),
             tls=self._tls,
+            tracing=self._tracing,
             access_key=self._access_key,
         )
 
@@ -363,6 +371,11 @@ class Database:
         links = ConnectionPool(
             calls, self._cluster, self._connect_timeout_ms, credentials, self._access_key
         )
+        if self._tracing:
+            from dynamo_client._cluster.tracing import CallTracer
+
+            calls.tracer = CallTracer(untraced=DirectCall)
+            links.prepare_link = calls.tracer.attach
         self._guard = ForkGuard(calls, links)
         await self._stack.enter_async_context(links)
         self._stack.callback(calls.stop, CLOSED)

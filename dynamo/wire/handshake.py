@@ -75,6 +75,8 @@ class Hello(NamedTuple):
     roster: str = ""
     """These three are for a starting node (dynamo.membership.founding). A node that is itself
     waiting to start sends no `incarnation`."""
+    traces: bool = False
+    """Whether this node accepts a trace context with requests (dynamo.tracing.propagation)."""
     access_key: str = ""
     """From a client, over TLS only: `ID:SECRET`."""
     relayed_user: str | None = None
@@ -200,6 +202,7 @@ def _decode(body: bytes) -> Hello | Refusal:
         members=_read_optional(fields, "members", tuple[tuple[_Text, _Address], ...]),
         relays=fields.get("relays") is True,
         relay_to=_read_optional(fields, "relay_to", _Text),
+        traces=fields.get("traces") is True,
         access_key=_read_optional(fields, "access_key", _Text),
         relayed_user=(
             None

@@ -40,6 +40,7 @@ class Sender(asyncio.Protocol):
         "frames_out",
         "messages_out",
         "reason",
+        "rewrite",
     )
 
     _loop: asyncio.AbstractEventLoop
@@ -58,6 +59,8 @@ class Sender(asyncio.Protocol):
         """The peer's `host:port`, for display."""
         self.reason: str | None = None
         """Why the link ends or ended."""
+        self.rewrite: Callable[[Message], Message] | None = None
+        """If set, it replaces each message that is not yet packed as the outbox is flushed."""
 
     def send(self, message: Message, weight: int = 0) -> None:
         """Queue a message; it is dropped if the link is closing.
@@ -131,6 +134,8 @@ class Sender(asyncio.Protocol):
         self._outbox, self._packed_bytes, self._plain_bytes = [], 0, 0
         if not outbox or self._state >= CLOSING:
             return
+        if (rewrite := self.rewrite) is not None:
+            outbox = [each if isinstance(each, bytes) else rewrite(each) for each in outbox]
         stamp = stamp_of(time.monotonic() * 1000)
         try:
             buffers = self._encoder.frames(outbox, some_packed, stamp)

@@ -90,6 +90,8 @@ class Calls:
         self._mean_ms = 0.0
         self.on_epoch_announced: Callable[[int], object] = lambda _: None
         """Called when a node announces a ring epoch."""
+        self.tracer: Any = None
+        """A `CallTracer` if tracing is on. Its module needs an optional extra."""
         self.failure: Failure | None = None
         """Once set, every request fails with it."""
 
@@ -141,6 +143,8 @@ class Calls:
             return
         self._last_id = call.id = self._last_id + 1
         self._open[call.id] = call
+        if self.tracer is not None:
+            self.tracer.begin(call)
         self.retries.earn()
         if not ahead and (self._waiting or len(self._open) > OPEN_MAX):
             self.park(call)
@@ -155,6 +159,8 @@ class Calls:
         """Forget a call and free its slots."""
         if self._open.pop(call.id, None) is not None:
             self._waiting.pop(call.id, None)
+            if self.tracer is not None:
+                self.tracer.end(call, None)
             call.release()
             if self._waiting:
                 self.retry_parked()
@@ -172,6 +178,8 @@ class Calls:
 
     def finish(self, call: Call, result: Any) -> None:
         """Complete a call. Later responses to it are ignored."""
+        if self.tracer is not None:
+            self.tracer.end(call, result)
         self.drop(call)
         if not call.future.done():
             call.future.set_result(result)
@@ -222,6 +230,9 @@ class Calls:
 
     def reset(self) -> None:
         """Forget all calls without consulting them, since their state may be half updated."""
+        if self.tracer is not None:
+            for call in self._open.values():
+                self.tracer.end(call, None)
         self._open.clear()
         self._waiting.clear()
         self._wheel.clear()

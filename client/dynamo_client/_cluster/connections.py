@@ -67,6 +67,8 @@ class ConnectionPool:
         """Members that are linked through another node (`dynamo_client._cluster.relays`)."""
         self.seeds: dict[Seed, NodeId | None] = {}
         """Every seed that was dialed, with the node that last answered there."""
+        self.prepare_link: Callable[[Link], None] | None = None
+        """Called for each new link to a member."""
         self._slow: set[Peer] = set()
         self._changed = asyncio.Event()
         self._epoch = 0
@@ -269,6 +271,8 @@ class ConnectionPool:
             return
         peer.link, peer.reason, peer.waiting_since_ms = link, "", 0.0
         peer.linked_since_s = self._loop.time()
+        if self.prepare_link is not None:
+            self.prepare_link(link)
         self._undecided.discard(node)
         self.send_epoch(link)
         self._notify()

@@ -23,6 +23,7 @@ class ClientOptions(TypedDict, total=False):
     codec: Codec
     cluster: str | bytes | None
     connect_timeout_ms: int
+    tracing: bool
     tls: Tls | Literal[False] | None
     access_key: str | AccessKey | None
 

@@ -142,6 +142,7 @@ def connect(
     session: bool | bytes = False,
     tls: Tls | Literal[False] | None = None,
     access_key: str | AccessKey | None = None,
+    tracing: bool = False,
 ) -> "Database":
     """Return a database to open with `with`. See `dynamo_client.connect` for the arguments."""
     return Database(
@@ -154,6 +155,7 @@ def connect(
             connect_timeout_ms=connect_timeout_ms,
             session=session,
             tls=tls,
+            tracing=tracing,
             access_key=access_key,
         )
     )

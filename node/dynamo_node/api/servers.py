@@ -53,7 +53,13 @@ async def run_servers(node: Node, me: NodeConfig) -> AsyncIterator[None]:
         options = GrpcOptions(connections_max=budget.grpc)
         tls = node.tls.wrapper("grpc") if node.tls else None
         server = await start_grpc(
-            node, me.listens_at, me.grpc_port, tls=tls, guard=node.guard, options=options
+            node,
+            me.listens_at,
+            me.grpc_port,
+            tls=tls,
+            guard=node.guard,
+            options=options,
+            trace=node.tracer and node.tracer.trace_rpc,
         )
         stack.push_async_callback(server.stop, GRPC_GRACE_S)
         await server.set_serving(True)

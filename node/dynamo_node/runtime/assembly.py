@@ -132,6 +132,11 @@ async def running_node(
         limits = _build_link_limits(config, me, budget)
         relays = await stack.enter_async_context(Relays(node, discovery, limits, budget.relays))
         callbacks = _announce_roster(_build_callbacks(node, me.shaping), roster)
+        if me.tracing:
+            from dynamo_node.observability.tracing import NodeTracer
+
+            node.tracer = NodeTracer(node)
+            callbacks = node.tracer.wrap(callbacks)
         links = LinkSet(relays.wrap(discovery.wrap(callbacks)), limits, credentials_of(tls))
         await stack.enter_async_context(links)
         await listen(links, me, tls)

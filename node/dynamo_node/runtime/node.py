@@ -136,6 +136,8 @@ class Node:
         self._loop = asyncio.get_running_loop()
         self.driver: StorageDriver | None = None
         self.tls: NodeTls | None = None
+        self.tracer: Any = None
+        """A `NodeTracer` if tracing is on. Its module needs an optional extra."""
         self._drained: asyncio.Event | None = None
         self.failed: asyncio.Future[None] = self._loop.create_future()
         """Completes with the node's fatal error."""
@@ -161,6 +163,7 @@ class Node:
             durability=self.config.node(self.me).durability,
             boot_remembered=None if theirs is None else self._boots.later_boot(theirs),
             epoch=self.core.topology.epoch,
+            traces=self.tracer is not None,
             learns=theirs is not None
             and (self._offers_newer_ring(theirs) or self._missed_own_removal(theirs)),
         )
@@ -337,18 +340,25 @@ class Node:
             else:  # Admin commands have their own timeout.
                 request = request._replace(id=id)
             if not self.guard.is_active:
-                self.feed(Received(LOCAL_CALLS, (tuple(request),)))
+                self._feed_call(tuple(request))
                 return await answer
             session = CURRENT_SESSION.get() or self.guard.open_session(Credentials())
             if (failure := self.guard.check(session, request)) is not None:
                 return failed(id, failure)
-            self.feed(Received(LOCAL_CALLS, (tuple(request),)))
+            self._feed_call(tuple(request))
             response = await answer
             if type(response) in REVIEWED:
                 response = self.guard.review(session, response)
             return response
         finally:
             del self._calls[id]
+
+    def _feed_call(self, request: tuple[Any, ...]) -> None:
+        if self.tracer is None:
+            self.feed(Received(LOCAL_CALLS, (request,)))
+            return
+        with self.tracer.trace_local(LOCAL_CALLS, request):
+            self.feed(Received(LOCAL_CALLS, (request,)))
 
     def disconnect_former_members(self) -> None:
         """Close links to nodes that are no longer members."""
@@ -376,8 +386,8 @@ class Node:
         except ProtocolViolation as violation:
             self._perform([Disconnect(link.tag, str(violation))])  # type: ignore[arg-type]
             return []
-        for refusal in refusals:
-            link.send(refusal)
+        if refusals:
+            self._perform([Send(link.tag, refusal) for refusal in refusals])  # type: ignore[arg-type]
         return accepted
 
     def _on_audit_entry(self, name: str, entry: AuditEntry) -> None:
@@ -411,6 +421,8 @@ class Node:
 
     def _perform(self, effects: list[Effect]) -> None:
         links = self._links
+        if self.tracer is not None:
+            effects = self.tracer.intercept(effects)
         for effect in effects:
             if type(effect) is Send:
                 if effect.to == LOCAL_CALLS:

@@ -21,6 +21,7 @@ from dynamo.util.build import BUILD
 from dynamo_node.local.ports import require_free
 from dynamo_node.network.tls import NodeTls
 from dynamo_node.observability import logs
+from dynamo_node.observability.otlp import start_exporting
 from dynamo_node.runtime.directory import (
     CLUSTER_ID,
     HasLeft,
@@ -86,6 +87,8 @@ def run(options: RunOptions, serve: Serve) -> int:
 
     tls = NodeTls.load(config.security, node.name)  # before the directory is claimed
     warn_if_unprotected(config, node)
+    if node.tracing:
+        start_exporting(config.name, node.name)
     if options.join is not None and not is_owned(Path(node.data)):
         # Check the seeds and ports first, so that a mistake does not claim the directory.
         asyncio.run(fetch_topology(options.join, config, tls))

@@ -136,6 +136,13 @@ CONNECTIONS: tuple[Bound, ...] = (
 
 LOGS: tuple[Bound, ...] = (
     Bound(
+        "a node's open trace spans",
+        ("dynamo_node.observability.tracing:OPEN_SPANS_MAX",),
+        "the oldest ends as unanswered",
+        "",
+        "integration/test_tracing.py::test_open_spans_are_bounded",
+    ),
+    Bound(
         "log lines per event in 10 s",
         ("dynamo_node.observability.logs:REPEATS_MAX",),
         "the rest are dropped; the event's next line reports their number",

@@ -545,6 +545,7 @@ OTHER_LIMITS: dict[str, str] = {
     "dynamo.storage.table.page_walk:WAITS_MAX": "polls before a prefetch gives up",
     "dynamo.wire.handshake:Hello.version_max": "protocol version",
     "dynamo.wire.tls.credentials:PEM_BYTES_MAX": "how much of a file is searched for a PEM label",
+    "dynamo.tracing.propagation:HEADER_CHARS_MAX": "length of a trace header",
     "dynamo.protocol:PROTOCOL_MAX": "protocol version",
     "dynamo_client.backups.manifest:BUFFER_BYTES_MAX": "record size in a verified snapshot",
     "dynamo_client._requests.grouped_read:GROUP_ITEMS_MAX": "gets per message; the next begins",

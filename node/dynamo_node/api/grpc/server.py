@@ -20,7 +20,7 @@ from dynamo_node.api.grpc.options import GrpcOptions as GrpcOptions
 from dynamo_node.api.grpc.pipeline.servicer import PipelineServicer
 from dynamo_node.api.grpc.strong import StrongServicer
 from dynamo_node.api.grpc.tables import TablesServicer
-from dynamo_node.api.grpc.transport.listener import Listener
+from dynamo_node.api.grpc.transport.listener import Listener, TraceCall
 from dynamo_node.api.node_api import NodeApi
 from dynamo_node.api.operation_ids import OperationIds
 from dynamo_node.api.service import ApiService
@@ -86,6 +86,7 @@ async def start_grpc(
     tls: Wrapper | None = None,
     guard: Guard | None = None,
     options: GrpcOptions = _DEFAULTS,
+    trace: TraceCall | None = None,
 ) -> GrpcServer:
     """Serve the node's API. Health is NOT_SERVING until `set_serving(True)`.
 
@@ -94,7 +95,7 @@ async def start_grpc(
     """
     ids = OperationIds(secrets.randbits(64), options.skew_ms_max, _wall_ms)
     api = ApiService(node, ids, options.calls_max, guard)
-    server = Listener(options, tls)
+    server = Listener(options, tls, trace)
     health_servicer = add_services(server, api)
     try:
         port = await server.start(host, port)

@@ -99,7 +99,12 @@ class Call:
 
     async def _run(self) -> None:
         try:
-            await self._invoke(self._admit())
+            method, trace = self._admit(), self.connection.listener.trace
+            if trace is None:
+                await self._invoke(method)
+            else:
+                with trace(self.headers):
+                    await self._invoke(method)
         except CallAborted as error:
             self._finish(error.trailers)
         except NGH2Error:  # The stream or its connection is closing.

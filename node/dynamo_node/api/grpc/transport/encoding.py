@@ -34,6 +34,7 @@ class CallAborted(Exception):
         self, code: StatusCode, message: str, metadata: Iterable[tuple[str, str | bytes]] = ()
     ) -> None:
         super().__init__(message)
+        self.code = code
         # HTTP/2 forbids whitespace at either end of a field.
         escaped = quote(message.strip(), _UNESCAPED, errors="replace")
         self.trailers: Headers = (

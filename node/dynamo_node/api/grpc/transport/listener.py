@@ -3,8 +3,8 @@
 import asyncio
 import errno
 import socket
-from collections.abc import Mapping
-from contextlib import ExitStack, suppress
+from collections.abc import Callable, Mapping
+from contextlib import AbstractContextManager, ExitStack, suppress
 from typing import Any
 
 from grpc import StatusCode
@@ -18,15 +18,20 @@ from dynamo_node.api.grpc.transport.encoding import CallAborted
 ACCEPT_RETRY_S = 0.1
 """The pause after a failed accept, for example for lack of file descriptors."""
 
+TraceCall = Callable[[Mapping[bytes, bytes]], AbstractContextManager[None]]
+"""Given a call's headers, returns the context in which its handler runs."""
+
 _NOT_LOCAL = (errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT)
 
 
 class Listener:
     """A server to which generated `add_…Servicer_to_server` functions can add services."""
 
-    def __init__(self, options: GrpcOptions, tls: Wrapper | None = None) -> None:
+    def __init__(
+        self, options: GrpcOptions, tls: Wrapper | None = None, trace: TraceCall | None = None
+    ) -> None:
         """`tls` wraps each new connection; it must offer `h2` through ALPN."""
-        self.options = options
+        self.options, self.trace = options, trace
         self._tls = tls
         self._methods: dict[bytes, Any] = {}
         self._open_calls = 0
