@@ -40,7 +40,7 @@ CONFIG = replace(
     partitions=16,
     nodes=tuple(replace(node, durability="memory") for node in _BUILTIN.nodes),
 )
-_GUARDED = replace(CONFIG, security=SecurityConfig(TlsConfig(), authorization="permissive"))
+_GUARDED = replace(CONFIG, security=SecurityConfig(tls=TlsConfig(), authorization="permissive"))
 _ORIGIN = Origin(build_initial_topology(build_initial_ring(CONFIG), CONFIG))
 NODE_HELLO = Hello("node", "n1", CONFIG.fingerprint(), incarnation="a", boot=1, durability="fsync")
 CLIENT_HELLO = Hello("client", "test", b"")

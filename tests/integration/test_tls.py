@@ -46,7 +46,7 @@ class TlsCluster(LocalCluster):
     def configure(self, mode: str | None, **settings: str) -> None:
         """Set the TLS settings of the nodes that start from now on."""
         tls = mode and TlsConfig(mode, str(self.certificates.path), **settings)
-        self.config = replace(self.config, security=SecurityConfig(tls))
+        self.config = replace(self.config, security=SecurityConfig(tls=tls))
 
     def peer_links(self) -> list[bool]:
         """Return whether each end of a link between nodes is encrypted."""

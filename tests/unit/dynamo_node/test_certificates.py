@@ -50,7 +50,9 @@ def certs(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> Certs:
 
 
 def load(directory: CertificateDirectory, **settings: str) -> NodeTls:
-    return NodeTls.load(SecurityConfig(TlsConfig(directory=str(directory.path), **settings)), "n1")
+    return NodeTls.load(
+        SecurityConfig(tls=TlsConfig(directory=str(directory.path), **settings)), "n1"
+    )
 
 
 def test_the_commands_create_a_working_directory(certs: Certs, tmp_path: Path) -> None:
@@ -187,7 +189,7 @@ def test_the_settings_round_trip_and_an_empty_section_turns_tls_on() -> None:
     assert "security:" not in plain
     assert parse(plain + "security:\n  tls:\n").security.tls == TlsConfig()
     for tls in (TlsConfig(), TlsConfig("optional", "a b", cert="{name}.pem")):
-        config = replace(builtin(), security=SecurityConfig(tls))
+        config = replace(builtin(), security=SecurityConfig(tls=tls))
         assert parse(render(config)) == config
     for text in ("{tls: true}", "{tls: {mode: off}}", "{tls: {ca: 1}}", "{tls: {crt: a}}"):
         with pytest.raises(ConfigError, match=r"security\.tls"):
@@ -214,7 +216,7 @@ def test_a_secure_directory_stays_secure_even_if_moved(tmp_path: Path) -> None:
     ],
 )
 def test_an_unprotected_listener_is_reported(address: str, tls: TlsConfig, warns: bool) -> None:
-    config = replace(builtin(1), security=SecurityConfig(tls))
+    config = replace(builtin(1), security=SecurityConfig(tls=tls))
     with capture_logs() as logs:
         warn_if_unprotected(config, replace(config.nodes[0], listen_address=address))
     assert ["remedy" in entry for entry in logs] == [True] * warns
@@ -245,7 +247,7 @@ async def test_rsa_certificates_from_openssl_with_an_intermediate(tmp_path: Path
     issue("middle", "ca", "basicConstraints=CA:true")
     issue("tls", "middle", "subjectAltName=URI:dynamo://node/*")
     issue("alice", "middle", "extendedKeyUsage=clientAuth")
-    security = SecurityConfig(TlsConfig(directory=str(tmp_path), cert="tls.crt", key="tls.key"))
+    security = SecurityConfig(tls=TlsConfig(directory=str(tmp_path), cert="tls.crt", key="tls.key"))
     async with (
         LocalCluster(config=replace(builtin(2), security=security)) as cluster,
         connect(cluster.seeds, tls=Tls(tmp_path / "ca.crt", tmp_path / "alice.crt")) as db,
