@@ -96,7 +96,7 @@ class ChaosRun:
         self._faults = FaultInjector(self._nodes, self._conditions, self._ballast, self._auditor)
 
     async def execute(self, stack: AsyncExitStack) -> ChaosResult:
-        variables = self._secrets.root.environment() if self._secrets else {}
+        variables = self._secrets.client.files.environment() if self._secrets else {}
         stack.enter_context(client_environment(variables))
         if self._full_disk_nodes:
             ballast_task = asyncio.create_task(self._ballast.keep())

@@ -4,44 +4,46 @@ import asyncio
 import os
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-from dynamo.config import NodeConfig, builtin
-from dynamo.model.types import NodeId
-from dynamo.wire.tls import CertificateIdentity, Credentials
-from dynamo_node.certificates import CertificateDirectory
-from dynamo_node.config.renderer import nested_settings
-from dynamo_node.local.secure import certificate_path, create_secrets, secure_config
-from dynamo_node.network.tls import NodeCredentials, NodeTls
+from dynamo.wire.tls import CertificateIdentity, Credentials, Tls
+from dynamo.wire.tls.credentials import build_context
+from dynamo.wire.tls.transport import TlsProtocol
+from dynamo_bench.harness.cluster import issue_client, run_node_command
 
 CLIENT_VARIABLES = ("DYNAMO_TLS_CA", "DYNAMO_TLS_CERT", "DYNAMO_TLS_KEY", "DYNAMO_ACCESS_KEY")
 
 
 class ClusterSecrets:
-    """Creates what `dynamo-node up --secure` would, and lets the proxy stand in for either side."""
+    """Creates certificates and a key file, and lets the proxy stand in for either side."""
 
     def __init__(self, directory: Path, names: Sequence[str]) -> None:
-        nodes = [NodeConfig(NodeId(name), 1 + number) for number, name in enumerate(names)]
-        config = secure_config(replace(builtin(), nodes=tuple(nodes)), directory)
-        create_secrets(config, directory)
-        self.settings: dict[str, Any] = nested_settings(config.security)
+        certs, key_file = directory.absolute() / "certs", directory.absolute() / "encryption.key"
+        run_node_command("keys", "create", str(key_file))
+        run_node_command("certs", "create-ca", "--dir", str(certs))
+        run_node_command("certs", "create-node", *names, "--dir", str(certs))
+        self.settings: dict[str, Any] = {
+            "tls": {"directory": str(certs)},
+            "authorization": "required",
+            "encryption_key_file": str(key_file),
+        }
         """The `security` section of cluster.yml."""
-        self.root = CertificateDirectory(certificate_path(directory)).client_files()
-        self.client = Credentials(self.root)
-        self._nodes = {name: NodeTls(NodeCredentials(config.security, name)) for name in names}
+        self.client = Credentials(issue_client(certs, "root"))
+        files = {name: Tls(certs / "ca.crt", certs / f"node.{name}.crt") for name in names}
+        self._dialing = {name: Credentials(files[name]) for name in names}
+        self._accepting = {name: build_context(files[name], is_server=True) for name in names}
 
     def accept_as(self, node: str, protocol: asyncio.Protocol) -> asyncio.Protocol:
         """Wrap the protocol of a connection that was meant for `node`."""
-        return self._nodes[node].accept(protocol, "native")
+        return TlsProtocol(protocol, self._accepting[node], is_server=True, among=set())
 
     def dial_as(
         self, caller: CertificateIdentity | None, protocol: asyncio.Protocol
     ) -> asyncio.Protocol:
         """Wrap a protocol so that it presents the caller's certificate."""
         if caller is not None and caller.role == "node":
-            return self._nodes[caller.name].credentials.dial(protocol)
+            return self._dialing[caller.name].dial(protocol)
         return self.client.dial(protocol)
 
 

@@ -1,18 +1,19 @@
 """Run `dynamo-node up` in a temporary directory for a benchmark."""
 
 import asyncio
+import json
 import os
 import shutil
+import subprocess
 import tempfile
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
-from dynamo.config import ClusterConfig, builtin
 from dynamo.process.child import ChildProcess, describe_exit, python_command, tie_to_parent
 from dynamo.process.ports import find_base_port
-from dynamo_node.config.renderer import render
+from dynamo.wire.tls import Tls
 
 NODES = 3
 PORTS = range(21_000, 30_000, 300)
@@ -21,8 +22,6 @@ PORTS = range(21_000, 30_000, 300)
 PORT_GROUPS = (0, 100, 200)
 START_TIMEOUT_S = 60.0
 STOP_TIMEOUT_S = 60.0
-
-Configure = Callable[[ClusterConfig, Path], ClusterConfig]
 
 
 class CannotMeasure(Exception):
@@ -36,11 +35,11 @@ class Cluster:
         self,
         directory: Path | None = None,
         *,
-        configure: Configure | None = None,
+        authorizes: bool = False,
         nodes: int = NODES,
     ) -> None:
-        """`configure` changes the built-in configuration; it also gets the data directory."""
-        self._parent, self._configure, self._nodes = directory, configure, nodes
+        """With `authorizes`, the nodes require TLS and authorization."""
+        self._parent, self._authorizes, self._nodes = directory, authorizes, nodes
         self._process: ChildProcess | None = None
         self._details: dict[str, Any] = {}
 
@@ -72,6 +71,11 @@ class Cluster:
         """The directory that contains each node's directory."""
         return self._path / "data"
 
+    @property
+    def certificates(self) -> Path:
+        """The certificate directory of a cluster that authorizes."""
+        return self.data.absolute() / "certs"
+
     def addresses(self, port: str) -> list[tuple[str, int]]:
         """Return each node's host, with its `grpc_port` or `metrics_port`."""
         return [(node["address"], node[port]) for node in self._details["nodes"]]
@@ -101,12 +105,16 @@ class Cluster:
         return {node["name"]: read_anonymous_bytes(node["pid"]) for node in self._details["nodes"]}
 
     def _cluster_options(self) -> list[str]:
-        if self._configure is None:
-            return ["--nodes", str(self._nodes), "--port", str(self._port)]
-        file = self._path / "cluster.yml"
-        file.write_text(
-            render(self._configure(builtin(self._nodes, port=self._port), self.data)), "utf-8"
+        options = ["--nodes", str(self._nodes), "--port", str(self._port)]
+        if not self._authorizes:
+            return options
+        # `up --secure` would also encrypt the data. `up` fills this directory by itself.
+        security = {"tls": {"directory": str(self.certificates)}, "authorization": "required"}
+        file, config = (
+            self._path / "cluster.yml",
+            run_node_command("up", "--print-config", *options),
         )
+        file.write_text(f"{config}security: {json.dumps(security)}\n", "utf-8")
         return ["--config", str(file)]
 
     async def _remove(self) -> None:
@@ -115,6 +123,21 @@ class Cluster:
                 await self.stop()
         finally:
             shutil.rmtree(self._path, ignore_errors=True)
+
+
+def run_node_command(*arguments: str) -> str:
+    """Run a short `dynamo-node` command and return its output. Raises CannotMeasure."""
+    command = python_command("dynamo_node", *arguments)
+    result = subprocess.run(command, capture_output=True, encoding="utf-8")
+    if result.returncode:
+        raise CannotMeasure(f"`dynamo-node {arguments[0]}` failed: {result.stderr.strip()}")
+    return result.stdout
+
+
+def issue_client(certificates: Path, user: str) -> Tls:
+    """Create or renew a user's certificate, and return its files. Raises CannotMeasure."""
+    run_node_command("certs", "create-client", user, "--force", "--dir", str(certificates))
+    return Tls(certificates / "ca.crt", certificates / f"client.{user}.crt")
 
 
 async def wait_until_ready(

@@ -8,7 +8,6 @@ import asyncio
 import json
 import time
 from collections.abc import Callable
-from dataclasses import replace
 from pathlib import Path
 from statistics import median
 from typing import Annotated, NamedTuple
@@ -17,16 +16,13 @@ import typer
 import uvloop
 from rich.table import Table
 
-from dynamo.config import ClusterConfig
 from dynamo_bench.baseline.load import Load, Workload
-from dynamo_bench.harness.cluster import CannotMeasure, Cluster
+from dynamo_bench.harness.cluster import CannotMeasure, Cluster, issue_client
 from dynamo_bench.harness.cpu import read_cpu_s
 from dynamo_bench.harness.machine import machine_facts
 from dynamo_bench.harness.progress import create_step_logger
 from dynamo_bench.reports import terminal
 from dynamo_client import RAW, Tls, connect
-from dynamo_node.certificates import CertificateDirectory
-from dynamo_node.local.secure import certificate_path, secure_config
 
 KEYS = 5000
 TIMEOUT_MS = 10_000
@@ -90,7 +86,7 @@ async def compare(
 ) -> list[Row]:
     """Measure every case on both clusters. Raises CannotMeasure."""
     samples: dict[tuple[Case, Cluster], list[Sample]] = {}
-    async with Cluster(path) as plain, Cluster(path, configure=_protect_connections) as secure:
+    async with Cluster(path) as plain, Cluster(path, authorizes=True) as secure:
         user = await _create_user(secure)
         async with (
             connect(plain.seeds, codec=RAW, timeout_ms=TIMEOUT_MS, tls=False) as plain_db,
@@ -111,18 +107,13 @@ async def compare(
     return [_summarize(case, samples[case, plain], samples[case, secure]) for case in CASES]
 
 
-def _protect_connections(config: ClusterConfig, directory: Path) -> ClusterConfig:
-    config = secure_config(config, directory)
-    return replace(config, security=replace(config.security, encryption_key_file=""))
-
-
 async def _create_user(cluster: Cluster) -> Tls:
-    certificates = CertificateDirectory(certificate_path(cluster.data))
-    async with connect(cluster.seeds, timeout_ms=TIMEOUT_MS, tls=certificates.client_files()) as db:
+    root = issue_client(cluster.certificates, "root")
+    async with connect(cluster.seeds, timeout_ms=TIMEOUT_MS, tls=root) as db:
         await db.security.create_role("bench")
         await db.security.grant("bench", "write", "cart", prefix="k")
         await db.security.create_user("bench", roles=["bench"])
-    return certificates.create_client("bench")
+    return issue_client(cluster.certificates, "bench")
 
 
 async def _measure(cluster: Cluster, load: Load, case: Case, seconds: float) -> Sample:

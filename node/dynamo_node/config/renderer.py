@@ -83,7 +83,7 @@ def render(config: ClusterConfig) -> str:
         table.name: _differences(table, TableConfig, table_defaults, _TABLE_FIRST)
         for table in config.tables
     }
-    security = nested_settings(config.security)
+    security = _nested_settings(config.security)
     # Older releases reject the key `security`, so an empty section is left out.
     return (_TEMPLATE + (_SECURITY if security else "")).format(
         name=_flow(config.name),
@@ -99,10 +99,10 @@ def render(config: ClusterConfig) -> str:
     )
 
 
-def nested_settings(section: Any) -> dict[str, Any]:
+def _nested_settings(section: Any) -> dict[str, Any]:
     """Return the fields of a section and its subsections that differ from their defaults."""
     return {
-        name: nested_settings(value) if is_dataclass(value) else value
+        name: _nested_settings(value) if is_dataclass(value) else value
         for name, value in _differences(section, type(section), {}).items()
     }
 
