@@ -2,7 +2,7 @@
 
 A span lasts from a traced request to the response with its id. Requests that the core sends while
 it handles that request, or a response to one of those, become its children. So do later ones that
-repeat such an id: hedges and hints. The core knows nothing of traces.
+repeat such an id (hedges, hints) or strong item (Paxos phases). The core knows nothing of traces.
 """
 
 import time
@@ -18,6 +18,7 @@ from dynamo.errors import ProtocolViolation
 from dynamo.messages.events import Broadcast, Effect, Send, Source
 from dynamo.messages.kv import FAILED, REPLICA_REFUSED, REPLICA_STORED, Failed, failure_of
 from dynamo.messages.registry import SPECS
+from dynamo.messages.strong import AcceptRequest, PrepareRequest
 from dynamo.model.types import TableId
 from dynamo.security.authorization import TABLE_BYTES
 from dynamo.tracing.propagation import (
@@ -45,7 +46,8 @@ UNANSWERED_S = 60.0
 class _Operation:
     span: Span
     started_s: float
-    sent_ids: set[int] = field(default_factory=set)
+    sent: set[int | bytes] = field(default_factory=set)
+    """The ids of its requests to peers, and the keys of the strong items that they address."""
 
 
 class NodeTracer:
@@ -55,7 +57,7 @@ class NodeTracer:
         self._node, self._tracer = node, get_tracer()
         self._attributes = {**SYSTEM, NODE: str(node.me)}
         self._open: dict[tuple[Source, int], _Operation] = {}
-        self._by_sent_id: dict[int, _Operation] = {}
+        self._by_sent: dict[int | bytes, _Operation] = {}
         self._current: _Operation | None = None
 
     def wrap(self, inner: Callbacks) -> Callbacks:
@@ -139,10 +141,10 @@ class NodeTracer:
         if message[0] == TRACED and isinstance(source, int | str) and link.is_open:
             parent, request = open_envelope(message)
             return self._begin(source, request, parent), request  # type: ignore[arg-type]
-        if self._by_sent_id and isinstance(source, str) and message[0] not in TRACED_KINDS:
+        if self._by_sent and isinstance(source, str) and message[0] not in TRACED_KINDS:
             for id in _answered_ids(message):
-                if id in self._by_sent_id:
-                    return self._by_sent_id[id], message
+                if id in self._by_sent:
+                    return self._by_sent[id], message
         return None, message
 
     def _begin(self, source: Source, request: Message, parent: Context | None) -> _Operation | None:
@@ -166,19 +168,23 @@ class NodeTracer:
 
     def _end(self, request: tuple[Source, int], error_type: str) -> None:
         operation = self._open.pop(request)
-        for id in operation.sent_ids:
-            del self._by_sent_id[id]
+        for name in operation.sent:
+            if self._by_sent.get(name) is operation:
+                del self._by_sent[name]
         if error_type:
             mark_failed(operation.span, error_type)
         operation.span.end()
 
     def _add_context(self, effect: Send | Broadcast) -> list[Effect]:
         request = effect.message
-        operation = self._by_sent_id.get(request[1], self._current)
+        names = [request[1]]
+        if isinstance(request, PrepareRequest | AcceptRequest):
+            names.append(request.key)  # The local disk can start the next phase, with a new id.
+        operation = self._by_sent.get(names[0]) or self._current or self._by_sent.get(names[-1])
         if operation is None or not operation.span.is_recording():  # It may just have ended.
             return [effect]
-        operation.sent_ids.add(request[1])
-        self._by_sent_id[request[1]] = operation
+        operation.sent.update(names)
+        self._by_sent.update(dict.fromkeys(names, operation))
         envelope = (TRACED, write_headers(operation.span), request)
         sends: list[Effect] = []
         for to in effect.to if isinstance(effect, Broadcast) else (effect.to,):
