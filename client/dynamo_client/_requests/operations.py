@@ -32,6 +32,7 @@ from dynamo.operations.overload import is_transient_overload
 from dynamo.records.codec import decode_record, encode_context, live_payloads
 from dynamo.records.expiry_times import NEVER
 from dynamo.records.operation_token import encode_operation
+from dynamo.records.overwrite import decode_single_value
 from dynamo.records.record import EMPTY_RECORD, Record, highest_stamp, reader_context
 from dynamo.records.restamping import compute_value_stamp, raise_stamp, required_stamp, restamp
 from dynamo.ring import partition_of, token_of
@@ -70,6 +71,8 @@ WATCH_NO_WAIT_MS: Final = 200
 """A poll duration short enough that the node responds immediately."""
 WATCH_GRACE_MS: Final = 500
 """Extra time for a poll's response to arrive."""
+
+_NUMBER_TYPES: Final = (int, float)
 
 REMOVED: Final = object()
 """The value that makes a put a delete."""
@@ -392,7 +395,7 @@ class Operations:
 
     def deadline_ms(self, timeout_ms: object) -> float:
         """Return the deadline of an operation that starts now. Raises InvalidRequest, Closed."""
-        is_number = isinstance(timeout_ms, int | float) and not isinstance(timeout_ms, bool)
+        is_number = isinstance(timeout_ms, _NUMBER_TYPES) and type(timeout_ms) is not bool
         if not is_number or not 0 < timeout_ms <= TIMEOUT_MS_MAX:  # type: ignore[operator]
             raise InvalidRequest(
                 f"timeout_ms must be above 0 and at most {TIMEOUT_MS_MAX:.0f}, not {timeout_ms!r}"
@@ -575,7 +578,8 @@ def _context_of(key: ItemKey, record: Record) -> bytes:
 
 
 def _context_of_bytes(key: ItemKey, data: bytes) -> bytes:
-    return _context_of(key, decode_record(data))
+    single = decode_single_value(data)
+    return _context_of(key, decode_record(data)) if single is None else single.context(key)
 
 
 def write_error(failure: Failure, place: ItemLocation, operation: OperationId) -> DynamoError:
