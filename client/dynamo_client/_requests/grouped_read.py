@@ -233,6 +233,8 @@ class ReadCoalescer:
         calls = self._calls
         if not (self._was_busy or calls.in_flight) or calls.are_timers_suspended:
             return False
+        if calls.tracer is not None:  # a span belongs to one caller's trace
+            return False
         calls.call_soon(self.flush)
         return True
 

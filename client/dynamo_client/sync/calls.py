@@ -1,14 +1,15 @@
 """Block the calling thread on coroutines that run on the background event loop."""
 
 import asyncio
-from collections.abc import Callable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine, Generator
 from concurrent.futures import Future
 from contextlib import suppress
 from queue import Queue
-from typing import Any, Protocol, TypeVar
+from types import coroutine
+from typing import Any, Protocol, TypeVar, cast
 
 from dynamo_client._requests.key_locks import HELD_LOCKS, KeyLock
-from dynamo_client._runtime.loop_thread import wait_for_result
+from dynamo_client._runtime.loop_thread import LoopThread, wait_for_result
 
 T = TypeVar("T")
 
@@ -21,6 +22,54 @@ class Caller(Protocol):
 
     def submit(self, make: Callable[[], Coroutine[Any, Any, T]]) -> "Future[T]":
         """Start a coroutine."""
+
+
+class _Pause:
+    """Awaiting this suspends an update until the calling thread has computed the new value."""
+
+    def __init__(self, current: Any) -> None:
+        self.current = current
+
+    def __await__(self) -> Generator[Any, Any, Any]:
+        return (yield self)
+
+
+def run_update_in_steps(
+    connection: LoopThread,
+    fn: Callable[[Any], Any],
+    begin: Callable[[Callable[[Any], Awaitable[Any]]], Coroutine[Any, Any, T]],
+) -> T:
+    """Like `run_update` for an update that needs no task: each stretch between two calls of `fn`
+    is one request, which can run in this thread."""
+    update, value = begin(_Pause), None
+    while type(result := connection.run(_resume(update, value))) is _Pause:
+        try:
+            value = fn(result.current)
+            connection.check()  # `fn` may have forked or closed the database
+        except BaseException:
+            update.close()
+            raise
+    return cast(T, result)
+
+
+async def _resume(update: Coroutine[Any, Any, Any], value: Any) -> Any:
+    return await _forward_until_pause(update, value)
+
+
+@coroutine
+def _forward_until_pause(update: Coroutine[Any, Any, Any], value: Any) -> Generator[Any, Any, Any]:
+    try:
+        awaited = update.send(value)
+        while type(awaited) is not _Pause:
+            try:
+                yield awaited
+            except asyncio.CancelledError as cancellation:
+                awaited = update.throw(cancellation)
+            else:
+                awaited = update.send(None)
+    except StopIteration as returned:
+        return returned.value
+    return awaited
 
 
 def run_update(

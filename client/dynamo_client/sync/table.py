@@ -15,7 +15,7 @@ from dynamo_client.codecs import Codec
 from dynamo_client.item import Item
 from dynamo_client.streams.changes import Change
 from dynamo_client.streams.group import Options as GroupOptions
-from dynamo_client.sync.calls import run_update
+from dynamo_client.sync.calls import run_update_in_steps
 from dynamo_client.sync.documents import Counter, Map, Set
 from dynamo_client.sync.group import Group
 from dynamo_client.sync.iterators import Changes, Entries
@@ -87,9 +87,9 @@ class Table:
         ttl: Ttl = None,
     ) -> Item:
         """Replace an item's siblings with `fn(siblings)`; `fn` runs in the calling thread."""
-        table = self._table
-        return run_update(
-            self._connector,
+        connection, table = self._binding.resolve()
+        return run_update_in_steps(
+            connection,
             fn,
             lambda callback: table.update(
                 key, callback, sort_key=sort_key, r=r, w=w, timeout_ms=timeout_ms, ttl=ttl

@@ -193,7 +193,7 @@ def test_an_interrupt_anywhere_reaches_the_caller_and_spares_the_connection(
 
     def request() -> None:
         table.put("interrupted", b"value")
-        table.get("interrupted")
+        table.update("interrupted", lambda _: b"updated")
 
     point = misses = 0
     while misses < 10:  # a request that is handed over has fewer places
