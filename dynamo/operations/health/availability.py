@@ -116,12 +116,11 @@ def _count_unavailable(
 def check_replication(cluster: ClusterReport) -> Iterator[Finding]:
     """Find ring changes, undelivered hints and stalled anti-entropy."""
     if (change := cluster.newest_status().change) is not None:
-        waits = "".join(f"; {count} wait: {reason}" for reason, count in change.waiting.items())
         yield Finding(
             "note",
-            f"The ring is changing ({change.what}): {change.ready} of {change.partitions} "
-            f"partitions are ready{waits}",
-            "Follow it with `dynamo transfers --wait`, or undo it with `dynamo member cancel`.",
+            f"The ring is changing, with {change.ready} of {change.partitions} partitions ready: "
+            f"{change.what}",
+            "`dynamo transfers` shows what it waits for; `dynamo member cancel` undoes it.",
         )
     for owner in cluster.nodes:
         if hints := sum(status.hints.get(owner, 0) for _, status in cluster.statuses()):

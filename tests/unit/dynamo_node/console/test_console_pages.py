@@ -7,6 +7,7 @@ from decimal import Decimal
 
 import pytest
 import pytest_asyncio
+from cluster_process import until
 from served_console import ConsoleClient, serve_console
 
 from dynamo.model.types import NodeId
@@ -76,10 +77,11 @@ async def test_documents_strong_items_and_absent_ones(console: ConsoleClient, db
     for query, expected in (
         ("document&key=likes", "counter 42"),
         ("ledger&key=seat", f"version {version} "),
+        ("ledger&key=seat", f'current {version} "bob"'),
         ("cart&key=gone", "Deleted or expired"),
         ("cart&key=never", "Not found"),
     ):
-        await console.get(f"/console/keys?table={query}", lambda p, x=expected: x in p.text("item"))
+        await console.get(f"/console/keys?table={query}", lambda p, x=expected: x in p.text())
 
 
 async def test_stored_text_stays_text(console: ConsoleClient, db: Database) -> None:
@@ -158,3 +160,20 @@ async def test_a_stopped_node_shows_on_every_page() -> None:
             ("quorums", None, "No delays from n3"),
         ):
             await console.get(f"/console/{name}", lambda p, s=section, x=expected: x in p.text(s))
+
+
+async def test_replicas_are_read_after_a_ring_change() -> None:
+    async with (
+        LocalCluster(nodes=4) as cluster,
+        serve_console(cluster) as console,
+        connect(cluster.seeds, **TIMEOUTS) as db,
+    ):
+        await db.table("cart").put("alice", 1, w=3)
+        await db.strong("ledger").put("seat", 1)
+        assert (await db.change_members("weight", "n2", 1.1, timeout_ms=20_000)).verdict == "won"
+        await until(lambda: cluster.node("n1").core.topology.target is None, "the change ends", 90)
+        for query in ("cart&key=alice", "ledger&key=seat"):
+            await console.get(
+                f"/console/keys?table={query}",
+                lambda page: "current" in page.text() and "unreadable" not in page.text(),
+            )

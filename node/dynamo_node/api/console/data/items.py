@@ -5,10 +5,15 @@ from functools import partial
 from typing import NamedTuple
 
 from dynamo.config import TableConfig
-from dynamo.errors import InvalidRequest, Unavailable
-from dynamo.messages.kv import REPLICA_GET, ReplicaGet, ReplicaRecord
+from dynamo.errors import AccessDenied, InvalidRequest, Unavailable
+from dynamo.messages.kv import REPLICA_GET, ReplicaGet, ReplicaRecord, ReplicaRefused
 from dynamo.messages.query import QUERY, QUERY_KEYS, QUERY_RESPONSE, PageItem, QueryResponse
-from dynamo.messages.strong import STRONG_GET, STRONG_RESPONSE
+from dynamo.messages.strong import (
+    ACCEPTOR_STATE_REQUEST,
+    STRONG_GET,
+    STRONG_RESPONSE,
+    AcceptorStateRequest,
+)
 from dynamo.model.keys import item_key, parse_item_key
 from dynamo.model.ranges import (
     KeyRange,
@@ -19,6 +24,7 @@ from dynamo.model.ranges import (
 )
 from dynamo.model.types import ItemKey, NodeId, PartitionId
 from dynamo.operations.strong_pages import resolve_page
+from dynamo.ports import BEHIND
 from dynamo.records.record import RetryWindow
 from dynamo.ring import partition_of, token_of
 from dynamo.security.guard import AuthSession
@@ -41,7 +47,7 @@ class KeyPage(NamedTuple):
 
 
 class ReplicaCopy(NamedTuple):
-    """A node's encoded record, None if it has none, or the `problem` with reading it."""
+    """A node's encoded record or register, if it has one, or the `problem` with reading it."""
 
     node: NodeId
     is_owner: bool
@@ -50,14 +56,16 @@ class ReplicaCopy(NamedTuple):
 
 
 class ItemCopies(NamedTuple):
-    """One item on its owners and fallback nodes. A strong item has only its agreed value."""
+    """One item on its owners and fallback nodes."""
 
     partition: PartitionId
     owners: tuple[NodeId, ...]
     window: RetryWindow
-    copies: tuple[ReplicaCopy, ...] = ()
+    copies: tuple[ReplicaCopy, ...]
     payload: bytes | None = None
     version: int = 0
+    problem: str = ""
+    """For a strong item: the result of a linearizable read, or why it failed."""
 
 
 class ItemReader:
@@ -83,34 +91,50 @@ class ItemReader:
         return KeyPage(items, "" if scan is None else encode_cursor(scan.span.after).hex())
 
     async def read_item(self, table: TableConfig, key: bytes, sort_key: bytes) -> ItemCopies:
-        """Read every replica directly, which repairs nothing."""
+        """Read every replica directly, as it is before this page's other reads repair it."""
         rings, partition = self._node.kernel.state.rings, self._locate(table, key, sort_key)
         stored_key = item_key(partition, table.id, key, sort_key)
-        owners = rings.owners(partition, table.n)
-        item = ItemCopies(partition, owners, self._node.kernel.state.window)
+        nodes = owners = rings.owners(partition, table.n)
+        request: ReplicaGet | AcceptorStateRequest = ReplicaGet(REPLICA_GET, 0, stored_key, None)
         if table.is_strong:
-            async with self._connect(self._node.me) as link:
-                payload, version = await _read_strong(link, stored_key)
-            return item._replace(payload=payload, version=version)
+            epoch = rings.ring.epoch
+            request = AcceptorStateRequest(ACCEPTOR_STATE_REQUEST, 0, stored_key, epoch, (0, 0, ""))
+        elif table.sloppy:
+            nodes += rings.fallbacks(partition, table.n)[: table.n]
         # Each replica checks again, but would report a denial as its own refusal.
-        request = ReplicaGet(REPLICA_GET, 0, stored_key, None)
         if (failure := self._node.guard.check(self._session, request)) is not None:
             raise failure.error()
-        nodes = (*owners, *rings.fallbacks(partition, table.n)[: table.n if table.sloppy else 0])
         copies = await asyncio.gather(
-            *(self._read_copy(ReplicaCopy(at, at in owners), stored_key) for at in nodes)
+            *(self._read_copy(ReplicaCopy(at, at in owners), request) for at in nodes)
         )
-        return item._replace(copies=tuple(at for at in copies if at.is_owner or at.record))
+        shown = tuple(copy for copy in copies if copy.is_owner or copy.record)
+        item = ItemCopies(partition, owners, self._node.kernel.state.window, shown)
+        if not table.is_strong:
+            return item
+        try:
+            async with self._connect(self._node.me) as link:
+                payload, version = await _read_strong(link, stored_key)
+        except Unavailable as error:
+            return item._replace(problem=str(error))
+        return item._replace(payload=payload, version=version)
 
-    async def _read_copy(self, copy: ReplicaCopy, key: ItemKey) -> ReplicaCopy:
+    async def _read_copy(
+        self, copy: ReplicaCopy, request: ReplicaGet | AcceptorStateRequest
+    ) -> ReplicaCopy:
         try:
             async with self._connect(copy.node) as link:
-                response = await link.request(REPLICA_GET, key, None)
+                response = await link.request(request.kind, *request[2:])
+                if isinstance(response, ReplicaRefused) and response.cause == BEHIND:
+                    # A member checks a whole frame before it applies the link's first ClientEpoch.
+                    response = await link.request(request.kind, *request[2:])
         except Unavailable as error:
             return copy._replace(problem=error.failure.message)
-        if isinstance(response, ReplicaRecord):
-            return copy._replace(record=response.record)
-        return copy._replace(problem=response.cause)
+        except AccessDenied as error:
+            return copy._replace(problem=str(error))
+        if isinstance(response, ReplicaRefused):
+            return copy._replace(problem=response.cause)
+        is_record = isinstance(response, ReplicaRecord)
+        return copy._replace(record=response.record if is_record else response.value)
 
     def _locate(self, table: TableConfig, key: bytes, sort_key: bytes = b"") -> PartitionId:
         limits = self._node.config.limits

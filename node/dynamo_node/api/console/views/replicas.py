@@ -1,7 +1,7 @@
 """Compare the replicas of one item."""
 
 from functools import partial, reduce
-from typing import Literal, NamedTuple
+from typing import NamedTuple
 
 from dynamo.config import TableConfig
 from dynamo.coordination.identity import EPOCH_BITS
@@ -11,6 +11,8 @@ from dynamo.model.types import NodeId
 from dynamo.records.codec import decode_document_value, decode_record, live_payloads
 from dynamo.records.expiry import live_values
 from dynamo.records.record import EMPTY_RECORD, Record, merge
+from dynamo.strong.acceptor_store import ONLY_COPIED
+from dynamo.strong.register import decode_register
 from dynamo_node.api.console.data.items import ItemCopies, ReplicaCopy
 from dynamo_node.api.console.views.values import describe_document
 
@@ -28,7 +30,9 @@ class ReplicaState(NamedTuple):
     """One node's record, relative to the merge of all."""
 
     copy: ReplicaCopy
-    state: Literal["current", "behind", "missing", "no record", "unreadable"]
+    state: str
+    """current, behind, missing, no record or unreadable. For a register also: differs, copy (not a
+    vote) and read (there is no agreed value to compare it with)."""
     version: list[tuple[str, str]]
     """The version vector: each entry's short and full text."""
     siblings: list[Sibling]
@@ -46,6 +50,8 @@ class ItemState(NamedTuple):
 
 def compare_replicas(item: ItemCopies, table: TableConfig, now_ms: int) -> ItemState:
     """Merge the records as a coordinator would, and say which replicas lack a write."""
+    if table.is_strong:
+        return ItemState([], [], False, [_compare_register(copy, item) for copy in item.copies])
     records: dict[NodeId, Record] = {}
     copies = []
     for copy in item.copies:
@@ -79,8 +85,24 @@ def _compare(copy: ReplicaCopy, record: Record | None, merged: Record, now_ms: i
     is_current = set(record.values) == set(merged.values) and all(
         vector.get(actor, 0) >= counter for actor, counter in merged.history.vector.items()
     )
-    state: Literal["current", "behind"] = "current" if is_current else "behind"
+    state = "current" if is_current else "behind"
     return ReplicaState(copy, state, version, _list_siblings(record, now_ms))
+
+
+def _compare_register(copy: ReplicaCopy, item: ItemCopies) -> ReplicaState:
+    if copy.problem:
+        return ReplicaState(copy, "copy" if copy.problem == ONLY_COPIED else "unreadable", [], [])
+    try:
+        register = decode_register(copy.record or b"")
+    except CorruptData as error:
+        return ReplicaState(copy._replace(problem=str(error)), "unreadable", [], [])
+    accepted = [] if register.payload is None else [Sibling("", 0, None, register.payload)]
+    label = str(register.version)
+    replica = ReplicaState(copy, "read", [(label, f"accepted version {label}")], accepted)
+    if item.problem:
+        return replica
+    is_current = (register.version, register.payload) == (item.version, item.payload)
+    return replica._replace(state="current" if is_current else "differs")
 
 
 def _list_siblings(record: Record, now_ms: int) -> list[Sibling]:
