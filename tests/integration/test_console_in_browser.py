@@ -118,9 +118,11 @@ async def test_signing_in_to_a_secure_cluster(browser: Chrome, tmp_path: Path) -
         async with connect(cluster.seeds, tls=tls, **TIMEOUTS) as db:
             await db.security.create_user("ann")
             key = await db.security.create_key("ann")
-            browser.get(f"{await find_url(cluster)}/ring")
-            browser.find_element(By.NAME, "access_key").send_keys(f"{key.reveal()}\n")
-            await wait_for(browser, "aside footer", "User ann")
-            assert read_text(browser, "h1") == "Ring"
+        # Selenium blocks the loop, so a connection would not survive these steps.
+        browser.get(f"{await find_url(cluster)}/ring")
+        browser.find_element(By.NAME, "access_key").send_keys(f"{key.reveal()}\n")
+        await wait_for(browser, "aside footer", "User ann")
+        assert read_text(browser, "h1") == "Ring"
+        async with connect(cluster.seeds, tls=tls, **TIMEOUTS) as db:
             await db.security.revoke_key(key)
-            await wait_for(browser, "h1", "Sign in")
+        await wait_for(browser, "h1", "Sign in")

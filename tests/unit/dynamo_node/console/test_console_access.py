@@ -71,7 +71,8 @@ async def test_other_sites_and_unknown_names_are_refused() -> None:
 
 
 def test_settings_survive_rendering_and_are_validated() -> None:
-    config = replace(builtin(1), security=SecurityConfig(ConsoleConfig("status", ("db.internal",))))
+    console = ConsoleConfig("status", ("db.internal",))
+    config = replace(builtin(1), security=SecurityConfig(console=console))
     assert parse(render(config)) == config
     for wrong in ("{access: off}", "{hosts: db.internal}", "{hosts: ['db:7600']}"):
         with pytest.raises(ConfigError, match=r"security\.console"):
