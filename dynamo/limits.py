@@ -177,8 +177,8 @@ class Timing:
     prolongs hedging around a stalled peer; lowering it mistakes pauses for failures."""
     probe_interval_ms: int = 250
     """SWIM probe and gossip interval. A stalled peer is suspected after about 1.2 intervals plus
-    the probe timeout. Lowering it adds idle traffic (per interval, 2 messages per pair and 2 per
-    node)."""
+    the probe timeout. Lowering it adds idle traffic (per interval, 2 messages per node and 2 per
+    pair, for up to 10 peers of each node)."""
     patience_ms_min: int = 250
     """Lower bound of the probe timeout. Lowering it makes busy nodes look failed."""
     patience_ms_max: int = 1000

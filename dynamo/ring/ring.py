@@ -13,6 +13,7 @@ import json
 import math
 from collections.abc import Sequence
 from dataclasses import dataclass, field
+from functools import lru_cache
 from typing import NamedTuple
 
 from dynamo.errors import InvalidRequest
@@ -66,11 +67,7 @@ class Ring:
 
     def __post_init__(self) -> None:
         # Sliced once here, because every request looks its preference list up.
-        holders = self.holders
-        table = tuple(
-            tuple(owners[: min(n, holders)] for owners in self.owners) if n else ()
-            for n in range(self.n_max + 1)
-        )
+        table = _slice_primaries(self.owners, self.holders, self.n_max)
         object.__setattr__(self, "_primaries", table)
 
     def __reduce__(self) -> tuple[object, ...]:
@@ -117,7 +114,7 @@ class Ring:
         """
         index_of = {member.node: index for index, member in enumerate(self.members)}
         members = tuple((*member[:3], float(member.weight)) for member in self.members)
-        owners = tuple(tuple(index_of[node] for node in nodes) for nodes in self.owners)
+        owners = tuple([tuple([index_of[node] for node in nodes]) for nodes in self.owners])
         return (FORMAT_VERSION, self.epoch, self.partitions, self.n_max, members, owners)
 
     @staticmethod
@@ -152,17 +149,7 @@ class Ring:
         check_members(self.members)
         listed = len(self.owners)
         _require(listed == self.partitions, f"{listed} owner lists for {self.partitions}")
-        everyone = frozenset(member.node for member in self.members)
-        drained = frozenset(member.node for member in self.members if member.weight == 0)
-        for partition, owners in enumerate(self.owners):
-            complete = len(owners) == len(everyone) and everyone.issuperset(owners)
-            where = f"partition {partition}"
-            _require(
-                complete and len(frozenset(owners)) == len(owners),
-                f"{where} does not list every member once",
-            )
-            holding = drained.isdisjoint(owners[: self.holders])
-            _require(holding, f"{where} has a member of weight 0 before one that holds data")
+        _check_owners(self.members, self.owners)
 
 
 def check_members(members: Sequence[Member]) -> None:
@@ -200,6 +187,33 @@ def _parse_members(value: object) -> tuple[Member, ...]:
     return tuple(members)
 
 
+# These two are cached because each table change is a new ring with the same owners, which every
+# node and client builds several times while it serves requests.
+@lru_cache(maxsize=4)
+def _slice_primaries(
+    lists: tuple[tuple[NodeId, ...], ...], holders: int, n_max: int
+) -> tuple[tuple[tuple[NodeId, ...], ...], ...]:
+    return tuple(
+        tuple(owners[: min(n, holders)] for owners in lists) if n else () for n in range(n_max + 1)
+    )
+
+
+@lru_cache(maxsize=4)
+def _check_owners(members: tuple[Member, ...], lists: tuple[tuple[NodeId, ...], ...]) -> None:
+    everyone = frozenset(member.node for member in members)
+    drained = frozenset(member.node for member in members if member.weight == 0)
+    holders = len(members) - len(drained)
+    for partition, owners in enumerate(lists):
+        complete = len(owners) == len(everyone) and everyone.issuperset(owners)
+        where = f"partition {partition}"
+        _require(
+            complete and len(frozenset(owners)) == len(owners),
+            f"{where} does not list every member once",
+        )
+        holding = drained.isdisjoint(owners[:holders])
+        _require(holding, f"{where} has a member of weight 0 before one that holds data")
+
+
 def _parse_owners(value: object, members: tuple[Member, ...]) -> tuple[tuple[NodeId, ...], ...]:
     """Parse untrusted owner lists."""
     _require(isinstance(value, list | tuple), "the ring's owners are not a list")
@@ -209,7 +223,7 @@ def _parse_owners(value: object, members: tuple[Member, ...]) -> tuple[tuple[Nod
     for entry in value:
         _require(isinstance(entry, list | tuple), "an owner list is not a list")
         try:
-            owners.append(tuple(names[index] for index in entry))
+            owners.append(tuple([names[index] for index in entry]))
         except (KeyError, TypeError):
             raise InvalidRequest("an owner list names an unknown member") from None
     return tuple(owners)

@@ -45,9 +45,9 @@ from dynamo.util.rng import SeededRng
 
 CHECKS_PER_INTERVAL = 5
 """Raising it detects failures sooner; lowering it wakes an idle node less often."""
-PROBES_PER_CHECK = 8
-"""Idle peers probed per check, longest idle first. In a large idle cluster, raising it probes each
-peer more often; lowering it sends fewer messages."""
+PROBES_PER_CHECK, PROBES_BURST = 2, 8
+"""Idle peers probed per check, longest idle first: on average, and at most. In a large idle
+cluster, raising them probes each peer more often; lowering them sends fewer messages."""
 RELAYS = 3
 """Peers used for an indirect probe. Raising it gives fewer false suspicions on a lossy network;
 lowering it sends fewer messages."""
@@ -83,6 +83,7 @@ class FailureDetector:
         self._relayed: dict[int, tuple[NodeId, int]] = {}
         self._last_id = first_id
         self._due_ms = -inf
+        self._probe_budget = PROBES_BURST
         self._leaving = False
 
     def linked(self, node: NodeId, now_ms: float) -> None:
@@ -202,7 +203,9 @@ class FailureDetector:
             if peer.status != LEFT:
                 self._check_peer(node, peer, now_ms, idle, effects)
         self._signals.recent_senders.clear()
-        for _, node in nsmallest(PROBES_PER_CHECK, idle):
+        self._probe_budget = min(self._probe_budget + PROBES_PER_CHECK, PROBES_BURST)
+        for _, node in nsmallest(self._probe_budget, idle):
+            self._probe_budget -= 1
             self._peers[node].awaited_ms = now_ms
             self._probe(node, self._peers[node], now_ms, effects)
         return effects

@@ -2,6 +2,7 @@
 
 from dynamo.limits import Timing
 from dynamo.membership.swim.detector import (
+    PROBES_BURST,
     PROBES_PER_CHECK,
     RELAYED_PROBES_MAX,
     RELAYS,
@@ -409,7 +410,7 @@ def test_membership_change_updates_the_peers() -> None:
 
 
 def test_large_cluster_probes_longest_idle_first() -> None:
-    peers = [NodeId(f"p{number:02}") for number in range(3 * PROBES_PER_CHECK)]
+    peers = [NodeId(f"p{number:02}") for number in range(PROBES_BURST + 2 * PROBES_PER_CHECK)]
     detector = FailureDetector(
         N1,
         MemberStates([N1, *peers]),
@@ -425,6 +426,6 @@ def test_large_cluster_probes_longest_idle_first() -> None:
     targets: list[NodeId] = []
     for check in range(4):
         probes = detector.advance(1100.0 + check * CHECK_MS)
-        assert len(probes) == (PROBES_PER_CHECK if check < 3 else 0)
+        assert len(probes) == (PROBES_BURST, PROBES_PER_CHECK, PROBES_PER_CHECK, 0)[check]
         targets += [NodeId(str(probe.to)) for probe in probes]
     assert targets == peers
