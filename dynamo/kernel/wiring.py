@@ -66,9 +66,10 @@ from dynamo.replica.range_reader import RangeReader
 from dynamo.replica.replica import Replica
 from dynamo.ring.joint import Rings
 from dynamo.strong.acceptor_store import AcceptorStore
-from dynamo.strong.gc.floors import Floors
+from dynamo.strong.gc.floors import FLOORS_ROW, Floors, decode_floors
 from dynamo.strong.gc.former_owner import RegisterCleanup
 from dynamo.strong.gc.removal import TombstoneRemoval
+from dynamo.strong.gc.snapshots import PinnedRegisters
 from dynamo.strong.gc.sweep import RegisterSweep
 from dynamo.strong.page_votes import PageVotes
 from dynamo.strong.service import StrongCoordinator
@@ -189,7 +190,12 @@ class Components:
         if previous is not None and previous.state.ring.epoch == ring.epoch:
             self.strong.continue_from(previous.strong)
         self.snapshots = SnapshotService(
-            trees, lambda: state.epoch, identity.actor, ready, self.hints.kept
+            trees,
+            lambda: state.epoch,
+            identity.actor,
+            ready,
+            self.hints.kept,
+            lambda pinned: PinnedRegisters(pinned, state, ready, floors.encoded),
         )
         self.replica_service = ReplicaService(
             state, self.replica, self.hints, self.snapshots, floors
@@ -415,6 +421,9 @@ class Components:
 
     def _build_restore(self) -> RestoreService:
         def merge(key: ItemKey, record: bytes) -> bool:
+            if key == FLOORS_ROW:
+                self._acceptors.floors.raise_to(decode_floors(record))
+                return True
             if table_of_key(key) in self._strong_tables:
                 return self._acceptors.copy(key, record)
             return self.replica.absorb(key, record)
@@ -425,7 +434,9 @@ class Components:
             state.identity.actor,
             lambda: state.epoch,
             state.rings.target is not None,
-            state.owns_untrusted,
+            lambda key: (
+                state.protocol >= PROTOCOL_10 if key == FLOORS_ROW else state.owns_untrusted(key)
+            ),
             merge,
             self.repair.stable_vectors.begins_at,
         )

@@ -29,6 +29,8 @@ FORMAT, ENCRYPTED_FORMAT = 1, 2
 RECORDS, MANIFEST = "records", "manifest.json"
 BUFFER_BYTES_MAX = 64 << 20
 """An upper bound on the size of one record."""
+VERSION_FLOOR = "version_floor"
+"""The key, in a saved strong table, of the highest version among its collected items."""
 
 
 @dataclass(frozen=True)

@@ -26,8 +26,9 @@ from dynamo.model.keys import item_key, parse_item_key
 from dynamo.model.types import ItemKey, NodeId, PartitionId, TableId
 from dynamo.records.fingerprint import fingerprint
 from dynamo.ring import partition_of, token_of
+from dynamo.strong.gc.floors import FLOORS_ROW, Floor, encode_floors
 from dynamo_client._cluster.view import View
-from dynamo_client.backups.manifest import Manifest
+from dynamo_client.backups.manifest import VERSION_FLOOR, Manifest
 from dynamo_client.backups.progress import TRANSFER_TIMEOUT_MS, Progress, run_concurrently
 from dynamo_client.backups.sources import open_source
 from dynamo_client.database import Database
@@ -74,6 +75,7 @@ async def restore(
         await create_table(db, saved)
     view = db.view()
     tables = {saved["id"]: view.table(saved["name"]) for saved in manifest.tables}
+    await _send_floors(db, manifest, tables, finished)
     expected: Digests = defaultdict(int)
     async for records in source.batches(BATCH_ITEMS):
         batch = list(_place_records(records, tables, view))
@@ -160,6 +162,23 @@ async def _send(db: Database, batch: list[PlacedRecord], view: View, finished: s
     await run_concurrently(
         _request(db, owner, PUT_RESTORED, RESTORED, view.ring.epoch, tuple(items))
         for owner, items in by_owner.items()
+    )
+
+
+async def _send_floors(
+    db: Database, manifest: Manifest, tables: Mapping[int, TableConfig], finished: set[NodeId]
+) -> None:
+    """Keep the versions of collected strong items from being issued again."""
+    floors = {
+        tables[saved["id"]].id: Floor(changes=saved[VERSION_FLOOR])
+        for saved in manifest.tables
+        if saved.get(VERSION_FLOOR)
+    }
+    view, items = db.view(), ((FLOORS_ROW, encode_floors(floors)),)
+    await run_concurrently(
+        _request(db, node, PUT_RESTORED, RESTORED, view.ring.epoch, items)
+        for node in view.rings.members
+        if floors and node not in finished
     )
 
 

@@ -14,6 +14,7 @@ from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager, suppress
 from dataclasses import asdict
 from datetime import UTC, datetime
+from functools import reduce
 from heapq import merge as merge_sorted
 from itertools import groupby
 from operator import itemgetter
@@ -29,13 +30,14 @@ from dynamo.messages.snapshot import (
     SnapshotBegun,
     SnapshotPage,
 )
-from dynamo.model.keys import register_key, table_of_key
+from dynamo.model.keys import item_of_register, register_key, table_of_key
 from dynamo.model.types import ItemKey, NodeId
 from dynamo.records.codec import decode_record, encode_record, has_valid_digest
 from dynamo.records.record import RetryWindow, merge
 from dynamo.repair.handoff.hints import PREFIX, hint_key
-from dynamo.strong.acceptor import build_restored_state
-from dynamo_client.backups.manifest import Manifest, new_snapshot
+from dynamo.strong.acceptor import Acceptor, build_restored_state
+from dynamo.strong.gc.floors import FLOORS_ROW, decode_floors, merge_floors
+from dynamo_client.backups.manifest import VERSION_FLOOR, Manifest, new_snapshot
 from dynamo_client.backups.progress import Progress
 from dynamo_client.database import Database
 
@@ -150,7 +152,8 @@ async def read_snapshot(
 ) -> AsyncIterator[tuple[Manifest, AsyncIterator[tuple[ItemKey, bytes]]]]:
     """Pin every node and yield the merged records in key order. Raises DynamoError.
 
-    The manifest has no totals, and its `lacking` grows while the records are read.
+    The manifest has no totals, and its `lacking` and version floors are filled in while
+    the records are read.
     """
     view, nodes = db.view(), SnapshotSources(db)
     begun = await asyncio.gather(*map(nodes.begin, view.rings.members))
@@ -177,7 +180,12 @@ async def read_snapshot(
 
     async def merge_records() -> AsyncIterator[tuple[ItemKey, bytes]]:
         async for key, copies in _merge_runs(runs):
-            if (table := view.tables.get(table_of_key(key))) is not None:
+            if key == item_of_register(FLOORS_ROW):
+                _save_floors(manifest, copies)
+            elif (table := view.tables.get(table_of_key(key))) is not None:
+                # Restored without a value, a register would have version 0 and hide the floor.
+                if table.is_strong and not any(Acceptor.decoded(each).value for each in copies):
+                    continue
                 yield key, _merge_copies(copies, table, view.window)
 
     try:
@@ -199,6 +207,14 @@ async def _merge_runs(runs: Sequence[SortedRun]) -> AsyncIterator[tuple[ItemKey,
         rows = merge_sorted(*(run.take_through(upto) for run in waiting), key=itemgetter(0))
         for key, copies in groupby(rows, itemgetter(0)):
             yield key, [*dict.fromkeys(record for _, record in copies)]
+
+
+def _save_floors(manifest: Manifest, copies: Sequence[bytes]) -> None:
+    """Record the highest version among each table's collected items. Raises CorruptData."""
+    floors = reduce(merge_floors, map(decode_floors, copies))
+    for table in manifest.tables:
+        if table["id"] in floors:
+            table[VERSION_FLOOR] = floors[table["id"]].changes
 
 
 def _merge_copies(copies: Sequence[bytes], table: TableConfig, window: RetryWindow) -> bytes:

@@ -59,8 +59,11 @@ class SnapshotService(Component):
         actor: Actor,
         ready: AbstractSet[PartitionId],
         hinted: Callable[[], Iterable[NodeId]],
+        wrap_view: Callable[[Pinned], Pinned],
     ) -> None:
-        """`ready` is the live set of readable partitions; `hinted` lists the owners with hints."""
+        """`ready` is the live set of readable partitions; `hinted` lists the owners with hints.
+        `wrap_view` adjusts the registers of a new view."""
+        self._wrap_view = wrap_view
         self._store, self._epoch, self._actor = store, epoch, actor
         self._ready, self._hinted = ready, hinted
         self._pinned: Pinned | None = None
@@ -115,7 +118,7 @@ class SnapshotService(Component):
             busy = Failure(Code.OVERLOADED, "another client is reading a snapshot; retry later")
             return [Send(source, failed(request.id, busy))]
         self._release()
-        self._pinned, self._reader = self._store.pinned(), source
+        self._pinned, self._reader = self._wrap_view(self._store.pinned()), source
         self.is_beginning = True
         self._last_request_ms = now.monotonic_ms
         lacking = {partition for partition, _ in self._store.names()} - self._ready

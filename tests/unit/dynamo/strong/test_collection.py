@@ -7,6 +7,7 @@ from membership_cluster import N1, N2, N3, N4, MembershipCluster
 from test_votes import KEYS, LEDGER
 
 from dynamo.errors import Code, CorruptData
+from dynamo.messages.snapshot import BEGIN_SNAPSHOT, READ_SNAPSHOT, BeginSnapshot, ReadSnapshot
 from dynamo.messages.strong import (
     ACCEPT_REQUEST,
     REMOVE_TOMBSTONES,
@@ -20,6 +21,7 @@ from dynamo.model.keys import REGISTERS
 from dynamo.model.types import NodeId
 from dynamo.records.idempotency import keyed_operation
 from dynamo.records.record import RETRIED_MS, operation_id
+from dynamo.strong.acceptor import Acceptor
 from dynamo.strong.gc import removal
 from dynamo.strong.gc.floors import decode_floors
 from dynamo.strong.register import ANY_VERSION, NO_VALUE
@@ -252,3 +254,17 @@ def test_pending_checks_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
 def test_malformed_floors_are_corrupt_data(data: bytes) -> None:
     with pytest.raises(CorruptData):
         decode_floors(data)
+
+
+def test_snapshot_of_a_rolled_back_disk_has_no_values() -> None:
+    cluster = RecordingCluster()
+    image = copy_registers(cluster)
+    cluster.lose_disk(N3)
+    plant(cluster, N3, image)
+    for node, has_values in ((N3, False), (N1, True)):
+        cluster.feed_message(node, BeginSnapshot(BEGIN_SNAPSHOT, cluster.next_id()))
+        cluster.feed_message(
+            node, read := ReadSnapshot(READ_SNAPSHOT, cluster.next_id(), *REGISTERS)
+        )
+        values = [Acceptor.decoded(data).value for _, data in cluster.answers[read.id].items]
+        assert [bool(value) for value in values] == [has_values] * len(KEYS)

@@ -1,0 +1,51 @@
+"""What a snapshot reads of a node's registers.
+
+Invariant: a snapshot neither restores a collected value nor forgets its version. The registers
+start with the node's floors. Those for which the node has no vote may have been collected
+elsewhere, and are blanked; a majority of the owners has every decided value.
+"""
+
+from collections.abc import Set as AbstractSet
+
+from dynamo.model.keys import is_register_key, item_of_register, partition_of_key, table_of_key
+from dynamo.model.types import ItemKey, PartitionId
+from dynamo.ports import Pinned
+from dynamo.strong.acceptor import INITIAL_ACCEPTOR
+from dynamo.strong.acceptor_store import AcceptorView
+from dynamo.strong.gc.floors import FLOORS_ROW
+
+_BLANK = INITIAL_ACCEPTOR.encoded()
+
+
+class PinnedRegisters:
+    """Wraps a point-in-time view, which must have been opened just now."""
+
+    def __init__(
+        self, pinned: Pinned, state: AcceptorView, ready: AbstractSet[PartitionId], floors: bytes
+    ) -> None:
+        self._pinned, self._state, self._floors = pinned, state, floors
+        self._ready = frozenset(ready)
+
+    @property
+    def damaged(self) -> int:
+        return self._pinned.damaged
+
+    def scan(self, after: ItemKey, until: ItemKey, limit: int) -> list[tuple[ItemKey, bytes]]:
+        rows = [
+            (key, _BLANK if is_register_key(key) and self._may_be_stale(key) else record)
+            for key, record in self._pinned.scan(after, until, limit)
+        ]
+        if self._floors and after < FLOORS_ROW < until:
+            return sorted([(FLOORS_ROW, self._floors), *rows])[:limit]
+        return rows
+
+    def close(self) -> None:
+        self._pinned.close()
+
+    def _may_be_stale(self, stored_key: ItemKey) -> bool:
+        state, key = self._state, item_of_register(stored_key)
+        partition, table = partition_of_key(key), state.tables.get(table_of_key(key))
+        if table is None:  # dropped since the view was opened, or ignored by the reader
+            return False
+        owners = state.rings.ring.preference_list(partition, table.n)
+        return partition not in self._ready or state.me not in owners
