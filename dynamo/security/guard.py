@@ -81,6 +81,10 @@ class Guard:
         """Return the state to keep for a caller."""
         return AuthSession(credentials)
 
+    def is_unauthenticated(self, session: AuthSession) -> bool:
+        """Return whether `authenticate` would raise, without recording a denial."""
+        return self._mode == "required" and isinstance(self._identify(session), Failure)
+
     def authenticate(self, session: AuthSession) -> None:
         """Raise Unauthenticated or Unavailable unless the caller may read cluster metadata."""
         principal = self._identify(session)

@@ -60,8 +60,11 @@ def all_take_shortcuts(shortcuts: dict[int, Shortcut], messages: list[Any]) -> b
         for raw in messages:
             shortcut = shortcuts[raw[0]]
             value, granted = raw[shortcut.field], shortcut.prefixes
-            if shortcut.has_item_keys:
-                for key in value if shortcut.is_plural else (value,):
+            if shortcut.has_item_keys and not shortcut.is_plural:  # most reads; no loop
+                if not value.startswith(granted[value[TABLE_BYTES]], _KEY_START):
+                    return False
+            elif shortcut.has_item_keys:
+                for key in value:
                     if not key.startswith(granted[key[TABLE_BYTES]], _KEY_START):
                         return False
             elif b"" not in (prefixes := granted[value]):

@@ -133,6 +133,10 @@ class FrameDecoder:
         self.cuts: list[tuple[int, int]] = []
         """(index of first message, send time) for each further frame of the last `feed`."""
 
+    def limit_frames(self, frame_bytes_max: int) -> None:
+        """Change the largest frame that is accepted."""
+        self._length_max = frame_bytes_max - 4
+
     @property
     def buffered_bytes(self) -> int:
         """The buffered size of an incomplete frame."""

@@ -162,6 +162,11 @@ class Link(Sender):
         """Deliver all further messages to `on_messages` instead of the owner's callback."""
         self._callbacks = self._callbacks._replace(on_messages=on_messages)
 
+    def limit_frames(self, frame_bytes_max: int | None) -> None:
+        """Refuse frames above a size below the usual limit, or with None restore that limit."""
+        usual = self._limits.frame_bytes_max
+        self._decoder.limit_frames(min(frame_bytes_max or usual, usual))
+
     # Closing and keepalive
 
     def close(self, reason: str | None = None) -> None:

@@ -123,6 +123,7 @@ def main(target: str, corpus: Path, flags: list[str]) -> None:
     structlog.configure(wrapper_class=structlog.make_filtering_bound_logger(logging.CRITICAL))
     logging.disable()
     set_tracer_provider(TracerProvider())  # It records spans, and exports none.
+    (HERE / "findings").mkdir(exist_ok=True)
     corpus.mkdir(parents=True, exist_ok=True)
     for number, seed in enumerate(build_seeds(target)):
         (corpus / f"seed-{number}").write_bytes(b"\0" + seed)

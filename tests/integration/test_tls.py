@@ -12,11 +12,13 @@ from pathlib import Path
 import grpc
 import pytest
 from cluster_process import CLIENT_COMMAND, ClusterProcess, Program, until
+from secure_cluster import secure_cluster
 from structlog.testing import capture_logs
 from verified_load import VerifiedLoad
 
 from dynamo.config import SecurityConfig, TlsConfig, builtin
-from dynamo.wire import Callbacks, Hello, LinkSet
+from dynamo.messages.kv import GET
+from dynamo.wire import Callbacks, Hello, LinkSet, pack_message
 from dynamo.wire.handshake import RELAY_READY
 from dynamo.wire.tls import Credentials
 from dynamo_bench.harness.http import parse_values
@@ -25,6 +27,7 @@ from dynamo_node import LocalCluster
 from dynamo_node.api.servers import run_servers
 from dynamo_node.certificates import CertificateDirectory
 from dynamo_node.network import tls as node_tls
+from dynamo_node.runtime.node import UNAUTHENTICATED_FRAME_BYTES
 from dynamo_protos import kv_pb2, kv_pb2_grpc
 
 pytestmark = pytest.mark.slow
@@ -176,6 +179,32 @@ async def test_only_its_own_certificate_passes_as_a_node(tmp_path: Path, mode: s
             assert not cluster.node("n3").is_linked("n1")
         await dial(cluster.certificates.create_node("*"))
         assert cluster.node("n3").is_linked("n1")
+
+
+async def test_large_frames_need_valid_credentials() -> None:
+    def frame_of(size: int) -> bytes:
+        return pack_message((GET, 1, 1000, 0, 1, bytes(size), b"", 0, False, False))
+
+    received = []
+    callbacks = Callbacks(
+        lambda _: Hello("client", "test", b""),
+        lambda *_: None,
+        lambda link, messages: received.extend(messages),
+        lambda *_: None,
+    )
+    async with secure_cluster() as cluster:
+        port, eve = cluster.config.nodes[0].port, Credentials(cluster.client_tls("eve"))
+        async with LinkSet(callbacks, None, eve) as links:
+            refused, admitted = [await links.dial("127.0.0.1", port) for _ in range(2)]
+            refused.send_packed(frame_of(UNAUTHENTICATED_FRAME_BYTES))
+            await until(lambda: not refused.is_open, "the node closes the link")
+            assert "over the maximum" in refused.reason
+            await cluster.root.security.create_user("eve")
+            for size in (1, UNAUTHENTICATED_FRAME_BYTES):
+                received.clear()
+                admitted.send_packed(frame_of(size))
+                await until(lambda: received, "a response")
+            assert admitted.is_open
 
 
 async def test_a_relay_is_encrypted_on_both_legs(tmp_path: Path) -> None:

@@ -78,6 +78,10 @@ MESSAGES_AT_ONCE_MAX: Final = 32
 """Messages of one frame handled between checks that the link is still open. Raising it buffers more
 responses for a client that has stopped reading; lowering it means more calls into the core."""
 
+UNAUTHENTICATED_FRAME_BYTES: Final = 2 << 20
+"""The largest frame from a caller without valid credentials. Decoding can take 70 times a frame's
+size in memory. Lowering it: a large put with a revoked key fails without naming the cause."""
+
 LOCAL_CALLS: Final = 0
 """The source id of requests from this node's own API servers."""
 
@@ -107,6 +111,8 @@ class Node:
         self.guard = Guard(
             core.policies, core.audit, metrics, core.config, core.epoch, _read_clocks
         )
+        self._restricted: set[Source] = set()
+        """The clients whose frames are limited until they are authenticated."""
         self._sessions: dict[Source, AuthSession] = {}
         core.audit.on_entry = self._on_audit_entry
         if core.policies.was_corrupt:
@@ -180,6 +186,9 @@ class Node:
             link.tag = client = next(self._client_ids)
             self._links[client] = link
             self._sessions[client] = self.guard.open_session(read_link_credentials(link, hello))
+            if self.guard.is_unauthenticated(self._sessions[client]):
+                link.limit_frames(UNAUTHENTICATED_FRAME_BYTES)
+                self._restricted.add(client)
         else:
             self._peer_opened(link, hello)
 
@@ -206,6 +215,7 @@ class Node:
         del self._links[source]  # type: ignore[arg-type]
         if isinstance(source, int):
             del self._sessions[source]
+            self._restricted.discard(source)
             if not (reason is None or reason.startswith("goodbye") or link.violation):
                 log.info("client disconnected", address=link.address, reason=reason)
             self.feed(ClientGone(source))
@@ -386,6 +396,9 @@ class Node:
         except ProtocolViolation as violation:
             self._perform([Disconnect(link.tag, str(violation))])  # type: ignore[arg-type]
             return []
+        if link.tag in self._restricted and not self.guard.is_unauthenticated(session):
+            self._restricted.remove(link.tag)  # type: ignore[arg-type]
+            link.limit_frames(None)
         if refusals:
             self._perform([Send(link.tag, refusal) for refusal in refusals])  # type: ignore[arg-type]
         return accepted
