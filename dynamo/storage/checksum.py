@@ -12,7 +12,7 @@ from zlib_ng.zlib_ng import crc32
 
 from dynamo.errors import CorruptData
 
-_CHECKSUM_BYTES: Final = 4
+CHECKSUM_BYTES: Final = 4
 _RESIDUE: Final = 0x2144DF1C
 _ALL_BITS: Final = 0xFFFFFFFF
 """Inverts a checksum, and is the residue of an inverted one."""
@@ -20,7 +20,7 @@ _ALL_BITS: Final = 0xFFFFFFFF
 
 def add_checksum(key: bytes, value: bytes, inverted: bool = False) -> bytes:
     checksum = crc32(value, crc32(key)) ^ (_ALL_BITS if inverted else 0)
-    return value + checksum.to_bytes(_CHECKSUM_BYTES, "little")
+    return value + checksum.to_bytes(CHECKSUM_BYTES, "little")
 
 
 def split_checksum(key: bytes, data: bytes | memoryview) -> tuple[bytes, bool]:
@@ -28,7 +28,7 @@ def split_checksum(key: bytes, data: bytes | memoryview) -> tuple[bytes, bool]:
     residue = crc32(data, crc32(key))
     if residue != _RESIDUE and residue != _ALL_BITS:
         raise CorruptData(f"the value under {key!r} fails its checksum")
-    return bytes(data[:-_CHECKSUM_BYTES]), residue != _RESIDUE
+    return bytes(data[:-CHECKSUM_BYTES]), residue != _RESIDUE
 
 
 def verify_checksum(key: bytes, data: bytes | memoryview) -> bytes:
@@ -38,4 +38,4 @@ def verify_checksum(key: bytes, data: bytes | memoryview) -> bytes:
 
 def peek_value(data: bytes | memoryview, size: int) -> bytes:
     """Return the first `size` bytes of the value without verifying it."""
-    return bytes(data[: min(size, len(data) - _CHECKSUM_BYTES)])
+    return bytes(data[: min(size, len(data) - CHECKSUM_BYTES)])

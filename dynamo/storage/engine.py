@@ -31,6 +31,7 @@ from dynamo.ports import (
     KeyWrites,
     Prefetcher,
 )
+from dynamo.storage.checksum import CHECKSUM_BYTES, peek_value
 from dynamo.storage.files import DiskFull, Files
 from dynamo.storage.memory.changed_keys import ChangedKeys, load_changed_keys
 from dynamo.storage.memory.layers import PinnedLayers, merge_layers
@@ -55,7 +56,7 @@ from dynamo.storage.table.checkpoint import (
 )
 from dynamo.storage.table.compaction import Compactor
 from dynamo.storage.table.port import CheckpointTable
-from dynamo.storage.values import ValueCodec
+from dynamo.storage.values import ValueCodec, may_be_wrapped
 from dynamo.storage.wal.log import Log
 from dynamo.storage.wal.recovery import Recovery, Replay
 from dynamo.storage.wal.segment import FORMAT, WRAPPED_FORMAT, Writes, encode_writes
@@ -193,8 +194,13 @@ class LogEngine:
             record = entries.get(key, _ABSENT)
             if record is not _ABSENT:
                 return None if record is None else record[:size]
-        data = self._table.get(key)
-        return None if data is None else self._codec.head(key, data, size)
+        data = self._table.get(key, size + CHECKSUM_BYTES)
+        if data is None:
+            return None
+        if not may_be_wrapped(data):
+            return peek_value(data, size)
+        record = self.get(key)
+        return None if record is None else record[:size]
 
     def put(self, key: ItemKey, record: bytes, token: Hashable) -> None:
         """Store a record. `synced` returns `token` once it is durable."""

@@ -18,7 +18,7 @@ from dynamo.encryption.errors import NoKeyFile
 from dynamo.encryption.keyring import FORMAT, Keyring, read_key_id
 from dynamo.errors import CorruptData
 from dynamo.model.keys import is_register_key
-from dynamo.storage.checksum import add_checksum, peek_value, split_checksum
+from dynamo.storage.checksum import add_checksum, split_checksum
 
 COMPRESSED_BYTES_MIN: Final = 128
 """Shorter records are mostly hashes and counters, which do not shrink."""
@@ -64,15 +64,6 @@ class ValueCodec:
         except zstandard.ZstdError as error:
             raise CorruptData(f"the value under {key!r} does not decompress: {error}") from None
 
-    def head(self, key: bytes, stored: bytes | memoryview, size: int) -> bytes:
-        """Return the record's first bytes, which are arbitrary if the value is damaged."""
-        if len(stored) and stored[0] in _WRAPPED_FIRST_BYTES:
-            try:
-                return self.decode(key, stored)[:size]
-            except CorruptData:
-                return b""
-        return peek_value(stored, size)
-
     def recode(self, key: bytes, stored: bytes) -> bytes:
         """Convert a value to the current settings. A damaged value stays damaged."""
         try:
@@ -104,6 +95,11 @@ class ValueCodec:
         if self.keyring is None:
             raise NoKeyFile.for_key(read_key_id(ciphertext))
         return self.keyring.decrypt(ciphertext, associated)
+
+
+def may_be_wrapped(stored: bytes | memoryview) -> bool:
+    """Return False if a value with these first bytes is certainly plain."""
+    return len(stored) > 0 and stored[0] in _WRAPPED_FIRST_BYTES
 
 
 def _compressor() -> zstandard.ZstdCompressor:

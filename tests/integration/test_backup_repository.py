@@ -18,6 +18,7 @@ from typer.testing import CliRunner
 from dynamo.encryption.errors import NoKeyFile, WrongKey
 from dynamo.encryption.key_file import create_key_file, rotate_key
 from dynamo.errors import CorruptData, InvalidRequest
+from dynamo.process.child import ChildProcess, tie_to_parent
 from dynamo_client import Database, backups, connect
 from dynamo_client.backups.repository import streams
 from dynamo_client.backups.repository.catalog import RECORDS, Catalog
@@ -274,7 +275,7 @@ async def test_schedule_outlives_an_outage(tmp_path: Path) -> None:
 @pytest.fixture
 async def s3_bucket(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[str]:
     """A bucket on a SeaweedFS server that listens on loopback and checks signatures."""
-    if shutil.which("weed") is None:
+    if (weed := shutil.which("weed")) is None:
         pytest.skip("needs SeaweedFS (`weed`) on PATH")
     names = [
         f"-{service}.port{kind}"
@@ -296,13 +297,14 @@ async def s3_bucket(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIte
         monkeypatch.setenv(name, value)
     directory = tmp_path / "weed"
     directory.mkdir()
-    command = ["weed", "server", "-s3", f"-dir={directory}", "-ip=127.0.0.1", "-ip.bind=127.0.0.1"]
+    command = [weed, "server", "-s3", f"-dir={directory}", "-ip=127.0.0.1", "-ip.bind=127.0.0.1"]
     command += ["-master.volumeSizeLimitMB=16", "-volume.max=20", "-s3.port.iceberg=0"]
     command += ["-master.telemetry=false", "-volume.minFreeSpace=0"]
     command += [f"{name}={port}" for name, port in ports.items()]
-    server = Program(*command, cwd=directory)
+    server = ChildProcess(tie_to_parent(command), cwd=directory)  # takes its keys from AWS_*
     try:
-        await until(lambda: _create_bucket("backups"), "SeaweedFS", 120)
+        await until(lambda: server.status is not None or _create_bucket("backups"), "S3", 120)
+        assert server.status is None, server.output_tail()
         yield "s3://backups"
     finally:
         await server.stop(1)

@@ -1,8 +1,10 @@
 """Packs medium-sized values into full pages, apart from the key tree (decision 100).
 
-    keys        key             -> C1 · segment (5) · offset (4) · length (2) · checksum (4)
+    keys        key             -> C1 · segment (5) · offset (4) · length (2) · head (12) · crc (4)
     heap        segment · page  -> one LMDB page of the segment's concatenated values
-    segments    segment         -> size (4) · live bytes (4) · checksum (4)
+    segments    segment         -> size (4) · live bytes (4) · crc (4)
+
+The pointer holds the value's first bytes and the heap the rest, so digest reads skip the heap.
 
 Invariant: a segment's live bytes are the total length of the pointers into it, because both change
 in one transaction. Segments are immutable and are deleted with their last live value. A damaged
@@ -28,13 +30,15 @@ SEGMENT_PAGES: Final = 64
 """Raising it: fewer counts to update, but a segment empties later."""
 SPARSE_SHARE: Final = 7 / 8
 """A segment with a smaller live share is repacked. Raising it: less space, more copying."""
-POINTER_BYTES: Final = 16
+HEAD_BYTES: Final = 12
+POINTER_BYTES: Final = 28
 HEAP: Final = b"heap"
 SEGMENTS: Final = b"segments"
 
 _MARK: Final = b"\xc1"
 _POINTER: Final = struct.Struct(">5sIH")
 _COUNTS: Final = struct.Struct(">II")
+_HEAD_AT: Final = 12
 _SEGMENT_BYTES: Final = 5
 _PAGE_NUMBERS: Final = [bytes([page]) for page in range(SEGMENT_PAGES)]
 _GARBAGE: Final = b"heap garbage"
@@ -49,6 +53,11 @@ class _Counts(NamedTuple):
 
 def is_pointer(value: bytes | memoryview) -> bool:
     return len(value) == POINTER_BYTES and value[0] == _MARK[0]
+
+
+def read_head(pointer: bytes | memoryview) -> bytes | memoryview:
+    """Return the first HEAD_BYTES of a pointer's value."""
+    return pointer[_HEAD_AT : _HEAD_AT + HEAD_BYTES]
 
 
 def heap_rows(pointer: bytes | memoryview, page_bytes: int) -> list[bytes]:
@@ -66,7 +75,7 @@ def read_value(pointer: bytes | memoryview, page_bytes: int, read_page: ReadPage
     segment, offset, length = _POINTER.unpack_from(pointer, 1)
     row_bytes = page_bytes - PAGE_HEADER_BYTES
     page, start = divmod(offset, row_bytes)
-    parts = []
+    parts = [read_head(pointer)]
     while length > 0 and page < SEGMENT_PAGES:
         parts.append((read_page(segment + _PAGE_NUMBERS[page]) or b"")[start : start + length])
         length -= row_bytes - start
@@ -110,13 +119,14 @@ class Heap:
             if value is None or not (len(value) in PACKED_BYTES or is_pointer(value)):
                 packed.append((key, value))
                 continue
-            if size + len(value) > capacity:
+            head, rest = value[:HEAD_BYTES], value[HEAD_BYTES:]
+            if size + len(rest) > capacity:
                 self._append(writing, segment, b"".join(values))
                 segment, values, size = segment + 1, [], 0
-            fields = _POINTER.pack(segment.to_bytes(_SEGMENT_BYTES, "big"), size, len(value))
-            packed.append((key, add_checksum(key, _MARK + fields)))
-            values.append(value)
-            size += len(value)
+            fields = _POINTER.pack(segment.to_bytes(_SEGMENT_BYTES, "big"), size, len(rest))
+            packed.append((key, add_checksum(key, _MARK + fields + head)))
+            values.append(rest)
+            size += len(rest)
         if values:
             self._append(writing, segment, b"".join(values))
         return packed

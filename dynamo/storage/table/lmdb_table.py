@@ -17,7 +17,7 @@ from dynamo.errors import CorruptData, StorageFailed
 from dynamo.storage import system
 from dynamo.storage.files import NO_ROOM, DiskFull, make_directory, sync_names
 from dynamo.storage.table import long_keys
-from dynamo.storage.table.heap import HEAP, Heap, is_pointer
+from dynamo.storage.table.heap import HEAD_BYTES, HEAP, Heap, is_pointer, read_head
 from dynamo.storage.table.long_keys import DIRECT_BYTES_MAX
 from dynamo.storage.table.pages import HEADER_PAGES, PageFile, Roots, parse_tree
 from dynamo.storage.table.port import Items, TableUsage
@@ -85,7 +85,7 @@ class LmdbTable:
         except (lmdb.Error, OSError) as error:
             self._raise(error)
 
-    def get(self, key: bytes) -> bytes | memoryview | None:
+    def get(self, key: bytes, needed_bytes: int = 0) -> bytes | memoryview | None:
         """Return the value; a view into the memory map is valid until the next call."""
         if self._seen_commits != self._commits:
             self.refresh()
@@ -95,6 +95,8 @@ class LmdbTable:
             else:
                 value = long_keys.get(self._reading, self._databases, key)
             if value is not None and self.heap is not None and is_pointer(value):
+                if 0 < needed_bytes <= HEAD_BYTES:
+                    return read_head(value)
                 return self.heap.read(self._reading, value)
             return value
         except lmdb.Error as error:

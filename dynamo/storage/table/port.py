@@ -51,8 +51,11 @@ class CheckpointTable(Protocol):
     `write` returned sees all of it.
     """
 
-    def get(self, key: bytes) -> bytes | memoryview | None:
-        """Return the value; a view is valid until the next call. Raises CorruptData."""
+    def get(self, key: bytes, needed_bytes: int = 0) -> bytes | memoryview | None:
+        """Return the value; a view is valid until the next call. Raises CorruptData.
+
+        With `needed_bytes` the value may be cut to that length.
+        """
 
     def scan(
         self, after: bytes, until: bytes, limit: int, *, reverse: bool = False
@@ -100,7 +103,7 @@ class MemoryTable:
         self.meta: dict[str, bytes] = {}
         self._index = KeyIndex()
 
-    def get(self, key: bytes) -> bytes | None:
+    def get(self, key: bytes, needed_bytes: int = 0) -> bytes | None:
         return self.values.get(key)
 
     def scan(

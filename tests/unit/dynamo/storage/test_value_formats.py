@@ -57,8 +57,8 @@ VALUES = st.builds(
         first + (Random(size).randbytes(size) if is_random else bytes(size))
     )[:size],
     st.sampled_from([b"\x00", b"\xc1", b"\xc2"]),
-    # With its checksum, a record of 12 bytes is as long as a pointer.
-    st.sampled_from([0, 12, 251, 252, 1100, 4076, 9000, 32_763, 32_764]),
+    # With its checksum, a record of 24 bytes is as long as a pointer.
+    st.sampled_from([0, 5, 24, 251, 252, 1100, 4076, 9000, 32_763, 32_764]),
     st.booleans(),
 )
 STEPS = st.one_of(
@@ -184,7 +184,7 @@ def test_damaged_pointer_cannot_delete_other_values(tmp_path: Path) -> None:
     store.engine.close_clean()
     file = tmp_path / "table" / "data.mdb"
     pointer = b"key a\xc1" + bytes(9)
-    both = file.read_bytes().replace(pointer + (300).to_bytes(2), pointer + (600).to_bytes(2))
+    both = file.read_bytes().replace(pointer + (288).to_bytes(2), pointer + (576).to_bytes(2))
     file.write_bytes(both)
     store = RealStore(tmp_path, OPTIONS, PACKED)
     with pytest.raises(CorruptData):
