@@ -111,6 +111,10 @@ async def test_grants_and_revocations_apply_to_every_operation(tmp_path: Path) -
                     assert not any(isinstance(each, Exception) for each in results[::2])
                     assert [type(each) is PermissionDenied for each in results] == [False, True] * 8
 
+            await cluster.add_user("backup", ("read", "*", ""))
+            async with cluster.connect("backup") as backup:
+                await backups.snapshot(backup, tmp_path / "allowed")
+
             await cluster.root.create_table("orders")
             await db.require_table("orders")
             await db.table("orders").put("eu/1", "in a new table")
