@@ -92,6 +92,6 @@ def _build_table(group: list[Costs]) -> Table:
         for field in Usage._fields[: 2 if is_simulated else 3]:
             values = [max(0.0, getattr(_list_costs(costs)[name], field)) for costs in group]
             cells = [f"{value:,.{1 if field == 'messages' else 0}f}" for value in values]
-            ratio = f"{values[-1] / values[0]:.2f}" if values[0] >= 0.5 else ""
+            ratio = f"{values[-1] / values[0]:.2f}" if values[0] >= 0.1 else ""
             table.add_row(name if field == "messages" else "", units[field], *cells, ratio)
     return table

@@ -2,7 +2,7 @@
 
 import asyncio
 import time
-from itertools import cycle
+from itertools import cycle, starmap
 from pathlib import Path
 
 from dynamo_bench.baseline.load import Load
@@ -13,9 +13,13 @@ from dynamo_bench.harness.measure import Operate, closed_loop
 from dynamo_bench.suites.growth.costs import VALUE_BYTES, Costs, Usage, compute_per_operation
 from dynamo_client import RAW, StrongTable, connect
 
-KEYS, IN_FLIGHT = 4096, 64
+KEYS = 4096
+IN_FLIGHT_PER_NODE = 21
+"""The load grows with the cluster. A fixed load would mostly measure smaller batches per sync."""
 IDLE_S = 10.0
 """One anti-entropy interval."""
+SCRAPE_ATTEMPTS = 15
+"""A node loads its HTTP server at the first scrape, which is slow if many share few cores."""
 
 
 async def measure_real(nodes: int, seconds: float, directory: Path | None) -> Costs:
@@ -28,15 +32,17 @@ async def measure_real(nodes: int, seconds: float, directory: Path | None) -> Co
             Load(database.table("cart"), KEYS, VALUE_BYTES),
             database.strong("ledger"),
         )
+        await _read_traffic(cluster)
         await load.fill()
         await asyncio.sleep(min(seconds, IDLE_S))  # until the first comparisons are over
+        in_flight = IN_FLIGHT_PER_NODE * nodes
         idle_s = min(3 * seconds, IDLE_S)
         used, _ = await _measure(cluster, [], idle_s)
         idle, operations = used.times(1 / (nodes * idle_s)), {}
         for name, workers in (
-            ("put", [load.worker("put", at, IN_FLIGHT) for at in range(IN_FLIGHT)]),
-            ("get", [load.worker("get", at, IN_FLIGHT) for at in range(IN_FLIGHT)]),
-            ("strong put", [_put_strong(ledger, at) for at in range(IN_FLIGHT)]),
+            ("put", [load.worker("put", at, in_flight) for at in range(in_flight)]),
+            ("get", [load.worker("get", at, in_flight) for at in range(in_flight)]),
+            ("strong put", [_put_strong(ledger, at) for at in range(in_flight)]),
         ):
             used, count = await _measure(cluster, workers, seconds)
             if not count:
@@ -62,11 +68,14 @@ async def _measure(cluster: Cluster, workers: list[Operate], seconds: float) -> 
 
 async def _read_traffic(cluster: Cluster) -> Usage:
     totals = {"dynamo_link_messages_total": 0.0, "dynamo_link_bytes_total": 0.0}
-    addresses = cluster.addresses("metrics_port")
-    pages = await asyncio.gather(*(fetch_page(*address, "/metrics") for address in addresses))
-    for page in pages:
-        if page is None:
-            raise CannotMeasure("a node did not serve its metrics in time; use fewer nodes")
+    for page in await asyncio.gather(*starmap(_scrape, cluster.addresses("metrics_port"))):
         for sample in parse_samples(page, lambda line: line.startswith(tuple(totals))):
             totals[sample.name] += sample.value * (sample.labels["direction"] == "out")
     return Usage(*totals.values())
+
+
+async def _scrape(host: str, port: int) -> str:
+    for _ in range(SCRAPE_ATTEMPTS):
+        if (page := await fetch_page(host, port, "/metrics")) is not None:
+            return page
+    raise CannotMeasure(f"{host}:{port} did not serve its metrics in time; use fewer nodes")
