@@ -360,7 +360,9 @@ class Table:
         value = fn(found.values)
         if inspect.isawaitable(value):
             value = await value
-        context = await operations.put(handle, key, sort_key, value, found.context, w, time_limit)
+        context = found.context
+        del found  # or the garbage collector scans the old values of every update in flight
+        context = await operations.put(handle, key, sort_key, value, context, w, time_limit)
         return Item([value], context)
 
     def _time_limit(self, timeout_ms: float | None) -> TimeLimit:
