@@ -34,6 +34,8 @@ WARM_KEYS_MAX: Final = 32_768
 """Keys per generation that are assumed to be cached, about 64 bytes each; two are kept."""
 WARM_MS: Final = 30_000.0
 """The lifetime of a generation. Raising it: more of its pages may have been evicted."""
+COALESCED_KEYS: Final = range(3, 33)
+"""The sizes of a client's groups of gets (decision 089). Larger batches wait as a whole."""
 
 _ROW_BYTES: Final = 4096
 """The page that a prefetch in progress may hold for each row."""
@@ -82,7 +84,7 @@ class ColdReadGate:
             self._older, self._warm = self._warm if is_recent else set(), set()
             self._rotate_ms = now_ms + WARM_MS
         source, warm = event.source, self._warm
-        is_held = source in self._barriers
+        is_held, is_changed = source in self._barriers, False
         passed: list[tuple[Any, ...]] = []
         for message in event.messages:
             if not is_held and _is_warm_get(message, warm):
@@ -92,12 +94,16 @@ class ColdReadGate:
             if not is_held and self._may_pass(source, read_set):
                 passed.append(message)
                 continue
+            if not is_held and (head := self._cut_before_cold_key(source, message, read_set)):
+                passed.append(head)
+                is_changed = True
+                continue
             sent_ms, due_ms = now_ms - event.age_ms, now_ms + PARKED_MS_MAX
             rows = 0 if read_set is None else read_set.count_rows()
             size = _size(message, 4) + rows * _ROW_BYTES
             self._park(_Parked(source, message, read_set, size, sent_ms, due_ms))
             is_held = is_held or read_set is None
-        if len(passed) == len(event.messages):
+        if len(passed) == len(event.messages) and not is_changed:
             return event
         return Received(source, passed, event.age_ms)
 
@@ -160,6 +166,23 @@ class ColdReadGate:
                 return not is_behind and self._load(read_set)
         self._note_warm(read_set)
         return read_set.scan is None or self._load(read_set)
+
+    def _cut_before_cold_key(
+        self, source: Source, message: tuple[Any, ...], read_set: ReadSet | None
+    ) -> tuple[Any, ...]:
+        """Shorten a client's coalesced gets to their cached start, or return ().
+
+        The client repeats the rest one by one, so its hot keys do not wait for the cold one.
+        """
+        if read_set is None or message[0] != REPLICA_GETS or not isinstance(source, int):
+            return ()
+        kind, id, digests, keys = message
+        if len(keys) not in COALESCED_KEYS or digests not in (0, len(keys)):
+            return ()
+        count = 0
+        while count < len(keys) and self._may_pass(source, ReadSet((keys[count],))):
+            count += 1
+        return (kind, id, min(digests, count), keys[:count]) if count else ()
 
     def _load(self, read_set: ReadSet) -> bool:
         if read_set.scan is not None:

@@ -67,6 +67,16 @@ def test_a_hot_read_overtakes_a_cold_one_which_keeps_its_age(harness: Harness) -
     assert harness.node.metrics.cold_reads == 1
 
 
+@pytest.mark.parametrize(("digests", "digests_left"), [(0, 0), (4, 2)])
+def test_coalesced_gets_are_answered_up_to_the_first_cold_key(
+    harness: Harness, digests: int, digests_left: int
+) -> None:
+    keys = (HOT, KEYS[2], COLD, KEYS[3])
+    event = harness.gate.admit(Received(1, ((REPLICA_GETS, 1, digests, keys),)), 0)
+    assert event == Received(1, [(REPLICA_GETS, 1, digests_left, keys[:2])])
+    assert harness.send((REPLICA_GETS, 2, 0, (COLD, HOT, KEYS[2])), get(3, KEYS[3])) == [3]
+
+
 def test_client_requests_and_scans_wait_for_their_records(harness: Harness) -> None:
     harness.cache.missing.add(harness.node.kernel.state.place(CART, b"k", b"s")[1])
     single = tuple(Get(GET, 1, 100, 0, CART, b"k", b"s", 0))
