@@ -56,9 +56,7 @@ class PageRouter:
         if copying.waits_for(source, message.id):
             self._vectors.learn(message.floors)
             try:
-                for key, record in message.items:
-                    if not (is_register_key(key) or self._dropped.covers(key)):
-                        self._state.metrics.rebuilt_records += self._merge(key, record)
+                self._state.metrics.rebuilt_records += self._merge_records(message.items)
                 self._state.metrics.rebuilt_records += self._registers[copying].merge_page(
                     source, *copying.requested(message.id), message, self._dropped.covers
                 )
@@ -67,12 +65,19 @@ class PageRouter:
         now_ms, up = now.monotonic_ms, self._state.peers.up
         return copying.page(source, message, now_ms) + copying.advance(up, now_ms)
 
-    def _merge(self, key: ItemKey, record: bytes) -> bool:
-        """Merge a record; return whether it changed anything.
+    def _merge_records(self, rows: Sequence[tuple[ItemKey, bytes]]) -> int:
+        """Merge a page's records; return how many changed anything."""
+        absorb, changed = self._replica.absorb, 0
+        prefix, is_wanted = b"", False
+        for key, record in rows:
+            if key[:6] != prefix:  # decided once per partition and table
+                prefix, is_wanted = key[:6], self._is_wanted(key)
+            if is_wanted:
+                changed += absorb(key, record, copied=True)
+        return changed
 
-        A page includes tables whose N excludes this node. Those are skipped, because no delete
-        would ever reach the copy.
-        """
-        if table_of_key(key) in self._state.tables and not self._state.owns(key):
+    def _is_wanted(self, key: ItemKey) -> bool:
+        """A page includes tables whose N excludes this node. No delete would reach such a copy."""
+        if is_register_key(key) or self._dropped.covers(key):
             return False
-        return self._replica.absorb(key, record, copied=True)
+        return table_of_key(key) not in self._state.tables or self._state.owns(key)

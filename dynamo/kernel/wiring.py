@@ -488,10 +488,15 @@ class Components:
     def _build_throttle(self, components: Sequence[Component]) -> BackgroundThrottle:
         state = self.state
         paced = {component.kind: component for component in components if component.kind}
-        return BackgroundThrottle(
-            (state.metrics.put_ok, state.metrics.get_ok),
+        metrics = state.metrics
+        throttle = BackgroundThrottle(
+            (metrics.put_ok, metrics.get_ok),
             self.in_flight,
             paced,
             state.config.node(state.me).limits.background_share_min,
             {kind: component.share_min for kind, component in paced.items()},
+            (metrics.replica_put_ok, metrics.replica_get_ok, metrics.replica_get_failed),
         )
+        for copying in filter(None, (self.rebuild, self._epoch.transfers)):
+            copying.is_idle = lambda: throttle.is_idle
+        return throttle

@@ -49,14 +49,19 @@ class BackgroundThrottle(Component):
         works: Mapping[str, Paced],
         share_min: float,
         least: Mapping[str, float] | None = None,
+        served: Sequence[Histogram] = (),
     ) -> None:
         """`latencies` are those of client operations. `works` and their minimum shares, `least`,
-        are keyed by kind. `share_min` is `NodeLimits.background_share_min`."""
+        are keyed by kind. `share_min` is `NodeLimits.background_share_min`. `served` count the
+        operations that this node takes part in as a replica."""
         self._latencies, self._in_flight, self._works = tuple(latencies), in_flight, dict(works)
         self._minimums = dict(least or {})
         self._share_min = share_min
         self._previous_counts = self._counts()
         self._due_ms = 0.0
+        self._served, self._operations = (*latencies, *served), -1
+        self.is_idle = False
+        """Whether the last interval saw no operation at all."""
         self.share = 1.0
         self.baseline_ms: float | None = None
         """The normal p99; None until the first measurement."""
@@ -66,6 +71,9 @@ class BackgroundThrottle(Component):
         if now_ms < self._due_ms:
             return []
         self._due_ms = now_ms + SLICE_MS
+        operations = sum(each.count for each in self._served)
+        self.is_idle = operations == self._operations and not self._in_flight()
+        self._operations = operations
         counts = self._counts()
         completed = sum(counts) - sum(self._previous_counts)
         if completed >= SAMPLES_MIN:

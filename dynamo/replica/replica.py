@@ -311,13 +311,23 @@ class Replica:
         """
         if not has_valid_digest(record):
             raise CorruptData("record digest mismatch")
+        token = COPIED if copied else None
+        try:  # Nearly every record of a copy is new or identical, which needs a single read.
+            local = self._store.get(key)
+            if local == record:
+                return False
+            if local is None and key[:2] not in self._collected_partitions:
+                self._store.put(key, record, token)
+                return True
+        except CorruptData:
+            local = None
         try:
             data, _ = self.joined(key, record)
         except _CannotStore:
             return False
-        if data is None or data == self.held(key):
+        if data is None or data == local:
             return False
-        self._store.put(key, data, COPIED if copied else None)
+        self._store.put(key, data, token)
         return True
 
     def close_gaps(self, key: ItemKey, record: bytes) -> None:

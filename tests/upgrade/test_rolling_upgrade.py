@@ -30,6 +30,13 @@ def python_for(checkout):
     return "env", f"PYTHONPATH={os.pathsep.join(paths)}", sys.executable, "-P"
 
 
+def extract_release(directory):
+    """Unpack the last release's sources and return their path."""
+    archive = subprocess.check_output(["git", "archive", "--prefix=release/", RELEASE], cwd=ROOT)
+    subprocess.run(["tar", "-x"], input=archive, cwd=directory, check=True)
+    return directory / "release"
+
+
 class MixedCluster:
     """Three nodes and their load clients, each on the old or the new release."""
 
@@ -89,8 +96,7 @@ class MixedCluster:
 
 @pytest.fixture
 async def cluster(tmp_path):
-    archive = subprocess.check_output(["git", "archive", "--prefix=release/", RELEASE], cwd=ROOT)  # noqa: ASYNC221
-    subprocess.run(["tar", "-x"], input=archive, cwd=tmp_path, check=True)  # noqa: ASYNC221
+    extract_release(tmp_path)
     mixed = MixedCluster(tmp_path)
     yield mixed
     for program in (*mixed.loads.values(), *mixed.nodes.values()):

@@ -31,7 +31,10 @@ RESCAN_MS = 5000.0
 another source is unreachable; lowering it notices a repair sooner."""
 SCAN_TIMEOUT_MS = 5000.0
 PAUSE_MS = 5.0
-"""Pause between pages at full pace. Raising it favours clients on both nodes and slows the copy."""
+"""Pause between pages at full pace. Raising it favours clients on both nodes and slows the copy.
+A node that sees no client traffic does not pause."""
+FULL_RETRY_MS = 20.0
+"""Delay of the next page while the store is full."""
 MISSING = "missing partitions"
 """Metadata name of the partitions still to rebuild."""
 
@@ -92,6 +95,8 @@ class Rebuild(Component):
         self._not_before_ms: dict[tuple[PartitionId, NodeId], float] = {}
         self._retry_ms = 0.0
         self.total = len(missing)
+        self.is_idle: Callable[[], bool] = lambda: False
+        """Returns whether the node has seen no client traffic lately."""
         self.on_copied: Callable[[PartitionId, Sequence[NodeId]], None] = lambda *_: None
         """Called with a partition and the sources read, before its completion is logged."""
 
@@ -136,8 +141,8 @@ class Rebuild(Component):
         if page.kind == REPLICA_PARTIAL_PAGE:
             self._omitting.add(partition)
         whole = page.whole or node in self._given_up
-        if whole and not page.last and page.items and self._has_room():
-            due_ms = now_ms + self._pause_ms
+        if whole and not page.last and page.items:
+            due_ms = now_ms + (0.0 if self.is_idle() else self._pause_ms)
             self._paused.append(_PausedScan(node, partition, page.items[-1][0], due_ms))
             return []
         if not whole or not page.last:
@@ -204,8 +209,12 @@ class Rebuild(Component):
         for scan in paused:
             if scan.due_ms > now_ms:
                 self._paused.append(scan)
-            elif scan.node in up and scan.partition in self._copied:
+            elif scan.node not in up or scan.partition not in self._copied:
+                continue
+            elif self._has_room():
                 effects.append(self._request_page(scan.node, scan.partition, scan.after, now_ms))
+            else:
+                self._paused.append(scan._replace(due_ms=now_ms + FULL_RETRY_MS))
         return effects
 
     def _pick_source(self, partition: PartitionId, up: set[NodeId], now_ms: float) -> NodeId | None:

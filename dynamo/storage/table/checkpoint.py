@@ -26,6 +26,10 @@ from dynamo.storage.wal.segment import FORMAT, WRAPPED_FORMAT, require_format
 SORT_KEYS = 4096
 """Keys per sort slice: about half a millisecond."""
 
+SLICE_KEYS = 4096
+"""Keys per write slice. In a large table each one copies a page, which LMDB holds in memory until
+the commit. Raising it: fewer syncs, more memory, longer stalls of the log."""
+
 Slice = Callable[[], int]
 """One blocking step. Returns the bytes written, for pacing."""
 
@@ -136,7 +140,7 @@ class Checkpoint:
 
     def _write(self, sorted_keys: Iterator[bytes]) -> int:
         items, size = self._next_items(sorted_keys)
-        self._complete = size < self._slice_bytes
+        self._complete = size < self._slice_bytes and len(items) < SLICE_KEYS
         if not self._complete:
             self._table.write(items, {})
             return size
@@ -149,14 +153,14 @@ class Checkpoint:
         return size
 
     def _next_items(self, sorted_keys: Iterator[bytes]) -> tuple[Items, int]:
-        """Return the next items and their size, which is below `slice_bytes` only at the end."""
+        """Return the next items and their size. Only the last slice reaches neither limit."""
         items: Items = []
         size = 0
         for key in sorted_keys:
             record = self._frozen.entries[key]
             items.append((key, None if record is None else self._codec.encode(key, record)))
             size += len(key) + len(record or b"")
-            if size >= self._slice_bytes:
+            if size >= self._slice_bytes or len(items) == SLICE_KEYS:
                 break
         return items, size
 

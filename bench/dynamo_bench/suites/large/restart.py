@@ -73,6 +73,9 @@ async def _start_cold(cluster: LargeCluster, when: str) -> AsyncIterator[Check]:
     yield Check(f"{when}: every tree compared", took_s, "s", bound, took_s < COMPARED_S_MAX)
     bound = f"< {READ_PERCENT_MAX:g}"
     yield Check(f"{when}: table read by then", percent, "%", bound, percent < READ_PERCENT_MAX)
+    logs = [path for node in cluster.members for path in node.directory.glob("log-*")]
+    log_bytes = sum(measure_cached_share(path) * path.stat().st_size for path in logs)
+    yield Check(f"{when}: log read, per node", log_bytes / len(tables) / 1e6, "MB", "", True)
 
 
 def _measure_cached_percent(tables: list[Path]) -> float:

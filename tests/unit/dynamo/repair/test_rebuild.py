@@ -10,6 +10,7 @@ from dynamo.messages.events import Send
 from dynamo.messages.kv import REPLICA_PAGE, ReplicaPage, ReplicaScan
 from dynamo.model.types import ItemKey, NodeId, PartitionId, TableId
 from dynamo.repair.recovery.rebuild import (
+    FULL_RETRY_MS,
     PAUSE_MS,
     RETRY_MS,
     SCAN_TIMEOUT_MS,
@@ -35,7 +36,8 @@ class World:
         ring = Ring(1, partitions, members, (names,) * partitions, most)
         missing = frozenset(PartitionId(number) for number in range(partitions))
         ids = count(4, 4)
-        self.rebuild = Rebuild(ME, ring, tables, missing, lambda: next(ids))
+        self.rebuild = Rebuild(ME, ring, tables, missing, lambda: next(ids), lambda: self.has_room)
+        self.has_room = True
         self.up = set(names[1:])
         self.now_ms = 0.0
         self.requests: list[tuple[NodeId, ReplicaScan]] = []
@@ -222,3 +224,23 @@ def test_missing_partitions_are_listed() -> None:
     world = World(3, 4, ONE)
     assert world.rebuild.missing_partitions() == (0, 1, 2, 3)
     assert world.rebuild.total == 4
+
+
+def test_an_idle_node_requests_the_next_page_at_once() -> None:
+    world = World(3, 1, ONE)
+    world.rebuild.is_idle = lambda: True
+    world.advance()
+    world.page(NAMES[1], b"a", last=False)
+    assert [scan.after for _, scan in world.requests] == [b"", b"a"]
+
+
+def test_a_scan_keeps_its_place_while_the_store_is_full() -> None:
+    world = World(3, 1, ONE)
+    world.advance()
+    world.has_room = False
+    world.page(NAMES[1], b"a", last=False)
+    world.advance(SCAN_TIMEOUT_MS)
+    assert len(world.requests) == 1
+    world.has_room = True
+    world.advance(FULL_RETRY_MS)
+    assert [scan.after for _, scan in world.requests] == [b"", b"a"]

@@ -159,3 +159,14 @@ def test_quantile_returns_a_bucket_bound(values: list[float]) -> None:
     found = quantile(histogram.counts)
     assert sum(value <= found for value in values) >= 0.99 * len(values) or found == 20_000
     assert found in (*LATENCY_BOUNDS_MS, 20_000)
+
+
+def test_a_node_is_idle_only_after_an_interval_without_operations() -> None:
+    served = LatencyHistogram()
+    throttle = BackgroundThrottle((LatencyHistogram(),), lambda: 0, {}, SHARE_MIN, None, (served,))
+    found = []
+    for number, operations in enumerate((0, 0, 1, 0)):
+        served.observe(1.0, operations)
+        throttle.advance(set(), number * SLICE_MS)
+        found.append(throttle.is_idle)
+    assert found == [False, True, False, True]

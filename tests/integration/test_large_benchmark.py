@@ -1,0 +1,24 @@
+"""`dynamo-bench large` runs every phase on real nodes, including cold reads."""
+
+import json
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+pytestmark = [pytest.mark.integration, pytest.mark.long]
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="evicting files needs Linux")
+def test_large_reports_every_phase(tmp_path: Path) -> None:
+    options = ["--keys", "3000", "--seconds", "0.1", "--dir", str(tmp_path), "--json"]
+    command = [str(Path(sys.executable).with_name("dynamo-bench")), "large", *options]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=300, check=False)
+    if "cannot be evicted" in done.stderr:
+        pytest.skip("the temporary directory is in memory")
+    assert done.returncode == 0, done.stderr
+    figures = {row["name"]: row["figure"] for row in map(json.loads, done.stdout.splitlines()[1:])}
+    for phase in ("load rate", "after a kill", "after a clean stop", "rebuild", "join", "peak"):
+        assert any(name.startswith(phase) and figure > 0 for name, figure in figures.items())
+    assert not list(tmp_path.iterdir())
