@@ -77,6 +77,7 @@ HOT_MODULES = [
     "dynamo/storage/memory/key_index.py",
     "dynamo/storage/memory/layers.py",
     "dynamo/storage/memory/memtable.py",
+    "dynamo/storage/memory/read_cache.py",
     "dynamo/wire/frames.py",
     "client/dynamo_client/_cluster/budget.py",
     "client/dynamo_client/_requests/partial_decode.py",

@@ -107,8 +107,8 @@ class Prefetcher:
         """Prepare a `scan` with these arguments."""
         return True
 
-    def check_faults(self, now_ms: float) -> None:
-        """Update `is_active` from the calling thread's page faults. Call every few ms."""
+    def adapt(self, now_ms: float) -> None:
+        """Update `is_active` from the calling thread's disk reads. Call every few ms."""
 
 
 class RecordStore(Protocol):

@@ -2,7 +2,7 @@
 
     put ─┬▶ active memtable ─(freeze)─▶ frozen memtable ─(checkpoint)─▶ table
          └▶ pending writes ─▶ group commit: one write, one sync ─▶ tokens
-    get = active, else frozen, else table
+    get = active, else frozen, else read cache, else table
 
 Invariants: `get` never returns an older record than before. A synced group survives any crash. A
 write reaches the table only after the log has synced it. The table stores the number of its last
@@ -36,6 +36,7 @@ from dynamo.storage.files import DiskFull, Files
 from dynamo.storage.memory.changed_keys import ChangedKeys, load_changed_keys
 from dynamo.storage.memory.layers import PinnedLayers, merge_layers
 from dynamo.storage.memory.memtable import Memtable
+from dynamo.storage.memory.read_cache import ReadCache
 from dynamo.storage.port import (
     EngineFigures,
     EngineOptions,
@@ -150,6 +151,7 @@ class LogEngine:
         )
         self._active = Memtable()
         self._frozen = Memtable()
+        self._cache = ReadCache(options.read_cache_bytes)
         self._newest = self._active.entries
         self._pending: Writes = {}
         self._silent: set[bytes | str] = set()
@@ -179,14 +181,19 @@ class LogEngine:
         record = self._frozen.entries.get(key, _ABSENT)
         if record is not _ABSENT:
             return record
+        record = self._cache.records.get(key)
+        if record is not None:
+            return record
         data = self._table.get(key)
         if data is None:
             return None
         try:
-            return self._codec.decode(key, data)
+            record = self._codec.decode(key, data)
         except CorruptData:
             self._note_damaged(key)
             raise
+        self._cache.add(key, record)
+        return record
 
     def head(self, key: ItemKey, size: int) -> bytes | None:
         """Return a record's first bytes, skipping the checksum, which is slow for large ones."""
@@ -194,6 +201,9 @@ class LogEngine:
             record = entries.get(key, _ABSENT)
             if record is not _ABSENT:
                 return None if record is None else record[:size]
+        record = self._cache.records.get(key)
+        if record is not None:
+            return record[:size]
         data = self._table.get(key, size + CHECKSUM_BYTES)
         if data is None:
             return None
@@ -388,6 +398,7 @@ class LogEngine:
         """Release the frozen memtable after the last slice."""
         assert checkpoint is self._running, "one checkpoint runs at a time"
         self._frozen = Memtable()
+        self._cache.clear()
         self._table.refresh()
         self._running = self._frozen_number = None
         self._covered_log_bytes = self._frozen_log_bytes
@@ -631,5 +642,6 @@ class LogEngine:
             return None
 
     def _note_damaged(self, key: bytes) -> None:
+        self._cache.records.pop(key, None)  # a cached copy would hide the damage from repair
         if len(self.damaged_keys) < DAMAGED_KEYS_MAX:
             self.damaged_keys[key] = None

@@ -40,6 +40,8 @@ class EngineOptions(NamedTuple):
     """The size of a checkpoint transaction. Raising it: fewer syncs, longer stalls of the log."""
     disk_reserve_bytes: int = 512 << 20
     """Puts are refused below this much free space, which is kept for checkpoints and deletes."""
+    read_cache_bytes: int = 8 << 20
+    """Memory for records read from the table. Raising it: more hot keys skip the table."""
 
 
 class EngineFigures(NamedTuple):

@@ -97,9 +97,9 @@ def read_cached(handle: int, offset: int, size: int) -> bytes | None:
     return bytes(buffer) if count == size or not count else None
 
 
-def count_thread_faults() -> int:
-    """Return how often the calling thread has waited for a mapped page. Linux only."""
-    return resource.getrusage(resource.RUSAGE_THREAD).ru_majflt
+def count_pages_read() -> int:
+    """Return the 4 KiB pages that the calling thread has requested from disks. Linux only."""
+    return resource.getrusage(resource.RUSAGE_THREAD).ru_inblock // 8
 
 
 def file_size_limit() -> int:

@@ -52,6 +52,8 @@ class LmdbTable:
         )
         self._pins: set[PinnedLmdbTable] = set()
         self._commits = 0
+        self.gets = 0
+        """Calls of `get` so far."""
         self._roots: Roots | None = None
         self.heap: Heap | None = None
         """Present from `start_packing` on."""
@@ -87,6 +89,7 @@ class LmdbTable:
 
     def get(self, key: bytes, needed_bytes: int = 0) -> bytes | memoryview | None:
         """Return the value; a view into the memory map is valid until the next call."""
+        self.gets += 1
         if self._seen_commits != self._commits:
             self.refresh()
         try:

@@ -1,8 +1,8 @@
 """Decides when reads of the table are worth prefetching, and tracks the walks (decision 097).
 
-A walk costs several times as much as a cached read, so none runs while the data is in the page
-cache. Page faults on the event loop switch them on, and a run of walks without a miss switches them
-off. Gets and scans are switched separately, because the sweep reads data that clients never do.
+A walk costs several times as much as a cached read, so walks run only while the event loop's
+thread reads from the disk, through page faults or through the walks themselves. Gets and scans are
+switched separately, because the sweep reads data that clients never do.
 """
 
 from collections.abc import Callable, Hashable
@@ -14,16 +14,19 @@ from dynamo.storage import system
 from dynamo.storage.table.lmdb_table import LmdbTable
 from dynamo.storage.table.page_walk import WALK_ERRORS, Walk, walk_keys, walk_range
 
-FAULTS_TO_START: Final = 4
-"""Page faults within `FAULT_WINDOW_MS` that start prefetching. Raising it: more reads block;
+PAGES_TO_START: Final = 4
+"""Pages read from the disk within `WINDOW_MS` that start prefetching. Raising it: more reads block;
 lowering it: rare faults cause many needless walks."""
-FAULT_WINDOW_MS: Final = 100.0
-KEYS_TO_STOP: Final = 256
-"""Cached keys in a row that stop the prefetching of gets."""
+WINDOW_MS: Final = 100.0
+GETS_PER_PAGE: Final = 16
+"""Gets are prefetched while fewer gets than this reach the table for each page read from the disk.
+Raising it: fewer gets block, but a table that is mostly cached serves fewer."""
+GETS_TO_STOP: Final = 256
+"""The sample of gets that can stop their prefetching."""
 RANGES_TO_STOP: Final = 32
 """Cached ranges in a row that stop the prefetching of scans."""
 QUIET_MS: Final = 30_000.0
-"""Time without a miss or a fault that stops both."""
+"""Time without a read from the disk that stops both."""
 WALKS_MAX: Final = 2048
 """Unfinished walks that are remembered; an older one starts again if it is still wanted."""
 
@@ -35,58 +38,56 @@ class TablePrefetcher(Prefetcher):
         self._table = table
         self._is_supported = table.has_cached_reads
         self._walks: dict[Hashable, Walk[None]] = {}
-        self._keys_left = self._ranges_left = 0
-        self._has_missed = False
-        self._faults = self._window_faults = 0
+        # After a restart the page cache may be cold.
+        self.is_active = self._loads_keys = self._is_supported and table.count_rows() > 0
+        self._ranges_left = RANGES_TO_STOP if self.is_active else 0
+        self._range_pages = 0
+        """Pages read by walks of ranges, which say nothing about gets."""
+        self._checked_pages = self._window_pages = self._window_gets = 0
         self._window_end_ms = self._quiet_end_ms = 0.0
-        if table.count_rows():  # The page cache may be cold.
-            self._start()
 
-    def check_faults(self, now_ms: float) -> None:
+    def adapt(self, now_ms: float) -> None:
         if not self._is_supported:
             return
-        faults = system.count_thread_faults()
-        if now_ms >= self._window_end_ms:
-            self._window_faults, self._window_end_ms = self._faults, now_ms + FAULT_WINDOW_MS
-        self._faults = faults
-        if faults - self._window_faults >= FAULTS_TO_START:
-            self._window_faults = faults
-            self._start()
-        if self._has_missed:
-            self._has_missed, self._quiet_end_ms = False, now_ms + QUIET_MS
-        elif now_ms >= self._quiet_end_ms:
-            self._keys_left = self._ranges_left = 0
-        self.is_active = self._keys_left > 0 or self._ranges_left > 0
+        total = system.count_pages_read()
+        if not self._quiet_end_ms:  # the first call from this thread
+            self._window_pages = total - self._range_pages
+        if total != self._checked_pages or not self._quiet_end_ms:
+            self._checked_pages, self._quiet_end_ms = total, now_ms + QUIET_MS
+        pages = total - self._range_pages - self._window_pages
+        gets = self._table.gets - self._window_gets
+        is_cold = pages * GETS_PER_PAGE >= gets
+        if pages >= PAGES_TO_START:
+            self._ranges_left = RANGES_TO_STOP
+            self._loads_keys |= is_cold
+        is_over = gets >= GETS_TO_STOP if self._loads_keys else now_ms >= self._window_end_ms
+        if is_over:
+            self._loads_keys &= is_cold
+            self._window_pages, self._window_gets = total - self._range_pages, self._table.gets
+            self._window_end_ms = now_ms + WINDOW_MS
+        if now_ms >= self._quiet_end_ms:
+            self._loads_keys, self._ranges_left = False, 0
+        self.is_active = self._loads_keys or self._ranges_left > 0
         if not self.is_active:
             self._walks.clear()
 
     def load_keys(self, keys: tuple[ItemKey, ...]) -> bool:
-        if self._keys_left <= 0:
+        if not self._loads_keys:
+            self._walks.pop(keys, None)
             return True
-        is_new = keys not in self._walks
-        if not self._advance(keys, lambda: walk_keys(self._table.read_roots(), keys)):
-            self._keys_left = KEYS_TO_STOP
-            return False
-        self._keys_left -= len(keys) if is_new else 0
-        return True
+        return self._advance(keys, lambda: walk_keys(self._table.read_roots(), keys))
 
     def load_range(
         self, after: ItemKey, until: ItemKey, limit: int, *, reverse: bool = False
     ) -> bool:
         if self._ranges_left <= 0:
             return True
-        scan = after, until, limit, reverse
-        is_new = scan not in self._walks
-        if not self._advance(scan, lambda: walk_range(self._table.read_roots(), *scan)):
-            self._ranges_left = RANGES_TO_STOP
-            return False
-        self._ranges_left -= is_new
-        return True
-
-    def _start(self) -> None:
-        if self._is_supported:
-            self._keys_left, self._ranges_left = KEYS_TO_STOP, RANGES_TO_STOP
-            self.is_active = self._has_missed = True
+        scan, before = (after, until, limit, reverse), system.count_pages_read()
+        is_loaded = self._advance(scan, lambda: walk_range(self._table.read_roots(), *scan))
+        pages = system.count_pages_read() - before
+        self._range_pages += pages
+        self._ranges_left = self._ranges_left - 1 if is_loaded and not pages else RANGES_TO_STOP
+        return is_loaded
 
     def _advance(self, read: Hashable, start: Callable[[], Walk[None]]) -> bool:
         """Run a read's walk as far as it goes without waiting; return whether it has ended."""
@@ -98,5 +99,4 @@ class TablePrefetcher(Prefetcher):
         if len(self._walks) >= WALKS_MAX:
             del self._walks[next(iter(self._walks))]
         self._walks[read] = walk
-        self._has_missed = True
         return False

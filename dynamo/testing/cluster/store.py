@@ -37,6 +37,7 @@ OPTIONS = EngineOptions(
     group_bytes_max=64 << 10,
     slice_bytes=8 << 10,
     disk_reserve_bytes=1 << 20,
+    read_cache_bytes=0,  # so that a corrupted record is lost at once
 )
 """Small, so that a short run sees many segments, checkpoints and slices."""
 

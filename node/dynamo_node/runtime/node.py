@@ -468,7 +468,7 @@ class Node:
         Every event schedules this check, because it may have added an earlier deadline.
         """
         self._ticking = False
-        self._prefetcher.check_faults(time.monotonic() * 1000)
+        self._prefetcher.adapt(time.monotonic() * 1000)
         if self._rebuilding and not self.kernel.missing_partitions():
             log.info("rebuild complete", partitions=self._rebuilding)
             self._rebuilding = 0

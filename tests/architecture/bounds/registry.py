@@ -225,6 +225,16 @@ OPERATIONS: tuple[Bound, ...] = (
         "unit/dynamo/kernel/test_cold_reads.py::test_warm_keys_are_forgotten",
     ),
     Bound(
+        "records cached after a read from the table",
+        (
+            "dynamo.storage.port:EngineOptions.read_cache_bytes",
+            "dynamo.storage.memory.read_cache:CACHED_BYTES_MAX",
+        ),
+        "the cache is emptied; larger records are not cached",
+        "",
+        "unit/dynamo/storage/test_read_cache.py::test_the_cache_is_bounded",
+    ),
+    Bound(
         "Merkle trees saved by a checkpoint",
         ("dynamo.merkle.forest:SAVED_TREES_MAX",),
         "the other partitions are scanned after a restart",

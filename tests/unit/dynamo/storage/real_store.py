@@ -29,6 +29,7 @@ class RealStore:
         self.options = options
         self.model: dict[bytes, bytes] = {}
         self.state = b""
+        self.sampled: list[bytes] = []
         self.formats, self.keyring = formats, keyring
         self.engine, _ = open_engine(str(path), options, keyring)
         self.engine.follow_formats(lambda: self.formats)
@@ -98,5 +99,10 @@ class RealStore:
         self.check()
 
     def check(self) -> None:
+        self.sampled = sorted({*self.sampled[::2], *list(self.model)[::16]})
+        for key in map(ItemKey, self.sampled):  # deleted keys too, through the read cache
+            expected = self.model.get(key)
+            assert self.engine.head(key, 8) == (expected and expected[:8])
+            assert self.engine.get(key) == expected
         assert self.engine.scan(*ALL) == sorted(self.model.items())
         assert (self.engine.get_meta("state") or b"") == self.state

@@ -47,16 +47,16 @@ def patient_walks(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def wait_for(load: Callable[[], bool]) -> bool:
     """Repeat a prefetch until it ends; return whether it read from the disk."""
-    blocks = resource.getrusage(resource.RUSAGE_THREAD).ru_inblock
+    pages = system.count_pages_read()
     while not load():
         os.sched_yield()
-    return resource.getrusage(resource.RUSAGE_THREAD).ru_inblock > blocks
+    return system.count_pages_read() > pages
 
 
 def count_faults(read: Callable[[], object]) -> int:
-    before = system.count_thread_faults()
+    before = resource.getrusage(resource.RUSAGE_THREAD).ru_majflt
     read()
-    return system.count_thread_faults() - before
+    return resource.getrusage(resource.RUSAGE_THREAD).ru_majflt - before
 
 
 @pytest.mark.slow
@@ -83,15 +83,15 @@ def test_prefetched_scans_do_not_fault(table: LmdbTable, reverse: bool) -> None:
 @pytest.mark.slow
 def test_prefetching_stops_while_cached_and_resumes_on_faults(table: LmdbTable) -> None:
     prefetcher = TablePrefetcher(table)
-    wait_for(partial(prefetcher.load_keys, (KEYS[0],)))
-    prefetcher.check_faults(0.0)
-    for _ in range(prefetch.KEYS_TO_STOP):
-        prefetcher.load_keys((KEYS[0],))
+    prefetcher.adapt(1.0)
+    for key in KEYS[:1] * 4 * prefetch.GETS_TO_STOP:
+        table.get(key)
+    prefetcher.adapt(2.0)
     assert not wait_for(partial(prefetcher.load_keys, tuple(KEYS[2000:])))
-    prefetcher.check_faults(prefetch.QUIET_MS)
+    prefetcher.adapt(prefetch.QUIET_MS + 2)
     assert not prefetcher.is_active
     table.scan(KEYS[0], KEYS[-1], 200)
-    prefetcher.check_faults(prefetch.QUIET_MS + 1)
+    prefetcher.adapt(prefetch.QUIET_MS + 3)
     assert prefetcher.is_active
     assert wait_for(partial(prefetcher.load_keys, tuple(KEYS[2000:2500])))
 
