@@ -13,7 +13,9 @@ from dynamo.coordination.request_ids import REPAIRS, TAG_MASK
 from dynamo.coordination.writes import record_builder
 from dynamo.coordination.writes.outcomes import NOT_APPLIED, OutcomeCoordinator
 from dynamo.coordination.writes.put import PutCoordinator
+from dynamo.kernel import cold_reads
 from dynamo.kernel.kernel import Kernel
+from dynamo.kernel.read_sets import ReadSet, find_read_set
 from dynamo.kernel.requests import RequestRouter
 from dynamo.merkle.forest import Forest
 from dynamo.messages.events import Ack, Send, Source
@@ -195,6 +197,10 @@ def _no_fence(
 
 def _covered(*_: Any) -> bool:
     return True
+
+
+def _never_ordered(state: Any, raw: tuple[Any, ...]) -> ReadSet:
+    return find_read_set(state, raw) or ReadSet()
 
 
 def _always_equal(self: TombstoneGc, name: Any) -> int:
@@ -478,6 +484,17 @@ MUTATIONS = {
         "After a crash the trees lack the writes since the last checkpoint.",
         ((Forest, "replay", lambda *_: None),),
         SMALL._replace(kinds=("crash",)),
+    ),
+    "parked requests overtaken by any message": Mutation(
+        "A link's epochs and requests are handled out of order.",
+        ((cold_reads, "find_read_set", _never_ordered), (cold_reads, "WARM_KEYS_MAX", 2)),
+        ScenarioConfig(
+            operations=500,
+            kinds=("join", "leave", "slow disk", "slow disk", "partition"),
+            cold_disks=True,
+            replays=True,
+        ),
+        seed=3,
     ),
     **ttl.MUTATIONS,
     **repairs.MUTATIONS,

@@ -23,6 +23,9 @@ RINGS = [
     for size in (3, 4)
 ]
 TREE_WEIGHTS = {"put": 12, "kill": 4, "grow": 10, "new_epoch": 4, "audit": 6, "recover": 1}
+patches_core = pytest.mark.skipif(
+    not forest.__file__.endswith(".py"), reason="compiled modules cannot be patched"
+)
 
 
 class TreeHistory(History):
@@ -160,6 +163,7 @@ def test_a_new_table_survives_a_crash_without_a_checkpoint(history: TreeHistory)
     finish(history)
 
 
+@patches_core
 @pytest.mark.parametrize("checkpoints", [False, True])
 def test_trees_are_rebuilt_after_an_older_release_wrote(
     history: TreeHistory, monkeypatch: pytest.MonkeyPatch, checkpoints: bool
@@ -195,6 +199,7 @@ def test_the_audit_finds_a_record_that_vanished(history: TreeHistory) -> None:
     finish(history)
 
 
+@patches_core
 def test_a_snapshot_is_bounded(history: TreeHistory, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(forest, "SAVED_TREES_MAX", 3)
     history.restart()
