@@ -127,9 +127,9 @@ class Forest:
 
     # Persistence
 
-    def has_journal(self) -> bool:
-        """Return whether there are changes for the next log group."""
-        return bool(self._journal)
+    def count_changes(self) -> int:
+        """Return the number of changes that wait for the next log group."""
+        return len(self._journal) // 2
 
     def take_journal(self) -> bytes | None:
         """Return the changes since the last call, or None if there are no trees to keep."""

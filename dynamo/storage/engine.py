@@ -71,6 +71,8 @@ LEAVES: Final = "merkle leaves"
 """The metadata name under which checkpoints store the Merkle trees."""
 JOURNAL: Final = "merkle journal"
 """The entry of a log group that holds its changes to the Merkle trees."""
+JOURNAL_GROUP_CHANGES: Final = 4096
+"""Changes of the trees' layout that get a log group of their own; fewer wait for a write."""
 
 NOT_FINALIZED: Final = (
     "cannot encrypt data that the previous release must still be able to read; start without "
@@ -340,7 +342,7 @@ class LogEngine:
         if self._in_flight is not None:
             return None
         if not self._sealed:
-            if not self._pending and not self.forest.has_journal():
+            if not self._pending and self.forest.count_changes() < JOURNAL_GROUP_CHANGES:
                 return None
             self._seal()
         writes, tokens, journal = self._sealed.popleft()
@@ -487,6 +489,7 @@ class LogEngine:
         No other job may be running. An interrupted group or checkpoint is redone.
         """
         tokens: list[Hashable] = []
+        self._seal_rest()
         while (group := self._in_flight or self.take_group()) is not None:
             if group.number > self._log.last_number:
                 group.run()
@@ -527,10 +530,13 @@ class LogEngine:
         self._pending, self._tokens, self._pending_bytes = {}, [], 0
         self._silent = set()
 
+    def _seal_rest(self) -> None:
+        if self._pending or self.forest.count_changes():
+            self._seal()
+
     def _freeze(self) -> None:
         """Freeze the memtable at a group boundary: it matches the groups up to `_frozen_number`."""
-        if self._pending or self.forest.has_journal():
-            self._seal()
+        self._seal_rest()
         self._frozen, self._active = self._active, Memtable()
         self._newest = self._active.entries
         self._frozen_number = self._number + len(self._sealed)

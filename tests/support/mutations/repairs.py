@@ -12,6 +12,7 @@ from dynamo.coordination.writes import record_builder
 from dynamo.coordination.writes.put import PutCoordinator
 from dynamo.errors import CorruptData
 from dynamo.kernel.kernel import Kernel
+from dynamo.merkle.forest import Forest
 from dynamo.messages.events import Source
 from dynamo.records import record as records
 from dynamo.records.record import CausalContext, Record, Value
@@ -196,7 +197,7 @@ MUTATIONS = {
     ),
     "Merkle trees ignore puts": Mutation(
         "Different replicas appear in sync.",
-        ((MerkleStore, "put", _put_unhashed),),
+        ((MerkleStore, "put", _put_unhashed), (Forest, "check_write", lambda *_: None)),
     ),
     "repairs without a bound": Mutation(
         "The read repair queue grows until memory runs out.",
