@@ -197,7 +197,11 @@ MUTATIONS = {
     ),
     "Merkle trees ignore puts": Mutation(
         "Different replicas appear in sync.",
-        ((MerkleStore, "put", _put_unhashed), (Forest, "check_write", lambda *_: None)),
+        (
+            (MerkleStore, "put", _put_unhashed),
+            (Forest, "check_write", lambda *_: None),
+            (MerkleStore, "audit", lambda *_: None),
+        ),
     ),
     "repairs without a bound": Mutation(
         "The read repair queue grows until memory runs out.",
