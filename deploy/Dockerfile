@@ -7,7 +7,7 @@ WORKDIR /src
 COPY . .
 # 0 compiles five times faster and runs slower.
 ARG DYNAMO_OPTIMIZE=3
-ARG EXTRAS=node,backup
+ARG EXTRAS=node,backup,tracing
 RUN make wheel
 RUN python3 -m venv /opt/dynamo \
     && /opt/dynamo/bin/pip install --no-cache-dir -c requirements.lock "$(echo dist/*.whl)[${EXTRAS}]" \

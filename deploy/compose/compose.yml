@@ -17,6 +17,10 @@ x-node: &node
   security_opt: ["no-new-privileges:true"]
   ulimits: {nofile: 65536, core: 0}
   configs: [{source: cluster, target: /etc/dynamo/cluster.yml}]
+  environment:
+    OTEL_EXPORTER_OTLP_ENDPOINT: http://collector:4318
+    # Only requests that their caller traces.
+    OTEL_TRACES_SAMPLER: parentbased_always_off
 
 x-monitoring: &monitoring
   profiles: [monitoring]

@@ -24,6 +24,26 @@ from orchestrators import (
 pytestmark = needs("helm", "docker-compose", "curl", "ip", "setpriv", "unshare")
 
 TABLES = {"tables": {"cart": {"n": 3}}}
+COLLECTOR = """
+import http.server
+
+class Handler(http.server.BaseHTTPRequestHandler):
+    def do_POST(self):
+        self.rfile.read(int(self.headers["Content-Length"]))
+        self.send_response(200)
+        self.end_headers()
+
+http.server.HTTPServer(("", 4318), Handler).serve_forever()
+"""
+TRACED_CLIENT = """
+from opentelemetry import trace
+from opentelemetry.sdk.trace import TracerProvider
+from dynamo_client.sync import connect
+
+trace.set_tracer_provider(TracerProvider())
+with connect("n1:7400", tracing=True, timeout_ms=10_000) as db:
+    db.table("cart").put("traced", 1)
+"""
 
 
 async def live_through_everything(site: Orchestrator) -> None:
@@ -138,7 +158,14 @@ async def test_helm_refuses_to_scale_below_the_replication_factor(engine: Engine
 
 
 async def test_compose(engine: Engine) -> None:
-    await live_through_everything(Compose(engine, "compose.yml"))
+    site = Compose(engine, "compose.yml")
+    collector = engine.create("collector")  # a stand-in that logs each request
+    collector.start(["python", "-c", COLLECTOR])
+    await live_through_everything(site)
+    await client_of(site).check("curl", "-fsL", "-H", "Host: localhost", "http://n1:7600/console")
+    assert collector.log == []
+    await client_of(site).check("python", "-c", TRACED_CLIENT)
+    await until(lambda: "POST /v1/traces" in "".join(collector.log), "a node exports spans")
 
 
 async def test_compose_with_security(engine: Engine) -> None:

@@ -54,4 +54,5 @@ podMonitor:
   clientSecretName: "" # with TLS: tls.crt and tls.key of any client certificate
 
 clusterDomain: cluster.local
+# For tracing: OTEL_EXPORTER_OTLP_ENDPOINT here, and nodeDefaults.tracing=true.
 extraEnv: []
