@@ -74,6 +74,7 @@ def test_settings_restart_the_pods_but_scaling_does_not() -> None:
         ({"cluster": {"partitions": 100}}, "cluster/partitions"),
         ({"authorization": "required"}, "needs TLS"),
         ({"tls": {"secretName": "node"}}, "needs tls.adminSecretName"),
+        (EVERYTHING | {"podMonitor": {"enabled": True}}, "needs podMonitor.clientSecretName"),
     ],
 )
 def test_chart_rejects_bad_values(values: Document, problem: str) -> None:

@@ -37,10 +37,10 @@ http.server.HTTPServer(("", 4318), Handler).serve_forever()
 """
 TRACED_CLIENT = """
 from opentelemetry import trace
-from opentelemetry.sdk.trace import TracerProvider
+from opentelemetry.sdk.trace import TracerProvider, sampling
 from dynamo_client.sync import connect
 
-trace.set_tracer_provider(TracerProvider())
+trace.set_tracer_provider(TracerProvider(sampling.ALWAYS_ON))
 with connect("n1:7400", tracing=True, timeout_ms=10_000) as db:
     db.table("cart").put("traced", 1)
 """

@@ -17,14 +17,15 @@ services:
   n2: *node
   n3: *node
 
-  # Creates what is missing, renews expiring certificates, and publishes the CA's certificate.
+  # Creates what is missing, renews expiring certificates, and gives Prometheus a certificate that has
+  # no role.
   secrets:
     image: dynamo-kv:0.1.0
     build: {context: ../.., dockerfile: deploy/Dockerfile}
     network_mode: none
     healthcheck: {disable: true}
     configs: [{source: cluster, target: /etc/dynamo/cluster.yml}]
-    volumes: ["secrets:/var/lib/dynamo-secrets", "ca:/var/lib/dynamo"]
+    volumes: ["secrets:/var/lib/dynamo-secrets", "scraper:/var/lib/dynamo"]
     command:
       - sh
       - -ec
@@ -32,17 +33,18 @@ services:
         cd /var/lib/dynamo-secrets
         dynamo-node certs init --config /etc/dynamo/cluster.yml
         test -e keys || dynamo-node keys create keys
+        dynamo-node certs create-client prometheus --force
         chmod 0755 /var/lib/dynamo
-        install -m 0644 certs/ca.crt /var/lib/dynamo/ca.crt
+        install -m 0644 certs/ca.crt certs/client.prometheus.* /var/lib/dynamo
 
   prometheus:
     volumes:
       - ./secure/prometheus.yml:/etc/prometheus/prometheus.yml:ro
-      - ca:/etc/dynamo-ca:ro
+      - scraper:/etc/dynamo-scraper:ro
 
 configs:
   cluster: {file: secure/cluster.yml}
 
 volumes:
   secrets:
-  ca:
+  scraper:

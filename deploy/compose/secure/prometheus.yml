@@ -15,4 +15,7 @@ scrape_configs:
   - job_name: dynamo
     static_configs: [{targets: ["n1:7600", "n2:7600", "n3:7600"]}]
     scheme: https
-    tls_config: {ca_file: /etc/dynamo-ca/ca.crt}
+    tls_config:
+      ca_file: /etc/dynamo-scraper/ca.crt
+      cert_file: /etc/dynamo-scraper/client.prometheus.crt
+      key_file: /etc/dynamo-scraper/client.prometheus.key

@@ -19,7 +19,7 @@ spec:
       tlsConfig:
         serverName: {{ $name }}.{{ include "dynamo.domain" . }}
         ca: {secret: {name: {{ quote .Values.tls.secretName }}, key: ca.crt}}
-        {{- with .Values.podMonitor.clientSecretName }}
+        {{- with required "scraping over TLS needs podMonitor.clientSecretName" .Values.podMonitor.clientSecretName }}
         cert: {secret: {name: {{ quote . }}, key: tls.crt}}
         keySecret: {name: {{ quote . }}, key: tls.key}
         {{- end }}
