@@ -65,6 +65,10 @@ class HashTree:
         """Return whether the tree has never held an item."""
         return self._hashes is _EMPTY
 
+    def is_dense(self) -> bool:
+        """Return whether no leaf is empty, which takes about 7,000 items."""
+        return 0 not in self._hashes[FIRST_LEAF:]
+
     def dump(self) -> bytes:
         """Return the leaves in the machine's byte order, which LMDB's files also use."""
         return self._hashes[FIRST_LEAF:].tobytes()

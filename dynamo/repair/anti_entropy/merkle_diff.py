@@ -37,6 +37,9 @@ from dynamo.repair.gc.stable_vectors import StableVectors, is_removed
 FEW_LEAVES = 64
 """Up to this many differing leaves may be in-flight writes and are compared again. Raising it costs
 bytes before a large repair; lowering it causes needless key listings under load."""
+RECHECKS = 4
+"""A large tree is compared up to this often while its differences shrink: under load a leaf often
+differs twice by chance, and one leaf costs a scan of the whole partition."""
 TREES_AT_ONCE = 16
 """Trees descended together, sharing one pause. Raising it is faster when many differ slightly;
 lowering it saves memory (up to 1,024 leaves per tree)."""
@@ -111,15 +114,25 @@ class MerkleDiff(NamedTuple):
             unequal = yield from self._compare(tree_nodes)
             tree_nodes = self._differing_children(unequal)
         leaves = _by_tree(tree_nodes)
-        few = [name for name, numbers in leaves.items() if len(numbers) <= FEW_LEAVES]
-        if few:
+        doubted = [
+            name for name in leaves if len(leaves[name]) <= FEW_LEAVES or self._is_large(name)
+        ]
+        for _ in range(RECHECKS):
+            if not doubted:
+                break
             yield Pause(self.in_flight_ms)
-            late = [tree_node for tree_node in tree_nodes if tree_node[0] in few]
+            late = [(name, FIRST_LEAF + leaf) for name in doubted for leaf in sorted(leaves[name])]
             again = _by_tree((yield from self._compare(late)))
-            leaves = {**leaves, **dict.fromkeys(few, frozenset()), **again}
+            shrunk = [name for name in again if again[name] < leaves[name]]
+            leaves = {**leaves, **dict.fromkeys(doubted, frozenset()), **again}
+            doubted = [name for name in shrunk if self._is_large(name)]
         for name, numbers in leaves.items():
             if numbers:
                 yield from self._repair_items(name, numbers)
+
+    def _is_large(self, name: TreeName) -> bool:
+        tree = self.trees.tree(name)
+        return tree is not None and tree.is_dense()
 
     def _compare(self, tree_nodes: list[TreeNode]) -> DiffSteps[dict[TreeNode, bytes]]:
         """Return the nodes whose hashes differ, each with the peer's child hashes."""

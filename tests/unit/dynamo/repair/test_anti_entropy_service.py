@@ -129,6 +129,23 @@ def test_a_write_that_arrives_while_leaves_are_compared_is_not_repaired() -> Non
     assert not world.sent["ReadItems"]
 
 
+def test_a_large_partition_is_not_listed_while_its_differences_shrink() -> None:
+    world = AntiEntropyReplicas(partitions=1)
+    data = record(1)
+    for number in range(12_000):
+        for owner in world.owners.values():
+            owner.engine.put(world.key(b"%d" % number), data, None)
+    for key in KEYS[:3]:
+        world.put("n1", key)
+    linked(world)
+    for responses, key in enumerate(KEYS[:3], 3):
+        while world.sent["NodesDiffer"] < responses:
+            world.pass_ms(1)
+        world.put("n2", key)
+    world.pass_until_in_sync()
+    assert not world.sent["ListItems"]
+
+
 def test_pages_are_bounded_in_keys_and_bytes(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(merkle_diff, "PUSH_BYTES_MAX", 10_000)
     monkeypatch.setattr(responder, "READ_BYTES_MAX", 10_000)
