@@ -95,6 +95,7 @@ async def _run_banner_commands(cluster: ClusterProcess) -> None:
     for i in range(3):
         assert f"127.0.0.1:{cluster.port + i}" in out
         assert f"http://127.0.0.1:{cluster.port + 200 + i}/metrics" in out
+    assert f"http://127.0.0.1:{cluster.port + 200}/console" in out
     lines = [line for line in cluster.up.out if " alice" in line]
     put, get = (shlex.split(line.removeprefix("try").strip()) for line in lines)
     assert (put[-4:], get[-3:]) == (["put", "cart", "alice", "a book"], ["get", "cart", "alice"])

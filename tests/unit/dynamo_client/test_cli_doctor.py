@@ -11,6 +11,7 @@ from typer.testing import CliRunner
 
 from dynamo_client.cli import app
 from dynamo_node import LocalCluster
+from dynamo_node.certificates import CertificateDirectory
 
 pytestmark = pytest.mark.slow
 
@@ -49,3 +50,15 @@ async def test_a_healthy_node_exits_with_zero(tmp_path: Path) -> None:
     machine = select(report, "disks") + select(report, "limits")  # this host may be short of either
     assert report["findings"] == machine
     assert status == (5 if machine else 0)
+
+
+async def test_a_certificate_that_expires_within_a_week_is_critical() -> None:
+    async with LocalCluster(nodes=1, secure=True) as cluster:
+        tls, node_tls = cluster.tls, cluster.node("n1").tls
+        CertificateDirectory(Path(tls.ca).parent).create_node("n1", days=3.5, force=True)
+        node_tls.reload()
+        status, text = await run_doctor(
+            cluster, "--tls-ca", str(tls.ca), "--tls-cert", str(tls.cert)
+        )
+    assert status == 1
+    assert "The certificate of n1 expires in 3 days" in text
