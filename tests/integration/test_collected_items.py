@@ -5,6 +5,7 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
+from cluster_process import until
 
 from dynamo.config import builtin
 from dynamo.model.keys import REGISTERS
@@ -36,8 +37,7 @@ async def test_streams_and_restored_clusters_continue_the_versions(tmp_path: Pat
         for number in range(5):
             highest = await ledger.put("busy", number)
         await ledger.delete("busy")
-        while count_registers(cluster):
-            await asyncio.sleep(0.05)
+        await until(lambda: not count_registers(cluster), "every register is collected")
         await backups.snapshot(db, tmp_path / "snapshot")
         version = await ledger.put("lock", "second", if_absent=True)
         assert version == highest + 2

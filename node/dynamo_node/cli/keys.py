@@ -65,7 +65,8 @@ def list_keys(
     if as_json:
         typer.echo(json.dumps({"keys": rows}))
         return
-    for row in [{name: name for name in rows[0]}, *rows]:
+    header: dict[str, object] = {name: name for name in rows[0]}
+    for row in (header, *rows):
         typer.echo(escape_controls("{id:<6}{fingerprint:<13}{state:<14}{created}".format_map(row)))
 
 
