@@ -225,7 +225,9 @@ class NodeCore:
         assert keep is not None, "no epoch to adopt"
         previous, self._applied = self._applied, self.topology
         is_revision = self.topology.revision > 0 and self.topology.base_epoch == previous.base_epoch
-        if is_revision and has_same_quorums(previous, self.topology):
+        # A rebuild must start again: a new table with a smaller W needs more sources.
+        is_rebuilding = self.kernel.missing_partitions() > 0
+        if is_revision and not is_rebuilding and has_same_quorums(previous, self.topology):
             self._persist_epoch(keep)
             schema = self.topology.schema
             self.kernel.components.revise(self.config, schema, self.epoch, now.monotonic_ms)

@@ -45,8 +45,14 @@ class GcSafetyCheck:
         tables: Mapping[TableId, TableConfig],
     ) -> None:
         self._me, self._rings, self._trees, self._hints = me, rings, trees, hints
-        self._sloppy = {table.n for table in tables.values() if table.sloppy}
+        self._tables = tables
+        self._sloppy: set[int] = set()
         self._confirmations: dict[TreeName, Confirmations] = {}
+        self.tables_changed()
+
+    def tables_changed(self) -> None:
+        """Find the values of N for which hints can exist."""
+        self._sloppy = {table.n for table in self._tables.values() if table.sloppy}
 
     def of(self, name: TreeName) -> list[NodeId]:
         """Return the members that must confirm; none if no hint or former owner can exist."""

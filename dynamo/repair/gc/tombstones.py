@@ -132,6 +132,9 @@ class TombstoneGc(Component):
     def validate(self) -> None:
         assert self._count() <= CANDIDATES_MAX, "too many tombstones wait"
 
+    def tables_changed(self) -> None:
+        self._safety_check.tables_changed()
+
     def status(self, now_ms: float) -> dict[str, Any]:
         return {"tombstones_waiting": self._count()}
 

@@ -141,3 +141,46 @@ def test_voters_reject_a_revision_that_changes_quorums() -> None:
     after = with_schema(before, schema, "alter")
     assert is_valid_successor(before, after)
     assert not is_valid_successor(before, after._replace(revision=1))
+
+
+@pytest.mark.slow
+def test_rebuild_reads_enough_sources_for_a_table_that_it_learns_of() -> None:
+    cluster = MembershipCluster(sloppy=False)
+    change(cluster, "create", "everywhere", {"r": 1, "w": 3})  # one source would suffice
+    for table in cluster.config.tables:
+        change(cluster, "drop", table.name)
+    earlier = cluster.cores[N1].topology
+    change(cluster, "create", "new", {})
+    new = cluster.cores[N1].config.tables[-1].id
+    cluster.stop(N2)
+    put = cluster.put_message(b"key", b"value")._replace(table=new)
+    assert cluster.ask(N1, put).kind == PUT_RESPONSE
+    cluster.stop(N1)
+    cluster.lose_disk(N3, earlier)
+    cluster.start(N2)
+    cluster.pass_ms(1000)
+    assert cluster.cores[N3].topology.schema.table("new")
+    assert cluster.cores[N3].kernel.missing_partitions() == cluster.partitions
+    cluster.start(N1)
+    cluster.pass_ms(2000)
+    assert not cluster.cores[N3].kernel.missing_partitions()
+    assert cluster.stores[N3].get(cluster.place(b"key", new)[1]) is not None
+
+
+@pytest.mark.slow
+def test_tombstones_of_the_first_sloppy_table_wait_for_the_fallback_nodes() -> None:
+    cluster = MembershipCluster(4, sloppy=False, tombstone_age_ms=1000, exchange_interval_ms=200)
+    change(cluster, "create", "new", {"sloppy": True})
+    new = cluster.cores[N1].config.tables[-1].id
+    partition, key = cluster.place(b"key", new)
+    owners = cluster.ring.preference_list(partition, 3)
+    (fallback,) = set(cluster.cores) - set(owners)
+    put = cluster.put_message(b"key", b"value")._replace(table=new)
+    delete = cluster.put_message(b"key", b"", cluster.ask(owners[0], put).context)
+    assert cluster.ask(owners[0], delete._replace(table=new, payload=None)).kind == PUT_RESPONSE
+    cluster.stop(fallback)  # it might hold a hint
+    cluster.pass_ms(5000)
+    assert all(cluster.stores[owner].get(key) for owner in owners)
+    cluster.start(fallback)
+    cluster.pass_ms(5000)
+    assert not any(cluster.stores[owner].get(key) for owner in owners)
