@@ -31,6 +31,10 @@ def split_checksum(key: bytes, data: bytes | memoryview) -> tuple[bytes, bool]:
     return bytes(data[:-CHECKSUM_BYTES]), residue != _RESIDUE
 
 
+def has_inverted_checksum(key: bytes, data: bytes | memoryview) -> bool:
+    return crc32(data, crc32(key)) == _ALL_BITS
+
+
 def verify_checksum(key: bytes, data: bytes | memoryview) -> bytes:
     """Verify and strip the checksum. Raises CorruptData."""
     return split_checksum(key, data)[0]

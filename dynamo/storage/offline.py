@@ -92,7 +92,7 @@ class OfflineStore:
             pass
         read_page = partial(pages.find, tree)
         for key, value in rows:
-            is_packed = heap.is_pointer(value)
+            is_packed = heap.is_pointer(key, value)
             yield key, heap.read_value(value, pages.page_bytes, read_page) if is_packed else value
 
     def _items(self, database: bytes) -> Iterator[tuple[bytes, bytes]]:

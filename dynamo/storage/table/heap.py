@@ -20,7 +20,7 @@ from typing import Any, Final, NamedTuple
 import lmdb
 
 from dynamo.errors import CorruptData
-from dynamo.storage.checksum import add_checksum, verify_checksum
+from dynamo.storage.checksum import add_checksum, has_inverted_checksum, verify_checksum
 from dynamo.storage.table.pages import PAGE_HEADER_BYTES
 from dynamo.storage.table.port import Items
 
@@ -51,8 +51,16 @@ class _Counts(NamedTuple):
     live: int
 
 
-def is_pointer(value: bytes | memoryview) -> bool:
+def may_be_pointer(value: bytes | memoryview) -> bool:
     return len(value) == POINTER_BYTES and value[0] == _MARK[0]
+
+
+def is_pointer(key: bytes, value: bytes | memoryview) -> bool:
+    """Return whether a row is an intact pointer.
+
+    No value looks the same: a plain one has an ordinary checksum, and an encrypted one is longer.
+    """
+    return may_be_pointer(value) and has_inverted_checksum(key, value)
 
 
 def read_head(pointer: bytes | memoryview) -> bytes | memoryview:
@@ -105,7 +113,7 @@ class Heap:
     ) -> Iterator[tuple[bytes, bytes]]:
         """Yield rows of the key tree with each pointer replaced by its value."""
         for key, value in rows:
-            yield key, self.read(reading, value) if is_pointer(value) else value
+            yield key, self.read(reading, value) if is_pointer(key, value) else value
 
     def pack(self, writing: "lmdb.Transaction[bytes]", items: Items) -> Items:
         """Append the medium-sized values; return the items with pointers in their place."""
@@ -116,7 +124,7 @@ class Heap:
         values: list[bytes] = []
         size = 0
         for key, value in items:
-            if value is None or not (len(value) in PACKED_BYTES or is_pointer(value)):
+            if value is None or len(value) not in PACKED_BYTES:
                 packed.append((key, value))
                 continue
             head, rest = value[:HEAD_BYTES], value[HEAD_BYTES:]
@@ -124,7 +132,7 @@ class Heap:
                 self._append(writing, segment, b"".join(values))
                 segment, values, size = segment + 1, [], 0
             fields = _POINTER.pack(segment.to_bytes(_SEGMENT_BYTES, "big"), size, len(rest))
-            packed.append((key, add_checksum(key, _MARK + fields + head)))
+            packed.append((key, add_checksum(key, _MARK + fields + head, True)))
             values.append(rest)
             size += len(rest)
         if values:
@@ -202,10 +210,7 @@ class Heap:
 
 def _parse_pointer(key: bytes, value: bytes) -> tuple[bytes, int] | None:
     """Return the segment and length of an intact pointer, or None."""
-    if not is_pointer(value):
+    if not is_pointer(key, value):
         return None
-    try:
-        segment, _, length = _POINTER.unpack_from(verify_checksum(key, value), 1)
-    except CorruptData:
-        return None
+    segment, _, length = _POINTER.unpack_from(value, 1)
     return segment, length

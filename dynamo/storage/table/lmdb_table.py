@@ -97,7 +97,7 @@ class LmdbTable:
                 value = self._get(key)
             else:
                 value = long_keys.get(self._reading, self._databases, key)
-            if value is not None and self.heap is not None and is_pointer(value):
+            if value is not None and self.heap is not None and is_pointer(key, value):
                 if 0 < needed_bytes <= HEAD_BYTES:
                     return read_head(value)
                 return self.heap.read(self._reading, value)

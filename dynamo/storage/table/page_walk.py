@@ -16,7 +16,7 @@ from itertools import islice
 from typing import Final, NamedTuple, TypeAlias, TypeVar
 
 from dynamo.storage import system
-from dynamo.storage.table.heap import heap_rows, is_pointer
+from dynamo.storage.table.heap import heap_rows, may_be_pointer
 from dynamo.storage.table.pages import (
     PAGE_HEADER_BYTES,
     Roots,
@@ -136,7 +136,7 @@ def _collect(
 def _load_values(roots: Roots, values: list[_Value]) -> Walk[None]:
     """Load the pages outside the key tree that hold these values."""
     if roots.heap is not None:
-        pointers = [value for value in values if isinstance(value, bytes) and is_pointer(value)]
+        pointers = [value for value in values if isinstance(value, bytes) and may_be_pointer(value)]
         rows = {row for pointer in pointers for row in heap_rows(pointer, roots.page_bytes)}
         if rows:
             values = values + (yield from _find_values(roots, roots.heap, rows))

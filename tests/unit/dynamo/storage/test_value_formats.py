@@ -6,7 +6,7 @@ from pathlib import Path
 from random import Random
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import example, given, settings
 from hypothesis import strategies as st
 from real_store import ALL, OPTIONS, PACKED, RealStore
 
@@ -69,6 +69,7 @@ STEPS = st.one_of(
 
 @pytest.mark.slow
 @settings(max_examples=25, deadline=None)
+@example([{b"like a pointer": b"\xc1" + bytes(23)}, "checkpoint", PACKED])
 @given(st.lists(STEPS, min_size=6, max_size=14))
 def test_every_sequence_of_formats_reads_back(steps: list[object]) -> None:
     with tempfile.TemporaryDirectory() as directory:
