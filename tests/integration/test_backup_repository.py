@@ -197,6 +197,23 @@ async def test_retention_never_breaks_a_chain(
         shutil.rmtree(copy)
 
 
+async def test_cluster_that_lost_every_disk_does_not_expire_its_last_good_backup(
+    db: Database, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(Database, "fingerprint", lambda _: "the same cluster.yml")
+    await db.table("cart").put("key", "value")
+    for _ in range(2):
+        await backups.create_backup(db, tmp_path, full_every=1)
+    async with LocalCluster(1) as new, connect(new.seeds, timeout_ms=20_000) as emptied:
+        for _ in range(2):
+            await backups.create_backup(emptied, tmp_path, full_every=1, keep=1)
+        assert numbers(tmp_path) == [2, 4]
+        await backups.restore(emptied, tmp_path, backup="2")
+        for _ in range(2):
+            await backups.create_backup(emptied, tmp_path, full_every=1, keep=1)
+        assert numbers(tmp_path) == [6]
+
+
 @pytest.mark.parametrize("file", ["backup.json", "records.000000", "index.000000"])
 @pytest.mark.parametrize("damage", ["flip", "remove"])
 async def test_damage_is_named_before_anything_is_restored(

@@ -6,10 +6,11 @@ because a kept backup keeps its ancestors and children are deleted before their 
 
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
+from itertools import pairwise
 
 from dynamo.errors import InvalidRequest
 from dynamo.util.durations import duration_ms
-from dynamo_client.backups.repository.catalog import Catalog
+from dynamo_client.backups.repository.catalog import Backup, Catalog
 
 
 @dataclass(frozen=True)
@@ -43,7 +44,9 @@ def find_expired(catalog: Catalog, retention: Retention, now: datetime) -> list[
         return []
     kept = [catalog.backups[id] for id in catalog.problems if id in catalog.backups]
     for cluster in {backup.snapshot.cluster for backup in intact}:
-        kept += catalog.intact(cluster)[-(retention.keep or 1) :]
+        series = catalog.intact(cluster)
+        kept += series[-(retention.keep or 1) :]
+        kept += [before for before, after in pairwise(series) if _lost_all_disks(before, after)]
     if retention.keep_for is not None:
         oldest = now - timedelta(milliseconds=duration_ms(retention.keep_for))
         kept += [backup for backup in intact if backup.taken >= oldest]
@@ -54,6 +57,15 @@ def find_expired(catalog: Catalog, retention: Retention, now: datetime) -> list[
     ids = list(catalog.files)
     # Unfinished backups after the newest intact one may still be in progress.
     return [id for id in reversed(ids[: ids.index(intact[-1].id)]) if id not in needed]
+
+
+def _lost_all_disks(before: Backup, after: Backup) -> bool:
+    """Return whether every node has a new store, and the data has not been restored since.
+
+    `run --auto` founds such a cluster again under its old id, so its backups continue the series.
+    """
+    old, new = before.snapshot, after.snapshot
+    return new.items < old.items and set(old.writers.values()).isdisjoint(new.writers.values())
 
 
 def prune(catalog: Catalog, retention: Retention) -> list[str]:
