@@ -78,6 +78,7 @@ class Connection(asyncio.Protocol):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.transport = cast(asyncio.Transport, transport)
+        self._address = "{}:{}".format(*transport.get_extra_info("peername") or ("", 0))
         self.session.initiate_connection(
             {
                 Setting.MAX_CONCURRENT_STREAMS: self.options.calls_per_connection_max,
@@ -102,7 +103,7 @@ class Connection(asyncio.Protocol):
 
     def connection_lost(self, exc: Exception | None) -> None:
         if isinstance(exc, TlsFailed):  # gRPC libraries rarely show the cause to their user.
-            log.warning("gRPC connection refused", reason=str(exc))
+            log.warning("gRPC TLS failed", client=self._address, reason=str(exc))
         self.closed.set()
         if self._linger is not None:
             self._linger.cancel()
