@@ -39,6 +39,9 @@ class LoopThread:
         self._thread = threading.Thread(target=self._run, name="dynamo-client", daemon=True)
         self._opened: Future[asyncio.AbstractEventLoop] = Future()
         self._closing: Future[None] = Future()
+        self._loop: asyncio.AbstractEventLoop | None = None
+        self._is_closed = False
+        """Requests read these two, not the futures: an interrupt can leave a future's lock held."""
         self._closing_lock = threading.RLock()
         """Orders submissions before the close request: a stopped loop would never run them."""
 
@@ -51,7 +54,7 @@ class LoopThread:
 
     def wait_until_open(self) -> asyncio.AbstractEventLoop:
         """Return the loop once connected. Raises what `connect` raises."""
-        return self._opened.result()
+        return self._loop or self._opened.result()
 
     @property
     def has_failed(self) -> bool:
@@ -63,6 +66,7 @@ class LoopThread:
         if self._owner[0] != os.getpid() or sys.is_finalizing():
             return
         with self._closing_lock:
+            self._is_closed = True
             if not self._closing.done():
                 self._closing.set_result(None)
         if self._owner == current_owner() and self._thread.is_alive() and not self.is_nested():
@@ -94,7 +98,7 @@ class LoopThread:
         loop = self.check()
         coroutine = make()
         with self._closing_lock:
-            if not self._closing.done():
+            if not self._is_closed:
                 return asyncio.run_coroutine_threadsafe(coroutine, loop)
         coroutine.close()
         raise Closed("the database was closed")
@@ -107,7 +111,7 @@ class LoopThread:
                 "this iterator or consumer was created before a fork or under another greenlet "
                 "hub; create a new one here"
             )
-        if self._closing.done():
+        if self._is_closed:
             raise Closed("the database was closed")
         if threading.get_ident() == self._thread.ident:
             raise Closed("the synchronous client was called from its own loop's thread")
@@ -133,7 +137,7 @@ class LoopThread:
             if isinstance(loop, SharedLoop):
                 loop.dispatcher.allow_borrowing(self.database._require_router())
                 self._dispatcher = loop.dispatcher
-            self.is_open = True
+            self._loop, self.is_open = loop, True
             self._opened.set_result(loop)
             await asyncio.wrap_future(self._closing)
 

@@ -160,6 +160,7 @@ def interrupt_at(point: int, error: BaseException, request: Callable[[], object]
             raise error
 
     raised = None
+    gc.disable()  # Python discards an exception that is raised in a finalizer
     try:
         sys.setprofile(profile)
         request()
@@ -167,6 +168,7 @@ def interrupt_at(point: int, error: BaseException, request: Callable[[], object]
         raised = caught
     finally:
         sys.setprofile(None)
+        gc.enable()
     if next(places) <= point:
         assert raised is None
         return False
@@ -179,7 +181,7 @@ def interrupt_at(point: int, error: BaseException, request: Callable[[], object]
 @pytest.mark.parametrize(
     ("kind", "stride"),
     [
-        (TimeoutError, 7),
+        (TimeoutError, 11),
         *(
             pytest.param(kind, 1, marks=pytest.mark.long)
             for kind in (KeyboardInterrupt, TimeoutError, Exception)
@@ -187,8 +189,15 @@ def interrupt_at(point: int, error: BaseException, request: Callable[[], object]
     ],
 )
 def test_an_interrupt_anywhere_reaches_the_caller_and_spares_the_connection(
-    db: Database, kind: type[BaseException], stride: int
+    cluster: ClusterThread, kind: type[BaseException], stride: int
 ) -> None:
+    with connect(cluster.seeds) as db:
+        interrupt_everywhere(db, kind, stride)
+    del db
+    gc.collect()  # coroutines that were interrupted before they began warn here, not later
+
+
+def interrupt_everywhere(db: Database, kind: type[BaseException], stride: int) -> None:
     table = db.session().table("session", RAW)
 
     def request() -> None:
@@ -204,6 +213,5 @@ def test_an_interrupt_anywhere_reaches_the_caller_and_spares_the_connection(
         table.put("check", b"%d" % point)
         assert table.get("check").value == b"%d" % point
         point, misses = point + stride, 0
-    gc.collect()  # coroutines that were interrupted before they began warn here, not later
     assert point > 50
     put_until_borrowed(db, lambda: None)
