@@ -107,7 +107,7 @@ class Transfers(Rebuild):
                     f"{len(copied)} of {needed} sources copied; {damage}"
                     f"{lost}: not linked, or not yet in this epoch"
                 )
-        return f"waits for its turn, {SCANS_MAX} at a time"
+        return f"waits for its turn, {max(SCANS_MAX, len(self._active_scans()))} at a time"
 
 
 def decode_copied(value: bytes | None, epoch: int) -> frozenset[PartitionId]:

@@ -25,6 +25,8 @@ from dynamo.ring.ring import Ring
 
 SCANS_MAX = 2
 """Concurrent scans. Raising it speeds up a rebuild at the expense of clients."""
+IDLE_SCANS_MAX = 8
+"""The same on a node that sees no client traffic. They overlap the sources' disk reads."""
 RETRY_MS = 500.0
 RESCAN_MS = 5000.0
 """Delay before a source with corrupt records is read again. Raising it repeats fewer scans while
@@ -115,15 +117,16 @@ class Rebuild(Component):
         return partition in self._copied
 
     def advance(self, up: set[NodeId], now_ms: float) -> list[Decision]:
-        """Drop timed-out scans, resume paused ones, and start new ones up to SCANS_MAX."""
+        """Drop timed-out scans, resume paused ones, and start new ones up to the limit."""
         up = {node for node in up if self._holds_epoch(node)}
         for id, scan in list(self._scans.items()):
             if scan.node not in up or now_ms - scan.sent_ms > SCAN_TIMEOUT_MS:
                 del self._scans[id]
         effects: list[Decision] = self._resume_scans(up, now_ms)
+        scans_max = IDLE_SCANS_MAX if self.is_idle() else SCANS_MAX
         busy = {scan.partition for scan in self._active_scans()}
         for partition in self._copied:
-            if len(self._active_scans()) >= SCANS_MAX or not self._has_room():
+            if len(self._active_scans()) >= scans_max or not self._has_room():
                 break
             if partition in busy:
                 continue

@@ -124,7 +124,8 @@ class LmdbTable:
                 if self.heap is None:
                     self._write_rows(writing, items)
                 else:
-                    self.heap.release(writing, self._read_rows(writing, items))
+                    if writing.stat(self.heap.segments)["entries"]:  # else no row is a pointer
+                        self.heap.release(writing, self._read_rows(writing, items))
                     self._write_rows(writing, self.heap.pack(writing, items))
                 for name, value in meta.items():
                     writing.put(name.encode(), value, db=self._meta)

@@ -71,8 +71,8 @@ TICK_S: Final = 0.005
 POLL_S: Final = 0.001
 """How often parked requests are checked; the event loop has no shorter timers."""
 SPIN_S: Final = 0.001
-"""How long a lone parked request is checked on every turn of the loop, since an SSD is faster than
-a timer. Raising it: more CPU per cold read on a slow disk."""
+"""How long an otherwise idle node checks a lone parked request on every turn of the loop, since an
+SSD is faster than a timer. Raising it: more CPU per cold read on a slow disk."""
 
 MESSAGES_AT_ONCE_MAX: Final = 32
 """Messages of one frame handled between checks that the link is still open. Raising it buffers more
@@ -266,8 +266,7 @@ class Node:
         self._process(event)
         if gate.is_full():
             self._release_parked()
-        if was_empty and gate.parked:
-            self._spin_until_s = time.monotonic() + SPIN_S
+        self._spin_until_s = time.monotonic() + SPIN_S if was_empty else 0.0
         self._schedule_poll()
 
     def _release_parked(self) -> None:

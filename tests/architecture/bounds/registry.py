@@ -158,7 +158,10 @@ OPERATIONS: tuple[Bound, ...] = (
     ),
     Bound(
         "concurrent partition scans of a rebuilding node",
-        ("dynamo.repair.recovery.rebuild:SCANS_MAX",),
+        (
+            "dynamo.repair.recovery.rebuild:SCANS_MAX",
+            "dynamo.repair.recovery.rebuild:IDLE_SCANS_MAX",
+        ),
         "other partitions wait; all wait while the store is full",
         "dynamo_partitions_missing",
         f"{_KERNEL_TEST}::test_scans_of_a_rebuild",

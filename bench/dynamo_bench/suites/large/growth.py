@@ -6,6 +6,7 @@ from itertools import pairwise
 
 from dynamo_bench.chaos.operator import CommandFailed, Operator
 from dynamo_bench.harness.cluster import CannotMeasure
+from dynamo_bench.harness.cpu import read_cpu_s
 from dynamo_bench.suites.large.cluster import JOINING, LargeCluster
 from dynamo_bench.suites.scale import MEMORY_BYTES_MAX, Check
 
@@ -16,9 +17,18 @@ RATE_RATIO_MIN = 0.7
 async def measure_load(cluster: LargeCluster) -> AsyncIterator[Check]:
     """Fill the cluster; yield the rate of each tenth, and the last one's ratio to the first's."""
     keys, rates = cluster.dataset.keys, []
+    pids = [node.pid for node in cluster.members]
     for first, end in pairwise(keys * stage // STAGES for stage in range(STAGES + 1)):
+        cpu_s = read_cpu_s(pids)
         rates.append(await cluster.load(first, end))
-        yield Check(f"load up to {end:,} keys", rates[-1], "keys/s", "", True)
+        cpu_us = (read_cpu_s(pids) - cpu_s) / (end - first) * 1e6
+        yield Check(
+            f"load up to {end:,} keys ({cpu_us:.0f} µs of server CPU each)",
+            rates[-1],
+            "keys/s",
+            "",
+            True,
+        )
     ratio, bound = rates[-1] / rates[0], f"≥ {RATE_RATIO_MIN}"
     yield Check("load rate, last tenth to first", ratio, "×", bound, ratio >= RATE_RATIO_MIN)
     size = max((node.directory / "table" / "data.mdb").stat().st_size for node in cluster.members)

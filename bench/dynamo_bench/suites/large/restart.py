@@ -21,6 +21,7 @@ HOT_KEYS = 2000
 HOT_READERS = 64
 COLD_READERS = 4
 TURNS = 5
+CHECKPOINTS = ("dynamo_checkpoints_total", "dynamo_checkpoint_running")
 COMPARED_S_MAX = 10.0
 READ_PERCENT_MAX = 5.0
 HOT_RATIO_MIN = 0.8
@@ -50,6 +51,9 @@ async def measure_restarts(large: LargeCluster, turn_s: float) -> AsyncIterator[
             name, bound = f"after a {how}: hot gets, to a small cluster", f"≥ {HOT_RATIO_MIN}"
             yield Check(name, ratio, "×", bound, ratio >= HOT_RATIO_MIN)
             yield Check(f"after a {how}: their server CPU per get", cpu_ratio, "×", "", True)
+            # A kill in the middle of a checkpoint makes the node repeat it, from a cold table.
+            begun = sum(each[name] for each in await large.nodes.metrics() for name in CHECKPOINTS)
+            yield Check(f"after a {how}: checkpoints meanwhile, all nodes", begun, "", "", True)
         ratio, p99_ratio, _ = await _compare_gets(large, small, turn_s, COLD_READERS)
         beside = f"beside {COLD_READERS} readers of random keys"
         yield Check(f"{beside}: hot gets, to a small cluster", ratio, "×", "", True)

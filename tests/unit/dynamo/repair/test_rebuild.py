@@ -11,6 +11,7 @@ from dynamo.messages.kv import REPLICA_PAGE, ReplicaPage, ReplicaScan
 from dynamo.model.types import ItemKey, NodeId, PartitionId, TableId
 from dynamo.repair.recovery.rebuild import (
     FULL_RETRY_MS,
+    IDLE_SCANS_MAX,
     PAUSE_MS,
     RETRY_MS,
     SCAN_TIMEOUT_MS,
@@ -224,6 +225,13 @@ def test_missing_partitions_are_listed() -> None:
     world = World(3, 4, ONE)
     assert world.rebuild.missing_partitions() == (0, 1, 2, 3)
     assert world.rebuild.total == 4
+
+
+def test_an_idle_node_copies_more_partitions_at_once() -> None:
+    world = World(3, 16, ONE)
+    world.rebuild.is_idle = lambda: True
+    world.advance()
+    assert len(world.requests) == IDLE_SCANS_MAX
 
 
 def test_an_idle_node_requests_the_next_page_at_once() -> None:
