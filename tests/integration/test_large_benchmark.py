@@ -12,7 +12,7 @@ pytestmark = [pytest.mark.integration, pytest.mark.long]
 
 @pytest.mark.skipif(sys.platform != "linux", reason="evicting files needs Linux")
 def test_large_reports_every_phase(tmp_path: Path) -> None:
-    options = ["--keys", "3000", "--seconds", "0.1", "--dir", str(tmp_path), "--json"]
+    options = ["--keys", "3000", "--seconds", "0.3", "--dir", str(tmp_path), "--json"]
     command = [str(Path(sys.executable).with_name("dynamo-bench")), "large", *options]
     done = subprocess.run(command, capture_output=True, text=True, timeout=300, check=False)
     if "cannot be evicted" in done.stderr:

@@ -12,7 +12,7 @@ from typing import NamedTuple
 
 from dynamo_bench.harness.cluster import CannotMeasure
 from dynamo_bench.harness.cpu import read_cpu_s
-from dynamo_bench.harness.measure import closed_loop
+from dynamo_bench.harness.measure import Operate, closed_loop
 from dynamo_bench.suites.large.cluster import LargeCluster, start_cluster
 from dynamo_bench.suites.large.page_cache import evict_files, measure_cached_share
 from dynamo_bench.suites.scale import Check
@@ -104,12 +104,15 @@ async def _read(cluster: LargeCluster, seconds: float, cold_readers: int, random
     hot_keys = cycle([key(number) for number in range(0, count, max(1, count // HOT_KEYS))])
     run, pids = partial(closed_loop, seconds=seconds), [node.pid for node in cluster.members]
     async with cluster.connected() as (_, table), cluster.connected() as (_, other):
+        groups: list[list[Operate]] = [[lambda: table.get(next(hot_keys))] * HOT_READERS]
+        if cold_readers:
+            groups.append([lambda: other.get(key(random.randrange(count)))] * cold_readers)
         cpu_s = read_cpu_s(pids)
-        hot, cold = await asyncio.gather(
-            run([lambda: table.get(next(hot_keys))] * HOT_READERS),
-            run([lambda: other.get(key(random.randrange(count)))] * cold_readers),
-        )
+        hot, *cold = await asyncio.gather(*map(run, groups))
         cpu_s = read_cpu_s(pids) - cpu_s
-    if hot.errors or cold.errors:
-        raise CannotMeasure(f"gets failed: {hot.errors or cold.errors}")
+    for stats in (hot, *cold):
+        if stats.errors:
+            raise CannotMeasure(f"gets failed: {stats.errors}")
+    if not hot.operations:
+        raise CannotMeasure(f"no get started within {seconds:g} s; raise --seconds")
     return _Turn(hot.ops_per_s, hot.p99_ms, cpu_s / hot.operations)
