@@ -66,8 +66,8 @@ async def single(tmp_path: Path, request: pytest.FixtureRequest) -> AsyncIterato
         yield cluster
 
 
-async def http(cluster: LocalCluster, tls: Tls | None, *paths: str) -> str:
-    """Send the requests on one connection, and return everything that comes back."""
+async def http(cluster: LocalCluster, tls: Tls | None, *paths: str, header: str = "") -> str:
+    """Send the requests on one connection, `header` with the first, and return all that comes."""
     context = None
     if tls is not None:
         context = ssl.create_default_context(cafile=tls.ca)
@@ -76,7 +76,8 @@ async def http(cluster: LocalCluster, tls: Tls | None, *paths: str) -> str:
             context.load_cert_chain(tls.cert, tls.key)
     port = cluster.config.node("n1").metrics_port
     reader, writer = await asyncio.open_connection("127.0.0.1", port, ssl=context)
-    writer.write("".join(f"GET {path} HTTP/1.1\r\nHost: x\r\n\r\n" for path in paths).encode())
+    requests = "".join(f"GET {path} HTTP/1.1\r\nHost: x\r\n\r\n" for path in paths)
+    writer.write(requests.replace("\r\n", f"\r\n{header}\r\n", bool(header)).encode())
     try:
         return (await reader.read()).decode()
     finally:
@@ -239,6 +240,23 @@ async def test_grpc_and_http_need_a_client_certificate(single: TlsCluster) -> No
     assert "dynamo_" not in pipelined
     assert "400 Bad Request" in (refusal := await http(single, None, "/health"))
     assert "requires TLS" in refusal
+
+
+@pytest.mark.parametrize("path", ["/metrics", "/console"])
+async def test_a_failed_health_check_does_not_admit_the_next_request(
+    single: TlsCluster, path: str
+) -> None:
+    """aiohttp rejects an unknown expectation before any middleware, and keeps the connection."""
+    replies = await http(single, Tls(single.certificates.ca), "/health", path, header="Expect: x")
+    assert replies.startswith("HTTP/1.1 417")
+    assert "HTTP/1.1 200" not in replies
+
+
+async def test_the_console_does_not_forward_a_proxys_token(single: TlsCluster) -> None:
+    header = f"Authorization: Bearer {'x' * 900}"
+    async with asyncio.timeout(60):
+        while "1 / 1" not in (page := await http(single, single.root, "/console", header=header)):
+            assert "access_key" not in page
 
 
 @pytest.mark.parametrize("single", [{"mode": "optional"}], indirect=True)

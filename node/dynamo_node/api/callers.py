@@ -8,6 +8,8 @@ from contextvars import ContextVar
 from dataclasses import replace
 
 from dynamo.config import SecurityConfig
+from dynamo.errors import InvalidRequest
+from dynamo.security.access_keys import AccessKey
 from dynamo.security.guard import AuthSession
 from dynamo.security.principals import Credentials
 from dynamo.wire import Hello, Link
@@ -70,6 +72,10 @@ def _build_credentials(
     if key and not is_encrypted:
         problem = "the access key was sent without TLS; revoke it, and connect with TLS"
         return Credentials(address=address, problem=problem)
+    try:  # `speak_for` must pass on only a key, never another service's token.
+        key = key and AccessKey.parse(key).reveal()
+    except InvalidRequest as error:
+        return Credentials(address=address, problem=str(error))
     name = "" if identity is None else identity.name
     if identity is not None and identity.role == "node":
         return Credentials(node=name, access_key=key, address=address)

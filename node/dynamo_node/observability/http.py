@@ -17,7 +17,6 @@ from prometheus_client import CollectorRegistry
 
 from dynamo.security.guard import Guard
 from dynamo.wire.endpoints import Wrapper
-from dynamo.wire.tls import identity_of
 from dynamo.wire.wrong_protocol import HTTP_METHODS
 from dynamo_node.runtime.directory import CannotStart
 from dynamo_node.runtime.node import Node
@@ -44,9 +43,10 @@ class MetricsHttp:
         connections_max: int,
         console_of: Node | None,
         guard: Guard | None,
+        requires_certificate: bool,
     ) -> None:
         self._registry, self._ready, self._console_of = registry, ready, console_of
-        self._guard = guard
+        self._guard, self._requires_certificate = guard, requires_certificate
         self.timeout_s, self._connections_max = timeout_s, connections_max
         self._open: dict[asyncio.Transport, None] = {}
         self._server: asyncio.Server | None = None
@@ -59,13 +59,11 @@ class MetricsHttp:
         port: int = self._server.sockets[0].getsockname()[1]
         return port
 
-    async def listen(
-        self, host: str, port: int, tls: Wrapper | None, requires_certificate: bool
-    ) -> Self:
+    async def listen(self, host: str, port: int, tls: Wrapper | None) -> Self:
         """Start. Raises OSError."""
 
         def accept() -> asyncio.Protocol:
-            connection = _Connection(self, requires_certificate)
+            connection = _Connection(self)
             return connection if tls is None else tls(connection)
 
         self._server = await asyncio.get_running_loop().create_server(accept, host, port)
@@ -108,14 +106,16 @@ class MetricsHttp:
             return None
         from dynamo_node.observability.routes import start_application
 
-        return await start_application(self._registry, self._ready, self._console_of, self._guard)
+        return await start_application(
+            self._registry, self._ready, self._console_of, self._guard, self._requires_certificate
+        )
 
 
 class _Connection(asyncio.Protocol):
     """Holds a connection until its request head is complete, then passes its events to aiohttp."""
 
-    def __init__(self, server: MetricsHttp, requires_certificate: bool) -> None:
-        self._server, self._requires_certificate = server, requires_certificate
+    def __init__(self, server: MetricsHttp) -> None:
+        self._server = server
         self._received = b""
         self._handler: asyncio.Protocol | None = None
         self._timer: asyncio.TimerHandle | None = None
@@ -139,9 +139,6 @@ class _Connection(asyncio.Protocol):
         if len(self._received) >= 4 and not self._received.startswith(HTTP_METHODS):
             self._refuse(HTTPStatus.BAD_REQUEST)  # Other protocols may never send a blank line.
         elif b"\r\n\r\n" in self._received[:HEAD_BYTES_MAX]:
-            if self._lacks_certificate():
-                self._refuse(HTTPStatus.FORBIDDEN, "; present a client certificate")
-                return
             self._stop_timer()
             self._transport.pause_reading()
             self._server.load().add_done_callback(self._hand_over)
@@ -176,17 +173,8 @@ class _Connection(asyncio.Protocol):
         self._transport.resume_reading()
         self._handler.data_received(head + end + body)
 
-    def _lacks_certificate(self) -> bool:
-        """Checking the first request is enough, because a connection serves no other."""
-        return (
-            self._requires_certificate
-            and self._transport.get_extra_info("sslcontext") is not None
-            and identity_of(self._transport) is None
-            and not self._received.startswith(b"GET /health HTTP/")
-        )
-
-    def _refuse(self, status: HTTPStatus, hint: str = "") -> None:
-        body = f"{status.phrase.lower()}{hint}\n"
+    def _refuse(self, status: HTTPStatus) -> None:
+        body = f"{status.phrase.lower()}\n"
         head = f"HTTP/1.1 {status.value} {status.phrase}\r\nContent-Length: {len(body)}\r\n"
         head += "Content-Type: text/plain; charset=utf-8\r\nConnection: close\r\n\r\n"
         self._transport.write((head + body).encode())
@@ -220,9 +208,11 @@ async def start_metrics_http(
     With `console_of`, that node's console is served too.
     With `guard`, it authenticates the requests for /metrics that have no certificate.
     """
-    server = MetricsHttp(registry, ready, timeout_s, connections_max, console_of, guard)
+    server = MetricsHttp(
+        registry, ready, timeout_s, connections_max, console_of, guard, requires_certificate
+    )
     try:
-        return await server.listen(host, port, tls, requires_certificate)
+        return await server.listen(host, port, tls)
     except OSError as error:
         address = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
         raise CannotStart(f"{address} cannot be used for metrics: {error.strerror}") from error

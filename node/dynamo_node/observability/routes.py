@@ -18,8 +18,8 @@ from prometheus_client.exposition import CONTENT_TYPE_LATEST
 
 from dynamo.errors import Unauthenticated, Unavailable
 from dynamo.security.guard import Guard
-from dynamo.wire.tls import identity_of
 from dynamo_node.api.callers import read_credentials
+from dynamo_node.api.console.access import is_encrypted, read_identity
 from dynamo_node.api.console.app import build_console
 from dynamo_node.runtime.node import Node
 
@@ -32,6 +32,7 @@ async def start_application(
     ready: Callable[[], bool],
     console_of: Node | None,
     guard: Guard | None,
+    requires_certificate: bool,
 ) -> web.AppRunner:
     """Return a runner whose `server` handles connections. The caller must clean it up."""
 
@@ -50,6 +51,8 @@ async def start_application(
         )
 
     app = web.Application(middlewares=[_serve_one_request], client_max_size=BODY_BYTES_MAX)
+    if requires_certificate:
+        app.middlewares.append(_require_certificate)
     app.router.add_get("/metrics", serve_metrics, allow_head=False)
     app.router.add_get("/health", serve_health, allow_head=False)
     if console_of is not None:
@@ -71,13 +74,12 @@ async def start_application(
 
 def _authenticate_scraper(request: web.Request, guard: Guard) -> None:
     """Any certificate will do, so that monitoring works while a node cannot confirm its users."""
-    if request.transport is not None and identity_of(request.transport) is not None:
+    if read_identity(request) is not None:
         return
     header, address = request.headers.get("Authorization"), request.remote or ""
-    is_encrypted = request.get_extra_info("sslcontext") is not None
     try:
         guard.authenticate(
-            guard.open_session(read_credentials(header, None, address, is_encrypted))
+            guard.open_session(read_credentials(header, None, address, is_encrypted(request)))
         )
     except Unauthenticated as error:
         raise web.HTTPUnauthorized(
@@ -85,6 +87,15 @@ def _authenticate_scraper(request: web.Request, guard: Guard) -> None:
         ) from None
     except Unavailable as error:
         raise web.HTTPServiceUnavailable(text=f"{error}\n") from None
+
+
+@web.middleware
+async def _require_certificate(request: web.Request, handler: Handler) -> web.StreamResponse:
+    """Check each request: aiohttp keeps a connection after an error that precedes middlewares."""
+    is_plaintext = request.transport is not None and not is_encrypted(request)  # optional mode
+    if request.path != "/health" and not is_plaintext and read_identity(request) is None:
+        raise web.HTTPForbidden(text="forbidden; present a client certificate\n")
+    return await handler(request)
 
 
 @web.middleware

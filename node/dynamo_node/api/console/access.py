@@ -13,7 +13,7 @@ from aiohttp import web
 
 from dynamo.errors import Unauthenticated
 from dynamo.security.guard import AuthSession
-from dynamo.wire.tls import identity_of
+from dynamo.wire.tls import CertificateIdentity, identity_from
 from dynamo_node.api.callers import read_credentials
 from dynamo_node.runtime.node import Node
 from dynamo_node.runtime.run import is_loopback
@@ -52,7 +52,7 @@ class Viewer(NamedTuple):
 
 def check_site(request: web.Request, node: Node) -> None:
     """Raise PageError for a request that a page of another site may have caused."""
-    if not _is_encrypted(request) and not _is_known_host(request.host, node):
+    if not is_encrypted(request) and not _is_known_host(request.host, node):
         # DNS rebinding points the attacker's name at this node. With TLS the browser notices.
         raise PageError(
             HTTPStatus.MISDIRECTED_REQUEST,
@@ -80,11 +80,11 @@ def admit(request: web.Request, node: Node, access_key: str = "") -> Viewer:
 
     Raises PageError, Unauthenticated (without a message if there are no credentials), Unavailable.
     """
-    identity = None if request.transport is None else identity_of(request.transport)
+    identity = read_identity(request)
     if identity is not None and identity.role == "node":
         identity = None  # Members accept only users from a console.
     header = f"Bearer {access_key}" if access_key else request.headers.get("Authorization")
-    credentials = read_credentials(header, identity, request.remote or "", _is_encrypted(request))
+    credentials = read_credentials(header, identity, request.remote or "", is_encrypted(request))
     session, security = node.guard.open_session(credentials), node.config.security
     if security.authorization == "required":
         if not header and identity is None:
@@ -109,8 +109,14 @@ def is_same_host(peer: str, own: str) -> bool:
     return peer == own or is_loopback(peer)
 
 
-def _is_encrypted(request: web.Request) -> bool:
+def is_encrypted(request: web.Request) -> bool:
+    """Return whether the request came over TLS, whatever its headers claim."""
     return request.get_extra_info("sslcontext") is not None
+
+
+def read_identity(request: web.Request) -> CertificateIdentity | None:
+    """Return the holder of the sender's certificate, if it presented one."""
+    return identity_from(request.get_extra_info("peercert"))
 
 
 def _is_local(request: web.Request) -> bool:
