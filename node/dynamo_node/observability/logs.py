@@ -11,6 +11,7 @@ from functools import partial
 from typing import Literal
 
 import structlog
+from structlog.tracebacks import ExceptionDictTransformer
 from structlog.typing import EventDict, Processor
 
 from dynamo.terminal import escape_controls
@@ -25,6 +26,8 @@ CLIENT_REPEATS_MAX, CLIENT_PERIOD_S = 1, 60.0
 """The same for client errors, per client host. It is stricter because anyone can connect."""
 KINDS_MAX = 1000
 """Distinct events tracked by the rate limiter; each client host counts separately."""
+AUDIT_EVENT = "audit"
+"""Never dropped, or denials could hide an admin action. The audit service limits denials itself."""
 
 _LEVELS: dict[LogLevel, int] = {"info": logging.INFO, "warning": logging.WARNING}
 
@@ -67,6 +70,8 @@ class RateLimiter:
     def __call__(self, logger: object, method: str, event: EventDict) -> EventDict:
         """Act as a structlog processor. An event with a `client` address is limited per host."""
         name, limit, period_s = str(event.get("event", "")), REPEATS_MAX, PERIOD_S
+        if name == AUDIT_EVENT:
+            return event
         if "client" in event:
             name = f"{name} {str(event['client']).rpartition(':')[0]}"
             limit, period_s = CLIENT_REPEATS_MAX, CLIENT_PERIOD_S
@@ -99,10 +104,15 @@ def _escape_fields(logger: object, method: str, event: EventDict) -> EventDict:
 
 
 def _build_renderers(text: bool, terminal: bool) -> list[Processor]:
+    """structlog's default tracebacks show local variables, which hold access keys and values."""
     if text:
-        return [_escape_fields, structlog.dev.ConsoleRenderer(colors=terminal)]
+        plain = structlog.dev.plain_traceback
+        return [
+            _escape_fields,
+            structlog.dev.ConsoleRenderer(colors=terminal, exception_formatter=plain),
+        ]
     return [
-        structlog.processors.dict_tracebacks,
+        structlog.processors.ExceptionRenderer(ExceptionDictTransformer(show_locals=False)),
         structlog.processors.JSONRenderer(default=str),
     ]
 

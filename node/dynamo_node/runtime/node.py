@@ -62,6 +62,7 @@ from dynamo_node.api.callers import CURRENT_SESSION, read_link_credentials
 from dynamo_node.api.node_api import Request, Response
 from dynamo_node.api.retries import send_with_retries
 from dynamo_node.network.tls import NodeTls
+from dynamo_node.observability.logs import AUDIT_EVENT
 from dynamo_node.runtime.peer_boots import PeerBoots
 from dynamo_node.runtime.storage_driver import StorageDriver
 
@@ -403,7 +404,7 @@ class Node:
         return accepted
 
     def _on_audit_entry(self, name: str, entry: AuditEntry) -> None:
-        log.info("audit", log=name, **msgspec.structs.asdict(entry))
+        log.info(AUDIT_EVENT, log=name, **msgspec.structs.asdict(entry))
         self.kernel.components.scheduler.wake(self.core.audit)
         self._loop.call_soon(self._flush_audit)
 

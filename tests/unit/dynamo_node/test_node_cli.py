@@ -191,3 +191,28 @@ def test_text_logs_have_no_colour_in_a_pipe(capsys: pytest.CaptureFixture[str]) 
     output = capsys.readouterr().err
     assert "groups=3" in output
     assert "\x1b" not in output
+
+
+@pytest.mark.usefixtures("_logging_restored")
+@pytest.mark.parametrize("log_format", ["json", "text"])
+def test_tracebacks_omit_local_variables(
+    capsys: pytest.CaptureFixture[str], log_format: logs.LogFormat
+) -> None:
+    def fail(header: str) -> None:
+        raise ValueError("no good")
+
+    logs.configure("n7", log_format)
+    for logger in (structlog.get_logger(), logging.getLogger("asyncio")):
+        try:
+            fail("terces"[::-1])
+        except ValueError:
+            logger.exception("handler failed")
+    output = capsys.readouterr().err
+    assert output.count("ValueError") >= 2
+    assert "secret" not in output
+
+
+def test_audit_entries_are_never_dropped() -> None:
+    limiter = logs.RateLimiter()
+    for _ in range(logs.REPEATS_MAX + 1):
+        assert limiter(None, "info", {"event": "audit"})
