@@ -53,6 +53,11 @@ class AccessKey:
         return f"{self.id}:{self.secret}"
 
 
+def has_secret(text: str) -> bool:
+    """Return whether the text contains a whole secret."""
+    return _SECRET.search(text) is not None
+
+
 def redact(text: str) -> str:
     """Remove secrets from text that quotes a caller's input."""
     return _SECRET_PART.sub("dks_***", text)

@@ -3,6 +3,7 @@
 from typing import NamedTuple
 
 from dynamo.errors import InvalidRequest
+from dynamo.security.access_keys import has_secret
 
 DEFAULT_PORT = 7400
 SEEDS_MAX = 64
@@ -30,7 +31,7 @@ def parse_seeds(*texts: str) -> tuple[Seed, ...]:
 
 
 def _parse_seed(text: str) -> Seed:
-    if "://" in text or "@" in text:  # It may hold a secret: do not show it.
+    if "://" in text or "@" in text or has_secret(text):  # Do not show a secret.
         raise InvalidRequest("a seed has a scheme or a key; write HOST:PORT, or one dynamo:// URL")
     host, colon, port = text.rpartition(":")
     if not colon or text.endswith("]"):

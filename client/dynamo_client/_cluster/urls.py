@@ -8,6 +8,7 @@ from typing import Any, Literal, NamedTuple
 from urllib.parse import unquote
 
 from dynamo.errors import InvalidRequest
+from dynamo.security.access_keys import has_secret
 from dynamo.wire.tls import Tls
 from dynamo_client.codecs import CODECS
 
@@ -88,6 +89,8 @@ def _parse_url(text: str) -> ConnectionUrl:
     access_key, has_key, seeds = location.removesuffix("/").rpartition("@")
     if "/" in seeds:
         raise InvalidRequest("a URL has one scheme and no path; write dynamo://A:7400,B:7400")
+    if has_secret(unquote(seeds + query)):
+        raise InvalidRequest(f"the access key is misplaced; write {TLS_SCHEME}://ID:SECRET@HOST")
     uses_tls, options = scheme.lower() == TLS_SCHEME, _parse_query(query)
     if has_key:
         options["access_key"] = unquote(access_key)

@@ -7,6 +7,7 @@ from dynamo_client._cluster.urls import find_url
 from dynamo_node import LocalCluster
 
 SECRET = "hunter2"
+KEY = f"DK{'A' * 18}:dks_{SECRET * 5}x"
 
 
 def test_hosts_and_options_are_read():
@@ -42,6 +43,9 @@ def test_the_scheme_selects_tls_but_never_downgrades(monkeypatch):
         ([f"dynamos://id:{SECRET}@a"], "needs a CA"),
         ([f"dynamos://id:{SECRET}@a", "b"], "only seed"),
         ([f"dynamos://id:x?{SECRET}@a"], "unknown URL option"),
+        ([KEY], "scheme or a key"),
+        ([f"dynamos://{KEY}?tls_ca=ca.crt"], "misplaced"),
+        ([f"dynamos://a?tls_ca=ca.crt&reads=client;key={KEY}"], "misplaced"),
         (["dynamo://a/cart"], "no path"),
         (["dynamo://a,dynamo://b"], "one scheme"),
         (["dynamo://"], "0 seeds"),
