@@ -11,6 +11,7 @@ import pytest
 from google.protobuf import descriptor_pool, message_factory
 from google.rpc.error_details_pb2 import RetryInfo  # type: ignore[import-untyped]
 from grpc import StatusCode
+from grpc_health.v1 import health_pb2, health_pb2_grpc
 from grpc_status import rpc_status
 from secure_cluster import SecureCluster, secure_cluster
 
@@ -191,6 +192,20 @@ async def test_certificates_and_authorization_headers() -> None:
                 await get(request, metadata=[("authorization", header)], timeout=TIMEOUT_S)
             assert raised.value.code() is StatusCode.UNAUTHENTICATED
             assert key.secret not in repr(raised.value)
+
+
+@pytest.mark.parametrize("compression", [grpc.Compression.NoCompression, grpc.Compression.Gzip])
+async def test_large_messages_need_valid_credentials(compression: grpc.Compression) -> None:
+    """A health watch is public and holds its request for as long as it lasts."""
+    async with serving() as (cluster, channel):
+        watch = health_pb2_grpc.HealthStub(channel).Watch
+        request = health_pb2.HealthCheckRequest(service="x" * (1 << 20))
+        with pytest.raises(grpc.aio.AioRpcError) as raised:
+            await watch(request, compression=compression, **bearer(None)).read()
+        assert raised.value.code() is StatusCode.UNAUTHENTICATED
+        key = await cluster.add_user("alice", ("write", "cart", ""))
+        put = kv_pb2.PutRequest(table="cart", key=b"k", value=bytes(1 << 19))
+        await kv_pb2_grpc.KVStub(channel).Put(put, compression=compression, **bearer(key))
 
 
 async def test_open_streams_follow_prefixes_and_revocations() -> None:

@@ -15,6 +15,7 @@ from dynamo.errors import DynamoError
 from dynamo.security.principals import Credentials
 from dynamo_node.api.callers import CURRENT_SESSION, read_credentials
 from dynamo_node.api.grpc.errors import render_status
+from dynamo_node.api.grpc.transport.encoding import CallAborted
 from dynamo_node.api.service import (
     DEADLINE_MS_DEFAULT,
     DEADLINE_MS_MAX,
@@ -80,11 +81,24 @@ def get_optional(request: Message, field: str) -> Any:
     return getattr(request, field) if request.HasField(field) else None
 
 
-def _begin_call(api: ApiService, context: Context, default_ms: int) -> int:
+def authenticate_early(api: ApiService, call: Any) -> None:
+    """Raise CallAborted for a call without valid credentials, whose request is still unread."""
+    try:
+        _authenticate(api, call)
+    except DynamoError as error:
+        status = render_status(error, operation_id="")
+        raise CallAborted(status.code, status.details, status.trailing_metadata) from None
+
+
+def _authenticate(api: ApiService, call: Any) -> None:
     if api.guard is not None and api.guard.is_active:
-        session = api.guard.open_session(_read_credentials(context))
+        session = api.guard.open_session(_read_credentials(call))
         CURRENT_SESSION.set(session)  # Each call has a task, and so a context, of its own.
         api.guard.authenticate(session)
+
+
+def _begin_call(api: ApiService, context: Context, default_ms: int) -> int:
+    _authenticate(api, context)
     if api.begin_call():
         context.add_done_callback(lambda _: api.end_call())  # type: ignore[arg-type]
     return choose_timeout_ms(context.time_remaining(), default_ms)

@@ -8,6 +8,7 @@ import asyncio
 import secrets
 import time
 from contextlib import suppress
+from functools import partial
 from typing import Any
 
 from grpc_health.v1 import health, health_pb2, health_pb2_grpc
@@ -15,6 +16,7 @@ from grpc_reflection.v1alpha import reflection, reflection_pb2_grpc
 
 from dynamo.security.guard import Guard
 from dynamo.wire.endpoints import Wrapper
+from dynamo_node.api.grpc.calls import authenticate_early
 from dynamo_node.api.grpc.kv import KvServicer
 from dynamo_node.api.grpc.options import GrpcOptions as GrpcOptions
 from dynamo_node.api.grpc.pipeline.servicer import PipelineServicer
@@ -96,6 +98,7 @@ async def start_grpc(
     ids = OperationIds(secrets.randbits(64), options.skew_ms_max, _wall_ms)
     api = ApiService(node, ids, options.calls_max, guard)
     server = Listener(options, tls, trace)
+    server.authenticate = partial(authenticate_early, api)
     health_servicer = add_services(server, api)
     try:
         port = await server.start(host, port)

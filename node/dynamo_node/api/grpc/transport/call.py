@@ -29,6 +29,10 @@ from dynamo_node.api.grpc.transport.encoding import (
 if TYPE_CHECKING:
     from dynamo_node.api.grpc.transport.connection import Connection
 
+UNAUTHENTICATED_MESSAGE_BYTES = 64 << 10
+"""A call is authenticated before it holds a larger message, rather than only by its handler.
+Raising it: callers without credentials can occupy more memory."""
+
 log = structlog.get_logger()
 
 
@@ -44,6 +48,7 @@ class Call:
         self._is_half_closed = False
         self._has_responded = False
         self._is_finished = False
+        self._is_authenticated = False
         self._readable: asyncio.Future[None] | None = None
         self._deadline_s: float | None = None
         self._timer: asyncio.TimerHandle | None = None
@@ -174,14 +179,21 @@ class Call:
         is_compressed, size = PREFIX.unpack_from(buffer)
         size_max = self.connection.options.message_bytes_max
         check_size(size, size_max)
+        self._authenticate_if_large(size)
         end = PREFIX.size + size
         if len(buffer) < end:
             return None
         data = bytes(memoryview(buffer)[PREFIX.size : end])
         del buffer[:end]
         if is_compressed:
-            return decompress(data, self.headers.get(b"grpc-encoding", b"identity"), size_max)
+            data = decompress(data, self.headers.get(b"grpc-encoding", b"identity"), size_max)
+            self._authenticate_if_large(len(data))
         return data
+
+    def _authenticate_if_large(self, size: int) -> None:
+        if size > UNAUTHENTICATED_MESSAGE_BYTES and not self._is_authenticated:
+            self.connection.listener.authenticate(self)
+            self._is_authenticated = True
 
     def _acknowledge(self) -> None:
         size, self._unacknowledged = self._unacknowledged, 0

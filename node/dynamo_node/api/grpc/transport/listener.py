@@ -32,6 +32,8 @@ class Listener:
     ) -> None:
         """`tls` wraps each new connection; it must offer `h2` through ALPN."""
         self.options, self.trace = options, trace
+        self.authenticate: Callable[[Call], None] = lambda call: None
+        """Raises CallAborted if a call lacks the credentials to send a large message."""
         self._tls = tls
         self._methods: dict[bytes, Any] = {}
         self._open_calls = 0
