@@ -90,7 +90,7 @@ class Planner:
         _check_name(noun, name)
         if fact in self._policy:
             raise InvalidRequest(f"{noun} {name} already exists; choose another name")
-        # A change that was concurrent with dropping this name must not apply to its new owner.
+        # Remove the known leftovers of changes that were concurrent with dropping this name.
         return Change([fact], self._about(noun, name))
 
     def _create_key(self, user: str, key: AccessKey) -> Change:
