@@ -24,6 +24,7 @@ from dynamo.encryption.keyring import Keyring, read_key_id
 from dynamo.errors import CorruptData, InvalidRequest
 from dynamo.inputs.json_files import read_json
 from dynamo.model.types import ItemKey
+from dynamo.process.files import sync_path
 
 FORMAT, ENCRYPTED_FORMAT = 1, 2
 RECORDS, MANIFEST = "records", "manifest.json"
@@ -103,9 +104,9 @@ def new_snapshot(
             with (partial / MANIFEST).open("wb") as file:
                 file.write(encode_fields(asdict(records.complete_manifest(manifest))))
                 sync_file(file)
-            sync_directory(partial)
+            sync_path(partial)
             partial.rename(directory)
-            sync_directory(directory.parent)
+            sync_path(directory.parent)
         except BaseException:
             shutil.rmtree(partial, ignore_errors=True)
             raise
@@ -186,12 +187,3 @@ def sync_file(file: BinaryIO) -> None:
     """Make everything written to the file durable."""
     file.flush()
     os.fsync(file.fileno())
-
-
-def sync_directory(directory: Path) -> None:
-    """Sync a directory. `dynamo.storage.files` is not used because it needs the `node` extra."""
-    handle = os.open(directory, os.O_RDONLY)
-    try:
-        os.fsync(handle)
-    finally:
-        os.close(handle)

@@ -210,7 +210,7 @@ def test_the_directory_is_synced_after_the_rename(
     file: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     synced: list[Path] = []
-    monkeypatch.setattr(export_files, "sync_directory", lambda path: synced.extend(path.iterdir()))
+    monkeypatch.setattr(export_files, "sync_path", lambda path: synced.extend(path.iterdir()))
     write_export(file, [])
     assert synced == [file]
 

@@ -12,7 +12,8 @@ from typing import BinaryIO, Protocol
 
 from dynamo.errors import InvalidRequest
 from dynamo.inputs.source import RECORD_CHARS_MAX
-from dynamo_client.backups.manifest import sync_directory, sync_file
+from dynamo.process.files import sync_path
+from dynamo_client.backups.manifest import sync_file
 from dynamo_client.backups.transfer.formats import choose_format, convert
 from dynamo_client.backups.transfer.parquet_format import parquet_rows
 from dynamo_client.backups.transfer.rows import Row, format_line, parse_line
@@ -101,7 +102,7 @@ def _publish(name: str) -> None:
             converted.unlink(missing_ok=True)
     else:
         partial_path(name).rename(name)
-    sync_directory(Path(name).parent)
+    sync_path(Path(name).parent)
     partial_path(name).unlink(missing_ok=True)
 
 
