@@ -246,7 +246,8 @@ class Database:
         table, key, sort_key, operation = decode_operation(operation_id)
         if table not in view.tables:
             raise InvalidRequest(
-                f"the operation id is for table {table}, which is not in this cluster"
+                f"the operation id is for table {table}, which is not in this cluster; "
+                "check the seeds and whether the table was dropped"
             )
         place = self._operations.place(table, key, sort_key)
         deadline_ms = self._operations.deadline_ms(timeout_ms or self._timeout_ms)
@@ -357,7 +358,7 @@ class Database:
         codec, timeout_ms = self._choose_codec(codec), self._timeout_ms
         if config.is_strong:
             raise InvalidRequest(
-                f"{name} is a strong table: it has no counters or sets, and is opened with `strong`"
+                f"{name} is a strong table: it has no counters or sets; open it with `strong()`"
             )
         if type(strict) is not bool:
             raise InvalidRequest(f"strict must be True or False, not {strict!r}")
@@ -441,7 +442,7 @@ class Database:
         if self._router.calls.failure == FORKED:
             raise Closed(FORKED.message)
         if self._router.calls.failure is not None:
-            raise Closed("the database was closed")
+            raise Closed("the database was closed; connect again")
         return self._router
 
 

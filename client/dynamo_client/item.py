@@ -38,7 +38,7 @@ class Item:
         if len(self.values) == 1:
             return self.values[0]
         if not self.values:
-            raise NotFound("the item has no value")
+            raise NotFound("the item has no value; check `found` first")
         raise Siblings(self.values, self.context)
 
     def __getstate__(self) -> object:

@@ -176,7 +176,7 @@ class Security:
         if log not in LOGS:
             raise InvalidRequest(f"no audit log is called {log!r}; use {' or '.join(LOGS)}")
         if node not in self._router.view.rings.members:
-            raise Failure(Code.NOT_SERVING, f"{node} is not a member").error()
+            raise Failure(Code.NOT_SERVING, f"{node} is not a member; see `dynamo status`").error()
         page: AuditPage = await self._ask(NodeId(node), AUDIT_REQUEST, AUDIT_PAGE, log, after)
         return page
 
@@ -200,7 +200,9 @@ class Security:
     async def _ask_any(self, kind: int, *body: object) -> PolicyResponse:
         peer = self._router.pick_any()
         if peer is None:
-            raise Failure(Code.NOT_SERVING, "no node is linked").error()
+            raise Failure(
+                Code.NOT_SERVING, "no node is reachable; check that the cluster is up"
+            ).error()
         response: PolicyResponse = await self._ask(peer.node, kind, POLICY_RESPONSE, *body)
         return response
 

@@ -71,7 +71,7 @@ class StrongItem:
     def value(self) -> Any:
         """The value. Raises NotFound if there is none."""
         if not self.found:
-            raise NotFound("the item has no value")
+            raise NotFound("the item has no value; check `found` first")
         return self._value
 
     def get(self, default: Any = None) -> Any:

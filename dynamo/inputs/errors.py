@@ -1,4 +1,4 @@
-"""How the readers report problems."""
+"""Errors and warnings of the file readers."""
 
 import logging
 

@@ -43,7 +43,11 @@ class Source:
     def pieces(self, *, lossy: bool = False) -> Iterator[str]:
         """Yield lines with their endings, splitting those that exceed the record limit."""
         if self.format in ("parquet", "xlsx"):
-            raise InputError(self.name, None, f"expected text, found {self.format} data")
+            raise InputError(
+                self.name,
+                None,
+                f"expected text, found {self.format} data; convert it to text first",
+            )
         return decode_lines(self.stream, self.name, self.encoding, RECORD_CHARS_MAX + 1, lossy)
 
     def lines(self, *, lossy: bool = False) -> Iterator[str]:
@@ -55,7 +59,11 @@ class Source:
     def check_length(self, chars: int, line: int | None) -> None:
         """Raise InputError if a record of this length is too long to hold in memory."""
         if chars > RECORD_CHARS_MAX:
-            raise InputError(self.name, line, f"longer than {RECORD_CHARS_MAX:,} characters")
+            raise InputError(
+                self.name,
+                line,
+                f"longer than {RECORD_CHARS_MAX:,} characters; check the file's format",
+            )
 
 
 @contextmanager
@@ -70,7 +78,9 @@ def open_source(file: Path | IO[bytes], encoding: str | None = None) -> Iterator
         try:
             yield _unpack(stream, name, encoding, stack)
         except (EOFError, gzip.BadGzipFile, zipfile.BadZipFile, zlib.error) as error:
-            raise InputError(name, None, f"the file is damaged or truncated: {error}") from error
+            raise InputError(
+                name, None, f"the file is damaged or truncated: {error}; get a complete copy"
+            ) from error
 
 
 def read_text(file: Path) -> str:

@@ -150,7 +150,12 @@ def _build_table(name: str, rows: Iterator[NumberedRow], separator: str, lossy: 
                 if len(cells) < required and cells[0].startswith("# "):
                     continue
                 if not lossy and (len(cells) < required or _used_width(cells) > width):
-                    raise InputError(name, line, f"{len(cells)} fields, but the header has {width}")
+                    raise InputError(
+                        name,
+                        line,
+                        f"{len(cells)} fields, but the header has {width}; "
+                        "check the delimiters and quotes",
+                    )
                 cells = (cells + [""] * width)[:width]
             yield line, cells
 

@@ -32,4 +32,6 @@ def _translate_errors(source: Source) -> Iterator[None]:
     try:
         yield
     except (LookupError, OSError, SyntaxError, TypeError, ValueError) as error:
-        raise InputError(source.name, None, f"not a valid XLSX workbook: {error}") from error
+        raise InputError(
+            source.name, None, f"not a valid XLSX workbook: {error}; save it again, or as CSV"
+        ) from error

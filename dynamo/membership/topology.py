@@ -134,7 +134,10 @@ class Topology(NamedTuple):
         if not self.voters or len(set(self.voters)) != len(self.voters):
             raise InvalidRequest("a topology needs voters, each once")
         if not 0 <= self.revision < self.epoch or (self.revision and self.is_joint):
-            raise InvalidRequest(f"epoch {self.epoch} cannot be revision {self.revision}")
+            raise InvalidRequest(
+                f"malformed topology: epoch {self.epoch} has revision {self.revision}; "
+                "a revision must be below the epoch, and 0 in a joint epoch"
+            )
         if self.target is None:
             return
         for name in ("epoch", "partitions", "n_max"):

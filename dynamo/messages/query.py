@@ -178,7 +178,7 @@ EMPTY_CHECK = declare(
 
 
 class EmptyCount(NamedTuple):
-    """That number. It stops at a partition for which the replica does not count."""
+    """The number of consecutive empty partitions, up to one that the replica cannot serve."""
 
     kind: int
     id: int

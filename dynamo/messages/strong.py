@@ -154,7 +154,7 @@ ACCEPT_REQUEST = declare(AcceptRequest, 94, check=_check_accept)
 
 
 class AcceptorStateRequest(NamedTuple):
-    """Request the last accepted value; the sender has the one of ballot `known`."""
+    """Request an acceptor's last accepted value. The sender already has ballot `known`'s value."""
 
     kind: int
     id: int

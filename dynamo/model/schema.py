@@ -120,7 +120,10 @@ class Schema(NamedTuple):
         """
         dropped_id = self.table(name).id
         if id not in (0, dropped_id):
-            raise InvalidRequest(f"{name} was recreated: its id is {dropped_id}, not {id}")
+            raise InvalidRequest(
+                f"{name} was recreated: its id is {dropped_id}, not {id}; "
+                "to drop the new table, pass its id"
+            )
         return self._replace(
             tables=tuple(each for each in self.tables if each.id != dropped_id),
             before=tuple(each for each in self.before if each.id != dropped_id),

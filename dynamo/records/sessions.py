@@ -40,9 +40,7 @@ NO_ITEM = ItemKey(b"")
 Key: TypeAlias = tuple[int, bytes, bytes]
 """Table, key and sort key."""
 
-BEHIND = Failure(
-    Code.QUORUM_NOT_REACHED, "no replicas that are reached show what this session has seen"
-)
+BEHIND = Failure(Code.QUORUM_NOT_REACHED, "no reachable replica has caught up with this session")
 
 
 class ObservedItem(NamedTuple):

@@ -61,9 +61,14 @@ class RangeReader(Component):
         votes: VoteCodec | None = None,
         epoch: int = 0,
     ) -> None:
-        """`ready` is the live set of readable partitions. Corrupt keys are appended to `damaged`
-        for repair. `abstains` returns why this node cannot vote in a partition, or an empty string.
-        `votes` are valid in ring epoch `epoch`."""
+        """Serve range reads from `store`.
+
+        Args:
+            ready: The readable partitions; the caller keeps this set current.
+            damaged: Receives the keys of corrupt records, for repair.
+            abstains: Returns why this node cannot vote in a partition, or an empty string.
+            epoch: The ring epoch in which this node's Paxos votes are valid.
+        """
         self._store, self._ready, self._owns, self._damaged = store, ready, owns, damaged
         self._strong, self._abstains = strong, abstains
         self._votes, self._epoch = votes, epoch

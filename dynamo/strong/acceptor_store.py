@@ -115,7 +115,7 @@ class AcceptorStore(Component):
     def find_tombstones(
         self, epoch: int, tombstones: Iterable[Tombstone]
     ) -> dict[ItemKey, Acceptor]:
-        """Return those of the tombstones that are this node's last, durable votes."""
+        """Return the given tombstones that are this node's last votes and are durable."""
         found: dict[ItemKey, Acceptor] = {}
         if epoch != self._epoch or self._store.refusal() == MEMORY_FULL:
             return found

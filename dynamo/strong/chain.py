@@ -38,7 +38,7 @@ class ChainLink(NamedTuple):
 
     @property
     def may_follow_collection(self) -> bool:
-        """Whether it has no base, although earlier versions may have existed."""
+        """Whether the version has no base, although earlier versions may have existed."""
         return self.base == NO_BALLOT and self.changes > len(self.versions())
 
     def versions(self) -> list[tuple[int, bytes | None]]:

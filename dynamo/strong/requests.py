@@ -197,7 +197,9 @@ class RequestTracker:
         if failure is not None or not isinstance(message, StrongPut):
             return failure
         if len(message.operation) != OPERATION_BYTES:
-            return Failure(Code.INVALID_REQUEST, f"an operation id has {OPERATION_BYTES} bytes")
+            return Failure(
+                Code.INVALID_REQUEST, f"an operation id must have {OPERATION_BYTES} bytes"
+            )
         if is_keyed(message.operation) and state.protocol < PROTOCOL_10:
             return KEYS_NEED_UPGRADE
         size = len(message.payload or b"")

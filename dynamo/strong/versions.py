@@ -1,9 +1,9 @@
 """Serves the version history of a strong item to change stream consumers (decision 036).
 
 The coordinator collects the owners' accepted values and resolves them with `chain`. A watch reports
-each item once, marked with its highest accepted ballot. If that ballot were decided only later, the
-consumer would miss it, so an undecided mark is settled by a no-op round and the owners are queried
-again.
+each item once, with its highest accepted ballot (its mark). If that ballot were decided only later,
+the consumer would miss the version. So the coordinator first runs a no-op Paxos round to decide it,
+and then queries the owners again.
 """
 
 from collections.abc import Callable

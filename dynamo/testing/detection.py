@@ -135,7 +135,7 @@ ESTIMATORS: dict[str, Callable[[float, float], Estimator]] = {
 
 def report() -> None:
     """Print both tables."""
-    typer.echo("loss  estimator            floor  wrong/hour  patience ms")
+    typer.echo("loss  estimator            floor  wrong/hour   timeout ms")
     for loss in (0.0, 0.001, 0.01, 0.05):
         for floor_ms in (1.0, float(LAN.patience_ms_min)):
             for name, make in ESTIMATORS.items():

@@ -24,11 +24,27 @@ HEADER_CHARS_MAX: Final = 512
 
 TRACED_KINDS: Final = frozenset(
     {
-        *(kv.PUT, kv.GET, kv.OUTCOME_REQUEST, kv.REPLICA_PUT, kv.REPLICA_GET, kv.HINT_PUT),
-        *(batch.BATCH_PUT, batch.BATCH_GET, batch.REPLICA_PUTS, batch.REPLICA_GETS),
-        *(query.QUERY, query.QUERY_KEYS, query.REPLICA_QUERY, query.REGISTER_QUERY),
-        *(strong.STRONG_PUT, strong.STRONG_GET, strong.STRONG_TOUCH, ttl.TOUCH),
-        *(strong.PREPARE_REQUEST, strong.ACCEPT_REQUEST, strong.ACCEPTOR_STATE_REQUEST),
+        kv.PUT,
+        kv.GET,
+        kv.OUTCOME_REQUEST,
+        kv.REPLICA_PUT,
+        kv.REPLICA_GET,
+        kv.HINT_PUT,
+        batch.BATCH_PUT,
+        batch.BATCH_GET,
+        batch.REPLICA_PUTS,
+        batch.REPLICA_GETS,
+        query.QUERY,
+        query.QUERY_KEYS,
+        query.REPLICA_QUERY,
+        query.REGISTER_QUERY,
+        strong.STRONG_PUT,
+        strong.STRONG_GET,
+        strong.STRONG_TOUCH,
+        ttl.TOUCH,
+        strong.PREPARE_REQUEST,
+        strong.ACCEPT_REQUEST,
+        strong.ACCEPTOR_STATE_REQUEST,
     }
 )
 """The requests on the path of a read or write. Each has its id in the second field."""

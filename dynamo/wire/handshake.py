@@ -125,7 +125,7 @@ def agree(mine: Hello, theirs: Hello) -> int:
             f"not {mine.cluster.hex()}; check the addresses"
         )
     if mine.role == theirs.role == "client":
-        raise ProtocolViolation(f"two clients, {mine.name!r} and {theirs.name!r}, cannot talk")
+        raise ProtocolViolation(f"{mine.name!r} and {theirs.name!r} are both clients; dial a node")
     for dialer, acceptor in ((mine, theirs), (theirs, mine)):
         if dialer.expects not in ("", acceptor.name):
             raise ProtocolViolation(f"{acceptor.name} is at this address, not {dialer.expects}")
@@ -240,7 +240,7 @@ def _read_text(fields: dict[Any, Any], name: str, length_max: int) -> str:
 def _read_choice(fields: dict[Any, Any], name: str, allowed: tuple[str, ...]) -> str:
     value = fields.get(name)
     if type(value) is not str or value not in allowed:
-        raise ProtocolViolation(f"a hello's {name} is none of {allowed}")
+        raise ProtocolViolation(f"a hello's {name} must be one of {allowed}")
     return value
 
 

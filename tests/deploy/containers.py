@@ -25,9 +25,14 @@ SUBNET = "198.18.0"
 DEADLINE_S = 120.0
 POLL_S = 0.5
 _AS_USER = (
-    *("setpriv", f"--reuid={UID}", f"--regid={UID}", "--clear-groups", "--pdeathsig=keep"),
+    "setpriv",
+    f"--reuid={UID}",
+    f"--regid={UID}",
+    "--clear-groups",
+    "--pdeathsig=keep",
     # The checkout and its interpreter may be in root's home. Writing is still restricted.
-    *("--inh-caps=+dac_read_search", "--ambient-caps=+dac_read_search"),
+    "--inh-caps=+dac_read_search",
+    "--ambient-caps=+dac_read_search",
 )
 _PROGRAMS = str(Path(sys.executable).parent)
 

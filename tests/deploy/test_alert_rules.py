@@ -99,7 +99,9 @@ async def test_dashboard_has_data_and_a_killed_node_is_reported(engine: Engine) 
     alertmanager = start_monitor(
         site,
         "alertmanager",
-        *("prometheus-alertmanager", "--storage.path=.", "--cluster.listen-address="),
+        "prometheus-alertmanager",
+        "--storage.path=.",
+        "--cluster.listen-address=",
     )
     notices: list[str] = []
     alertmanager.start(["python", "-c", WEBHOOK], notices)

@@ -66,7 +66,9 @@ class Load:
     ) -> LatencyStats:
         """Run a closed loop. Call `fill` first."""
         if concurrency > self._keys:
-            raise ValueError(f"{concurrency} workers need as many keys, not {self._keys}")
+            raise ValueError(
+                f"{concurrency} workers need at least {concurrency} keys, got {self._keys}"
+            )
         workers = [self.worker(workload, first, concurrency) for first in range(concurrency)]
         return await closed_loop(workers, seconds, progress)
 

@@ -61,7 +61,7 @@ class MembershipChange(NamedTuple):
 
     @property
     def is_minimal(self) -> bool:
-        """Whether the module's invariant holds."""
+        """Whether the slots moved equal the plan, the reported transfers and the lower bound."""
         copied = all(count == self.gained.get(node, 0) for node, count in self.reported.items())
         return self.moved == self.planned == self.least and copied
 

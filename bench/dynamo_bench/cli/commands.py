@@ -66,7 +66,7 @@ SECTIONS = {
         "paper",
     ),
     "Benchmark large data": ("cold", "large"),
-    "Compare performance": ("compare", "yardstick", "history", "peers", "grpc"),
+    "Compare performance": ("compare", "yardstick", "history", "peers", "grpc", "sync"),
     "Benchmark the shop": ("shop", "shoppers", "boutique"),
     "Inject faults": ("chaos", "chaos-shop"),
     "Verify with real invoices": ("data", "replay", "retail", "shop-year"),

@@ -144,7 +144,9 @@ class BenchResult(NamedTuple):
     def from_json(cls, document: Mapping[str, Any]) -> "BenchResult":
         """Raises BadResultFile for an unsupported format version."""
         if document.get("format") != FORMAT:
-            raise BadResultFile(f"format {document.get('format')}, not {FORMAT}")
+            raise BadResultFile(
+                f"unsupported format {document.get('format')}, not {FORMAT}; rerun the benchmark"
+            )
         return cls(
             LoadSettings(
                 **{name: document[name] for name in LoadSettings._fields if name in document}

@@ -129,5 +129,5 @@ def parse_orders(rows: Iterable[Row]) -> Iterator[Order]:
 def _parse_line(row: Row) -> Line:
     _, code, description, pieces, _, price, *_ = row
     if not Decimal(price).is_finite():
-        raise ValueError(f"a price of {price}")
+        raise ValueError(f"the price {price} is not a finite number")
     return Line(code, description, int(pieces), price)

@@ -169,7 +169,7 @@ class _Visitor:
 
 def _expect(holds: object, what: str) -> None:
     if not holds:
-        raise _BadResponse(f"not true: {what}")
+        raise _BadResponse(f"check failed: {what}")
 
 
 def _describe_error(error: grpc.aio.AioRpcError) -> str:

@@ -256,7 +256,7 @@ class ConnectionPool:
             if link.tag.link is link:
                 link.tag.route = host, port
             return link.tag
-        raise ConnectionError(link.reason or "the node hung up")
+        raise ConnectionError(link.reason or "the node closed the connection")
 
     def _on_open(self, link: Link, hello: Hello) -> None:
         if self.cluster and hello.cluster != self.cluster:

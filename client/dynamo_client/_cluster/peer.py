@@ -115,5 +115,5 @@ class Peer:
 
     @property
     def is_undecided(self) -> bool:
-        """Whether a link may come up at any moment."""
+        """Whether the peer has no link yet, but may connect at any moment."""
         return self.link is None and not self.reason

@@ -28,7 +28,9 @@ async def send_command(
         raise InvalidRequest(f"invalid arguments for `{action}`: {fields!r}: {error}") from None
     peer, now_ms = router.pick_any(), router.calls.now_ms()
     if peer is None:
-        raise Failure(Code.NOT_SERVING, "no node is linked").error()
+        raise Failure(
+            Code.NOT_SERVING, "no node is reachable; check that the cluster is up"
+        ).error()
     body = (action, epoch, fields)
     call = DirectCall(router.calls, peer, ADMIN_REQUEST, ADMIN_RESPONSE, now_ms + timeout_ms, body)
     response = await router.calls.run(call, now_ms, ahead=True)

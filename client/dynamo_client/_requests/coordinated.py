@@ -258,7 +258,7 @@ class CoordinatedCall:
     def _should_fail_over(
         self, peer: Peer, step: RetryStep, failure: Failure, now_ms: float
     ) -> bool:
-        """Return whether to try another node now. A non-owner's rejection is only about itself."""
+        """Return whether to try another node now. If a non-owner rejects, others may accept."""
         if peer not in self._owners and not failure.unknown:
             return failure.code in NON_OWNER_RETRY_CODES
         return step is RetryStep.ELSEWHERE and self._may_retry(failure, now_ms)

@@ -10,7 +10,7 @@ from dynamo_client._cluster.clock import ItemId
 from dynamo_client._requests.coordinated import MARGIN_MS
 
 _QUEUED_TOO_LONG = Failure(
-    Code.DEADLINE_EXCEEDED, "other updates of this item by this client took all the time"
+    Code.DEADLINE_EXCEEDED, "timed out behind this client's other updates of the item"
 )
 
 HELD_LOCKS: ContextVar[tuple["KeyLock", ...]] = ContextVar("held_turns", default=())

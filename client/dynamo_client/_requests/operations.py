@@ -345,7 +345,9 @@ class Operations:
             tried.clear()
             peer = self._router.pick_any()
         if peer is None:
-            raise Failure(Code.NOT_SERVING, "no node is reachable").error()
+            raise Failure(
+                Code.NOT_SERVING, "no node is reachable; check that the cluster is up"
+            ).error()
         tried.append(peer.node)
         now_ms, wait_ms = self._calls.now_ms(), WATCH_MS if waits else WATCH_NO_WAIT_MS
         body, deadline_ms = (wait_ms, handle.table, cursor), now_ms + wait_ms + WATCH_GRACE_MS

@@ -47,7 +47,7 @@ class DirectCall:
 
     def advance(self, now_ms: float) -> None:
         if self._peer.link is None:
-            self._fail(Code.NOT_SERVING, f"{self._peer.node} is not linked")
+            self._fail(Code.NOT_SERVING, f"{self._peer.node} is not connected")
             return
         self._holds_slot = not self._is_long_poll
         if self._holds_slot:
@@ -68,7 +68,7 @@ class DirectCall:
 
     def on_link_lost(self, peer: Peer, reason: str, now_ms: float) -> None:
         if peer is self._peer:
-            self._fail(Code.NOT_SERVING, f"{peer.node} was lost: {reason}")
+            self._fail(Code.NOT_SERVING, f"the connection to {peer.node} was lost: {reason}")
 
     def on_timer(self, now_ms: float) -> None:
         self._fail(Code.DEADLINE_EXCEEDED, f"{self._peer.node} did not answer in time")

@@ -297,7 +297,7 @@ class Dispatcher:
         with suppress(IndexError):
             while True:
                 request = self._inbox.popleft()
-                request.fail(Closed("the database was closed"))
+                request.fail(Closed("the database was closed; connect again"))
                 request.wake()
 
     def _flush_links(self) -> None:

@@ -101,7 +101,7 @@ class LoopThread:
             if not self._is_closed:
                 return asyncio.run_coroutine_threadsafe(coroutine, loop)
         coroutine.close()
-        raise Closed("the database was closed")
+        raise Closed("the database was closed; connect again")
 
     def check(self) -> asyncio.AbstractEventLoop:
         """Return the loop if the caller can wait for it. Raises Closed."""
@@ -112,11 +112,17 @@ class LoopThread:
                 "hub; create a new one here"
             )
         if self._is_closed:
-            raise Closed("the database was closed")
+            raise Closed("the database was closed; connect again")
         if threading.get_ident() == self._thread.ident:
-            raise Closed("the synchronous client was called from its own loop's thread")
+            raise Closed(
+                "the synchronous client was called from its own loop's thread; "
+                "call it from another thread"
+            )
         if self.is_nested():
-            raise Closed("this iterator or consumer was used from inside another request")
+            raise Closed(
+                "this iterator or consumer was used from inside another request; "
+                "use it after that request returns"
+            )
         if self._dispatcher is not None:
             self._dispatcher.note_caller()
         return self.wait_until_open()
@@ -153,7 +159,7 @@ def wait_for_result(future: "Future[T]") -> T:
     try:
         return future.result()
     except CancelledError:
-        raise Closed("the database was closed") from None
+        raise Closed("the database was closed; connect again") from None
     except BaseException:  # includes KeyboardInterrupt and green-thread timeouts
         future.cancel()
         raise

@@ -124,7 +124,7 @@ def read_manifest(name: str) -> Manifest:
             f"{name} is not a snapshot: {file}: {error.strerror}; use a `dynamo snapshot` directory"
         ) from None
     except (AttributeError, KeyError, TypeError, ValueError) as error:
-        raise CorruptData(f"{file} is damaged: {error!r}") from None
+        raise CorruptData(f"{file} is damaged: {error!r}; use another snapshot") from None
 
 
 def verify(name: str, manifest: Manifest) -> None:

@@ -105,7 +105,9 @@ def parse_context(text: str) -> bytes:
     try:
         return urlsafe_b64decode(text.encode("ascii") + b"=" * (-len(text) % 4))
     except ValueError:
-        raise InvalidContext("the context is not one that `dynamo` printed") from None
+        raise InvalidContext(
+            "invalid context; copy it exactly as `dynamo get` printed it"
+        ) from None
 
 
 def report_error(error: DynamoError, use_json: bool, is_write: bool) -> int:

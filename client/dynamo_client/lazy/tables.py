@@ -46,7 +46,7 @@ class LazyIterator(Generic[T]):
 
     @property
     def left(self) -> int:
-        """For a watch, the number of writes that it is behind."""
+        """The number of writes by which a watch lags."""
         return 0 if self._iterator is None else int(self._iterator.left)
 
     async def begin(self) -> None:

@@ -26,7 +26,7 @@ class StrongChange(StrongEntry):
 
     @property
     def number(self) -> int:
-        """It rises by one with each change, including deletions, and may skip after one."""
+        """The version number. It rises by one per change, and may skip after a deletion."""
         return int.from_bytes(self.context, "big")
 
     @property

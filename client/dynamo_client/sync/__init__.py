@@ -190,7 +190,7 @@ class Database:
 
     def close(self) -> None:
         """Close the connection; later calls raise Closed."""
-        self._connector.refusal = "the database was closed"
+        self._connector.refusal = "the database was closed; connect again"
         self._connector.close()
 
     def table(self, name: str, codec: Codec | None = None, *, strict: bool = False) -> "Table":

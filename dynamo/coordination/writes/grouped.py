@@ -1,4 +1,4 @@
-"""Replicates and counts puts with the same owners as a group: a batch's, or those of one frame.
+"""Replicates the puts of one batch or frame as a group, if they have the same owners.
 
     build each record as a single put would
       -> store locally; one ReplicaPuts and one ReplicaPutsStored per other owner

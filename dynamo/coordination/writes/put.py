@@ -359,7 +359,10 @@ class PutCoordinator(Component):
         return self._send_hints(id, put) if node == self._state.me else []
 
     def _replace_node(self, id: int, put: _PendingPut, node: NodeId) -> list[Decision]:
-        """Hint the next fallback in place of a failed node, unless its slot has another pending."""
+        """Send a failed node's copy to the next fallback, as a hint.
+
+        No fallback is added while another node's response for the same owner is pending.
+        """
         if node == self._state.me or not self._ensure_fallbacks(put):
             return []
         fallbacks = put.fallbacks

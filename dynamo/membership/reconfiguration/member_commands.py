@@ -51,7 +51,7 @@ def plan_member_command(
         return _plan_forced(frozenset(_parse_names(command.fields)), topology, change, proposer)
     if command.action == "cancel":
         if change is None:
-            raise InvalidRequest("no change is under way")
+            raise InvalidRequest("no change is under way, so there is nothing to cancel")
         return cancel_change(topology, change.incarnations())
     requested, known = _parse_change(command), dict(addresses)
     if topology.is_joint and not isinstance(requested, Replace):

@@ -187,10 +187,10 @@ class HintStore:
             return Send(source, ReplicaRefused(REPLICA_REFUSED, message.id, CORRUPT))
 
     def get_all(self, source: Source, message: ReplicaGet, answer: Send) -> Send:
-        """Serve a gap check or outcome lookup from all local copies.
+        """Respond with the merge of an item's local copies, for gap compaction or outcome lookup.
 
-        Unlike `get`, this includes a former owner's record and an owner's hints. An owner that is
-        not ready or has no copy returns `answer`, its response as a replica.
+        Unlike `get`, this includes a former owner's record and an owner's hints. `answer` is the
+        response to an ordinary replica read; an owner that is not ready or has no copy returns it.
         """
         owners = self._owners(message.key)
         if owners is None:

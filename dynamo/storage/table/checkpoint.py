@@ -121,7 +121,7 @@ class Checkpoint:
         self._complete = False
 
     def slices(self) -> Iterator[Slice]:
-        """Yield the steps; each must finish before the next is requested."""
+        """Yield the checkpoint's steps; each must finish before the next is requested."""
         keys = iter(self._frozen.entries)
         for _ in range(0, len(self._frozen.entries), SORT_KEYS):
             yield partial(self._sort, keys)

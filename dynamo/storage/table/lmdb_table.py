@@ -302,7 +302,9 @@ class LmdbTable:
         """Reject a truncated file: reading a missing page would kill the process."""
         found, needed = os.fstat(self._handle).st_size, self._full_length()
         if found < needed and PageFile(self._handle).lacks_used_pages():
-            raise CorruptData(f"{self.path}/data.mdb has {found} bytes of {needed}")
+            raise CorruptData(
+                f"{self.path}/data.mdb is truncated: it has {found} bytes of {needed}"
+            )
         if needed > system.file_size_limit():
             raise StorageFailed(
                 f"{self.path}/data.mdb has {needed} bytes, but the file size limit is "

@@ -89,7 +89,7 @@ class _Node:
 
 
 def _find_values(roots: Roots, tree: Tree, keys: Iterable[bytes]) -> Walk[list[_Value]]:
-    """Descend for all keys together and return the values of those that exist."""
+    """Search the B-tree for all keys together; return the values of those that exist."""
     values: list[_Value] = []
     wanted = {tree.root: list(keys)} if tree.entries else {}
     for height in range(tree.depth, 0, -1):

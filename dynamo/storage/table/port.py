@@ -72,7 +72,7 @@ class CheckpointTable(Protocol):
         """Return a metadata value; a view is valid until the next call."""
 
     def pinned(self) -> "PinnedTable":
-        """Return a view that blocks page reuse until it is closed, possibly after the table."""
+        """Return a snapshot that blocks page reuse until it is closed. It may outlive the table."""
 
     def refresh(self) -> None:
         """Release the pages held by earlier reads."""

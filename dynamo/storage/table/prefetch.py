@@ -1,8 +1,9 @@
-"""Decides when reads of the table are worth prefetching, and tracks the walks (decision 097).
+"""Decides when LMDB reads are worth prefetching, and tracks the prefetches (decision 097).
 
-A walk costs several times as much as a cached read, so walks run only while the event loop's
-thread reads from the disk, through page faults or through the walks themselves. Gets and scans are
-switched separately, because the sweep reads data that clients never do.
+A prefetch walks the B-tree (`page_walk`) and costs several times as much as a cached read. So walks
+run only while the event loop's thread reads from the disk, through page faults or through the walks
+themselves. Gets and scans are switched on separately, because tombstone GC scans data that clients
+never read.
 """
 
 from collections.abc import Callable, Hashable

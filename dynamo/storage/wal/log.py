@@ -270,7 +270,10 @@ class Log:
 
     def _refuse_if_failed(self) -> None:
         if self._failed:
-            raise StorageFailed(f"the log failed before: {self._failed}")
+            raise StorageFailed(
+                f"the write-ahead log is unusable after an earlier failure: {self._failed}; "
+                "fix the cause and restart the node"
+            )
 
     def _failure(self, error: Exception) -> StorageFailed:
         self._failed = str(error)

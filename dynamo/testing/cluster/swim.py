@@ -87,7 +87,7 @@ class SwimCluster:
 
     def resume(self, name: str) -> None:
         """SIGCONT: run all queued events."""
-        self._log(f"{name} goes on")
+        self._log(f"{name} resumes")
         node = self.nodes[NodeId(name)]
         node.paused = False
         backlog, node.backlog = node.backlog, []

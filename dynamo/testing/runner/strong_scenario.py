@@ -56,7 +56,7 @@ def draw_strong_config(seed: int) -> ScenarioConfig:
 
 
 def draw_collection_config(seed: int) -> ScenarioConfig:
-    """Draw a configuration in which deleted items are collected while faults go on."""
+    """Draw a configuration in which deleted items are collected while faults continue."""
     config = draw_strong_config(seed)
     timing = replace(config.timing, exchange_interval_ms=40, tombstone_age_ms=300)
     return config._replace(

@@ -177,7 +177,7 @@ class StrongClient:
             self._hedge(change)
 
     def _hedge(self, change: _PendingChange) -> None:
-        """Send an unmarked copy; only a definite refusal of it is taken into account."""
+        """Send a duplicate that is not marked as a retry. Only a definite refusal is recorded."""
         history, request, operation = change.history, change.request, change.operation
         if is_keyed(operation):
             stamp = self._hybrid.next(self._clock.wall_ms())

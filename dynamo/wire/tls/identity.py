@@ -42,7 +42,7 @@ def identity_from(certificate: Mapping[str, Any] | None) -> CertificateIdentity 
         return CertificateIdentity("node", nodes[0], nodes)
     subject = certificate.get("subject", ())
     names = [value for part in subject for key, value in part if key == "commonName"]
-    # With several common names, a CA may have checked another than the one that we would pick.
+    # With several common names, the CA may have checked a different one than we would pick.
     return CertificateIdentity("client", names[0] if len(names) == 1 else "")
 
 

@@ -142,7 +142,7 @@ class TlsProtocol(asyncio.Protocol):
     def shut_down(self) -> None:
         """Send no more, and tell a TLS peer so."""
         if self._state == _ENCRYPTED and not self._is_shut_down:
-            with suppress(ssl.SSLError):  # It would go on to wait for the peer's close_notify.
+            with suppress(ssl.SSLError):  # It would then wait for the peer's close_notify.
                 self._session.unwrap()
             self._flush()
         self._is_shut_down = True

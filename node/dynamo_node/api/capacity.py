@@ -1,4 +1,4 @@
-"""A first-come, first-served limit on the items that API callers have in the node."""
+"""A first-come, first-served limit on the items that API callers have in flight."""
 
 import asyncio
 from collections import OrderedDict

@@ -73,7 +73,7 @@ class CertificateDirectory:
         return self._files(f"client.{_check_name(name)}")
 
     def create_ca(self, days: float = CA_DAYS, *, rotate: bool = False) -> Path:
-        """Create the CA. With `rotate`, add a new signing CA and go on trusting the old ones."""
+        """Create the CA. With `rotate`, add a new signing CA and keep trusting the old ones."""
         if self.ca.exists() and not rotate:
             raise InvalidCertificate(f"{self.ca} exists; add a new CA to it with --rotate")
         key = self.path / "ca.key"

@@ -215,4 +215,7 @@ async def start_metrics_http(
         return await server.listen(host, port, tls)
     except OSError as error:
         address = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
-        raise CannotStart(f"{address} cannot be used for metrics: {error.strerror}") from error
+        raise CannotStart(
+            f"{address} cannot be used for metrics: {error.strerror}; "
+            "free the port or configure another"
+        ) from error

@@ -153,7 +153,8 @@ async def listen(links: LinkSet, me: NodeConfig, tls: NodeTls | None) -> None:
     except OSError as error:
         address = f"{me.listens_at}:{me.ports()[0]}"
         raise CannotStart(
-            f"{address} cannot be used for the native protocol: {_describe_error(error)}"
+            f"{address} cannot be used for the native protocol: {_describe_error(error)}; "
+            "free the port or configure another"
         ) from error
 
 

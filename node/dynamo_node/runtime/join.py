@@ -116,8 +116,8 @@ async def _connect(
             theirs = link.their_hello
             if theirs is not None and theirs.cluster != config.fingerprint():
                 raise WrongCluster(
-                    f"its id is not {config.id}, or its Q or limits differ from cluster.yml; "
-                    "compare with that cluster's cluster-id file and configuration"
+                    f"its id is not {config.id}, or its partition count or limits differ from "
+                    "cluster.yml; compare with that cluster's cluster-id file and configuration"
                 )
             yield link, received
     except (OSError, ProtocolViolation) as error:

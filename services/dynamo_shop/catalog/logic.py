@@ -58,7 +58,7 @@ def check_product(product: Product) -> None:
 
 def check_batch(product_ids: Sequence[str]) -> None:
     if not product_ids:
-        raise InvalidArgument("product_ids", "product_ids is empty")
+        raise InvalidArgument("product_ids", "product_ids is empty; give at least one")
     if len(product_ids) > BATCH_MAX:
         raise LimitExceeded(
             f"{len(product_ids)} products exceed the limit of {BATCH_MAX}; split the batch"

@@ -136,7 +136,7 @@ SagaEvent: TypeAlias = Succeeded | Refused | Failed | Challenged | Answered | Ti
 
 
 class Save(NamedTuple):
-    """Make the log durable."""
+    """Effect: store the saga's log durably."""
 
     log: SagaLog
 

@@ -208,9 +208,12 @@ class BoutiqueService(
         payment = await call_peer(self._payments.Authorize, authorize, deadline.left_ms())
         if payment.state != payment_pb2.PAYMENT_STATE_AUTHORIZED:
             if payment.pending:
-                raise Indeterminate("the provider has not answered yet")
+                raise Indeterminate(
+                    "the provider has not responded yet; the card may still be charged"
+                )
             raise FailedPrecondition(
-                payment.decline_reason or "CARD_DECLINED", "the card was not charged"
+                payment.decline_reason or "CARD_DECLINED",
+                "the card was not charged; use another card",
             )
         capture = payment_pb2.CaptureRequest(payment_id=payment_id, request_id="capture")
         with after_first_write():

@@ -147,7 +147,7 @@ class Reservation(NamedTuple):
 def build_reservation(lines: Mapping[str, int], ttl_ms: int, now_ms: int) -> Reservation:
     """Validate a request and return its reservation in state HOLDING."""
     if not lines:
-        raise InvalidArgument("lines", "lines is empty")
+        raise InvalidArgument("lines", "lines is empty; give at least one")
     if len(lines) > LINES_MAX:
         raise LimitExceeded(f"{len(lines)} products exceed the limit of {LINES_MAX}")
     for product_id, quantity in lines.items():

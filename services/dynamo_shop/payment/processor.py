@@ -136,4 +136,6 @@ def _classify_error(error: Unavailable | PeerFailed, is_written: bool) -> Dynamo
         return PeerFailed(error.code, error.reason, f"the payment provider: {error}", is_written)
     if not is_written or isinstance(error, OutcomeUnknown):
         return error
-    return Indeterminate(f"the request was stored but did not finish: {error}")
+    return Indeterminate(
+        f"the request was stored but did not finish: {error}; retry with the same request_id"
+    )

@@ -20,5 +20,7 @@ class Deadline:
         """Return the remaining time. Raises Indeterminate if there is none."""
         left_ms = (self._at_s - self._loop.time()) * 1000
         if left_ms <= 0:
-            raise Indeterminate("the deadline expired between two steps")
+            raise Indeterminate(
+                "the deadline expired between two steps; check the result before retrying"
+            )
         return left_ms

@@ -121,7 +121,9 @@ def after_first_write() -> Iterator[None]:
         error.unknown = True
         raise
     except DynamoError as error:
-        raise Indeterminate(f"the operation started but did not finish: {error}") from error
+        raise Indeterminate(
+            f"the operation started but did not finish: {error}; check its result before retrying"
+        ) from error
 
 
 def _build_details(error: DynamoError | ShopError, writes: bool) -> Iterator[Message]:

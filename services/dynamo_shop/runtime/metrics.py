@@ -36,7 +36,7 @@ class Metrics:
         try:
             server, thread = start_http_server(port, host, self._registry)
         except OSError as error:
-            message = f"{host}:{port} cannot be used for metrics: {error.strerror}"
+            message = f"{host}:{port} cannot be used for metrics: {error.strerror}; free the port"
             message += "; change --metrics-port"
             raise CannotServe(message) from error
         try:

@@ -167,11 +167,11 @@ def test_retry_through_another_member_reports_applied() -> None:
 
 
 @pytest.mark.parametrize(
-    ("lost", "fate", "shown"),
+    ("lost", "outcome", "shown"),
     [("answer", Verdict.APPLIED, (2, b"a")), ("question", Verdict.CONFLICT, (1, b"0"))],
 )
 def test_outcome_query_resolves_an_unknown_write(
-    lost: str, fate: Verdict, shown: tuple[int, bytes]
+    lost: str, outcome: Verdict, shown: tuple[int, bytes]
 ) -> None:
     ledger = Ledger()
     ledger.change("n1", b"0")
@@ -185,7 +185,7 @@ def test_outcome_query_resolves_an_unknown_write(
     assert isinstance(answer, Failed)
     assert (answer.code, answer.unknown) == (Code.DEADLINE_EXCEEDED, True)
     lookup = ledger.change("n2", None, NEVER, operation=operation, retried=True)
-    assert result_of(lookup)[0] is fate
+    assert result_of(lookup)[0] is outcome
     ledger.release()
     ledger.pass_ms(100)
     assert result_of(ledger.get_item("n3"))[1:] == shown

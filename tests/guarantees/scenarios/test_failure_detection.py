@@ -62,7 +62,7 @@ def test_paused_node_is_suspected_and_refutes() -> None:
         10312 n2: n4 is suspect
         10434 n1: n4 is suspect
         10541 n3: n4 is suspect
-        14000 n4 goes on
+        14000 n4 resumes
         14012 n2: n4 is alive
         14034 n1: n4 is alive
         14041 n3: n4 is alive
@@ -86,7 +86,7 @@ def test_long_pause_marks_a_node_dead_until_it_resumes() -> None:
         15862 n2: n4 is dead
         15984 n1: n4 is dead
         16091 n3: n4 is dead
-        20000 n4 goes on
+        20000 n4 resumes
         20012 n2: n4 is alive
         20034 n1: n4 is alive
         20041 n3: n4 is alive
@@ -129,19 +129,19 @@ def test_flapping_node_waits_longer_each_time() -> None:
         10000 n3 is stopped
         10562 n2: n3 is suspect
         10584 n1: n3 is suspect
-        11500 n3 goes on
+        11500 n3 resumes
         11512 n2: n3 is alive
         11534 n1: n3 is alive
         13000 n3 is stopped
         14034 n1: n3 is suspect
         14312 n2: n3 is suspect
-        14500 n3 goes on
+        14500 n3 resumes
         14512 n2: n3 is alive
         14534 n1: n3 is alive
         16000 n3 is stopped
         17134 n1: n3 is suspect
         17312 n2: n3 is suspect
-        17500 n3 goes on
+        17500 n3 resumes
         17512 n2: n3 is not trusted, for it comes and goes
         17534 n1: n3 is not trusted, for it comes and goes
         19000 n3 is stopped
@@ -149,13 +149,13 @@ def test_flapping_node_waits_longer_each_time() -> None:
         19384 n1: n3 is alive
         20134 n1: n3 is suspect
         20312 n2: n3 is suspect
-        20500 n3 goes on
+        20500 n3 resumes
         20512 n2: n3 is not trusted, for it comes and goes
         20534 n1: n3 is not trusted, for it comes and goes
         22000 n3 is stopped
         23134 n1: n3 is suspect
         23312 n2: n3 is suspect
-        23500 n3 goes on
+        23500 n3 resumes
         23512 n2: n3 is not trusted, for it comes and goes
         23534 n1: n3 is not trusted, for it comes and goes
         29784 n1: n3 is alive

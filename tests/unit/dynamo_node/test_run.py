@@ -184,7 +184,7 @@ async def test_join_on_a_used_port_creates_no_files(tmp_path: Path) -> None:
 async def test_join_reports_a_cluster_id_mismatch() -> None:
     async with LocalCluster(1) as cluster:
         assert (await fetch_topology(cluster.seeds, cluster.config)).members
-        with pytest.raises(CannotStart, match=f"its id is not {ID}, or its Q or limits"):
+        with pytest.raises(CannotStart, match=f"its id is not {ID}, or its partition count"):
             await fetch_topology(cluster.seeds, replace(cluster.config, id=ID))
 
 

@@ -192,7 +192,7 @@ def _check_sloppy_writes(fault: FaultStats) -> Verdict:
     """With two of three owners down, only sloppy writes must succeed; reads may fail."""
     succeeded, failed = fault.sloppy
     return Verdict(
-        f"{fault.injected.fault.name} under load: puts go on where others may stand in",
+        f"{fault.injected.fault.name} under load: sloppy puts succeed on fallback nodes",
         not failed if succeeded or failed else None,
         f"{succeeded:,} sloppy writes succeeded, {failed:,} failed",
     )

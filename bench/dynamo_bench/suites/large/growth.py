@@ -49,7 +49,7 @@ async def measure_rebuild(cluster: LargeCluster) -> AsyncIterator[Check]:
 
 
 async def measure_join(cluster: LargeCluster) -> AsyncIterator[Check]:
-    """Add a fourth node; yield the time until the final ring is in force and replicas are equal."""
+    """Add a fourth node; yield the time until the final ring is current and replicas are equal."""
     nodes = cluster.nodes
     async with cluster.connected() as (database, _):
         epoch = (await database.status())["ring_epoch"]

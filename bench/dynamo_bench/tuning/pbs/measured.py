@@ -28,7 +28,7 @@ async def observe_cluster(seeds: str, n: int, seconds: float) -> ClusterModel:
     async with connect(seeds) as database:
         nodes, ring = (await database.status())["nodes"], database.ring()
     if n > len(nodes):
-        raise CannotMeasure(f"{len(nodes)} nodes cannot hold {n} copies")
+        raise CannotMeasure(f"{len(nodes)} nodes cannot hold {n} copies; lower N")
     pages = await _scrape_all(nodes)
     if seconds:
         await asyncio.sleep(seconds)

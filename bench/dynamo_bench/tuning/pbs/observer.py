@@ -122,7 +122,7 @@ class StalenessObserver:
         answered = sum(map(len, self._observations.values()))
         if lost > answered * FAILED_SHARE:
             reason = f": {self._first_failure}" if self._first_failure else ""
-            raise CannotMeasure(f"{lost} operations failed, {answered} did not{reason}")
+            raise CannotMeasure(f"{lost} operations failed and {answered} succeeded{reason}")
 
     async def _run(self, begin_s: float) -> None:
         schedule, loop, written = self._schedule, asyncio.get_running_loop(), 0

@@ -79,7 +79,9 @@ def sweep(
     copies = max(point.n for point in points)
     nodes = nodes or max(3, copies)
     if nodes < copies:
-        raise typer.BadParameter(f"{nodes} nodes cannot hold {copies} copies", param_hint="--nodes")
+        raise typer.BadParameter(
+            f"{nodes} nodes cannot hold {copies} copies; add nodes", param_hint="--nodes"
+        )
     trace_path = str(file.absolute()) if file else None
     load = LoadPlan("ycsb-a", keys=keys, file=trace_path, rate=rate, seconds=seconds)
     options = SweepOptions(nodes, load, not strict, durability, directory)

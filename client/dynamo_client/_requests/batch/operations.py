@@ -61,7 +61,7 @@ from dynamo_client.codecs import RAW, encode_value
 
 FAILED_ROUNDS: Final = 3
 """After this many rounds with a failed replica, the remaining items are read individually."""
-_NO_OWNER: Final = Failure(Code.NOT_SERVING, "no owner is linked")
+_NO_OWNER: Final = Failure(Code.NOT_SERVING, "no owner is reachable")
 _LOST_TO_FUTURE: Final = Failure(
     Code.WRITE_TOO_OLD, "the stored value has a future timestamp; write again", unknown=True
 )

@@ -64,7 +64,7 @@ class SubBatch:
 
     def advance(self, now_ms: float) -> None:
         if self.peer.link is None:
-            self._fail(Code.NOT_SERVING, "it is not linked")
+            self._fail(Code.NOT_SERVING, "not connected")
             return
         self.was_sent = True
         self.peer.record_request(now_ms)

@@ -52,7 +52,7 @@ class Backup:
 
     @property
     def taken(self) -> datetime:
-        """When its snapshot began."""
+        """The time at which the backup's snapshot began."""
         return datetime.fromisoformat(self.snapshot.taken)
 
     def encode(self) -> bytes:
@@ -168,7 +168,7 @@ class Catalog:
             }
             backup = Backup(**fields)
         except (AttributeError, KeyError, TypeError, ValueError) as error:
-            raise CorruptData(f"{file} is damaged: {error!r}") from None
+            raise CorruptData(f"{file} is damaged: {error!r}; use another backup") from None
         if backup.id != id:
             raise CorruptData(f"{file} belongs to {backup.id}; give its directory that name")
         return backup

@@ -33,7 +33,7 @@ class Retention:
 
     @property
     def is_set(self) -> bool:
-        """Whether it ever deletes a backup."""
+        """Whether this policy can delete any backup."""
         return self.keep is not None or self.keep_for is not None
 
 

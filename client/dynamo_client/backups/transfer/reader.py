@@ -136,7 +136,7 @@ def _parse_export_record(source: Source, record: Record) -> Row:
 def _parse_own_record(record: Record, key_field: str, sort_field: str | None) -> Row:
     key = _read_key(record, key_field)
     if not key:
-        raise InvalidRequest(f"the key field `{key_field}` is empty")
+        raise InvalidRequest(f"the key field `{key_field}` is empty; every record needs a key")
     sort_key = b"" if sort_field is None else _read_key(record, sort_field)
     return Row(key, sort_key, (encode_field("value", record),))
 

@@ -195,7 +195,7 @@ def _parse_write(record: Record) -> Write:
         )
     key = _parse_text_key(record, "key")
     if not key:
-        raise KeyTooLarge("`key` is empty")
+        raise KeyTooLarge("`key` is empty; give a key of at least one byte")
     context, version = record.get("context"), record.get("if_version")
     if context is not None and not isinstance(context, str):
         raise InvalidRequest(f"context must be a string that `dynamo` printed, not {context!r}")

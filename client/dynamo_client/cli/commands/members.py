@@ -171,9 +171,11 @@ def force(
 ) -> None:
     """Complete a change that permanently lost members are blocking.
 
-    Without --yes, only lists what may be lost. With no change in progress, abandons the named
-    members' disks, for when half of the votes, or more copies than W tolerates, are lost; those
-    members then count again with what is left. Members that are serving cannot be named.
+    Without --yes, only lists what may be lost. Members that are serving cannot be named.
+
+    With no change in progress, accepts the loss of the named members' disks, so that those members
+    count towards quorums again with whatever data remains. Use this when half of the voters, or
+    more copies than W tolerates, are lost.
     """
     run(context, lambda db: member_change.force(db, lost or [], yes))
 

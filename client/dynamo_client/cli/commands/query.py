@@ -106,4 +106,4 @@ def _parse_cursor(text: str | None) -> bytes | None:
     try:
         return None if text is None else parse_context(text)
     except InvalidRequest:
-        raise InvalidRequest("the cursor is not one that `dynamo` printed") from None
+        raise InvalidRequest("invalid cursor; copy it exactly as `dynamo` printed it") from None

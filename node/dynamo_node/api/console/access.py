@@ -43,7 +43,7 @@ class PageError(Exception):
 
 
 class Viewer(NamedTuple):
-    """Who is looking at a page."""
+    """The identity of the visitor who requested a page."""
 
     may_see_keys: bool
     """False hides all keys and values. Otherwise the viewer's roles decide, if there are any."""

@@ -41,9 +41,9 @@ def test_after_a_failed_write_or_sync_the_log_refuses_everything(
     assert group is not None
     with pytest.raises(StorageFailed, match="cannot be trusted"):
         group.run()
-    with pytest.raises(StorageFailed, match="failed before"):
+    with pytest.raises(StorageFailed, match="after an earlier failure"):
         group.run()
-    with pytest.raises(StorageFailed, match="failed before"):
+    with pytest.raises(StorageFailed, match="after an earlier failure"):
         world.engine.sync()
     world.lose_power(Random(1))
     world.open()

@@ -67,5 +67,5 @@ async def test_a_second_connection_shares_the_contexts() -> None:
 
 
 async def test_more_workers_than_keys_are_refused() -> None:
-    with pytest.raises(ValueError, match="64 workers need as many keys, not 10"):
+    with pytest.raises(ValueError, match="64 workers need at least 64 keys, got 10"):
         await Load(FakeTable(), 10, 10).measure("get", concurrency=64, seconds=SECONDS)

@@ -39,7 +39,7 @@ class ReplicaState(NamedTuple):
 
 
 class ItemState(NamedTuple):
-    """What a read of all replicas would return, and each replica's part in it."""
+    """What a read of all replicas would return, and what each replica holds."""
 
     siblings: list[Sibling]
     fields: list[tuple[str, str, str]]
