@@ -124,13 +124,21 @@ async def test_upgrade_roll_back_and_finalize_without_a_failed_operation(cluster
     assert await cluster.active_versions() == {PROTOCOL_MAX}
     assert (await cluster.dynamo("put", "added", "key", "value", release="old"))[0] == 0
 
-    # A rollback after finalize is refused by the peers and harms nothing.
-    await cluster.restart("n3", "old")
-    _, report = await cluster.dynamo("status")
-    assert report["nodes"]["n1"]["peers"]["n3"] == "down"
-    await cluster.restart("n3", "new")
+    # A rollback after finalize harms nothing, because the old release refuses the data.
+    with pytest.raises(AssertionError, match="the data is in format 3"):
+        await cluster.restart("n3", "old")
+    await cluster.start("n3", "new")
+    await cluster.wait_for_progress()
+    assert '"partitions_missing": 0' in cluster.nodes["n3"].all_output(), "the node kept its data"
 
     for release, load in cluster.loads.items():
         load.signal(signal.SIGTERM)
         assert await load.ended() == 0, "\n".join(load.err)
         print(f"{release} client: {load.out[-1]} operations, none failed")
+
+    # Without that data, an old node is refused by its peers.
+    cluster.nodes["n3"].signal(signal.SIGTERM)
+    await cluster.nodes["n3"].ended()
+    await cluster.start("n3", "old", "--data", "data/n3-empty")
+    _, report = await cluster.dynamo("status")
+    assert report["nodes"]["n1"]["peers"]["n3"] == "down"

@@ -157,7 +157,7 @@ class Compactor:
 
     def _has_new_garbage(self) -> bool:
         new_bytes = self._table.usage().garbage_bytes - self._garbage_residue_bytes
-        return new_bytes >= self._threshold_bytes()
+        return new_bytes >= self._threshold_bytes() // 2  # unlike free pages, it is not reused
 
     def _is_urgent(self) -> bool:
         usage = self._table.usage()
