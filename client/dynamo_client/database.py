@@ -348,7 +348,9 @@ class Database:
     def _choose_codec(self, codec: Codec | None) -> Codec:
         codec = codec or self._codec
         if not isinstance(codec, Codec):
-            raise InvalidRequest(f"codec must be MSGPACK, JSON, RAW or a Codec, not {codec!r}")
+            raise InvalidRequest(
+                f"codec must be MSGPACK, JSON, RAW, typed(TYPE) or a Codec, not {codec!r}"
+            )
         return codec
 
     def _table(

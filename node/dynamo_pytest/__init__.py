@@ -33,6 +33,8 @@ def dynamo_cluster(request: pytest.FixtureRequest) -> Iterator["ThreadedCluster"
     """An empty cluster in memory, with `seeds`, `stop(name)` and `start(name)`."""
     marker = request.node.get_closest_marker("dynamo")
     arguments, options = (marker.args, marker.kwargs) if marker else ((), {})
+    if unknown := options.keys() - {"nodes", "config"}:
+        raise pytest.UsageError(f"the dynamo marker takes nodes or config, not {min(unknown)}")
     with _build_cluster(request.config, *arguments, **options) as cluster:
         yield cluster
 

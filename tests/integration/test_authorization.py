@@ -35,6 +35,7 @@ from dynamo_client import (
     sync,
 )
 from dynamo_client.cli import app
+from dynamo_node import LocalCluster
 from dynamo_node.api.servers import run_servers
 
 pytestmark = pytest.mark.slow
@@ -236,6 +237,20 @@ async def test_authorization_is_turned_on_node_by_node_and_survives_restarts(
             reports = await root.security.verify_audit()
             assert sum(report.entries for report in reports if report.log == "actions") == 8
             assert [report.problems for report in reports] == [[]] * 4
+
+
+async def test_commands_say_when_they_have_no_effect() -> None:
+    async with LocalCluster(1) as cluster:
+        for line, note in [
+            ("limit set --table cart 5000", ""),
+            ("limit set --table crat 5000", "there is no table crat"),
+            ("audit show", "n1 records no audit entries"),
+            ("audit verify", "n1 records no audit entries"),
+        ]:
+            words = ["--seeds", cluster.seeds, "--timeout-ms", str(TIMEOUT_MS), *line.split()]
+            result = await asyncio.to_thread(CliRunner().invoke, app, words)
+            assert result.exit_code == 0, result.output
+            assert note in result.stderr if note else not result.stderr
 
 
 async def test_the_commands_and_that_a_secret_is_printed_only_once(

@@ -119,7 +119,7 @@ async def test_refused_restore_creates_no_table(db: Database, tmp_path: Path) ->
     await db.table("cart").put("key", "value")
     await backups.create_backup(db, tmp_path)
     await db.drop_table("extra")
-    with pytest.raises(InvalidRequest, match="new cluster"):
+    with pytest.raises(InvalidRequest, match="new cluster, or one --table"):
         await backups.restore(db, tmp_path)
     assert "extra" not in await db.tables()
 
@@ -259,6 +259,8 @@ async def test_new_key_starts_a_new_chain(db: Database, tmp_path: Path) -> None:
 async def test_wrong_usage_is_explained(cluster: LocalCluster, tmp_path: Path) -> None:
     for words, status, message in [
         (["create", "gs://bucket"], 2, "s3://BUCKET"),
+        (["list", "s3:/bucket"], 2, "s3://BUCKET"),
+        (["list", tmp_path / "typo"], 0, "has no backups"),
         (["create", tmp_path, "--keep-for", "month"], 2, "30d"),
         (["schedule", tmp_path, "--every", "5"], 2, "--every"),
         (["prune", tmp_path], 2, "--keep"),

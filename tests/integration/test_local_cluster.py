@@ -150,7 +150,7 @@ async def test_invalid_start_and_stop_raise() -> None:
     async with LocalCluster(1) as cluster:
         with pytest.raises(ValueError, match="n1 is running"):
             await cluster.start("n1")
-        with pytest.raises(KeyError):
+        with pytest.raises(KeyError, match="is not running"):
             await cluster.stop("n9")
 
 

@@ -41,6 +41,11 @@ async def test_a_node_stops_and_starts(dynamo_cluster, dynamo_async_db):
 @pytest.mark.dynamo(config="missing.yml")
 def test_a_missing_file(dynamo_url):
     raise AssertionError("the fixture should have failed")
+
+
+@pytest.mark.dynamo(node=5)
+def test_a_misspelled_option(dynamo_url):
+    raise AssertionError("the fixture should have failed")
 """
 
 
@@ -54,5 +59,6 @@ def test_fixtures_in_a_users_project(tmp_path):
     (tmp_path / "test_app.py").write_text(TESTS)
     command = [sys.executable, "-m", "pytest", "-q", "-Werror", "--strict-markers", "--tb=short"]
     done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=120)
-    assert "4 passed, 1 error" in done.stdout, done.stdout + done.stderr
+    assert "4 passed, 2 errors" in done.stdout, done.stdout + done.stderr
+    assert "takes nodes or config, not node" in done.stdout
     assert "ConfigError: missing.yml" in done.stdout.replace(f"{tmp_path}/", "")

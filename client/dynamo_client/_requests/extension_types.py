@@ -39,7 +39,8 @@ def format_typed(value: object) -> tuple[str, str]:
                 raise ValueError(f"{value!r} does not fit a plain {name}; convert it first")
             return name, text
     raise TypeError(
-        f"type {type(value).__name__} is not supported; convert the value or use your own Codec"
+        f"type {type(value).__name__} is not supported; "
+        "convert the value, or use typed(TYPE) or your own Codec"
     )
 
 

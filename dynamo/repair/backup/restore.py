@@ -85,7 +85,7 @@ class RestoreService(Component):
         elif self._actor in request.writers:  # its dots would collide with the snapshot's
             reason = "this data directory is a copy from the old cluster"
         if reason:
-            message = f"{reason}; restore the snapshot into a new cluster"
+            message = f"{reason}; restore the snapshot into a new cluster, or one --table"
             return _refuse(source, request.id, Failure(Code.INVALID_REQUEST, message))
         if not resumes:
             self._snapshot = request.snapshot

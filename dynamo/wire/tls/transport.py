@@ -180,7 +180,7 @@ class TlsProtocol(asyncio.Protocol):
         else:
             reason = "this port requires TLS; connect with the cluster's CA certificate"
             http = encode_http_refusal(first, f"{reason} (https://)")
-            native = encode_refusal(f"{reason} (--tls-ca, or tls= in Python)")
+            native = encode_refusal(f"{reason} (DYNAMO_TLS_CA, --tls-ca, or tls= in Python)")
             self.fail(TlsFailed("a plaintext connection was refused"), http or native)
 
     def _continue_handshake(self, data: bytes) -> None:

@@ -150,7 +150,8 @@ class CertificateDirectory:
         file = self.path / "ca.key"
         if not file.exists():
             raise InvalidCertificate(
-                f"{file} does not exist; run `dynamo-node certs create-ca`, or set --dir"
+                f"{file} does not exist; set --dir (data/certs after `up --secure`), "
+                "or run `dynamo-node certs create-ca` for a new cluster"
             )
         try:
             key = serialization.load_pem_private_key(file.read_bytes(), None)

@@ -109,8 +109,9 @@ class LocalCluster:
             await self.stop(name)
 
     async def stop(self, name: str) -> None:
-        """Drain and stop one node."""
-        self._nodes.pop(name)
+        """Drain and stop one node. Raises KeyError unless it is running."""
+        self.node(name)
+        del self._nodes[name]
         await self._running.pop(name).aclose()
 
     async def start(self, name: str) -> None:
@@ -122,6 +123,8 @@ class LocalCluster:
 
     def node(self, name: str) -> Node:
         """Return a running node, for tests that inspect its state."""
+        if name not in self._nodes:
+            raise KeyError(f"{name} is not running; these are: {', '.join(self._nodes) or 'none'}")
         return self._nodes[name]
 
     async def settled(self) -> None:

@@ -43,7 +43,8 @@ def open_location(name: str) -> Location:
         except ImportError:
             raise InvalidRequest("S3 needs boto3; pip install 'dynamo-kv[backup]'") from None
         return S3Location(name)
-    if "://" in name or not name:
+    # A typo or pathlib turns s3:// into s3:/, which would silently be a local directory.
+    if "://" in name or name.lower().startswith("s3:") or not name:
         raise InvalidRequest(f"cannot keep backups in {name!r}; use a path or s3://BUCKET/PREFIX")
     return DirectoryLocation(name)
 

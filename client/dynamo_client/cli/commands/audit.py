@@ -11,6 +11,7 @@ from dynamo.errors import InvalidRequest, Unavailable
 from dynamo.security.audit.chain import LOGS
 from dynamo.terminal import escape_controls
 from dynamo_client.cli.application import app
+from dynamo_client.cli.commands.users import read_authorization_modes
 from dynamo_client.cli.output import DONE, NOT_APPLIED, format_columns
 from dynamo_client.cli.result import CommandResult
 from dynamo_client.cli.runner import run
@@ -52,11 +53,12 @@ def show(
             except Unavailable as error:
                 unreachable[name] = str(error)
         entries = sorted(entries, key=lambda entry: entry["time_ms"])[-last:]
+        notes = [f"{name} is missing here: {reason}" for name, reason in unreachable.items()]
         return CommandResult(
             NOT_APPLIED if unreachable else DONE,
             {"entries": entries, "unreachable": unreachable},
             format_columns([COLUMNS, *map(_format_entry, entries)]),
-            tuple(f"{name} is missing here: {reason}" for name, reason in unreachable.items()),
+            (*notes, *await _warn_if_not_recording(db)),
         )
 
     run(context, action)
@@ -84,10 +86,22 @@ def verify(
             DONE if is_intact else NOT_APPLIED,
             {"intact": is_intact, "logs": [each._asdict() for each in reports]},
             [each.anchor for each in reports if each.anchor],
-            tuple(notes),
+            (*notes, *await _warn_if_not_recording(db)),
         )
 
     run(context, action)
+
+
+async def _warn_if_not_recording(db: Database) -> list[str]:
+    try:
+        modes = await read_authorization_modes(db)
+    except Unavailable:
+        return []  # the command already reports the unreachable nodes
+    return [
+        f"{name} records no audit entries: security.authorization is disabled"
+        for name, mode in modes.items()
+        if mode == "disabled"
+    ]
 
 
 def _format_entry(entry: dict[str, Any]) -> tuple[str, ...]:

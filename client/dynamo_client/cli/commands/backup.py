@@ -137,6 +137,8 @@ def list_(
         notes.append(f"no backup is younger than {max_age}; check `dynamo backup schedule`")
     report = {"backups": backups, "problems": notes}
     status = NOT_APPLIED if notes else DONE
+    if not backups and not catalog.problems:
+        notes = [f"{location} has no backups; check the path", *notes]
     finish(context, CommandResult(status, report, format_columns(rows), tuple(notes)))
 
 

@@ -146,9 +146,7 @@ def grant(
     async def action(db: Database) -> CommandResult:
         unconfirmed = await db.security.grant(name, access.value, table, prefix=prefix)
         result = _report(f"granted {_describe(access, table, prefix)} to {name}", unconfirmed)
-        if table == "*" or table in db.view().by_name:
-            return result
-        return result._replace(notes=(*result.notes, f"there is no table {table} yet"))
+        return result if table == "*" else _note_missing_table(db, table, result)
 
     run(context, action)
 
@@ -185,7 +183,12 @@ def set_limit(
 ) -> None:
     """Limit the rate of a user or a table."""
     done = f"limited {user or table} to {per_second} items per second and node"
-    _change(context, done, lambda s: _set_limit(s, user, table, per_second))
+
+    async def action(db: Database) -> CommandResult:
+        result = _report(done, await _set_limit(db.security, user, table, per_second))
+        return result if table is None else _note_missing_table(db, table, result)
+
+    run(context, action)
 
 
 @limit.command(name="remove")
@@ -238,13 +241,25 @@ def _report(done: str, unconfirmed: Unconfirmed) -> CommandResult:
     return CommandResult(DONE, {"changed": True, "unconfirmed": unconfirmed}, [done], notes)
 
 
-async def _warn_if_open(db: Database) -> tuple[str, ...]:
+def _note_missing_table(db: Database, table: str, result: CommandResult) -> CommandResult:
+    """Grants and limits may precede their table, so a typo is not an error."""
+    if table in db.view().by_name:
+        return result
+    return result._replace(notes=(*result.notes, f"there is no table {table} yet"))
+
+
+async def read_authorization_modes(db: Database) -> dict[str, str]:
+    """Return `security.authorization` of each reachable node."""
     nodes = (await db.status())["nodes"]
-    modes = {
+    return {
         name: node.get("authorization", {}).get("mode", "disabled")
         for name, node in nodes.items()
         if node["state"] != "unreachable"
     }
+
+
+async def _warn_if_open(db: Database) -> tuple[str, ...]:
+    modes = await read_authorization_modes(db)
     return tuple(
         f"{name} does not enforce roles: security.authorization is {mode}"
         for name, mode in modes.items()
