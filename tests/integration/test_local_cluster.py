@@ -205,6 +205,13 @@ async def test_a_failure_inside_stops_the_nodes_too() -> None:
         await asyncio.open_connection(*cluster.seeds.split(":"))
 
 
+def imitate_release(monkeypatch: pytest.MonkeyPatch, number: int) -> None:
+    """Accept only the storage format `number`."""
+    for module in (segment, checkpoint):
+        monkeypatch.setattr(module, "FORMAT", number)
+        monkeypatch.setattr(module, "WRAPPED_FORMAT", number)
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize("clean", [True, False])
 async def test_data_of_another_version_is_refused_and_left_alone(
@@ -214,8 +221,7 @@ async def test_data_of_another_version_is_refused_and_left_alone(
         await fill(db.table("cart"))
     if not clean:
         (tmp_path / "n1" / "table" / "data.mdb").unlink()  # what its log says comes first
-    for module in (segment, checkpoint):
-        monkeypatch.setattr(module, "FORMAT", segment.FORMAT + 1)
+    imitate_release(monkeypatch, segment.WRAPPED_FORMAT + 1)
     before = sorted(entry.name for entry in (tmp_path / "n1").iterdir())
     with pytest.raises(StorageFailed, match="the data is in format"):
         async with LocalCluster(1, path=tmp_path):
@@ -231,8 +237,7 @@ async def test_kv1142_updownup(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) 
         await fill(cart)
         await cluster.stop("n2")
         with monkeypatch.context() as older:
-            for module in (segment, checkpoint):
-                older.setattr(module, "FORMAT", segment.FORMAT - 1)
+            imitate_release(older, segment.FORMAT - 1)
             with pytest.raises(StorageFailed, match="the data is in format"):
                 await cluster.start("n2")
         await cluster.start("n2")
