@@ -6,6 +6,7 @@ tracebacks.
 """
 
 import re
+import unicodedata
 from datetime import UTC, datetime
 from typing import NamedTuple
 
@@ -58,7 +59,17 @@ class Card(NamedTuple):
 
 
 def strip_separators(number: str) -> Redacted:
-    return Redacted(re.sub(r"[ -]", "", number))
+    """Remove the spaces, dashes and invisible format characters that pasted numbers contain."""
+    return Redacted("".join(char for char in number if not _is_separator(char)))
+
+
+def _is_separator(char: str) -> bool:
+    return char.isspace() or unicodedata.category(char) in ("Pd", "Cf")
+
+
+def expand_year(year: int) -> int:
+    """Read a two-digit year, as printed on cards, as 20YY."""
+    return 2000 + year if 0 <= year < 100 else year
 
 
 def check_card(card: Card, security_code: Redacted, now_ms: int) -> None:
@@ -73,6 +84,8 @@ def check_card(card: Card, security_code: Redacted, now_ms: int) -> None:
         raise CardInvalid(
             "expiration_month", f"expiration_month must be 1 to 12, got {card.expiration_month}"
         )
+    if not 1000 <= card.expiration_year <= 9999:
+        raise CardInvalid("expiration_year", "expiration_year must have two or four digits")
     now = datetime.fromtimestamp(now_ms / 1000, UTC)
     if (card.expiration_year, card.expiration_month) < (now.year, now.month):
         raise CardInvalid("expiration_year", "the card has expired; use another card")

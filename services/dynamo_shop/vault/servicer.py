@@ -15,7 +15,7 @@ from dynamo_shop.runtime.calls import Context, read_rpc
 from dynamo_shop.runtime.service import Service, ServiceHost
 from dynamo_shop.store.tables import TableSpec
 from dynamo_shop.vault.encryption import NONCE_BYTES, CardCipher
-from dynamo_shop.vault.logic import Card, Redacted, check_card, strip_separators
+from dynamo_shop.vault.logic import Card, Redacted, check_card, expand_year, strip_separators
 
 CARDS = TableSpec("shop_vault", "strong")
 
@@ -62,7 +62,9 @@ def _extract_card(request: vault_pb2.TokenizeRequest) -> tuple[Card, Redacted]:
     number, security_code = strip_separators(request.number), Redacted(request.security_code)
     request.ClearField("number")
     request.ClearField("security_code")
-    return Card(number, request.expiration_year, request.expiration_month), security_code
+    return Card(
+        number, expand_year(request.expiration_year), request.expiration_month
+    ), security_code
 
 
 def _to_proto(token: str, card: Card) -> vault_pb2.Card:
