@@ -8,7 +8,7 @@ import aiosmtplib
 from dynamo_protos.shop import email_pb2, email_pb2_grpc
 from dynamo_shop.domain.errors import FailedPrecondition, PeerFailed
 from dynamo_shop.email.logic import DOMAIN, build_confirmation
-from dynamo_shop.runtime.calls import write_rpc
+from dynamo_shop.runtime.calls import slow_write_rpc
 from dynamo_shop.runtime.peers import missing_peers_error
 from dynamo_shop.runtime.service import Service, ServiceHost
 
@@ -20,7 +20,7 @@ class EmailService(email_pb2_grpc.EmailServiceServicer):
     def __init__(self, host: ServiceHost) -> None:
         self.calls, self._peers = host.calls, host.peers
 
-    @write_rpc
+    @slow_write_rpc
     async def SendOrderConfirmation(
         self, request: email_pb2.SendOrderConfirmationRequest, timeout_ms: float
     ) -> email_pb2.SendOrderConfirmationResponse:

@@ -32,7 +32,7 @@ from dynamo_protos.shop import (
 from dynamo_shop.domain.errors import FailedPrecondition, Indeterminate
 from dynamo_shop.hipstershop import translated
 from dynamo_shop.hipstershop.checkout import CheckoutAdapter
-from dynamo_shop.runtime.calls import read_rpc, write_rpc
+from dynamo_shop.runtime.calls import read_rpc, slow_write_rpc, write_rpc
 from dynamo_shop.runtime.deadline import Deadline
 from dynamo_shop.runtime.failures import after_first_write
 from dynamo_shop.runtime.peers import call_peer
@@ -191,7 +191,7 @@ class BoutiqueService(
             await call_peer(self._currencies.Convert, forwarded, timeout_ms)
         )
 
-    @write_rpc
+    @slow_write_rpc
     async def Charge(self, request: demo.ChargeRequest, timeout_ms: float) -> demo.ChargeResponse:
         """Not idempotent: each call creates and captures a payment."""
         deadline, payment_id = Deadline(timeout_ms), secrets.token_hex(16)
@@ -220,7 +220,7 @@ class BoutiqueService(
             await call_peer(self._payments.Capture, capture, deadline.left_ms())
         return demo.ChargeResponse(transaction_id=payment_id)
 
-    @write_rpc
+    @slow_write_rpc
     async def SendOrderConfirmation(
         self, request: demo.SendOrderConfirmationRequest, timeout_ms: float
     ) -> demo.Empty:
@@ -229,7 +229,7 @@ class BoutiqueService(
         await call_peer(self._mails.SendOrderConfirmation, mail, timeout_ms)
         return demo.Empty()
 
-    @write_rpc
+    @slow_write_rpc
     async def PlaceOrder(
         self, request: demo.PlaceOrderRequest, timeout_ms: float
     ) -> demo.PlaceOrderResponse:

@@ -11,7 +11,7 @@ from dynamo_shop.payment.events import NO_MONEY, OPEN, Intent, PaymentEvent, Pay
 from dynamo_shop.payment.logic import ALL, Payment, PaymentState
 from dynamo_shop.payment.processor import PAYMENTS, PaymentProcessor
 from dynamo_shop.payment.provider_client import GrpcProvider
-from dynamo_shop.runtime.calls import read_rpc, write_rpc
+from dynamo_shop.runtime.calls import TIMEOUT_MS_MAX, read_rpc, slow_write_rpc, write_rpc
 from dynamo_shop.runtime.deadline import Deadline
 from dynamo_shop.runtime.peers import call_peer
 from dynamo_shop.runtime.service import Service, ServiceHost
@@ -60,13 +60,13 @@ class PaymentService(payment_pb2_grpc.PaymentServiceServicer):
         payment = await self._payments.execute(request.payment_id, command, deadline)
         return _to_proto(request.payment_id, payment)
 
-    @write_rpc
+    @slow_write_rpc
     async def Authorize(
         self, request: payment_pb2.AuthorizeRequest, timeout_ms: float
     ) -> payment_pb2.Payment:
         return await self._execute(PaymentStep.AUTHORIZE, request, NO_MONEY, ALL, timeout_ms)
 
-    @write_rpc
+    @slow_write_rpc
     async def ConfirmAction(
         self, request: payment_pb2.ConfirmActionRequest, timeout_ms: float
     ) -> payment_pb2.Payment:
@@ -75,7 +75,7 @@ class PaymentService(payment_pb2_grpc.PaymentServiceServicer):
             PaymentStep.CONFIRM, request, NO_MONEY, request.answer, timeout_ms
         )
 
-    @write_rpc
+    @slow_write_rpc
     async def Capture(
         self, request: payment_pb2.CaptureRequest, timeout_ms: float
     ) -> payment_pb2.Payment:
@@ -83,13 +83,13 @@ class PaymentService(payment_pb2_grpc.PaymentServiceServicer):
             PaymentStep.CAPTURE, request, *_parse_amount(request), timeout_ms
         )
 
-    @write_rpc
+    @slow_write_rpc
     async def Void(
         self, request: payment_pb2.VoidRequest, timeout_ms: float
     ) -> payment_pb2.Payment:
         return await self._execute(PaymentStep.VOID, request, NO_MONEY, ALL, timeout_ms)
 
-    @write_rpc
+    @slow_write_rpc
     async def Refund(
         self, request: payment_pb2.RefundRequest, timeout_ms: float
     ) -> payment_pb2.Payment:
@@ -160,7 +160,8 @@ class PaymentService(payment_pb2_grpc.PaymentServiceServicer):
         command = PaymentEvent(
             step, Phase.REQUESTED, request.request_id, self._wall_ms(), amount, remark
         )
-        payment = await self._payments.execute(request.payment_id, command, Deadline(timeout_ms))
+        deadline = Deadline(min(timeout_ms, TIMEOUT_MS_MAX))  # ends before its recovery timer fires
+        payment = await self._payments.execute(request.payment_id, command, deadline)
         return _to_proto(request.payment_id, payment)
 
 

@@ -19,6 +19,9 @@ from dynamo_shop.runtime.metrics import Metrics
 TIMEOUT_MS_DEFAULT = 1000
 TIMEOUT_MS_MAX = 60_000
 """Raising it lets calls from dead clients occupy a slot for longer."""
+SLOW_TIMEOUT_MS_DEFAULT = 120_000
+"""For calls without a deadline that wait for the payment provider or the mail server. It outlasts a
+purchase's own timeout; lowering it reports errors for purchases that then succeed."""
 MARGIN_MS_MAX = 40
 """The store's timeout is 10% shorter than the caller's, by at most this much, so that a detailed
 error arrives before gRPC's bare DEADLINE_EXCEEDED."""
@@ -58,14 +61,25 @@ def write_rpc(
     return _wrap_method(method, True)
 
 
+def slow_write_rpc(
+    method: Method[AnyServicer, AnyRequest, AnyResponse],
+) -> Handler[AnyServicer, AnyRequest, AnyResponse]:
+    """Decorate a write that waits for an external system, and so has a longer default deadline."""
+    return _wrap_method(method, True, SLOW_TIMEOUT_MS_DEFAULT)
+
+
 def _wrap_method(
-    method: Method[AnyServicer, AnyRequest, AnyResponse], writes: bool
+    method: Method[AnyServicer, AnyRequest, AnyResponse],
+    writes: bool,
+    default_ms: float = TIMEOUT_MS_DEFAULT,
 ) -> Handler[AnyServicer, AnyRequest, AnyResponse]:
     @wraps(method)
     async def handler(
         self: AnyServicer, request: AnyRequest, context: Context[AnyRequest, AnyResponse]
     ) -> AnyResponse:
-        return await self.calls.handle(context, lambda ms: method(self, request, ms), writes=writes)
+        return await self.calls.handle(
+            context, lambda ms: method(self, request, ms), writes=writes, default_ms=default_ms
+        )
 
     return handler
 
@@ -92,15 +106,16 @@ class Calls:
         action: Callable[[float], Awaitable[AnyResponse]],
         *,
         writes: bool,
+        default_ms: float = TIMEOUT_MS_DEFAULT,
     ) -> AnyResponse:
         """Run `action(timeout_ms)` and turn its errors into a gRPC status."""
         try:
-            timeout_ms = self._admit(context)
+            timeout_ms = self._admit(context, default_ms)
             return await action(timeout_ms)
         except (ShopError, DynamoError) as error:
             await context.abort_with_status(build_status(error, writes))
 
-    def _admit(self, context: Context[AnyRequest, AnyResponse]) -> float:
+    def _admit(self, context: Context[AnyRequest, AnyResponse], default_ms: float) -> float:
         """Take a slot until the response is sent; return the timeout in ms."""
         if self._stopping:
             raise Stopping("the service is shutting down; retry on another instance")
@@ -109,7 +124,7 @@ class Calls:
         self._in_flight += 1
         self._idle.clear()
         context.add_done_callback(self._release)  # type: ignore[arg-type]  # stubs want a class
-        timeout_ms = store_timeout_ms(context.time_remaining())
+        timeout_ms = store_timeout_ms(context.time_remaining(), default_ms)
         if timeout_ms <= 0:
             raise DeadlineExpired(
                 "the deadline expired before the call arrived; use a longer timeout"
@@ -122,9 +137,9 @@ class Calls:
             self._idle.set()
 
 
-def store_timeout_ms(remaining_s: float | None) -> float:
+def store_timeout_ms(remaining_s: float | None, default_ms: float = TIMEOUT_MS_DEFAULT) -> float:
     """Derive the store's timeout from the caller's remaining time (None: no deadline)."""
     if remaining_s is None:
-        return TIMEOUT_MS_DEFAULT
+        return default_ms
     remaining_ms = min(remaining_s * 1000 * (1 - GRPC_ROUNDING), float(TIMEOUT_MS_MAX))
     return remaining_ms - min(remaining_ms / 10, MARGIN_MS_MAX)

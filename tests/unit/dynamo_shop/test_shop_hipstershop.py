@@ -17,7 +17,9 @@ from dynamo_bench.shop.boutique import run_visits
 from dynamo_protos import hipstershop_pb2 as demo
 from dynamo_protos import hipstershop_pb2_grpc as demo_grpc
 from dynamo_protos.shop import catalog_pb2, common_pb2, inventory_pb2, inventory_pb2_grpc
+from dynamo_shop.runtime import calls
 from dynamo_shop.runtime.failures import peer_error
+from dynamo_shop.simulated.provider.ledger import Ledger
 
 NANOS_MAX = 999_999_999
 EMPTY = demo.Empty()
@@ -213,3 +215,27 @@ async def test_repeated_shopper_visits_succeed(frontend: Frontend) -> None:
     """`dynamo-bench boutique` does it a thousand times, with real processes."""
     found = await run_visits(frontend.shop.channel, PURCHASES, 2)
     assert (found.orders, found.errors) == (PURCHASES, {})
+
+
+@pytest.mark.slow
+async def test_calls_without_a_deadline_wait_for_a_slow_provider(
+    frontend: Frontend, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    record = Ledger.record
+
+    async def record_slowly(ledger: Ledger, request: Any, *rest: Any) -> Any:
+        if request.kind == "authorize":
+            await asyncio.sleep(1.2 * calls.TIMEOUT_MS_DEFAULT / 1000)
+        return await record(ledger, request, *rest)
+
+    monkeypatch.setattr(Ledger, "record", record_slowly)
+    await frontend.add("ann", "6E92ZMYYFZ", 2)
+    purchase = demo.PlaceOrderRequest(
+        user_id="ann", user_currency="USD", address=ADDRESS, email="ann@b", credit_card=CARD
+    )
+    charge = demo.ChargeRequest(amount=demo.Money(currency_code="USD", units=5), credit_card=CARD)
+    placed, charged = await asyncio.gather(
+        frontend.checkout.PlaceOrder(purchase), frontend.payments.Charge(charge)
+    )
+    assert [each.item.quantity for each in placed.order.items] == [2]
+    assert charged.transaction_id
