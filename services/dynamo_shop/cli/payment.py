@@ -23,6 +23,7 @@ from dynamo_shop.cli.options import (
     parse_peers,
 )
 from dynamo_shop.domain.errors import CannotServe, PeerFailed
+from dynamo_shop.order.servicer import ORDERS, scan_orders
 from dynamo_shop.payment.processor import PAYMENTS
 from dynamo_shop.payment.replay import TIMEOUT_MS, PaymentReplay, ReplayReport
 from dynamo_shop.runtime.peers import Peers
@@ -132,9 +133,9 @@ async def _check_no_cards(seeds: str, key_file: Path) -> None:
 
 async def _replay_payments(verify: bool, seeds: str, peers: Peers) -> ReplayReport:
     async with connect(seeds) as database, peers:
-        tables = await open_tables(database, [PAYMENTS])
+        tables = await open_tables(database, [PAYMENTS, ORDERS] if verify else [PAYMENTS])
         replayer = PaymentReplay(tables.strong(PAYMENTS.name), peers)
-        return await (replayer.verify() if verify else replayer.count())
+        return await (replayer.verify(scan_orders(tables)) if verify else replayer.count())
 
 
 def _as_json(report: ReplayReport) -> dict[str, Any]:

@@ -119,10 +119,15 @@ def _parse_page_token(page_token: str) -> str | None:
     return page_token
 
 
+async def scan_orders(tables: Tables) -> AsyncIterator[order_pb2.Order]:
+    """Yield every stored order."""
+    async for entry in tables.strong(ORDERS.name).scan():
+        yield from_value(entry.value)
+
+
 async def _derive_index_rows(tables: Tables) -> AsyncIterator[Row]:
     """Derive the rows of `shop_order_of_user`."""
-    async for entry in tables.strong(ORDERS.name).scan():
-        order = from_value(entry.value)
+    async for order in scan_orders(tables):
         yield Row(order.user_id.encode(), index_sort_key(order).encode(), None)
 
 

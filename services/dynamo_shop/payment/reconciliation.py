@@ -74,7 +74,7 @@ def find_differences(
     """Yield all mismatches. A ledger or order of None is skipped."""
     mismatches = chain(
         () if ledger is None else _compare_ledger(payment, ledger.totals(id, payment.open_id)),
-        () if order is None or payment.open_id else _compare_order(payment, order),
+        () if order is None or payment.open_id else _compare_order(id, payment, order),
     )
     for what in mismatches:
         yield Difference(id, what)
@@ -100,7 +100,7 @@ def _compare_ledger(payment: Payment, totals: Counter[str]) -> Iterator[str]:
         yield f"{payment.state} by its events, but the provider's ledger disagrees about a dispute"
 
 
-def _compare_order(payment: Payment, order: order_pb2.Order) -> Iterator[str]:
+def _compare_order(id: str, payment: Payment, order: order_pb2.Order) -> Iterator[str]:
     """An order with an empty id was never confirmed, so no money may remain captured."""
     if not order.order_id:
         if payment.captured.nanos > payment.refunded.nanos:
@@ -110,7 +110,9 @@ def _compare_order(payment: Payment, order: order_pb2.Order) -> Iterator[str]:
         total = from_message("total", order.total)
         yield f"{_format_money(payment.amount)} by its events, {_format_money(total)} by its order"
     expected = ORDER_STATES.get(payment.state)
-    if expected not in (None, order.payment_state):
+    is_due = order.payment_id == id and order.state != order_pb2.ORDER_STATE_CANCELLED
+    is_unpaid = is_due and expected is None and payment.state is not PaymentState.DISPUTED
+    if is_unpaid or expected not in (None, order.payment_state):
         name = order_pb2.OrderPaymentState.Name(order.payment_state)
         actual = name.removeprefix("ORDER_PAYMENT_STATE_")
         yield f"{payment.state} by its events, {actual} by its order"

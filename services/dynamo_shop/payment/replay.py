@@ -50,15 +50,16 @@ class PaymentReplay:
             self._count(payment)
         return self._report
 
-    async def verify(self) -> ReplayReport:
-        """Count and reconcile payments. Raises DynamoError or PeerFailed."""
+    async def verify(self, all_orders: AsyncIterator[order_pb2.Order]) -> ReplayReport:
+        """Count and reconcile payments and orders. Raises DynamoError or PeerFailed."""
         report, ledger = self._report, LedgerIndex()
         await self._read_ledger(ledger)
         report.orders = await self._probe_orders()
-        suspects, scanned, group = set[str](), set[str](), list[tuple[str, Payment]]()
+        suspects, group = set[str](), list[tuple[str, Payment]]()
+        scanned: dict[str, str] = {}  # the order id by payment id
         async for id, payment in self._scan_payments():
             self._count(payment)
-            scanned.add(id)
+            scanned[id] = payment.intent.order_id
             group.append((id, payment))
             if len(group) == ORDER_CONCURRENCY:
                 suspects |= {each.payment_id for each in await self._compare(group, ledger)}
@@ -66,11 +67,31 @@ class PaymentReplay:
         suspects |= {each.payment_id for each in await self._compare(group, ledger)}
         await self._read_ledger(ledger)
         orders = report.orders
-        for id in sorted(suspects | (ledger.payment_ids - scanned)):
+        for id in sorted(suspects | (ledger.payment_ids - scanned.keys())):
             latest = id, await self._streams.load(id, TIMEOUT_MS)
             report.differences += await self._compare([latest], ledger)
+        async for order in all_orders:
+            if scanned.get(order.payment_id) != order.order_id:
+                report.differences += await self._check_unmatched_order(order)
         report.entries, report.orders = ledger.entries, orders  # exclude rechecks
         return report
+
+    async def _check_unmatched_order(self, order: order_pb2.Order) -> list[Difference]:
+        """Check an order that no scanned payment names. Its payment may be newer than the scan."""
+        id = order.payment_id
+        payment = await self._streams.load(id, TIMEOUT_MS)
+        if payment.state is PaymentState.NONE:
+            return [Difference(id, f"order {order.order_id} has no payment")]
+        if not payment.intent.order_id:
+            return list(find_differences(id, payment, None, order))
+        if payment.intent.order_id != order.order_id:
+            return [
+                Difference(
+                    id,
+                    f"order {order.order_id} uses the payment of order {payment.intent.order_id}",
+                )
+            ]
+        return []
 
     async def _scan_payments(self) -> AsyncIterator[tuple[str, Payment]]:
         id, payment = "", NOTHING

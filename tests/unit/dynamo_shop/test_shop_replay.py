@@ -14,6 +14,7 @@ from dynamo_protos.shop import order_pb2, order_pb2_grpc
 from dynamo_shop.cli.payment import _as_json, _as_lines
 from dynamo_shop.domain.errors import PeerFailed
 from dynamo_shop.domain.money import Money
+from dynamo_shop.order.servicer import scan_orders
 from dynamo_shop.payment.replay import PaymentReplay, ReplayReport
 from dynamo_shop.runtime.peers import Peers
 from dynamo_shop.simulated.provider.ledger import Ledger
@@ -27,25 +28,29 @@ class ReplayStack(PaymentStack):
     """A payment stack with one captured payment."""
 
     orders: Any
-    table: Any
+    tables: Any
     address: str
 
     async def verify(self) -> ReplayReport:
         async with Peers(self.address) as peers:
-            return await PaymentReplay(self.table, peers).verify()
+            return await PaymentReplay(self.tables.strong("shop_payment"), peers).verify(
+                scan_orders(self.tables)
+            )
 
     async def list_differences(self) -> list[str]:
         return [f"{id}: {what}" for id, what in (await self.verify()).differences]
 
-    async def confirm_order(self, units: int = 10, **states: Any) -> None:
+    async def confirm_order(
+        self, units: int = 10, id: str = "order", payment_id: str = "p", **states: Any
+    ) -> None:
         line = order_pb2.OrderLine(product_id="mug", quantity=1, price=euros(units))
         order = order_pb2.Order(
-            order_id="order",
+            order_id=id,
             user_id="alice",
             lines=[line],
             shipping_cost=euros(0),
             total=euros(units),
-            payment_id="p",
+            payment_id=payment_id,
         )
         await self.orders.ConfirmOrder(order_pb2.ConfirmOrderRequest(order=order))
         if states:
@@ -60,7 +65,7 @@ async def running_stack(folder: Path, *names: str) -> AsyncIterator[ReplayStack]
         async with running_shop(names=["payment", *names], more=more) as shop:
             stack = ReplayStack(shop.server, shop.channel, ledger)
             stack.orders = order_pb2_grpc.OrderServiceStub(shop.channel)  # type: ignore[no-untyped-call]
-            stack.table = shop.tables.strong("shop_payment")
+            stack.tables = shop.tables
             stack.address = f"127.0.0.1:{shop.server.port}"
             await stack.create()
             await stack.call("Authorize")
@@ -123,3 +128,23 @@ async def test_unreachable_provider_is_reported(tmp_path: Path) -> None:
         stack.address = "127.0.0.1:1"
         with pytest.raises(PeerFailed, match=f"no payment provider answers at {stack.address}"):
             await stack.verify()
+
+
+async def test_orders_without_their_own_payment_are_reported(tmp_path: Path) -> None:
+    async with running_stack(tmp_path, "order") as stack:
+        await stack.confirm_order(payment_state=order_pb2.ORDER_PAYMENT_STATE_CAPTURED)
+        await stack.confirm_order(id="free", payment_id="none")
+        await stack.confirm_order(id="twin")
+        assert sorted(await stack.list_differences()) == [
+            "none: order free has no payment",
+            "p: order twin uses the payment of order order",
+        ]
+
+
+async def test_order_with_a_declined_payment_is_reported(tmp_path: Path) -> None:
+    async with running_stack(tmp_path, "order") as stack:
+        await stack.create("poor", "q")
+        await stack.call("Authorize", payment_id="q")
+        await stack.confirm_order(payment_id="q")
+        differences = await stack.list_differences()
+        assert "q: DECLINED by its events, AUTHORIZED by its order" in differences
