@@ -1,24 +1,29 @@
 """gRPC handlers for `shop.v1.PaymentService`; see payment.proto."""
 
 import asyncio
+from contextlib import suppress
 from typing import TypeAlias
 
 from dynamo_protos.shop import payment_pb2, payment_pb2_grpc, vault_pb2, vault_pb2_grpc
-from dynamo_shop.domain.errors import NotFound
+from dynamo_shop.domain.errors import NotFound, ShopError
 from dynamo_shop.domain.ids import check_answer, check_id
 from dynamo_shop.domain.money import Money, as_message, from_message
 from dynamo_shop.payment.events import NO_MONEY, OPEN, Intent, PaymentEvent, PaymentStep, Phase
 from dynamo_shop.payment.logic import ALL, Payment, PaymentState
-from dynamo_shop.payment.processor import PAYMENTS, PaymentProcessor
+from dynamo_shop.payment.processor import PAYMENTS, TIMER_TIMEOUT_MS, PaymentProcessor
 from dynamo_shop.payment.provider_client import GrpcProvider
+from dynamo_shop.payment.reconciliation import ORDER_STATES
 from dynamo_shop.runtime.calls import TIMEOUT_MS_MAX, read_rpc, slow_write_rpc, write_rpc
 from dynamo_shop.runtime.deadline import Deadline
+from dynamo_shop.runtime.order_updates import OrderUpdates
 from dynamo_shop.runtime.peers import call_peer
 from dynamo_shop.runtime.service import Service, ServiceHost
 from dynamo_shop.store.timers import TIMERS
 
 TIMER_POLL_S = 5.0
 """Raising it delays the recovery of abandoned payments."""
+ORDER_TIMEOUT_MS = 1_000
+"""How long a refund waits for its order. Lowering it leaves more updates to the timer."""
 
 
 Request: TypeAlias = (
@@ -39,6 +44,7 @@ class PaymentService(payment_pb2_grpc.PaymentServiceServicer):
         self._provider = GrpcProvider(host.peers)
         self._payments = PaymentProcessor(host, self._provider)
         self._streams = self._payments.streams
+        self._orders = OrderUpdates(host.peers)
 
     @write_rpc
     async def CreateIntent(
@@ -135,7 +141,20 @@ class PaymentService(payment_pb2_grpc.PaymentServiceServicer):
 
     async def work(self) -> None:
         """Resolve abandoned requests and expire idle payments."""
-        await self._payments.timers.watch(self._payments.on_timer, TIMER_POLL_S)
+        await self._payments.timers.watch(self._on_timer, TIMER_POLL_S)
+
+    async def _on_timer(self, id: str, since_ms: int) -> int | None:
+        """Every refund sets this timer first, so its order is updated even after a crash."""
+        next_ms = await self._payments.on_timer(id, since_ms)
+        await self._update_order(id, self._streams.get_cached(id), TIMER_TIMEOUT_MS)
+        return next_ms
+
+    async def _update_order(self, id: str, payment: Payment, timeout_ms: float) -> None:
+        is_refunded = payment.state in (PaymentState.PARTIALLY_REFUNDED, PaymentState.REFUNDED)
+        if is_refunded and payment.intent.order_id:
+            await self._orders.record_refund(
+                payment.intent.order_id, id, ORDER_STATES[payment.state], Deadline(timeout_ms)
+            )
 
     async def _verify_dispute(
         self, request: payment_pb2.NotifyRequest, deadline: Deadline
@@ -162,6 +181,9 @@ class PaymentService(payment_pb2_grpc.PaymentServiceServicer):
         )
         deadline = Deadline(min(timeout_ms, TIMEOUT_MS_MAX))  # ends before its recovery timer fires
         payment = await self._payments.execute(request.payment_id, command, deadline)
+        with suppress(ShopError):  # the refund stands, and its timer updates the order
+            left_ms = min(ORDER_TIMEOUT_MS, deadline.left_ms())
+            await self._update_order(request.payment_id, payment, left_ms)
         return _to_proto(request.payment_id, payment)
 
 

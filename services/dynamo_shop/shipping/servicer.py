@@ -7,6 +7,9 @@ from dynamo_shop.domain.errors import InvalidArgument, NotFound
 from dynamo_shop.domain.ids import check_id
 from dynamo_shop.domain.money import as_message
 from dynamo_shop.runtime.calls import read_rpc, write_rpc
+from dynamo_shop.runtime.deadline import Deadline
+from dynamo_shop.runtime.failures import after_first_write
+from dynamo_shop.runtime.order_updates import OrderUpdates
 from dynamo_shop.runtime.service import Service, ServiceHost
 from dynamo_shop.shipping.logic import (
     Shipment,
@@ -29,6 +32,7 @@ class ShippingService(shipping_pb2_grpc.ShippingServiceServicer):
     def __init__(self, host: ServiceHost) -> None:
         self.calls = host.calls
         self._shipments = host.tables.strong(SHIPMENTS.name)
+        self._orders = OrderUpdates(host.peers)
 
     @read_rpc
     async def GetQuote(
@@ -71,10 +75,14 @@ class ShippingService(shipping_pb2_grpc.ShippingServiceServicer):
         check_id("tracking_id", request.tracking_id)
         if int(request.state) not in (ShipmentState.IN_TRANSIT, ShipmentState.DELIVERED):
             raise InvalidArgument("state", "state must be IN_TRANSIT or DELIVERED")
-        state = ShipmentState(int(request.state))
-        return await self._update(
+        state, deadline = ShipmentState(int(request.state)), Deadline(timeout_ms)
+        shipment = await self._update(
             request.tracking_id, lambda current: apply_report(_require(current), state), timeout_ms
         )
+        if shipment.state == shipping_pb2.SHIPMENT_STATE_DELIVERED:
+            with after_first_write():  # an order's shipment has the order's id
+                await self._orders.record_delivery(shipment.shipment_id, deadline)
+        return shipment
 
     async def _update(
         self, tracking_id: str, change: Callable[[Shipment | None], Shipment], timeout_ms: float
