@@ -25,7 +25,7 @@ _sym_db = _symbol_database.Default()
 from dynamo_protos.shop import common_pb2 as dynamo__protos_dot_shop_dot_common__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1e\x64ynamo_protos/shop/order.proto\x12\x07shop.v1\x1a\x1f\x64ynamo_protos/shop/common.proto\"P\n\tOrderLine\x12\x12\n\nproduct_id\x18\x01 \x01(\t\x12\x10\n\x08quantity\x18\x02 \x01(\x03\x12\x1d\n\x05price\x18\x03 \x01(\x0b\x32\x0e.shop.v1.Money\"\x8c\x03\n\x05Order\x12\x10\n\x08order_id\x18\x01 \x01(\t\x12\x0f\n\x07user_id\x18\x02 \x01(\t\x12\r\n\x05\x65mail\x18\x03 \x01(\t\x12!\n\x05lines\x18\x04 \x03(\x0b\x32\x12.shop.v1.OrderLine\x12%\n\rshipping_cost\x18\x05 \x01(\x0b\x32\x0e.shop.v1.Money\x12\x1d\n\x05total\x18\x06 \x01(\x0b\x32\x0e.shop.v1.Money\x12!\n\x07\x61\x64\x64ress\x18\x07 \x01(\x0b\x32\x10.shop.v1.Address\x12\x12\n\npayment_id\x18\x08 \x01(\t\x12\x13\n\x0btracking_id\x18\t \x01(\t\x12\"\n\x05state\x18\n \x01(\x0e\x32\x13.shop.v1.OrderState\x12\x31\n\rpayment_state\x18\x0b \x01(\x0e\x32\x1a.shop.v1.OrderPaymentState\x12\x32\n\x10\x66ulfilment_state\x18\x0c \x01(\x0e\x32\x18.shop.v1.FulfilmentState\x12\x11\n\tplaced_ms\x18\r \x01(\x03\"4\n\x13\x43onfirmOrderRequest\x12\x1d\n\x05order\x18\x01 \x01(\x0b\x32\x0e.shop.v1.Order\"#\n\x0fGetOrderRequest\x12\x10\n\x08order_id\x18\x01 \x01(\t\"G\n\x11ListOrdersRequest\x12\x0f\n\x07user_id\x18\x01 \x01(\t\x12\r\n\x05limit\x18\x02 \x01(\x05\x12\x12\n\npage_token\x18\x03 \x01(\t\"M\n\x12ListOrdersResponse\x12\x1e\n\x06orders\x18\x01 \x03(\x0b\x32\x0e.shop.v1.Order\x12\x17\n\x0fnext_page_token\x18\x02 \x01(\t\"\xc2\x01\n\x0e\x41\x64vanceRequest\x12\x10\n\x08order_id\x18\x01 \x01(\t\x12\"\n\x05state\x18\x02 \x01(\x0e\x32\x13.shop.v1.OrderState\x12\x31\n\rpayment_state\x18\x03 \x01(\x0e\x32\x1a.shop.v1.OrderPaymentState\x12\x32\n\x10\x66ulfilment_state\x18\x04 \x01(\x0e\x32\x18.shop.v1.FulfilmentState\x12\x13\n\x0btracking_id\x18\x05 \x01(\t*z\n\nOrderState\x12\x1b\n\x17ORDER_STATE_UNSPECIFIED\x10\x00\x12\x19\n\x15ORDER_STATE_CONFIRMED\x10\x01\x12\x19\n\x15ORDER_STATE_COMPLETED\x10\x02\x12\x19\n\x15ORDER_STATE_CANCELLED\x10\x03*\xec\x01\n\x11OrderPaymentState\x12#\n\x1fORDER_PAYMENT_STATE_UNSPECIFIED\x10\x00\x12\"\n\x1eORDER_PAYMENT_STATE_AUTHORIZED\x10\x01\x12 \n\x1cORDER_PAYMENT_STATE_CAPTURED\x10\x02\x12\x1e\n\x1aORDER_PAYMENT_STATE_VOIDED\x10\x03\x12*\n&ORDER_PAYMENT_STATE_PARTIALLY_REFUNDED\x10\x04\x12 \n\x1cORDER_PAYMENT_STATE_REFUNDED\x10\x05*\xd2\x01\n\x0f\x46ulfilmentState\x12 \n\x1c\x46ULFILMENT_STATE_UNSPECIFIED\x10\x00\x12 \n\x1c\x46ULFILMENT_STATE_UNFULFILLED\x10\x01\x12\x1c\n\x18\x46ULFILMENT_STATE_SHIPPED\x10\x02\x12\x1e\n\x1a\x46ULFILMENT_STATE_DELIVERED\x10\x03\x12\x1d\n\x19\x46ULFILMENT_STATE_RETURNED\x10\x04\x12\x1e\n\x1a\x46ULFILMENT_STATE_CANCELLED\x10\x05\x32\xfd\x01\n\x0cOrderService\x12<\n\x0c\x43onfirmOrder\x12\x1c.shop.v1.ConfirmOrderRequest\x1a\x0e.shop.v1.Order\x12\x34\n\x08GetOrder\x12\x18.shop.v1.GetOrderRequest\x1a\x0e.shop.v1.Order\x12\x45\n\nListOrders\x12\x1a.shop.v1.ListOrdersRequest\x1a\x1b.shop.v1.ListOrdersResponse\x12\x32\n\x07\x41\x64vance\x12\x17.shop.v1.AdvanceRequest\x1a\x0e.shop.v1.OrderB,\n\x07shop.v1B\x0fOrderOuterClassZ\x10\x64ynamo-kv/shopv1b\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1e\x64ynamo_protos/shop/order.proto\x12\x07shop.v1\x1a\x1f\x64ynamo_protos/shop/common.proto\"^\n\tOrderLine\x12\x12\n\nproduct_id\x18\x01 \x01(\t\x12\x10\n\x08quantity\x18\x02 \x01(\x03\x12\x1d\n\x05price\x18\x03 \x01(\x0b\x32\x0e.shop.v1.Money\x12\x0c\n\x04name\x18\x04 \x01(\t\"\x8c\x03\n\x05Order\x12\x10\n\x08order_id\x18\x01 \x01(\t\x12\x0f\n\x07user_id\x18\x02 \x01(\t\x12\r\n\x05\x65mail\x18\x03 \x01(\t\x12!\n\x05lines\x18\x04 \x03(\x0b\x32\x12.shop.v1.OrderLine\x12%\n\rshipping_cost\x18\x05 \x01(\x0b\x32\x0e.shop.v1.Money\x12\x1d\n\x05total\x18\x06 \x01(\x0b\x32\x0e.shop.v1.Money\x12!\n\x07\x61\x64\x64ress\x18\x07 \x01(\x0b\x32\x10.shop.v1.Address\x12\x12\n\npayment_id\x18\x08 \x01(\t\x12\x13\n\x0btracking_id\x18\t \x01(\t\x12\"\n\x05state\x18\n \x01(\x0e\x32\x13.shop.v1.OrderState\x12\x31\n\rpayment_state\x18\x0b \x01(\x0e\x32\x1a.shop.v1.OrderPaymentState\x12\x32\n\x10\x66ulfilment_state\x18\x0c \x01(\x0e\x32\x18.shop.v1.FulfilmentState\x12\x11\n\tplaced_ms\x18\r \x01(\x03\"4\n\x13\x43onfirmOrderRequest\x12\x1d\n\x05order\x18\x01 \x01(\x0b\x32\x0e.shop.v1.Order\"#\n\x0fGetOrderRequest\x12\x10\n\x08order_id\x18\x01 \x01(\t\"G\n\x11ListOrdersRequest\x12\x0f\n\x07user_id\x18\x01 \x01(\t\x12\r\n\x05limit\x18\x02 \x01(\x05\x12\x12\n\npage_token\x18\x03 \x01(\t\"M\n\x12ListOrdersResponse\x12\x1e\n\x06orders\x18\x01 \x03(\x0b\x32\x0e.shop.v1.Order\x12\x17\n\x0fnext_page_token\x18\x02 \x01(\t\"\xc2\x01\n\x0e\x41\x64vanceRequest\x12\x10\n\x08order_id\x18\x01 \x01(\t\x12\"\n\x05state\x18\x02 \x01(\x0e\x32\x13.shop.v1.OrderState\x12\x31\n\rpayment_state\x18\x03 \x01(\x0e\x32\x1a.shop.v1.OrderPaymentState\x12\x32\n\x10\x66ulfilment_state\x18\x04 \x01(\x0e\x32\x18.shop.v1.FulfilmentState\x12\x13\n\x0btracking_id\x18\x05 \x01(\t*z\n\nOrderState\x12\x1b\n\x17ORDER_STATE_UNSPECIFIED\x10\x00\x12\x19\n\x15ORDER_STATE_CONFIRMED\x10\x01\x12\x19\n\x15ORDER_STATE_COMPLETED\x10\x02\x12\x19\n\x15ORDER_STATE_CANCELLED\x10\x03*\xec\x01\n\x11OrderPaymentState\x12#\n\x1fORDER_PAYMENT_STATE_UNSPECIFIED\x10\x00\x12\"\n\x1eORDER_PAYMENT_STATE_AUTHORIZED\x10\x01\x12 \n\x1cORDER_PAYMENT_STATE_CAPTURED\x10\x02\x12\x1e\n\x1aORDER_PAYMENT_STATE_VOIDED\x10\x03\x12*\n&ORDER_PAYMENT_STATE_PARTIALLY_REFUNDED\x10\x04\x12 \n\x1cORDER_PAYMENT_STATE_REFUNDED\x10\x05*\xd2\x01\n\x0f\x46ulfilmentState\x12 \n\x1c\x46ULFILMENT_STATE_UNSPECIFIED\x10\x00\x12 \n\x1c\x46ULFILMENT_STATE_UNFULFILLED\x10\x01\x12\x1c\n\x18\x46ULFILMENT_STATE_SHIPPED\x10\x02\x12\x1e\n\x1a\x46ULFILMENT_STATE_DELIVERED\x10\x03\x12\x1d\n\x19\x46ULFILMENT_STATE_RETURNED\x10\x04\x12\x1e\n\x1a\x46ULFILMENT_STATE_CANCELLED\x10\x05\x32\xfd\x01\n\x0cOrderService\x12<\n\x0c\x43onfirmOrder\x12\x1c.shop.v1.ConfirmOrderRequest\x1a\x0e.shop.v1.Order\x12\x34\n\x08GetOrder\x12\x18.shop.v1.GetOrderRequest\x1a\x0e.shop.v1.Order\x12\x45\n\nListOrders\x12\x1a.shop.v1.ListOrdersRequest\x1a\x1b.shop.v1.ListOrdersResponse\x12\x32\n\x07\x41\x64vance\x12\x17.shop.v1.AdvanceRequest\x1a\x0e.shop.v1.OrderB,\n\x07shop.v1B\x0fOrderOuterClassZ\x10\x64ynamo-kv/shopv1b\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -33,26 +33,26 @@ _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'dynamo_protos.shop.order_pb
 if not _descriptor._USE_C_DESCRIPTORS:
   _globals['DESCRIPTOR']._loaded_options = None
   _globals['DESCRIPTOR']._serialized_options = b'\n\007shop.v1B\017OrderOuterClassZ\020dynamo-kv/shopv1'
-  _globals['_ORDERSTATE']._serialized_start=997
-  _globals['_ORDERSTATE']._serialized_end=1119
-  _globals['_ORDERPAYMENTSTATE']._serialized_start=1122
-  _globals['_ORDERPAYMENTSTATE']._serialized_end=1358
-  _globals['_FULFILMENTSTATE']._serialized_start=1361
-  _globals['_FULFILMENTSTATE']._serialized_end=1571
+  _globals['_ORDERSTATE']._serialized_start=1011
+  _globals['_ORDERSTATE']._serialized_end=1133
+  _globals['_ORDERPAYMENTSTATE']._serialized_start=1136
+  _globals['_ORDERPAYMENTSTATE']._serialized_end=1372
+  _globals['_FULFILMENTSTATE']._serialized_start=1375
+  _globals['_FULFILMENTSTATE']._serialized_end=1585
   _globals['_ORDERLINE']._serialized_start=76
-  _globals['_ORDERLINE']._serialized_end=156
-  _globals['_ORDER']._serialized_start=159
-  _globals['_ORDER']._serialized_end=555
-  _globals['_CONFIRMORDERREQUEST']._serialized_start=557
-  _globals['_CONFIRMORDERREQUEST']._serialized_end=609
-  _globals['_GETORDERREQUEST']._serialized_start=611
-  _globals['_GETORDERREQUEST']._serialized_end=646
-  _globals['_LISTORDERSREQUEST']._serialized_start=648
-  _globals['_LISTORDERSREQUEST']._serialized_end=719
-  _globals['_LISTORDERSRESPONSE']._serialized_start=721
-  _globals['_LISTORDERSRESPONSE']._serialized_end=798
-  _globals['_ADVANCEREQUEST']._serialized_start=801
-  _globals['_ADVANCEREQUEST']._serialized_end=995
-  _globals['_ORDERSERVICE']._serialized_start=1574
-  _globals['_ORDERSERVICE']._serialized_end=1827
+  _globals['_ORDERLINE']._serialized_end=170
+  _globals['_ORDER']._serialized_start=173
+  _globals['_ORDER']._serialized_end=569
+  _globals['_CONFIRMORDERREQUEST']._serialized_start=571
+  _globals['_CONFIRMORDERREQUEST']._serialized_end=623
+  _globals['_GETORDERREQUEST']._serialized_start=625
+  _globals['_GETORDERREQUEST']._serialized_end=660
+  _globals['_LISTORDERSREQUEST']._serialized_start=662
+  _globals['_LISTORDERSREQUEST']._serialized_end=733
+  _globals['_LISTORDERSRESPONSE']._serialized_start=735
+  _globals['_LISTORDERSRESPONSE']._serialized_end=812
+  _globals['_ADVANCEREQUEST']._serialized_start=815
+  _globals['_ADVANCEREQUEST']._serialized_end=1009
+  _globals['_ORDERSERVICE']._serialized_start=1588
+  _globals['_ORDERSERVICE']._serialized_end=1841
 # @@protoc_insertion_point(module_scope)

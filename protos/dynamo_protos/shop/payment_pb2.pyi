@@ -73,11 +73,14 @@ class CreateIntentRequest(_message.Message):
     ORDER_ID_FIELD_NUMBER: _builtins.int
     AMOUNT_FIELD_NUMBER: _builtins.int
     CARD_TOKEN_FIELD_NUMBER: _builtins.int
+    USER_ID_FIELD_NUMBER: _builtins.int
     payment_id: _builtins.str
     """Chosen by the caller."""
     order_id: _builtins.str
     """Optional."""
     card_token: _builtins.str
+    user_id: _builtins.str
+    """The payer. Required if the token was issued to a user."""
     @_builtins.property
     def amount(self) -> _common_pb2.Money: ...
     def __init__(
@@ -87,10 +90,11 @@ class CreateIntentRequest(_message.Message):
         order_id: _builtins.str = ...,
         amount: _common_pb2.Money | None = ...,
         card_token: _builtins.str = ...,
+        user_id: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["amount", b"amount"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["amount", b"amount", "card_token", b"card_token", "order_id", b"order_id", "payment_id", b"payment_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["amount", b"amount", "card_token", b"card_token", "order_id", b"order_id", "payment_id", b"payment_id", "user_id", b"user_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

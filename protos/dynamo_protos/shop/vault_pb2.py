@@ -24,7 +24,7 @@ _sym_db = _symbol_database.Default()
 
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1e\x64ynamo_protos/shop/vault.proto\x12\x07shop.v1\"k\n\x0fTokenizeRequest\x12\x0e\n\x06number\x18\x01 \x01(\t\x12\x15\n\rsecurity_code\x18\x02 \x01(\t\x12\x17\n\x0f\x65xpiration_year\x18\x03 \x01(\x05\x12\x18\n\x10\x65xpiration_month\x18\x04 \x01(\x05\"%\n\x0f\x44\x65scribeRequest\x12\x12\n\ncard_token\x18\x01 \x01(\t\"o\n\x04\x43\x61rd\x12\x12\n\ncard_token\x18\x01 \x01(\t\x12\r\n\x05\x62rand\x18\x02 \x01(\t\x12\x11\n\tlast_four\x18\x03 \x01(\t\x12\x17\n\x0f\x65xpiration_year\x18\x04 \x01(\x05\x12\x18\n\x10\x65xpiration_month\x18\x05 \x01(\x05\x32x\n\x0cVaultService\x12\x33\n\x08Tokenize\x12\x18.shop.v1.TokenizeRequest\x1a\r.shop.v1.Card\x12\x33\n\x08\x44\x65scribe\x12\x18.shop.v1.DescribeRequest\x1a\r.shop.v1.CardB\"\n\x07shop.v1B\x05VaultZ\x10\x64ynamo-kv/shopv1b\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1e\x64ynamo_protos/shop/vault.proto\x12\x07shop.v1\"|\n\x0fTokenizeRequest\x12\x0e\n\x06number\x18\x01 \x01(\t\x12\x15\n\rsecurity_code\x18\x02 \x01(\t\x12\x17\n\x0f\x65xpiration_year\x18\x03 \x01(\x05\x12\x18\n\x10\x65xpiration_month\x18\x04 \x01(\x05\x12\x0f\n\x07user_id\x18\x05 \x01(\t\"6\n\x0f\x44\x65scribeRequest\x12\x12\n\ncard_token\x18\x01 \x01(\t\x12\x0f\n\x07user_id\x18\x02 \x01(\t\"o\n\x04\x43\x61rd\x12\x12\n\ncard_token\x18\x01 \x01(\t\x12\r\n\x05\x62rand\x18\x02 \x01(\t\x12\x11\n\tlast_four\x18\x03 \x01(\t\x12\x17\n\x0f\x65xpiration_year\x18\x04 \x01(\x05\x12\x18\n\x10\x65xpiration_month\x18\x05 \x01(\x05\x32x\n\x0cVaultService\x12\x33\n\x08Tokenize\x12\x18.shop.v1.TokenizeRequest\x1a\r.shop.v1.Card\x12\x33\n\x08\x44\x65scribe\x12\x18.shop.v1.DescribeRequest\x1a\r.shop.v1.CardB\"\n\x07shop.v1B\x05VaultZ\x10\x64ynamo-kv/shopv1b\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -33,11 +33,11 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['DESCRIPTOR']._loaded_options = None
   _globals['DESCRIPTOR']._serialized_options = b'\n\007shop.v1B\005VaultZ\020dynamo-kv/shopv1'
   _globals['_TOKENIZEREQUEST']._serialized_start=43
-  _globals['_TOKENIZEREQUEST']._serialized_end=150
-  _globals['_DESCRIBEREQUEST']._serialized_start=152
-  _globals['_DESCRIBEREQUEST']._serialized_end=189
-  _globals['_CARD']._serialized_start=191
-  _globals['_CARD']._serialized_end=302
-  _globals['_VAULTSERVICE']._serialized_start=304
-  _globals['_VAULTSERVICE']._serialized_end=424
+  _globals['_TOKENIZEREQUEST']._serialized_end=167
+  _globals['_DESCRIBEREQUEST']._serialized_start=169
+  _globals['_DESCRIBEREQUEST']._serialized_end=223
+  _globals['_CARD']._serialized_start=225
+  _globals['_CARD']._serialized_end=336
+  _globals['_VAULTSERVICE']._serialized_start=338
+  _globals['_VAULTSERVICE']._serialized_end=458
 # @@protoc_insertion_point(module_scope)

@@ -24,10 +24,14 @@ class TokenizeRequest(_message.Message):
     SECURITY_CODE_FIELD_NUMBER: _builtins.int
     EXPIRATION_YEAR_FIELD_NUMBER: _builtins.int
     EXPIRATION_MONTH_FIELD_NUMBER: _builtins.int
+    USER_ID_FIELD_NUMBER: _builtins.int
     number: _builtins.str
     security_code: _builtins.str
     expiration_year: _builtins.int
+    """Two or four digits."""
     expiration_month: _builtins.int
+    user_id: _builtins.str
+    """The only user who may pay with the token. If empty, anyone who has the token may."""
     def __init__(
         self,
         *,
@@ -35,10 +39,11 @@ class TokenizeRequest(_message.Message):
         security_code: _builtins.str = ...,
         expiration_year: _builtins.int = ...,
         expiration_month: _builtins.int = ...,
+        user_id: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["expiration_month", b"expiration_month", "expiration_year", b"expiration_year", "number", b"number", "security_code", b"security_code"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["expiration_month", b"expiration_month", "expiration_year", b"expiration_year", "number", b"number", "security_code", b"security_code", "user_id", b"user_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -49,15 +54,19 @@ class DescribeRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     CARD_TOKEN_FIELD_NUMBER: _builtins.int
+    USER_ID_FIELD_NUMBER: _builtins.int
     card_token: _builtins.str
+    user_id: _builtins.str
+    """A token that belongs to another user is NOT_FOUND."""
     def __init__(
         self,
         *,
         card_token: _builtins.str = ...,
+        user_id: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["card_token", b"card_token"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["card_token", b"card_token", "user_id", b"user_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -50,9 +50,9 @@ class VaultServiceServicer(object):
     """Missing associated documentation comment in .proto file."""
 
     def Tokenize(self, request, context):
-        """Stores a card and returns its token, which is always the same for the same card. The security
-        code is validated but not stored. INVALID_ARGUMENT with reason CARD_INVALID for a malformed or
-        expired card, or a brand other than Visa and MasterCard.
+        """Stores a card and returns its token, which is always the same for the same card and user. The
+        security code is validated but not stored. INVALID_ARGUMENT with reason CARD_INVALID for a
+        malformed or expired card, or a brand other than Visa and MasterCard.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

@@ -32,9 +32,9 @@ class VaultServiceStub:
     @_typing.overload
     def __new__(cls, channel: _aio.Channel) -> VaultServiceAsyncStub: ...
     Tokenize: _grpc.UnaryUnaryMultiCallable[_vault_pb2.TokenizeRequest, _vault_pb2.Card]
-    """Stores a card and returns its token, which is always the same for the same card. The security
-    code is validated but not stored. INVALID_ARGUMENT with reason CARD_INVALID for a malformed or
-    expired card, or a brand other than Visa and MasterCard.
+    """Stores a card and returns its token, which is always the same for the same card and user. The
+    security code is validated but not stored. INVALID_ARGUMENT with reason CARD_INVALID for a
+    malformed or expired card, or a brand other than Visa and MasterCard.
     """
     Describe: _grpc.UnaryUnaryMultiCallable[_vault_pb2.DescribeRequest, _vault_pb2.Card]
     """Returns the card details that are safe to display."""
@@ -43,9 +43,9 @@ class VaultServiceStub:
 class VaultServiceAsyncStub(VaultServiceStub):
     def __init__(self, channel: _aio.Channel) -> None: ...
     Tokenize: _aio.UnaryUnaryMultiCallable[_vault_pb2.TokenizeRequest, _vault_pb2.Card]  # type: ignore[assignment]
-    """Stores a card and returns its token, which is always the same for the same card. The security
-    code is validated but not stored. INVALID_ARGUMENT with reason CARD_INVALID for a malformed or
-    expired card, or a brand other than Visa and MasterCard.
+    """Stores a card and returns its token, which is always the same for the same card and user. The
+    security code is validated but not stored. INVALID_ARGUMENT with reason CARD_INVALID for a
+    malformed or expired card, or a brand other than Visa and MasterCard.
     """
     Describe: _aio.UnaryUnaryMultiCallable[_vault_pb2.DescribeRequest, _vault_pb2.Card]  # type: ignore[assignment]
     """Returns the card details that are safe to display."""
@@ -57,9 +57,9 @@ class VaultServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _vault_pb2.TokenizeRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_vault_pb2.Card, _abc.Awaitable[_vault_pb2.Card]]:
-        """Stores a card and returns its token, which is always the same for the same card. The security
-        code is validated but not stored. INVALID_ARGUMENT with reason CARD_INVALID for a malformed or
-        expired card, or a brand other than Visa and MasterCard.
+        """Stores a card and returns its token, which is always the same for the same card and user. The
+        security code is validated but not stored. INVALID_ARGUMENT with reason CARD_INVALID for a
+        malformed or expired card, or a brand other than Visa and MasterCard.
         """
 
     @_abc_1.abstractmethod

@@ -120,6 +120,7 @@ class StepExecutor:
             order_id=order.order_id,
             amount=order.total,
             card_token=purchase.card_token,
+            user_id=order.user_id,
         )
         await call_peer(self._payments.CreateIntent, intent, timeout_ms)
         request = payment_pb2.AuthorizeRequest(

@@ -60,7 +60,11 @@ class Customer:
     async def build_order(self, card_number: str) -> checkout_pb2.PlaceOrderRequest:
         """Tokenize the card and build a PlaceOrder request."""
         card = vault_pb2.TokenizeRequest(
-            number=card_number, security_code="123", expiration_year=2099, expiration_month=12
+            number=card_number,
+            security_code="123",
+            expiration_year=2099,
+            expiration_month=12,
+            user_id=self.user_id,
         )
         token = (
             await call_with_retries(self._vault.Tokenize, card, Deadline(TIMEOUT_MS))

@@ -54,7 +54,7 @@ class PaymentService(payment_pb2_grpc.PaymentServiceServicer):
         if request.order_id:
             check_id("order_id", request.order_id)
         amount, deadline = from_message("amount", request.amount), Deadline(timeout_ms)
-        describe = vault_pb2.DescribeRequest(card_token=request.card_token)
+        describe = vault_pb2.DescribeRequest(card_token=request.card_token, user_id=request.user_id)
         card, _ = await asyncio.gather(
             call_peer(self._vault.Describe, describe, deadline.left_ms()),
             self._payments.schedule_recovery(request.payment_id, deadline),

@@ -2,8 +2,9 @@
 
     token -> [format, key id, nonce, encrypted "number year month"]
 
-The token is an HMAC of the plaintext: a card always gets the same token, and numbers cannot be
-guessed from it without the key. A value that is altered or moved to another token fails to decrypt.
+The token is an HMAC of the plaintext and its owner, if any: they always get the same token, and
+numbers cannot be guessed from it without the key.
+A value that is altered or moved to another token fails to decrypt.
 Random nonces limit one key to 2^32 encryptions.
 """
 
@@ -33,8 +34,9 @@ class CardCipher:
         self._token_key = hmac.digest(key, b"dynamo-shop token", "sha256")
         self._key_id = hashlib.sha256(b"dynamo-shop vault" + key).digest()[:KEY_ID_BYTES]
 
-    def tokenize(self, card: Card) -> str:
-        digest = hmac.digest(self._token_key, _serialize(card), "sha256")
+    def tokenize(self, card: Card, user_id: str = "") -> str:
+        owner = f" {user_id}".encode() if user_id else b""
+        digest = hmac.digest(self._token_key, _serialize(card) + owner, "sha256")
         return f"card-{digest[:TOKEN_BYTES].hex()}"
 
     def encrypt(self, token: str, card: Card, nonce: bytes) -> list[Any]:

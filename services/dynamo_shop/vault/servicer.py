@@ -10,7 +10,7 @@ from functools import partial
 from dynamo_client import Conflict
 from dynamo_protos.shop import vault_pb2, vault_pb2_grpc
 from dynamo_shop.domain.errors import NotFound
-from dynamo_shop.domain.ids import check_card_token
+from dynamo_shop.domain.ids import check_card_token, check_id
 from dynamo_shop.runtime.calls import Context, read_rpc
 from dynamo_shop.runtime.service import Service, ServiceHost
 from dynamo_shop.store.tables import TableSpec
@@ -32,14 +32,16 @@ class VaultService(vault_pb2_grpc.VaultServiceServicer):
     ) -> vault_pb2.Card:
         card, security_code = _extract_card(request)
         return await self.calls.handle(
-            context, lambda ms: self._store(card, security_code, ms), writes=True
+            context, lambda ms: self._store(card, security_code, request.user_id, ms), writes=True
         )
 
     async def _store(
-        self, card: Card, security_code: Redacted, timeout_ms: float
+        self, card: Card, security_code: Redacted, user_id: str, timeout_ms: float
     ) -> vault_pb2.Card:
         check_card(card, security_code, self._wall_ms())
-        token = self._cipher.tokenize(card)
+        if user_id:
+            check_id("user_id", user_id)
+        token = self._cipher.tokenize(card, user_id)
         value = self._cipher.encrypt(token, card, os.urandom(NONCE_BYTES))
         with suppress(Conflict):  # already stored
             await self._table.put(token, value, if_absent=True, timeout_ms=timeout_ms)
@@ -52,9 +54,11 @@ class VaultService(vault_pb2_grpc.VaultServiceServicer):
         token = request.card_token
         check_card_token(token)
         item = await self._table.get(token, timeout_ms=timeout_ms)
-        if not item.found:
-            raise NotFound("no card has this token; call Tokenize first")
-        return _to_proto(token, self._cipher.decrypt(token, item.value))
+        if item.found:
+            card = self._cipher.decrypt(token, item.value)
+            if token in (self._cipher.tokenize(card, owner) for owner in (request.user_id, "")):
+                return _to_proto(token, card)
+        raise NotFound("no card has this token, or it belongs to another user; call Tokenize first")
 
 
 def _extract_card(request: vault_pb2.TokenizeRequest) -> tuple[Card, Redacted]:
