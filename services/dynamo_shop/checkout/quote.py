@@ -56,8 +56,8 @@ class QuoteBuilder:
         cart = await call_peer(carts.GetCart, request, deadline.left_ms())
         if not cart.lines:
             raise FailedPrecondition("CART_EMPTY", f"cart {cart_id!r} is empty; add an item first")
-        prices, cost = await asyncio.gather(
-            self._fetch_prices([line.product_id for line in cart.lines], currency_code, deadline),
+        (prices, names), cost = await asyncio.gather(
+            self._fetch_products([line.product_id for line in cart.lines], currency_code, deadline),
             self._fetch_shipping_cost(address, cart.lines, currency_code, deadline),
         )
         amounts = [prices[line.product_id].times(line.quantity) for line in cart.lines]
@@ -67,6 +67,7 @@ class QuoteBuilder:
                     product_id=line.product_id,
                     quantity=line.quantity,
                     price=as_message(prices[line.product_id]),
+                    name=names[line.product_id],
                 )
                 for line in cart.lines
             ],
@@ -75,10 +76,10 @@ class QuoteBuilder:
             cart.context,
         )
 
-    async def _fetch_prices(
+    async def _fetch_products(
         self, product_ids: Sequence[str], currency_code: str, deadline: Deadline
-    ) -> dict[str, Money]:
-        """Return unit prices in the requested currency."""
+    ) -> tuple[dict[str, Money], dict[str, str]]:
+        """Return unit prices in the requested currency, and names, by product id."""
         catalog = self._peers.stub("catalog", catalog_pb2_grpc.CatalogServiceStub)
         parts = [
             catalog_pb2.BatchGetProductsRequest(
@@ -101,7 +102,7 @@ class QuoteBuilder:
             prices[product.product_id] = await self._convert(product.price, currency_code, deadline)
 
         await for_each(products, convert, CONVERSION_CONCURRENCY)
-        return prices
+        return prices, {product.product_id: product.name for product in products}
 
     async def _fetch_shipping_cost(
         self,

@@ -221,7 +221,7 @@ class StepExecutor:
         except PeerFailed as error:
             if error.reason != "MAIL_REFUSED":
                 raise
-            return Succeeded("the mail server refuses the address")
+            return Succeeded("the mail server refuses the email")
         return Succeeded(sent.message_id)
 
     async def _void(self, purchase: Purchase, timeout_ms: float) -> SagaEvent:

@@ -1,6 +1,10 @@
 """The `dynamo-shop` command tree and the `serve` command."""
 
+import os
+from dataclasses import replace
+from functools import partial
 from importlib import metadata
+from pathlib import Path
 from typing import Annotated
 
 import typer
@@ -20,6 +24,8 @@ from dynamo_shop.cli.options import (
 from dynamo_shop.cli.payment import provider, replay, vault
 from dynamo_shop.cli.rebuild import rebuild
 from dynamo_shop.cli.up import sink, up
+from dynamo_shop.domain.errors import ShopError
+from dynamo_shop.email.settings import SENDER, MailSettings, SmtpTls
 from dynamo_shop.runtime.process import run_server
 from dynamo_shop.runtime.serve import ServeOptions, run_services
 from dynamo_shop.runtime.service import Service
@@ -77,6 +83,26 @@ def serve(
     port: Port = 7900,
     ready_file: ReadyFile = None,
     metrics_port: MetricsPort = None,
+    mail_from: Annotated[
+        str, typer.Option(envvar="DYNAMO_MAIL_FROM", help="Sender of emails.")
+    ] = SENDER,
+    smtp_user: Annotated[
+        str | None,
+        typer.Option(
+            envvar="DYNAMO_SMTP_USER", help="SMTP login; put its password in DYNAMO_SMTP_PASSWORD."
+        ),
+    ] = None,
+    smtp_tls: Annotated[
+        SmtpTls,
+        typer.Option(
+            envvar="DYNAMO_SMTP_TLS",
+            help="auto uses STARTTLS if offered, and requires it for a login.",
+        ),
+    ] = SmtpTls.AUTO,
+    smtp_ca: Annotated[
+        Path | None,
+        typer.Option(envvar="DYNAMO_SMTP_CA", help="CA certificate of the mail server."),
+    ] = None,
 ) -> None:
     """Run some or all services in one process.
 
@@ -84,6 +110,15 @@ def serve(
     """
     log_as_json()
     services = [_find_service(name) for name in names or SERVICES]
+    try:
+        password = os.environ.get("DYNAMO_SMTP_PASSWORD")
+        mail = MailSettings(mail_from, smtp_user, password, smtp_tls, smtp_ca)
+    except ShopError as error:
+        raise typer.BadParameter(str(error)) from None
+    options: dict[str, dict[str, object]] = {"email": {"settings": mail}}
+    services = [
+        replace(each, make=partial(each.make, **options.get(each.name, {}))) for each in services
+    ]
     others = {**DEFAULT_PEERS, **parse_peers(peer)}
     run_server(
         run_services(ServeOptions(services, seeds, host, port, others, ready_file, metrics_port))

@@ -16,9 +16,8 @@ from dynamo_shop.domain.errors import InvalidArgument
 from dynamo_shop.domain.ids import check_id
 from dynamo_shop.domain.money import DECIMALS, from_message
 from dynamo_shop.domain.recipients import check_email
+from dynamo_shop.email.settings import SENDER, domain_of
 
-SENDER = "orders@shop.invalid"
-DOMAIN = "shop.invalid"
 _MESSAGE_ID = re.compile(r"[\w+-]+(\.[\w+-]+)*")
 """The order ids that are valid before the @ of a Message-ID."""
 
@@ -38,7 +37,7 @@ _TEMPLATES = Environment(
 _TEMPLATES.filters["money"] = _format_money
 
 
-def build_confirmation(order: Order) -> EmailMessage:
+def build_confirmation(order: Order, sender: str = SENDER) -> EmailMessage:
     """Build the email. Raises InvalidArgument for values that a header cannot hold."""
     check_email("order.email", order.email)
     check_id("order.order_id", order.order_id)
@@ -47,9 +46,9 @@ def build_confirmation(order: Order) -> EmailMessage:
             "order.order_id", f"order id {order.order_id!r} is not valid in a Message-ID"
         )
     mail = EmailMessage()
-    mail["From"], mail["To"] = SENDER, order.email
+    mail["From"], mail["To"] = sender, order.email
     mail["Subject"] = f"Your order {order.order_id}"
-    mail["Message-ID"] = f"<{order.order_id}@{DOMAIN}>"
+    mail["Message-ID"] = f"<{order.order_id}@{domain_of(sender)}>"
     mail["Date"] = _format_date(order.placed_ms)
     mail.set_content(_TEMPLATES.get_template("confirmation.txt.j2").render(order=order))
     return mail

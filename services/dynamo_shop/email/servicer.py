@@ -1,13 +1,16 @@
 """gRPC handlers for `shop.v1.EmailService`; see email.proto.
 
-The service is stateless: the caller retries until the SMTP server accepts the email.
+The service is stateless: the caller retries until the SMTP server accepts the email or
+rejects it permanently.
 """
 
 import aiosmtplib
+import structlog
 
 from dynamo_protos.shop import email_pb2, email_pb2_grpc
 from dynamo_shop.domain.errors import FailedPrecondition, PeerFailed
-from dynamo_shop.email.logic import DOMAIN, build_confirmation
+from dynamo_shop.email.logic import build_confirmation
+from dynamo_shop.email.settings import MailSettings, SmtpTls, domain_of
 from dynamo_shop.runtime.calls import slow_write_rpc
 from dynamo_shop.runtime.peers import missing_peers_error
 from dynamo_shop.runtime.service import Service, ServiceHost
@@ -17,14 +20,16 @@ SMTP = "smtp"
 
 
 class EmailService(email_pb2_grpc.EmailServiceServicer):
-    def __init__(self, host: ServiceHost) -> None:
+    def __init__(self, host: ServiceHost, settings: MailSettings | None = None) -> None:
+        self._settings = settings or MailSettings()
         self.calls, self._peers = host.calls, host.peers
 
     @slow_write_rpc
     async def SendOrderConfirmation(
         self, request: email_pb2.SendOrderConfirmationRequest, timeout_ms: float
     ) -> email_pb2.SendOrderConfirmationResponse:
-        mail = build_confirmation(request.order)
+        settings = self._settings
+        mail = build_confirmation(request.order, settings.sender)
         if missing := self._peers.missing(SMTP):
             raise missing_peers_error(missing)
         host, _, port = self._peers.address(SMTP).rpartition(":")
@@ -33,12 +38,20 @@ class EmailService(email_pb2_grpc.EmailServiceServicer):
                 mail,
                 hostname=host,
                 port=int(port),
-                local_hostname=DOMAIN,
+                local_hostname=domain_of(settings.sender),
+                username=settings.user or None,
+                password=settings.password or None,
+                use_tls=settings.tls is SmtpTls.IMPLICIT,
+                start_tls=settings.start_tls,
+                cert_bundle=str(settings.ca_file) if settings.ca_file else None,
                 timeout=timeout_ms / 1000,
             )
         except (aiosmtplib.SMTPException, OSError) as error:
             if _is_permanent_rejection(error):
-                message = f"the mail server refuses the address: {error}"
+                message = f"the mail server refuses the email: {error}"
+                structlog.get_logger().warning(
+                    "email refused", order=request.order.order_id, why=str(error)
+                )
                 raise FailedPrecondition("MAIL_REFUSED", message) from None
             message = f"cannot send through the mail server at {host}:{port}: {error}"
             raise PeerFailed("UNAVAILABLE", "MAIL_NOT_SENT", message, unknown=True) from None
@@ -47,6 +60,8 @@ class EmailService(email_pb2_grpc.EmailServiceServicer):
 
 def _is_permanent_rejection(error: Exception) -> bool:
     """SMTP codes below 500 are temporary, for example greylisting."""
+    if isinstance(error, aiosmtplib.SMTPResponseException):
+        return error.code >= 500
     return isinstance(error, aiosmtplib.SMTPRecipientsRefused) and all(
         recipient.code >= 500 for recipient in error.recipients
     )

@@ -4,6 +4,7 @@ Deadlines and error statuses pass through unchanged. checkout.py implements Plac
 """
 
 import secrets
+from contextlib import suppress
 from typing import Any
 
 import grpc.aio
@@ -29,7 +30,7 @@ from dynamo_protos.shop import (
     shipping_pb2_grpc,
     vault_pb2_grpc,
 )
-from dynamo_shop.domain.errors import FailedPrecondition, Indeterminate
+from dynamo_shop.domain.errors import FailedPrecondition, Indeterminate, PeerFailed
 from dynamo_shop.hipstershop import translated
 from dynamo_shop.hipstershop.checkout import CheckoutAdapter
 from dynamo_shop.runtime.calls import read_rpc, slow_write_rpc, write_rpc
@@ -225,8 +226,15 @@ class BoutiqueService(
         self, request: demo.SendOrderConfirmationRequest, timeout_ms: float
     ) -> demo.Empty:
         order = translated.to_native_order(request.email, request.order)
+        deadline = Deadline(timeout_ms)
+        for line in order.lines:
+            get = catalog_pb2.GetProductRequest(product_id=line.product_id, even_removed=True)
+            with suppress(PeerFailed):  # the email then shows the product id
+                line.name = (
+                    await call_peer(self._catalog.GetProduct, get, deadline.left_ms())
+                ).name
         mail = email_pb2.SendOrderConfirmationRequest(order=order)
-        await call_peer(self._mails.SendOrderConfirmation, mail, timeout_ms)
+        await call_peer(self._mails.SendOrderConfirmation, mail, deadline.left_ms())
         return demo.Empty()
 
     @slow_write_rpc

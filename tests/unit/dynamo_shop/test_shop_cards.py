@@ -65,5 +65,6 @@ async def test_only_its_owner_pays_with_a_token(tmp_path: Path) -> None:
             (checkout_pb2.CHECKOUT_STATE_FAILED, "NOT_FOUND"),
             (checkout_pb2.CHECKOUT_STATE_CONFIRMED, ""),
         ]
+        assert [line.name for line in result.order.lines] == ["Blue mug"]
         with pytest.raises(PeerFailed, match="another user"):
             await call_peer(payments.CreateIntent, intent(token), 10_000)
