@@ -8,7 +8,7 @@ from dynamo_shop.checkout.quote import QuoteBuilder
 from dynamo_shop.checkout.saga import Stage, start_log
 from dynamo_shop.domain.errors import FailedPrecondition, NotFound
 from dynamo_shop.domain.ids import check_answer, check_card_token, check_id
-from dynamo_shop.domain.recipients import check_address_lengths, check_email
+from dynamo_shop.domain.recipients import check_address_lengths, check_deliverable, check_email
 from dynamo_shop.runtime.calls import read_rpc, write_rpc
 from dynamo_shop.runtime.deadline import Deadline
 from dynamo_shop.runtime.failures import after_first_write
@@ -20,7 +20,8 @@ TIMER_POLL_S = 2.0
 
 
 class CheckoutService(checkout_pb2_grpc.CheckoutServiceServicer):
-    def __init__(self, host: ServiceHost) -> None:
+    def __init__(self, host: ServiceHost, require_address: bool = False) -> None:
+        self._require_address = require_address
         self.calls, self._wall_ms = host.calls, host.wall_ms
         self._quotes, self._orchestrator = QuoteBuilder(host.peers), Orchestrator(host)
         self._missing = host.peers.missing(*SERVICE.needs)
@@ -55,6 +56,9 @@ class CheckoutService(checkout_pb2_grpc.CheckoutServiceServicer):
         if purchase is None:
             # Not for a retry: an earlier version may have accepted the address.
             check_email("email", request.email)
+            # Released callers may omit the address altogether.
+            if self._require_address or request.HasField("address"):
+                check_deliverable(request.address)
             purchase = await self._start_purchase(order_id, request, deadline)
         if purchase.digest != hash_request(request):
             message = "idempotency_key was used for another purchase; use a new key"

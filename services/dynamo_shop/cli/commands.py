@@ -83,6 +83,14 @@ def serve(
     port: Port = 7900,
     ready_file: ReadyFile = None,
     metrics_port: MetricsPort = None,
+    require_address: Annotated[
+        bool,
+        typer.Option(
+            "--require-address",
+            envvar="DYNAMO_REQUIRE_ADDRESS",
+            help="Reject purchases that omit the address.",
+        ),
+    ] = False,
     mail_from: Annotated[
         str, typer.Option(envvar="DYNAMO_MAIL_FROM", help="Sender of emails.")
     ] = SENDER,
@@ -115,7 +123,10 @@ def serve(
         mail = MailSettings(mail_from, smtp_user, password, smtp_tls, smtp_ca)
     except ShopError as error:
         raise typer.BadParameter(str(error)) from None
-    options: dict[str, dict[str, object]] = {"email": {"settings": mail}}
+    options: dict[str, dict[str, object]] = {
+        "email": {"settings": mail},
+        "checkout": {"require_address": require_address},
+    }
     services = [
         replace(each, make=partial(each.make, **options.get(each.name, {}))) for each in services
     ]

@@ -35,3 +35,13 @@ def check_email(field: str, email: str) -> None:
         )
     except email_validator.EmailNotValidError as error:
         raise InvalidArgument(field, f"{problem}: {error}") from None
+
+
+def check_deliverable(address: common_pb2.Address) -> None:
+    """Raise InvalidArgument for a missing part. Not every country has states or postal codes."""
+    for name in ("street_address", "city", "country"):
+        if not getattr(address, name).strip():
+            field = f"address.{name}"
+            raise InvalidArgument(
+                field, f"{field} is empty; give a street address, city and country"
+            )

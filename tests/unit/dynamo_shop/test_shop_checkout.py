@@ -20,6 +20,7 @@ from dynamo_protos.shop import (
 from dynamo_shop.checkout import orchestrator, servicer
 from dynamo_shop.domain.errors import PeerFailed
 from dynamo_shop.hipstershop.checkout import RETRY_WINDOW_MS
+from dynamo_shop.runtime.service import ServiceHost
 
 CONFIRMED = checkout_pb2.CHECKOUT_STATE_CONFIRMED
 
@@ -195,7 +196,12 @@ def test_keyless_purchase_can_succeed_after_the_retry_window() -> None:
         scenario.front.servicers["vault"] = Vault()
         more = cart_pb2.AddItemRequest(cart_id="ann", product_id="mug", quantity=5, request_id="b")
         await scenario.ask("cart", "AddItem", more)
-        request = demo.PlaceOrderRequest(user_id="ann", user_currency="EUR", email="ann@b")
+        request = demo.PlaceOrderRequest(
+            user_id="ann",
+            user_currency="EUR",
+            email="ann@b",
+            address=demo.Address(street_address="1 Road", city="Paris", country="France"),
+        )
         for _ in range(2):
             refused = await scenario.ask("hipstershop", "PlaceOrder", request)
             assert refused.reason == "OUT_OF_STOCK"
@@ -234,5 +240,28 @@ def test_a_purchase_stored_with_an_invalid_email_finishes_and_can_be_retried() -
         lookup = checkout_pb2.GetSagaRequest(order_id=first.order_id)
         saga = await scenario.ask("checkout", "GetSaga", lookup)
         assert (saga.stage, saga.steps[-1].remark) == ("done", "the address is invalid")
+
+    run_scenario(act)
+
+
+def test_purchase_without_a_deliverable_address_buys_nothing() -> None:
+    async def act(scenario: ShopScenario) -> None:
+        scenario.front.servicers["vault"] = Vault()
+        keyless = demo.PlaceOrderRequest(user_id="ann", user_currency="EUR", email="ann@b")
+        partial = purchase("ann")
+        partial.address.CopyFrom(common_pb2.Address(street_address="1 Road", city=" "))
+        refusals = [
+            await scenario.ask("hipstershop", "PlaceOrder", keyless),
+            await scenario.ask("checkout", "PlaceOrder", partial),
+        ]
+        shop = scenario.shop
+        host = ServiceHost(None, shop.store, scenario.front, shop.wall_ms)  # type: ignore[arg-type]
+        scenario.front.servicers["checkout"] = servicer.CheckoutService(host, require_address=True)
+        refusals.append(await scenario.ask("checkout", "PlaceOrder", purchase("ann")))
+        assert [(each.code, str(each).split()[0]) for each in refusals] == [
+            ("INVALID_ARGUMENT", f"address.{name}")
+            for name in ("street_address", "city", "street_address")
+        ]
+        assert not shop.store.strong("shop_saga").dump()
 
     run_scenario(act)
