@@ -5,6 +5,7 @@ import json
 from collections.abc import AsyncIterator
 from importlib.resources import files
 from pathlib import Path
+from random import Random
 from typing import Any
 
 import grpc
@@ -19,7 +20,7 @@ from dynamo_protos import hipstershop_pb2_grpc as demo_grpc
 from dynamo_protos.shop import catalog_pb2, common_pb2, inventory_pb2, inventory_pb2_grpc
 from dynamo_shop.runtime import calls
 from dynamo_shop.runtime.failures import peer_error
-from dynamo_shop.simulated.provider.ledger import Ledger
+from dynamo_shop.simulated.provider.servicer import ProviderFaults
 
 NANOS_MAX = 999_999_999
 EMPTY = demo.Empty()
@@ -221,14 +222,9 @@ async def test_repeated_shopper_visits_succeed(frontend: Frontend) -> None:
 async def test_calls_without_a_deadline_wait_for_a_slow_provider(
     frontend: Frontend, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    record = Ledger.record
-
-    async def record_slowly(ledger: Ledger, request: Any, *rest: Any) -> Any:
-        if request.kind == "authorize":
-            await asyncio.sleep(1.2 * calls.TIMEOUT_MS_DEFAULT / 1000)
-        return await record(ledger, request, *rest)
-
-    monkeypatch.setattr(Ledger, "record", record_slowly)
+    servicers = {service.name: servicer for service, servicer in frontend.shop.server.running}
+    servicers["provider"].behaviour = ProviderFaults(latency_ms=1.2 * calls.TIMEOUT_MS_DEFAULT)
+    monkeypatch.setattr(Random, "uniform", lambda _, low, high: (low + high) / 2)
     await frontend.add("ann", "6E92ZMYYFZ", 2)
     purchase = demo.PlaceOrderRequest(
         user_id="ann", user_currency="USD", address=ADDRESS, email="ann@b", credit_card=CARD
