@@ -8,7 +8,7 @@ from dynamo.coordination.reads import query
 from dynamo.coordination.reads.empty_partitions import EmptyPartitionSkipper
 from dynamo.coordination.reads.pages import tally_votes
 from dynamo.testing.runner.strong_scenario import draw_collection_config
-from dynamo.testing.workloads.strong_queries import StrongQueryScenario
+from dynamo.testing.workloads.strong.queries import StrongQueryScenario
 
 
 @pytest.mark.slow

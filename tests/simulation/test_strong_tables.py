@@ -4,7 +4,7 @@ import pytest
 from mutations.strong import CORRUPTION
 
 from dynamo.testing.runner.strong_scenario import StrongScenario, draw_collection_config
-from dynamo.testing.workloads.strong import CALLS_MAX, UNKNOWN_MAX
+from dynamo.testing.workloads.strong.items import CALLS_MAX, UNKNOWN_MAX
 
 SEEDS, QUICK_SEEDS, DAMAGED_SEEDS, CHUNK = 150, 20, 5, 10
 CHUNKS = [

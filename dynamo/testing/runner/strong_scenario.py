@@ -24,8 +24,8 @@ from dynamo.testing.cluster.world import Trace, World
 from dynamo.testing.faults.scheduler import FaultScheduler
 from dynamo.testing.runner.scenario import STEP_MS, ScenarioConfig, build_cluster_config
 from dynamo.testing.runner.swarm import draw_config
-from dynamo.testing.workloads.strong import ItemHistory, StrongClient
-from dynamo.testing.workloads.strong_watch import StrongWatcher
+from dynamo.testing.workloads.strong.items import ItemHistory, StrongClient
+from dynamo.testing.workloads.strong.watch import StrongWatcher
 
 CLIENTS, WATCHERS, KEYS = 8, 2, 2
 LEDGER = TableId(1)

@@ -16,7 +16,7 @@ from dynamo.testing.checkers.register_model import RegisterRequest, RegisterResu
 from dynamo.testing.cluster.store import Violation
 from dynamo.testing.runner.scenario import ScenarioConfig
 from dynamo.testing.runner.strong_scenario import CLIENTS, StrongScenario, draw_strong_config
-from dynamo.testing.workloads.strong import DEADLINE_MS, TIMEOUT_MS, ItemHistory, StrongClient
+from dynamo.testing.workloads.strong.items import DEADLINE_MS, TIMEOUT_MS, ItemHistory, StrongClient
 
 QUERY_SHARE, PRECEDING_SHARE = 0.8, 0.3
 PAGE_LIMIT = 100

@@ -21,7 +21,7 @@ from dynamo.testing.cluster.cluster import Cluster
 from dynamo.testing.cluster.store import Violation
 from dynamo.testing.workloads.batches import LOST, UNREACHABLE
 from dynamo.testing.workloads.calls import Calls
-from dynamo.testing.workloads.strong import DEADLINE_MS, TIMEOUT_MS, ItemHistory
+from dynamo.testing.workloads.strong.items import DEADLINE_MS, TIMEOUT_MS, ItemHistory
 
 RETRY_MS = 20.0
 RESTART_SHARE = 0.1
