@@ -19,6 +19,7 @@ from dynamo_client import connect
 from dynamo_node import LocalCluster
 from dynamo_node.runtime import engines
 from dynamo_protos.shop import payment_pb2
+from dynamo_shop.order.servicer import ORDERS, scan_orders
 from dynamo_shop.payment.replay import PaymentReplay
 from dynamo_shop.runtime.calls import Calls
 from dynamo_shop.runtime.peers import Peers
@@ -96,12 +97,16 @@ async def test_card_number_is_stored_only_encrypted(
             connect(cluster.seeds) as database,
             Peers() as peers,
         ):
-            tables = await open_tables(database, [s for each in services for s in each.tables])
+            tables = await open_tables(
+                database, [ORDERS, *(s for each in services for s in each.tables)]
+            )
             host = ServiceHost(Calls(), tables, peers)
             server = await start_server(services, host, "127.0.0.1", 0)
             async with grpc.aio.insecure_channel(f"127.0.0.1:{server.port}") as channel:
                 token, outputs = await exercise_card(PaymentStack(server, channel, ledger))
-            account = await PaymentReplay(tables.strong("shop_payment"), peers).verify()
+            account = await PaymentReplay(tables.strong("shop_payment"), peers).verify(
+                scan_orders(tables)
+            )
             assert (account.events, account.differences) == (6, [])
             outputs += await read_changes(database, TABLES)
             stored = (await tables.strong("shop_vault").get(token)).value
