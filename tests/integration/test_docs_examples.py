@@ -10,6 +10,7 @@ import asyncio
 import json
 import re
 import signal
+import subprocess
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -128,6 +129,17 @@ def test_an_example_runs(
     space: dict[str, Any] = {"__name__": "__main__"}
     exec(compile(tree, example.path, "exec"), space)
     assert "Traceback" not in capsys.readouterr().err
+
+
+@pytest.mark.slow
+@pytest.mark.integration
+def test_the_example_tests_pass(tmp_path: Path) -> None:
+    tests = [example.text for example in EXAMPLES if "def test_" in example.text]
+    (tmp_path / "test_examples.py").write_text("\n".join(tests))
+    command = [sys.executable, "-m", "pytest", "-q"]
+    done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=120)
+    assert tests
+    assert f"{len(tests)} passed" in done.stdout, done.stdout + done.stderr
 
 
 def test_the_documents_have_examples() -> None:

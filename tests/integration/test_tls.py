@@ -316,7 +316,8 @@ async def test_replacing_the_ca_shuts_out_old_certificates(
         assert names().count("leaked") == 2
         certificates.retire_old_cas()
         await until(lambda: names() == ["n1", "n2", "root", "root"], "only new certificates link")
-        await db.table("cart").put("alice", 1, w=2)
+        # Nodes count a link before the client does; unlike put, update waits for that.
+        await db.table("cart").update("alice", lambda _: 1, w=2)
 
 
 async def test_a_cluster_moves_to_tls_node_by_node_under_load(

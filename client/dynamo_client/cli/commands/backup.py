@@ -12,6 +12,7 @@ import typer
 
 from dynamo.errors import InvalidRequest
 from dynamo.util.durations import duration_ms
+from dynamo.util.quantities import format_count
 from dynamo_client.backups.keys import choose_keyring, load_optional_keyring
 from dynamo_client.backups.progress import Progress
 from dynamo_client.backups.repository import retention
@@ -67,8 +68,8 @@ def create(
         pruned = await asyncio.to_thread(lambda: retention.prune(Catalog(place), policy))
         report = {**_describe(made), "lacking": made.snapshot.lacking, "pruned": pruned}
         line = (
-            f"{made.id}: {report['kind']}, {made.snapshot.items:,} items, "
-            f"{made.changes:,} changes, {made.stored_bytes:,} bytes"
+            f"{made.id}: {report['kind']}, {format_count(made.snapshot.items, 'item')}, "
+            f"{format_count(made.changes, 'change')}, {made.stored_bytes:,} bytes"
         )
         lines = [line, *(f"deleted {id}" for id in pruned)]
         return CommandResult(DONE, report, lines, describe_lacking(made.snapshot))
