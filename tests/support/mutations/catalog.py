@@ -306,6 +306,7 @@ MUTATIONS = {
         "After a crash between the two, recovery skips log entries that it needs.",
         ((checkpoint.Checkpoint, "slices", _position_first),),
         _CRASHES,
+        seed=3,
     ),
     "dot reissued after a crash": Mutation(
         "A new write reuses a dot, and replicas drop it as known (Riak's kv679).",

@@ -168,6 +168,7 @@ MUTATIONS = {
             mix=Mix(get=100),
             options=FREQUENT_CHECKPOINTS,
         ),
+        seed=1,
     ),
     "rolled-back disk serves immediately": Mutation(
         "A node serves stale reads before a peer can detect the rollback.",
