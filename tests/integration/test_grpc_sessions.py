@@ -76,7 +76,7 @@ async def test_read_fails_rather_than_regress(node: LaggingNode) -> None:
     got = await node.kv.Get(kv_pb2.GetRequest(**ITEM, session=b""))
     node.stale = 1000
     assert not (await node.kv.Get(kv_pb2.GetRequest(**ITEM))).found
-    with pytest.raises(grpc.aio.AioRpcError, match=r"has seen|DEADLINE_EXCEEDED"):
+    with pytest.raises(grpc.aio.AioRpcError, match=r"caught up|DEADLINE_EXCEEDED"):
         await node.kv.Get(kv_pb2.GetRequest(**ITEM, session=got.session), timeout=0.1)
 
 

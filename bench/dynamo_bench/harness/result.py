@@ -144,9 +144,7 @@ class BenchResult(NamedTuple):
     def from_json(cls, document: Mapping[str, Any]) -> "BenchResult":
         """Raises BadResultFile for an unsupported format version."""
         if document.get("format") != FORMAT:
-            raise BadResultFile(
-                f"unsupported format {document.get('format')}, not {FORMAT}; rerun the benchmark"
-            )
+            raise BadResultFile(f"format {document.get('format')}, not {FORMAT}")
         return cls(
             LoadSettings(
                 **{name: document[name] for name in LoadSettings._fields if name in document}

@@ -141,7 +141,7 @@ async def test_stale_read_fails_at_the_deadline() -> None:
     replicas = Replicas(context(5), context(4), context(4))
     session = open_session(replicas, SessionState(time.time))
     await session.put(HANDLE, b"alice", b"", b"v", None, None, TIMEOUT)
-    with pytest.raises(QuorumNotReached, match="show what this session has seen"):
+    with pytest.raises(QuorumNotReached, match="caught up with this session"):
         await asyncio.wait_for(read(session), 5)
 
 

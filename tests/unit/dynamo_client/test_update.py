@@ -138,7 +138,8 @@ async def test_read_timeout_includes_the_earlier_write_failure(
     db: Database, cluster: FakeCluster
 ) -> None:
     for node in cluster.nodes.values():
-        node.rule(PUT, refuse(Failure(Code.OVERLOADED, "busy")))
+        # A put would itself retry OVERLOADED until the deadline, and might leave no time to read.
+        node.rule(PUT, refuse(Failure(Code.QUORUM_NOT_REACHED, "busy")))
 
     def then_nobody_answers(values: list[Any]) -> int:
         for node in cluster.nodes.values():

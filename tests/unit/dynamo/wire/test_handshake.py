@@ -50,7 +50,7 @@ def test_cluster_must_match_unless_the_client_omits_it() -> None:
     assert agree(NODE, CLIENT._replace(cluster=NODE.cluster)) == PROTOCOL_MAX
     with pytest.raises(WrongCluster, match="node 'n2' belongs to cluster 09, not 0102"):
         agree(NODE, NODE._replace(name="n2", cluster=b"\x09"))
-    with pytest.raises(ProtocolViolation, match="two clients"):
+    with pytest.raises(ProtocolViolation, match="both clients"):
         agree(CLIENT, CLIENT)
 
 
