@@ -17,6 +17,7 @@ PACKAGES = (
     "dynamo_client",
     "dynamo_bench",
     "dynamo_shop",
+    "dynamo_ddb",
     "dynamo_protos",
     "dynamo_pytest",
 )

@@ -1,0 +1,1 @@
+"""A DynamoDB-compatible API: stateless gateways on the client."""
