@@ -1,0 +1,105 @@
+"""DynamoDB's error types. Class names and message texts are protocol values that clients match."""
+
+from typing import ClassVar
+
+_VALIDATE = "com.amazon.coral.validate"
+_SERVICE = "com.amazon.coral.service"
+
+
+class DynamoDBError(Exception):
+    """An error response. `fields` are further members of its body, such as `Item`."""
+
+    status: ClassVar[int] = 400
+    namespace: ClassVar[str] = "com.amazonaws.dynamodb.v20120810"
+    message_member: ClassVar[str] = "message"
+
+    def __init__(self, message: str, **fields: object) -> None:
+        # A message may quote input with lone surrogates, which no JSON encoder accepts.
+        self.message = message.encode(errors="backslashreplace").decode()
+        self.fields = fields
+        super().__init__(self.message)
+
+    @property
+    def code(self) -> str:
+        return type(self).__name__
+
+    def to_body(self) -> dict[str, object]:
+        """Return the JSON body of the response."""
+        kind = f"{self.namespace}#{self.code}"
+        return {"__type": kind, self.message_member: self.message, **self.fields}
+
+
+class ValidationException(DynamoDBError):
+    """The request breaks a rule of the API."""
+
+    namespace = _VALIDATE
+
+
+class SerializationException(DynamoDBError):
+    """The body is not JSON, or a member has the wrong JSON type."""
+
+    namespace = _SERVICE
+    message_member = "Message"
+
+
+class UnknownOperationException(DynamoDBError):
+    """The target header names no supported operation."""
+
+    namespace = _SERVICE
+
+
+class ConditionalCheckFailedException(DynamoDBError):
+    """The condition of a write is false."""
+
+
+class DuplicateItemException(DynamoDBError):
+    """A PartiQL INSERT names an existing item."""
+
+
+class ResourceNotFoundException(DynamoDBError):
+    """The table, index or stream does not exist."""
+
+
+class ResourceInUseException(DynamoDBError):
+    """The table exists already, or is being changed."""
+
+
+class LimitExceededException(DynamoDBError):
+    """There are too many tables, indexes or concurrent changes."""
+
+
+class ThrottlingException(DynamoDBError):
+    """The cluster is overloaded and applied nothing."""
+
+
+class TransactionConflictException(DynamoDBError):
+    """A pending transaction holds the item."""
+
+
+class TransactionCanceledException(DynamoDBError):
+    """The transaction applied nothing; `CancellationReasons` has one entry for each action."""
+
+    message_member = "Message"
+
+
+class TransactionInProgressException(DynamoDBError):
+    """A transaction with the same client token is still running."""
+
+    message_member = "Message"
+
+
+class IdempotentParameterMismatchException(DynamoDBError):
+    """The client token was used for a different request."""
+
+    message_member = "Message"
+
+
+class InternalServerError(DynamoDBError):
+    """The gateway or the cluster failed; a write may have been applied."""
+
+    status = 500
+
+
+def invalid_parameter(problem: str) -> ValidationException:
+    """Return a ValidationException with DynamoDB's most common prefix."""
+    return ValidationException(f"One or more parameter values were invalid: {problem}")
