@@ -1,0 +1,122 @@
+"""Key schemas, the rules for key values, and their order-preserving encoding."""
+
+from binascii import a2b_base64
+from dataclasses import dataclass
+from functools import cached_property
+
+from dynamo_ddb.errors import ValidationException, invalid_parameter
+from dynamo_ddb.values.model import Item, Value, type_of
+from dynamo_ddb.values.numbers import encode_number
+from dynamo_ddb.values.size import value_size
+
+MAX_PARTITION_KEY_BYTES = 2048
+MAX_SORT_KEY_BYTES = 1024
+
+
+def encode_key_value(value: Value) -> bytes:
+    """Return bytes that sort as DynamoDB sorts values of that type: S, N or B."""
+    if "S" in value:
+        return str.encode(value["S"])
+    return encode_number(value["N"]) if "N" in value else a2b_base64(value["B"])
+
+
+@dataclass(frozen=True)
+class KeyAttribute:
+    """The name of a key attribute, and its type: "S", "N" or "B"."""
+
+    name: str
+    type: str
+
+
+@dataclass(frozen=True)
+class KeySchema:
+    """The key of a table or an index. Methods take normalized items."""
+
+    partition: KeyAttribute
+    sort: KeyAttribute | None = None
+
+    @cached_property
+    def attributes(self) -> tuple[KeyAttribute, ...]:
+        return (self.partition,) if self.sort is None else (self.partition, self.sort)
+
+    @cached_property
+    def names(self) -> tuple[str, ...]:
+        return tuple(attribute.name for attribute in self.attributes)
+
+    def check_key(self, key: Item) -> None:
+        """Raise ValidationException unless `key` has valid key attributes and no others."""
+        for attribute in self.attributes:
+            value = key.get(attribute.name)
+            if value is None or attribute.type not in value or len(key) != len(self.attributes):
+                raise ValidationException("The provided key element does not match the schema")
+            self.check_value(attribute, value)
+
+    def extract_key(self, item: Item) -> Item:
+        """Return the key of an item. Raises ValidationException if it is missing or invalid."""
+        key = {}
+        for attribute in self.attributes:
+            value = item.get(attribute.name)
+            if value is None:
+                raise invalid_parameter(f"Missing the key {attribute.name} in the item")
+            if attribute.type not in value:
+                raise invalid_parameter(
+                    f"Type mismatch for key {attribute.name} expected: {attribute.type} "
+                    f"actual: {type_of(value)}"
+                )
+            self.check_value(attribute, value)
+            key[attribute.name] = value
+        return key
+
+    def extract_index_key(self, item: Item, index_name: str) -> Item | None:
+        """Return the index key of an item, or None if the item lacks part of it.
+
+        Raises ValidationException if a part that is present is invalid.
+        """
+        key = {}
+        for attribute in self.attributes:
+            value = item.get(attribute.name)
+            if value is None:
+                continue
+            if attribute.type not in value:
+                raise invalid_parameter(
+                    f"Type mismatch for Index Key {attribute.name} Expected: {attribute.type} "
+                    f"Actual: {type_of(value)} IndexName: {index_name}"
+                )
+            if not value[attribute.type]:
+                raise ValidationException(
+                    "One or more parameter values are not valid. A value specified for a "
+                    f"secondary index key is not supported. {_describe_empty(attribute)} "
+                    f"IndexName: {index_name}, IndexKey: {attribute.name}"
+                )
+            self.check_value(attribute, value)
+            key[attribute.name] = value
+        return key if len(key) == len(self.attributes) else None
+
+    def encode(self, item: Item) -> tuple[bytes, bytes]:
+        """Return the encoded partition key and sort key. Without a sort key, that is empty."""
+        sort = b"" if self.sort is None else encode_key_value(item[self.sort.name])
+        return encode_key_value(item[self.partition.name]), sort
+
+    def check_value(self, attribute: KeyAttribute, value: Value) -> None:
+        """Raise ValidationException if a value of the attribute's type is empty or too long."""
+        length = len(value[attribute.type])
+        if not length:
+            raise ValidationException(
+                "One or more parameter values are not valid. "
+                f"{_describe_empty(attribute)} Key: {attribute.name}"
+            )
+        if length * 4 <= MAX_SORT_KEY_BYTES:
+            return
+        if attribute == self.sort and value_size(value) > MAX_SORT_KEY_BYTES:
+            raise invalid_parameter(
+                "Aggregated size of all range keys has exceeded the size limit of 1024 bytes"
+            )
+        if value_size(value) > MAX_PARTITION_KEY_BYTES:
+            raise invalid_parameter(
+                "Size of hashkey has exceeded the maximum size limit of2048 bytes"
+            )
+
+
+def _describe_empty(attribute: KeyAttribute) -> str:
+    kind = "binary" if attribute.type == "B" else "string"
+    return f"The AttributeValue for a key attribute cannot contain an empty {kind} value."
