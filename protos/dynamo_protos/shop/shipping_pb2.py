@@ -25,7 +25,7 @@ _sym_db = _symbol_database.Default()
 from dynamo_protos.shop import common_pb2 as dynamo__protos_dot_shop_dot_common__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n!dynamo_protos/shop/shipping.proto\x12\x07shop.v1\x1a\x1f\x64ynamo_protos/shop/common.proto\"R\n\x0fGetQuoteRequest\x12!\n\x07\x61\x64\x64ress\x18\x01 \x01(\x0b\x32\x10.shop.v1.Address\x12\x1c\n\x05lines\x18\x02 \x03(\x0b\x32\r.shop.v1.Line\"0\n\x10GetQuoteResponse\x12\x1c\n\x04\x63ost\x18\x01 \x01(\x0b\x32\x0e.shop.v1.Money\"m\n\x15\x43reateShipmentRequest\x12\x13\n\x0bshipment_id\x18\x01 \x01(\t\x12!\n\x07\x61\x64\x64ress\x18\x02 \x01(\x0b\x32\x10.shop.v1.Address\x12\x1c\n\x05lines\x18\x03 \x03(\x0b\x32\r.shop.v1.Line\",\n\x15\x43\x61ncelShipmentRequest\x12\x13\n\x0bshipment_id\x18\x01 \x01(\t\"#\n\x0cTrackRequest\x12\x13\n\x0btracking_id\x18\x01 \x01(\t\"K\n\rReportRequest\x12\x13\n\x0btracking_id\x18\x01 \x01(\t\x12%\n\x05state\x18\x02 \x01(\x0e\x32\x16.shop.v1.ShipmentState\"y\n\x08Shipment\x12\x13\n\x0bshipment_id\x18\x01 \x01(\t\x12\x13\n\x0btracking_id\x18\x02 \x01(\t\x12%\n\x05state\x18\x03 \x01(\x0e\x32\x16.shop.v1.ShipmentState\x12\x1c\n\x05lines\x18\x04 \x03(\x0b\x32\r.shop.v1.Line*\xa6\x01\n\rShipmentState\x12\x1e\n\x1aSHIPMENT_STATE_UNSPECIFIED\x10\x00\x12\x1a\n\x16SHIPMENT_STATE_CREATED\x10\x01\x12\x1d\n\x19SHIPMENT_STATE_IN_TRANSIT\x10\x02\x12\x1c\n\x18SHIPMENT_STATE_DELIVERED\x10\x03\x12\x1c\n\x18SHIPMENT_STATE_CANCELLED\x10\x04\x32\xc4\x02\n\x0fShippingService\x12?\n\x08GetQuote\x12\x18.shop.v1.GetQuoteRequest\x1a\x19.shop.v1.GetQuoteResponse\x12\x43\n\x0e\x43reateShipment\x12\x1e.shop.v1.CreateShipmentRequest\x1a\x11.shop.v1.Shipment\x12\x43\n\x0e\x43\x61ncelShipment\x12\x1e.shop.v1.CancelShipmentRequest\x1a\x11.shop.v1.Shipment\x12\x31\n\x05Track\x12\x15.shop.v1.TrackRequest\x1a\x11.shop.v1.Shipment\x12\x33\n\x06Report\x12\x16.shop.v1.ReportRequest\x1a\x11.shop.v1.ShipmentB%\n\x07shop.v1B\x08ShippingZ\x10\x64ynamo-kv/shopv1b\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n!dynamo_protos/shop/shipping.proto\x12\x07shop.v1\x1a\x1f\x64ynamo_protos/shop/common.proto\"\x88\x01\n\x0fGetQuoteRequest\x12!\n\x07\x61\x64\x64ress\x18\x01 \x01(\x0b\x32\x10.shop.v1.Address\x12\x1c\n\x05lines\x18\x02 \x03(\x0b\x32\r.shop.v1.Line\x12\x0e\n\x06option\x18\x03 \x01(\t\x12\x14\n\x0cweight_grams\x18\x04 \x01(\x03\x12\x0e\n\x06member\x18\x05 \x01(\x08\"l\n\x10GetQuoteResponse\x12\x1c\n\x04\x63ost\x18\x01 \x01(\x0b\x32\x0e.shop.v1.Money\x12\x0e\n\x06option\x18\x02 \x01(\t\x12\x15\n\rearliest_date\x18\x03 \x01(\t\x12\x13\n\x0blatest_date\x18\x04 \x01(\t\"A\n\x13ListOptionsResponse\x12*\n\x07options\x18\x01 \x03(\x0b\x32\x19.shop.v1.GetQuoteResponse\"\x11\n\x0fGetRatesRequest\"n\n\rShippingRates\x12$\n\x05zones\x18\x01 \x03(\x0b\x32\x15.shop.v1.ShippingZone\x12$\n\x05rates\x18\x02 \x03(\x0b\x32\x15.shop.v1.ShippingRate\x12\x11\n\ttime_zone\x18\x03 \x01(\t\"H\n\x0cShippingZone\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x11\n\tcountries\x18\x02 \x03(\t\x12\x17\n\x0fpostal_prefixes\x18\x03 \x03(\t\"\xd3\x01\n\x0cShippingRate\x12\x0e\n\x06option\x18\x01 \x01(\t\x12\x0c\n\x04zone\x18\x02 \x01(\t\x12\x18\n\x10max_weight_grams\x18\x03 \x01(\x03\x12\x1c\n\x04\x63ost\x18\x04 \x01(\x0b\x32\x0e.shop.v1.Money\x12#\n\x0b\x63ost_per_kg\x18\x05 \x01(\x0b\x32\x0e.shop.v1.Money\x12\x10\n\x08min_days\x18\x06 \x01(\x05\x12\x10\n\x08max_days\x18\x07 \x01(\x05\x12\x0e\n\x06\x63utoff\x18\x08 \x01(\t\x12\x14\n\x0cmembers_only\x18\t \x01(\x08\"}\n\x15\x43reateShipmentRequest\x12\x13\n\x0bshipment_id\x18\x01 \x01(\t\x12!\n\x07\x61\x64\x64ress\x18\x02 \x01(\x0b\x32\x10.shop.v1.Address\x12\x1c\n\x05lines\x18\x03 \x03(\x0b\x32\r.shop.v1.Line\x12\x0e\n\x06option\x18\x04 \x01(\t\",\n\x15\x43\x61ncelShipmentRequest\x12\x13\n\x0bshipment_id\x18\x01 \x01(\t\"#\n\x0cTrackRequest\x12\x13\n\x0btracking_id\x18\x01 \x01(\t\"K\n\rReportRequest\x12\x13\n\x0btracking_id\x18\x01 \x01(\t\x12%\n\x05state\x18\x02 \x01(\x0e\x32\x16.shop.v1.ShipmentState\"\x89\x01\n\x08Shipment\x12\x13\n\x0bshipment_id\x18\x01 \x01(\t\x12\x13\n\x0btracking_id\x18\x02 \x01(\t\x12%\n\x05state\x18\x03 \x01(\x0e\x32\x16.shop.v1.ShipmentState\x12\x1c\n\x05lines\x18\x04 \x03(\x0b\x32\r.shop.v1.Line\x12\x0e\n\x06option\x18\x05 \x01(\t*\xa6\x01\n\rShipmentState\x12\x1e\n\x1aSHIPMENT_STATE_UNSPECIFIED\x10\x00\x12\x1a\n\x16SHIPMENT_STATE_CREATED\x10\x01\x12\x1d\n\x19SHIPMENT_STATE_IN_TRANSIT\x10\x02\x12\x1c\n\x18SHIPMENT_STATE_DELIVERED\x10\x03\x12\x1c\n\x18SHIPMENT_STATE_CANCELLED\x10\x04\x32\x85\x04\n\x0fShippingService\x12?\n\x08GetQuote\x12\x18.shop.v1.GetQuoteRequest\x1a\x19.shop.v1.GetQuoteResponse\x12\x45\n\x0bListOptions\x12\x18.shop.v1.GetQuoteRequest\x1a\x1c.shop.v1.ListOptionsResponse\x12<\n\x08GetRates\x12\x18.shop.v1.GetRatesRequest\x1a\x16.shop.v1.ShippingRates\x12:\n\x08PutRates\x12\x16.shop.v1.ShippingRates\x1a\x16.shop.v1.ShippingRates\x12\x43\n\x0e\x43reateShipment\x12\x1e.shop.v1.CreateShipmentRequest\x1a\x11.shop.v1.Shipment\x12\x43\n\x0e\x43\x61ncelShipment\x12\x1e.shop.v1.CancelShipmentRequest\x1a\x11.shop.v1.Shipment\x12\x31\n\x05Track\x12\x15.shop.v1.TrackRequest\x1a\x11.shop.v1.Shipment\x12\x33\n\x06Report\x12\x16.shop.v1.ReportRequest\x1a\x11.shop.v1.ShipmentB%\n\x07shop.v1B\x08ShippingZ\x10\x64ynamo-kv/shopv1b\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -33,22 +33,32 @@ _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'dynamo_protos.shop.shipping
 if not _descriptor._USE_C_DESCRIPTORS:
   _globals['DESCRIPTOR']._loaded_options = None
   _globals['DESCRIPTOR']._serialized_options = b'\n\007shop.v1B\010ShippingZ\020dynamo-kv/shopv1'
-  _globals['_SHIPMENTSTATE']._serialized_start=608
-  _globals['_SHIPMENTSTATE']._serialized_end=774
-  _globals['_GETQUOTEREQUEST']._serialized_start=79
-  _globals['_GETQUOTEREQUEST']._serialized_end=161
-  _globals['_GETQUOTERESPONSE']._serialized_start=163
-  _globals['_GETQUOTERESPONSE']._serialized_end=211
-  _globals['_CREATESHIPMENTREQUEST']._serialized_start=213
-  _globals['_CREATESHIPMENTREQUEST']._serialized_end=322
-  _globals['_CANCELSHIPMENTREQUEST']._serialized_start=324
-  _globals['_CANCELSHIPMENTREQUEST']._serialized_end=368
-  _globals['_TRACKREQUEST']._serialized_start=370
-  _globals['_TRACKREQUEST']._serialized_end=405
-  _globals['_REPORTREQUEST']._serialized_start=407
-  _globals['_REPORTREQUEST']._serialized_end=482
-  _globals['_SHIPMENT']._serialized_start=484
-  _globals['_SHIPMENT']._serialized_end=605
-  _globals['_SHIPPINGSERVICE']._serialized_start=777
-  _globals['_SHIPPINGSERVICE']._serialized_end=1101
+  _globals['_SHIPMENTSTATE']._serialized_start=1242
+  _globals['_SHIPMENTSTATE']._serialized_end=1408
+  _globals['_GETQUOTEREQUEST']._serialized_start=80
+  _globals['_GETQUOTEREQUEST']._serialized_end=216
+  _globals['_GETQUOTERESPONSE']._serialized_start=218
+  _globals['_GETQUOTERESPONSE']._serialized_end=326
+  _globals['_LISTOPTIONSRESPONSE']._serialized_start=328
+  _globals['_LISTOPTIONSRESPONSE']._serialized_end=393
+  _globals['_GETRATESREQUEST']._serialized_start=395
+  _globals['_GETRATESREQUEST']._serialized_end=412
+  _globals['_SHIPPINGRATES']._serialized_start=414
+  _globals['_SHIPPINGRATES']._serialized_end=524
+  _globals['_SHIPPINGZONE']._serialized_start=526
+  _globals['_SHIPPINGZONE']._serialized_end=598
+  _globals['_SHIPPINGRATE']._serialized_start=601
+  _globals['_SHIPPINGRATE']._serialized_end=812
+  _globals['_CREATESHIPMENTREQUEST']._serialized_start=814
+  _globals['_CREATESHIPMENTREQUEST']._serialized_end=939
+  _globals['_CANCELSHIPMENTREQUEST']._serialized_start=941
+  _globals['_CANCELSHIPMENTREQUEST']._serialized_end=985
+  _globals['_TRACKREQUEST']._serialized_start=987
+  _globals['_TRACKREQUEST']._serialized_end=1022
+  _globals['_REPORTREQUEST']._serialized_start=1024
+  _globals['_REPORTREQUEST']._serialized_end=1099
+  _globals['_SHIPMENT']._serialized_start=1102
+  _globals['_SHIPMENT']._serialized_end=1239
+  _globals['_SHIPPINGSERVICE']._serialized_start=1411
+  _globals['_SHIPPINGSERVICE']._serialized_end=1928
 # @@protoc_insertion_point(module_scope)

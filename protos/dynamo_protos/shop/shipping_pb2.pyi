@@ -47,6 +47,15 @@ class GetQuoteRequest(_message.Message):
 
     ADDRESS_FIELD_NUMBER: _builtins.int
     LINES_FIELD_NUMBER: _builtins.int
+    OPTION_FIELD_NUMBER: _builtins.int
+    WEIGHT_GRAMS_FIELD_NUMBER: _builtins.int
+    MEMBER_FIELD_NUMBER: _builtins.int
+    option: _builtins.str
+    """Empty means `standard`. The default table also has `express`, `same_day` and `member`."""
+    weight_grams: _builtins.int
+    """Of the whole parcel; 0 if unknown."""
+    member: _builtins.bool
+    """Whether the customer is entitled to members' rates."""
     @_builtins.property
     def address(self) -> _common_pb2.Address: ...
     @_builtins.property
@@ -56,10 +65,13 @@ class GetQuoteRequest(_message.Message):
         *,
         address: _common_pb2.Address | None = ...,
         lines: _abc.Iterable[_common_pb2.Line] | None = ...,
+        option: _builtins.str = ...,
+        weight_grams: _builtins.int = ...,
+        member: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["address", b"address"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "lines", b"lines"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "lines", b"lines", "member", b"member", "option", b"option", "weight_grams", b"weight_grams"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -70,20 +82,181 @@ class GetQuoteResponse(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     COST_FIELD_NUMBER: _builtins.int
+    OPTION_FIELD_NUMBER: _builtins.int
+    EARLIEST_DATE_FIELD_NUMBER: _builtins.int
+    LATEST_DATE_FIELD_NUMBER: _builtins.int
+    option: _builtins.str
+    earliest_date: _builtins.str
+    """Estimated delivery dates, as YYYY-MM-DD in the table's time zone."""
+    latest_date: _builtins.str
     @_builtins.property
     def cost(self) -> _common_pb2.Money: ...
     def __init__(
         self,
         *,
         cost: _common_pb2.Money | None = ...,
+        option: _builtins.str = ...,
+        earliest_date: _builtins.str = ...,
+        latest_date: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["cost", b"cost"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cost", b"cost"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cost", b"cost", "earliest_date", b"earliest_date", "latest_date", b"latest_date", "option", b"option"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___GetQuoteResponse: _TypeAlias = GetQuoteResponse  # noqa: Y015
+
+@_typing.final
+class ListOptionsResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    OPTIONS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def options(self) -> _containers.RepeatedCompositeFieldContainer[Global___GetQuoteResponse]: ...
+    def __init__(
+        self,
+        *,
+        options: _abc.Iterable[Global___GetQuoteResponse] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["options", b"options"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ListOptionsResponse: _TypeAlias = ListOptionsResponse  # noqa: Y015
+
+@_typing.final
+class GetRatesRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    def __init__(
+        self,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___GetRatesRequest: _TypeAlias = GetRatesRequest  # noqa: Y015
+
+@_typing.final
+class ShippingRates(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ZONES_FIELD_NUMBER: _builtins.int
+    RATES_FIELD_NUMBER: _builtins.int
+    TIME_ZONE_FIELD_NUMBER: _builtins.int
+    time_zone: _builtins.str
+    """IANA name, for cut-offs and estimates. Empty means UTC."""
+    @_builtins.property
+    def zones(self) -> _containers.RepeatedCompositeFieldContainer[Global___ShippingZone]:
+        """An address belongs to the first zone that matches it."""
+
+    @_builtins.property
+    def rates(self) -> _containers.RepeatedCompositeFieldContainer[Global___ShippingRate]:
+        """An option uses its first rate that matches the zone, weight and membership."""
+
+    def __init__(
+        self,
+        *,
+        zones: _abc.Iterable[Global___ShippingZone] | None = ...,
+        rates: _abc.Iterable[Global___ShippingRate] | None = ...,
+        time_zone: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["rates", b"rates", "time_zone", b"time_zone", "zones", b"zones"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ShippingRates: _TypeAlias = ShippingRates  # noqa: Y015
+
+@_typing.final
+class ShippingZone(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NAME_FIELD_NUMBER: _builtins.int
+    COUNTRIES_FIELD_NUMBER: _builtins.int
+    POSTAL_PREFIXES_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
+    @_builtins.property
+    def countries(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Names or ISO 3166 codes."""
+
+    @_builtins.property
+    def postal_prefixes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Empty matches the whole country."""
+
+    def __init__(
+        self,
+        *,
+        name: _builtins.str = ...,
+        countries: _abc.Iterable[_builtins.str] | None = ...,
+        postal_prefixes: _abc.Iterable[_builtins.str] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["countries", b"countries", "name", b"name", "postal_prefixes", b"postal_prefixes"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ShippingZone: _TypeAlias = ShippingZone  # noqa: Y015
+
+@_typing.final
+class ShippingRate(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    OPTION_FIELD_NUMBER: _builtins.int
+    ZONE_FIELD_NUMBER: _builtins.int
+    MAX_WEIGHT_GRAMS_FIELD_NUMBER: _builtins.int
+    COST_FIELD_NUMBER: _builtins.int
+    COST_PER_KG_FIELD_NUMBER: _builtins.int
+    MIN_DAYS_FIELD_NUMBER: _builtins.int
+    MAX_DAYS_FIELD_NUMBER: _builtins.int
+    CUTOFF_FIELD_NUMBER: _builtins.int
+    MEMBERS_ONLY_FIELD_NUMBER: _builtins.int
+    option: _builtins.str
+    zone: _builtins.str
+    """Empty matches every address."""
+    max_weight_grams: _builtins.int
+    """0 means no limit."""
+    min_days: _builtins.int
+    """Days in transit."""
+    max_days: _builtins.int
+    cutoff: _builtins.str
+    """HH:MM. Later orders leave the next day, and a rate with max_days 0 is not offered."""
+    members_only: _builtins.bool
+    @_builtins.property
+    def cost(self) -> _common_pb2.Money:
+        """In US dollars."""
+
+    @_builtins.property
+    def cost_per_kg(self) -> _common_pb2.Money:
+        """Added for each started kilogram after the first."""
+
+    def __init__(
+        self,
+        *,
+        option: _builtins.str = ...,
+        zone: _builtins.str = ...,
+        max_weight_grams: _builtins.int = ...,
+        cost: _common_pb2.Money | None = ...,
+        cost_per_kg: _common_pb2.Money | None = ...,
+        min_days: _builtins.int = ...,
+        max_days: _builtins.int = ...,
+        cutoff: _builtins.str = ...,
+        members_only: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["cost", b"cost", "cost_per_kg", b"cost_per_kg"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cost", b"cost", "cost_per_kg", b"cost_per_kg", "cutoff", b"cutoff", "max_days", b"max_days", "max_weight_grams", b"max_weight_grams", "members_only", b"members_only", "min_days", b"min_days", "option", b"option", "zone", b"zone"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ShippingRate: _TypeAlias = ShippingRate  # noqa: Y015
 
 @_typing.final
 class CreateShipmentRequest(_message.Message):
@@ -92,8 +265,13 @@ class CreateShipmentRequest(_message.Message):
     SHIPMENT_ID_FIELD_NUMBER: _builtins.int
     ADDRESS_FIELD_NUMBER: _builtins.int
     LINES_FIELD_NUMBER: _builtins.int
+    OPTION_FIELD_NUMBER: _builtins.int
     shipment_id: _builtins.str
     """Chosen by the caller."""
+    option: _builtins.str
+    """If set, the shipment is booked with the configured carrier, which reports its progress.
+    Otherwise only the caller's reports move it.
+    """
     @_builtins.property
     def address(self) -> _common_pb2.Address: ...
     @_builtins.property
@@ -104,10 +282,11 @@ class CreateShipmentRequest(_message.Message):
         shipment_id: _builtins.str = ...,
         address: _common_pb2.Address | None = ...,
         lines: _abc.Iterable[_common_pb2.Line] | None = ...,
+        option: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["address", b"address"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "lines", b"lines", "shipment_id", b"shipment_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "lines", b"lines", "option", b"option", "shipment_id", b"shipment_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -182,9 +361,11 @@ class Shipment(_message.Message):
     TRACKING_ID_FIELD_NUMBER: _builtins.int
     STATE_FIELD_NUMBER: _builtins.int
     LINES_FIELD_NUMBER: _builtins.int
+    OPTION_FIELD_NUMBER: _builtins.int
     shipment_id: _builtins.str
     tracking_id: _builtins.str
     state: Global___ShipmentState.ValueType
+    option: _builtins.str
     @_builtins.property
     def lines(self) -> _containers.RepeatedCompositeFieldContainer[_common_pb2.Line]: ...
     def __init__(
@@ -194,10 +375,11 @@ class Shipment(_message.Message):
         tracking_id: _builtins.str = ...,
         state: Global___ShipmentState.ValueType = ...,
         lines: _abc.Iterable[_common_pb2.Line] | None = ...,
+        option: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["lines", b"lines", "shipment_id", b"shipment_id", "state", b"state", "tracking_id", b"tracking_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["lines", b"lines", "option", b"option", "shipment_id", b"shipment_id", "state", b"state", "tracking_id", b"tracking_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

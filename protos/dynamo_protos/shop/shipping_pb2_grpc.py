@@ -39,6 +39,21 @@ class ShippingServiceStub(object):
                 request_serializer=dynamo__protos_dot_shop_dot_shipping__pb2.GetQuoteRequest.SerializeToString,
                 response_deserializer=dynamo__protos_dot_shop_dot_shipping__pb2.GetQuoteResponse.FromString,
                 _registered_method=True)
+        self.ListOptions = channel.unary_unary(
+                '/shop.v1.ShippingService/ListOptions',
+                request_serializer=dynamo__protos_dot_shop_dot_shipping__pb2.GetQuoteRequest.SerializeToString,
+                response_deserializer=dynamo__protos_dot_shop_dot_shipping__pb2.ListOptionsResponse.FromString,
+                _registered_method=True)
+        self.GetRates = channel.unary_unary(
+                '/shop.v1.ShippingService/GetRates',
+                request_serializer=dynamo__protos_dot_shop_dot_shipping__pb2.GetRatesRequest.SerializeToString,
+                response_deserializer=dynamo__protos_dot_shop_dot_shipping__pb2.ShippingRates.FromString,
+                _registered_method=True)
+        self.PutRates = channel.unary_unary(
+                '/shop.v1.ShippingService/PutRates',
+                request_serializer=dynamo__protos_dot_shop_dot_shipping__pb2.ShippingRates.SerializeToString,
+                response_deserializer=dynamo__protos_dot_shop_dot_shipping__pb2.ShippingRates.FromString,
+                _registered_method=True)
         self.CreateShipment = channel.unary_unary(
                 '/shop.v1.ShippingService/CreateShipment',
                 request_serializer=dynamo__protos_dot_shop_dot_shipping__pb2.CreateShipmentRequest.SerializeToString,
@@ -66,6 +81,27 @@ class ShippingServiceServicer(object):
 
     def GetQuote(self, request, context):
         """Returns the cost in US dollars, or 0 without lines. The address is optional.
+        FAILED_PRECONDITION with reason SHIPPING_UNAVAILABLE if the option is not offered.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ListOptions(self, request, context):
+        """Returns the options offered for a parcel, cheapest first. Ignores `option`.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def GetRates(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def PutRates(self, request, context):
+        """Replaces the rate table. Every process uses it within five seconds.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -106,6 +142,21 @@ def add_ShippingServiceServicer_to_server(servicer, server):
                     servicer.GetQuote,
                     request_deserializer=dynamo__protos_dot_shop_dot_shipping__pb2.GetQuoteRequest.FromString,
                     response_serializer=dynamo__protos_dot_shop_dot_shipping__pb2.GetQuoteResponse.SerializeToString,
+            ),
+            'ListOptions': grpc.unary_unary_rpc_method_handler(
+                    servicer.ListOptions,
+                    request_deserializer=dynamo__protos_dot_shop_dot_shipping__pb2.GetQuoteRequest.FromString,
+                    response_serializer=dynamo__protos_dot_shop_dot_shipping__pb2.ListOptionsResponse.SerializeToString,
+            ),
+            'GetRates': grpc.unary_unary_rpc_method_handler(
+                    servicer.GetRates,
+                    request_deserializer=dynamo__protos_dot_shop_dot_shipping__pb2.GetRatesRequest.FromString,
+                    response_serializer=dynamo__protos_dot_shop_dot_shipping__pb2.ShippingRates.SerializeToString,
+            ),
+            'PutRates': grpc.unary_unary_rpc_method_handler(
+                    servicer.PutRates,
+                    request_deserializer=dynamo__protos_dot_shop_dot_shipping__pb2.ShippingRates.FromString,
+                    response_serializer=dynamo__protos_dot_shop_dot_shipping__pb2.ShippingRates.SerializeToString,
             ),
             'CreateShipment': grpc.unary_unary_rpc_method_handler(
                     servicer.CreateShipment,
@@ -155,6 +206,87 @@ class ShippingService(object):
             '/shop.v1.ShippingService/GetQuote',
             dynamo__protos_dot_shop_dot_shipping__pb2.GetQuoteRequest.SerializeToString,
             dynamo__protos_dot_shop_dot_shipping__pb2.GetQuoteResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ListOptions(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/shop.v1.ShippingService/ListOptions',
+            dynamo__protos_dot_shop_dot_shipping__pb2.GetQuoteRequest.SerializeToString,
+            dynamo__protos_dot_shop_dot_shipping__pb2.ListOptionsResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def GetRates(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/shop.v1.ShippingService/GetRates',
+            dynamo__protos_dot_shop_dot_shipping__pb2.GetRatesRequest.SerializeToString,
+            dynamo__protos_dot_shop_dot_shipping__pb2.ShippingRates.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def PutRates(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/shop.v1.ShippingService/PutRates',
+            dynamo__protos_dot_shop_dot_shipping__pb2.ShippingRates.SerializeToString,
+            dynamo__protos_dot_shop_dot_shipping__pb2.ShippingRates.FromString,
             options,
             channel_credentials,
             insecure,

@@ -32,7 +32,14 @@ class ShippingServiceStub:
     @_typing.overload
     def __new__(cls, channel: _aio.Channel) -> ShippingServiceAsyncStub: ...
     GetQuote: _grpc.UnaryUnaryMultiCallable[_shipping_pb2.GetQuoteRequest, _shipping_pb2.GetQuoteResponse]
-    """Returns the cost in US dollars, or 0 without lines. The address is optional."""
+    """Returns the cost in US dollars, or 0 without lines. The address is optional.
+    FAILED_PRECONDITION with reason SHIPPING_UNAVAILABLE if the option is not offered.
+    """
+    ListOptions: _grpc.UnaryUnaryMultiCallable[_shipping_pb2.GetQuoteRequest, _shipping_pb2.ListOptionsResponse]
+    """Returns the options offered for a parcel, cheapest first. Ignores `option`."""
+    GetRates: _grpc.UnaryUnaryMultiCallable[_shipping_pb2.GetRatesRequest, _shipping_pb2.ShippingRates]
+    PutRates: _grpc.UnaryUnaryMultiCallable[_shipping_pb2.ShippingRates, _shipping_pb2.ShippingRates]
+    """Replaces the rate table. Every process uses it within five seconds."""
     CreateShipment: _grpc.UnaryUnaryMultiCallable[_shipping_pb2.CreateShipmentRequest, _shipping_pb2.Shipment]
     """Creates a shipment. Idempotent."""
     CancelShipment: _grpc.UnaryUnaryMultiCallable[_shipping_pb2.CancelShipmentRequest, _shipping_pb2.Shipment]
@@ -47,7 +54,14 @@ class ShippingServiceStub:
 class ShippingServiceAsyncStub(ShippingServiceStub):
     def __init__(self, channel: _aio.Channel) -> None: ...
     GetQuote: _aio.UnaryUnaryMultiCallable[_shipping_pb2.GetQuoteRequest, _shipping_pb2.GetQuoteResponse]  # type: ignore[assignment]
-    """Returns the cost in US dollars, or 0 without lines. The address is optional."""
+    """Returns the cost in US dollars, or 0 without lines. The address is optional.
+    FAILED_PRECONDITION with reason SHIPPING_UNAVAILABLE if the option is not offered.
+    """
+    ListOptions: _aio.UnaryUnaryMultiCallable[_shipping_pb2.GetQuoteRequest, _shipping_pb2.ListOptionsResponse]  # type: ignore[assignment]
+    """Returns the options offered for a parcel, cheapest first. Ignores `option`."""
+    GetRates: _aio.UnaryUnaryMultiCallable[_shipping_pb2.GetRatesRequest, _shipping_pb2.ShippingRates]  # type: ignore[assignment]
+    PutRates: _aio.UnaryUnaryMultiCallable[_shipping_pb2.ShippingRates, _shipping_pb2.ShippingRates]  # type: ignore[assignment]
+    """Replaces the rate table. Every process uses it within five seconds."""
     CreateShipment: _aio.UnaryUnaryMultiCallable[_shipping_pb2.CreateShipmentRequest, _shipping_pb2.Shipment]  # type: ignore[assignment]
     """Creates a shipment. Idempotent."""
     CancelShipment: _aio.UnaryUnaryMultiCallable[_shipping_pb2.CancelShipmentRequest, _shipping_pb2.Shipment]  # type: ignore[assignment]
@@ -65,7 +79,32 @@ class ShippingServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _shipping_pb2.GetQuoteRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_shipping_pb2.GetQuoteResponse, _abc.Awaitable[_shipping_pb2.GetQuoteResponse]]:
-        """Returns the cost in US dollars, or 0 without lines. The address is optional."""
+        """Returns the cost in US dollars, or 0 without lines. The address is optional.
+        FAILED_PRECONDITION with reason SHIPPING_UNAVAILABLE if the option is not offered.
+        """
+
+    @_abc_1.abstractmethod
+    def ListOptions(
+        self,
+        request: _shipping_pb2.GetQuoteRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_shipping_pb2.ListOptionsResponse, _abc.Awaitable[_shipping_pb2.ListOptionsResponse]]:
+        """Returns the options offered for a parcel, cheapest first. Ignores `option`."""
+
+    @_abc_1.abstractmethod
+    def GetRates(
+        self,
+        request: _shipping_pb2.GetRatesRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_shipping_pb2.ShippingRates, _abc.Awaitable[_shipping_pb2.ShippingRates]]: ...
+
+    @_abc_1.abstractmethod
+    def PutRates(
+        self,
+        request: _shipping_pb2.ShippingRates,
+        context: _ServicerContext,
+    ) -> _typing.Union[_shipping_pb2.ShippingRates, _abc.Awaitable[_shipping_pb2.ShippingRates]]:
+        """Replaces the rate table. Every process uses it within five seconds."""
 
     @_abc_1.abstractmethod
     def CreateShipment(
