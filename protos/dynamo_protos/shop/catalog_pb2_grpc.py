@@ -64,6 +64,21 @@ class CatalogServiceStub(object):
                 request_serializer=dynamo__protos_dot_shop_dot_catalog__pb2.DeleteProductRequest.SerializeToString,
                 response_deserializer=dynamo__protos_dot_shop_dot_catalog__pb2.DeleteProductResponse.FromString,
                 _registered_method=True)
+        self.BatchPutProducts = channel.unary_unary(
+                '/shop.v1.CatalogService/BatchPutProducts',
+                request_serializer=dynamo__protos_dot_shop_dot_catalog__pb2.BatchPutProductsRequest.SerializeToString,
+                response_deserializer=dynamo__protos_dot_shop_dot_catalog__pb2.BatchPutProductsResponse.FromString,
+                _registered_method=True)
+        self.ListVariants = channel.unary_unary(
+                '/shop.v1.CatalogService/ListVariants',
+                request_serializer=dynamo__protos_dot_shop_dot_catalog__pb2.ListVariantsRequest.SerializeToString,
+                response_deserializer=dynamo__protos_dot_shop_dot_catalog__pb2.ListVariantsResponse.FromString,
+                _registered_method=True)
+        self.ListChanges = channel.unary_unary(
+                '/shop.v1.CatalogService/ListChanges',
+                request_serializer=dynamo__protos_dot_shop_dot_catalog__pb2.ListChangesRequest.SerializeToString,
+                response_deserializer=dynamo__protos_dot_shop_dot_catalog__pb2.ListChangesResponse.FromString,
+                _registered_method=True)
 
 
 class CatalogServiceServicer(object):
@@ -112,6 +127,28 @@ class CatalogServiceServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def BatchPutProducts(self, request, context):
+        """Creates or updates up to 200 products, skipping those that would not change. An invalid product
+        fails the call before anything is written. Safe to repeat.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ListVariants(self, request, context):
+        """Returns up to 250 products of a variant group, sorted by id.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ListChanges(self, request, context):
+        """The change feed: all products first, then each changed product at least once.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
 
 def add_CatalogServiceServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -144,6 +181,21 @@ def add_CatalogServiceServicer_to_server(servicer, server):
                     servicer.DeleteProduct,
                     request_deserializer=dynamo__protos_dot_shop_dot_catalog__pb2.DeleteProductRequest.FromString,
                     response_serializer=dynamo__protos_dot_shop_dot_catalog__pb2.DeleteProductResponse.SerializeToString,
+            ),
+            'BatchPutProducts': grpc.unary_unary_rpc_method_handler(
+                    servicer.BatchPutProducts,
+                    request_deserializer=dynamo__protos_dot_shop_dot_catalog__pb2.BatchPutProductsRequest.FromString,
+                    response_serializer=dynamo__protos_dot_shop_dot_catalog__pb2.BatchPutProductsResponse.SerializeToString,
+            ),
+            'ListVariants': grpc.unary_unary_rpc_method_handler(
+                    servicer.ListVariants,
+                    request_deserializer=dynamo__protos_dot_shop_dot_catalog__pb2.ListVariantsRequest.FromString,
+                    response_serializer=dynamo__protos_dot_shop_dot_catalog__pb2.ListVariantsResponse.SerializeToString,
+            ),
+            'ListChanges': grpc.unary_unary_rpc_method_handler(
+                    servicer.ListChanges,
+                    request_deserializer=dynamo__protos_dot_shop_dot_catalog__pb2.ListChangesRequest.FromString,
+                    response_serializer=dynamo__protos_dot_shop_dot_catalog__pb2.ListChangesResponse.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -308,6 +360,87 @@ class CatalogService(object):
             '/shop.v1.CatalogService/DeleteProduct',
             dynamo__protos_dot_shop_dot_catalog__pb2.DeleteProductRequest.SerializeToString,
             dynamo__protos_dot_shop_dot_catalog__pb2.DeleteProductResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def BatchPutProducts(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/shop.v1.CatalogService/BatchPutProducts',
+            dynamo__protos_dot_shop_dot_catalog__pb2.BatchPutProductsRequest.SerializeToString,
+            dynamo__protos_dot_shop_dot_catalog__pb2.BatchPutProductsResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ListVariants(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/shop.v1.CatalogService/ListVariants',
+            dynamo__protos_dot_shop_dot_catalog__pb2.ListVariantsRequest.SerializeToString,
+            dynamo__protos_dot_shop_dot_catalog__pb2.ListVariantsResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ListChanges(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/shop.v1.CatalogService/ListChanges',
+            dynamo__protos_dot_shop_dot_catalog__pb2.ListChangesRequest.SerializeToString,
+            dynamo__protos_dot_shop_dot_catalog__pb2.ListChangesResponse.FromString,
             options,
             channel_credentials,
             insecure,
