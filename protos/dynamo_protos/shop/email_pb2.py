@@ -25,7 +25,7 @@ _sym_db = _symbol_database.Default()
 from dynamo_protos.shop import order_pb2 as dynamo__protos_dot_shop_dot_order__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1e\x64ynamo_protos/shop/email.proto\x12\x07shop.v1\x1a\x1e\x64ynamo_protos/shop/order.proto\"=\n\x1cSendOrderConfirmationRequest\x12\x1d\n\x05order\x18\x01 \x01(\x0b\x32\x0e.shop.v1.Order\"3\n\x1dSendOrderConfirmationResponse\x12\x12\n\nmessage_id\x18\x01 \x01(\t2v\n\x0c\x45mailService\x12\x66\n\x15SendOrderConfirmation\x12%.shop.v1.SendOrderConfirmationRequest\x1a&.shop.v1.SendOrderConfirmationResponseB\"\n\x07shop.v1B\x05\x45mailZ\x10\x64ynamo-kv/shopv1b\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1e\x64ynamo_protos/shop/email.proto\x12\x07shop.v1\x1a\x1e\x64ynamo_protos/shop/order.proto\"=\n\x1cSendOrderConfirmationRequest\x12\x1d\n\x05order\x18\x01 \x01(\x0b\x32\x0e.shop.v1.Order\"3\n\x1dSendOrderConfirmationResponse\x12\x12\n\nmessage_id\x18\x01 \x01(\t\"^\n\x0fSendMailRequest\x12\x0f\n\x07mail_id\x18\x01 \x01(\t\x12\n\n\x02to\x18\x02 \x01(\t\x12\x0f\n\x07subject\x18\x03 \x01(\t\x12\x0c\n\x04text\x18\x04 \x01(\t\x12\x0f\n\x07\x64\x61te_ms\x18\x05 \x01(\x03\"&\n\x10SendMailResponse\x12\x12\n\nmessage_id\x18\x01 \x01(\t2\xb7\x01\n\x0c\x45mailService\x12\x66\n\x15SendOrderConfirmation\x12%.shop.v1.SendOrderConfirmationRequest\x1a&.shop.v1.SendOrderConfirmationResponse\x12?\n\x08SendMail\x12\x18.shop.v1.SendMailRequest\x1a\x19.shop.v1.SendMailResponseB\"\n\x07shop.v1B\x05\x45mailZ\x10\x64ynamo-kv/shopv1b\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -37,6 +37,10 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_SENDORDERCONFIRMATIONREQUEST']._serialized_end=136
   _globals['_SENDORDERCONFIRMATIONRESPONSE']._serialized_start=138
   _globals['_SENDORDERCONFIRMATIONRESPONSE']._serialized_end=189
-  _globals['_EMAILSERVICE']._serialized_start=191
-  _globals['_EMAILSERVICE']._serialized_end=309
+  _globals['_SENDMAILREQUEST']._serialized_start=191
+  _globals['_SENDMAILREQUEST']._serialized_end=285
+  _globals['_SENDMAILRESPONSE']._serialized_start=287
+  _globals['_SENDMAILRESPONSE']._serialized_end=325
+  _globals['_EMAILSERVICE']._serialized_start=328
+  _globals['_EMAILSERVICE']._serialized_end=511
 # @@protoc_insertion_point(module_scope)

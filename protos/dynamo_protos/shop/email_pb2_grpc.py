@@ -39,6 +39,11 @@ class EmailServiceStub(object):
                 request_serializer=dynamo__protos_dot_shop_dot_email__pb2.SendOrderConfirmationRequest.SerializeToString,
                 response_deserializer=dynamo__protos_dot_shop_dot_email__pb2.SendOrderConfirmationResponse.FromString,
                 _registered_method=True)
+        self.SendMail = channel.unary_unary(
+                '/shop.v1.EmailService/SendMail',
+                request_serializer=dynamo__protos_dot_shop_dot_email__pb2.SendMailRequest.SerializeToString,
+                response_deserializer=dynamo__protos_dot_shop_dot_email__pb2.SendMailResponse.FromString,
+                _registered_method=True)
 
 
 class EmailServiceServicer(object):
@@ -51,6 +56,13 @@ class EmailServiceServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def SendMail(self, request, context):
+        """Sends a plain-text email. FAILED_PRECONDITION with reason MAIL_REFUSED for a permanent rejection.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
 
 def add_EmailServiceServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -58,6 +70,11 @@ def add_EmailServiceServicer_to_server(servicer, server):
                     servicer.SendOrderConfirmation,
                     request_deserializer=dynamo__protos_dot_shop_dot_email__pb2.SendOrderConfirmationRequest.FromString,
                     response_serializer=dynamo__protos_dot_shop_dot_email__pb2.SendOrderConfirmationResponse.SerializeToString,
+            ),
+            'SendMail': grpc.unary_unary_rpc_method_handler(
+                    servicer.SendMail,
+                    request_deserializer=dynamo__protos_dot_shop_dot_email__pb2.SendMailRequest.FromString,
+                    response_serializer=dynamo__protos_dot_shop_dot_email__pb2.SendMailResponse.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -87,6 +104,33 @@ class EmailService(object):
             '/shop.v1.EmailService/SendOrderConfirmation',
             dynamo__protos_dot_shop_dot_email__pb2.SendOrderConfirmationRequest.SerializeToString,
             dynamo__protos_dot_shop_dot_email__pb2.SendOrderConfirmationResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def SendMail(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/shop.v1.EmailService/SendMail',
+            dynamo__protos_dot_shop_dot_email__pb2.SendMailRequest.SerializeToString,
+            dynamo__protos_dot_shop_dot_email__pb2.SendMailResponse.FromString,
             options,
             channel_credentials,
             insecure,

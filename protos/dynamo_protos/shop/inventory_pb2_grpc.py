@@ -69,6 +69,31 @@ class InventoryServiceStub(object):
                 request_serializer=dynamo__protos_dot_shop_dot_inventory__pb2.AdjustRequest.SerializeToString,
                 response_deserializer=dynamo__protos_dot_shop_dot_inventory__pb2.Stock.FromString,
                 _registered_method=True)
+        self.Transfer = channel.unary_unary(
+                '/shop.v1.InventoryService/Transfer',
+                request_serializer=dynamo__protos_dot_shop_dot_inventory__pb2.TransferRequest.SerializeToString,
+                response_deserializer=dynamo__protos_dot_shop_dot_inventory__pb2.Stock.FromString,
+                _registered_method=True)
+        self.SetQuota = channel.unary_unary(
+                '/shop.v1.InventoryService/SetQuota',
+                request_serializer=dynamo__protos_dot_shop_dot_inventory__pb2.SetQuotaRequest.SerializeToString,
+                response_deserializer=dynamo__protos_dot_shop_dot_inventory__pb2.Stock.FromString,
+                _registered_method=True)
+        self.SetReorderPoint = channel.unary_unary(
+                '/shop.v1.InventoryService/SetReorderPoint',
+                request_serializer=dynamo__protos_dot_shop_dot_inventory__pb2.SetReorderPointRequest.SerializeToString,
+                response_deserializer=dynamo__protos_dot_shop_dot_inventory__pb2.Stock.FromString,
+                _registered_method=True)
+        self.ListStock = channel.unary_unary(
+                '/shop.v1.InventoryService/ListStock',
+                request_serializer=dynamo__protos_dot_shop_dot_inventory__pb2.ListStockRequest.SerializeToString,
+                response_deserializer=dynamo__protos_dot_shop_dot_inventory__pb2.ListStockResponse.FromString,
+                _registered_method=True)
+        self.Allocate = channel.unary_unary(
+                '/shop.v1.InventoryService/Allocate',
+                request_serializer=dynamo__protos_dot_shop_dot_inventory__pb2.AllocateRequest.SerializeToString,
+                response_deserializer=dynamo__protos_dot_shop_dot_inventory__pb2.AllocateResponse.FromString,
+                _registered_method=True)
 
 
 class InventoryServiceServicer(object):
@@ -126,6 +151,43 @@ class InventoryServiceServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def Transfer(self, request, context):
+        """Moves units between two warehouses atomically. FAILED_PRECONDITION with reason OUT_OF_STOCK.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def SetQuota(self, request, context):
+        """Sets units aside for a sales channel. A channel with a quota sells only from it; the others
+        share the rest. FAILED_PRECONDITION with reason HELD if the units are not free.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def SetReorderPoint(self, request, context):
+        """Sets the on_hand at or below which the level is LOW.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ListStock(self, request, context):
+        """Returns a page of stock records in unspecified order.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def Allocate(self, request, context):
+        """Takes a committed reservation's units from as few warehouses as it can. The first result is
+        final. FAILED_PRECONDITION with reason NOT_COMMITTED.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
 
 def add_InventoryServiceServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -163,6 +225,31 @@ def add_InventoryServiceServicer_to_server(servicer, server):
                     servicer.Adjust,
                     request_deserializer=dynamo__protos_dot_shop_dot_inventory__pb2.AdjustRequest.FromString,
                     response_serializer=dynamo__protos_dot_shop_dot_inventory__pb2.Stock.SerializeToString,
+            ),
+            'Transfer': grpc.unary_unary_rpc_method_handler(
+                    servicer.Transfer,
+                    request_deserializer=dynamo__protos_dot_shop_dot_inventory__pb2.TransferRequest.FromString,
+                    response_serializer=dynamo__protos_dot_shop_dot_inventory__pb2.Stock.SerializeToString,
+            ),
+            'SetQuota': grpc.unary_unary_rpc_method_handler(
+                    servicer.SetQuota,
+                    request_deserializer=dynamo__protos_dot_shop_dot_inventory__pb2.SetQuotaRequest.FromString,
+                    response_serializer=dynamo__protos_dot_shop_dot_inventory__pb2.Stock.SerializeToString,
+            ),
+            'SetReorderPoint': grpc.unary_unary_rpc_method_handler(
+                    servicer.SetReorderPoint,
+                    request_deserializer=dynamo__protos_dot_shop_dot_inventory__pb2.SetReorderPointRequest.FromString,
+                    response_serializer=dynamo__protos_dot_shop_dot_inventory__pb2.Stock.SerializeToString,
+            ),
+            'ListStock': grpc.unary_unary_rpc_method_handler(
+                    servicer.ListStock,
+                    request_deserializer=dynamo__protos_dot_shop_dot_inventory__pb2.ListStockRequest.FromString,
+                    response_serializer=dynamo__protos_dot_shop_dot_inventory__pb2.ListStockResponse.SerializeToString,
+            ),
+            'Allocate': grpc.unary_unary_rpc_method_handler(
+                    servicer.Allocate,
+                    request_deserializer=dynamo__protos_dot_shop_dot_inventory__pb2.AllocateRequest.FromString,
+                    response_serializer=dynamo__protos_dot_shop_dot_inventory__pb2.AllocateResponse.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -354,6 +441,141 @@ class InventoryService(object):
             '/shop.v1.InventoryService/Adjust',
             dynamo__protos_dot_shop_dot_inventory__pb2.AdjustRequest.SerializeToString,
             dynamo__protos_dot_shop_dot_inventory__pb2.Stock.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def Transfer(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/shop.v1.InventoryService/Transfer',
+            dynamo__protos_dot_shop_dot_inventory__pb2.TransferRequest.SerializeToString,
+            dynamo__protos_dot_shop_dot_inventory__pb2.Stock.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def SetQuota(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/shop.v1.InventoryService/SetQuota',
+            dynamo__protos_dot_shop_dot_inventory__pb2.SetQuotaRequest.SerializeToString,
+            dynamo__protos_dot_shop_dot_inventory__pb2.Stock.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def SetReorderPoint(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/shop.v1.InventoryService/SetReorderPoint',
+            dynamo__protos_dot_shop_dot_inventory__pb2.SetReorderPointRequest.SerializeToString,
+            dynamo__protos_dot_shop_dot_inventory__pb2.Stock.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ListStock(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/shop.v1.InventoryService/ListStock',
+            dynamo__protos_dot_shop_dot_inventory__pb2.ListStockRequest.SerializeToString,
+            dynamo__protos_dot_shop_dot_inventory__pb2.ListStockResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def Allocate(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/shop.v1.InventoryService/Allocate',
+            dynamo__protos_dot_shop_dot_inventory__pb2.AllocateRequest.SerializeToString,
+            dynamo__protos_dot_shop_dot_inventory__pb2.AllocateResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -4,6 +4,8 @@ isort:skip_file
 Stock and expiring reservations.
 
 Invariants: received + adjusted = on_hand + shipped, and the sum of holds never exceeds on_hand.
+A product's warehouse levels add up to on_hand + unallocated. Stock that names no warehouse is in
+the warehouse `default`.
 """
 
 from collections import abc as _abc
@@ -54,6 +56,20 @@ class InventoryServiceStub:
     """Adds delivered units."""
     Adjust: _grpc.UnaryUnaryMultiCallable[_inventory_pb2.AdjustRequest, _inventory_pb2.Stock]
     """Corrects on_hand, which cannot drop below the held units."""
+    Transfer: _grpc.UnaryUnaryMultiCallable[_inventory_pb2.TransferRequest, _inventory_pb2.Stock]
+    """Moves units between two warehouses atomically. FAILED_PRECONDITION with reason OUT_OF_STOCK."""
+    SetQuota: _grpc.UnaryUnaryMultiCallable[_inventory_pb2.SetQuotaRequest, _inventory_pb2.Stock]
+    """Sets units aside for a sales channel. A channel with a quota sells only from it; the others
+    share the rest. FAILED_PRECONDITION with reason HELD if the units are not free.
+    """
+    SetReorderPoint: _grpc.UnaryUnaryMultiCallable[_inventory_pb2.SetReorderPointRequest, _inventory_pb2.Stock]
+    """Sets the on_hand at or below which the level is LOW."""
+    ListStock: _grpc.UnaryUnaryMultiCallable[_inventory_pb2.ListStockRequest, _inventory_pb2.ListStockResponse]
+    """Returns a page of stock records in unspecified order."""
+    Allocate: _grpc.UnaryUnaryMultiCallable[_inventory_pb2.AllocateRequest, _inventory_pb2.AllocateResponse]
+    """Takes a committed reservation's units from as few warehouses as it can. The first result is
+    final. FAILED_PRECONDITION with reason NOT_COMMITTED.
+    """
 
 @_typing.type_check_only
 class InventoryServiceAsyncStub(InventoryServiceStub):
@@ -78,6 +94,20 @@ class InventoryServiceAsyncStub(InventoryServiceStub):
     """Adds delivered units."""
     Adjust: _aio.UnaryUnaryMultiCallable[_inventory_pb2.AdjustRequest, _inventory_pb2.Stock]  # type: ignore[assignment]
     """Corrects on_hand, which cannot drop below the held units."""
+    Transfer: _aio.UnaryUnaryMultiCallable[_inventory_pb2.TransferRequest, _inventory_pb2.Stock]  # type: ignore[assignment]
+    """Moves units between two warehouses atomically. FAILED_PRECONDITION with reason OUT_OF_STOCK."""
+    SetQuota: _aio.UnaryUnaryMultiCallable[_inventory_pb2.SetQuotaRequest, _inventory_pb2.Stock]  # type: ignore[assignment]
+    """Sets units aside for a sales channel. A channel with a quota sells only from it; the others
+    share the rest. FAILED_PRECONDITION with reason HELD if the units are not free.
+    """
+    SetReorderPoint: _aio.UnaryUnaryMultiCallable[_inventory_pb2.SetReorderPointRequest, _inventory_pb2.Stock]  # type: ignore[assignment]
+    """Sets the on_hand at or below which the level is LOW."""
+    ListStock: _aio.UnaryUnaryMultiCallable[_inventory_pb2.ListStockRequest, _inventory_pb2.ListStockResponse]  # type: ignore[assignment]
+    """Returns a page of stock records in unspecified order."""
+    Allocate: _aio.UnaryUnaryMultiCallable[_inventory_pb2.AllocateRequest, _inventory_pb2.AllocateResponse]  # type: ignore[assignment]
+    """Takes a committed reservation's units from as few warehouses as it can. The first result is
+    final. FAILED_PRECONDITION with reason NOT_COMMITTED.
+    """
 
 class InventoryServiceServicer(metaclass=_abc_1.ABCMeta):
     @_abc_1.abstractmethod
@@ -141,5 +171,49 @@ class InventoryServiceServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_inventory_pb2.Stock, _abc.Awaitable[_inventory_pb2.Stock]]:
         """Corrects on_hand, which cannot drop below the held units."""
+
+    @_abc_1.abstractmethod
+    def Transfer(
+        self,
+        request: _inventory_pb2.TransferRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_inventory_pb2.Stock, _abc.Awaitable[_inventory_pb2.Stock]]:
+        """Moves units between two warehouses atomically. FAILED_PRECONDITION with reason OUT_OF_STOCK."""
+
+    @_abc_1.abstractmethod
+    def SetQuota(
+        self,
+        request: _inventory_pb2.SetQuotaRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_inventory_pb2.Stock, _abc.Awaitable[_inventory_pb2.Stock]]:
+        """Sets units aside for a sales channel. A channel with a quota sells only from it; the others
+        share the rest. FAILED_PRECONDITION with reason HELD if the units are not free.
+        """
+
+    @_abc_1.abstractmethod
+    def SetReorderPoint(
+        self,
+        request: _inventory_pb2.SetReorderPointRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_inventory_pb2.Stock, _abc.Awaitable[_inventory_pb2.Stock]]:
+        """Sets the on_hand at or below which the level is LOW."""
+
+    @_abc_1.abstractmethod
+    def ListStock(
+        self,
+        request: _inventory_pb2.ListStockRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_inventory_pb2.ListStockResponse, _abc.Awaitable[_inventory_pb2.ListStockResponse]]:
+        """Returns a page of stock records in unspecified order."""
+
+    @_abc_1.abstractmethod
+    def Allocate(
+        self,
+        request: _inventory_pb2.AllocateRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_inventory_pb2.AllocateResponse, _abc.Awaitable[_inventory_pb2.AllocateResponse]]:
+        """Takes a committed reservation's units from as few warehouses as it can. The first result is
+        final. FAILED_PRECONDITION with reason NOT_COMMITTED.
+        """
 
 def add_InventoryServiceServicer_to_server(servicer: InventoryServiceServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

@@ -1,0 +1,22 @@
+"""The catalog ids of marketplace offers.
+
+The id names the seller, so an order can be attributed without reading anything else.
+"""
+
+import hashlib
+
+_PREFIX = "offer:"
+
+
+def build_offer_id(seller_id: str, product_id: str) -> str:
+    """Hash the product id, so that the result is a valid id whatever its length."""
+    return f"{_PREFIX}{seller_id}:{hashlib.sha256(product_id.encode()).hexdigest()[:24]}"
+
+
+def is_offer(product_id: str) -> bool:
+    return product_id.startswith(_PREFIX)
+
+
+def seller_of(product_id: str) -> str:
+    """Return an offer's seller id, or "" for one of the shop's own products."""
+    return product_id.split(":")[1] if is_offer(product_id) else ""
