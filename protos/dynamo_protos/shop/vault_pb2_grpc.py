@@ -44,6 +44,16 @@ class VaultServiceStub(object):
                 request_serializer=dynamo__protos_dot_shop_dot_vault__pb2.DescribeRequest.SerializeToString,
                 response_deserializer=dynamo__protos_dot_shop_dot_vault__pb2.Card.FromString,
                 _registered_method=True)
+        self.GetKey = channel.unary_unary(
+                '/shop.v1.VaultService/GetKey',
+                request_serializer=dynamo__protos_dot_shop_dot_vault__pb2.GetKeyRequest.SerializeToString,
+                response_deserializer=dynamo__protos_dot_shop_dot_vault__pb2.DataKey.FromString,
+                _registered_method=True)
+        self.ShredKey = channel.unary_unary(
+                '/shop.v1.VaultService/ShredKey',
+                request_serializer=dynamo__protos_dot_shop_dot_vault__pb2.ShredKeyRequest.SerializeToString,
+                response_deserializer=dynamo__protos_dot_shop_dot_vault__pb2.ShredKeyResponse.FromString,
+                _registered_method=True)
 
 
 class VaultServiceServicer(object):
@@ -65,6 +75,21 @@ class VaultServiceServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def GetKey(self, request, context):
+        """Returns a data key. A key named after a user also encrypts the cards tokenized for that user.
+        NOT_FOUND if the key was shredded, or is absent and `create` is false.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ShredKey(self, request, context):
+        """Destroys a data key for good, and with it everything that it encrypts. Idempotent.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
 
 def add_VaultServiceServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -77,6 +102,16 @@ def add_VaultServiceServicer_to_server(servicer, server):
                     servicer.Describe,
                     request_deserializer=dynamo__protos_dot_shop_dot_vault__pb2.DescribeRequest.FromString,
                     response_serializer=dynamo__protos_dot_shop_dot_vault__pb2.Card.SerializeToString,
+            ),
+            'GetKey': grpc.unary_unary_rpc_method_handler(
+                    servicer.GetKey,
+                    request_deserializer=dynamo__protos_dot_shop_dot_vault__pb2.GetKeyRequest.FromString,
+                    response_serializer=dynamo__protos_dot_shop_dot_vault__pb2.DataKey.SerializeToString,
+            ),
+            'ShredKey': grpc.unary_unary_rpc_method_handler(
+                    servicer.ShredKey,
+                    request_deserializer=dynamo__protos_dot_shop_dot_vault__pb2.ShredKeyRequest.FromString,
+                    response_serializer=dynamo__protos_dot_shop_dot_vault__pb2.ShredKeyResponse.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -133,6 +168,60 @@ class VaultService(object):
             '/shop.v1.VaultService/Describe',
             dynamo__protos_dot_shop_dot_vault__pb2.DescribeRequest.SerializeToString,
             dynamo__protos_dot_shop_dot_vault__pb2.Card.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def GetKey(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/shop.v1.VaultService/GetKey',
+            dynamo__protos_dot_shop_dot_vault__pb2.GetKeyRequest.SerializeToString,
+            dynamo__protos_dot_shop_dot_vault__pb2.DataKey.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ShredKey(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/shop.v1.VaultService/ShredKey',
+            dynamo__protos_dot_shop_dot_vault__pb2.ShredKeyRequest.SerializeToString,
+            dynamo__protos_dot_shop_dot_vault__pb2.ShredKeyResponse.FromString,
             options,
             channel_credentials,
             insecure,

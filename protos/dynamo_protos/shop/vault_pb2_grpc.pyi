@@ -38,6 +38,12 @@ class VaultServiceStub:
     """
     Describe: _grpc.UnaryUnaryMultiCallable[_vault_pb2.DescribeRequest, _vault_pb2.Card]
     """Returns the card details that are safe to display."""
+    GetKey: _grpc.UnaryUnaryMultiCallable[_vault_pb2.GetKeyRequest, _vault_pb2.DataKey]
+    """Returns a data key. A key named after a user also encrypts the cards tokenized for that user.
+    NOT_FOUND if the key was shredded, or is absent and `create` is false.
+    """
+    ShredKey: _grpc.UnaryUnaryMultiCallable[_vault_pb2.ShredKeyRequest, _vault_pb2.ShredKeyResponse]
+    """Destroys a data key for good, and with it everything that it encrypts. Idempotent."""
 
 @_typing.type_check_only
 class VaultServiceAsyncStub(VaultServiceStub):
@@ -49,6 +55,12 @@ class VaultServiceAsyncStub(VaultServiceStub):
     """
     Describe: _aio.UnaryUnaryMultiCallable[_vault_pb2.DescribeRequest, _vault_pb2.Card]  # type: ignore[assignment]
     """Returns the card details that are safe to display."""
+    GetKey: _aio.UnaryUnaryMultiCallable[_vault_pb2.GetKeyRequest, _vault_pb2.DataKey]  # type: ignore[assignment]
+    """Returns a data key. A key named after a user also encrypts the cards tokenized for that user.
+    NOT_FOUND if the key was shredded, or is absent and `create` is false.
+    """
+    ShredKey: _aio.UnaryUnaryMultiCallable[_vault_pb2.ShredKeyRequest, _vault_pb2.ShredKeyResponse]  # type: ignore[assignment]
+    """Destroys a data key for good, and with it everything that it encrypts. Idempotent."""
 
 class VaultServiceServicer(metaclass=_abc_1.ABCMeta):
     @_abc_1.abstractmethod
@@ -69,5 +81,23 @@ class VaultServiceServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_vault_pb2.Card, _abc.Awaitable[_vault_pb2.Card]]:
         """Returns the card details that are safe to display."""
+
+    @_abc_1.abstractmethod
+    def GetKey(
+        self,
+        request: _vault_pb2.GetKeyRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_vault_pb2.DataKey, _abc.Awaitable[_vault_pb2.DataKey]]:
+        """Returns a data key. A key named after a user also encrypts the cards tokenized for that user.
+        NOT_FOUND if the key was shredded, or is absent and `create` is false.
+        """
+
+    @_abc_1.abstractmethod
+    def ShredKey(
+        self,
+        request: _vault_pb2.ShredKeyRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_vault_pb2.ShredKeyResponse, _abc.Awaitable[_vault_pb2.ShredKeyResponse]]:
+        """Destroys a data key for good, and with it everything that it encrypts. Idempotent."""
 
 def add_VaultServiceServicer_to_server(servicer: VaultServiceServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

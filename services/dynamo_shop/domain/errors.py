@@ -7,6 +7,8 @@ class ShopError(Exception):
     reason = "INTERNAL"
     unknown = False
     """Whether a write may have been applied despite the error."""
+    field = ""
+    """The request field at fault, if known."""
 
 
 class InvalidArgument(ShopError):

@@ -132,7 +132,7 @@ def _build_details(error: DynamoError | ShopError, writes: bool) -> Iterator[Mes
         {"outcome": "unknown" if _is_outcome_unknown(error) else "not applied"} if writes else {}
     )
     yield ErrorInfo(reason=reason, domain=DOMAIN, metadata=metadata)
-    if isinstance(error, InvalidArgument):
+    if isinstance(error, InvalidArgument) or (isinstance(error, PeerFailed) and error.field):
         violation = BadRequest.FieldViolation(field=error.field, description=str(error))
         yield BadRequest(field_violations=[violation])
     wait_ms = RETRY_AFTER_MS if isinstance(error, Busy | InProgress) else 0
@@ -176,12 +176,16 @@ def _pack(message: Message) -> Any:
 
 def peer_error(error: grpc.aio.AioRpcError) -> PeerFailed:
     """Convert a peer's status. A missing or ambiguous response leaves the outcome unknown."""
-    info = ErrorInfo()
+    info, bad_request = ErrorInfo(), BadRequest()
     with suppress(ValueError):  # the status code and its details disagree
         status = rpc_status.from_call(error)
         for detail in status.details if status else ():
             detail.Unpack(info)
+            detail.Unpack(bad_request)
     default_outcome = "not applied" if error.code().name in PERMANENT_CODES else "unknown"
     unknown = info.metadata.get("outcome", default_outcome) == "unknown"
     reason = info.reason or error.code().name
-    return PeerFailed(error.code().name, reason, error.details() or reason, unknown)
+    failure = PeerFailed(error.code().name, reason, error.details() or reason, unknown)
+    if bad_request.field_violations:
+        failure.field = bad_request.field_violations[0].field
+    return failure
