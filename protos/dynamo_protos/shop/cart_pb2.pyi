@@ -40,6 +40,33 @@ class GetCartRequest(_message.Message):
 Global___GetCartRequest: _TypeAlias = GetCartRequest  # noqa: Y015
 
 @_typing.final
+class WatchCartRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    CART_ID_FIELD_NUMBER: _builtins.int
+    CONTEXT_FIELD_NUMBER: _builtins.int
+    WAIT_MS_FIELD_NUMBER: _builtins.int
+    cart_id: _builtins.str
+    context: _builtins.bytes
+    """Cart.context of an earlier response."""
+    wait_ms: _builtins.int
+    """At most 25,000, and less than the deadline."""
+    def __init__(
+        self,
+        *,
+        cart_id: _builtins.str = ...,
+        context: _builtins.bytes = ...,
+        wait_ms: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cart_id", b"cart_id", "context", b"context", "wait_ms", b"wait_ms"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___WatchCartRequest: _TypeAlias = WatchCartRequest  # noqa: Y015
+
+@_typing.final
 class AddItemRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 

@@ -69,6 +69,11 @@ class CartServiceStub(object):
                 request_serializer=dynamo__protos_dot_shop_dot_cart__pb2.MergeCartsRequest.SerializeToString,
                 response_deserializer=dynamo__protos_dot_shop_dot_cart__pb2.Cart.FromString,
                 _registered_method=True)
+        self.WatchCart = channel.unary_unary(
+                '/shop.v1.CartService/WatchCart',
+                request_serializer=dynamo__protos_dot_shop_dot_cart__pb2.WatchCartRequest.SerializeToString,
+                response_deserializer=dynamo__protos_dot_shop_dot_cart__pb2.Cart.FromString,
+                _registered_method=True)
 
 
 class CartServiceServicer(object):
@@ -124,6 +129,13 @@ class CartServiceServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def WatchCart(self, request, context):
+        """Returns the cart as soon as its context differs from the given one, or after `wait_ms`.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
 
 def add_CartServiceServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -160,6 +172,11 @@ def add_CartServiceServicer_to_server(servicer, server):
             'MergeCarts': grpc.unary_unary_rpc_method_handler(
                     servicer.MergeCarts,
                     request_deserializer=dynamo__protos_dot_shop_dot_cart__pb2.MergeCartsRequest.FromString,
+                    response_serializer=dynamo__protos_dot_shop_dot_cart__pb2.Cart.SerializeToString,
+            ),
+            'WatchCart': grpc.unary_unary_rpc_method_handler(
+                    servicer.WatchCart,
+                    request_deserializer=dynamo__protos_dot_shop_dot_cart__pb2.WatchCartRequest.FromString,
                     response_serializer=dynamo__protos_dot_shop_dot_cart__pb2.Cart.SerializeToString,
             ),
     }
@@ -351,6 +368,33 @@ class CartService(object):
             target,
             '/shop.v1.CartService/MergeCarts',
             dynamo__protos_dot_shop_dot_cart__pb2.MergeCartsRequest.SerializeToString,
+            dynamo__protos_dot_shop_dot_cart__pb2.Cart.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def WatchCart(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/shop.v1.CartService/WatchCart',
+            dynamo__protos_dot_shop_dot_cart__pb2.WatchCartRequest.SerializeToString,
             dynamo__protos_dot_shop_dot_cart__pb2.Cart.FromString,
             options,
             channel_credentials,

@@ -47,6 +47,8 @@ class CartServiceStub:
     """Removes the content of an earlier Cart response. Later additions survive."""
     MergeCarts: _grpc.UnaryUnaryMultiCallable[_cart_pb2.MergeCartsRequest, _cart_pb2.Cart]
     """Moves a guest cart's content into another cart. Idempotent, even with concurrent calls."""
+    WatchCart: _grpc.UnaryUnaryMultiCallable[_cart_pb2.WatchCartRequest, _cart_pb2.Cart]
+    """Returns the cart as soon as its context differs from the given one, or after `wait_ms`."""
 
 @_typing.type_check_only
 class CartServiceAsyncStub(CartServiceStub):
@@ -67,6 +69,8 @@ class CartServiceAsyncStub(CartServiceStub):
     """Removes the content of an earlier Cart response. Later additions survive."""
     MergeCarts: _aio.UnaryUnaryMultiCallable[_cart_pb2.MergeCartsRequest, _cart_pb2.Cart]  # type: ignore[assignment]
     """Moves a guest cart's content into another cart. Idempotent, even with concurrent calls."""
+    WatchCart: _aio.UnaryUnaryMultiCallable[_cart_pb2.WatchCartRequest, _cart_pb2.Cart]  # type: ignore[assignment]
+    """Returns the cart as soon as its context differs from the given one, or after `wait_ms`."""
 
 class CartServiceServicer(metaclass=_abc_1.ABCMeta):
     @_abc_1.abstractmethod
@@ -126,5 +130,13 @@ class CartServiceServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_cart_pb2.Cart, _abc.Awaitable[_cart_pb2.Cart]]:
         """Moves a guest cart's content into another cart. Idempotent, even with concurrent calls."""
+
+    @_abc_1.abstractmethod
+    def WatchCart(
+        self,
+        request: _cart_pb2.WatchCartRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_cart_pb2.Cart, _abc.Awaitable[_cart_pb2.Cart]]:
+        """Returns the cart as soon as its context differs from the given one, or after `wait_ms`."""
 
 def add_CartServiceServicer_to_server(servicer: CartServiceServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

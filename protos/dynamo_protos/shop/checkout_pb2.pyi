@@ -6,6 +6,8 @@ Checkout: a crash-safe saga that completes a purchase or compensates all its ste
 from collections import abc as _abc
 from dynamo_protos.shop import common_pb2 as _common_pb2
 from dynamo_protos.shop import order_pb2 as _order_pb2
+from dynamo_protos.shop import pricing_pb2 as _pricing_pb2
+from dynamo_protos.shop import shipping_pb2 as _shipping_pb2
 from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
 from google.protobuf.internal import containers as _containers
@@ -53,20 +55,35 @@ class CreateQuoteRequest(_message.Message):
     CART_ID_FIELD_NUMBER: _builtins.int
     ADDRESS_FIELD_NUMBER: _builtins.int
     CURRENCY_CODE_FIELD_NUMBER: _builtins.int
+    USER_ID_FIELD_NUMBER: _builtins.int
+    PROMOTION_CODES_FIELD_NUMBER: _builtins.int
+    SHIPPING_OPTION_FIELD_NUMBER: _builtins.int
+    MEMBER_FIELD_NUMBER: _builtins.int
     cart_id: _builtins.str
     currency_code: _builtins.str
+    user_id: _builtins.str
+    """Optional, as are the following. Promotions with a per-user cap need it."""
+    shipping_option: _builtins.str
+    member: _builtins.bool
+    """Whether the customer is entitled to members' shipping rates."""
     @_builtins.property
     def address(self) -> _common_pb2.Address: ...
+    @_builtins.property
+    def promotion_codes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
     def __init__(
         self,
         *,
         cart_id: _builtins.str = ...,
         address: _common_pb2.Address | None = ...,
         currency_code: _builtins.str = ...,
+        user_id: _builtins.str = ...,
+        promotion_codes: _abc.Iterable[_builtins.str] | None = ...,
+        shipping_option: _builtins.str = ...,
+        member: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["address", b"address"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "cart_id", b"cart_id", "currency_code", b"currency_code"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "cart_id", b"cart_id", "currency_code", b"currency_code", "member", b"member", "promotion_codes", b"promotion_codes", "shipping_option", b"shipping_option", "user_id", b"user_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -79,22 +96,46 @@ class Quote(_message.Message):
     LINES_FIELD_NUMBER: _builtins.int
     SHIPPING_COST_FIELD_NUMBER: _builtins.int
     TOTAL_FIELD_NUMBER: _builtins.int
+    BREAKDOWN_FIELD_NUMBER: _builtins.int
+    QUOTE_TOKEN_FIELD_NUMBER: _builtins.int
+    EXPIRES_MS_FIELD_NUMBER: _builtins.int
+    DELIVERY_FIELD_NUMBER: _builtins.int
+    SHORT_PRODUCT_IDS_FIELD_NUMBER: _builtins.int
+    quote_token: _builtins.str
+    """Pass it to PlaceOrder to buy on exactly these terms or not at all."""
+    expires_ms: _builtins.int
+    """Unix milliseconds."""
     @_builtins.property
     def lines(self) -> _containers.RepeatedCompositeFieldContainer[_order_pb2.OrderLine]: ...
     @_builtins.property
     def shipping_cost(self) -> _common_pb2.Money: ...
     @_builtins.property
     def total(self) -> _common_pb2.Money: ...
+    @_builtins.property
+    def breakdown(self) -> _pricing_pb2.Breakdown:
+        """Set if a promotion, code or tax applies."""
+
+    @_builtins.property
+    def delivery(self) -> _shipping_pb2.GetQuoteResponse: ...
+    @_builtins.property
+    def short_product_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Products with too little stock. Advisory: a quote holds nothing."""
+
     def __init__(
         self,
         *,
         lines: _abc.Iterable[_order_pb2.OrderLine] | None = ...,
         shipping_cost: _common_pb2.Money | None = ...,
         total: _common_pb2.Money | None = ...,
+        breakdown: _pricing_pb2.Breakdown | None = ...,
+        quote_token: _builtins.str = ...,
+        expires_ms: _builtins.int = ...,
+        delivery: _shipping_pb2.GetQuoteResponse | None = ...,
+        short_product_ids: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["shipping_cost", b"shipping_cost", "total", b"total"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["breakdown", b"breakdown", "delivery", b"delivery", "shipping_cost", b"shipping_cost", "total", b"total"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["lines", b"lines", "shipping_cost", b"shipping_cost", "total", b"total"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["breakdown", b"breakdown", "delivery", b"delivery", "expires_ms", b"expires_ms", "lines", b"lines", "quote_token", b"quote_token", "shipping_cost", b"shipping_cost", "short_product_ids", b"short_product_ids", "total", b"total"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -113,6 +154,16 @@ class PlaceOrderRequest(_message.Message):
     CARD_TOKEN_FIELD_NUMBER: _builtins.int
     EXPECTED_TOTAL_FIELD_NUMBER: _builtins.int
     CHALLENGE_ANSWER_FIELD_NUMBER: _builtins.int
+    PROMOTION_CODES_FIELD_NUMBER: _builtins.int
+    SHIPPING_OPTION_FIELD_NUMBER: _builtins.int
+    MEMBER_FIELD_NUMBER: _builtins.int
+    QUOTE_TOKEN_FIELD_NUMBER: _builtins.int
+    IP_ADDRESS_FIELD_NUMBER: _builtins.int
+    ACCOUNT_CREATED_MS_FIELD_NUMBER: _builtins.int
+    BILLING_COUNTRY_FIELD_NUMBER: _builtins.int
+    CARD_FINGERPRINT_FIELD_NUMBER: _builtins.int
+    CARDS_FIELD_NUMBER: _builtins.int
+    CHALLENGE_ID_FIELD_NUMBER: _builtins.int
     idempotency_key: _builtins.str
     """Identifies the purchase until a day after it ends."""
     user_id: _builtins.str
@@ -120,13 +171,33 @@ class PlaceOrderRequest(_message.Message):
     currency_code: _builtins.str
     email: _builtins.str
     card_token: _builtins.str
+    """Leave it empty if `cards` is set."""
     challenge_answer: _builtins.str
     """Set when repeating a request that returned REQUIRES_ACTION."""
+    shipping_option: _builtins.str
+    member: _builtins.bool
+    quote_token: _builtins.str
+    """Optional, from CreateQuote."""
+    ip_address: _builtins.str
+    """Optional fraud signals from a trusted front end. They may differ between retries."""
+    account_created_ms: _builtins.int
+    billing_country: _builtins.str
+    card_fingerprint: _builtins.str
+    challenge_id: _builtins.str
+    """Checkout.challenge_id. With several cards, it keeps a repeated answer from reaching the next one."""
     @_builtins.property
     def address(self) -> _common_pb2.Address: ...
     @_builtins.property
     def expected_total(self) -> _common_pb2.Money:
         """Optional: the total shown to the customer. A different total fails with PRICE_CHANGED."""
+
+    @_builtins.property
+    def promotion_codes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """As in CreateQuoteRequest."""
+
+    @_builtins.property
+    def cards(self) -> _containers.RepeatedCompositeFieldContainer[Global___CardShare]:
+        """Split payment: up to 5 cards whose amounts add up to the total."""
 
     def __init__(
         self,
@@ -140,14 +211,49 @@ class PlaceOrderRequest(_message.Message):
         card_token: _builtins.str = ...,
         expected_total: _common_pb2.Money | None = ...,
         challenge_answer: _builtins.str = ...,
+        promotion_codes: _abc.Iterable[_builtins.str] | None = ...,
+        shipping_option: _builtins.str = ...,
+        member: _builtins.bool = ...,
+        quote_token: _builtins.str = ...,
+        ip_address: _builtins.str = ...,
+        account_created_ms: _builtins.int = ...,
+        billing_country: _builtins.str = ...,
+        card_fingerprint: _builtins.str = ...,
+        cards: _abc.Iterable[Global___CardShare] | None = ...,
+        challenge_id: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "expected_total", b"expected_total"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "card_token", b"card_token", "cart_id", b"cart_id", "challenge_answer", b"challenge_answer", "currency_code", b"currency_code", "email", b"email", "expected_total", b"expected_total", "idempotency_key", b"idempotency_key", "user_id", b"user_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["account_created_ms", b"account_created_ms", "address", b"address", "billing_country", b"billing_country", "card_fingerprint", b"card_fingerprint", "card_token", b"card_token", "cards", b"cards", "cart_id", b"cart_id", "challenge_answer", b"challenge_answer", "challenge_id", b"challenge_id", "currency_code", b"currency_code", "email", b"email", "expected_total", b"expected_total", "idempotency_key", b"idempotency_key", "ip_address", b"ip_address", "member", b"member", "promotion_codes", b"promotion_codes", "quote_token", b"quote_token", "shipping_option", b"shipping_option", "user_id", b"user_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___PlaceOrderRequest: _TypeAlias = PlaceOrderRequest  # noqa: Y015
+
+@_typing.final
+class CardShare(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    CARD_TOKEN_FIELD_NUMBER: _builtins.int
+    AMOUNT_FIELD_NUMBER: _builtins.int
+    card_token: _builtins.str
+    @_builtins.property
+    def amount(self) -> _common_pb2.Money:
+        """One card may omit it, and pays the rest."""
+
+    def __init__(
+        self,
+        *,
+        card_token: _builtins.str = ...,
+        amount: _common_pb2.Money | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["amount", b"amount"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["amount", b"amount", "card_token", b"card_token"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___CardShare: _TypeAlias = CardShare  # noqa: Y015
 
 @_typing.final
 class Checkout(_message.Message):
@@ -158,11 +264,17 @@ class Checkout(_message.Message):
     ORDER_FIELD_NUMBER: _builtins.int
     CHALLENGE_FIELD_NUMBER: _builtins.int
     REASON_FIELD_NUMBER: _builtins.int
+    CHALLENGE_ID_FIELD_NUMBER: _builtins.int
+    IN_REVIEW_FIELD_NUMBER: _builtins.int
     order_id: _builtins.str
     state: Global___CheckoutState.ValueType
     challenge: _builtins.str
     reason: _builtins.str
     """Set if the state is FAILED."""
+    challenge_id: _builtins.str
+    """Identifies the challenged payment."""
+    in_review: _builtins.bool
+    """If PENDING: whether the purchase waits, with its stock held, for a manual review."""
     @_builtins.property
     def order(self) -> _order_pb2.Order: ...
     def __init__(
@@ -173,10 +285,12 @@ class Checkout(_message.Message):
         order: _order_pb2.Order | None = ...,
         challenge: _builtins.str = ...,
         reason: _builtins.str = ...,
+        challenge_id: _builtins.str = ...,
+        in_review: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["order", b"order"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["challenge", b"challenge", "order", b"order", "order_id", b"order_id", "reason", b"reason", "state", b"state"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["challenge", b"challenge", "challenge_id", b"challenge_id", "in_review", b"in_review", "order", b"order", "order_id", b"order_id", "reason", b"reason", "state", b"state"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -227,9 +341,12 @@ class Saga(_message.Message):
     ORDER_ID_FIELD_NUMBER: _builtins.int
     STAGE_FIELD_NUMBER: _builtins.int
     STEPS_FIELD_NUMBER: _builtins.int
+    PARKED_FIELD_NUMBER: _builtins.int
     order_id: _builtins.str
     stage: _builtins.str
     """`buying`, `finishing`, `done`, `undoing`, `failed`, `cancelling` or `cancelled`."""
+    parked: _builtins.str
+    """The operator's note, if the purchase is parked."""
     @_builtins.property
     def steps(self) -> _containers.RepeatedCompositeFieldContainer[Global___SagaStep]: ...
     def __init__(
@@ -238,14 +355,92 @@ class Saga(_message.Message):
         order_id: _builtins.str = ...,
         stage: _builtins.str = ...,
         steps: _abc.Iterable[Global___SagaStep] | None = ...,
+        parked: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["order_id", b"order_id", "stage", b"stage", "steps", b"steps"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["order_id", b"order_id", "parked", b"parked", "stage", b"stage", "steps", b"steps"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___Saga: _TypeAlias = Saga  # noqa: Y015
+
+@_typing.final
+class ListStuckSagasRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    def __init__(
+        self,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ListStuckSagasRequest: _TypeAlias = ListStuckSagasRequest  # noqa: Y015
+
+@_typing.final
+class ListStuckSagasResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    SAGAS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def sagas(self) -> _containers.RepeatedCompositeFieldContainer[Global___Saga]: ...
+    def __init__(
+        self,
+        *,
+        sagas: _abc.Iterable[Global___Saga] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["sagas", b"sagas"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ListStuckSagasResponse: _TypeAlias = ListStuckSagasResponse  # noqa: Y015
+
+@_typing.final
+class RetrySagaRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ORDER_ID_FIELD_NUMBER: _builtins.int
+    order_id: _builtins.str
+    def __init__(
+        self,
+        *,
+        order_id: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["order_id", b"order_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___RetrySagaRequest: _TypeAlias = RetrySagaRequest  # noqa: Y015
+
+@_typing.final
+class ParkSagaRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ORDER_ID_FIELD_NUMBER: _builtins.int
+    NOTE_FIELD_NUMBER: _builtins.int
+    order_id: _builtins.str
+    note: _builtins.str
+    """1 to 200 characters."""
+    def __init__(
+        self,
+        *,
+        order_id: _builtins.str = ...,
+        note: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["note", b"note", "order_id", b"order_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ParkSagaRequest: _TypeAlias = ParkSagaRequest  # noqa: Y015
 
 @_typing.final
 class SagaStep(_message.Message):

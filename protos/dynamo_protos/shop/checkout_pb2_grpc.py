@@ -54,6 +54,21 @@ class CheckoutServiceStub(object):
                 request_serializer=dynamo__protos_dot_shop_dot_checkout__pb2.GetSagaRequest.SerializeToString,
                 response_deserializer=dynamo__protos_dot_shop_dot_checkout__pb2.Saga.FromString,
                 _registered_method=True)
+        self.ListStuckSagas = channel.unary_unary(
+                '/shop.v1.CheckoutService/ListStuckSagas',
+                request_serializer=dynamo__protos_dot_shop_dot_checkout__pb2.ListStuckSagasRequest.SerializeToString,
+                response_deserializer=dynamo__protos_dot_shop_dot_checkout__pb2.ListStuckSagasResponse.FromString,
+                _registered_method=True)
+        self.RetrySaga = channel.unary_unary(
+                '/shop.v1.CheckoutService/RetrySaga',
+                request_serializer=dynamo__protos_dot_shop_dot_checkout__pb2.RetrySagaRequest.SerializeToString,
+                response_deserializer=dynamo__protos_dot_shop_dot_checkout__pb2.Saga.FromString,
+                _registered_method=True)
+        self.ParkSaga = channel.unary_unary(
+                '/shop.v1.CheckoutService/ParkSaga',
+                request_serializer=dynamo__protos_dot_shop_dot_checkout__pb2.ParkSagaRequest.SerializeToString,
+                response_deserializer=dynamo__protos_dot_shop_dot_checkout__pb2.Saga.FromString,
+                _registered_method=True)
 
 
 class CheckoutServiceServicer(object):
@@ -70,10 +85,10 @@ class CheckoutServiceServicer(object):
         """Buys the cart. PENDING means that the purchase continues in the background: retry or call
         GetStatus.
 
-        Rejected up front with FAILED_PRECONDITION: CART_EMPTY, PRICE_CHANGED, PRODUCT_GONE, or
-        IDEMPOTENCY_MISMATCH if the key was used for another request. A later failure is a normal
-        response with state FAILED and a reason such as CART_SOLD, OUT_OF_STOCK, CARD_DECLINED or
-        TIMED_OUT.
+        Rejected up front with FAILED_PRECONDITION: CART_EMPTY, PRICE_CHANGED, PRODUCT_GONE,
+        QUOTE_EXPIRED, PROMOTION_REJECTED, or IDEMPOTENCY_MISMATCH if the key was used for another
+        request. A later failure is a normal response with state FAILED and a reason such as CART_SOLD,
+        OUT_OF_STOCK, PROMOTION_EXHAUSTED, FRAUD_BLOCKED, CARD_DECLINED or TIMED_OUT.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -88,6 +103,27 @@ class CheckoutServiceServicer(object):
 
     def GetSaga(self, request, context):
         """Returns the purchase's step log, in order.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ListStuckSagas(self, request, context):
+        """Lists up to 100 purchases that keep failing, are parked, or stopped for an operator.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def RetrySaga(self, request, context):
+        """Unparks a purchase and retries its current step without waiting for the backoff.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ParkSaga(self, request, context):
+        """Stops a purchase's automatic retries until RetrySaga. FAILED_PRECONDITION with reason SAGA_ENDED.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -114,6 +150,21 @@ def add_CheckoutServiceServicer_to_server(servicer, server):
             'GetSaga': grpc.unary_unary_rpc_method_handler(
                     servicer.GetSaga,
                     request_deserializer=dynamo__protos_dot_shop_dot_checkout__pb2.GetSagaRequest.FromString,
+                    response_serializer=dynamo__protos_dot_shop_dot_checkout__pb2.Saga.SerializeToString,
+            ),
+            'ListStuckSagas': grpc.unary_unary_rpc_method_handler(
+                    servicer.ListStuckSagas,
+                    request_deserializer=dynamo__protos_dot_shop_dot_checkout__pb2.ListStuckSagasRequest.FromString,
+                    response_serializer=dynamo__protos_dot_shop_dot_checkout__pb2.ListStuckSagasResponse.SerializeToString,
+            ),
+            'RetrySaga': grpc.unary_unary_rpc_method_handler(
+                    servicer.RetrySaga,
+                    request_deserializer=dynamo__protos_dot_shop_dot_checkout__pb2.RetrySagaRequest.FromString,
+                    response_serializer=dynamo__protos_dot_shop_dot_checkout__pb2.Saga.SerializeToString,
+            ),
+            'ParkSaga': grpc.unary_unary_rpc_method_handler(
+                    servicer.ParkSaga,
+                    request_deserializer=dynamo__protos_dot_shop_dot_checkout__pb2.ParkSagaRequest.FromString,
                     response_serializer=dynamo__protos_dot_shop_dot_checkout__pb2.Saga.SerializeToString,
             ),
     }
@@ -224,6 +275,87 @@ class CheckoutService(object):
             target,
             '/shop.v1.CheckoutService/GetSaga',
             dynamo__protos_dot_shop_dot_checkout__pb2.GetSagaRequest.SerializeToString,
+            dynamo__protos_dot_shop_dot_checkout__pb2.Saga.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ListStuckSagas(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/shop.v1.CheckoutService/ListStuckSagas',
+            dynamo__protos_dot_shop_dot_checkout__pb2.ListStuckSagasRequest.SerializeToString,
+            dynamo__protos_dot_shop_dot_checkout__pb2.ListStuckSagasResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def RetrySaga(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/shop.v1.CheckoutService/RetrySaga',
+            dynamo__protos_dot_shop_dot_checkout__pb2.RetrySagaRequest.SerializeToString,
+            dynamo__protos_dot_shop_dot_checkout__pb2.Saga.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ParkSaga(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/shop.v1.CheckoutService/ParkSaga',
+            dynamo__protos_dot_shop_dot_checkout__pb2.ParkSagaRequest.SerializeToString,
             dynamo__protos_dot_shop_dot_checkout__pb2.Saga.FromString,
             options,
             channel_credentials,

@@ -37,15 +37,21 @@ class CheckoutServiceStub:
     """Buys the cart. PENDING means that the purchase continues in the background: retry or call
     GetStatus.
 
-    Rejected up front with FAILED_PRECONDITION: CART_EMPTY, PRICE_CHANGED, PRODUCT_GONE, or
-    IDEMPOTENCY_MISMATCH if the key was used for another request. A later failure is a normal
-    response with state FAILED and a reason such as CART_SOLD, OUT_OF_STOCK, CARD_DECLINED or
-    TIMED_OUT.
+    Rejected up front with FAILED_PRECONDITION: CART_EMPTY, PRICE_CHANGED, PRODUCT_GONE,
+    QUOTE_EXPIRED, PROMOTION_REJECTED, or IDEMPOTENCY_MISMATCH if the key was used for another
+    request. A later failure is a normal response with state FAILED and a reason such as CART_SOLD,
+    OUT_OF_STOCK, PROMOTION_EXHAUSTED, FRAUD_BLOCKED, CARD_DECLINED or TIMED_OUT.
     """
     GetStatus: _grpc.UnaryUnaryMultiCallable[_checkout_pb2.GetStatusRequest, _checkout_pb2.Checkout]
     """Returns the state of a purchase."""
     GetSaga: _grpc.UnaryUnaryMultiCallable[_checkout_pb2.GetSagaRequest, _checkout_pb2.Saga]
     """Returns the purchase's step log, in order."""
+    ListStuckSagas: _grpc.UnaryUnaryMultiCallable[_checkout_pb2.ListStuckSagasRequest, _checkout_pb2.ListStuckSagasResponse]
+    """Lists up to 100 purchases that keep failing, are parked, or stopped for an operator."""
+    RetrySaga: _grpc.UnaryUnaryMultiCallable[_checkout_pb2.RetrySagaRequest, _checkout_pb2.Saga]
+    """Unparks a purchase and retries its current step without waiting for the backoff."""
+    ParkSaga: _grpc.UnaryUnaryMultiCallable[_checkout_pb2.ParkSagaRequest, _checkout_pb2.Saga]
+    """Stops a purchase's automatic retries until RetrySaga. FAILED_PRECONDITION with reason SAGA_ENDED."""
 
 @_typing.type_check_only
 class CheckoutServiceAsyncStub(CheckoutServiceStub):
@@ -56,15 +62,21 @@ class CheckoutServiceAsyncStub(CheckoutServiceStub):
     """Buys the cart. PENDING means that the purchase continues in the background: retry or call
     GetStatus.
 
-    Rejected up front with FAILED_PRECONDITION: CART_EMPTY, PRICE_CHANGED, PRODUCT_GONE, or
-    IDEMPOTENCY_MISMATCH if the key was used for another request. A later failure is a normal
-    response with state FAILED and a reason such as CART_SOLD, OUT_OF_STOCK, CARD_DECLINED or
-    TIMED_OUT.
+    Rejected up front with FAILED_PRECONDITION: CART_EMPTY, PRICE_CHANGED, PRODUCT_GONE,
+    QUOTE_EXPIRED, PROMOTION_REJECTED, or IDEMPOTENCY_MISMATCH if the key was used for another
+    request. A later failure is a normal response with state FAILED and a reason such as CART_SOLD,
+    OUT_OF_STOCK, PROMOTION_EXHAUSTED, FRAUD_BLOCKED, CARD_DECLINED or TIMED_OUT.
     """
     GetStatus: _aio.UnaryUnaryMultiCallable[_checkout_pb2.GetStatusRequest, _checkout_pb2.Checkout]  # type: ignore[assignment]
     """Returns the state of a purchase."""
     GetSaga: _aio.UnaryUnaryMultiCallable[_checkout_pb2.GetSagaRequest, _checkout_pb2.Saga]  # type: ignore[assignment]
     """Returns the purchase's step log, in order."""
+    ListStuckSagas: _aio.UnaryUnaryMultiCallable[_checkout_pb2.ListStuckSagasRequest, _checkout_pb2.ListStuckSagasResponse]  # type: ignore[assignment]
+    """Lists up to 100 purchases that keep failing, are parked, or stopped for an operator."""
+    RetrySaga: _aio.UnaryUnaryMultiCallable[_checkout_pb2.RetrySagaRequest, _checkout_pb2.Saga]  # type: ignore[assignment]
+    """Unparks a purchase and retries its current step without waiting for the backoff."""
+    ParkSaga: _aio.UnaryUnaryMultiCallable[_checkout_pb2.ParkSagaRequest, _checkout_pb2.Saga]  # type: ignore[assignment]
+    """Stops a purchase's automatic retries until RetrySaga. FAILED_PRECONDITION with reason SAGA_ENDED."""
 
 class CheckoutServiceServicer(metaclass=_abc_1.ABCMeta):
     @_abc_1.abstractmethod
@@ -84,10 +96,10 @@ class CheckoutServiceServicer(metaclass=_abc_1.ABCMeta):
         """Buys the cart. PENDING means that the purchase continues in the background: retry or call
         GetStatus.
 
-        Rejected up front with FAILED_PRECONDITION: CART_EMPTY, PRICE_CHANGED, PRODUCT_GONE, or
-        IDEMPOTENCY_MISMATCH if the key was used for another request. A later failure is a normal
-        response with state FAILED and a reason such as CART_SOLD, OUT_OF_STOCK, CARD_DECLINED or
-        TIMED_OUT.
+        Rejected up front with FAILED_PRECONDITION: CART_EMPTY, PRICE_CHANGED, PRODUCT_GONE,
+        QUOTE_EXPIRED, PROMOTION_REJECTED, or IDEMPOTENCY_MISMATCH if the key was used for another
+        request. A later failure is a normal response with state FAILED and a reason such as CART_SOLD,
+        OUT_OF_STOCK, PROMOTION_EXHAUSTED, FRAUD_BLOCKED, CARD_DECLINED or TIMED_OUT.
         """
 
     @_abc_1.abstractmethod
@@ -105,5 +117,29 @@ class CheckoutServiceServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_checkout_pb2.Saga, _abc.Awaitable[_checkout_pb2.Saga]]:
         """Returns the purchase's step log, in order."""
+
+    @_abc_1.abstractmethod
+    def ListStuckSagas(
+        self,
+        request: _checkout_pb2.ListStuckSagasRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_checkout_pb2.ListStuckSagasResponse, _abc.Awaitable[_checkout_pb2.ListStuckSagasResponse]]:
+        """Lists up to 100 purchases that keep failing, are parked, or stopped for an operator."""
+
+    @_abc_1.abstractmethod
+    def RetrySaga(
+        self,
+        request: _checkout_pb2.RetrySagaRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_checkout_pb2.Saga, _abc.Awaitable[_checkout_pb2.Saga]]:
+        """Unparks a purchase and retries its current step without waiting for the backoff."""
+
+    @_abc_1.abstractmethod
+    def ParkSaga(
+        self,
+        request: _checkout_pb2.ParkSagaRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_checkout_pb2.Saga, _abc.Awaitable[_checkout_pb2.Saga]]:
+        """Stops a purchase's automatic retries until RetrySaga. FAILED_PRECONDITION with reason SAGA_ENDED."""
 
 def add_CheckoutServiceServicer_to_server(servicer: CheckoutServiceServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

@@ -5,6 +5,7 @@ Orders, with separate state machines for the order, its payment and its fulfilme
 
 from collections import abc as _abc
 from dynamo_protos.shop import common_pb2 as _common_pb2
+from dynamo_protos.shop import pricing_pb2 as _pricing_pb2
 from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
 from google.protobuf.internal import containers as _containers
@@ -85,6 +86,29 @@ FULFILMENT_STATE_RETURNED: FulfilmentState.ValueType  # 4
 FULFILMENT_STATE_CANCELLED: FulfilmentState.ValueType  # 5
 Global___FulfilmentState: _TypeAlias = FulfilmentState  # noqa: Y015
 
+class _ReturnState:
+    ValueType = _typing.NewType("ValueType", _builtins.int)
+    V: _TypeAlias = ValueType  # noqa: Y015
+
+class _ReturnStateEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_ReturnState.ValueType], _builtins.type):
+    DESCRIPTOR: _descriptor.EnumDescriptor
+    RETURN_STATE_UNSPECIFIED: _ReturnState.ValueType  # 0
+    RETURN_STATE_REQUESTED: _ReturnState.ValueType  # 1
+    RETURN_STATE_RECEIVED: _ReturnState.ValueType  # 2
+    RETURN_STATE_REFUNDED: _ReturnState.ValueType  # 3
+    RETURN_STATE_REFUND_FAILED: _ReturnState.ValueType  # 4
+    """Restocked, but the provider declined the refund."""
+
+class ReturnState(_ReturnState, metaclass=_ReturnStateEnumTypeWrapper): ...
+
+RETURN_STATE_UNSPECIFIED: ReturnState.ValueType  # 0
+RETURN_STATE_REQUESTED: ReturnState.ValueType  # 1
+RETURN_STATE_RECEIVED: ReturnState.ValueType  # 2
+RETURN_STATE_REFUNDED: ReturnState.ValueType  # 3
+RETURN_STATE_REFUND_FAILED: ReturnState.ValueType  # 4
+"""Restocked, but the provider declined the refund."""
+Global___ReturnState: _TypeAlias = ReturnState  # noqa: Y015
+
 @_typing.final
 class OrderLine(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
@@ -134,6 +158,13 @@ class Order(_message.Message):
     PAYMENT_STATE_FIELD_NUMBER: _builtins.int
     FULFILMENT_STATE_FIELD_NUMBER: _builtins.int
     PLACED_MS_FIELD_NUMBER: _builtins.int
+    BREAKDOWN_FIELD_NUMBER: _builtins.int
+    SHIPPING_OPTION_FIELD_NUMBER: _builtins.int
+    PAYMENTS_FIELD_NUMBER: _builtins.int
+    REFUNDS_FIELD_NUMBER: _builtins.int
+    RETURNS_FIELD_NUMBER: _builtins.int
+    HISTORY_FIELD_NUMBER: _builtins.int
+    CHOREOGRAPHED_FIELD_NUMBER: _builtins.int
     order_id: _builtins.str
     user_id: _builtins.str
     email: _builtins.str
@@ -144,16 +175,37 @@ class Order(_message.Message):
     fulfilment_state: Global___FulfilmentState.ValueType
     placed_ms: _builtins.int
     """Unix milliseconds, by the checkout process's clock."""
+    shipping_option: _builtins.str
+    choreographed: _builtins.bool
+    """Set by checkout: consumers of the order's events capture and ship it."""
     @_builtins.property
     def lines(self) -> _containers.RepeatedCompositeFieldContainer[Global___OrderLine]: ...
     @_builtins.property
     def shipping_cost(self) -> _common_pb2.Money: ...
     @_builtins.property
     def total(self) -> _common_pb2.Money:
-        """The lines plus shipping."""
+        """The lines plus shipping, or the total of `breakdown` if there is one."""
 
     @_builtins.property
     def address(self) -> _common_pb2.Address: ...
+    @_builtins.property
+    def breakdown(self) -> _pricing_pb2.Breakdown:
+        """Set if a promotion or tax applies. Line prices and shipping_cost are before discounts."""
+
+    @_builtins.property
+    def payments(self) -> _containers.RepeatedCompositeFieldContainer[Global___PaymentShare]:
+        """Set if several cards pay. The amounts add up to `total`; the first has `payment_id`."""
+
+    @_builtins.property
+    def refunds(self) -> _containers.RepeatedCompositeFieldContainer[Global___PaymentShare]:
+        """What each payment has refunded so far. Payments without a refund are omitted."""
+
+    @_builtins.property
+    def returns(self) -> _containers.RepeatedCompositeFieldContainer[Global___OrderReturn]: ...
+    @_builtins.property
+    def history(self) -> _containers.RepeatedCompositeFieldContainer[Global___OrderEvent]:
+        """Oldest first."""
+
     def __init__(
         self,
         *,
@@ -170,20 +222,164 @@ class Order(_message.Message):
         payment_state: Global___OrderPaymentState.ValueType = ...,
         fulfilment_state: Global___FulfilmentState.ValueType = ...,
         placed_ms: _builtins.int = ...,
+        breakdown: _pricing_pb2.Breakdown | None = ...,
+        shipping_option: _builtins.str = ...,
+        payments: _abc.Iterable[Global___PaymentShare] | None = ...,
+        refunds: _abc.Iterable[Global___PaymentShare] | None = ...,
+        returns: _abc.Iterable[Global___OrderReturn] | None = ...,
+        history: _abc.Iterable[Global___OrderEvent] | None = ...,
+        choreographed: _builtins.bool = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "shipping_cost", b"shipping_cost", "total", b"total"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "breakdown", b"breakdown", "shipping_cost", b"shipping_cost", "total", b"total"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "email", b"email", "fulfilment_state", b"fulfilment_state", "lines", b"lines", "order_id", b"order_id", "payment_id", b"payment_id", "payment_state", b"payment_state", "placed_ms", b"placed_ms", "shipping_cost", b"shipping_cost", "state", b"state", "total", b"total", "tracking_id", b"tracking_id", "user_id", b"user_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "breakdown", b"breakdown", "choreographed", b"choreographed", "email", b"email", "fulfilment_state", b"fulfilment_state", "history", b"history", "lines", b"lines", "order_id", b"order_id", "payment_id", b"payment_id", "payment_state", b"payment_state", "payments", b"payments", "placed_ms", b"placed_ms", "refunds", b"refunds", "returns", b"returns", "shipping_cost", b"shipping_cost", "shipping_option", b"shipping_option", "state", b"state", "total", b"total", "tracking_id", b"tracking_id", "user_id", b"user_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___Order: _TypeAlias = Order  # noqa: Y015
 
 @_typing.final
+class PaymentShare(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    PAYMENT_ID_FIELD_NUMBER: _builtins.int
+    AMOUNT_FIELD_NUMBER: _builtins.int
+    payment_id: _builtins.str
+    @_builtins.property
+    def amount(self) -> _common_pb2.Money: ...
+    def __init__(
+        self,
+        *,
+        payment_id: _builtins.str = ...,
+        amount: _common_pb2.Money | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["amount", b"amount"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["amount", b"amount", "payment_id", b"payment_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___PaymentShare: _TypeAlias = PaymentShare  # noqa: Y015
+
+@_typing.final
+class OrderReturn(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    RETURN_ID_FIELD_NUMBER: _builtins.int
+    LINES_FIELD_NUMBER: _builtins.int
+    REASON_FIELD_NUMBER: _builtins.int
+    STATE_FIELD_NUMBER: _builtins.int
+    REFUND_FIELD_NUMBER: _builtins.int
+    DAMAGED_FIELD_NUMBER: _builtins.int
+    return_id: _builtins.str
+    """The request id of RequestReturn."""
+    reason: _builtins.str
+    state: Global___ReturnState.ValueType
+    damaged: _builtins.bool
+    @_builtins.property
+    def lines(self) -> _containers.RepeatedCompositeFieldContainer[_common_pb2.Line]: ...
+    @_builtins.property
+    def refund(self) -> _common_pb2.Money:
+        """What was paid for the units, after discounts and tax. The return that completes the order also
+        refunds shipping.
+        """
+
+    def __init__(
+        self,
+        *,
+        return_id: _builtins.str = ...,
+        lines: _abc.Iterable[_common_pb2.Line] | None = ...,
+        reason: _builtins.str = ...,
+        state: Global___ReturnState.ValueType = ...,
+        refund: _common_pb2.Money | None = ...,
+        damaged: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["refund", b"refund"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["damaged", b"damaged", "lines", b"lines", "reason", b"reason", "refund", b"refund", "return_id", b"return_id", "state", b"state"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___OrderReturn: _TypeAlias = OrderReturn  # noqa: Y015
+
+@_typing.final
+class OrderEvent(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    SEQUENCE_FIELD_NUMBER: _builtins.int
+    KIND_FIELD_NUMBER: _builtins.int
+    AT_MS_FIELD_NUMBER: _builtins.int
+    AMOUNT_FIELD_NUMBER: _builtins.int
+    RETURN_ID_FIELD_NUMBER: _builtins.int
+    sequence: _builtins.int
+    """Counts from 1 without gaps."""
+    kind: _builtins.str
+    """`order.` and one of: confirmed, paid, shipped, delivered, completed, cancelled, voided,
+    return_requested, returned, refunded, refund_failed.
+    """
+    at_ms: _builtins.int
+    """Unix milliseconds. Events that were derived from an older record have the order's placed_ms."""
+    return_id: _builtins.str
+    """For order.return_requested, order.returned and order.refund_failed."""
+    @_builtins.property
+    def amount(self) -> _common_pb2.Money:
+        """For order.refunded: the increase in the order's refunds, if known."""
+
+    def __init__(
+        self,
+        *,
+        sequence: _builtins.int = ...,
+        kind: _builtins.str = ...,
+        at_ms: _builtins.int = ...,
+        amount: _common_pb2.Money | None = ...,
+        return_id: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["amount", b"amount"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["amount", b"amount", "at_ms", b"at_ms", "kind", b"kind", "return_id", b"return_id", "sequence", b"sequence"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___OrderEvent: _TypeAlias = OrderEvent  # noqa: Y015
+
+@_typing.final
+class OrderChange(_message.Message):
+    """The payload of `order.*` and `payment.*` events on the topic `orders`."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    EVENT_FIELD_NUMBER: _builtins.int
+    ORDER_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def event(self) -> Global___OrderEvent:
+        """Unset for `payment.*`."""
+
+    @_builtins.property
+    def order(self) -> Global___Order:
+        """The order as of this event or later, without its history."""
+
+    def __init__(
+        self,
+        *,
+        event: Global___OrderEvent | None = ...,
+        order: Global___Order | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["event", b"event", "order", b"order"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["event", b"event", "order", b"order"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___OrderChange: _TypeAlias = OrderChange  # noqa: Y015
+
+@_typing.final
 class ConfirmOrderRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     ORDER_FIELD_NUMBER: _builtins.int
+    WILL_RETRY_FIELD_NUMBER: _builtins.int
+    will_retry: _builtins.bool
+    """The caller durably repeats this call until it succeeds, which saves a recovery timer."""
     @_builtins.property
     def order(self) -> Global___Order:
         """Its state fields are ignored."""
@@ -192,10 +388,11 @@ class ConfirmOrderRequest(_message.Message):
         self,
         *,
         order: Global___Order | None = ...,
+        will_retry: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["order", b"order"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["order", b"order"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["order", b"order", "will_retry", b"will_retry"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -280,12 +477,17 @@ class AdvanceRequest(_message.Message):
     PAYMENT_STATE_FIELD_NUMBER: _builtins.int
     FULFILMENT_STATE_FIELD_NUMBER: _builtins.int
     TRACKING_ID_FIELD_NUMBER: _builtins.int
+    REFUNDED_FIELD_NUMBER: _builtins.int
     order_id: _builtins.str
     state: Global___OrderState.ValueType
     """Target states. Unspecified ones are left unchanged."""
     payment_state: Global___OrderPaymentState.ValueType
     fulfilment_state: Global___FulfilmentState.ValueType
     tracking_id: _builtins.str
+    @_builtins.property
+    def refunded(self) -> Global___PaymentShare:
+        """A payment's total refunds so far. The payment state follows from them."""
+
     def __init__(
         self,
         *,
@@ -294,11 +496,143 @@ class AdvanceRequest(_message.Message):
         payment_state: Global___OrderPaymentState.ValueType = ...,
         fulfilment_state: Global___FulfilmentState.ValueType = ...,
         tracking_id: _builtins.str = ...,
+        refunded: Global___PaymentShare | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["refunded", b"refunded"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["fulfilment_state", b"fulfilment_state", "order_id", b"order_id", "payment_state", b"payment_state", "state", b"state", "tracking_id", b"tracking_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["fulfilment_state", b"fulfilment_state", "order_id", b"order_id", "payment_state", b"payment_state", "refunded", b"refunded", "state", b"state", "tracking_id", b"tracking_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___AdvanceRequest: _TypeAlias = AdvanceRequest  # noqa: Y015
+
+@_typing.final
+class CancelOrderRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ORDER_ID_FIELD_NUMBER: _builtins.int
+    order_id: _builtins.str
+    def __init__(
+        self,
+        *,
+        order_id: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["order_id", b"order_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___CancelOrderRequest: _TypeAlias = CancelOrderRequest  # noqa: Y015
+
+@_typing.final
+class RequestReturnRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ORDER_ID_FIELD_NUMBER: _builtins.int
+    REQUEST_ID_FIELD_NUMBER: _builtins.int
+    LINES_FIELD_NUMBER: _builtins.int
+    REASON_FIELD_NUMBER: _builtins.int
+    order_id: _builtins.str
+    request_id: _builtins.str
+    """Becomes the return's id. An order may have 20 returns."""
+    reason: _builtins.str
+    """Up to 200 characters."""
+    @_builtins.property
+    def lines(self) -> _containers.RepeatedCompositeFieldContainer[_common_pb2.Line]:
+        """Each product once. Empty means every unit that is not in an earlier return."""
+
+    def __init__(
+        self,
+        *,
+        order_id: _builtins.str = ...,
+        request_id: _builtins.str = ...,
+        lines: _abc.Iterable[_common_pb2.Line] | None = ...,
+        reason: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["lines", b"lines", "order_id", b"order_id", "reason", b"reason", "request_id", b"request_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___RequestReturnRequest: _TypeAlias = RequestReturnRequest  # noqa: Y015
+
+@_typing.final
+class CompleteReturnRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ORDER_ID_FIELD_NUMBER: _builtins.int
+    RETURN_ID_FIELD_NUMBER: _builtins.int
+    DAMAGED_FIELD_NUMBER: _builtins.int
+    order_id: _builtins.str
+    return_id: _builtins.str
+    damaged: _builtins.bool
+    """Damaged units are refunded but not restocked."""
+    def __init__(
+        self,
+        *,
+        order_id: _builtins.str = ...,
+        return_id: _builtins.str = ...,
+        damaged: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["damaged", b"damaged", "order_id", b"order_id", "return_id", b"return_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___CompleteReturnRequest: _TypeAlias = CompleteReturnRequest  # noqa: Y015
+
+@_typing.final
+class WatchOrderRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ORDER_ID_FIELD_NUMBER: _builtins.int
+    AFTER_SEQUENCE_FIELD_NUMBER: _builtins.int
+    WAIT_MS_FIELD_NUMBER: _builtins.int
+    order_id: _builtins.str
+    after_sequence: _builtins.int
+    """The last sequence that the caller has seen, or 0."""
+    wait_ms: _builtins.int
+    """At most 25,000, and less than the deadline. With 0 the call returns at once."""
+    def __init__(
+        self,
+        *,
+        order_id: _builtins.str = ...,
+        after_sequence: _builtins.int = ...,
+        wait_ms: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["after_sequence", b"after_sequence", "order_id", b"order_id", "wait_ms", b"wait_ms"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___WatchOrderRequest: _TypeAlias = WatchOrderRequest  # noqa: Y015
+
+@_typing.final
+class WatchOrderResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    EVENTS_FIELD_NUMBER: _builtins.int
+    ORDER_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def events(self) -> _containers.RepeatedCompositeFieldContainer[Global___OrderEvent]:
+        """Empty if nothing happened within `wait_ms`."""
+
+    @_builtins.property
+    def order(self) -> Global___Order: ...
+    def __init__(
+        self,
+        *,
+        events: _abc.Iterable[Global___OrderEvent] | None = ...,
+        order: Global___Order | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["order", b"order"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["events", b"events", "order", b"order"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___WatchOrderResponse: _TypeAlias = WatchOrderResponse  # noqa: Y015

@@ -4,6 +4,7 @@ import grpc
 import warnings
 
 from dynamo_protos.shop import order_pb2 as dynamo__protos_dot_shop_dot_order__pb2
+from dynamo_protos.shop import privacy_pb2 as dynamo__protos_dot_shop_dot_privacy__pb2
 
 GRPC_GENERATED_VERSION = '1.76.0'
 GRPC_VERSION = grpc.__version__
@@ -54,6 +55,36 @@ class OrderServiceStub(object):
                 request_serializer=dynamo__protos_dot_shop_dot_order__pb2.AdvanceRequest.SerializeToString,
                 response_deserializer=dynamo__protos_dot_shop_dot_order__pb2.Order.FromString,
                 _registered_method=True)
+        self.Cancel = channel.unary_unary(
+                '/shop.v1.OrderService/Cancel',
+                request_serializer=dynamo__protos_dot_shop_dot_order__pb2.CancelOrderRequest.SerializeToString,
+                response_deserializer=dynamo__protos_dot_shop_dot_order__pb2.Order.FromString,
+                _registered_method=True)
+        self.RequestReturn = channel.unary_unary(
+                '/shop.v1.OrderService/RequestReturn',
+                request_serializer=dynamo__protos_dot_shop_dot_order__pb2.RequestReturnRequest.SerializeToString,
+                response_deserializer=dynamo__protos_dot_shop_dot_order__pb2.Order.FromString,
+                _registered_method=True)
+        self.CompleteReturn = channel.unary_unary(
+                '/shop.v1.OrderService/CompleteReturn',
+                request_serializer=dynamo__protos_dot_shop_dot_order__pb2.CompleteReturnRequest.SerializeToString,
+                response_deserializer=dynamo__protos_dot_shop_dot_order__pb2.Order.FromString,
+                _registered_method=True)
+        self.WatchOrder = channel.unary_unary(
+                '/shop.v1.OrderService/WatchOrder',
+                request_serializer=dynamo__protos_dot_shop_dot_order__pb2.WatchOrderRequest.SerializeToString,
+                response_deserializer=dynamo__protos_dot_shop_dot_order__pb2.WatchOrderResponse.FromString,
+                _registered_method=True)
+        self.ExportUserData = channel.unary_unary(
+                '/shop.v1.OrderService/ExportUserData',
+                request_serializer=dynamo__protos_dot_shop_dot_privacy__pb2.UserDataRequest.SerializeToString,
+                response_deserializer=dynamo__protos_dot_shop_dot_privacy__pb2.UserData.FromString,
+                _registered_method=True)
+        self.EraseUserData = channel.unary_unary(
+                '/shop.v1.OrderService/EraseUserData',
+                request_serializer=dynamo__protos_dot_shop_dot_privacy__pb2.UserDataRequest.SerializeToString,
+                response_deserializer=dynamo__protos_dot_shop_dot_privacy__pb2.Erasure.FromString,
+                _registered_method=True)
 
 
 class OrderServiceServicer(object):
@@ -88,6 +119,50 @@ class OrderServiceServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def Cancel(self, request, context):
+        """Cancels an order that is not packed. Idempotent. Its checkout then restocks it, releases its
+        promotions and voids or refunds it. FAILED_PRECONDITION with reason ALREADY_PACKED.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def RequestReturn(self, request, context):
+        """Announces a return of a shipped order and fixes its refund. Idempotent. FAILED_PRECONDITION with
+        reason NOT_SHIPPED or QUANTITY_EXCEEDED.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def CompleteReturn(self, request, context):
+        """Records that a return has arrived, then restocks and refunds it. Idempotent. After a failure
+        with an unknown outcome, the service finishes by itself.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def WatchOrder(self, request, context):
+        """Returns the order's events after `after_sequence`, waiting for one if there are none.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ExportUserData(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def EraseUserData(self, request, context):
+        """Blanks the email, street, city and postal code of orders that have shipped or been cancelled.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
 
 def add_OrderServiceServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -110,6 +185,36 @@ def add_OrderServiceServicer_to_server(servicer, server):
                     servicer.Advance,
                     request_deserializer=dynamo__protos_dot_shop_dot_order__pb2.AdvanceRequest.FromString,
                     response_serializer=dynamo__protos_dot_shop_dot_order__pb2.Order.SerializeToString,
+            ),
+            'Cancel': grpc.unary_unary_rpc_method_handler(
+                    servicer.Cancel,
+                    request_deserializer=dynamo__protos_dot_shop_dot_order__pb2.CancelOrderRequest.FromString,
+                    response_serializer=dynamo__protos_dot_shop_dot_order__pb2.Order.SerializeToString,
+            ),
+            'RequestReturn': grpc.unary_unary_rpc_method_handler(
+                    servicer.RequestReturn,
+                    request_deserializer=dynamo__protos_dot_shop_dot_order__pb2.RequestReturnRequest.FromString,
+                    response_serializer=dynamo__protos_dot_shop_dot_order__pb2.Order.SerializeToString,
+            ),
+            'CompleteReturn': grpc.unary_unary_rpc_method_handler(
+                    servicer.CompleteReturn,
+                    request_deserializer=dynamo__protos_dot_shop_dot_order__pb2.CompleteReturnRequest.FromString,
+                    response_serializer=dynamo__protos_dot_shop_dot_order__pb2.Order.SerializeToString,
+            ),
+            'WatchOrder': grpc.unary_unary_rpc_method_handler(
+                    servicer.WatchOrder,
+                    request_deserializer=dynamo__protos_dot_shop_dot_order__pb2.WatchOrderRequest.FromString,
+                    response_serializer=dynamo__protos_dot_shop_dot_order__pb2.WatchOrderResponse.SerializeToString,
+            ),
+            'ExportUserData': grpc.unary_unary_rpc_method_handler(
+                    servicer.ExportUserData,
+                    request_deserializer=dynamo__protos_dot_shop_dot_privacy__pb2.UserDataRequest.FromString,
+                    response_serializer=dynamo__protos_dot_shop_dot_privacy__pb2.UserData.SerializeToString,
+            ),
+            'EraseUserData': grpc.unary_unary_rpc_method_handler(
+                    servicer.EraseUserData,
+                    request_deserializer=dynamo__protos_dot_shop_dot_privacy__pb2.UserDataRequest.FromString,
+                    response_serializer=dynamo__protos_dot_shop_dot_privacy__pb2.Erasure.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -220,6 +325,168 @@ class OrderService(object):
             '/shop.v1.OrderService/Advance',
             dynamo__protos_dot_shop_dot_order__pb2.AdvanceRequest.SerializeToString,
             dynamo__protos_dot_shop_dot_order__pb2.Order.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def Cancel(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/shop.v1.OrderService/Cancel',
+            dynamo__protos_dot_shop_dot_order__pb2.CancelOrderRequest.SerializeToString,
+            dynamo__protos_dot_shop_dot_order__pb2.Order.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def RequestReturn(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/shop.v1.OrderService/RequestReturn',
+            dynamo__protos_dot_shop_dot_order__pb2.RequestReturnRequest.SerializeToString,
+            dynamo__protos_dot_shop_dot_order__pb2.Order.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def CompleteReturn(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/shop.v1.OrderService/CompleteReturn',
+            dynamo__protos_dot_shop_dot_order__pb2.CompleteReturnRequest.SerializeToString,
+            dynamo__protos_dot_shop_dot_order__pb2.Order.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def WatchOrder(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/shop.v1.OrderService/WatchOrder',
+            dynamo__protos_dot_shop_dot_order__pb2.WatchOrderRequest.SerializeToString,
+            dynamo__protos_dot_shop_dot_order__pb2.WatchOrderResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ExportUserData(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/shop.v1.OrderService/ExportUserData',
+            dynamo__protos_dot_shop_dot_privacy__pb2.UserDataRequest.SerializeToString,
+            dynamo__protos_dot_shop_dot_privacy__pb2.UserData.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def EraseUserData(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/shop.v1.OrderService/EraseUserData',
+            dynamo__protos_dot_shop_dot_privacy__pb2.UserDataRequest.SerializeToString,
+            dynamo__protos_dot_shop_dot_privacy__pb2.Erasure.FromString,
             options,
             channel_credentials,
             insecure,

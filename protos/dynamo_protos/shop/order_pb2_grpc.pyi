@@ -5,6 +5,7 @@ Orders, with separate state machines for the order, its payment and its fulfilme
 
 from collections import abc as _abc
 from dynamo_protos.shop import order_pb2 as _order_pb2
+from dynamo_protos.shop import privacy_pb2 as _privacy_pb2
 from grpc import aio as _aio
 import abc as _abc_1
 import grpc as _grpc
@@ -42,6 +43,23 @@ class OrderServiceStub:
     """Applies state transitions. Idempotent. A forbidden one is FAILED_PRECONDITION with reason
     ILLEGAL_TRANSITION.
     """
+    Cancel: _grpc.UnaryUnaryMultiCallable[_order_pb2.CancelOrderRequest, _order_pb2.Order]
+    """Cancels an order that is not packed. Idempotent. Its checkout then restocks it, releases its
+    promotions and voids or refunds it. FAILED_PRECONDITION with reason ALREADY_PACKED.
+    """
+    RequestReturn: _grpc.UnaryUnaryMultiCallable[_order_pb2.RequestReturnRequest, _order_pb2.Order]
+    """Announces a return of a shipped order and fixes its refund. Idempotent. FAILED_PRECONDITION with
+    reason NOT_SHIPPED or QUANTITY_EXCEEDED.
+    """
+    CompleteReturn: _grpc.UnaryUnaryMultiCallable[_order_pb2.CompleteReturnRequest, _order_pb2.Order]
+    """Records that a return has arrived, then restocks and refunds it. Idempotent. After a failure
+    with an unknown outcome, the service finishes by itself.
+    """
+    WatchOrder: _grpc.UnaryUnaryMultiCallable[_order_pb2.WatchOrderRequest, _order_pb2.WatchOrderResponse]
+    """Returns the order's events after `after_sequence`, waiting for one if there are none."""
+    ExportUserData: _grpc.UnaryUnaryMultiCallable[_privacy_pb2.UserDataRequest, _privacy_pb2.UserData]
+    EraseUserData: _grpc.UnaryUnaryMultiCallable[_privacy_pb2.UserDataRequest, _privacy_pb2.Erasure]
+    """Blanks the email, street, city and postal code of orders that have shipped or been cancelled."""
 
 @_typing.type_check_only
 class OrderServiceAsyncStub(OrderServiceStub):
@@ -57,6 +75,23 @@ class OrderServiceAsyncStub(OrderServiceStub):
     """Applies state transitions. Idempotent. A forbidden one is FAILED_PRECONDITION with reason
     ILLEGAL_TRANSITION.
     """
+    Cancel: _aio.UnaryUnaryMultiCallable[_order_pb2.CancelOrderRequest, _order_pb2.Order]  # type: ignore[assignment]
+    """Cancels an order that is not packed. Idempotent. Its checkout then restocks it, releases its
+    promotions and voids or refunds it. FAILED_PRECONDITION with reason ALREADY_PACKED.
+    """
+    RequestReturn: _aio.UnaryUnaryMultiCallable[_order_pb2.RequestReturnRequest, _order_pb2.Order]  # type: ignore[assignment]
+    """Announces a return of a shipped order and fixes its refund. Idempotent. FAILED_PRECONDITION with
+    reason NOT_SHIPPED or QUANTITY_EXCEEDED.
+    """
+    CompleteReturn: _aio.UnaryUnaryMultiCallable[_order_pb2.CompleteReturnRequest, _order_pb2.Order]  # type: ignore[assignment]
+    """Records that a return has arrived, then restocks and refunds it. Idempotent. After a failure
+    with an unknown outcome, the service finishes by itself.
+    """
+    WatchOrder: _aio.UnaryUnaryMultiCallable[_order_pb2.WatchOrderRequest, _order_pb2.WatchOrderResponse]  # type: ignore[assignment]
+    """Returns the order's events after `after_sequence`, waiting for one if there are none."""
+    ExportUserData: _aio.UnaryUnaryMultiCallable[_privacy_pb2.UserDataRequest, _privacy_pb2.UserData]  # type: ignore[assignment]
+    EraseUserData: _aio.UnaryUnaryMultiCallable[_privacy_pb2.UserDataRequest, _privacy_pb2.Erasure]  # type: ignore[assignment]
+    """Blanks the email, street, city and postal code of orders that have shipped or been cancelled."""
 
 class OrderServiceServicer(metaclass=_abc_1.ABCMeta):
     @_abc_1.abstractmethod
@@ -93,5 +128,58 @@ class OrderServiceServicer(metaclass=_abc_1.ABCMeta):
         """Applies state transitions. Idempotent. A forbidden one is FAILED_PRECONDITION with reason
         ILLEGAL_TRANSITION.
         """
+
+    @_abc_1.abstractmethod
+    def Cancel(
+        self,
+        request: _order_pb2.CancelOrderRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_order_pb2.Order, _abc.Awaitable[_order_pb2.Order]]:
+        """Cancels an order that is not packed. Idempotent. Its checkout then restocks it, releases its
+        promotions and voids or refunds it. FAILED_PRECONDITION with reason ALREADY_PACKED.
+        """
+
+    @_abc_1.abstractmethod
+    def RequestReturn(
+        self,
+        request: _order_pb2.RequestReturnRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_order_pb2.Order, _abc.Awaitable[_order_pb2.Order]]:
+        """Announces a return of a shipped order and fixes its refund. Idempotent. FAILED_PRECONDITION with
+        reason NOT_SHIPPED or QUANTITY_EXCEEDED.
+        """
+
+    @_abc_1.abstractmethod
+    def CompleteReturn(
+        self,
+        request: _order_pb2.CompleteReturnRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_order_pb2.Order, _abc.Awaitable[_order_pb2.Order]]:
+        """Records that a return has arrived, then restocks and refunds it. Idempotent. After a failure
+        with an unknown outcome, the service finishes by itself.
+        """
+
+    @_abc_1.abstractmethod
+    def WatchOrder(
+        self,
+        request: _order_pb2.WatchOrderRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_order_pb2.WatchOrderResponse, _abc.Awaitable[_order_pb2.WatchOrderResponse]]:
+        """Returns the order's events after `after_sequence`, waiting for one if there are none."""
+
+    @_abc_1.abstractmethod
+    def ExportUserData(
+        self,
+        request: _privacy_pb2.UserDataRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_privacy_pb2.UserData, _abc.Awaitable[_privacy_pb2.UserData]]: ...
+
+    @_abc_1.abstractmethod
+    def EraseUserData(
+        self,
+        request: _privacy_pb2.UserDataRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_privacy_pb2.Erasure, _abc.Awaitable[_privacy_pb2.Erasure]]:
+        """Blanks the email, street, city and postal code of orders that have shipped or been cancelled."""
 
 def add_OrderServiceServicer_to_server(servicer: OrderServiceServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

@@ -74,6 +74,9 @@ class CreateIntentRequest(_message.Message):
     AMOUNT_FIELD_NUMBER: _builtins.int
     CARD_TOKEN_FIELD_NUMBER: _builtins.int
     USER_ID_FIELD_NUMBER: _builtins.int
+    AUTHORIZE_REQUEST_ID_FIELD_NUMBER: _builtins.int
+    REQUIRE_CHALLENGE_FIELD_NUMBER: _builtins.int
+    WILL_RETRY_FIELD_NUMBER: _builtins.int
     payment_id: _builtins.str
     """Chosen by the caller."""
     order_id: _builtins.str
@@ -81,6 +84,14 @@ class CreateIntentRequest(_message.Message):
     card_token: _builtins.str
     user_id: _builtins.str
     """The payer. Required if the token was issued to a user."""
+    authorize_request_id: _builtins.str
+    """If set, also authorizes the payment as Authorize would with this request id."""
+    require_challenge: _builtins.bool
+    """Ask the provider to challenge the cardholder (3-D Secure). The first call decides."""
+    will_retry: _builtins.bool
+    """The caller durably repeats this call or voids the payment, which saves a recovery timer. The
+    payment then does not expire.
+    """
     @_builtins.property
     def amount(self) -> _common_pb2.Money: ...
     def __init__(
@@ -91,10 +102,13 @@ class CreateIntentRequest(_message.Message):
         amount: _common_pb2.Money | None = ...,
         card_token: _builtins.str = ...,
         user_id: _builtins.str = ...,
+        authorize_request_id: _builtins.str = ...,
+        require_challenge: _builtins.bool = ...,
+        will_retry: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["amount", b"amount"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["amount", b"amount", "card_token", b"card_token", "order_id", b"order_id", "payment_id", b"payment_id", "user_id", b"user_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["amount", b"amount", "authorize_request_id", b"authorize_request_id", "card_token", b"card_token", "order_id", b"order_id", "payment_id", b"payment_id", "require_challenge", b"require_challenge", "user_id", b"user_id", "will_retry", b"will_retry"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -34,12 +34,15 @@ class ProviderRequest(_message.Message):
     CARD_TOKEN_FIELD_NUMBER: _builtins.int
     LAST_FOUR_FIELD_NUMBER: _builtins.int
     ANSWER_FIELD_NUMBER: _builtins.int
+    REQUIRE_CHALLENGE_FIELD_NUMBER: _builtins.int
     key: _builtins.str
     payment_id: _builtins.str
     """The merchant's payment id."""
     card_token: _builtins.str
     last_four: _builtins.str
     answer: _builtins.str
+    require_challenge: _builtins.bool
+    """For Authorize: challenge a card that would otherwise be approved."""
     @_builtins.property
     def amount(self) -> _common_pb2.Money: ...
     def __init__(
@@ -51,10 +54,11 @@ class ProviderRequest(_message.Message):
         card_token: _builtins.str = ...,
         last_four: _builtins.str = ...,
         answer: _builtins.str = ...,
+        require_challenge: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["amount", b"amount"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["amount", b"amount", "answer", b"answer", "card_token", b"card_token", "key", b"key", "last_four", b"last_four", "payment_id", b"payment_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["amount", b"amount", "answer", b"answer", "card_token", b"card_token", "key", b"key", "last_four", b"last_four", "payment_id", b"payment_id", "require_challenge", b"require_challenge"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
