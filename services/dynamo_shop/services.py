@@ -4,6 +4,7 @@ from dynamo_shop.ads.servicer import SERVICE as ADS
 from dynamo_shop.cart.servicer import SERVICE as CART
 from dynamo_shop.catalog.servicer import SERVICE as CATALOG
 from dynamo_shop.checkout.servicer import SERVICE as CHECKOUT
+from dynamo_shop.config.servicer import SERVICE as CONFIG
 from dynamo_shop.currency.servicer import SERVICE as CURRENCY
 from dynamo_shop.email.servicer import SERVICE as EMAIL
 from dynamo_shop.hipstershop.servicer import SERVICE as HIPSTERSHOP
@@ -29,6 +30,7 @@ _ALL = (
     ADS,
     EMAIL,
     HIPSTERSHOP,
+    CONFIG,
 )
 
 SERVICES: dict[str, Service] = {service.name: service for service in _ALL}

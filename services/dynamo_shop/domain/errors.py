@@ -45,6 +45,7 @@ class PeerFailed(ShopError):
     """A call to another service failed; `code` is the name of its gRPC status."""
 
     code = "UNKNOWN"
+    retry_after_ms = 0
 
     def __init__(self, code: str, reason: str, message: str, unknown: bool) -> None:
         super().__init__(message)
@@ -61,6 +62,18 @@ class Busy(ShopError):
     """The service is overloaded; retry later."""
 
     reason = "BUSY"
+
+
+class Degraded(ShopError):
+    """The feature is turned off, by staff or because of overload."""
+
+    reason = "DEGRADED"
+
+
+class CircuitOpen(ShopError):
+    """The call was not made, because the peer has stopped responding."""
+
+    reason = "CIRCUIT_OPEN"
 
 
 class Stopping(ShopError):

@@ -14,7 +14,10 @@ from grpc.aio import ServicerContext
 from dynamo_client import DynamoError
 from dynamo_shop.domain.errors import Busy, DeadlineExpired, ShopError, Stopping
 from dynamo_shop.runtime.failures import build_status
+from dynamo_shop.runtime.load import LoadMonitor
+from dynamo_shop.runtime.local_calls import LocalContext
 from dynamo_shop.runtime.metrics import Metrics
+from dynamo_shop.runtime.traffic import TRAFFIC, Traffic, check_priority
 
 TIMEOUT_MS_DEFAULT = 1000
 TIMEOUT_MS_MAX = 60_000
@@ -29,6 +32,10 @@ GRPC_ROUNDING = 0.01
 """gRPC rounds the transmitted timeout up by at most this fraction."""
 CALLS_MAX = 512
 """Concurrent calls. Raising it uses more memory; lowering it sheds bursts sooner."""
+BROWSING_SHARE = 0.75
+"""Browsing is refused once this share of the slots is taken; the rest is reserved for checkout."""
+
+_STOPPING = "the service is shutting down; retry on another instance"
 
 AnyRequest = TypeVar("AnyRequest")
 AnyResponse = TypeVar("AnyResponse")
@@ -52,6 +59,20 @@ def read_rpc(
 ) -> Handler[AnyServicer, AnyRequest, AnyResponse]:
     """Decorate an RPC that changes nothing."""
     return _wrap_method(method, False)
+
+
+def poll_rpc(
+    method: Method[AnyServicer, AnyRequest, AnyResponse],
+) -> Handler[AnyServicer, AnyRequest, AnyResponse]:
+    """Decorate a long poll, which a shutdown ends instead of waiting for."""
+
+    @wraps(method)
+    async def poll(self: AnyServicer, request: AnyRequest, timeout_ms: float) -> AnyResponse:
+        return await self.calls.until_stopping(method(self, request, timeout_ms))
+
+    handler = _wrap_method(poll, False)
+    handler.__wrapped__ = method  # type: ignore[attr-defined]
+    return handler
 
 
 def write_rpc(
@@ -89,7 +110,8 @@ class Calls:
 
     def __init__(self, calls_max: int = CALLS_MAX) -> None:
         self.calls_max = calls_max
-        self.metrics = Metrics()
+        self.metrics, self.load = Metrics(), LoadMonitor()
+        self._polls: set[asyncio.Timeout] = set()
         self._in_flight = 0
         self._stopping = False
         self._idle = asyncio.Event()
@@ -98,7 +120,24 @@ class Calls:
     async def drain(self) -> None:
         """Reject new calls and wait for in-flight calls to finish."""
         self._stopping = True
+        while self._polls:
+            self._polls.pop().reschedule(0)
         await self._idle.wait()
+
+    async def until_stopping(self, poll: Awaitable[AnyResponse]) -> AnyResponse:
+        """Await a long poll. Raises Stopping once the process drains."""
+        timeout = asyncio.timeout(0 if self._stopping else None)
+        try:
+            async with timeout:
+                if not self._stopping:
+                    self._polls.add(timeout)
+                return await poll
+        except TimeoutError:
+            if not timeout.expired():
+                raise
+            raise Stopping(_STOPPING) from None
+        finally:
+            self._polls.discard(timeout)
 
     async def handle(
         self,
@@ -110,26 +149,28 @@ class Calls:
     ) -> AnyResponse:
         """Run `action(timeout_ms)` and turn its errors into a gRPC status."""
         try:
-            timeout_ms = self._admit(context, default_ms)
+            if not isinstance(context, LocalContext):  # its caller holds a slot
+                self._admit(context, Traffic.CHECKOUT if writes else TRAFFIC.get())
+            timeout_ms = store_timeout_ms(context.time_remaining(), default_ms)
+            if timeout_ms <= 0:
+                raise DeadlineExpired(
+                    "the deadline expired before the call arrived; use a longer timeout"
+                )
             return await action(timeout_ms)
         except (ShopError, DynamoError) as error:
             await context.abort_with_status(build_status(error, writes))
 
-    def _admit(self, context: Context[AnyRequest, AnyResponse], default_ms: float) -> float:
-        """Take a slot until the response is sent; return the timeout in ms."""
+    def _admit(self, context: Context[AnyRequest, AnyResponse], traffic: Traffic) -> None:
+        """Take a slot until the response is sent."""
         if self._stopping:
-            raise Stopping("the service is shutting down; retry on another instance")
-        if self._in_flight >= self.calls_max:
-            raise Busy(f"{self.calls_max} calls are in flight; retry later")
+            raise Stopping(_STOPPING)
+        share = 1 if traffic is Traffic.CHECKOUT else BROWSING_SHARE
+        if self._in_flight >= self.calls_max * share:
+            raise Busy(f"{self._in_flight} calls are in flight; retry later")
+        check_priority(traffic, self.load)
         self._in_flight += 1
         self._idle.clear()
         context.add_done_callback(self._release)  # type: ignore[arg-type]  # stubs want a class
-        timeout_ms = store_timeout_ms(context.time_remaining(), default_ms)
-        if timeout_ms <= 0:
-            raise DeadlineExpired(
-                "the deadline expired before the call arrived; use a longer timeout"
-            )
-        return timeout_ms
 
     def _release(self, _: object) -> None:
         self._in_flight -= 1

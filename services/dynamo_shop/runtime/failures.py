@@ -34,7 +34,9 @@ from dynamo_client import (
 from dynamo_protos import kv_pb2
 from dynamo_shop.domain.errors import (
     Busy,
+    CircuitOpen,
     DeadlineExpired,
+    Degraded,
     FailedPrecondition,
     Indeterminate,
     InProgress,
@@ -55,6 +57,8 @@ STATUS: tuple[tuple[type[Exception], StatusCode], ...] = (
     (LimitExceeded, StatusCode.RESOURCE_EXHAUSTED),
     (Busy, StatusCode.RESOURCE_EXHAUSTED),
     (Stopping, StatusCode.UNAVAILABLE),
+    (Degraded, StatusCode.UNAVAILABLE),
+    (CircuitOpen, StatusCode.UNAVAILABLE),
     (DeadlineExpired, StatusCode.DEADLINE_EXCEEDED),
     (Indeterminate, StatusCode.DEADLINE_EXCEEDED),
     (UnreadableValue, StatusCode.DATA_LOSS),
@@ -176,16 +180,18 @@ def _pack(message: Message) -> Any:
 
 def peer_error(error: grpc.aio.AioRpcError) -> PeerFailed:
     """Convert a peer's status. A missing or ambiguous response leaves the outcome unknown."""
-    info, bad_request = ErrorInfo(), BadRequest()
+    info, bad_request, retry = ErrorInfo(), BadRequest(), RetryInfo()
     with suppress(ValueError):  # the status code and its details disagree
         status = rpc_status.from_call(error)
         for detail in status.details if status else ():
             detail.Unpack(info)
             detail.Unpack(bad_request)
+            detail.Unpack(retry)
     default_outcome = "not applied" if error.code().name in PERMANENT_CODES else "unknown"
     unknown = info.metadata.get("outcome", default_outcome) == "unknown"
     reason = info.reason or error.code().name
     failure = PeerFailed(error.code().name, reason, error.details() or reason, unknown)
     if bad_request.field_violations:
         failure.field = bad_request.field_violations[0].field
+    failure.retry_after_ms = retry.retry_delay.ToMilliseconds()
     return failure

@@ -17,24 +17,28 @@ BUCKETS_S = (0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1, 2.5, 10
 
 class Metrics:
     def __init__(self) -> None:
-        self._registry = CollectorRegistry()
-        ProcessCollector(registry=self._registry)
+        self.registry = CollectorRegistry()
+        ProcessCollector(registry=self.registry)
         self._calls = Histogram(
             "shop_call_seconds",
             "RPC latency by method and status code.",
             ("method", "code"),
-            registry=self._registry,
+            registry=self.registry,
             buckets=BUCKETS_S,
         )
+        self._series: dict[tuple[str, str], Histogram] = {}
+        """Saves prometheus_client's label validation and lock on every call."""
 
     def observe(self, method: str, code: str, seconds: float) -> None:
-        self._calls.labels(method, code).observe(seconds)
+        if (series := self._series.get((method, code))) is None:
+            series = self._series[method, code] = self._calls.labels(method, code)
+        series.observe(seconds)
 
     @contextmanager
     def serve_http(self, host: str, port: int) -> Iterator[int]:
         """Serve /metrics within the context and yield the port. Raises CannotServe."""
         try:
-            server, thread = start_http_server(port, host, self._registry)
+            server, thread = start_http_server(port, host, self.registry)
         except OSError as error:
             message = f"{host}:{port} cannot be used for metrics: {error.strerror}; free the port"
             message += "; change --metrics-port"

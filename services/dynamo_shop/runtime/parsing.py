@@ -1,8 +1,12 @@
-"""Report undecodable requests as INVALID_ARGUMENT; gRPC alone would return a bare UNKNOWN."""
+"""The server's interceptor: traffic class, span, request parsing and metrics of every unary RPC.
+
+Undecodable requests become INVALID_ARGUMENT; gRPC alone would return a bare UNKNOWN.
+"""
 
 import asyncio
 import time
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Mapping
+from contextlib import nullcontext
 from typing import Any, TypeAlias
 
 import grpc
@@ -10,17 +14,22 @@ import grpc.aio
 from google.protobuf.message import DecodeError
 
 from dynamo_shop.domain.errors import InvalidArgument
+from dynamo_shop.runtime import tracing
 from dynamo_shop.runtime.failures import build_status
 from dynamo_shop.runtime.metrics import Metrics
+from dynamo_shop.runtime.traffic import TRAFFIC, TRAFFIC_HEADER, Traffic
 
 Handler: TypeAlias = "grpc.RpcMethodHandler[Any, Any] | None"
+
+_TRAFFIC_BY_NAME: dict[object, Traffic] = {traffic.value: traffic for traffic in Traffic}
 
 
 class ParsingInterceptor(grpc.aio.ServerInterceptor):
     """Parses the request and records metrics for every unary RPC."""
 
-    def __init__(self, metrics: Metrics) -> None:
-        self._metrics = metrics
+    def __init__(self, metrics: Metrics, traffic: Mapping[str, Traffic]) -> None:
+        """`traffic` has the default class of each gRPC service."""
+        self._metrics, self._traffic = metrics, traffic
 
     async def intercept_service(
         self,
@@ -33,6 +42,12 @@ class ParsingInterceptor(grpc.aio.ServerInterceptor):
             return handler
         method, parse = handler.unary_unary, handler.request_deserializer
         assert parse is not None, "generated handlers have a deserializer"
+        path, headers = handler_call_details.method, dict(handler_call_details.invocation_metadata)
+        service, parent = path.split("/")[1], str(headers.get(tracing.HEADER, ""))
+        named = _TRAFFIC_BY_NAME.get(headers.get(TRAFFIC_HEADER))
+        traffic = named or self._traffic.get(service, Traffic.CHECKOUT)
+        # Only outside callers start traces; probes and the services' polling do not.
+        is_traced = parent or (named is None and service in self._traffic)
 
         async def parse_and_call(data: bytes, context: Any) -> Any:
             request = _try_parse(parse, data)
@@ -41,14 +56,14 @@ class ParsingInterceptor(grpc.aio.ServerInterceptor):
             try:
                 if isinstance(request, InvalidArgument):
                     await context.abort_with_status(build_status(request, writes=False))
-                return await method(request, context)
+                TRAFFIC.set(traffic)
+                with tracing.span(path[1:], parent) if is_traced else nullcontext():
+                    return await method(request, context)
             except BaseException as error:
                 code = _code(error, context)
                 raise
             finally:
-                self._metrics.observe(
-                    handler_call_details.method, code, time.monotonic() - started_s
-                )
+                self._metrics.observe(path, code, time.monotonic() - started_s)
 
         return grpc.unary_unary_rpc_method_handler(
             parse_and_call, response_serializer=handler.response_serializer

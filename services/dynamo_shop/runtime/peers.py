@@ -12,8 +12,10 @@ import grpc
 import grpc.aio
 
 from dynamo_shop.domain.errors import PeerFailed
+from dynamo_shop.runtime.channels import LocalChannel, RemoteChannel
 from dynamo_shop.runtime.deadline import Deadline
 from dynamo_shop.runtime.failures import peer_error
+from dynamo_shop.runtime.local_calls import LocalHandlers
 
 Stub = TypeVar("Stub")
 Response = TypeVar("Response")
@@ -22,9 +24,14 @@ RETRYABLE_CODES = ("UNAVAILABLE", "DEADLINE_EXCEEDED", "RESOURCE_EXHAUSTED", "AB
 ATTEMPT_TIMEOUT_MS, RETRY_DELAY_MS = 5_000, 100
 """Timeout of one attempt, and the pause between attempts."""
 
-_CHANNEL_OPTIONS = [("grpc.enable_retries", 0), ("grpc.max_reconnect_backoff_ms", 1_000)]
+_CHANNEL_OPTIONS = [
+    ("grpc.enable_retries", 0),
+    ("grpc.max_reconnect_backoff_ms", 1_000),
+    ("grpc.lb_policy_name", "round_robin"),
+]
 """Callers retry with the same request id, so gRPC must not. The backoff cap reconnects within a
-second after a long outage; gRPC's default grows to two minutes."""
+second after a long outage; gRPC's default grows to two minutes. Calls are spread over all addresses
+of a DNS name."""
 
 
 class Peers:
@@ -35,6 +42,8 @@ class Peers:
         self._channels: dict[str, grpc.aio.Channel] = {}
         self._local: frozenset[str] | None = None
         """The services at the default address, if known."""
+        self._handlers: LocalHandlers | None = None
+        self._stubs: dict[tuple[str, object], Any] = {}
 
     async def __aenter__(self) -> Self:
         return self
@@ -48,10 +57,12 @@ class Peers:
         for channel in self._channels.values():
             await channel.close()
 
-    def register_local(self, address: str, names: Iterable[str]) -> None:
+    def register_local(
+        self, address: str, names: Iterable[str], handlers: LocalHandlers | None = None
+    ) -> None:
         """Register the services of this process. Explicit addresses take precedence."""
         if not self._default:
-            self._default, self._local = address, frozenset(names)
+            self._default, self._local, self._handlers = address, frozenset(names), handlers
 
     def missing(self, *names: str) -> list[str]:
         """Return the names that are neither local nor configured."""
@@ -67,10 +78,17 @@ class Peers:
         """Return a stub on the shared channel to the service."""
         if self.missing(name):
             return cast(Stub, _MissingStub(name))
+        if (name, kind) not in self._stubs:
+            self._stubs[name, kind] = kind(cast(grpc.aio.Channel, self._open_channel(name)))
+        return cast(Stub, self._stubs[name, kind])
+
+    def _open_channel(self, name: str) -> LocalChannel | RemoteChannel:
+        if self._handlers is not None and name not in self._others:
+            return LocalChannel(self._handlers)
         address = self.address(name)
         if address not in self._channels:
             self._channels[address] = grpc.aio.insecure_channel(address, options=_CHANNEL_OPTIONS)
-        return kind(self._channels[address])
+        return RemoteChannel(name, self._channels[address])
 
 
 def missing_peers_error(names: Iterable[str]) -> PeerFailed:

@@ -5,16 +5,19 @@ process. Calls are still accepted and return the store's error.
 """
 
 import asyncio
-from collections.abc import AsyncIterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
+from functools import partial
 from pathlib import Path
-from typing import NamedTuple
+from typing import NamedTuple, TypeAlias
 
 import structlog
 
 from dynamo.process.signals import stop_signal
 from dynamo_client import connect
+from dynamo_shop.runtime import tracing
 from dynamo_shop.runtime.calls import Calls
+from dynamo_shop.runtime.flags import Flags, follow_config, refresh_config
 from dynamo_shop.runtime.peers import Peers, missing_peers_error
 from dynamo_shop.runtime.process import ready_file
 from dynamo_shop.runtime.server import ShopServer, start_server
@@ -24,6 +27,8 @@ from dynamo_shop.store.tables import Tables, open_tables
 GRACE_S = 10.0
 """Time for in-flight calls at shutdown. Raising it can delay the exit."""
 PROBE_INTERVAL_S, PROBE_TIMEOUT_MS = 1.0, 1000
+
+Work: TypeAlias = Callable[[], Awaitable[None]]
 
 
 class ServeOptions(NamedTuple):
@@ -41,18 +46,25 @@ async def run_services(options: ServeOptions) -> None:
     """Serve until a signal. Raises CannotServe, DynamoError."""
     log, stop = structlog.get_logger(), stop_signal()
     async with AsyncExitStack() as stack:
+        names = [service.name for service in options.services]
+        stack.enter_context(tracing.configure(names[0] if len(names) == 1 else "shop"))
         tables = await stack.enter_async_context(_connect_tables(options))
         peers = await stack.enter_async_context(Peers(others=options.peers))
-        service_host = ServiceHost(Calls(), tables, peers)
+        calls = Calls()
+        service_host = ServiceHost(calls, tables, peers, flags=Flags(calls.load))
         if options.metrics_port is not None:
             stack.enter_context(
                 service_host.calls.metrics.serve_http(options.host, options.metrics_port)
             )
         server = await start_server(options.services, service_host, options.host, options.port)
         stack.push_async_callback(server.stop, GRACE_S)
-        await stack.enter_async_context(
-            _run_background_tasks(_select_runnable(server.running, peers))
-        )
+        await refresh_config(service_host.flags, peers)
+        work = {
+            "load": calls.load.run,
+            "flags": partial(follow_config, service_host.flags, peers),
+            **_select_work(server.running, peers),
+        }
+        await stack.enter_async_context(run_background_tasks(work))
         await stack.enter_async_context(_monitor_health(server, tables))
         with ready_file(options.ready_file, options.host, server.port):
             log.info("serving", host=options.host, port=server.port)
@@ -71,27 +83,25 @@ async def _connect_tables(options: ServeOptions) -> AsyncIterator[Tables]:
         yield await open_tables(database, needed)
 
 
-def _select_runnable(running: Sequence[RunningService], peers: Peers) -> list[RunningService]:
-    """Select the services that have all their peers. The others must not claim background work that
-    they cannot finish."""
-    runnable = []
+def _select_work(running: Sequence[RunningService], peers: Peers) -> dict[str, Work]:
+    """Select the background tasks of services that have all their peers. The others must not claim
+    work that they cannot finish."""
+    runnable: dict[str, Work] = {}
     for each in running:
         if missing := peers.missing(*each.service.needs):
             message = f"{each.service.name} needs services that are {missing_peers_error(missing)}"
             structlog.get_logger().warning(message)
-        else:
-            runnable.append(each)
+        elif each.service.work is not None:
+            runnable[each.service.name] = partial(each.service.work, each.servicer)
     return runnable
 
 
 @asynccontextmanager
-async def _run_background_tasks(running: Sequence[RunningService]) -> AsyncIterator[None]:
-    """Run the services' background tasks within the context."""
+async def run_background_tasks(work: Mapping[str, Work]) -> AsyncIterator[None]:
+    """Run the named tasks within the context."""
     loop = asyncio.get_running_loop()
     tasks = [
-        loop.create_task(_run_with_restarts(service, servicer), name=service.name)
-        for service, servicer in running
-        if service.work is not None
+        loop.create_task(_run_with_restarts(name, run), name=name) for name, run in work.items()
     ]
     try:
         yield
@@ -102,14 +112,13 @@ async def _run_background_tasks(running: Sequence[RunningService]) -> AsyncItera
             await asyncio.wait(tasks)
 
 
-async def _run_with_restarts(service: Service, servicer: object) -> None:
+async def _run_with_restarts(name: str, run: Work) -> None:
     """Log and restart a failed background task, so that it cannot stop other services."""
-    assert service.work is not None, "the service has no background task"
     while True:
         try:
-            await service.work(servicer)
+            await run()
         except Exception:
-            structlog.get_logger().exception("background task failed", service=service.name)
+            structlog.get_logger().exception("background task failed", service=name)
         await asyncio.sleep(PROBE_INTERVAL_S)
 
 

@@ -7,6 +7,7 @@ RESOURCE_EXHAUSTED; excess connections are closed.
 import asyncio
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
+from typing import cast
 
 import grpc
 import grpc.aio
@@ -15,6 +16,7 @@ from grpc_reflection.v1alpha import reflection
 
 from dynamo_shop.domain.errors import CannotServe
 from dynamo_shop.runtime.calls import Calls
+from dynamo_shop.runtime.local_calls import LocalHandlers
 from dynamo_shop.runtime.parsing import ParsingInterceptor
 from dynamo_shop.runtime.service import RunningService, Service, ServiceHost
 
@@ -81,10 +83,11 @@ class ShopServer:
         await self._server.stop(FLUSH_GRACE_S)
 
 
-def new_server(calls: Calls) -> grpc.aio.Server:
+def new_server(calls: Calls, services: Sequence[Service] = ()) -> grpc.aio.Server:
     """Create an empty server with the shop's limits."""
+    traffic = {name: service.traffic for service in services for name in service.grpc_names}
     return grpc.aio.server(
-        interceptors=[ParsingInterceptor(calls.metrics)],
+        interceptors=[ParsingInterceptor(calls.metrics, traffic)],
         options=_SERVER_OPTIONS,
         maximum_concurrent_rpcs=calls.calls_max + OTHER_CALLS_MAX,
     )
@@ -94,19 +97,21 @@ async def start_server(
     services: Sequence[Service], service_host: ServiceHost, host: str, port: int
 ) -> ShopServer:
     """Start listening; health is NOT_SERVING until `set_serving(True)`. Raises CannotServe."""
-    server, health_servicer = new_server(service_host.calls), health.aio.HealthServicer()
+    server, health_servicer = new_server(service_host.calls, services), health.aio.HealthServicer()
     address = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
     try:
         port = server.add_insecure_port(address)
     except RuntimeError as error:
         cause = "it is in use or not permitted; choose another --port or --host"
         raise CannotServe(f"{address} cannot be used for gRPC: {cause}") from error
+    local = LocalHandlers(service_host.calls.metrics)
     service_host.peers.register_local(
-        f"{address.rpartition(':')[0]}:{port}", (each.name for each in services)
+        f"{address.rpartition(':')[0]}:{port}", (each.name for each in services), local
     )
     running = [RunningService(service, service.make(service_host)) for service in services]
     for service, servicer in running:
         service.register(servicer, server)
+        service.register(servicer, cast(grpc.aio.Server, local))
     names = [name for service in services for name in service.grpc_names]
     health_pb2_grpc.add_HealthServicer_to_server(health_servicer, server)
     reflection.enable_server_reflection(

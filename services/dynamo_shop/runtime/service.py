@@ -4,14 +4,16 @@ Each `servicer.py` ends with its `SERVICE`; `dynamo_shop.services` lists them.
 """
 
 import time
-from collections.abc import Awaitable, Callable
-from dataclasses import dataclass
+from collections.abc import Awaitable, Callable, Mapping
+from dataclasses import dataclass, field
 from typing import Any, NamedTuple, TypeAlias
 
 import grpc.aio
 
 from dynamo_shop.runtime.calls import Calls
+from dynamo_shop.runtime.flags import Flags
 from dynamo_shop.runtime.peers import Peers
+from dynamo_shop.runtime.traffic import Traffic
 from dynamo_shop.store.read_models import ReadModel
 from dynamo_shop.store.tables import Tables, TableSpec
 
@@ -30,8 +32,9 @@ class ServiceHost:
     calls: Calls
     tables: Tables
     peers: Peers
-    """Other services. Those in the same process are also called over gRPC."""
+    """Other services, in this process or another."""
     wall_ms: WallClock = wall_ms
+    flags: Flags = field(default_factory=Flags)
 
 
 @dataclass(frozen=True)
@@ -50,6 +53,12 @@ class Service:
     """The peers it calls. Its background task starts only if all are configured."""
     work: Callable[[Any], Awaitable[None]] | None = None
     """The servicer's background task; runs until cancelled."""
+    uses: tuple[str, ...] = ()
+    """The peers it calls if they are configured."""
+    restricted: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
+    """RPCs that only the named services may call in a secured shop."""
+    traffic: Traffic = Traffic.CHECKOUT
+    """The class of its reads when the caller names none."""
 
 
 class RunningService(NamedTuple):

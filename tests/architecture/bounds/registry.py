@@ -11,6 +11,7 @@ from bounds.connections import CONNECTIONS, LOGS
 from bounds.console import CONSOLE
 from bounds.security import SECURITY, SECURITY_OTHER_LIMITS
 from bounds.shop import SHOP, SHOP_OTHER_LIMITS
+from bounds.shop_runtime import SHOP_RUNTIME
 from bounds.streams import STREAMS
 
 _LIMITS, _WIRE = "dynamo.limits:Limits", "dynamo.wire.limits:LinkLimits"
@@ -533,6 +534,7 @@ BOUNDS: dict[str, tuple[Bound, ...]] = {
     "Client": CLIENT,
     "Batches": BATCHES,
     "Shop": SHOP,
+    "Shop runtime": SHOP_RUNTIME,
 }
 
 OTHER_LIMITS: dict[str, str] = {

@@ -12,7 +12,7 @@ import dynamo_shop
 from dynamo_protos.shop import checkout_pb2, checkout_pb2_grpc
 from dynamo_shop.domain.errors import PeerFailed
 from dynamo_shop.runtime.peers import Peers, call_peer
-from dynamo_shop.runtime.serve import _select_runnable
+from dynamo_shop.runtime.serve import _select_work
 from dynamo_shop.runtime.service import RunningService
 from dynamo_shop.services import DEFAULT_PEERS, SERVICES
 
@@ -37,7 +37,7 @@ def test_missing_peer_logs_a_warning_and_disables_background_work() -> None:
     peers.register_local("127.0.0.1:1", names)
     checkout, payment = (RunningService(SERVICES[name], None) for name in names)
     with capture_logs() as logs:
-        assert _select_runnable([checkout, payment], peers) == [payment]
+        assert list(_select_work([checkout, payment], peers)) == ["payment"]
     (warning,) = logs
     assert warning["event"].endswith("inventory, order, shipping")
 

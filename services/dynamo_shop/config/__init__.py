@@ -1,0 +1,1 @@
+"""The config service: run-time settings and feature flags."""

@@ -1,0 +1,97 @@
+"""The settings and feature flags that staff can change while the shop runs.
+
+Checkout has no flag, so neither staff nor load shedding can turn it off.
+"""
+
+from dataclasses import dataclass
+from enum import Enum
+from typing import Any, Generic, TypeVar
+
+from dynamo_shop.domain.errors import InvalidArgument
+from dynamo_shop.domain.ids import ID_CHARS_MAX
+
+Value = TypeVar("Value", bool, int, float, str)
+
+
+@dataclass(frozen=True)
+class Setting(Generic[Value]):
+    """A setting whose type is that of its default."""
+
+    name: str
+    default: Value
+    description: str
+    low: float
+    high: float
+    choices: tuple[str, ...]
+
+    def parse(self, text: str) -> Value:
+        """Raises InvalidArgument."""
+        kind: Any = type(self.default)
+        text = text.strip().lower()
+        value: Value
+        if self.choices:
+            if text not in self.choices:
+                raise self._reject(text, f"one of {', '.join(self.choices)}")
+            value = kind(text == "true" if kind is bool else text)
+            return value
+        allowed = f"a {'whole ' * (kind is int)}number from {self.low:,g} to {self.high:,g}"
+        try:
+            value = kind(text)
+        except ValueError:
+            raise self._reject(text, allowed) from None
+        if not self.low <= float(value) <= self.high:
+            raise self._reject(text, allowed)
+        return value
+
+    def _reject(self, text: str, allowed: str) -> InvalidArgument:
+        return InvalidArgument(
+            "value", f"{self.name} must be {allowed}, got {text[:ID_CHARS_MAX]!r}"
+        )
+
+
+SETTINGS: dict[str, Setting[Any]] = {}
+
+
+def declare(
+    name: str,
+    default: Value,
+    description: str,
+    *,
+    low: float = 0,
+    high: float = 1e9,
+    choices: tuple[str, ...] = (),
+) -> Setting[Value]:
+    """Register a setting. A text setting needs `choices`, in lower case."""
+    choices = ("true", "false") if isinstance(default, bool) else choices
+    setting = SETTINGS[name] = Setting(name, default, description, low, high, choices)
+    return setting
+
+
+def find_setting(name: str) -> Setting[Any]:
+    """Raises InvalidArgument."""
+    if name not in SETTINGS:
+        known = ", ".join(sorted(SETTINGS))
+        raise InvalidArgument(
+            "name", f"unknown setting {name[:ID_CHARS_MAX]!r}; choose from {known}"
+        )
+    return SETTINGS[name]
+
+
+def format_value(value: object) -> str:
+    return str(value).lower()
+
+
+class Feature(Enum):
+    """Features that are turned off by their flag, and automatically under overload."""
+
+    RECOMMENDATIONS = declare(
+        "feature.recommendations", True, "Compute recommendations. Off: show the top sellers."
+    )
+    SUGGESTIONS = declare("feature.suggestions", True, "Autocomplete search queries.")
+    REVIEW_SUBMISSION = declare(
+        "feature.review_submission", True, "Accept new reviews. Existing ones are always shown."
+    )
+    PERSONALIZATION = declare(
+        "feature.personalization", True, "Rank search results by the customer's history."
+    )
+    CLICK_EVENTS = declare("feature.click_events", True, "Record page views and clicks.")

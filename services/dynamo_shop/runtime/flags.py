@@ -1,0 +1,60 @@
+"""A process's copy of the run-time settings. It keeps the last values if the store is down."""
+
+import asyncio
+from collections.abc import Mapping
+from contextlib import suppress
+from typing import Any
+
+from dynamo_protos.shop import config_pb2, config_pb2_grpc
+from dynamo_shop.domain.errors import Degraded, InvalidArgument, PeerFailed
+from dynamo_shop.domain.settings import Feature, Setting, Value, find_setting
+from dynamo_shop.runtime.load import LoadMonitor
+from dynamo_shop.runtime.peers import Peers, call_peer
+
+REFRESH_S = 2.0
+"""Raising it delays changes; lowering it costs each process more strong reads."""
+REFRESH_TIMEOUT_MS = 2000
+
+
+class Flags:
+    def __init__(self, load: LoadMonitor | None = None) -> None:
+        self._load = load
+        self._values: dict[str, Any] = {}
+
+    def get(self, setting: Setting[Value]) -> Value:
+        value: Value = self._values.get(setting.name, setting.default)
+        return value
+
+    def is_enabled(self, feature: Feature) -> bool:
+        """Return false if staff turned the feature off or this process is overloaded."""
+        return self.get(feature.value) and not (self._load and self._load.is_degraded)
+
+    def require(self, feature: Feature) -> None:
+        """Raises Degraded if the feature is off."""
+        if not self.is_enabled(feature):
+            name = feature.name.lower().replace("_", " ")
+            raise Degraded(f"the shop has temporarily turned off {name}; try again later")
+
+    def apply(self, values: Mapping[str, object]) -> None:
+        """Replace all values. Those that only another version understands are skipped."""
+        self._values = {}
+        for name, value in values.items():
+            with suppress(InvalidArgument):
+                self._values[name] = find_setting(name).parse(str(value))
+
+
+async def refresh_config(flags: Flags, peers: Peers) -> None:
+    """Copy the settings from the config service once, if it is reachable."""
+    config = peers.stub("config", config_pb2_grpc.ConfigServiceStub)
+    with suppress(PeerFailed):
+        current = await call_peer(
+            config.GetConfig, config_pb2.GetConfigRequest(), REFRESH_TIMEOUT_MS
+        )
+        flags.apply({setting.name: setting.value for setting in current.settings})
+
+
+async def follow_config(flags: Flags, peers: Peers) -> None:
+    """Refresh the settings until cancelled."""
+    while True:
+        await refresh_config(flags, peers)
+        await asyncio.sleep(REFRESH_S)

@@ -1,0 +1,93 @@
+"""OpenTelemetry spans. Tracing is on if an OTLP endpoint is set; otherwise nothing is imported.
+
+Spans carry method names and status codes, never request fields or error texts, which may hold
+personal data.
+"""
+
+import os
+from collections.abc import Iterator
+from contextlib import AbstractContextManager, contextmanager, nullcontext
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from opentelemetry.sdk.trace import TracerProvider
+    from opentelemetry.trace import Tracer
+
+HEADER = "traceparent"
+_ENDPOINTS = ("OTEL_EXPORTER_OTLP_ENDPOINT", "OTEL_EXPORTER_OTLP_TRACES_ENDPOINT")
+_OFF = nullcontext()
+_tracer: "Tracer | None" = None
+
+
+@contextmanager
+def configure(process: str) -> Iterator[None]:
+    """Export spans over OTLP/HTTP within the context, as the standard variables direct."""
+    if not any(os.environ.get(name) for name in _ENDPOINTS):
+        yield
+        return
+    from opentelemetry import trace
+    from opentelemetry.exporter.otlp.proto.http.trace_exporter import OTLPSpanExporter
+    from opentelemetry.sdk.resources import Resource
+    from opentelemetry.sdk.trace import TracerProvider
+    from opentelemetry.sdk.trace.export import BatchSpanProcessor
+
+    name = os.environ.get("OTEL_SERVICE_NAME") or process
+    provider = TracerProvider(resource=Resource.create({"service.name": name}))
+    provider.add_span_processor(BatchSpanProcessor(OTLPSpanExporter()))
+    trace.set_tracer_provider(provider)  # the store's client records its spans there too
+    with use_provider(provider):
+        yield
+
+
+@contextmanager
+def use_provider(provider: "TracerProvider") -> Iterator[None]:
+    """Record spans within the context, and flush them at its end."""
+    global _tracer
+    _tracer = provider.get_tracer("dynamo_shop")
+    try:
+        yield
+    finally:
+        _tracer = None
+        provider.shutdown()
+
+
+def is_on() -> bool:
+    return _tracer is not None
+
+
+def current_parent() -> str:
+    """Return the current span as a W3C traceparent, or "" if there is none."""
+    if _tracer is None:
+        return ""
+    from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator
+
+    headers: dict[str, str] = {}
+    TraceContextTextMapPropagator().inject(headers)
+    return headers.get(HEADER, "")
+
+
+def span(name: str, parent: str = "") -> AbstractContextManager[None]:
+    """Record a span under `parent`, or else under the current span."""
+    return _OFF if _tracer is None else _record_span(_tracer, name, parent)
+
+
+def child_span(name: str) -> AbstractContextManager[None]:
+    """Record a span only within a trace, so that polling starts no traces."""
+    return span(name) if current_parent() else _OFF
+
+
+@contextmanager
+def _record_span(tracer: "Tracer", name: str, parent: str) -> Iterator[None]:
+    from opentelemetry.trace import StatusCode
+    from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator
+
+    context = TraceContextTextMapPropagator().extract({HEADER: parent}) if parent else None
+    with tracer.start_as_current_span(
+        name, context, record_exception=False, set_status_on_exception=False
+    ) as recorded:
+        try:
+            yield
+        except Exception as error:
+            recorded.set_attribute("error.type", type(error).__name__)
+            recorded.set_status(StatusCode.ERROR)
+            raise
