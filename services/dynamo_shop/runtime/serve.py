@@ -59,7 +59,7 @@ async def run_services(options: ServeOptions) -> None:
         server = await start_server(options.services, service_host, options.host, options.port)
         stack.push_async_callback(server.stop, GRACE_S)
         await refresh_config(service_host.flags, peers)
-        work = {
+        work: dict[str, Work] = {
             "load": calls.load.run,
             "flags": partial(follow_config, service_host.flags, peers),
             **_select_work(server.running, peers),

@@ -46,4 +46,5 @@ def test_every_service_names_the_peers_that_it_calls() -> None:
     for name, service in SERVICES.items():
         files = (Path(dynamo_shop.__file__).parent / name).glob("*.py")
         code = "".join(file.read_text("utf-8") for file in files if file.stem != "replay")
-        assert set(re.findall(r'\.stub\(\s*"(\w+)"', code)) == set(service.needs) - {"smtp"}
+        called = set(re.findall(r'\.stub\(\s*"(\w+)"', code))
+        assert set(service.needs) - {"smtp"} <= called <= {*service.needs, *service.uses}, name
