@@ -7,10 +7,12 @@ from dynamo_shop.checkout.servicer import SERVICE as CHECKOUT
 from dynamo_shop.config.servicer import SERVICE as CONFIG
 from dynamo_shop.currency.servicer import SERVICE as CURRENCY
 from dynamo_shop.email.servicer import SERVICE as EMAIL
+from dynamo_shop.fraud.servicer import SERVICE as FRAUD
 from dynamo_shop.hipstershop.servicer import SERVICE as HIPSTERSHOP
 from dynamo_shop.inventory.servicer import SERVICE as INVENTORY
 from dynamo_shop.order.servicer import SERVICE as ORDER
 from dynamo_shop.payment.servicer import SERVICE as PAYMENT
+from dynamo_shop.pricing.servicer import SERVICE as PRICING
 from dynamo_shop.recommendation.servicer import SERVICE as RECOMMENDATION
 from dynamo_shop.runtime.service import Service
 from dynamo_shop.session.servicer import SERVICE as SESSION
@@ -25,6 +27,8 @@ _ALL = (
     CHECKOUT,
     ORDER,
     SHIPPING,
+    PRICING,
+    FRAUD,
     CURRENCY,
     RECOMMENDATION,
     ADS,

@@ -21,6 +21,7 @@ from dynamo_client import (
     QuorumNotReached,
     StrongEntry,
     StrongItem,
+    Write,
 )
 
 Key = str | bytes
@@ -34,7 +35,13 @@ class Fault(Enum):
     LATE = "reported as unknown, applied later"
 
 
-LAST_WINS = ("shop_alarm", "shop_featured", "shop_order_of_user")
+LAST_WINS = (
+    "shop_alarm",
+    "shop_demand",
+    "shop_price_history",
+    "shop_featured",
+    "shop_order_of_user",
+)
 """Tables of the rule `lww`."""
 
 DOCUMENTS = ("shop_cart",)
@@ -302,6 +309,18 @@ class MemoryTable:
     ) -> list[Item]:
         await self._store.read(self.name)
         return [self._item(_full_key(key, b"")) for key in keys]
+
+    async def batch_put(
+        self, writes: Sequence[Sequence[Any]], *, timeout_ms: float | None = None
+    ) -> list[bytes]:
+        batch = [Write(*write) for write in writes]
+        encoded = [
+            (_full_key(w.key, w.sort_key), MSGPACK.encode(w.value), w.context) for w in batch
+        ]
+        contexts: list[bytes] = await self._store.write(
+            self.name, lambda: [self._put(*write) for write in encoded]
+        )
+        return contexts
 
     def scan(
         self,

@@ -397,10 +397,10 @@ class Promotion(_message.Message):
     exclusive: _builtins.bool
     """Applies only if no earlier promotion did, and stops later ones."""
     max_redemptions: _builtins.int
-    """0 means no limit."""
+    """Up to 10,000; 0 means no limit."""
     max_per_user: _builtins.int
     redemptions: _builtins.int
-    """Output only; counted for capped promotions."""
+    """Output only; counted while max_redemptions is set."""
     @_builtins.property
     def amount(self) -> _common_pb2.Money:
         """Converted to the basket's currency, as is `min_subtotal`."""

@@ -1,10 +1,15 @@
-"""Price a cart, including shipping, in one currency.
+"""Price a cart, including shipping, promotions and tax, in one currency.
 
 Unit prices are converted and rounded before they are summed, so the total matches the prices that
 the customer sees.
+
+A quote's token holds its expiry and a hash of its amounts. A purchase is always priced afresh and
+refused unless it matches the token, so quotes need no storage and a forged token gains nothing.
 """
 
 import asyncio
+import hashlib
+import re
 from collections.abc import Sequence
 from typing import NamedTuple
 
@@ -16,20 +21,43 @@ from dynamo_protos.shop import (
     common_pb2,
     currency_pb2,
     currency_pb2_grpc,
+    inventory_pb2,
+    inventory_pb2_grpc,
     order_pb2,
+    pricing_pb2,
+    pricing_pb2_grpc,
     shipping_pb2,
     shipping_pb2_grpc,
 )
-from dynamo_shop.domain.errors import FailedPrecondition
+from dynamo_shop.domain.errors import FailedPrecondition, InvalidArgument, PeerFailed
 from dynamo_shop.domain.money import Money, as_message, from_message, total
+from dynamo_shop.domain.places import find_country
 from dynamo_shop.runtime.concurrency import for_each
 from dynamo_shop.runtime.deadline import Deadline
-from dynamo_shop.runtime.peers import Peers, call_peer
+from dynamo_shop.runtime.peers import Peers, call_peer, missing_peers_error
 
 CATALOG_BATCH_SIZE = 50
-"""The catalog's batch limit."""
+"""The batch limit of the catalog and the inventory."""
 CONVERSION_CONCURRENCY = 8
 """Raising it lets a few full carts use all of a process's call slots."""
+QUOTE_TTL_MS = 15 * 60_000
+"""Raising it lets customers buy on older delivery estimates."""
+STOCK_TIMEOUT_MS = 250
+"""How long a quote waits for advisory stock levels."""
+
+_TOKEN = re.compile(r"q([0-9]{1,15})-[0-9a-f]{32}")
+
+
+class Terms(NamedTuple):
+    """What a price depends on besides the cart, address and currency."""
+
+    user_id: str = ""
+    promotion_codes: Sequence[str] = ()
+    shipping_option: str = ""
+    member: bool = False
+
+
+DEFAULT_TERMS = Terms()
 
 
 class Quote(NamedTuple):
@@ -39,16 +67,73 @@ class Quote(NamedTuple):
     shipping_cost: common_pb2.Money
     total: common_pb2.Money
     cart_context: bytes
+    breakdown: pricing_pb2.Breakdown | None
+    """None without promotions, codes and tax: the total is then the lines plus shipping."""
+    delivery: shipping_pb2.GetQuoteResponse
+
+    @property
+    def capped_promotion_ids(self) -> list[str]:
+        """The promotions that a purchase must redeem."""
+        applied = self.breakdown.promotions if self.breakdown else ()
+        return [each.promotion_id for each in applied if each.capped]
+
+
+def issue_token(quote: Quote, now_ms: int) -> tuple[str, int]:
+    """Return the token that binds a purchase to this quote, and its expiry."""
+    expires_ms = now_ms + QUOTE_TTL_MS
+    return _build_token(quote, expires_ms), expires_ms
+
+
+def check_quote(quote: Quote, token: str, now_ms: int) -> None:
+    """Refuse a purchase that would cost something other than the customer expects.
+
+    `token` may be empty. Raises InvalidArgument or FailedPrecondition.
+    """
+    if not token:
+        if quote.breakdown and quote.breakdown.rejected_codes:
+            rejected = quote.breakdown.rejected_codes[0]
+            raise FailedPrecondition(
+                "PROMOTION_REJECTED",
+                f"the code {rejected.code!r} does not apply ({rejected.reason}); remove it",
+            )
+        return
+    if not (match := _TOKEN.fullmatch(token)):
+        raise InvalidArgument("quote_token", "invalid quote_token; get one from CreateQuote")
+    expires_ms = int(match[1])
+    if expires_ms <= now_ms:
+        raise FailedPrecondition("QUOTE_EXPIRED", "the quote has expired; request a new quote")
+    if token != _build_token(quote, expires_ms):
+        raise FailedPrecondition(
+            "PRICE_CHANGED", "the cart or its prices differ from the quote; request a new quote"
+        )
+
+
+def _build_token(quote: Quote, expires_ms: int) -> str:
+    charges = [*quote.breakdown.lines, quote.breakdown.shipping] if quote.breakdown else []
+    amounts = [quote.shipping_cost, quote.total, *(line.price for line in quote.lines)]
+    amounts += [amount for charge in charges for amount in (charge.tax, charge.total)]
+    content = (
+        expires_ms,
+        quote.delivery.option,
+        [(line.product_id, line.quantity) for line in quote.lines],
+        [(amount.currency_code, amount.units, amount.nanos) for amount in amounts],
+    )
+    return f"q{expires_ms}-{hashlib.sha256(ascii(content).encode()).hexdigest()[:32]}"
 
 
 class QuoteBuilder:
-    """Builds quotes from the cart, catalog, shipping and currency services."""
+    """Builds quotes from the cart, catalog, shipping, currency and optional pricing services."""
 
     def __init__(self, peers: Peers) -> None:
         self._peers = peers
 
     async def price_cart(
-        self, cart_id: str, address: common_pb2.Address, currency_code: str, deadline: Deadline
+        self,
+        cart_id: str,
+        address: common_pb2.Address,
+        currency_code: str,
+        deadline: Deadline,
+        terms: Terms = DEFAULT_TERMS,
     ) -> Quote:
         """Raises FailedPrecondition if the cart is empty or holds a removed product."""
         carts = self._peers.stub("cart", cart_pb2_grpc.CartServiceStub)
@@ -56,36 +141,110 @@ class QuoteBuilder:
         cart = await call_peer(carts.GetCart, request, deadline.left_ms())
         if not cart.lines:
             raise FailedPrecondition("CART_EMPTY", f"cart {cart_id!r} is empty; add an item first")
-        (prices, names), cost = await asyncio.gather(
-            self._fetch_products([line.product_id for line in cart.lines], currency_code, deadline),
-            self._fetch_shipping_cost(address, cart.lines, currency_code, deadline),
+        quote = await self.price_lines(cart.lines, address, currency_code, deadline, terms)
+        return quote._replace(cart_context=cart.context)
+
+    async def price_lines(
+        self,
+        lines: Sequence[common_pb2.Line],
+        address: common_pb2.Address,
+        currency_code: str,
+        deadline: Deadline,
+        terms: Terms = DEFAULT_TERMS,
+    ) -> Quote:
+        """Price lines that need not be in a cart."""
+        market = find_country(address.country) or ""
+        products = await self._fetch_products([line.product_id for line in lines], market, deadline)
+        prices: dict[str, Money] = {}
+
+        async def convert(product: catalog_pb2.Product) -> None:
+            prices[product.product_id] = await self._convert(product.price, currency_code, deadline)
+
+        await for_each(list(products.values()), convert, CONVERSION_CONCURRENCY)
+        shipping = self._peers.stub("shipping", shipping_pb2_grpc.ShippingServiceStub)
+        grams = sum(products[line.product_id].weight_grams * line.quantity for line in lines)
+        parcel = shipping_pb2.GetQuoteRequest(
+            address=address,
+            lines=lines,
+            option=terms.shipping_option,
+            weight_grams=min(grams, 2**63 - 1),
+            member=terms.member,
         )
-        amounts = [prices[line.product_id].times(line.quantity) for line in cart.lines]
-        return Quote(
-            [
-                order_pb2.OrderLine(
+        delivery = await call_peer(shipping.GetQuote, parcel, deadline.left_ms())
+        cost = await self._convert(delivery.cost, currency_code, deadline)
+        amounts = [prices[line.product_id].times(line.quantity) for line in lines]
+        priced = [
+            order_pb2.OrderLine(
+                product_id=line.product_id,
+                quantity=line.quantity,
+                price=as_message(prices[line.product_id]),
+                name=products[line.product_id].name,
+            )
+            for line in lines
+        ]
+        list_total = as_message(total(currency_code, [*amounts, cost]))
+        quote = Quote(priced, as_message(cost), list_total, b"", None, delivery)
+        if not self._peers.missing("pricing"):
+            return await self._apply_pricing(quote, products, address, terms, deadline)
+        if terms.promotion_codes:
+            raise missing_peers_error(["pricing"])
+        return quote
+
+    async def find_short_products(self, quote: Quote, deadline: Deadline) -> list[str]:
+        """Return the products that lack stock. Advisory, so an unreachable inventory gives none."""
+        inventory = self._peers.stub("inventory", inventory_pb2_grpc.InventoryServiceStub)
+        wanted = {line.product_id: line.quantity for line in quote.lines}
+        short: list[str] = []
+        for part in _split(list(wanted)):
+            request = inventory_pb2.GetAvailabilityRequest(product_ids=part)
+            timeout_ms = min(STOCK_TIMEOUT_MS, deadline.left_ms() / 2)
+            try:
+                stocks = (await call_peer(inventory.GetAvailability, request, timeout_ms)).stocks
+            except PeerFailed:
+                break
+            short += [
+                each.product_id for each in stocks if each.available < wanted[each.product_id]
+            ]
+        return short
+
+    async def _apply_pricing(
+        self,
+        quote: Quote,
+        products: dict[str, catalog_pb2.Product],
+        address: common_pb2.Address,
+        terms: Terms,
+        deadline: Deadline,
+    ) -> Quote:
+        pricing = self._peers.stub("pricing", pricing_pb2_grpc.PricingServiceStub)
+        request = pricing_pb2.PriceBasketRequest(
+            lines=[
+                pricing_pb2.BasketLine(
                     product_id=line.product_id,
                     quantity=line.quantity,
-                    price=as_message(prices[line.product_id]),
-                    name=names[line.product_id],
+                    list_price=line.price,
+                    categories=products[line.product_id].categories,
                 )
-                for line in cart.lines
+                for line in quote.lines
             ],
-            as_message(cost),
-            as_message(total(currency_code, [*amounts, cost])),
-            cart.context,
+            shipping_cost=quote.shipping_cost,
+            address=address,
+            user_id=terms.user_id,
+            promotion_codes=terms.promotion_codes,
         )
+        breakdown = await call_peer(pricing.PriceBasket, request, deadline.left_ms())
+        for line, charge in zip(quote.lines, breakdown.lines, strict=True):
+            line.price.CopyFrom(charge.unit_price)
+        is_taxed = breakdown.tax.units or breakdown.tax.nanos
+        is_needed = is_taxed or breakdown.promotions or breakdown.rejected_codes
+        return quote._replace(total=breakdown.total, breakdown=breakdown if is_needed else None)
 
     async def _fetch_products(
-        self, product_ids: Sequence[str], currency_code: str, deadline: Deadline
-    ) -> tuple[dict[str, Money], dict[str, str]]:
-        """Return unit prices in the requested currency, and names, by product id."""
+        self, product_ids: Sequence[str], market: str, deadline: Deadline
+    ) -> dict[str, catalog_pb2.Product]:
         catalog = self._peers.stub("catalog", catalog_pb2_grpc.CatalogServiceStub)
         parts = [
-            catalog_pb2.BatchGetProductsRequest(
-                product_ids=product_ids[at : at + CATALOG_BATCH_SIZE]
-            )
-            for at in range(0, len(product_ids), CATALOG_BATCH_SIZE)
+            catalog_pb2.BatchGetProductsRequest(product_ids=ids, market=market)
+            for ids in _split(product_ids)
         ]
         responses = await asyncio.gather(
             *(call_peer(catalog.BatchGetProducts, part, deadline.left_ms()) for part in parts)
@@ -95,26 +254,7 @@ class QuoteBuilder:
             raise FailedPrecondition(
                 "PRODUCT_GONE", f"{missing[0]!r} is no longer sold; remove it from the cart"
             )
-        products = [product for response in responses for product in response.products]
-        prices: dict[str, Money] = {}
-
-        async def convert(product: catalog_pb2.Product) -> None:
-            prices[product.product_id] = await self._convert(product.price, currency_code, deadline)
-
-        await for_each(products, convert, CONVERSION_CONCURRENCY)
-        return prices, {product.product_id: product.name for product in products}
-
-    async def _fetch_shipping_cost(
-        self,
-        address: common_pb2.Address,
-        lines: Sequence[common_pb2.Line],
-        currency_code: str,
-        deadline: Deadline,
-    ) -> Money:
-        shipping = self._peers.stub("shipping", shipping_pb2_grpc.ShippingServiceStub)
-        request = shipping_pb2.GetQuoteRequest(address=address, lines=lines)
-        response = await call_peer(shipping.GetQuote, request, deadline.left_ms())
-        return await self._convert(response.cost, currency_code, deadline)
+        return {each.product_id: each for response in responses for each in response.products}
 
     async def _convert(
         self, amount: common_pb2.Money, currency_code: str, deadline: Deadline
@@ -125,3 +265,7 @@ class QuoteBuilder:
             request = currency_pb2.ConvertRequest(amount=amount, to_currency_code=currency_code)
             amount = await call_peer(currencies.Convert, request, deadline.left_ms())
         return from_message("price", amount).rounded()
+
+
+def _split(ids: Sequence[str]) -> list[Sequence[str]]:
+    return [ids[at : at + CATALOG_BATCH_SIZE] for at in range(0, len(ids), CATALOG_BATCH_SIZE)]

@@ -177,6 +177,7 @@ SERVICE = Service(
     name="checkout",
     grpc_names=("shop.v1.CheckoutService",),
     needs=("cart", "catalog", "currency", "email", "inventory", "order", "payment", "shipping"),
+    uses=("pricing",),
     make=CheckoutService,
     register=checkout_pb2_grpc.add_CheckoutServiceServicer_to_server,
     tables=(SAGAS, CLAIMS, TIMERS),

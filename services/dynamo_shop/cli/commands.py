@@ -11,6 +11,7 @@ import typer
 
 from dynamo.terminal.help import group_commands
 from dynamo_shop.cli.demo import demo, learn
+from dynamo_shop.cli.fraud import train_fraud
 from dynamo_shop.cli.options import (
     Listen,
     MetricsPort,
@@ -40,7 +41,7 @@ app = typer.Typer(
             "Try the shop": ("up", "demo"),
             "Run services": ("serve", "vault"),
             "Simulate external systems": ("provider", "sink"),
-            "Maintain data": ("replay", "rebuild", "learn"),
+            "Maintain data": ("replay", "rebuild", "learn", "train-fraud"),
         }
     ),
     help=ABOUT,
@@ -136,7 +137,7 @@ def serve(
     )
 
 
-for command in (up, demo, learn, sink, vault, provider, replay, rebuild):
+for command in (up, demo, learn, sink, vault, provider, replay, rebuild, train_fraud):
     app.command()(command)
 
 

@@ -11,6 +11,7 @@ from bounds.connections import CONNECTIONS, LOGS
 from bounds.console import CONSOLE
 from bounds.security import SECURITY, SECURITY_OTHER_LIMITS
 from bounds.shop import SHOP, SHOP_OTHER_LIMITS
+from bounds.shop_pricing import SHOP_PRICING
 from bounds.shop_runtime import SHOP_RUNTIME
 from bounds.streams import STREAMS
 
@@ -534,6 +535,7 @@ BOUNDS: dict[str, tuple[Bound, ...]] = {
     "Client": CLIENT,
     "Batches": BATCHES,
     "Shop": SHOP,
+    "Shop pricing and fraud": SHOP_PRICING,
     "Shop runtime": SHOP_RUNTIME,
 }
 

@@ -1,0 +1,1 @@
+"""Fraud scoring and manual review."""

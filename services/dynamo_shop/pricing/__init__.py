@@ -1,0 +1,1 @@
+"""Demand pricing, promotions and tax."""

@@ -1,0 +1,99 @@
+"""Policies: small documents that staff edit and every request reads, such as a tax table.
+
+Each is one protobuf message in a strong table. A process uses its parsed copy for MAX_AGE_S, and
+for longer only while the store does not answer.
+"""
+
+from collections.abc import Callable
+from typing import Any, Generic, TypeVar
+
+from google.protobuf.message import DecodeError, Message
+
+from dynamo_client import StrongTable, Unavailable
+from dynamo_shop.domain.errors import LimitExceeded, UnreadableValue
+from dynamo_shop.runtime.cache import Cache
+
+MAX_AGE_S = 5.0
+"""Raising it delays edits; lowering it adds strong reads."""
+REFRESH_TIMEOUT_MS = 200
+"""How long a request waits for the store before it uses the previous copy."""
+POLICY_BYTES_MAX = 256 << 10
+"""Raising it lengthens the pause in which a process parses an edited policy."""
+
+_FORMAT = 1
+
+Document = TypeVar("Document", bound=Message)
+Parsed = TypeVar("Parsed")
+
+
+class Policy(Generic[Document, Parsed]):
+    """`default` applies until the first edit. `parse` validates, raising InvalidArgument."""
+
+    def __init__(
+        self, table: StrongTable, key: str, default: Document, parse: Callable[[Document], Parsed]
+    ) -> None:
+        self._table, self._key, self._default, self._parse = table, key, default, parse
+        self._cache = Cache[str, tuple[int, Parsed]](1, MAX_AGE_S)
+        self._last: tuple[int, Parsed] | None = None
+
+    async def get(self, timeout_ms: float) -> Parsed:
+        """Return the cached copy. Raises DynamoError only if there has never been one."""
+        return (await self._cache.get(self._key, lambda: self._load(timeout_ms)))[1]
+
+    async def read(self, timeout_ms: float) -> Document:
+        """Return the stored document, bypassing the cache."""
+        return self._decode((await self._table.get(self._key, timeout_ms=timeout_ms)).get())
+
+    async def replace(self, document: Document, timeout_ms: float) -> Document:
+        return await self.edit(lambda stored: stored.CopyFrom(document), timeout_ms)
+
+    async def edit(self, change: Callable[[Document], None], timeout_ms: float) -> Document:
+        """Apply `change` by compare-and-set, unless the result is invalid or too large."""
+
+        def apply(value: Any) -> list[Any]:
+            document = self._decode(value)
+            change(document)
+            data = document.SerializeToString(deterministic=True)
+            if len(data) > POLICY_BYTES_MAX:
+                raise LimitExceeded(
+                    f"the {self._key} would take {len(data):,} bytes; "
+                    f"the limit is {POLICY_BYTES_MAX:,}, so remove some entries"
+                )
+            self._parse(document)
+            return [_FORMAT, data]
+
+        try:
+            item = await self._table.update(self._key, apply, timeout_ms=timeout_ms)
+        finally:
+            self._cache.invalidate(self._key)
+        return self._decode(item.value)
+
+    async def _load(self, timeout_ms: float) -> tuple[int, Parsed]:
+        if self._last is not None:
+            timeout_ms = min(timeout_ms, REFRESH_TIMEOUT_MS)
+        try:
+            item = await self._table.get(self._key, timeout_ms=timeout_ms)
+        except Unavailable:
+            if self._last is None:
+                raise
+            return self._last
+        if self._last is None or self._last[0] != item.version:
+            self._last = item.version, self._parse(self._decode(item.get()))
+        return self._last
+
+    def _decode(self, value: Any) -> Document:
+        kind = type(self._default)
+        match value:
+            case None:
+                return kind.FromString(self._default.SerializeToString())
+            case [format, bytes(data)] if format == _FORMAT:
+                try:
+                    return kind.FromString(data)
+                except DecodeError as error:
+                    raise self._unreadable() from error
+        raise self._unreadable()
+
+    def _unreadable(self) -> UnreadableValue:
+        return UnreadableValue(
+            f"cannot decode the stored {self._key}; check what else writes to its table"
+        )
