@@ -7,6 +7,7 @@ from dynamo_shop.checkout.servicer import SERVICE as CHECKOUT
 from dynamo_shop.config.servicer import SERVICE as CONFIG
 from dynamo_shop.currency.servicer import SERVICE as CURRENCY
 from dynamo_shop.email.servicer import SERVICE as EMAIL
+from dynamo_shop.events.servicer import SERVICE as EVENTS
 from dynamo_shop.fraud.servicer import SERVICE as FRAUD
 from dynamo_shop.hipstershop.servicer import SERVICE as HIPSTERSHOP
 from dynamo_shop.inventory.servicer import SERVICE as INVENTORY
@@ -26,6 +27,7 @@ _ALL = (
     PAYMENT,
     CHECKOUT,
     ORDER,
+    EVENTS,
     SHIPPING,
     PRICING,
     FRAUD,

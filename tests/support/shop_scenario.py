@@ -22,6 +22,11 @@ from dynamo_shop.checkout.purchase import order_id_of
 from dynamo_shop.checkout.saga import FINAL_STAGES, Stage
 from dynamo_shop.domain.errors import PeerFailed
 
+RELEASED_PATH = (
+    *("cart", "catalog", "currency", "inventory", "payment"),
+    *("checkout", "order", "shipping", "hipstershop"),
+)
+ORDER_PATH = (*RELEASED_PATH, "events", "pricing", "fraud", "warehouse")
 STOCK = 6
 POLL_S = 0.05
 RECOVERY_S, CLOSED_S, LAST_S = 130.0, 860.0, 10.0
@@ -37,7 +42,7 @@ class ShopScenario:
         self.mailbox = Mailbox()
         paid = {"payment": self.payments} if bank is None else {"provider": bank, "vault": bank}
         others = {**paid, "email": self.mailbox}
-        self.shop = SimulatedShop(seed, faults=faults, others=others)
+        self.shop = SimulatedShop(seed, faults=faults, others=others, services=ORDER_PATH)
         self.front: Any = self.shop.start()
         self.answers: dict[str, set[bytes]] = {}
         self.cancel_attempts: set[str] = set()

@@ -1,8 +1,10 @@
 """The real servicers in virtual time, with a lossy network and crashing processes."""
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections import Counter
+from collections.abc import Awaitable, Callable, Collection
 from contextvars import Context, ContextVar, copy_context
+from copy import copy
 from random import Random
 from typing import Any
 
@@ -11,7 +13,10 @@ from virtual_loop import passing
 
 from dynamo_client import DynamoError
 from dynamo_shop.domain.errors import FailedPrecondition, InvalidArgument, PeerFailed, ShopError
+from dynamo_shop.runtime.calls import Calls
 from dynamo_shop.runtime.failures import code_of
+from dynamo_shop.runtime.flags import Flags
+from dynamo_shop.runtime.peers import missing_peers_error
 from dynamo_shop.runtime.service import ServiceHost
 from dynamo_shop.services import SERVICES
 
@@ -22,10 +27,21 @@ FAULTS = (Fault.REFUSED, Fault.LOST, Fault.ACK_LOST, Fault.LATE)
 
 
 class SimulatedShop:
-    """Processes that each run all services on one faulty store."""
+    """Processes that each run the same services on one faulty store."""
 
-    def __init__(self, seed: int, *, faults: float, others: dict[str, Any] | None = None) -> None:
+    def __init__(
+        self,
+        seed: int,
+        *,
+        faults: float,
+        others: dict[str, Any] | None = None,
+        services: Collection[str] = tuple(SERVICES),
+    ) -> None:
         """`others` maps service names to fake servicers."""
+        self.services = {name: each for name, each in SERVICES.items() if name in services}
+        self.flags = Flags()
+        self.operations: Counter[tuple[str, bool]] = Counter()
+        """Store operations by (table, is_write)."""
         self.rng, self.faults = Random(seed), faults
         self.store = MemoryStore(self._inject_fault)
         self.crash_rate = 0.0
@@ -52,6 +68,7 @@ class SimulatedShop:
         await passing(self.rng.expovariate(1 / mean_s))
 
     async def _inject_fault(self, table: str, writes: bool) -> Fault | None:
+        self.operations[table, writes] += 1
         await self.delay()
         process = _IN_PROCESS.get()
         may_die = self.crash_rate and writes and table == "shop_saga"
@@ -68,11 +85,11 @@ class Process:
     def __init__(self, shop: SimulatedShop) -> None:
         self._shop = shop
         self.is_alive = True
-        host: Any = ServiceHost(None, shop.store, self, shop.wall_ms)  # type: ignore[arg-type]
-        self.servicers = {name: service.make(host) for name, service in SERVICES.items()}
+        self.host = ServiceHost(Calls(), shop.store, self, shop.wall_ms, shop.flags)  # type: ignore[arg-type]
+        self.servicers = {name: each.make(self.host) for name, each in shop.services.items()}
         self.servicers |= shop.others
         self._tasks: dict[asyncio.Task[Any], None] = {}  # ordered for determinism
-        for name, service in SERVICES.items():
+        for name, service in shop.services.items():
             if service.work is not None and name not in shop.others:
                 self.run(self._run_background(service.work, self.servicers[name]))
 
@@ -98,7 +115,8 @@ class Process:
         return _Stub(self._shop, name)
 
     def missing(self, *names: str) -> list[str]:
-        return []
+        shop = self._shop
+        return [n for n in names if n in SERVICES and n not in (*shop.services, *shop.others)]
 
     def address(self, name: str) -> str:
         return "127.0.0.1:1"
@@ -139,6 +157,9 @@ class _Stub:
 
     async def _call(self, method: str, request: Any, timeout_ms: float) -> Any:
         shop = self._shop
+        if self._name in SERVICES and self._name not in (*shop.services, *shop.others):
+            raise missing_peers_error([self._name])
+        request = copy(request)  # as serialization does
         await shop.delay()
         alive = [process for process in shop.processes if process.is_alive]
         if not alive or shop.draw_fault():
@@ -160,7 +181,7 @@ class _Stub:
         await shop.delay()
         if shop.draw_fault():
             raise PeerFailed("UNAVAILABLE", "LOST", "the answer was lost", True)
-        return done
+        return copy(done)
 
 
 def _to_peer_error(error: ShopError | DynamoError) -> PeerFailed:

@@ -183,8 +183,9 @@ class MemoryStrongTable:
         timeout_ms: float | None = None,
     ) -> AsyncIterator[StrongEntry]:
         await self._store.read(self.name)
-        for full_key in _select_keys(self.items, _bytes(key), start, stop, prefix, reverse, limit):
-            data, version = self.items[full_key]
+        live = {full_key: item for full_key, item in self.items.items() if item[0] is not None}
+        for full_key in _select_keys(live, _bytes(key), start, stop, prefix, reverse, limit):
+            data, version = live[full_key]
             if data is not None:
                 yield StrongEntry(*full_key, [MSGPACK.decode(data)], version.to_bytes(8, "big"))
 

@@ -144,6 +144,7 @@ class ReadGroupRequest(_message.Message):
     KINDS_FIELD_NUMBER: _builtins.int
     WAIT_MS_FIELD_NUMBER: _builtins.int
     BACKLOG_FIELD_NUMBER: _builtins.int
+    RENEW_FIELD_NUMBER: _builtins.int
     topic: _builtins.str
     group: _builtins.str
     member: _builtins.str
@@ -153,7 +154,9 @@ class ReadGroupRequest(_message.Message):
     wait_ms: _builtins.int
     """At most 25,000."""
     backlog: _builtins.int
-    """The last response's backlog."""
+    """The last response's backlog. Pass 1 after an error, and now and then to find redriven messages."""
+    renew: _builtins.bool
+    """Only renew the member's lease, while it handles a response."""
     @_builtins.property
     def failed(self) -> _containers.RepeatedCompositeFieldContainer[Global___Event]:
         """These move to the queue TOPIC.GROUP, as do later events with their keys while they are there."""
@@ -173,10 +176,11 @@ class ReadGroupRequest(_message.Message):
         kinds: _abc.Iterable[_builtins.str] | None = ...,
         wait_ms: _builtins.int = ...,
         backlog: _builtins.int = ...,
+        renew: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["backlog", b"backlog", "failed", b"failed", "group", b"group", "kinds", b"kinds", "member", b"member", "position", b"position", "topic", b"topic", "wait_ms", b"wait_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["backlog", b"backlog", "failed", b"failed", "group", b"group", "kinds", b"kinds", "member", b"member", "position", b"position", "renew", b"renew", "topic", b"topic", "wait_ms", b"wait_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

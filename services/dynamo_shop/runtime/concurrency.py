@@ -1,8 +1,8 @@
 """Bounded concurrency. Concurrent store requests share packets and disk syncs."""
 
 import asyncio
-from collections.abc import Awaitable, Callable, Sequence
-from typing import TypeVar
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
+from typing import Any, TypeVar
 
 T = TypeVar("T")
 
@@ -30,3 +30,10 @@ async def for_each(
     await (asyncio.gather(*(work() for _ in range(workers))) if workers > 1 else work())
     if failures:
         raise failures[0]
+
+
+async def run_together(*loops: Coroutine[Any, Any, object]) -> None:
+    """Run background loops until cancelled. If one fails, the others are cancelled."""
+    async with asyncio.TaskGroup() as tasks:
+        for each in loops:
+            tasks.create_task(each)

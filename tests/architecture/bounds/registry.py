@@ -11,6 +11,7 @@ from bounds.connections import CONNECTIONS, LOGS
 from bounds.console import CONSOLE
 from bounds.security import SECURITY, SECURITY_OTHER_LIMITS
 from bounds.shop import SHOP, SHOP_OTHER_LIMITS
+from bounds.shop_orders import SHOP_ORDERS, SHOP_ORDERS_OTHER_LIMITS
 from bounds.shop_pricing import SHOP_PRICING
 from bounds.shop_runtime import SHOP_RUNTIME
 from bounds.streams import STREAMS
@@ -536,6 +537,7 @@ BOUNDS: dict[str, tuple[Bound, ...]] = {
     "Batches": BATCHES,
     "Shop": SHOP,
     "Shop pricing and fraud": SHOP_PRICING,
+    "Shop events and orders": SHOP_ORDERS,
     "Shop runtime": SHOP_RUNTIME,
 }
 
@@ -578,6 +580,7 @@ OTHER_LIMITS: dict[str, str] = {
     "dynamo.inputs.yaml_files:ALIAS_VALUES_MAX": "alias expansion in a YAML file",
     "dynamo_client.backups.transfer.reader:TRACKED_KEYS_MAX": "duplicate detection in an import",
     **SECURITY_OTHER_LIMITS,
+    **SHOP_ORDERS_OTHER_LIMITS,
     **SHOP_OTHER_LIMITS,
 }
 """Names ending in `max` that do not limit a growing resource."""

@@ -1,0 +1,1 @@
+"""Topics, consumer groups, queues and routing rules."""

@@ -1,0 +1,60 @@
+"""Limits of the shop's events and order path."""
+
+from bounds.bound import Bound
+
+_EVENTS = "dynamo_shop.events"
+_EVENTS_TEST = "unit/dynamo_shop/test_shop_events.py"
+
+SHOP_ORDERS: tuple[Bound, ...] = (
+    Bound(
+        "events per request, bytes per event, and patterns per filter",
+        (
+            f"{_EVENTS}.logic:EVENTS_MAX",
+            f"{_EVENTS}.logic:EVENT_BYTES_MAX",
+            f"{_EVENTS}.logic:PATTERNS_MAX",
+        ),
+        "the request is rejected",
+        "",
+        f"{_EVENTS_TEST}::test_invalid_request_changes_nothing",
+    ),
+    Bound(
+        "bytes per append and per response, and cached events, topics and groups",
+        (
+            f"{_EVENTS}.log:BATCH_BYTES_MAX",
+            f"{_EVENTS}.queues:RESPONSE_BYTES_MAX",
+            f"{_EVENTS}.log:TAIL_BYTES_MAX",
+            f"{_EVENTS}.servicer:CACHED_TOPICS_MAX",
+            f"{_EVENTS}.groups:CACHED_GROUPS_MAX",
+        ),
+        "the rest goes in the next one; evicted entries are read from the store",
+        "",
+        f"{_EVENTS_TEST}::test_group_beyond_the_cached_tail_reads_the_store",
+    ),
+    Bound(
+        "failed events of a consumer group",
+        (f"{_EVENTS}.groups:BACKLOG_MAX",),
+        "new events wait in the topic",
+        "",
+        f"{_EVENTS_TEST}::test_full_backlog_leaves_events_in_the_log",
+    ),
+    Bound(
+        "queue messages that a receive considers, and returns",
+        (f"{_EVENTS}.queues:WINDOW_MAX", f"{_EVENTS}.queues:MESSAGES_MAX"),
+        "later messages wait",
+        "",
+        f"{_EVENTS_TEST}::test_queue_hides_counts_and_orders_messages",
+    ),
+    Bound(
+        "event rules",
+        (f"{_EVENTS}.rules:RULES_MAX",),
+        "RESOURCE_EXHAUSTED",
+        "",
+        f"{_EVENTS_TEST}::test_rule_copies_later_matching_events",
+    ),
+)
+
+SHOP_ORDERS_OTHER_LIMITS: dict[str, str] = {
+    f"{_EVENTS}.logic:TEXT_CHARS_MAX": "argument validation",
+    f"{_EVENTS}.log:RECENT_IDS_MAX": "best-effort duplicate detection; the oldest is evicted",
+    "dynamo_shop.runtime.long_poll:WAIT_MS_MAX": "range of an argument",
+}
