@@ -74,6 +74,11 @@ class ShippingServiceStub(object):
                 request_serializer=dynamo__protos_dot_shop_dot_shipping__pb2.ReportRequest.SerializeToString,
                 response_deserializer=dynamo__protos_dot_shop_dot_shipping__pb2.Shipment.FromString,
                 _registered_method=True)
+        self.ReceiveWebhook = channel.unary_unary(
+                '/shop.v1.ShippingService/ReceiveWebhook',
+                request_serializer=dynamo__protos_dot_shop_dot_shipping__pb2.CarrierWebhook.SerializeToString,
+                response_deserializer=dynamo__protos_dot_shop_dot_shipping__pb2.Shipment.FromString,
+                _registered_method=True)
 
 
 class ShippingServiceServicer(object):
@@ -135,6 +140,14 @@ class ShippingServiceServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def ReceiveWebhook(self, request, context):
+        """Applies a report that arrived as a webhook. FAILED_PRECONDITION with reason BAD_SIGNATURE unless
+        it was signed with the carrier secret in the last five minutes.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
 
 def add_ShippingServiceServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -176,6 +189,11 @@ def add_ShippingServiceServicer_to_server(servicer, server):
             'Report': grpc.unary_unary_rpc_method_handler(
                     servicer.Report,
                     request_deserializer=dynamo__protos_dot_shop_dot_shipping__pb2.ReportRequest.FromString,
+                    response_serializer=dynamo__protos_dot_shop_dot_shipping__pb2.Shipment.SerializeToString,
+            ),
+            'ReceiveWebhook': grpc.unary_unary_rpc_method_handler(
+                    servicer.ReceiveWebhook,
+                    request_deserializer=dynamo__protos_dot_shop_dot_shipping__pb2.CarrierWebhook.FromString,
                     response_serializer=dynamo__protos_dot_shop_dot_shipping__pb2.Shipment.SerializeToString,
             ),
     }
@@ -394,6 +412,33 @@ class ShippingService(object):
             target,
             '/shop.v1.ShippingService/Report',
             dynamo__protos_dot_shop_dot_shipping__pb2.ReportRequest.SerializeToString,
+            dynamo__protos_dot_shop_dot_shipping__pb2.Shipment.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ReceiveWebhook(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/shop.v1.ShippingService/ReceiveWebhook',
+            dynamo__protos_dot_shop_dot_shipping__pb2.CarrierWebhook.SerializeToString,
             dynamo__protos_dot_shop_dot_shipping__pb2.Shipment.FromString,
             options,
             channel_credentials,

@@ -49,6 +49,10 @@ class ShippingServiceStub:
     """Applies a carrier's report. The state only moves forward, so late and duplicate reports are
     ignored.
     """
+    ReceiveWebhook: _grpc.UnaryUnaryMultiCallable[_shipping_pb2.CarrierWebhook, _shipping_pb2.Shipment]
+    """Applies a report that arrived as a webhook. FAILED_PRECONDITION with reason BAD_SIGNATURE unless
+    it was signed with the carrier secret in the last five minutes.
+    """
 
 @_typing.type_check_only
 class ShippingServiceAsyncStub(ShippingServiceStub):
@@ -70,6 +74,10 @@ class ShippingServiceAsyncStub(ShippingServiceStub):
     Report: _aio.UnaryUnaryMultiCallable[_shipping_pb2.ReportRequest, _shipping_pb2.Shipment]  # type: ignore[assignment]
     """Applies a carrier's report. The state only moves forward, so late and duplicate reports are
     ignored.
+    """
+    ReceiveWebhook: _aio.UnaryUnaryMultiCallable[_shipping_pb2.CarrierWebhook, _shipping_pb2.Shipment]  # type: ignore[assignment]
+    """Applies a report that arrived as a webhook. FAILED_PRECONDITION with reason BAD_SIGNATURE unless
+    it was signed with the carrier secret in the last five minutes.
     """
 
 class ShippingServiceServicer(metaclass=_abc_1.ABCMeta):
@@ -137,6 +145,16 @@ class ShippingServiceServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_shipping_pb2.Shipment, _abc.Awaitable[_shipping_pb2.Shipment]]:
         """Applies a carrier's report. The state only moves forward, so late and duplicate reports are
         ignored.
+        """
+
+    @_abc_1.abstractmethod
+    def ReceiveWebhook(
+        self,
+        request: _shipping_pb2.CarrierWebhook,
+        context: _ServicerContext,
+    ) -> _typing.Union[_shipping_pb2.Shipment, _abc.Awaitable[_shipping_pb2.Shipment]]:
+        """Applies a report that arrived as a webhook. FAILED_PRECONDITION with reason BAD_SIGNATURE unless
+        it was signed with the carrier secret in the last five minutes.
         """
 
 def add_ShippingServiceServicer_to_server(servicer: ShippingServiceServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

@@ -31,6 +31,7 @@ from dynamo_shop.runtime.process import run_server
 from dynamo_shop.runtime.serve import ServeOptions, run_services
 from dynamo_shop.runtime.service import Service
 from dynamo_shop.services import DEFAULT_PEERS, SERVICES
+from dynamo_shop.shipping.carriers import CarrierSettings
 
 ABOUT = "E-commerce services on a dynamo-kv cluster, over gRPC."
 
@@ -112,6 +113,19 @@ def serve(
         Path | None,
         typer.Option(envvar="DYNAMO_SMTP_CA", help="CA certificate of the mail server."),
     ] = None,
+    carrier_url: Annotated[
+        str | None,
+        typer.Option(
+            envvar="DYNAMO_CARRIER_URL",
+            help="Post shipments to this carrier; put the shared secret in DYNAMO_CARRIER_SECRET.",
+        ),
+    ] = None,
+    simulate_carrier: Annotated[
+        bool,
+        typer.Option(
+            "--simulate-carrier", help="Without --carrier-url, mark shipments delivered on a timer."
+        ),
+    ] = False,
 ) -> None:
     """Run some or all services in one process.
 
@@ -122,10 +136,13 @@ def serve(
     try:
         password = os.environ.get("DYNAMO_SMTP_PASSWORD")
         mail = MailSettings(mail_from, smtp_user, password, smtp_tls, smtp_ca)
+        secret = os.environ.get("DYNAMO_CARRIER_SECRET", "")
+        carrier = CarrierSettings(simulate_carrier, carrier_url, secret)
     except ShopError as error:
         raise typer.BadParameter(str(error)) from None
     options: dict[str, dict[str, object]] = {
         "email": {"settings": mail},
+        "shipping": {"settings": carrier},
         "checkout": {"require_address": require_address},
     }
     services = [

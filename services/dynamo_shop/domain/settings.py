@@ -95,3 +95,11 @@ class Feature(Enum):
         "feature.personalization", True, "Rank search results by the customer's history."
     )
     CLICK_EVENTS = declare("feature.click_events", True, "Record page views and clicks.")
+
+
+CARRIER_PACE_S = declare(
+    "shipping.carrier_pace_s",
+    20.0,
+    "Seconds between the simulated carrier's reports.",
+    high=7 * 86_400,
+)

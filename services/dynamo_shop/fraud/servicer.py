@@ -31,6 +31,7 @@ from dynamo_shop.fraud.velocity import (
 )
 from dynamo_shop.runtime.calls import read_rpc, write_rpc
 from dynamo_shop.runtime.deadline import Deadline
+from dynamo_shop.runtime.events import ORDERS, build_event, publish
 from dynamo_shop.runtime.failures import after_first_write
 from dynamo_shop.runtime.peers import call_peer
 from dynamo_shop.runtime.service import Service, ServiceHost
@@ -123,6 +124,8 @@ class FraudService(fraud_pb2_grpc.FraudServiceServicer):
         case = await self._reviews.decide(request, deadline)
         with after_first_write():
             await self._reviews.dequeue(case, deadline)
+            event = build_event("fraud.decided", case.order_id, event_id=f"{case.order_id}/fraud")
+            await publish(self._host.peers, ORDERS, [event], deadline.left_ms())
         return case
 
     @read_rpc
@@ -249,6 +252,7 @@ SERVICE = Service(
     name="fraud",
     grpc_names=("shop.v1.FraudService",),
     needs=("currency",),
+    uses=("events",),
     make=FraudService,
     register=fraud_pb2_grpc.add_FraudServiceServicer_to_server,
     tables=(SIGNALS, CASES, POLICIES),

@@ -128,7 +128,8 @@ class ShopLayout(NamedTuple):
             peers |= {name: self.shop for name in SERVICES if name not in names}
         peers |= {name: self.apart_at(name) for name in self.apart if name not in names}
         peer_flags = [word for name, at in peers.items() for word in ("--peer", f"{name}={at}")]
-        return self._program("serve", address, *names, *self._seeds(), *peer_flags, program=program)
+        options = [*self._seeds(), "--simulate-carrier", *peer_flags]
+        return self._program("serve", address, *names, *options, program=program)
 
     def _program(self, command: str, address: str, *options: str, program: str = "") -> Program:
         name = program or command

@@ -26,6 +26,7 @@ from dynamo_shop.pricing.promotions import (
 )
 from dynamo_shop.pricing.redemptions import REDEMPTIONS, Redemptions, exhausted_error
 from dynamo_shop.pricing.tax import compute_tax, parse_tax_table
+from dynamo_shop.pricing.updates import PriceUpdater
 from dynamo_shop.runtime.calls import read_rpc, write_rpc
 from dynamo_shop.runtime.concurrency import for_each
 from dynamo_shop.runtime.deadline import Deadline
@@ -204,6 +205,9 @@ class PricingService(pricing_pb2_grpc.PricingServiceServicer):
         check_id("product_id", request.product_id)
         return await self._histories.read(request.product_id, timeout_ms)
 
+    async def work(self) -> None:
+        await PriceUpdater(self._host, self._demands, self._histories).run()
+
     async def _replace_promotion(
         self, promotion_id: str, new: Sequence[pricing_pb2.Promotion], timeout_ms: float
     ) -> None:
@@ -267,7 +271,9 @@ SERVICE = Service(
     name="pricing",
     grpc_names=("shop.v1.PricingService",),
     needs=("currency",),
+    uses=("catalog", "events"),
     make=PricingService,
     register=pricing_pb2_grpc.add_PricingServiceServicer_to_server,
     tables=(POLICIES, REDEMPTIONS, SALES, HISTORY),
+    work=PricingService.work,
 )

@@ -1,4 +1,4 @@
-"""Shipping cost and shipment states.
+"""Shipment states.
 
     CREATED ─▶ IN_TRANSIT ─▶ DELIVERED          CREATED ─▶ CANCELLED
 
@@ -17,9 +17,7 @@ from dynamo_shop.domain.errors import (
     UnreadableValue,
 )
 from dynamo_shop.domain.ids import check_id
-from dynamo_shop.domain.money import Money
 
-COST = Money.of("USD", "8.99")
 LINES_MAX = 500
 """Matches the cart limit."""
 ID_HEX = 16
@@ -41,11 +39,7 @@ class Shipment(NamedTuple):
     state: ShipmentState
     lines: tuple[tuple[str, int], ...] = ()
     """(product, quantity)"""
-
-
-def cost_of(lines: Sequence[object]) -> Money:
-    """Return the flat rate, or zero for an empty shipment."""
-    return COST if lines else Money("USD", 0)
+    option: str = ""
 
 
 def tracking_id_of(shipment_id: str) -> str:
@@ -54,10 +48,12 @@ def tracking_id_of(shipment_id: str) -> str:
 
 
 def create_shipment(
-    current: Shipment | None, shipment_id: str, lines: Sequence[tuple[str, int]]
+    current: Shipment | None, shipment_id: str, lines: Sequence[tuple[str, int]], option: str = ""
 ) -> Shipment:
     """Validate and create a shipment, or return the existing one on a retry."""
     check_id("shipment_id", shipment_id)
+    if option:
+        check_id("option", option)
     if not 1 <= len(lines) <= LINES_MAX:
         raise LimitExceeded(f"a shipment needs 1 to {LINES_MAX} lines, got {len(lines)}")
     for product_id, quantity in lines:
@@ -66,7 +62,7 @@ def create_shipment(
             raise InvalidArgument(
                 "lines.quantity", f"quantity of {product_id!r} must be positive, got {quantity}"
             )
-    requested = Shipment(shipment_id, ShipmentState.CREATED, tuple(lines))
+    requested = Shipment(shipment_id, ShipmentState.CREATED, tuple(lines), option)
     if current is None:
         return requested
     if current.state is ShipmentState.CANCELLED:
@@ -96,15 +92,17 @@ def apply_report(current: Shipment, state: ShipmentState) -> Shipment:
 
 
 def as_value(shipment: Shipment) -> list[Any]:
-    shipment_id, state, lines = shipment
-    return [_FORMAT, shipment_id, int(state), [list(line) for line in lines]]
+    """Without an option, the value is the one that release 0.1.0 reads."""
+    shipment_id, state, lines, option = shipment
+    value = [_FORMAT, shipment_id, int(state), [list(line) for line in lines]]
+    return [*value, option] if option else value
 
 
 def from_value(value: Any) -> Shipment:
     try:
-        format, shipment_id, state, lines = value
+        format, shipment_id, state, lines, *option = value
         pairs = tuple((str(product_id), int(quantity)) for product_id, quantity in lines)
-        shipment = Shipment(str(shipment_id), ShipmentState(state), pairs)
+        shipment = Shipment(str(shipment_id), ShipmentState(state), pairs, *map(str, option))
     except (TypeError, ValueError) as error:
         raise UnreadableValue(
             f"cannot decode the stored shipment: {error}; check what else writes to its table"

@@ -1,36 +1,52 @@
 """gRPC handlers for `shop.v1.ShippingService`; see shipping.proto."""
 
+import asyncio
 from collections.abc import Callable
 
 from dynamo_protos.shop import common_pb2, shipping_pb2, shipping_pb2_grpc
 from dynamo_shop.domain.errors import InvalidArgument, NotFound
 from dynamo_shop.domain.ids import check_id
-from dynamo_shop.domain.money import as_message
 from dynamo_shop.runtime.calls import read_rpc, write_rpc
 from dynamo_shop.runtime.deadline import Deadline
+from dynamo_shop.runtime.events import ORDERS, build_event, publish
 from dynamo_shop.runtime.failures import after_first_write
 from dynamo_shop.runtime.order_updates import OrderUpdates
 from dynamo_shop.runtime.service import Service, ServiceHost
+from dynamo_shop.shipping.carriers import (
+    CarrierSettings,
+    SimulatedCarrier,
+    build_carrier,
+    parse_webhook,
+)
 from dynamo_shop.shipping.logic import (
     Shipment,
     ShipmentState,
     apply_report,
     as_value,
     cancel_shipment,
-    cost_of,
     create_shipment,
     from_value,
     tracking_id_of,
 )
+from dynamo_shop.shipping.rates import build_default_rates, parse_rates
+from dynamo_shop.store.policies import Policy
 from dynamo_shop.store.tables import TableSpec
+from dynamo_shop.store.timers import TIMERS
 
 SHIPMENTS = TableSpec("shop_shipment", "strong")
-"""Keyed by tracking id."""
+"""Keyed by tracking id. Addresses go to the carrier and are not stored."""
+RATES = TableSpec("shop_shipping_rate", "strong")
+TIMER_POLL_S, TIMER_TIMEOUT_MS = 2.0, 5_000
 
 
 class ShippingService(shipping_pb2_grpc.ShippingServiceServicer):
-    def __init__(self, host: ServiceHost) -> None:
-        self.calls = host.calls
+    def __init__(self, host: ServiceHost, settings: CarrierSettings | None = None) -> None:
+        self.calls, self._host = host.calls, host
+        self._settings = settings or CarrierSettings()
+        self._carrier = build_carrier(self._settings, host)
+        self._rates = Policy(
+            host.tables.strong(RATES.name), "shipping rates", build_default_rates(), parse_rates
+        )
         self._shipments = host.tables.strong(SHIPMENTS.name)
         self._orders = OrderUpdates(host.peers)
 
@@ -38,17 +54,43 @@ class ShippingService(shipping_pb2_grpc.ShippingServiceServicer):
     async def GetQuote(
         self, request: shipping_pb2.GetQuoteRequest, timeout_ms: float
     ) -> shipping_pb2.GetQuoteResponse:
-        return shipping_pb2.GetQuoteResponse(cost=as_message(cost_of(request.lines)))
+        return (await self._rates.get(timeout_ms)).quote(request, self._host.wall_ms())
+
+    @read_rpc
+    async def ListOptions(
+        self, request: shipping_pb2.GetQuoteRequest, timeout_ms: float
+    ) -> shipping_pb2.ListOptionsResponse:
+        options = (await self._rates.get(timeout_ms)).list_options(request, self._host.wall_ms())
+        return shipping_pb2.ListOptionsResponse(options=options)
+
+    @read_rpc
+    async def GetRates(
+        self, request: shipping_pb2.GetRatesRequest, timeout_ms: float
+    ) -> shipping_pb2.ShippingRates:
+        return await self._rates.read(timeout_ms)
+
+    @write_rpc
+    async def PutRates(
+        self, request: shipping_pb2.ShippingRates, timeout_ms: float
+    ) -> shipping_pb2.ShippingRates:
+        return await self._rates.replace(request, timeout_ms)
 
     @write_rpc
     async def CreateShipment(
         self, request: shipping_pb2.CreateShipmentRequest, timeout_ms: float
     ) -> shipping_pb2.Shipment:
-        id = request.shipment_id
+        id, deadline = request.shipment_id, Deadline(timeout_ms)
         lines = [(each.product_id, each.quantity) for each in request.lines]
-        return await self._update(
-            tracking_id_of(id), lambda current: create_shipment(current, id, lines), timeout_ms
+        shipment = await self._update(
+            tracking_id_of(id),
+            lambda current: create_shipment(current, id, lines, request.option),
+            timeout_ms,
         )
+        is_waiting = shipment.state == shipping_pb2.SHIPMENT_STATE_CREATED
+        if self._carrier is not None and shipment.option and is_waiting:
+            with after_first_write():  # the caller's retry repeats the booking
+                await self._carrier.book(shipment, request.address, deadline.left_ms())
+        return shipment
 
     @write_rpc
     async def CancelShipment(
@@ -72,6 +114,39 @@ class ShippingService(shipping_pb2_grpc.ShippingServiceServicer):
     async def Report(
         self, request: shipping_pb2.ReportRequest, timeout_ms: float
     ) -> shipping_pb2.Shipment:
+        return await self._report(request, timeout_ms)
+
+    @write_rpc
+    async def ReceiveWebhook(
+        self, request: shipping_pb2.CarrierWebhook, timeout_ms: float
+    ) -> shipping_pb2.Shipment:
+        report = parse_webhook(request, self._settings.secret, self._host.wall_ms())
+        return await self._report(report, timeout_ms)
+
+    async def work(self) -> None:
+        """Send the simulated carrier's reports, if it is in use."""
+        if not isinstance(carrier := self._carrier, SimulatedCarrier):
+            await asyncio.Event().wait()
+            return
+
+        async def advance(tracking_id: str, since_ms: int) -> int | None:
+            item = await self._shipments.get(tracking_id, timeout_ms=TIMER_TIMEOUT_MS)
+            if not item.found:
+                return None
+            report = shipping_pb2.ReportRequest(
+                tracking_id=tracking_id, state=shipping_pb2.SHIPMENT_STATE_DELIVERED
+            )
+            if has_not_left := from_value(item.value).state is ShipmentState.CREATED:
+                report.state = shipping_pb2.SHIPMENT_STATE_IN_TRANSIT
+            await self._report(report, TIMER_TIMEOUT_MS)
+            return carrier.compute_next_report_ms() if has_not_left else None
+
+        await carrier.timers.watch(advance, TIMER_POLL_S)
+
+    async def _report(
+        self, request: shipping_pb2.ReportRequest, timeout_ms: float
+    ) -> shipping_pb2.Shipment:
+        """Apply a report. If a later step fails, so does the call, and the carrier repeats it."""
         check_id("tracking_id", request.tracking_id)
         if int(request.state) not in (ShipmentState.IN_TRANSIT, ShipmentState.DELIVERED):
             raise InvalidArgument("state", "state must be IN_TRANSIT or DELIVERED")
@@ -79,9 +154,14 @@ class ShippingService(shipping_pb2_grpc.ShippingServiceServicer):
         shipment = await self._update(
             request.tracking_id, lambda current: apply_report(_require(current), state), timeout_ms
         )
-        if shipment.state == shipping_pb2.SHIPMENT_STATE_DELIVERED:
-            with after_first_write():  # an order's shipment has the order's id
-                await self._orders.record_delivery(shipment.shipment_id, deadline)
+        if shipment.state != request.state:
+            return shipment
+        id, kind = shipment.shipment_id, f"shipment.{state.name.lower()}"
+        with after_first_write():  # an order's shipment has the order's id
+            if state is ShipmentState.DELIVERED:
+                await self._orders.record_delivery(id, deadline)
+            event = build_event(kind, id, shipment, f"{id}/{kind}")
+            await publish(self._host.peers, ORDERS, [event], deadline.left_ms())
         return shipment
 
     async def _update(
@@ -107,13 +187,16 @@ def _to_proto(shipment: Shipment) -> shipping_pb2.Shipment:
         tracking_id=tracking_id_of(shipment.shipment_id),
         state=shipping_pb2.ShipmentState.ValueType(shipment.state),
         lines=[common_pb2.Line(product_id=id, quantity=count) for id, count in shipment.lines],
+        option=shipment.option,
     )
 
 
 SERVICE = Service(
     name="shipping",
     grpc_names=("shop.v1.ShippingService",),
+    uses=("events", "order"),
     make=ShippingService,
     register=shipping_pb2_grpc.add_ShippingServiceServicer_to_server,
-    tables=(SHIPMENTS,),
+    tables=(SHIPMENTS, RATES, TIMERS),
+    work=ShippingService.work,
 )

@@ -1,0 +1,175 @@
+"""The rate table: shipping options by zone, weight and membership, with delivery estimates."""
+
+import re
+from datetime import UTC, datetime, time, timedelta, tzinfo
+from typing import NamedTuple
+from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
+
+from dynamo_protos.shop import common_pb2, shipping_pb2
+from dynamo_shop.domain.errors import FailedPrecondition, InvalidArgument
+from dynamo_shop.domain.ids import check_id
+from dynamo_shop.domain.money import Money, as_message, from_message
+from dynamo_shop.domain.places import compact, find_country, parse_country
+
+STANDARD = "standard"
+
+_CUTOFF = re.compile(r"(([01][0-9]|2[0-3]):[0-5][0-9])?")
+_YEAR_DAYS = 365
+
+
+class Zone(NamedTuple):
+    name: str
+    countries: frozenset[str]
+    postal_prefixes: tuple[str, ...]
+
+
+class Rate(NamedTuple):
+    row: shipping_pb2.ShippingRate
+    cost: Money
+    cost_per_kg: Money
+    cutoff: time | None
+
+
+class RateTable(NamedTuple):
+    zones: tuple[Zone, ...]
+    rates: tuple[Rate, ...]
+    time_zone: tzinfo
+
+    def quote(
+        self, parcel: shipping_pb2.GetQuoteRequest, now_ms: int
+    ) -> shipping_pb2.GetQuoteResponse:
+        """Price the parcel's option. Raises InvalidArgument or FailedPrecondition."""
+        option = parcel.option or STANDARD
+        if (offer := self._offer(option, parcel, now_ms)) is not None:
+            return offer
+        if option not in self._list_names():
+            known = ", ".join(self._list_names())
+            raise InvalidArgument(
+                "shipping_option", f"unknown shipping option {option[:64]!r}; use one of {known}"
+            )
+        raise FailedPrecondition(
+            "SHIPPING_UNAVAILABLE",
+            f"{option} shipping is not offered for this address, weight, customer or time of day; "
+            "choose another option",
+        )
+
+    def list_options(
+        self, parcel: shipping_pb2.GetQuoteRequest, now_ms: int
+    ) -> list[shipping_pb2.GetQuoteResponse]:
+        offers = [self._offer(option, parcel, now_ms) for option in self._list_names()]
+        return sorted(filter(None, offers), key=lambda each: (each.cost.units, each.cost.nanos))
+
+    def _list_names(self) -> list[str]:
+        return list(dict.fromkeys(rate.row.option for rate in self.rates))
+
+    def _offer(
+        self, option: str, parcel: shipping_pb2.GetQuoteRequest, now_ms: int
+    ) -> shipping_pb2.GetQuoteResponse | None:
+        if (grams := parcel.weight_grams) < 0:
+            raise InvalidArgument("weight_grams", f"weight_grams must not be negative, got {grams}")
+        zone = self._find_zone(parcel.address)
+        now = datetime.fromtimestamp(now_ms / 1000, self.time_zone)
+        for row, cost, cost_per_kg, cutoff in self.rates:
+            is_late = cutoff is not None and now.time() >= cutoff
+            if (
+                row.option != option
+                or row.zone not in ("", zone)
+                or 0 < row.max_weight_grams < grams
+                or (row.members_only and not parcel.member)
+                or (is_late and not row.max_days)
+            ):
+                continue
+            price = cost + cost_per_kg.times(max(0, (grams - 1) // 1000))
+            leaves = now.date() + timedelta(days=is_late)
+            return shipping_pb2.GetQuoteResponse(
+                cost=as_message(price if parcel.lines else Money("USD", 0)),
+                option=option,
+                earliest_date=(leaves + timedelta(days=row.min_days)).isoformat(),
+                latest_date=(leaves + timedelta(days=row.max_days)).isoformat(),
+            )
+        return None
+
+    def _find_zone(self, address: common_pb2.Address) -> str:
+        country, postal_code = find_country(address.country), compact(address.postal_code)
+        for name, countries, prefixes in self.zones:
+            if country in countries and (not prefixes or postal_code.startswith(prefixes)):
+                return name
+        return ""
+
+
+def parse_rates(table: shipping_pb2.ShippingRates) -> RateTable:
+    zones = []
+    for zone in table.zones:
+        check_id("zones.name", zone.name)
+        if not zone.countries:
+            raise InvalidArgument("zones.countries", f"zone {zone.name!r} needs a country")
+        countries = frozenset(parse_country("zones.countries", each) for each in zone.countries)
+        zones.append(Zone(zone.name, countries, tuple(map(compact, zone.postal_prefixes))))
+    names = {"", *(zone.name for zone in zones)}
+    rates = tuple(_parse_rate(row, names) for row in table.rates)
+    if not any(rate.row.option == STANDARD for rate in rates):
+        raise InvalidArgument("rates", f"add a rate for the default option, {STANDARD!r}")
+    try:
+        time_zone = ZoneInfo(table.time_zone) if table.time_zone else UTC
+    except (ZoneInfoNotFoundError, ValueError, OSError):
+        raise InvalidArgument(
+            "time_zone", f"unknown time zone {table.time_zone[:64]!r}; use one like Europe/London"
+        ) from None
+    return RateTable(tuple(zones), rates, time_zone)
+
+
+def _parse_rate(row: shipping_pb2.ShippingRate, zones: set[str]) -> Rate:
+    check_id("rates.option", row.option)
+    if row.zone not in zones:
+        raise InvalidArgument("rates.zone", f"unknown zone {row.zone[:64]!r}; add it to zones")
+    if row.max_weight_grams < 0:
+        raise InvalidArgument("rates.max_weight_grams", "max_weight_grams must not be negative")
+    if not 0 <= row.min_days <= row.max_days <= _YEAR_DAYS:
+        raise InvalidArgument(
+            "rates.max_days",
+            f"days must be in order and 0 to {_YEAR_DAYS}, got {row.min_days} to {row.max_days}",
+        )
+    if not _CUTOFF.fullmatch(row.cutoff):
+        raise InvalidArgument("rates.cutoff", f"cutoff must be HH:MM, got {row.cutoff[:16]!r}")
+    per_kg = row.cost_per_kg if row.HasField("cost_per_kg") else as_message(Money("USD", 0))
+    return Rate(
+        row,
+        _parse_cost("rates.cost", row.cost),
+        _parse_cost("rates.cost_per_kg", per_kg),
+        time.fromisoformat(row.cutoff) if row.cutoff else None,
+    )
+
+
+def _parse_cost(field: str, message: common_pb2.Money) -> Money:
+    cost = from_message(field, message)
+    if cost.currency_code != "USD" or cost.nanos < 0:
+        raise InvalidArgument(
+            field, f"{field} must be 0 USD or more, got {cost.amount} {cost.currency_code}"
+        )
+    return cost.rounded()
+
+
+def build_default_rates() -> shipping_pb2.ShippingRates:
+    """Standard shipping costs 8.99 USD for any address and weight."""
+    table = shipping_pb2.ShippingRates()
+    table.zones.add(name="domestic", countries=["US"])
+    for option, zone, max_kg, cost, per_kg, min_days, max_days, cutoff in (
+        (STANDARD, "domestic", 0, "8.99", "0", 3, 5, ""),
+        (STANDARD, "", 0, "8.99", "0", 7, 14, ""),
+        ("express", "domestic", 30, "19.99", "2", 1, 2, "16:00"),
+        ("express", "", 30, "39.99", "6", 2, 4, "16:00"),
+        ("same_day", "domestic", 10, "29.99", "0", 0, 0, "12:00"),
+        ("member", "domestic", 30, "0", "0", 2, 2, "16:00"),
+    ):
+        table.rates.add(
+            option=option,
+            zone=zone,
+            max_weight_grams=max_kg * 1000,
+            cost=as_message(Money.of("USD", cost)),
+            cost_per_kg=as_message(Money.of("USD", per_kg)),
+            min_days=min_days,
+            max_days=max_days,
+            cutoff=cutoff,
+            members_only=option == "member",
+        )
+    return table
