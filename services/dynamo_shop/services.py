@@ -11,10 +11,12 @@ from dynamo_shop.events.servicer import SERVICE as EVENTS
 from dynamo_shop.fraud.servicer import SERVICE as FRAUD
 from dynamo_shop.hipstershop.servicer import SERVICE as HIPSTERSHOP
 from dynamo_shop.inventory.servicer import SERVICE as INVENTORY
+from dynamo_shop.media.servicer import SERVICE as MEDIA
 from dynamo_shop.order.servicer import SERVICE as ORDER
 from dynamo_shop.payment.servicer import SERVICE as PAYMENT
 from dynamo_shop.pricing.servicer import SERVICE as PRICING
 from dynamo_shop.recommendation.servicer import SERVICE as RECOMMENDATION
+from dynamo_shop.review.servicer import SERVICE as REVIEW
 from dynamo_shop.runtime.service import Service
 from dynamo_shop.session.servicer import SERVICE as SESSION
 from dynamo_shop.shipping.servicer import SERVICE as SHIPPING
@@ -23,6 +25,8 @@ _ALL = (
     CART,
     SESSION,
     CATALOG,
+    REVIEW,
+    MEDIA,
     INVENTORY,
     PAYMENT,
     CHECKOUT,

@@ -9,6 +9,7 @@ from contextlib import suppress
 from enum import Enum
 from typing import Any, NamedTuple
 
+from shop_changes import ChangeLog, MemoryChanges
 from shop_documents import MemoryDocuments
 
 from dynamo.errors import Code, Failure
@@ -41,6 +42,11 @@ LAST_WINS = (
     "shop_price_history",
     "shop_featured",
     "shop_order_of_user",
+    "shop_variant",
+    "shop_review_of_user",
+    "shop_search_signal",
+    "shop_media",
+    "shop_media_chunk",
 )
 """Tables of the rule `lww`."""
 
@@ -229,6 +235,7 @@ class MemoryTable:
         self.name, self._store = name, store
         self.items: dict[FullKey, list[_Value]] = {}
         self._dots = 0
+        self.log = ChangeLog()
 
     async def get(
         self,
@@ -306,10 +313,14 @@ class MemoryTable:
             yield Entry(*full_key, item.values, item.context)
 
     async def batch_get(
-        self, keys: Sequence[str], *, r: int | None = None, timeout_ms: float
+        self, keys: Sequence[Key | tuple[Key, Key]], *, r: int | None = None, timeout_ms: float
     ) -> list[Item]:
         await self._store.read(self.name)
-        return [self._item(_full_key(key, b"")) for key in keys]
+        pairs = [key if isinstance(key, tuple) else (key, b"") for key in keys]
+        return [self._item(_full_key(*pair)) for pair in pairs]
+
+    def watch(self, cursor: bytes | None = None, *, existing: bool = False, **_: Any) -> Any:
+        return MemoryChanges(self.log, self._item, cursor, list(self.items) if existing else [])
 
     async def batch_put(
         self, writes: Sequence[Sequence[Any]], *, timeout_ms: float | None = None
@@ -350,6 +361,7 @@ class MemoryTable:
             self._dots += 1
             left.append(_Value(self._dots, data))
         self.items[full_key] = left
+        self.log.append(full_key)
         if not left:
             del self.items[full_key]
         return MSGPACK.encode([*seen, self._dots])

@@ -394,7 +394,7 @@ class ListChangesResponse(_message.Message):
     deliver again.
     """
     backfilling: _builtins.bool
-    """More existing products follow."""
+    """More products follow without waiting. After a restart, false marks the end of the existing ones."""
     @_builtins.property
     def products(self) -> _containers.RepeatedCompositeFieldContainer[Global___Product]:
         """Current versions, including removed products."""

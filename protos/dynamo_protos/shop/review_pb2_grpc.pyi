@@ -4,6 +4,7 @@ isort:skip_file
 Product reviews: one per user and product. Other processes see a change within 30 s."""
 
 from collections import abc as _abc
+from dynamo_protos.shop import privacy_pb2 as _privacy_pb2
 from dynamo_protos.shop import review_pb2 as _review_pb2
 from grpc import aio as _aio
 import abc as _abc_1
@@ -43,6 +44,9 @@ class ReviewServiceStub:
     """Returns the ratings of up to 50 products, in request order."""
     ModerateReview: _grpc.UnaryUnaryMultiCallable[_review_pb2.ModerateReviewRequest, _review_pb2.Review]
     """Hides or restores a review. For staff."""
+    ExportUserData: _grpc.UnaryUnaryMultiCallable[_privacy_pb2.UserDataRequest, _privacy_pb2.UserData]
+    EraseUserData: _grpc.UnaryUnaryMultiCallable[_privacy_pb2.UserDataRequest, _privacy_pb2.Erasure]
+    """Deletes the user's reviews."""
 
 @_typing.type_check_only
 class ReviewServiceAsyncStub(ReviewServiceStub):
@@ -59,6 +63,9 @@ class ReviewServiceAsyncStub(ReviewServiceStub):
     """Returns the ratings of up to 50 products, in request order."""
     ModerateReview: _aio.UnaryUnaryMultiCallable[_review_pb2.ModerateReviewRequest, _review_pb2.Review]  # type: ignore[assignment]
     """Hides or restores a review. For staff."""
+    ExportUserData: _aio.UnaryUnaryMultiCallable[_privacy_pb2.UserDataRequest, _privacy_pb2.UserData]  # type: ignore[assignment]
+    EraseUserData: _aio.UnaryUnaryMultiCallable[_privacy_pb2.UserDataRequest, _privacy_pb2.Erasure]  # type: ignore[assignment]
+    """Deletes the user's reviews."""
 
 class ReviewServiceServicer(metaclass=_abc_1.ABCMeta):
     @_abc_1.abstractmethod
@@ -102,5 +109,20 @@ class ReviewServiceServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_review_pb2.Review, _abc.Awaitable[_review_pb2.Review]]:
         """Hides or restores a review. For staff."""
+
+    @_abc_1.abstractmethod
+    def ExportUserData(
+        self,
+        request: _privacy_pb2.UserDataRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_privacy_pb2.UserData, _abc.Awaitable[_privacy_pb2.UserData]]: ...
+
+    @_abc_1.abstractmethod
+    def EraseUserData(
+        self,
+        request: _privacy_pb2.UserDataRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_privacy_pb2.Erasure, _abc.Awaitable[_privacy_pb2.Erasure]]:
+        """Deletes the user's reviews."""
 
 def add_ReviewServiceServicer_to_server(servicer: ReviewServiceServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

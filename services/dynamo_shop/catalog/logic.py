@@ -1,11 +1,13 @@
 """Product validation and encoding. merging.py resolves siblings."""
 
+import re
 from collections.abc import Sequence
 from typing import Any, NamedTuple
 
 from dynamo_client import MSGPACK
 from dynamo_shop.domain.errors import InvalidArgument, LimitExceeded, UnreadableValue
 from dynamo_shop.domain.ids import check_id
+from dynamo_shop.domain.listings import check_market
 from dynamo_shop.domain.money import NANOS, Money
 
 PRODUCT_BYTES_MAX = 64 * 1024
@@ -14,7 +16,30 @@ CATEGORIES_MAX = 32
 BATCH_MAX = 50
 """Products per batch read; each is one read in the store."""
 
+ATTRIBUTES_MAX = 32
+WEIGHT_GRAMS_MAX = 10**9
+MEDIA_ROLES = ("image", "video", "spin")
+BASE_FIELDS = 8
+"""The fields that every release stores. The others are the details, which follow the timestamps so
+that releases without them can read the product."""
+
 _FORMAT = 1
+
+
+class Listing(NamedTuple):
+    """Overrides for one market. Empty texts and a price without a currency override nothing."""
+
+    market: str
+    name: str
+    description: str
+    price: Money
+    is_unavailable: bool
+
+
+class MediaReference(NamedTuple):
+    media_id: str
+    role: str
+    alt_text: str
 
 
 class Product(NamedTuple):
@@ -26,9 +51,22 @@ class Product(NamedTuple):
     categories: tuple[str, ...]
     is_featured: bool = False
     is_removed: bool = False
+    brand: str = ""
+    attributes: tuple[tuple[str, str], ...] = ()
+    """Sorted by name."""
+    weight_grams: int = 0
+    group_id: str = ""
+    listings: tuple[Listing, ...] = ()
+    media: tuple[MediaReference, ...] = ()
+
+    @property
+    def is_on_sale(self) -> bool:
+        return bool(self.name) and not self.is_removed
 
 
-_CHANGEABLE = {name.removeprefix("is_"): name for name in Product._fields[1:-1]}
+_CHANGEABLE = {
+    name.removeprefix("is_"): name for name in Product._fields[1:] if name != "is_removed"
+}
 """Maps API field names to attributes, except the id and the removal flag."""
 
 
@@ -51,9 +89,37 @@ def check_product(product: Product) -> None:
         raise LimitExceeded(
             f"{len(product.categories)} categories exceed the limit of {CATEGORIES_MAX}"
         )
-    size = len(MSGPACK.encode(as_value(product)))
+    _check_details(product)
+    size = len(MSGPACK.encode(as_value(product) + details_as_value(product)))
     if size > PRODUCT_BYTES_MAX:
         raise LimitExceeded(f"the product has {size:,} bytes; use at most {PRODUCT_BYTES_MAX:,}")
+
+
+def _check_details(product: Product) -> None:
+    if len(product.attributes) > ATTRIBUTES_MAX:
+        raise LimitExceeded(
+            f"{len(product.attributes)} attributes exceed the limit of {ATTRIBUTES_MAX}"
+        )
+    if not all(name for name, _ in product.attributes):
+        raise InvalidArgument("product.attributes", "an attribute's name must not be empty")
+    if not 0 <= product.weight_grams <= WEIGHT_GRAMS_MAX:
+        message = f"weight_grams {product.weight_grams} is not within 0 to {WEIGHT_GRAMS_MAX:,}"
+        raise InvalidArgument("product.weight_grams", message)
+    if product.group_id:
+        check_id("product.group_id", product.group_id)
+    for listing in product.listings:
+        check_market("product.listings.market", listing.market)
+        if listing.price.nanos < 0:
+            raise InvalidArgument("product.listings.price", "a price must not be negative")
+    if len({listing.market for listing in product.listings}) < len(product.listings):
+        raise InvalidArgument("product.listings", "a market is listed twice; remove one listing")
+    for media_id, role, _ in product.media:
+        if not re.fullmatch("[0-9a-f]{64}", media_id):
+            message = f"invalid media_id {media_id[:64]!r}; get one by uploading the file"
+            raise InvalidArgument("product.media.media_id", message)
+        if role not in MEDIA_ROLES:
+            message = f"unknown role {role[:20]!r}; choose from {', '.join(MEDIA_ROLES)}"
+            raise InvalidArgument("product.media.role", message)
 
 
 def check_batch(product_ids: Sequence[str]) -> None:
@@ -79,11 +145,46 @@ def as_value(product: Product) -> list[Any]:
     ]
 
 
+def details_as_value(product: Product) -> list[Any]:
+    """Encode the details; nothing if all have their defaults."""
+    if product == Product(*product[:BASE_FIELDS]):
+        return []
+    return [
+        product.brand,
+        [list(pair) for pair in product.attributes],
+        product.weight_grams,
+        product.group_id,
+        [
+            [*each[:3], each.price.currency_code, *divmod(each.price.nanos, NANOS), each[4]]
+            for each in product.listings
+        ],
+        [list(each) for each in product.media],
+    ]
+
+
+def _details_from_value(value: Any) -> tuple[Any, ...]:
+    if not value:
+        return ()
+    brand, attributes, weight_grams, group_id, listings, media = value
+    return (
+        str(brand),
+        tuple((str(name), str(text)) for name, text in attributes),
+        int(weight_grams),
+        str(group_id),
+        tuple(
+            Listing(market, name, description, Money(code, units * NANOS + nanos), is_unavailable)
+            for market, name, description, code, units, nanos, is_unavailable in listings
+        ),
+        tuple(MediaReference(*map(str, each)) for each in media),
+    )
+
+
 def from_value(value: Any) -> Product:
     """Decode a stored product, ignoring its timestamps."""
     try:
         format, product_id, name, description, picture, price, categories, *rest = value
         is_featured, is_removed = map(bool, rest[:2])
+        details = _details_from_value(rest[3] if len(rest) > 3 else ())
         currency_code, units, nanos = price
         money = Money(str(currency_code), int(units) * NANOS + int(nanos))
         texts = tuple(str(category) for category in categories)
@@ -94,4 +195,4 @@ def from_value(value: Any) -> Product:
     if format != _FORMAT:
         raise UnreadableValue(f"unsupported product format {format!r}; upgrade the shop")
     fields = (str(product_id), str(name), str(description), str(picture))
-    return Product(*fields, money, texts, is_featured, is_removed)
+    return Product(*fields, money, texts, is_featured, is_removed, *details)

@@ -11,7 +11,14 @@ from collections.abc import Collection, Sequence
 from functools import reduce
 from typing import Any, NamedTuple
 
-from dynamo_shop.catalog.logic import Product, as_value, check_product, from_value
+from dynamo_shop.catalog.logic import (
+    BASE_FIELDS,
+    Product,
+    as_value,
+    check_product,
+    details_as_value,
+    from_value,
+)
 from dynamo_shop.domain.errors import NotFound, UnreadableValue
 from dynamo_shop.domain.money import Money
 
@@ -59,7 +66,11 @@ class StampedProduct(NamedTuple):
         return self.apply_change(self.product._replace(is_removed=True), ["is_removed"], now_ms)
 
     def as_value(self) -> list[Any]:
-        return [*as_value(self.product), list(self.stamps)]
+        """Encode as fields, stamps, details, stamps. Details that were never set are left out."""
+        value = [*as_value(self.product), list(self.stamps[:BASE_FIELDS])]
+        details, stamps = details_as_value(self.product), list(self.stamps[BASE_FIELDS:])
+        is_unset = not details and set(stamps) == {self.stamps[0]}
+        return value if is_unset else [*value, details, stamps]
 
 
 NOTHING = StampedProduct(Product("", "", "", "", Money("", 0), ()), (0,) * len(FIELDS))
@@ -76,9 +87,22 @@ def resolve_product(values: Sequence[Any]) -> Product | None:
     return product if product.name else None
 
 
+def resolve_stamped(values: Sequence[Any]) -> StampedProduct:
+    """Like `merge_siblings`, but accept a single value without stamps."""
+    if len(values) == 1 and isinstance(values[0], list) and len(values[0]) == 1 + BASE_FIELDS:
+        return NOTHING._replace(product=from_value(values[0]))
+    return merge_siblings(values)
+
+
 def _decode_stamped(value: Any) -> StampedProduct:
     product = from_value(value)
-    match value[1 + len(FIELDS) :]:
-        case [[*stamps]] if [type(stamp) for stamp in stamps] == [int] * len(FIELDS):
-            return StampedProduct(product, tuple(stamps))
-    raise UnreadableValue("cannot merge a stored product without a stamp for each field")
+    match value[1 + BASE_FIELDS :]:
+        case [[created, *others]]:
+            stamps = [created, *others, *[created] * (len(FIELDS) - BASE_FIELDS)]
+        case [[*base], _, [*details]]:
+            stamps = base + details
+        case _:
+            stamps = []
+    if [type(stamp) for stamp in stamps] != [int] * len(FIELDS):
+        raise UnreadableValue("cannot merge a stored product without a stamp for each field")
+    return StampedProduct(product, tuple(stamps))

@@ -2,23 +2,29 @@
 
     shop_product    product id              -> product (authoritative)
     shop_featured   "featured", product id  -> nothing (index of possibly featured products)
+    shop_variant    group id, product id    -> nothing (index of possible variants)
 
 A write first reads N-W+1 replicas, so its stamps exceed those of every acknowledged write
 regardless of clock skew.
 """
 
+import asyncio
 import hashlib
 from collections.abc import AsyncIterator, Callable, Iterable, Sequence
+from functools import partial
 from typing import Any, TypeAlias
 
-from dynamo_client import DynamoError, InvalidRequest
+from dynamo_client import DynamoError, InvalidRequest, Write
 from dynamo_protos.shop import catalog_pb2, catalog_pb2_grpc
+from dynamo_shop.catalog.feed import read_changes
 from dynamo_shop.catalog.logic import Product, check_batch, check_product, parse_field_mask
 from dynamo_shop.catalog.merging import NOTHING, StampedProduct, merge_siblings, resolve_product
+from dynamo_shop.catalog.messages import from_proto, to_proto
+from dynamo_shop.catalog.reader import ProductReader, read_batch
 from dynamo_shop.domain.errors import InvalidArgument, LimitExceeded, NotFound
 from dynamo_shop.domain.ids import check_id
-from dynamo_shop.domain.money import as_message, from_message
-from dynamo_shop.runtime.calls import read_rpc, write_rpc
+from dynamo_shop.domain.listings import apply_listing, parse_market
+from dynamo_shop.runtime.calls import poll_rpc, read_rpc, write_rpc
 from dynamo_shop.runtime.deadline import Deadline
 from dynamo_shop.runtime.failures import after_first_write
 from dynamo_shop.runtime.service import Service, ServiceHost
@@ -28,7 +34,10 @@ from dynamo_shop.store.tables import KEYS, Tables, TableSpec
 
 PRODUCTS = TableSpec("shop_product", "siblings", {"r": 1})
 FEATURED = TableSpec("shop_featured", "lww")
+VARIANTS = TableSpec("shop_variant", "lww")
 
+VARIANTS_MAX = 250
+PUT_BATCH_MAX = 200
 FEATURED_MAX = 50
 PAGE_DEFAULT, PAGE_MAX = 50, 100
 _FEATURED = "featured"
@@ -42,19 +51,26 @@ class CatalogService(catalog_pb2_grpc.CatalogServiceServicer):
     def __init__(self, host: ServiceHost) -> None:
         self.calls, self._wall_ms = host.calls, host.wall_ms
         self._table = host.tables.table(PRODUCTS.name)
-        self._featured = host.tables.table(FEATURED.name)
+        self._tables = host.tables
         self._keys = host.tables.strong(KEYS.name)
         self._r = host.tables.overlapping_r(PRODUCTS.name)
+        self._reader = ProductReader(self._table, self._r)
+
+    async def follow_changes(self) -> None:
+        await self._reader.follow_changes()
 
     @read_rpc
     async def GetProduct(
         self, request: catalog_pb2.GetProductRequest, timeout_ms: float
     ) -> catalog_pb2.Product:
         check_id("product_id", request.product_id)
-        product = await self._read(request.product_id, timeout_ms)
-        if product is None or (product.is_removed and not request.even_removed):
-            raise NotFound(f"there is no product {request.product_id!r}")
-        return _to_proto(product)
+        market = parse_market(request.market)
+        for cached in await self._reader.read([request.product_id], Deadline(timeout_ms)):
+            product = catalog_pb2.Product()
+            product.CopyFrom(apply_listing(cached, market))
+            if request.even_removed or not product.removed:
+                return product
+        raise NotFound(f"there is no product {request.product_id!r}")
 
     @read_rpc
     async def BatchGetProducts(
@@ -62,24 +78,40 @@ class CatalogService(catalog_pb2_grpc.CatalogServiceServicer):
     ) -> catalog_pb2.BatchGetProductsResponse:
         product_ids = list(dict.fromkeys(request.product_ids))
         check_batch(product_ids)
-        products = await self._read_many(product_ids, timeout_ms)
+        products = await self._read_on_sale(product_ids, request.market, Deadline(timeout_ms))
         found_ids = {product.product_id for product in products}
         return catalog_pb2.BatchGetProductsResponse(
-            products=map(_to_proto, products),
-            missing=[id for id in product_ids if id not in found_ids],
+            products=products, missing=[id for id in product_ids if id not in found_ids]
         )
 
     @read_rpc
     async def ListFeatured(
         self, request: catalog_pb2.ListFeaturedRequest, timeout_ms: float
     ) -> catalog_pb2.ListFeaturedResponse:
-        deadline = Deadline(timeout_ms)
-        entries = self._featured.query(_FEATURED, limit=FEATURED_MAX, timeout_ms=deadline.left_ms())
-        ids = [entry.sort_key.decode() async for entry in entries]
-        products = await self._read_many(ids, deadline.left_ms())
+        deadline, index = Deadline(timeout_ms), self._tables.table(FEATURED.name)
+        ids = await self._reader.list_ids(index, _FEATURED, FEATURED_MAX, deadline)
+        products = await self._read_on_sale(ids, "", deadline)
         return catalog_pb2.ListFeaturedResponse(
-            products=[_to_proto(product) for product in products if product.is_featured]
+            products=[product for product in products if product.featured]
         )
+
+    @read_rpc
+    async def ListVariants(
+        self, request: catalog_pb2.ListVariantsRequest, timeout_ms: float
+    ) -> catalog_pb2.ListVariantsResponse:
+        check_id("group_id", request.group_id)
+        deadline, index = Deadline(timeout_ms), self._tables.table(VARIANTS.name)
+        ids = await self._reader.list_ids(index, request.group_id, VARIANTS_MAX, deadline)
+        products = await self._read_on_sale(ids, request.market, deadline)
+        return catalog_pb2.ListVariantsResponse(
+            products=[product for product in products if product.group_id == request.group_id]
+        )
+
+    @poll_rpc
+    async def ListChanges(
+        self, request: catalog_pb2.ListChangesRequest, timeout_ms: float
+    ) -> catalog_pb2.ListChangesResponse:
+        return await read_changes(self._table, self._r, request, Deadline(timeout_ms))
 
     @read_rpc
     async def ListProducts(
@@ -108,7 +140,7 @@ class CatalogService(catalog_pb2_grpc.CatalogServiceServicer):
         self, request: catalog_pb2.PutProductRequest, timeout_ms: float
     ) -> catalog_pb2.Product:
         fields, deadline = parse_field_mask(request.only), Deadline(timeout_ms)
-        update = _from_proto(request.product, has_price=not fields or "price" in fields)
+        update = from_proto(request.product, has_price=not fields or "price" in fields)
         id = update.product_id
         check_id("product.product_id", id)
         if not fields:
@@ -116,15 +148,43 @@ class CatalogService(catalog_pb2_grpc.CatalogServiceServicer):
         change = await self._make_idempotent(
             request, id, lambda old, ms: old.put(update, fields, ms), deadline
         )
-        if update.is_featured and (not fields or "is_featured" in fields):
+        if _list_index_entries(update):
             # Do not index a write that will be rejected or has been superseded.
             may_differ = fields or request.idempotency_key
             after = (await self._preview(id, change, deadline)).product if may_differ else update
-            if after.is_featured and not after.is_removed:
-                await self._featured.put(
-                    _FEATURED, None, sort_key=id, timeout_ms=deadline.left_ms()
-                )
-        return _to_proto(await self._write(id, change, deadline))
+            await self._index(after, deadline)
+        return to_proto(await self._write(id, change, deadline))
+
+    @write_rpc
+    async def BatchPutProducts(
+        self, request: catalog_pb2.BatchPutProductsRequest, timeout_ms: float
+    ) -> catalog_pb2.BatchPutProductsResponse:
+        fields, deadline = parse_field_mask(request.only), Deadline(timeout_ms)
+        updates = _parse_batch(request.products)
+        items = await read_batch(self._table, list(updates), self._r, deadline)
+        writes: list[Write] = []
+        edits: list[tuple[Product, StampedProduct]] = []
+        for id, item in items.items():
+            before = merge_siblings(item.values)
+            mask = fields if before.product.is_on_sale else []
+            after = before.put(updates[id], mask, self._wall_ms())
+            if after.product != before.product:
+                writes.append(Write(id, after.as_value(), item.context))
+                edits.append((before.product, after))
+        if writes:
+            await asyncio.gather(*(self._index(new.product, deadline) for _, new in edits))
+            results = await self._table.batch_put(writes, timeout_ms=deadline.left_ms())
+            with after_first_write():
+                for (old, new), result in zip(edits, results, strict=True):
+                    if not isinstance(result, DynamoError):
+                        await self._finish_write(new.product.product_id, old, new, deadline)
+                for result in results:
+                    if isinstance(result, DynamoError):
+                        raise result
+        created = sum(not old.is_on_sale for old, _ in edits)
+        return catalog_pb2.BatchPutProductsResponse(
+            created=created, updated=len(edits) - created, unchanged=len(updates) - len(edits)
+        )
 
     @write_rpc
     async def DeleteProduct(
@@ -137,31 +197,13 @@ class CatalogService(catalog_pb2_grpc.CatalogServiceServicer):
         )
         return catalog_pb2.DeleteProductResponse()
 
-    async def _read_many(self, product_ids: Sequence[str], timeout_ms: float) -> list[Product]:
-        """Read the products on sale, in order. Misses are reread with a larger quorum, so that a
-        stale replica cannot fail a purchase."""
-        deadline = Deadline(timeout_ms)
-        products = await self._read_batch(product_ids, None, deadline)
-        products |= await self._read_batch(
-            [id for id in products if products[id] is None], self._r, deadline
-        )
-        return [product for product in products.values() if product and not product.is_removed]
-
-    async def _read_batch(
-        self, product_ids: Sequence[str], r: int | None, deadline: Deadline
-    ) -> dict[str, Product | None]:
-        if not product_ids:
-            return {}
-        items = await self._table.batch_get(product_ids, r=r, timeout_ms=deadline.left_ms())
-        products = {}
-        for id, item in zip(product_ids, items, strict=True):
-            if isinstance(item, DynamoError):
-                raise item
-            products[id] = resolve_product(item.values)
-        return products
-
-    async def _read(self, product_id: str, timeout_ms: float) -> Product | None:
-        return resolve_product((await self._table.get(product_id, timeout_ms=timeout_ms)).values)
+    async def _read_on_sale(
+        self, product_ids: Sequence[str], market: str, deadline: Deadline
+    ) -> list[catalog_pb2.Product]:
+        market = parse_market(market)
+        products = await self._reader.read(product_ids, deadline)
+        listed = (apply_listing(product, market) for product in products)
+        return [product for product in listed if not product.removed]
 
     async def _make_idempotent(
         self, request: Request, id: str, change: Change, deadline: Deadline
@@ -185,7 +227,6 @@ class CatalogService(catalog_pb2_grpc.CatalogServiceServicer):
         return change(merge_siblings(item.values), self._wall_ms())
 
     async def _write(self, id: str, change: Change, deadline: Deadline) -> Product:
-        """Write the change, and unindex the product if it is no longer featured."""
         before = after = NOTHING
 
         def apply(values: list[Any]) -> list[Any]:
@@ -195,42 +236,61 @@ class CatalogService(catalog_pb2_grpc.CatalogServiceServicer):
             return after.as_value()
 
         await self._table.update(id, apply, r=self._r, timeout_ms=deadline.left_ms())
-        product = after.product
-        if before.product.is_featured and (product.is_removed or not product.is_featured):
-            with after_first_write():
-                await self._featured.delete(_FEATURED, sort_key=id, timeout_ms=deadline.left_ms())
-        return product
+        await self._finish_write(id, before.product, after, deadline)
+        return after.product
+
+    async def _index(self, product: Product, deadline: Deadline) -> None:
+        """Add index entries. This precedes the write; readers skip entries that do not match."""
+        for table, key in _list_index_entries(product):
+            await self._tables.table(table).put(
+                key, None, sort_key=product.product_id, timeout_ms=deadline.left_ms()
+            )
+
+    async def _finish_write(
+        self, id: str, before: Product, after: StampedProduct, deadline: Deadline
+    ) -> None:
+        """Update the cache and delete obsolete index entries."""
+        self._reader.remember(id, after)
+        kept = _list_index_entries(after.product)
+        for table, key in _list_index_entries(before):
+            if (table, key) not in kept:
+                with after_first_write():
+                    await self._tables.table(table).delete(
+                        key, sort_key=id, timeout_ms=deadline.left_ms()
+                    )
+
+
+def _list_index_entries(product: Product) -> list[tuple[str, str]]:
+    """Return the (table, partition key) pairs under which a product is indexed."""
+    keys = {
+        FEATURED.name: _FEATURED if product.is_featured else "",
+        VARIANTS.name: product.group_id,
+    }
+    return [(table, key) for table, key in keys.items() if key and not product.is_removed]
+
+
+def _parse_batch(protos: Sequence[catalog_pb2.Product]) -> dict[str, Product]:
+    if len(protos) > PUT_BATCH_MAX:
+        raise LimitExceeded(
+            f"{len(protos)} products exceed the limit of {PUT_BATCH_MAX}; split the batch"
+        )
+    products = {proto.product_id: from_proto(proto) for proto in protos}
+    if not products or len(products) < len(protos):
+        raise InvalidArgument("products", "give at least one product, and each only once")
+    for product in products.values():
+        check_product(product)
+    return products
 
 
 def _render_on_sale(products: Iterable[Product | None]) -> list[catalog_pb2.Product]:
-    return [_to_proto(product) for product in products if product and not product.is_removed]
+    return [to_proto(product) for product in products if product and not product.is_removed]
 
 
-def _from_proto(proto: catalog_pb2.Product, *, has_price: bool) -> Product:
-    price = from_message("product.price", proto.price) if has_price else NOTHING.product.price
-    texts = (proto.product_id, proto.name, proto.description, proto.picture)
-    return Product(*texts, price, tuple(proto.categories), proto.featured)
-
-
-def _to_proto(product: Product) -> catalog_pb2.Product:
-    return catalog_pb2.Product(
-        product_id=product.product_id,
-        name=product.name,
-        description=product.description,
-        picture=product.picture,
-        price=as_message(product.price),
-        categories=product.categories,
-        featured=product.is_featured,
-        removed=product.is_removed,
-    )
-
-
-async def _derive_featured_rows(tables: Tables) -> AsyncIterator[Row]:
-    """Derive the rows of `shop_featured`."""
+async def _derive_index_rows(index: TableSpec, tables: Tables) -> AsyncIterator[Row]:
     async for entry in tables.table(PRODUCTS.name).scan():
-        product = resolve_product(entry.values)
-        if product is not None and product.is_featured and not product.is_removed:
-            yield Row(_FEATURED.encode(), entry.key, None)
+        for table, key in _list_index_entries(resolve_product(entry.values) or NOTHING.product):
+            if table == index.name:
+                yield Row(key.encode(), entry.key, None)
 
 
 SERVICE = Service(
@@ -238,6 +298,9 @@ SERVICE = Service(
     grpc_names=("shop.v1.CatalogService",),
     make=CatalogService,
     register=catalog_pb2_grpc.add_CatalogServiceServicer_to_server,
-    tables=(PRODUCTS, FEATURED, KEYS),
-    read_models=(ReadModel(FEATURED, _derive_featured_rows),),
+    tables=(PRODUCTS, FEATURED, VARIANTS, KEYS),
+    read_models=tuple(
+        ReadModel(index, partial(_derive_index_rows, index)) for index in (FEATURED, VARIANTS)
+    ),
+    work=CatalogService.follow_changes,
 )

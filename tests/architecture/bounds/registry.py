@@ -11,6 +11,7 @@ from bounds.connections import CONNECTIONS, LOGS
 from bounds.console import CONSOLE
 from bounds.security import SECURITY, SECURITY_OTHER_LIMITS
 from bounds.shop import SHOP, SHOP_OTHER_LIMITS
+from bounds.shop_catalog import SHOP_CATALOG, SHOP_CATALOG_OTHER_LIMITS
 from bounds.shop_orders import SHOP_ORDERS, SHOP_ORDERS_OTHER_LIMITS
 from bounds.shop_pricing import SHOP_PRICING
 from bounds.shop_runtime import SHOP_RUNTIME
@@ -538,6 +539,7 @@ BOUNDS: dict[str, tuple[Bound, ...]] = {
     "Shop": SHOP,
     "Shop pricing and fraud": SHOP_PRICING,
     "Shop events and orders": SHOP_ORDERS,
+    "Shop catalog": SHOP_CATALOG,
     "Shop runtime": SHOP_RUNTIME,
 }
 
@@ -582,5 +584,6 @@ OTHER_LIMITS: dict[str, str] = {
     **SECURITY_OTHER_LIMITS,
     **SHOP_ORDERS_OTHER_LIMITS,
     **SHOP_OTHER_LIMITS,
+    **SHOP_CATALOG_OTHER_LIMITS,
 }
 """Names ending in `max` that do not limit a growing resource."""

@@ -103,6 +103,7 @@ class Shop:
 
     def __init__(self, server: ShopServer, tables: FakeTables) -> None:
         self.server, self.tables = server, tables
+        self.flags: Any = None
         self.cart_table = tables.table("shop_cart")
         self.session_table = tables.table("shop_session")
         self.product_table = tables.table("shop_product")
@@ -130,6 +131,7 @@ async def running_shop(
         server = await start_server(services, host, "127.0.0.1", 0)
         await server.set_serving(True)
         shop = Shop(server, tables)
+        shop.flags = host.flags
         try:
             yield shop
         finally:

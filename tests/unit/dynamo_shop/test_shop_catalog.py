@@ -109,7 +109,7 @@ async def test_concurrent_field_updates_both_survive() -> None:
     async with running_shop(tables=tables) as shop:
         with pytest.raises(grpc.aio.AioRpcError, match="NOT_FOUND"):
             await put("featured", featured=True)
-        assert not tables.dump()["shop_featured"]
+        assert not tables.table("shop_featured").dump()
         old, new = as_message(MUG.price), as_message(Money.of("EUR", 5))
         await put(name="Mug", price=old)
         no_faults, tables.fault_hook = tables.fault_hook, synchronize_writes

@@ -8,7 +8,7 @@ from shop_store import MemoryStore
 
 from dynamo_protos.shop import order_pb2
 from dynamo_shop.catalog.logic import Product
-from dynamo_shop.catalog.logic import as_value as product_value
+from dynamo_shop.catalog.merging import NOTHING
 from dynamo_shop.cli.rebuild import rebuild_all, verify_all
 from dynamo_shop.domain.money import Money
 from dynamo_shop.order.logic import as_value as order_value
@@ -33,8 +33,10 @@ async def build_store() -> Any:
         )
         is_featured = number % 2 == 0
         texts = (f"p{number}", "a name", "", "")
-        product = Product(*texts, Money("USD", number), (), is_featured)
-        await store.table("shop_product").put(product.product_id, product_value(product))
+        product = Product(*texts, Money("USD", number), (), is_featured, group_id="group")
+        value = NOTHING.replace(product, 1).as_value()
+        await store.table("shop_product").put(product.product_id, value)
+        await store.table("shop_variant").put("group", None, sort_key=product.product_id)
         if is_featured:
             await store.table("shop_featured").put("featured", None, sort_key=product.product_id)
     return store

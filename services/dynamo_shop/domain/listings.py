@@ -1,0 +1,34 @@
+"""Per-market listings, which the catalog and search both apply."""
+
+import re
+
+from dynamo_protos.shop import catalog_pb2
+from dynamo_shop.domain.errors import InvalidArgument
+
+
+def check_market(field: str, market: str) -> None:
+    if not re.fullmatch("[A-Z]{2}", market):
+        message = f"invalid market {market[:20]!r}; use an ISO 3166 country code such as DE"
+        raise InvalidArgument(field, message)
+
+
+def parse_market(market: str) -> str:
+    """Return a request's optional market in capitals. Raises InvalidArgument."""
+    if market:
+        check_market("market", market.upper())
+    return market.upper()
+
+
+def apply_listing(product: catalog_pb2.Product, market: str) -> catalog_pb2.Product:
+    """Return the product as it is sold in a market, without modifying the argument."""
+    for listing in product.listings:
+        if listing.market == market:
+            listed = catalog_pb2.Product()
+            listed.CopyFrom(product)
+            listed.name = listing.name or product.name
+            listed.description = listing.description or product.description
+            listed.removed = product.removed or listing.unavailable
+            if listing.HasField("price"):
+                listed.price.CopyFrom(listing.price)
+            return listed
+    return product

@@ -1,0 +1,1 @@
+"""Product images and videos, stored as content-addressed chunks."""

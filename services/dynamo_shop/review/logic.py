@@ -1,0 +1,86 @@
+"""Review validation, encoding and aggregation."""
+
+import hashlib
+from collections.abc import Iterable
+from typing import Any, NamedTuple
+
+from dynamo_protos.shop import review_pb2
+from dynamo_shop.domain.errors import InvalidArgument, UnreadableValue
+from dynamo_shop.domain.ids import check_id
+
+STARS = range(1, 6)
+TEXT_CHARS_MAX = 4_000
+TITLE_CHARS_MAX = 200
+
+_FORMAT = 1
+
+
+class Review(NamedTuple):
+    """The fields of the protobuf message."""
+
+    product_id: str
+    user_id: str
+    stars: int
+    title: str
+    text: str
+    author: str
+    verified_purchase: bool = False
+    hidden: bool = False
+    written_ms: int = 0
+
+    @property
+    def position(self) -> tuple[int, str]:
+        """The key by which reviews are listed, in descending order. It is a public page token,
+        so it must not reveal the user id."""
+        return self.written_ms, hashlib.sha256(self.user_id.encode()).hexdigest()[:12]
+
+    def revise(self, stored: "Review | None") -> "Review":
+        """Return what replaces `stored`. An edit undoes neither moderation nor verification."""
+        if stored is None:
+            return self
+        is_repeat = self[:6] == stored[:6]
+        return self._replace(
+            verified_purchase=self.verified_purchase or stored.verified_purchase,
+            hidden=stored.hidden,
+            written_ms=stored.written_ms if is_repeat else self.written_ms,
+        )
+
+
+def parse_review(proto: review_pb2.Review) -> Review:
+    """Validate the fields that a customer sets. Raises InvalidArgument."""
+    check_id("review.product_id", proto.product_id)
+    check_id("review.user_id", proto.user_id)
+    if proto.stars not in STARS:
+        raise InvalidArgument("review.stars", f"stars {proto.stars} is not within 1 to 5")
+    limits = {"title": TITLE_CHARS_MAX, "text": TEXT_CHARS_MAX, "author": TITLE_CHARS_MAX}
+    for field, limit in limits.items():
+        if (length := len(getattr(proto, field))) > limit:
+            message = f"{field} has {length:,} characters; use at most {limit:,}"
+            raise InvalidArgument(f"review.{field}", message)
+    texts = (getattr(proto, field).strip() for field in limits)
+    return Review(proto.product_id, proto.user_id, proto.stars, *texts)
+
+
+def aggregate(product_id: str, reviews: Iterable[Review]) -> review_pb2.Rating:
+    stars = [review.stars for review in reviews if not review.hidden]
+    return review_pb2.Rating(
+        product_id=product_id,
+        count=len(stars),
+        average=sum(stars) / len(stars) if stars else 0,
+        histogram=map(stars.count, STARS),
+    )
+
+
+def to_proto(review: Review) -> review_pb2.Review:
+    return review_pb2.Review(**review._asdict())
+
+
+def as_value(review: Review) -> list[Any]:
+    return [_FORMAT, *review]
+
+
+def from_value(value: Any) -> Review:
+    match value:
+        case [format, *fields] if format == _FORMAT and len(fields) == len(Review._fields):
+            return Review(*fields)
+    raise UnreadableValue("cannot decode the stored review; check what else writes to its table")

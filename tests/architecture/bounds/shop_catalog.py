@@ -1,0 +1,63 @@
+"""The limits of the catalog's details, search, reviews and media."""
+
+from bounds.bound import Bound
+
+_DETAILS_TEST = "unit/dynamo_shop/test_shop_catalog_details.py"
+
+SHOP_CATALOG: tuple[Bound, ...] = (
+    Bound(
+        "attributes of a product, and products in a batch write",
+        ("dynamo_shop.catalog.logic:ATTRIBUTES_MAX", "dynamo_shop.catalog.servicer:PUT_BATCH_MAX"),
+        "RESOURCE_EXHAUSTED",
+        "",
+        f"{_DETAILS_TEST}::test_batch_and_attribute_limits",
+    ),
+    Bound(
+        "listed variants of a group",
+        ("dynamo_shop.catalog.servicer:VARIANTS_MAX",),
+        "the rest are not listed, but can be found and bought",
+        "",
+        f"{_DETAILS_TEST}::test_variants_follow_their_group",
+    ),
+    Bound(
+        "cached products, product lists, reviewed products and media files",
+        (
+            "dynamo_shop.catalog.reader:CACHED_PRODUCTS_MAX",
+            "dynamo_shop.catalog.reader:CACHED_LISTS_MAX",
+            "dynamo_shop.review.servicer:CACHED_PRODUCTS_MAX",
+            "dynamo_shop.media.servicer:CACHED_FILES_MAX",
+        ),
+        "the least recently used is evicted",
+        "",
+        f"{_DETAILS_TEST}::test_a_stampede_reads_the_store_once_and_the_cache_is_bounded",
+    ),
+    Bound(
+        "response of the catalog's change feed",
+        ("dynamo_shop.catalog.feed:RESPONSE_BYTES_MAX",),
+        "the rest follows in the next response",
+        "",
+        f"{_DETAILS_TEST}::test_the_feed_delivers_everything_in_bounded_responses",
+    ),
+    Bound(
+        "reviews of a product",
+        ("dynamo_shop.review.servicer:REVIEWS_MAX",),
+        "RESOURCE_EXHAUSTED for a new review; concurrent ones may exceed the limit",
+        "",
+        "unit/dynamo_shop/test_shop_reviews.py::test_bad_reviews_and_the_review_limit",
+    ),
+    Bound(
+        "size and number of a media file's chunks",
+        ("dynamo_shop.media.servicer:CHUNK_BYTES_MAX", "dynamo_shop.media.servicer:CHUNKS_MAX"),
+        "INVALID_ARGUMENT",
+        "",
+        "unit/dynamo_shop/test_shop_media.py::test_unsafe_and_oversized_files_are_refused",
+    ),
+)
+
+SHOP_CATALOG_OTHER_LIMITS: dict[str, str] = {
+    "dynamo_shop.catalog.logic:WEIGHT_GRAMS_MAX": "numeric range",
+    "dynamo_shop.review.logic:TEXT_CHARS_MAX": "argument validation",
+    "dynamo_shop.review.logic:TITLE_CHARS_MAX": "argument validation",
+    "dynamo_shop.review.servicer:PAGE_MAX": "argument validation",
+    "dynamo_shop.review.servicer:RATINGS_MAX": "argument validation",
+}
