@@ -97,12 +97,14 @@ virtual: $(INSTALLED)
 sim: $(INSTALLED)
 	$(BIN)/python -m dynamo.testing $(if $(SEED),--seed $(SEED) $(if $(SHRINK),--shrink),--seeds $(SEEDS) --jobs 2)
 
-# Coverage-guided fuzzing of the handshake, the frames and a node's connection, in one process.
+# Coverage-guided fuzzing of the handshake, the frames, a node's connection and the DynamoDB parsers, in one process.
 FUZZ_SECONDS ?= 30
 fuzz: $(INSTALLED)
 	$(BIN)/pip install --quiet --disable-pip-version-check -c requirements.lock -e '.[dev,fuzz]'
 	for target in handshake frames connection; do \
 	    $(BIN)/python tests/fuzz/run_fuzzer.py $$target build/fuzz/$$target -max_total_time=$(FUZZ_SECONDS) || exit; done
+	for target in value expression partiql; do \
+	    $(BIN)/python tests/fuzz/run_ddb_fuzzer.py $$target build/fuzz/$$target -max_total_time=$(FUZZ_SECONDS) || exit; done
 
 # The shop's services in virtual time, 2,000 schedules; docs/guide/shop.md. Fewer: SEEDS=100; one: SEED=42.
 sim-shop: SEEDS = 2000

@@ -86,7 +86,7 @@ class _Calculator:
 
     def compute(self, node: Node) -> Value | None:
         """Return the new value, or None for a set that has no members left."""
-        if not isinstance(node, Call) or node.name == "size":
+        if not isinstance(node, Call):
             return self._charge(evaluate(node, self._item))
         name, (first, second) = node.name, node.operands
         if name == "if_not_exists":

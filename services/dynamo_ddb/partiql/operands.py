@@ -4,7 +4,7 @@ import re
 from collections.abc import Sequence
 
 from dynamo_ddb.errors import ValidationException
-from dynamo_ddb.expressions.grammar import Grammar
+from dynamo_ddb.expressions.grammar import MAX_NESTING, Grammar
 from dynamo_ddb.expressions.operand_checks import check_operands
 from dynamo_ddb.expressions.paths import check_path_depth
 from dynamo_ddb.expressions.tree import CONDITION_FUNCTIONS, Attribute, Call, Constant, Node, Path
@@ -42,6 +42,7 @@ class OperandParser(Grammar):
     def __init__(self, text: str, parameters: Sequence[Value]) -> None:
         super().__init__(text, _TOKEN)
         self.functions = READ_FUNCTIONS
+        self._sums = 0
         self._parameters = iter(parameters)
         self._has_parameter_mismatch = len(parameters) != sum(
             token.text == "?" for token in self.tokens
@@ -77,13 +78,16 @@ class OperandParser(Grammar):
         return super().parse_comparison(left)
 
     def parse_operand(self) -> Node:
-        depth = self.depth
         self.descend()
         node = self._parse_term()
         while self.token.text in ("+", "-"):
-            self.descend()
+            self._sums += 1  # A chain deepens the tree without any recursion here.
+            if self._sums > MAX_NESTING:
+                raise ValidationException(
+                    f"The statement has more than {MAX_NESTING} arithmetic operators"
+                )
             node = self.build_call(self.advance().text, node, self._parse_term())
-        self.depth = depth
+        self.depth -= 1
         return node
 
     def parse_name(self) -> str:
@@ -110,9 +114,7 @@ class OperandParser(Grammar):
 
     def _parse_term(self) -> Node:
         if self.accept("("):
-            self.depth -= 1  # `parse_disjunction` counts this level.
             node = self.parse_disjunction()
-            self.depth += 1
             self.expect(")")
             return node
         if self.token.kind not in ("word", "quoted") or self.token.keyword in _LITERALS:

@@ -1,0 +1,83 @@
+"""PartiQL statements and their plans."""
+
+from typing import Any
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from dynamo_ddb.errors import ValidationException
+from dynamo_ddb.expressions import matches
+from dynamo_ddb.partiql import parse_statement, plan_statement
+from dynamo_ddb.values import KeyAttribute, KeySchema
+
+SCHEMA = KeySchema(KeyAttribute("p", "N"), KeyAttribute("s", "N"))
+ITEMS = [{"p": {"N": str(p)}, "s": {"N": str(s)}} for p in range(3) for s in range(3)]
+KEY = ITEMS[0]
+WHERE = "WHERE p = 0 AND s = 0"
+CLAUSES = st.recursive(
+    st.builds("{} {}".format, st.sampled_from(["p =", "s =", "s <", "s >="]), st.integers(0, 2))
+    | st.sampled_from(["p IN [2, 0]", "s BETWEEN 1 AND 2", "1 < s", "s NOT IN (1)", "p > 0"]),
+    lambda inner: st.builds("({} {} {})".format, inner, st.sampled_from(["AND", "OR"]), inner),
+    max_leaves=6,
+)
+
+
+def plan(text: str, *parameters: object) -> Any:
+    return plan_statement(parse_statement(text, list(parameters)), SCHEMA)
+
+
+@given(CLAUSES, st.booleans(), st.booleans())
+def test_ranges_give_what_a_sorted_scan_gives(clause: str, p_down: bool, s_down: bool) -> None:
+    order = f"ORDER BY p {'DESC' * p_down}, s {'DESC' * s_down}"
+    select = plan(f"SELECT * FROM t WHERE p IN [0, 1, 2] AND {clause} {order}")
+    matching = [item for item in ITEMS if matches(select.filter, item)]
+    found = [
+        item
+        for each in select.ranges
+        for item in (matching[::-1] if select.descending else matching)
+        if item["p"] == each.partition and each.contains(SCHEMA.encode(item)[1])
+    ]
+    matching.sort(key=lambda item: item["s"]["N"], reverse=s_down)
+    matching.sort(key=lambda item: item["p"]["N"], reverse=p_down)
+    assert found == matching
+
+
+def test_a_select_reads_an_item_or_ranges_or_the_table() -> None:
+    assert plan(f"SELECT * FROM t {WHERE}").key == KEY
+    assert plan(f'SELECT * FROM "t"."i" {WHERE}').key is None
+    assert len(plan("SELECT * FROM t WHERE p = 1 OR p = 2").ranges) == 2
+    assert plan("SELECT * FROM t WHERE p = 1 OR s = 2").ranges is None
+    assert plan("SELECT m.a, z FROM t").project({"m": {"M": {"a": KEY["p"]}}}) == {"a": KEY["p"]}
+
+
+def test_an_insert_takes_literals_and_parameters() -> None:
+    insert = plan("insert into t value {'p': ?, 's': -0.0, 'l': ['it''s?', <<1.50>>]}", KEY["p"])
+    assert insert.item == {**KEY, "l": {"L": [{"S": "it's?"}, {"NS": ["1.5"]}]}}
+
+
+def test_an_update_needs_the_item_and_a_delete_does_not() -> None:
+    update = plan(f"UPDATE t SET u = set_add(u, <<1>>) SET n = s + 2 {WHERE} RETURNING ALL NEW *")
+    assert update.update.apply(KEY) == {**KEY, "u": {"NS": ["1"]}, "n": {"N": "2"}}
+    assert update.return_values == "ALL_NEW"
+    assert [matches(update.condition, item) for item in (None, KEY)] == [False, True]
+    delete = plan(f"DELETE FROM t {WHERE} AND n IS NOT MISSING")
+    assert [matches(delete.condition, item) for item in (None, KEY)] == [True, False]
+
+
+@pytest.mark.parametrize(
+    ("text", "message"),
+    [
+        ("SELECTT * FROM t", "well formed"),
+        ("SELECT * FROM t WHERE p = ?", "Number of parameters"),
+        ("SELECT * FROM t WHERE p = 'a'", "data type"),
+        ("SELECT * FROM t ORDER BY p", "Must have WHERE"),
+        ("SELECT upper(a) FROM t", "Unsupported function"),
+        ("DELETE FROM t WHERE p = 1", "mandatory equality"),
+        (f"DELETE FROM t.i {WHERE}", "index"),
+        (f"UPDATE t SET s = 1 {WHERE}", "part of the key"),
+    ],
+)
+def test_invalid_statements(text: str, message: str) -> None:
+    with pytest.raises(ValidationException, match=message):
+        plan(text)
