@@ -20,10 +20,14 @@ from dynamo_shop.review.servicer import SERVICE as REVIEW
 from dynamo_shop.runtime.service import Service
 from dynamo_shop.session.servicer import SERVICE as SESSION
 from dynamo_shop.shipping.servicer import SERVICE as SHIPPING
+from dynamo_shop.user.servicer import SERVICE as USER
+from dynamo_shop.wishlist.servicer import SERVICE as WISHLIST
 
 _ALL = (
     CART,
     SESSION,
+    USER,
+    WISHLIST,
     CATALOG,
     REVIEW,
     MEDIA,

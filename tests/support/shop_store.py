@@ -50,7 +50,10 @@ LAST_WINS = (
 )
 """Tables of the rule `lww`."""
 
-DOCUMENTS = ("shop_cart",)
+DOCUMENTS = (
+    "shop_cart",
+    "shop_wishlist",
+)
 """Tables of the rule `crdt`."""
 
 FaultHook = Callable[[str, bool], Awaitable[Fault | None]]

@@ -31,6 +31,8 @@ class _RoleEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_Role.ValueType],
     ROLE_CUSTOMER: _Role.ValueType  # 1
     ROLE_SELLER: _Role.ValueType  # 2
     ROLE_STAFF: _Role.ValueType  # 3
+    ROLE_MEMBER: _Role.ValueType  # 4
+    """Entitles to members' shipping rates."""
 
 class Role(_Role, metaclass=_RoleEnumTypeWrapper): ...
 
@@ -38,6 +40,8 @@ ROLE_UNSPECIFIED: Role.ValueType  # 0
 ROLE_CUSTOMER: Role.ValueType  # 1
 ROLE_SELLER: Role.ValueType  # 2
 ROLE_STAFF: Role.ValueType  # 3
+ROLE_MEMBER: Role.ValueType  # 4
+"""Entitles to members' shipping rates."""
 Global___Role: _TypeAlias = Role  # noqa: Y015
 
 @_typing.final

@@ -24,7 +24,7 @@ _sym_db = _symbol_database.Default()
 
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1e\x64ynamo_protos/shop/vault.proto\x12\x07shop.v1\"|\n\x0fTokenizeRequest\x12\x0e\n\x06number\x18\x01 \x01(\t\x12\x15\n\rsecurity_code\x18\x02 \x01(\t\x12\x17\n\x0f\x65xpiration_year\x18\x03 \x01(\x05\x12\x18\n\x10\x65xpiration_month\x18\x04 \x01(\x05\x12\x0f\n\x07user_id\x18\x05 \x01(\t\"6\n\x0f\x44\x65scribeRequest\x12\x12\n\ncard_token\x18\x01 \x01(\t\x12\x0f\n\x07user_id\x18\x02 \x01(\t\"o\n\x04\x43\x61rd\x12\x12\n\ncard_token\x18\x01 \x01(\t\x12\r\n\x05\x62rand\x18\x02 \x01(\t\x12\x11\n\tlast_four\x18\x03 \x01(\t\x12\x17\n\x0f\x65xpiration_year\x18\x04 \x01(\x05\x12\x18\n\x10\x65xpiration_month\x18\x05 \x01(\x05\"-\n\rGetKeyRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x0e\n\x06\x63reate\x18\x02 \x01(\x08\"\x16\n\x07\x44\x61taKey\x12\x0b\n\x03key\x18\x01 \x01(\x0c\"\x1f\n\x0fShredKeyRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\"\x12\n\x10ShredKeyResponse2\xed\x01\n\x0cVaultService\x12\x33\n\x08Tokenize\x12\x18.shop.v1.TokenizeRequest\x1a\r.shop.v1.Card\x12\x33\n\x08\x44\x65scribe\x12\x18.shop.v1.DescribeRequest\x1a\r.shop.v1.Card\x12\x32\n\x06GetKey\x12\x16.shop.v1.GetKeyRequest\x1a\x10.shop.v1.DataKey\x12?\n\x08ShredKey\x12\x18.shop.v1.ShredKeyRequest\x1a\x19.shop.v1.ShredKeyResponseB\"\n\x07shop.v1B\x05VaultZ\x10\x64ynamo-kv/shopv1b\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1e\x64ynamo_protos/shop/vault.proto\x12\x07shop.v1\"|\n\x0fTokenizeRequest\x12\x0e\n\x06number\x18\x01 \x01(\t\x12\x15\n\rsecurity_code\x18\x02 \x01(\t\x12\x17\n\x0f\x65xpiration_year\x18\x03 \x01(\x05\x12\x18\n\x10\x65xpiration_month\x18\x04 \x01(\x05\x12\x0f\n\x07user_id\x18\x05 \x01(\t\"6\n\x0f\x44\x65scribeRequest\x12\x12\n\ncard_token\x18\x01 \x01(\t\x12\x0f\n\x07user_id\x18\x02 \x01(\t\"\x84\x01\n\x04\x43\x61rd\x12\x12\n\ncard_token\x18\x01 \x01(\t\x12\r\n\x05\x62rand\x18\x02 \x01(\t\x12\x11\n\tlast_four\x18\x03 \x01(\t\x12\x17\n\x0f\x65xpiration_year\x18\x04 \x01(\x05\x12\x18\n\x10\x65xpiration_month\x18\x05 \x01(\x05\x12\x13\n\x0b\x66ingerprint\x18\x06 \x01(\t\"-\n\rGetKeyRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x0e\n\x06\x63reate\x18\x02 \x01(\x08\"\x16\n\x07\x44\x61taKey\x12\x0b\n\x03key\x18\x01 \x01(\x0c\"\x1f\n\x0fShredKeyRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\"\x12\n\x10ShredKeyResponse2\xed\x01\n\x0cVaultService\x12\x33\n\x08Tokenize\x12\x18.shop.v1.TokenizeRequest\x1a\r.shop.v1.Card\x12\x33\n\x08\x44\x65scribe\x12\x18.shop.v1.DescribeRequest\x1a\r.shop.v1.Card\x12\x32\n\x06GetKey\x12\x16.shop.v1.GetKeyRequest\x1a\x10.shop.v1.DataKey\x12?\n\x08ShredKey\x12\x18.shop.v1.ShredKeyRequest\x1a\x19.shop.v1.ShredKeyResponseB\"\n\x07shop.v1B\x05VaultZ\x10\x64ynamo-kv/shopv1b\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -36,16 +36,16 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_TOKENIZEREQUEST']._serialized_end=167
   _globals['_DESCRIBEREQUEST']._serialized_start=169
   _globals['_DESCRIBEREQUEST']._serialized_end=223
-  _globals['_CARD']._serialized_start=225
-  _globals['_CARD']._serialized_end=336
-  _globals['_GETKEYREQUEST']._serialized_start=338
-  _globals['_GETKEYREQUEST']._serialized_end=383
-  _globals['_DATAKEY']._serialized_start=385
-  _globals['_DATAKEY']._serialized_end=407
-  _globals['_SHREDKEYREQUEST']._serialized_start=409
-  _globals['_SHREDKEYREQUEST']._serialized_end=440
-  _globals['_SHREDKEYRESPONSE']._serialized_start=442
-  _globals['_SHREDKEYRESPONSE']._serialized_end=460
-  _globals['_VAULTSERVICE']._serialized_start=463
-  _globals['_VAULTSERVICE']._serialized_end=700
+  _globals['_CARD']._serialized_start=226
+  _globals['_CARD']._serialized_end=358
+  _globals['_GETKEYREQUEST']._serialized_start=360
+  _globals['_GETKEYREQUEST']._serialized_end=405
+  _globals['_DATAKEY']._serialized_start=407
+  _globals['_DATAKEY']._serialized_end=429
+  _globals['_SHREDKEYREQUEST']._serialized_start=431
+  _globals['_SHREDKEYREQUEST']._serialized_end=462
+  _globals['_SHREDKEYRESPONSE']._serialized_start=464
+  _globals['_SHREDKEYRESPONSE']._serialized_end=482
+  _globals['_VAULTSERVICE']._serialized_start=485
+  _globals['_VAULTSERVICE']._serialized_end=722
 # @@protoc_insertion_point(module_scope)

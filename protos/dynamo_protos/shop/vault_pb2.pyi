@@ -81,12 +81,15 @@ class Card(_message.Message):
     LAST_FOUR_FIELD_NUMBER: _builtins.int
     EXPIRATION_YEAR_FIELD_NUMBER: _builtins.int
     EXPIRATION_MONTH_FIELD_NUMBER: _builtins.int
+    FINGERPRINT_FIELD_NUMBER: _builtins.int
     card_token: _builtins.str
     brand: _builtins.str
     """`visa` or `mastercard`."""
     last_four: _builtins.str
     expiration_year: _builtins.int
     expiration_month: _builtins.int
+    fingerprint: _builtins.str
+    """The same for the same card, whoever uses it. A fraud signal; not for customers."""
     def __init__(
         self,
         *,
@@ -95,10 +98,11 @@ class Card(_message.Message):
         last_four: _builtins.str = ...,
         expiration_year: _builtins.int = ...,
         expiration_month: _builtins.int = ...,
+        fingerprint: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["brand", b"brand", "card_token", b"card_token", "expiration_month", b"expiration_month", "expiration_year", b"expiration_year", "last_four", b"last_four"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["brand", b"brand", "card_token", b"card_token", "expiration_month", b"expiration_month", "expiration_year", b"expiration_year", "fingerprint", b"fingerprint", "last_four", b"last_four"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -8,8 +8,11 @@ from typing import NoReturn
 from dynamo.terminal import escape_controls
 
 _EXTRA = (
+    "argon2",
+    "cedarpy",
     "cryptography",
     "email_validator",
+    "fastapi",
     "grpc",
     "grpc_health",
     "grpc_reflection",

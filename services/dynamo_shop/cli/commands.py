@@ -12,6 +12,7 @@ import typer
 from dynamo.terminal.help import group_commands
 from dynamo_shop.cli.demo import demo, learn
 from dynamo_shop.cli.fraud import train_fraud
+from dynamo_shop.cli.gateway import gateway, roles
 from dynamo_shop.cli.options import (
     Listen,
     MetricsPort,
@@ -40,9 +41,9 @@ app = typer.Typer(
     cls=group_commands(
         {
             "Try the shop": ("up", "demo"),
-            "Run services": ("serve", "vault"),
+            "Run services": ("serve", "gateway", "vault"),
             "Simulate external systems": ("provider", "sink"),
-            "Maintain data": ("replay", "rebuild", "learn", "train-fraud"),
+            "Maintain data": ("roles", "replay", "rebuild", "learn", "train-fraud"),
         }
     ),
     help=ABOUT,
@@ -154,7 +155,19 @@ def serve(
     )
 
 
-for command in (up, demo, learn, sink, vault, provider, replay, rebuild, train_fraud):
+for command in (
+    up,
+    demo,
+    learn,
+    sink,
+    gateway,
+    roles,
+    vault,
+    provider,
+    replay,
+    rebuild,
+    train_fraud,
+):
     app.command()(command)
 
 

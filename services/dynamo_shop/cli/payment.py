@@ -33,6 +33,7 @@ from dynamo_shop.services import SHOP
 from dynamo_shop.simulated.provider.ledger import Ledger
 from dynamo_shop.simulated.provider.servicer import ProviderFaults, provider_service
 from dynamo_shop.store.tables import open_tables
+from dynamo_shop.vault.data_keys import DATA_KEYS
 from dynamo_shop.vault.encryption import load_or_create_key
 from dynamo_shop.vault.servicer import CARDS, vault_service
 
@@ -118,17 +119,17 @@ def replay(
 
 
 async def _check_no_cards(seeds: str, key_file: Path) -> None:
-    """Refuse to create a new key while cards encrypted with the old one exist."""
+    """Refuse to create a new key while cards or data keys encrypted with the old one exist."""
     async with connect(seeds) as database:
-        if CARDS.name not in await database.tables():
-            return
-        if [
-            card async for card in database.strong(CARDS.name).scan(limit=1, timeout_ms=TIMEOUT_MS)
-        ]:
-            raise CannotServe(
-                f"{key_file} is missing but the vault holds cards encrypted with it; put "
-                f"the file back, or discard the cards with `dynamo table drop {CARDS.name}`"
-            )
+        tables = await database.tables()
+        for name, content in ((CARDS.name, "cards"), (DATA_KEYS.name, "account keys")):
+            if name in tables and [
+                item async for item in database.strong(name).scan(limit=1, timeout_ms=TIMEOUT_MS)
+            ]:
+                raise CannotServe(
+                    f"{key_file} is missing but the vault holds {content} encrypted with it; put "
+                    f"the file back, or discard the {content} with `dynamo table drop {name}`"
+                )
 
 
 async def _replay_payments(verify: bool, seeds: str, peers: Peers) -> ReplayReport:

@@ -54,8 +54,8 @@ def up(
 ) -> None:
     """Run a complete shop on this machine.
 
-    Starts the store, services, vault, payment provider and mail sink, and restarts any that exit.
-    Ctrl-C stops them all; the data is kept.
+    Starts the store, services, gateway, vault, payment provider and mail sink, and restarts any
+    that exit. Ctrl-C stops them all; the data is kept.
     """
     names = tuple(dict.fromkeys(apart or ()))
     if unknown := [name for name in names if name not in SERVICES]:

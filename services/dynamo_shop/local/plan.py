@@ -5,6 +5,7 @@ PORT+1     card vault                    DIR/vault.key
 PORT+2     payment provider              DIR/provider.ledger
 PORT+3     mail sink                     DIR/mails
 PORT+4 …   services named by --apart
+PORT+10    gateway (HTTP)                DIR/staff.password
 PORT-100 … metrics of the above, except the sink
 PORT-500 … store nodes                   DIR/store
 PORT-400 … their gRPC ports; PORT-300 … their metrics
@@ -24,8 +25,8 @@ NODES = 3
 APART_MAX = 6
 """Services with a process of their own."""
 _FIRST_NODE, _GROUPS = -500, (0, 100, 200)
-_METRICS = -100
-PORT_MIN, PORT_MAX = 1024 - _FIRST_NODE, 65_535 - 4 - APART_MAX
+_METRICS, _GATEWAY = -100, 10
+PORT_MIN, PORT_MAX = 1024 - _FIRST_NODE, 65_535 - _GATEWAY
 
 
 class ShopLayout(NamedTuple):
@@ -54,6 +55,14 @@ class ShopLayout(NamedTuple):
         return self._address(3)
 
     @property
+    def gateway(self) -> str:
+        return self._address(_GATEWAY)
+
+    @property
+    def staff_password(self) -> Path:
+        return self.directory / "staff.password"
+
+    @property
     def nodes(self) -> Sequence[str]:
         return [self._address(_FIRST_NODE + node) for node in range(NODES)]
 
@@ -72,7 +81,7 @@ class ShopLayout(NamedTuple):
 
     def metrics(self) -> dict[str, str]:
         """Return each process's metrics address."""
-        own = {"shop": 0, "vault": 1, "provider": 2}
+        own = {"shop": 0, "vault": 1, "provider": 2, "gateway": _GATEWAY}
         own |= {name: 4 + index for index, name in enumerate(self.apart)}
         nodes = {
             f"n{node + 1}": self._address(_FIRST_NODE + _GROUPS[2] + node) for node in range(NODES)
@@ -83,6 +92,7 @@ class ShopLayout(NamedTuple):
         """Yield every port that must be free."""
         for first in (self.port, self.port + _METRICS):
             yield from range(first, first + 4 + len(self.apart))
+            yield first + _GATEWAY
         for group in _GROUPS:
             yield from range(first := self.port + _FIRST_NODE + group, first + NODES)
 
@@ -99,6 +109,7 @@ class ShopLayout(NamedTuple):
                 self._program("vault", self.vault, *self._seeds(), *self._key()),
                 self._services("shop", self.shop),
                 *(self._services(name, self.apart_at(name), name) for name in self.apart),
+                self._gateway(),
             ],
         ]
 
@@ -130,6 +141,12 @@ class ShopLayout(NamedTuple):
         peer_flags = [word for name, at in peers.items() for word in ("--peer", f"{name}={at}")]
         options = [*self._seeds(), "--simulate-carrier", *peer_flags]
         return self._program("serve", address, *names, *options, program=program)
+
+    def _gateway(self) -> Program:
+        peers = [
+            word for name in self.apart for word in ("--peer", f"{name}={self.apart_at(name)}")
+        ]
+        return self._program("gateway", self.gateway, "--address", self.shop, *peers)
 
     def _program(self, command: str, address: str, *options: str, program: str = "") -> Program:
         name = program or command

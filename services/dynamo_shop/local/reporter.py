@@ -10,6 +10,7 @@ from rich.text import Text
 
 from dynamo.process.reporter import Reporter, locate_command, shorten_path
 from dynamo_shop.local.plan import DEFAULT_DIRECTORY, DEFAULT_PORT, ShopLayout
+from dynamo_shop.local.staff import STAFF_EMAIL
 
 _QUIET = ("debug", "info")
 
@@ -34,7 +35,7 @@ class ShopReporter(Reporter):
         self._is_stopping = True
         super().on_stopping()
 
-    def print_banner(self) -> None:
+    def print_banner(self, has_staff: bool) -> None:
         """Print the addresses and some commands to try."""
         layout, command = self._layout, locate_command("dynamo-shop")
         flags = "" if layout.port == DEFAULT_PORT else f" --address {layout.shop}"
@@ -50,6 +51,15 @@ class ShopReporter(Reporter):
         self._out.print(Text(f"shop is ready; data is in {shorten_path(layout.directory)}", "bold"))
         for address, description in lines:
             self._out.print(Text.assemble((f"  {address:<17}", "cyan"), description))
+        url = f"http://{layout.gateway}"
+        self._out.print(Text.assemble("storefront  ", (f"{url}/", "bold cyan")))
+        self._out.print(f"  API       {url}/openapi.json and /graphql", markup=False)
+        staff = (
+            f"sign in as {STAFF_EMAIL}; the password is in {shorten_path(layout.staff_password)}"
+        )
+        if not has_staff:
+            staff = f"register, then run {command} roles EMAIL staff --address {layout.shop}"
+        self._out.print(Text(f"  staff     {staff}"))
         self._out.print(Text.assemble("try  ", (f"{command} demo{flags}", "bold")))
         seeds = "" if layout.port == DEFAULT_PORT else f" --seeds {first}"
         status = f"{locate_command('dynamo')}{seeds} status"

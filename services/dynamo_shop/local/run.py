@@ -17,6 +17,7 @@ from dynamo_shop.domain.errors import CannotServe
 from dynamo_shop.local.plan import HOST, ShopLayout
 from dynamo_shop.local.reporter import ShopReporter
 from dynamo_shop.local.seed_data import seed_products
+from dynamo_shop.local.staff import STAFF_EMAIL, seed_staff
 from dynamo_shop.runtime.peers import Peers
 
 STOP_TIMEOUT_S = 20.0
@@ -54,9 +55,10 @@ async def _run(options: UpOptions) -> int:
     async def on_started() -> None:
         async with Peers(layout.shop) as peers:
             await seed_products(peers, options.stock)
+            has_staff = await seed_staff(peers, layout.staff_password)
         if options.ready_file is not None:
             write_atomically(options.ready_file, json.dumps(_describe(layout), indent=2) + "\n")
-        reporter.print_banner()
+        reporter.print_banner(has_staff)
 
     StopSignalHandler(supervisor.stop, reporter.on_stopping).install()
     try:
@@ -71,6 +73,9 @@ def _describe(layout: ShopLayout) -> dict[str, object]:
     return {
         "pid": os.getpid(),
         "shop": layout.shop,
+        "gateway": f"http://{layout.gateway}",
+        "staff_email": STAFF_EMAIL,
+        "staff_password_file": str(layout.staff_password),
         "apart": {name: layout.apart_at(name) for name in layout.apart},
         "vault": layout.vault,
         "provider": layout.provider,

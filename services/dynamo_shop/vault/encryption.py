@@ -39,6 +39,11 @@ class CardCipher:
         digest = hmac.digest(self._token_key, _serialize(card) + owner, "sha256")
         return f"card-{digest[:TOKEN_BYTES].hex()}"
 
+    def fingerprint(self, card: Card) -> str:
+        """Identify the card number. Unlike a token, the result cannot be paid with."""
+        number = b"fingerprint " + card.number.encode()
+        return hmac.digest(self._token_key, number, "sha256")[:TOKEN_BYTES].hex()
+
     def encrypt(self, token: str, card: Card, nonce: bytes) -> list[Any]:
         """Return the value to store. `nonce` must be NONCE_BYTES long and never reused."""
         ciphertext = self._cipher.encrypt(nonce, _serialize(card), token.encode())

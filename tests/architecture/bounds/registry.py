@@ -12,6 +12,7 @@ from bounds.console import CONSOLE
 from bounds.security import SECURITY, SECURITY_OTHER_LIMITS
 from bounds.shop import SHOP, SHOP_OTHER_LIMITS
 from bounds.shop_catalog import SHOP_CATALOG, SHOP_CATALOG_OTHER_LIMITS
+from bounds.shop_gateway import SHOP_GATEWAY
 from bounds.shop_orders import SHOP_ORDERS, SHOP_ORDERS_OTHER_LIMITS
 from bounds.shop_pricing import SHOP_PRICING
 from bounds.shop_runtime import SHOP_RUNTIME
@@ -537,6 +538,7 @@ BOUNDS: dict[str, tuple[Bound, ...]] = {
     "Client": CLIENT,
     "Batches": BATCHES,
     "Shop": SHOP,
+    "Shop gateway and accounts": SHOP_GATEWAY,
     "Shop pricing and fraud": SHOP_PRICING,
     "Shop events and orders": SHOP_ORDERS,
     "Shop catalog": SHOP_CATALOG,
@@ -583,6 +585,7 @@ OTHER_LIMITS: dict[str, str] = {
     "dynamo_client.backups.transfer.reader:TRACKED_KEYS_MAX": "duplicate detection in an import",
     **SECURITY_OTHER_LIMITS,
     **SHOP_ORDERS_OTHER_LIMITS,
+    "dynamo_shop.gateway.route:Route.body_bytes_max": "an upload route's own body limit",
     **SHOP_OTHER_LIMITS,
     **SHOP_CATALOG_OTHER_LIMITS,
 }

@@ -1,0 +1,72 @@
+"""Assemble the ASGI application."""
+
+from functools import cache
+from importlib import metadata
+from typing import Any
+
+import structlog
+from fastapi import FastAPI
+from starlette.exceptions import HTTPException
+from starlette.requests import ClientDisconnect, Request
+from starlette.responses import JSONResponse, Response
+from starlette.routing import Route as HttpRoute
+from starlette.types import ASGIApp
+
+from dynamo_shop.domain.errors import ShopError
+from dynamo_shop.gateway.errors import HttpError, hide_card_numbers, not_found, translate_error
+from dynamo_shop.gateway.guard import Guard
+from dynamo_shop.gateway.rest.endpoints import build_endpoint
+from dynamo_shop.gateway.rest.openapi import OpenApi
+from dynamo_shop.gateway.routes import load_routes
+from dynamo_shop.gateway.visit import Gateway
+
+
+def create_app(gateway: Gateway) -> ASGIApp:
+    """Build the application, with the guard outermost so that it covers every response."""
+    app = FastAPI(docs_url=None, redoc_url=None, redirect_slashes=False)
+    app.openapi = describe_api  # type: ignore[method-assign]  # FastAPI's documented hook
+    app.add_exception_handler(ShopError, _render_error)
+    app.add_exception_handler(HTTPException, _render_error)
+    app.add_exception_handler(ClientDisconnect, _render_error)
+    app.add_route("/healthz", _report_health)
+    for route in load_routes():
+        app.add_route(route.path, build_endpoint(gateway, route), [route.method])
+    return Guard(app, gateway.rate_limit, gateway.metrics)
+
+
+@cache
+def describe_api() -> dict[str, Any]:
+    """Return the OpenAPI document."""
+    api, paths = OpenApi(), dict[str, dict[str, Any]]()
+    for route in load_routes():
+        paths.setdefault(route.path, {})[route.method.lower()] = api.describe(route)
+    info = {"title": "dynamo-shop", "version": metadata.version("dynamo-kv")}
+    return {"openapi": "3.1.0", "info": info, "paths": paths, "components": api.components}
+
+
+async def _report_health(request: Request) -> Response:
+    return JSONResponse({"status": "ok"})
+
+
+async def _render_error(request: Request, error: Exception) -> Response:
+    if isinstance(error, ShopError):
+        shown = translate_error(error)
+        if shown.status == 500:
+            cause = hide_card_numbers(str(shown.__cause__))
+            structlog.get_logger().error("request failed", reason=shown.reason, cause=cause)
+        return shown.to_response()
+    status = error.status_code if isinstance(error, HTTPException) else 400
+    if status == 404:
+        return not_found().to_response()
+    if status == 405:
+        allowed = ", ".join(sorted(_find_methods(request)))
+        refusal = HttpError(405, "METHOD_NOT_ALLOWED", f"this path accepts only {allowed}")
+        return refusal.to_response({"allow": allowed})
+    return HttpError(status, "MALFORMED", "the request cannot be parsed").to_response()
+
+
+def _find_methods(request: Request) -> set[str]:
+    """Return the path's methods; Starlette reports only those of the first matching route."""
+    routes = [route for route in request.app.routes if isinstance(route, HttpRoute)]
+    matching = [route for route in routes if route.path_regex.match(request.scope["path"])]
+    return {method for route in matching for method in route.methods or ()}

@@ -1,0 +1,60 @@
+"""A browser's cookies, and the checks against cross-site request forgery (CSRF).
+
+Every unsafe request that a browser sends from another origin is refused. One that is authenticated
+by cookies must also carry a token derived from them, which another site cannot read.
+"""
+
+import hashlib
+import hmac
+
+from starlette.requests import HTTPConnection, Request
+
+from dynamo_shop.gateway.errors import HttpError
+from dynamo_shop.gateway.guard import COOKIES
+
+ACCESS, REFRESH, GUEST = "shop_access", "shop_refresh", "shop_guest"
+CSRF_HEADER, CSRF_FIELD = "x-csrf-token", "csrf_token"
+LIFETIME_S = 30 * 24 * 3600
+
+
+class Cookies:
+    """The request's cookies, including the changes that the response will carry."""
+
+    def __init__(self, connection: HTTPConnection) -> None:
+        self._scope, self._values = connection.scope, dict(connection.cookies)
+
+    def get(self, name: str) -> str:
+        return self._values.get(name, "")
+
+    def set(self, name: str, value: str) -> None:
+        """Set a cookie to a URL-safe value, or delete it if the value is empty."""
+        if value != self.get(name):
+            self._values[name] = value
+            secure = "; Secure" if self._scope["scheme"] == "https" else ""
+            age = f"Max-Age={LIFETIME_S if value else 0}"
+            self._scope[COOKIES].append(
+                f"{name}={value}; {age}; Path=/; HttpOnly; SameSite=Lax{secure}"
+            )
+
+    @property
+    def csrf_token(self) -> str:
+        return hashlib.sha256(f"csrf {self.get(REFRESH)}".encode()).hexdigest()
+
+
+def check_origin(connection: HTTPConnection) -> None:
+    """Raise HttpError if a browser sent the request on behalf of another origin."""
+    site, origin = connection.headers.get("sec-fetch-site"), connection.headers.get("origin")
+    if site is not None:
+        is_own = site in ("same-origin", "none")
+    else:
+        is_own = origin is None or origin.partition("://")[2] == connection.headers.get("host")
+    if not is_own:
+        raise HttpError(403, "CSRF", "the request comes from another site; use a bearer token")
+
+
+async def check_csrf_token(request: Request, cookies: Cookies) -> None:
+    token = request.headers.get(CSRF_HEADER)
+    if token is None:
+        token = str((await request.form()).get(CSRF_FIELD, ""))
+    if not hmac.compare_digest(token.encode(errors="replace"), cookies.csrf_token.encode()):
+        raise HttpError(403, "CSRF", "the CSRF token is missing or stale; reload the page")

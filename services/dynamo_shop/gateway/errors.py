@@ -1,0 +1,88 @@
+"""Errors as HTTP responses: {"error": {"reason", "message", "fields", "outcome"}}."""
+
+import math
+import re
+from collections.abc import Mapping
+
+from starlette.responses import JSONResponse
+
+from dynamo_shop.domain.errors import ShopError
+from dynamo_shop.runtime.failures import code_of
+
+_STATUS_OF_REASON = {"BAD_CREDENTIALS": 401, "SESSION_ENDED": 401, "THROTTLED": 429, "FULL": 422}
+_STATUS_OF_CODE = {
+    "INVALID_ARGUMENT": 422,
+    "NOT_FOUND": 404,
+    "FAILED_PRECONDITION": 409,
+    "ABORTED": 409,
+    "RESOURCE_EXHAUSTED": 503,
+    "UNAVAILABLE": 503,
+    "DEADLINE_EXCEEDED": 504,
+}
+_SERVER_MESSAGES = {
+    500: "the request failed; the gateway's log has the cause",
+    503: "the shop cannot serve this request at the moment; retry later",
+    504: "the request timed out; retry it with the same Idempotency-Key",
+}
+"""These replace the services' messages, which name internal addresses and tables."""
+_CARD_NUMBER = re.compile(r"(?<![0-9a-f])\d(?:[\s-]?\d){11,18}(?![0-9a-f])")
+
+
+class HttpError(ShopError):
+    """An error that is safe to show to the client. `fields` maps field names to problems."""
+
+    def __init__(
+        self,
+        status: int,
+        reason: str,
+        message: str,
+        fields: Mapping[str, str] | None = None,
+        retry_after_s: int = 0,
+    ) -> None:
+        super().__init__(hide_card_numbers(message))
+        self.status, self.reason, self.retry_after_s = status, reason, retry_after_s
+        self.fields = {
+            hide_card_numbers(name): hide_card_numbers(problem)
+            for name, problem in (fields or {}).items()
+        }
+
+    def to_response(self, headers: Mapping[str, str] | None = None) -> JSONResponse:
+        headers = dict(headers or {})
+        if self.status == 401:
+            headers["www-authenticate"] = "Bearer"
+        if self.retry_after_s:
+            headers["retry-after"] = str(self.retry_after_s)
+        error = {
+            "reason": self.reason,
+            "message": str(self),
+            "fields": [{"field": name, "message": text} for name, text in self.fields.items()],
+            "outcome": "unknown" if self.unknown else "not applied",
+        }
+        return JSONResponse({"error": error}, self.status, headers)
+
+
+def invalid(fields: Mapping[str, str]) -> HttpError:
+    return HttpError(422, "INVALID", "; ".join(fields.values()), fields)
+
+
+def not_found() -> HttpError:
+    return HttpError(404, "NOT_FOUND", "there is no such resource")
+
+
+def translate_error(error: ShopError) -> HttpError:
+    """Convert a service's error."""
+    if isinstance(error, HttpError):
+        return error
+    status = _STATUS_OF_REASON.get(error.reason) or _STATUS_OF_CODE.get(code_of(error).name, 500)
+    wait_s = {429: 60, 503: 1}.get(status, 0)
+    wait_s = max(wait_s, math.ceil(getattr(error, "retry_after_ms", 0) / 1000))
+    message = _SERVER_MESSAGES.get(status, str(error))
+    fields = {error.field: message} if error.field else {}
+    translated = HttpError(status, error.reason, message, fields, wait_s)
+    translated.unknown, translated.__cause__ = error.unknown, error
+    return translated
+
+
+def hide_card_numbers(text: str) -> str:
+    """Mask what may be a card number that was typed into the wrong field, and make valid UTF-8."""
+    return _CARD_NUMBER.sub("(hidden)", text).encode(errors="replace").decode()

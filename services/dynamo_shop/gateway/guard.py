@@ -1,0 +1,129 @@
+"""ASGI middleware for every request: rate, header and body limits, and security headers.
+
+A response is uncacheable unless it says otherwise, and always if it sets a cookie.
+"""
+
+import asyncio
+import ipaddress
+import math
+import time
+from contextlib import suppress
+
+import limits
+from limits.storage import MemoryStorage
+from limits.strategies import FixedWindowRateLimiter
+from starlette.datastructures import MutableHeaders
+from starlette.types import ASGIApp, Message, Receive, Scope, Send
+
+from dynamo_shop.gateway.errors import HttpError
+from dynamo_shop.gateway.route import BODY_BYTES_MAX
+from dynamo_shop.runtime.metrics import Metrics
+
+HEAD_BYTES_MAX = 16 << 10
+"""The path, query and headers together."""
+BODY_TIMEOUT_S = 30.0
+BODY_LIMIT, COOKIES = "shop.body_limit", "shop.cookies"
+"""Keys in the ASGI scope: a route's own body limit, and Set-Cookie values for the response."""
+
+_HEADERS = {
+    "cache-control": "no-store",
+    "content-security-policy": (
+        "default-src 'self'; img-src 'self' https: data:; object-src 'none'; base-uri 'none'; "
+        "form-action 'self'; frame-ancestors 'none'"
+    ),
+    "referrer-policy": "same-origin",
+    "x-content-type-options": "nosniff",
+    "x-frame-options": "DENY",
+}
+
+
+class RateLimit:
+    """Limits requests per client address in one process, such as `600/minute`."""
+
+    def __init__(self, rate: str) -> None:
+        """Raises ValueError."""
+        self._rate, self._limiter = limits.parse(rate), FixedWindowRateLimiter(MemoryStorage())
+
+    def check(self, client_ip: str) -> None:
+        """Count a request. Raises HttpError beyond the limit."""
+        if ":" in client_ip:
+            with suppress(ValueError):  # one IPv6 subscriber has a whole /64
+                address = ipaddress.IPv6Address(client_ip)
+                client_ip = str(address.ipv4_mapped or int(address) >> 64)
+        if not self._limiter.hit(self._rate, client_ip):
+            wait_s = self._limiter.get_window_stats(self._rate, client_ip).reset_time - time.time()
+            message = f"this address has exceeded {self._rate}; retry later"
+            raise HttpError(429, "RATE_LIMITED", message, retry_after_s=max(1, math.ceil(wait_s)))
+
+
+class Guard:
+    def __init__(self, app: ASGIApp, rate_limit: RateLimit, metrics: Metrics) -> None:
+        self._app, self._rate_limit, self._metrics = app, rate_limit, metrics
+
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        if scope["type"] == "lifespan":
+            return await self._app(scope, receive, send)
+        scope[COOKIES], started_s = [], time.monotonic()
+
+        async def send_with_headers(message: Message) -> None:
+            if message["type"] == "http.response.start":
+                _add_headers(scope, MutableHeaders(scope=message))
+                route = scope.get("route")
+                name = f"{scope['method']} {route.path}" if _is_served(route, scope) else "other"
+                self._metrics.observe(name, str(message["status"]), time.monotonic() - started_s)
+            await send(message)
+
+        try:
+            _check_head(scope)
+            self._rate_limit.check(get_client_ip(scope))
+        except HttpError as error:
+            return await error.to_response()(scope, receive, send_with_headers)
+        if scope["type"] == "http":
+            receive = _limit_body(scope, receive)
+        await self._app(scope, receive, send_with_headers)
+        return None
+
+
+def get_client_ip(scope: Scope) -> str:
+    return str(scope["client"][0]) if scope.get("client") else ""
+
+
+def _is_served(route: object, scope: Scope) -> bool:
+    """Return whether the method is the route's own, which keeps metric labels bounded."""
+    return scope["method"] in (getattr(route, "methods", None) or ())
+
+
+def _check_head(scope: Scope) -> None:
+    size = len(scope["path"]) + len(scope["query_string"])
+    if size + sum(len(name) + len(value) for name, value in scope["headers"]) > HEAD_BYTES_MAX:
+        raise HttpError(431, "TOO_LARGE", f"the URL and headers exceed {HEAD_BYTES_MAX:,} bytes")
+
+
+def _limit_body(scope: Scope, receive: Receive) -> Receive:
+    size, is_complete = 0, False
+    deadline_s = asyncio.get_running_loop().time() + BODY_TIMEOUT_S
+
+    async def limited() -> Message:
+        nonlocal size, is_complete
+        try:
+            async with asyncio.timeout_at(None if is_complete else deadline_s):
+                message = await receive()
+        except TimeoutError:
+            raise HttpError(408, "TIMEOUT", "the body arrived too slowly; send it again") from None
+        size, is_complete = size + len(message.get("body", b"")), not message.get("more_body")
+        if size > (limit := scope.get(BODY_LIMIT, BODY_BYTES_MAX)):
+            raise HttpError(413, "TOO_LARGE", f"the body exceeds {limit:,} bytes")
+        return message
+
+    return limited
+
+
+def _add_headers(scope: Scope, headers: MutableHeaders) -> None:
+    for name, value in _HEADERS.items():
+        headers.setdefault(name, value)
+    for cookie in scope[COOKIES]:
+        headers.append("set-cookie", cookie)
+    if "set-cookie" in headers:
+        headers["cache-control"] = "no-store"
+    if scope["scheme"] == "https":
+        headers["strict-transport-security"] = "max-age=31536000"

@@ -1,0 +1,1 @@
+"""REST endpoints and their OpenAPI description, derived from the routes."""

@@ -1,0 +1,64 @@
+"""The caller's cart. A guest's is identified by a cookie and merged into the user's at login."""
+
+from functools import partial
+
+from dynamo_protos.shop import cart_pb2
+from dynamo_shop.domain.errors import PeerFailed
+from dynamo_shop.gateway.errors import invalid
+from dynamo_shop.gateway.route import CART_ID, REQUEST_ID, Route
+from dynamo_shop.gateway.visit import Visit
+
+_CartRoute = partial(Route, hide=("cart_id", "context"), lane="checkout")
+_CHANGE = {"cart_id": CART_ID, "request_id": REQUEST_ID}
+
+
+async def require_product(visit: Visit, product_id: str) -> None:
+    """Raise HttpError unless the catalog sells the product, or cannot be asked."""
+    try:
+        await visit.call("catalog.GetProduct", product_id=product_id)
+    except PeerFailed as error:
+        if error.code == "NOT_FOUND":
+            raise invalid({"product_id": "product_id is not in the catalog"}) from None
+
+
+async def _add_item(visit: Visit, request: cart_pb2.AddItemRequest) -> cart_pb2.Cart:
+    await require_product(visit, request.product_id)
+    cart: cart_pb2.Cart = await visit.call("cart.AddItem", request)
+    return cart
+
+
+async def _set_quantity(visit: Visit, request: cart_pb2.SetQuantityRequest) -> cart_pb2.Cart:
+    await require_product(visit, request.product_id)
+    cart: cart_pb2.Cart = await visit.call("cart.SetQuantity", request)
+    return cart
+
+
+GET_CART = _CartRoute(
+    "GET /api/cart", "cart.GetCart", "use_cart", "Get the cart.", bind={"cart_id": CART_ID}
+)
+ADD_ITEM = _CartRoute(
+    "POST /api/cart/items",
+    "cart.AddItem",
+    "use_cart",
+    "Add units of a product.",
+    accept=("product_id", "quantity"),
+    bind=_CHANGE,
+    handler=_add_item,
+)
+SET_QUANTITY = _CartRoute(
+    "PUT /api/cart/items/{product_id}",
+    "cart.SetQuantity",
+    "use_cart",
+    "Set a product's quantity.",
+    accept=("quantity",),
+    bind=_CHANGE,
+    handler=_set_quantity,
+)
+REMOVE_ITEM = _CartRoute(
+    "DELETE /api/cart/items/{product_id}",
+    "cart.RemoveItem",
+    "use_cart",
+    "Remove a product.",
+    bind=_CHANGE,
+)
+ROUTES = (GET_CART, ADD_ITEM, SET_QUANTITY, REMOVE_ITEM)

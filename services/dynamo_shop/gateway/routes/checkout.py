@@ -1,0 +1,104 @@
+"""Quotes and purchases."""
+
+import hashlib
+
+from dynamo_protos.shop import checkout_pb2, gateway_pb2, user_pb2
+from dynamo_shop.domain.errors import PeerFailed
+from dynamo_shop.gateway.errors import HttpError, invalid
+from dynamo_shop.gateway.route import CART_ID, IDEMPOTENCY_KEY, USER_ID, Route
+from dynamo_shop.gateway.routes.cart import require_product
+from dynamo_shop.gateway.visit import Visit
+
+_TERMS = ("address", "currency_code", "promotion_codes", "shipping_option")
+
+
+def _is_member(visit: Visit) -> bool:
+    return "member" in visit.claims.roles
+
+
+async def _place_order(
+    visit: Visit, request: checkout_pb2.PlaceOrderRequest, user: user_pb2.User | None = None
+) -> checkout_pb2.Checkout:
+    """Add the account's email and the fraud signals, which a client must not choose."""
+    user = user or await visit.call("user.GetUser", user_id=visit.user_id)
+    assert user is not None
+    request.user_id, request.email, request.member = user.user_id, user.email, _is_member(visit)
+    request.ip_address, request.account_created_ms = visit.client_ip, user.created_ms
+    request.currency_code = request.currency_code or user.currency_code
+    request.address.SetInParent()  # checkout validates only an address that is present
+    token = request.cards[0].card_token if request.cards else request.card_token
+    try:
+        card = await visit.call("vault.Describe", card_token=token, user_id=user.user_id)
+    except PeerFailed as error:
+        if error.code != "NOT_FOUND":
+            raise
+        raise invalid({"card_token": "card_token is not one of your cards"}) from None
+    request.card_fingerprint = card.fingerprint
+    checkout: checkout_pb2.Checkout = await visit.call("checkout.PlaceOrder", request)
+    return checkout
+
+
+async def _buy_now(visit: Visit, click: gateway_pb2.OneClickRequest) -> checkout_pb2.Checkout:
+    """Buy from a cart of its own, derived from the click, so that a repeat changes nothing."""
+    user = await visit.call("user.GetUser", user_id=visit.user_id)
+    addresses = {each.address_id: each.address for each in user.addresses}
+    if user.default_address_id not in addresses or not user.default_card_token:
+        message = "one-click orders need a default address and card; save them first"
+        raise HttpError(409, "NO_DEFAULTS", message)
+    await require_product(visit, click.product_id)
+    key, quantity = click.idempotency_key, click.quantity or 1
+    cart_id = hashlib.sha256(f"{key} {click.product_id} {quantity}".encode()).hexdigest()
+    await visit.call(
+        "cart.AddItem",
+        cart_id=cart_id,
+        product_id=click.product_id,
+        quantity=quantity,
+        request_id=key,
+    )
+    request = checkout_pb2.PlaceOrderRequest(
+        idempotency_key=key,
+        cart_id=cart_id,
+        address=addresses[user.default_address_id],
+        card_token=user.default_card_token,
+        expected_total=click.expected_total if click.HasField("expected_total") else None,
+        challenge_answer=click.challenge_answer,
+    )
+    return await _place_order(visit, request, user)
+
+
+CREATE_QUOTE = Route(
+    "POST /api/checkout/quote",
+    "checkout.CreateQuote",
+    "use_cart",
+    "Price the cart.",
+    accept=_TERMS,
+    bind={"cart_id": CART_ID, "user_id": USER_ID, "member": _is_member},
+    lane="checkout",
+)
+PLACE_ORDER = Route(
+    "POST /api/checkout",
+    "checkout.PlaceOrder",
+    "use_account",
+    "Buy the cart. Repeat the request while `pending`, or with the answer to a challenge.",
+    accept=(
+        *_TERMS,
+        *("card_token", "cards", "expected_total", "quote_token"),
+        *("challenge_id", "challenge_answer"),
+    ),
+    bind={"cart_id": CART_ID, "idempotency_key": IDEMPOTENCY_KEY},
+    handler=_place_order,
+    lane="checkout",
+)
+BUY_NOW = Route(
+    "POST /api/checkout/one-click",
+    "",
+    "use_account",
+    "Buy one product with your default address and card, leaving the cart alone.",
+    accept=("product_id", "quantity", "expected_total", "challenge_answer"),
+    bind={"idempotency_key": IDEMPOTENCY_KEY},
+    handler=_buy_now,
+    request=gateway_pb2.OneClickRequest,
+    response=checkout_pb2.Checkout,
+    lane="checkout",
+)
+ROUTES = (CREATE_QUOTE, PLACE_ORDER, BUY_NOW)

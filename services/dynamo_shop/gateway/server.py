@@ -1,0 +1,132 @@
+"""Run the gateway on uvicorn until SIGTERM or Ctrl-C."""
+
+import asyncio
+import socket
+from collections.abc import AsyncIterator, Iterator, Sequence
+from contextlib import AsyncExitStack, asynccontextmanager, contextmanager
+from pathlib import Path
+from typing import Any, NamedTuple
+
+import structlog
+import uvicorn
+from uvicorn.protocols.http.httptools_impl import HttpToolsProtocol
+
+from dynamo.process.signals import stop_signal
+from dynamo_shop.domain.errors import CannotServe
+from dynamo_shop.gateway.app import create_app
+from dynamo_shop.gateway.guard import HEAD_BYTES_MAX
+from dynamo_shop.gateway.visit import Gateway
+from dynamo_shop.runtime import tracing
+from dynamo_shop.runtime.flags import follow_config
+from dynamo_shop.runtime.process import ready_file
+
+CONNECTIONS_MAX = 2048
+HEAD_TIMEOUT_S = 10.0
+GRACE_S = 10
+
+
+class ListenOptions(NamedTuple):
+    host: str = "127.0.0.1"
+    port: int = 0
+    trusted_proxies: Sequence[str] = ()
+    ready_file: Path | None = None
+    metrics_port: int | None = None
+
+
+async def serve_gateway(gateway: Gateway, options: ListenOptions) -> None:
+    """Serve until a signal. Raises CannotServe."""
+    log, stop = structlog.get_logger(), stop_signal()
+    async with AsyncExitStack() as stack:
+        stack.enter_context(tracing.configure("gateway"))
+        await stack.enter_async_context(gateway.peers)
+        if options.metrics_port is not None:
+            stack.enter_context(gateway.metrics.serve_http(options.host, options.metrics_port))
+        for work in (gateway.load.run(), follow_config(gateway.flags, gateway.peers)):
+            stack.callback(asyncio.create_task(work).cancel)
+        port = await stack.enter_async_context(listen(gateway, options))
+        with ready_file(options.ready_file, options.host, port):
+            log.info("serving", host=options.host, port=port)
+            await stop
+        log.info("stopping")
+
+
+@asynccontextmanager
+async def listen(gateway: Gateway, options: ListenOptions) -> AsyncIterator[int]:
+    """Serve HTTP within the context and yield the port. Raises CannotServe."""
+    config = uvicorn.Config(
+        create_app(gateway),
+        http=_BoundedProtocol,
+        ws="websockets-sansio",
+        ws_max_size=HEAD_BYTES_MAX,
+        lifespan="off",
+        log_config=None,
+        access_log=False,
+        server_header=False,
+        proxy_headers=bool(options.trusted_proxies),
+        forwarded_allow_ips=list(options.trusted_proxies),
+        limit_concurrency=CONNECTIONS_MAX,
+        timeout_graceful_shutdown=GRACE_S,
+    )
+    config.load()
+    family = socket.AF_INET6 if ":" in options.host else socket.AF_INET
+    try:
+        listener = socket.create_server((options.host, options.port), family=family)
+    except OSError as error:
+        cause = f"{error.strerror}; choose another --port or --host"
+        raise CannotServe(f"{options.host}:{options.port} cannot be used: {cause}") from None
+    with listener:
+        listener.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        server, port = _Server(config), listener.getsockname()[1]
+        serving = asyncio.create_task(server.serve([listener]))
+        try:
+            yield port
+        finally:
+            server.should_exit = True
+            await serving
+
+
+class _Server(uvicorn.Server):
+    @contextmanager
+    def capture_signals(self) -> Iterator[None]:
+        """Leave signals to the caller."""
+        yield
+
+
+class _BoundedProtocol(HttpToolsProtocol):
+    """Closes a connection whose request head is too long or too slow; uvicorn bounds neither."""
+
+    _head_timer: asyncio.TimerHandle | None = None
+    _head_bytes = 0
+
+    def connection_made(self, transport: Any) -> None:
+        super().connection_made(transport)
+        self._expect_head()
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        self._end_head()
+        super().connection_lost(exc)
+
+    def data_received(self, data: bytes) -> None:
+        super().data_received(data)
+        if self._head_timer is not None:
+            self._head_bytes += len(data)
+            if self._head_bytes > 4 * HEAD_BYTES_MAX:  # the guard answers smaller ones with 431
+                self.transport.close()
+
+    def on_message_begin(self) -> None:
+        super().on_message_begin()
+        self._expect_head()
+
+    def on_headers_complete(self) -> None:
+        self._end_head()
+        super().on_headers_complete()
+
+    def _expect_head(self) -> None:
+        if self._head_timer is None:
+            self._head_timer = self.loop.call_later(HEAD_TIMEOUT_S, self.transport.close)
+            self._head_bytes = 0
+
+    def _end_head(self) -> None:
+        if self._head_timer is not None:
+            self._head_timer.cancel()
+            self._head_timer = None

@@ -1,0 +1,283 @@
+"""One caller's request: its identity, its permissions and its calls to the services.
+
+REST, GraphQL, WebSockets and pages all run declared routes through `Visit.run`, so they share one
+authorization path. Every authenticated request checks its session, so revocation is immediate.
+"""
+
+import hashlib
+import re
+import secrets
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, suppress
+from operator import attrgetter
+from typing import Any
+
+from google.protobuf.message import Message
+from starlette.requests import HTTPConnection, Request
+
+from dynamo_protos.shop import session_pb2, user_pb2
+from dynamo_shop.domain.access_tokens import Claims, TokenVerifier
+from dynamo_shop.domain.errors import PeerFailed
+from dynamo_shop.gateway import RATE_LIMIT, SIGN_IN_LIMIT
+from dynamo_shop.gateway.cookies import (
+    ACCESS,
+    GUEST,
+    REFRESH,
+    Cookies,
+    check_csrf_token,
+    check_origin,
+)
+from dynamo_shop.gateway.errors import HttpError, invalid, not_found, translate_error
+from dynamo_shop.gateway.guard import RateLimit, get_client_ip
+from dynamo_shop.gateway.parsing import build_request, find_parent
+from dynamo_shop.gateway.policy import is_allowed
+from dynamo_shop.gateway.route import Owner, Route
+from dynamo_shop.runtime import tracing
+from dynamo_shop.runtime.cache import Cache
+from dynamo_shop.runtime.failures import PERMANENT_CODES
+from dynamo_shop.runtime.flags import Flags
+from dynamo_shop.runtime.load import LoadMonitor
+from dynamo_shop.runtime.metrics import Metrics
+from dynamo_shop.runtime.peers import Peers, call_peer
+from dynamo_shop.runtime.rpcs import find_rpc
+from dynamo_shop.runtime.service import WallClock, wall_ms
+from dynamo_shop.runtime.traffic import TRAFFIC, Bulkheads, Traffic
+
+TIMEOUT_MS = {Traffic.CHECKOUT: 10_000, Traffic.BROWSE: 5_000, Traffic.SEARCH: 5_000}
+KEY_PATTERN = "[!-~]{1,128}"
+"""The form of an Idempotency-Key."""
+VERIFIER_TTL_S = 3600
+
+_GUEST = Claims("", "", frozenset())
+
+
+class Gateway:
+    """What the requests of one process share."""
+
+    def __init__(
+        self,
+        peers: Peers,
+        rate_limit: str = RATE_LIMIT,
+        sign_in_limit: str = SIGN_IN_LIMIT,
+        wall_ms: WallClock = wall_ms,
+    ) -> None:
+        self.peers, self.wall_ms = peers, wall_ms
+        self.rate_limit, self.sign_in_limit = RateLimit(rate_limit), RateLimit(sign_in_limit)
+        self.load, self.metrics = LoadMonitor(), Metrics()
+        self.flags, self._bulkheads = Flags(self.load), Bulkheads(self.load)
+        self.verifiers = Cache[None, TokenVerifier](1, VERIFIER_TTL_S)
+
+    @asynccontextmanager
+    async def visit(
+        self,
+        connection: HTTPConnection,
+        traffic: Traffic,
+        anonymous: bool = False,
+        read_only: bool = False,
+    ) -> AsyncIterator["Visit"]:
+        """Admit and authenticate a request. Raises ShopError.
+
+        `anonymous` ignores the credentials. `read_only` waives the CSRF token for a POST.
+        """
+        scope = connection.scope
+        name = f"{scope.get('method', 'WebSocket')} {getattr(scope.get('route'), 'path', '')}"
+        with tracing.span(name, connection.headers.get(tracing.HEADER, "")):
+            async with self._bulkheads.admit(traffic):
+                visit = Visit(self, connection)
+                await visit.authenticate(anonymous, read_only)
+                yield visit
+
+
+class Visit:
+    def __init__(self, gateway: Gateway, connection: HTTPConnection) -> None:
+        self.gateway, self.connection = gateway, connection
+        self.cookies, self.claims = Cookies(connection), _GUEST
+        self.client_ip = get_client_ip(connection.scope)
+        self.idempotency_key = connection.headers.get("idempotency-key")
+        """Pages set this from a hidden form field."""
+
+    @property
+    def user_id(self) -> str:
+        return self.claims.user_id
+
+    @property
+    def visitor_id(self) -> str:
+        """The user id, or the guest's id; a new guest gets a cookie."""
+        if not self.user_id and not self.cookies.get(GUEST):
+            self.cookies.set(GUEST, secrets.token_urlsafe())
+        return self.user_id or self._guest_id
+
+    @property
+    def _guest_id(self) -> str:
+        return f"g{_hash(self.cookies.get(GUEST))}"
+
+    def derive_request_id(self, required: bool) -> str:
+        """Return an id that no other caller can produce."""
+        key = self.idempotency_key
+        if key is None and not required:
+            return secrets.token_hex(16)
+        if key is None or not re.fullmatch(KEY_PATTERN, key):
+            problem = "the Idempotency-Key header needs 1 to 128 characters, such as a UUID"
+            raise invalid({"Idempotency-Key": problem})
+        return _hash(f"{self.visitor_id} {key}")
+
+    def may(self, action: str, owner: str | None = None) -> bool:
+        """Return whether the caller may act on `owner`'s records; by default, on their own."""
+        owner = self.user_id if owner is None else owner
+        return is_allowed(self.user_id, self.claims.roles, action, owner)
+
+    def authorize(self, action: str) -> None:
+        if self.may(action):
+            return
+        if not self.user_id:
+            raise HttpError(401, "UNAUTHENTICATED", "sign in first, and send the access token")
+        raise HttpError(403, "FORBIDDEN", f"your roles do not permit the action {action}")
+
+    async def run(self, route: Route, /, **values: Any) -> Any:
+        """Authorize and run a route with client input as JSON values. Raises HttpError."""
+        self.authorize(route.action)
+        if route.action == "sign_in":
+            self.gateway.sign_in_limit.check(self.client_ip)
+        request = build_request(route, values)
+        for path, binding in route.bind.items():
+            parent, field = find_parent(request, path)
+            setattr(parent, field.name, binding(self))
+        try:
+            response = await self._dispatch(route, request, values)
+        except PeerFailed as failure:
+            raise _rename_fields(route, translate_error(failure)) from failure
+        for path in route.hide:
+            _clear(response, path.split("."))
+        return response
+
+    async def call(self, rpc: str, request: Message | None = None, /, **fields: Any) -> Any:
+        """Call an RPC **without authorization**. Raises PeerFailed."""
+        return await self.send(rpc, request or find_rpc(rpc).request(**fields))
+
+    async def send(self, rpc: str, request: Message, peer: str = "", wait_ms: float = 0) -> Any:
+        """Like `call`, optionally at another peer or with extra time for a long poll."""
+        found = find_rpc(rpc)
+        method = getattr(self.gateway.peers.stub(peer or found.peer, found.stub), found.method)
+        return await call_peer(method, request, TIMEOUT_MS[TRAFFIC.get()] + wait_ms)
+
+    async def authenticate(self, anonymous: bool, read_only: bool) -> None:
+        """Identify the caller by a bearer token or else by cookies. Raises ShopError."""
+        connection, header = self.connection, self.connection.headers.get("authorization")
+        is_safe = connection.scope.get("method") in ("GET", "HEAD")
+        if not is_safe and header is None:
+            check_origin(connection)
+        if anonymous:
+            return
+        if header is not None:
+            scheme, _, token = header.partition(" ")
+            await self.accept_token(token.strip() if scheme.lower() == "bearer" else "")
+        elif self.cookies.get(REFRESH):
+            if isinstance(connection, Request) and not is_safe and not read_only:
+                await check_csrf_token(connection, self.cookies)
+            await self._resume_browser_session()
+
+    async def accept_token(self, token: str) -> None:
+        """Authenticate with an access token. Raises HttpError."""
+        claims = await self._verify(token)
+        if claims is None or not await self.is_active(claims):
+            raise HttpError(401, "UNAUTHENTICATED", "the access token is invalid; refresh it")
+        self.claims = claims
+
+    async def sign_in(self, email: str, password: str, browser: bool) -> user_pb2.Tokens:
+        """Log in and move the guest's cart to the user. A browser gets cookies."""
+        tokens: user_pb2.Tokens = await self.call(
+            "user.Login", email=email, password=password, browser=browser
+        )
+        if self.cookies.get(GUEST):
+            with suppress(PeerFailed):  # the cookie stays, so the next login tries again
+                guest, user = self._guest_id, tokens.user_id
+                await self.call("cart.MergeCarts", source_cart_id=guest, cart_id=user)
+                self.cookies.set(GUEST, "")
+        if browser:
+            await self._keep(tokens)
+        return tokens
+
+    def forget_session(self) -> None:
+        """Delete the login cookies."""
+        self.cookies.set(ACCESS, "")
+        self.cookies.set(REFRESH, "")
+        self.claims = _GUEST
+
+    async def is_active(self, claims: Claims) -> bool:
+        try:
+            session = await self.call("session.Get", session_id=claims.session_id)
+        except PeerFailed as error:
+            if error.code not in PERMANENT_CODES:
+                raise
+            return False
+        return bool(session.state == session_pb2.SESSION_STATE_ACTIVE)
+
+    async def _resume_browser_session(self) -> None:
+        """Renew an expired access token. If the session has ended, continue as a guest."""
+        claims = await self._verify(self.cookies.get(ACCESS))
+        if claims is not None and await self.is_active(claims):
+            self.claims = claims
+            return
+        try:
+            await self._keep(
+                await self.call("user.Refresh", refresh_token=self.cookies.get(REFRESH))
+            )
+        except PeerFailed as error:
+            if error.code not in PERMANENT_CODES:
+                raise
+            self.forget_session()
+
+    async def _keep(self, tokens: user_pb2.Tokens) -> None:
+        self.cookies.set(ACCESS, tokens.access_token)
+        self.cookies.set(REFRESH, tokens.refresh_token)
+        self.claims = await self._verify(tokens.access_token) or _GUEST
+
+    async def _verify(self, token: str) -> Claims | None:
+        async def load() -> TokenVerifier:
+            return TokenVerifier((await self.call("user.GetVerificationKey")).jwk)
+
+        return (await self.gateway.verifiers.get(None, load)).verify(token, self.gateway.wall_ms())
+
+    async def _dispatch(self, route: Route, request: Message, values: dict[str, Any]) -> Message:
+        if route.owner is not None:
+            record = await self._read_owned(route, route.owner, values)
+            if route.owner.rpc == route.rpc and route.handler is None:
+                return record
+        if route.handler is not None:
+            return await route.handler(self, request)
+        response: Message = await self.send(route.rpc, request, route.peer)
+        return response
+
+    async def _read_owned(self, route: Route, owner: Owner, values: dict[str, Any]) -> Message:
+        """Read the route's record. Another user's is indistinguishable from a missing one."""
+        known = find_rpc(owner.rpc).request.DESCRIPTOR.fields_by_name
+        keys = {name: values.get(name, "") for name in route.path_names if name in known}
+        try:
+            record: Message = await self.call(owner.rpc, **keys)
+        except PeerFailed as error:
+            raise (not_found() if error.code == "NOT_FOUND" else error) from None
+        if not self.may(route.action, attrgetter(owner.field)(record)):
+            raise not_found()
+        return record
+
+
+def _rename_fields(route: Route, error: HttpError) -> HttpError:
+    """Report a service's fields under the names that the client used."""
+    names = {path: name for name, path in route.inputs.items()}
+    error.fields = {names.get(path, path): problem for path, problem in error.fields.items()}
+    return error
+
+
+def _clear(message: Message, path: list[str]) -> None:
+    name, *rest = path
+    if not rest:
+        message.ClearField(name)
+    elif not isinstance(child := getattr(message, name), Message):
+        for each in child:
+            _clear(each, rest)
+    elif message.HasField(name):
+        _clear(child, rest)
+
+
+def _hash(text: str) -> str:
+    return hashlib.sha256(text.encode()).hexdigest()[:32]

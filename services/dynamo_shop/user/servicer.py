@@ -1,0 +1,221 @@
+"""gRPC handlers for `shop.v1.UserService`; see user.proto."""
+
+from collections.abc import Callable
+
+from dynamo_protos.shop import (
+    currency_pb2,
+    currency_pb2_grpc,
+    privacy_pb2,
+    user_pb2,
+    user_pb2_grpc,
+    vault_pb2,
+    vault_pb2_grpc,
+)
+from dynamo_shop.domain.errors import FailedPrecondition, InvalidArgument, NotFound
+from dynamo_shop.domain.ids import check_id
+from dynamo_shop.domain.recipients import check_email
+from dynamo_shop.runtime.calls import read_rpc, write_rpc
+from dynamo_shop.runtime.deadline import Deadline
+from dynamo_shop.runtime.failures import after_first_write
+from dynamo_shop.runtime.peers import call_peer
+from dynamo_shop.runtime.service import Service, ServiceHost
+from dynamo_shop.store.timers import TIMERS
+from dynamo_shop.user import logic
+from dynamo_shop.user.accounts import ACCOUNTS, CLAIMS, Accounts
+from dynamo_shop.user.logic import Account, require_live
+from dynamo_shop.user.logins import FAMILIES, Logins
+from dynamo_shop.user.passwords import ATTEMPTS, Passwords
+from dynamo_shop.user.privacy import HOLDERS, Privacy
+
+TIMER_POLL_S = 30.0
+
+
+class UserService(user_pb2_grpc.UserServiceServicer):
+    def __init__(self, host: ServiceHost) -> None:
+        self.calls, self._wall_ms = host.calls, host.wall_ms
+        self._accounts, self._passwords = Accounts(host), Passwords(host)
+        self._logins = Logins(host, self._accounts)
+        self.privacy = Privacy(host, self._accounts, self._logins)
+        self._vault = host.peers.stub("vault", vault_pb2_grpc.VaultServiceStub)
+        self._currencies = host.peers.stub("currency", currency_pb2_grpc.CurrencyServiceStub)
+
+    @write_rpc
+    async def Register(self, request: user_pb2.RegisterRequest, timeout_ms: float) -> user_pb2.User:
+        deadline, email = Deadline(timeout_ms), request.email.strip()
+        check_email("email", email)
+        logic.check_name(request.name)
+        password_hash = await self._passwords.hash("password", request.password)
+        user = user_pb2.User(
+            email=email,
+            name=request.name,
+            roles=[user_pb2.ROLE_CUSTOMER],
+            currency_code=logic.DEFAULT_CURRENCY,
+            created_ms=self._wall_ms(),
+        )
+        await self._accounts.create(user, password_hash, deadline)
+        return user
+
+    @write_rpc
+    async def Login(self, request: user_pb2.LoginRequest, timeout_ms: float) -> user_pb2.Tokens:
+        deadline, email_hash = Deadline(timeout_ms), logic.hash_email(request.email)
+        user_id = await self._accounts.find_id(request.email, deadline)
+        account = await self._accounts.find(user_id or "nobody", deadline) or Account(email_hash)
+        await self._passwords.verify(email_hash, account.password_hash, request.password, deadline)
+        return await self._logins.start(user_id, account, not request.browser, deadline)
+
+    @write_rpc
+    async def Refresh(self, request: user_pb2.RefreshRequest, timeout_ms: float) -> user_pb2.Tokens:
+        return await self._logins.refresh(request.refresh_token, Deadline(timeout_ms))
+
+    @read_rpc
+    async def GetVerificationKey(
+        self, request: user_pb2.GetVerificationKeyRequest, timeout_ms: float
+    ) -> user_pb2.VerificationKey:
+        signer = await self._logins.load_signer(Deadline(timeout_ms))
+        return user_pb2.VerificationKey(jwk=signer.export_public_key())
+
+    @write_rpc
+    async def ChangePassword(
+        self, request: user_pb2.ChangePasswordRequest, timeout_ms: float
+    ) -> user_pb2.ChangePasswordResponse:
+        deadline = Deadline(timeout_ms)
+        new_hash = await self._passwords.hash("new_password", request.new_password)
+        old_hash = await self._check_password(request.user_id, request.password, deadline)
+
+        def replace(account: Account) -> Account:
+            if account.password_hash not in (old_hash, new_hash):
+                raise FailedPrecondition("BAD_CREDENTIALS", "the password has just been changed")
+            return account._replace(password_hash=new_hash)
+
+        await self._accounts.update(request.user_id, replace, deadline)
+        with after_first_write():
+            await self._logins.end_all(request.user_id, deadline)
+        return user_pb2.ChangePasswordResponse()
+
+    @read_rpc
+    async def GetUser(self, request: user_pb2.GetUserRequest, timeout_ms: float) -> user_pb2.User:
+        deadline = Deadline(timeout_ms)
+        user_id = request.user_id or await self._accounts.find_id(request.email, deadline)
+        if not user_id:
+            raise NotFound("no user has this email address")
+        return await self._accounts.read_profile(user_id, deadline)
+
+    @read_rpc
+    async def GetConsent(
+        self, request: user_pb2.GetUserRequest, timeout_ms: float
+    ) -> user_pb2.Consent:
+        account = await self._accounts.find(request.user_id, Deadline(timeout_ms))
+        return user_pb2.Consent(do_not_sell=account is not None and account.do_not_sell)
+
+    @write_rpc
+    async def UpdateUser(
+        self, request: user_pb2.UpdateUserRequest, timeout_ms: float
+    ) -> user_pb2.User:
+        deadline = Deadline(timeout_ms)
+        if request.HasField("currency_code"):
+            listing = currency_pb2.ListCurrenciesRequest()
+            known = await call_peer(self._currencies.ListCurrencies, listing, timeout_ms)
+            if request.currency_code not in known.currency_codes:
+                message = f"unknown currency_code; choose from {', '.join(known.currency_codes)}"
+                raise InvalidArgument("currency_code", message)
+        return await self._accounts.update_profile(
+            request.user_id, lambda user: logic.update_preferences(user, request), deadline
+        )
+
+    @write_rpc
+    async def PutAddress(
+        self, request: user_pb2.PutAddressRequest, timeout_ms: float
+    ) -> user_pb2.User:
+        return await self._edit(
+            request.user_id, lambda user: logic.put_address(user, request), timeout_ms
+        )
+
+    @write_rpc
+    async def DeleteAddress(
+        self, request: user_pb2.DeleteAddressRequest, timeout_ms: float
+    ) -> user_pb2.User:
+        return await self._edit(
+            request.user_id, lambda user: logic.delete_address(user, request.address_id), timeout_ms
+        )
+
+    @write_rpc
+    async def SaveCard(self, request: user_pb2.UserCardRequest, timeout_ms: float) -> user_pb2.User:
+        deadline = Deadline(timeout_ms)
+        describe = vault_pb2.DescribeRequest(card_token=request.card_token, user_id=request.user_id)
+        card = await call_peer(self._vault.Describe, describe, timeout_ms)
+        card.ClearField("fingerprint")
+        return await self._edit(
+            request.user_id, lambda user: logic.save_card(user, card), deadline.left_ms()
+        )
+
+    @write_rpc
+    async def DeleteCard(
+        self, request: user_pb2.UserCardRequest, timeout_ms: float
+    ) -> user_pb2.User:
+        return await self._edit(
+            request.user_id, lambda user: logic.delete_card(user, request.card_token), timeout_ms
+        )
+
+    @write_rpc
+    async def SetRoles(self, request: user_pb2.SetRolesRequest, timeout_ms: float) -> user_pb2.User:
+        deadline, roles = Deadline(timeout_ms), logic.parse_roles(request.roles)
+        account = require_live(await self._accounts.find(request.user_id, deadline))
+        removes_role = not set(account.roles) <= set(roles)
+
+        def replace(user: user_pb2.User) -> None:
+            user.roles[:] = map(user_pb2.Role.ValueType, roles)
+
+        # Sessions end before the change, because a retry would find no role to remove, and after
+        # it, for those that began in between.
+        if removes_role:
+            await self._logins.end_all(request.user_id, deadline)
+        user = await self._accounts.update_profile(request.user_id, replace, deadline)
+        if removes_role:
+            with after_first_write():
+                await self._logins.end_all(request.user_id, deadline)
+        return user
+
+    @read_rpc
+    async def ExportUser(
+        self, request: privacy_pb2.UserDataRequest, timeout_ms: float
+    ) -> privacy_pb2.UserData:
+        check_id("user_id", request.user_id)
+        return await self.privacy.export(request.user_id, request.page_token, Deadline(timeout_ms))
+
+    @write_rpc
+    async def EraseUser(
+        self, request: user_pb2.EraseUserRequest, timeout_ms: float
+    ) -> privacy_pb2.Erasure:
+        deadline = Deadline(timeout_ms)
+        check_id("user_id", request.user_id)
+        if request.HasField("password"):
+            await self._check_password(request.user_id, request.password, deadline)
+        return privacy_pb2.Erasure(pending=await self.privacy.erase(request.user_id, deadline))
+
+    async def work(self) -> None:
+        """Finish erasures."""
+        await self.privacy.timers.watch(self.privacy.on_timer, TIMER_POLL_S)
+
+    async def _edit(
+        self, user_id: str, change: Callable[[user_pb2.User], None], timeout_ms: float
+    ) -> user_pb2.User:
+        return await self._accounts.update_profile(user_id, change, Deadline(timeout_ms))
+
+    async def _check_password(self, user_id: str, password: str, deadline: Deadline) -> str:
+        """Return the stored hash if the password matches it."""
+        account = require_live(await self._accounts.find(user_id, deadline))
+        await self._passwords.verify(account.email_hash, account.password_hash, password, deadline)
+        return account.password_hash
+
+
+SERVICE = Service(
+    name="user",
+    grpc_names=("shop.v1.UserService",),
+    make=UserService,
+    register=user_pb2_grpc.add_UserServiceServicer_to_server,
+    tables=(ACCOUNTS, CLAIMS, FAMILIES, ATTEMPTS, TIMERS),
+    needs=("currency", "session", "vault"),
+    uses=HOLDERS,
+    restricted=dict.fromkeys(("SetRoles", "EraseUser", "ExportUser"), ("gateway",)),
+    work=UserService.work,
+)

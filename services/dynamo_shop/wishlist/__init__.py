@@ -1,0 +1,1 @@
+"""Wishlists that merge concurrent changes and can be shared."""
