@@ -30,7 +30,8 @@ def create_app(gateway: Gateway) -> ASGIApp:
     app.add_exception_handler(ClientDisconnect, _render_error)
     app.add_route("/healthz", _report_health)
     for route in load_routes():
-        app.add_route(route.path, build_endpoint(gateway, route), [route.method])
+        methods = ["GET", "HEAD"] if route.method == "GET" else [route.method]
+        app.add_api_route(route.path, build_endpoint(gateway, route), methods=methods)
     return Guard(app, gateway.rate_limit, gateway.metrics)
 
 
