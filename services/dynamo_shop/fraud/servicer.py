@@ -232,7 +232,7 @@ def _check_request(request: fraud_pb2.EvaluateRequest) -> None:
 
 
 def _plan_write(key: str, item: Item, window: list[Sighting], new: Sighting) -> list[Write]:
-    updated = add_sighting(window, new)
+    updated = add_sighting(window, new, len(item.values))
     if updated is None:
         return []
     return [Write(key, [list(each) for each in updated], item.context, ttl=WINDOW_TTL)]

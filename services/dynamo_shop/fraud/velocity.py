@@ -17,6 +17,8 @@ SHORT_MS, LONG_MS = 10 * MINUTE_MS, 60 * MINUTE_MS
 WINDOW_TTL = "1h"
 SIGHTINGS_MAX = 24
 """Orders, and declines, kept per window, so counts stop there. Raising it slows each evaluation."""
+MERGE_AT_SIBLINGS = 4
+"""A full window is still rewritten to merge this many siblings. Raising it slows reads."""
 
 SUBJECTS = ("user", "card", "address", "ip")
 _COUNTS = ("orders_10m", "orders_1h", "declines_1h", "cards_1h", "users_1h")
@@ -63,13 +65,14 @@ def merge_window(values: Iterable[Any], now_ms: int) -> list[Sighting]:
     return sorted(unique.values(), reverse=True)
 
 
-def add_sighting(window: Sequence[Sighting], new: Sighting) -> list[Sighting] | None:
+def add_sighting(window: Sequence[Sighting], new: Sighting, siblings: int) -> list[Sighting] | None:
     """Return the window to store, or None if writing it would change no count for a while.
 
     A card or address that is shared by many buyers therefore does not become a hot key.
     """
     same = [each for each in window if each.declined == new.declined]
-    if len(same) >= SIGHTINGS_MAX and same[SIGHTINGS_MAX - 1].at_ms > new.at_ms - MINUTE_MS:
+    is_full = len(same) >= SIGHTINGS_MAX and same[SIGHTINGS_MAX - 1].at_ms > new.at_ms - MINUTE_MS
+    if is_full and siblings < MERGE_AT_SIBLINGS:
         return None
     if any(each.order == new.order for each in same):
         return None

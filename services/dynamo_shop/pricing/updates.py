@@ -40,6 +40,7 @@ class PriceUpdater:
             tasks.create_task(
                 consume_batches(self._host, ORDERS, "pricing", self._count_sales, kinds, 2.0)
             )
+            tasks.create_task(self._follow_catalog())
             while True:
                 await asyncio.sleep(UPDATE_INTERVAL_S)
                 with suppress(DynamoError, PeerFailed):

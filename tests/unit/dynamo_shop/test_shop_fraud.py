@@ -105,6 +105,16 @@ def test_windows_slide_and_merge() -> None:
         assert (counts["ip_orders_10m"], counts["ip_orders_1h"]) == expected
 
 
+def test_a_full_window_is_rewritten_only_to_merge_or_refresh_it() -> None:
+    *window, new = (
+        velocity.build_sighting(order(f"o{n}"), 0, False) for n in range(velocity.SIGHTINGS_MAX + 1)
+    )
+    assert velocity.add_sighting(window, new, 1) is None
+    assert velocity.add_sighting(window, new, velocity.MERGE_AT_SIBLINGS)
+    assert velocity.add_sighting(window, new._replace(at_ms=velocity.MINUTE_MS), 1)
+    assert velocity.add_sighting(window, new._replace(declined=True), 1)
+
+
 async def test_an_evaluation_takes_one_read_and_one_write(shop: Shop, fraud: Any) -> None:
     operations = []
 
