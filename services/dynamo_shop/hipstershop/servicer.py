@@ -4,6 +4,7 @@ Deadlines and error statuses pass through unchanged. checkout.py implements Plac
 """
 
 import secrets
+from collections.abc import Sequence
 from contextlib import suppress
 from typing import Any
 
@@ -24,6 +25,8 @@ from dynamo_protos.shop import (
     email_pb2_grpc,
     payment_pb2,
     payment_pb2_grpc,
+    pricing_pb2,
+    pricing_pb2_grpc,
     recommendation_pb2,
     recommendation_pb2_grpc,
     shipping_pb2,
@@ -40,6 +43,8 @@ from dynamo_shop.runtime.peers import call_peer
 from dynamo_shop.runtime.service import Service, ServiceHost
 
 RECOMMENDATION_COUNT = 5
+PRICING_TIMEOUT_MS = 300
+"""After this, a page shows list prices."""
 
 
 class BoutiqueService(
@@ -60,6 +65,7 @@ class BoutiqueService(
             "recommendation", recommendation_pb2_grpc.RecommendationServiceStub
         )
         self._catalog = peers.stub("catalog", catalog_pb2_grpc.CatalogServiceStub)
+        self._pricing = peers.stub("pricing", pricing_pb2_grpc.PricingServiceStub)
         self._shipping = peers.stub("shipping", shipping_pb2_grpc.ShippingServiceStub)
         self._currencies = peers.stub("currency", currency_pb2_grpc.CurrencyServiceStub)
         self._payments = peers.stub("payment", payment_pb2_grpc.PaymentServiceStub)
@@ -120,17 +126,14 @@ class BoutiqueService(
         response = await call_peer(
             self._catalog.ListFeatured, catalog_pb2.ListFeaturedRequest(), timeout_ms
         )
-        return demo.ListProductsResponse(
-            products=map(translated.to_demo_product, response.products)
-        )
+        return demo.ListProductsResponse(products=await self._price_products(response.products))
 
     @read_rpc
     async def GetProduct(self, request: demo.GetProductRequest, timeout_ms: float) -> demo.Product:
         """Include removed products, which carts may still hold."""
         get = catalog_pb2.GetProductRequest(product_id=request.id, even_removed=True)
-        return translated.to_demo_product(
-            await call_peer(self._catalog.GetProduct, get, timeout_ms)
-        )
+        product = await call_peer(self._catalog.GetProduct, get, timeout_ms)
+        return (await self._price_products([product]))[0]
 
     @read_rpc
     async def SearchProducts(
@@ -146,7 +149,7 @@ class BoutiqueService(
             for product in response.products
             if all(word in f"{product.name} {product.description}".lower() for word in words)
         ]
-        return demo.SearchProductsResponse(results=map(translated.to_demo_product, results))
+        return demo.SearchProductsResponse(results=await self._price_products(results))
 
     @read_rpc
     async def GetQuote(
@@ -251,6 +254,20 @@ class BoutiqueService(
         ads = [demo.Ad(redirect_url=ad.redirect_url, text=ad.text) for ad in response.ads]
         return demo.AdResponse(ads=ads)
 
+    async def _price_products(self, products: Sequence[catalog_pb2.Product]) -> list[demo.Product]:
+        """Translate products, showing the demand prices that checkout will charge."""
+        shown, request = (
+            list(map(translated.to_demo_product, products)),
+            pricing_pb2.GetPricesRequest(),
+        )
+        for product in products:
+            request.lines.add(product_id=product.product_id, list_price=product.price)
+        with suppress(PeerFailed):
+            response = await call_peer(self._pricing.GetPrices, request, PRICING_TIMEOUT_MS)
+            for each, price in zip(shown, response.prices, strict=True):
+                each.price_usd.CopyFrom(translated.to_demo_money(price))
+        return shown
+
 
 def _register(servicer: Any, server: grpc.aio.Server) -> None:
     for name in demo.DESCRIPTOR.services_by_name:
@@ -273,6 +290,7 @@ SERVICE = Service(
         "shipping",
         "vault",
     ),
+    uses=("pricing",),
     make=BoutiqueService,
     register=_register,
 )

@@ -11,7 +11,6 @@ from dynamo_shop.pricing.basket import (
     build_breakdown,
     check_line_count,
     parse_items,
-    parse_price,
 )
 from dynamo_shop.pricing.demand import SALES, apply_demand, parse_policies
 from dynamo_shop.pricing.history import HISTORY, PriceHistories
@@ -61,7 +60,7 @@ class PricingService(pricing_pb2_grpc.PricingServiceServicer):
         check_line_count(request.lines)
         demands, response = await self._demands.get(timeout_ms), pricing_pb2.GetPricesResponse()
         for line in request.lines:
-            list_price = parse_price("lines.list_price", line.list_price)
+            list_price = from_message("lines.list_price", line.list_price)
             response.prices.append(as_message(apply_demand(demands, line.product_id, list_price)))
         return response
 

@@ -7,6 +7,7 @@ from typing import Any
 import pytest
 from shop_server import FakeTables, running_shop
 
+from dynamo_protos import hipstershop_pb2, hipstershop_pb2_grpc
 from dynamo_protos.shop import (
     catalog_pb2,
     common_pb2,
@@ -41,10 +42,11 @@ def test_the_multiplier_is_clamped(sold: int, expected: str) -> None:
 async def test_sales_move_only_enabled_prices(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(updates, "UPDATE_INTERVAL_S", 0.02)
     monkeypatch.setattr(updates, "FEED_PAUSE_S", 0.02)
+    monkeypatch.setattr("dynamo_shop.hipstershop.servicer.PRICING_TIMEOUT_MS", 30_000)
     tables = FakeTables()
     tables.known.clear()
     async with running_shop(
-        names=["catalog", "events", "currency", "pricing"], tables=tables
+        names=["catalog", "events", "currency", "hipstershop", "pricing"], tables=tables
     ) as shop:
         pricing: Any = pricing_pb2_grpc.PricingServiceStub(shop.channel)
         events: Any = events_pb2_grpc.EventsServiceStub(shop.channel)
@@ -80,6 +82,9 @@ async def test_sales_move_only_enabled_prices(monkeypatch: pytest.MonkeyPatch) -
         assert list(prices.prices) == [usd(110), usd(100)]
         basket = pricing_pb2.PriceBasketRequest(lines=listed, shipping_cost=usd(0))
         assert (await pricing.PriceBasket(basket)).total == usd(210)
+        boutique: Any = hipstershop_pb2_grpc.ProductCatalogServiceStub(shop.channel)
+        shown = await boutique.GetProduct(hipstershop_pb2.GetProductRequest(id="mug"))
+        assert shown.price_usd.units == 110
         await set_price(200)
         await wait_for_history(220, 110, 100)
         await pricing.PutDemandPolicy(pricing_pb2.DemandPolicy(product_id="mug"))
