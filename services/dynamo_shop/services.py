@@ -18,6 +18,7 @@ from dynamo_shop.pricing.servicer import SERVICE as PRICING
 from dynamo_shop.recommendation.servicer import SERVICE as RECOMMENDATION
 from dynamo_shop.review.servicer import SERVICE as REVIEW
 from dynamo_shop.runtime.service import Service
+from dynamo_shop.search.servicer import SERVICE as SEARCH
 from dynamo_shop.session.servicer import SERVICE as SESSION
 from dynamo_shop.shipping.servicer import SERVICE as SHIPPING
 from dynamo_shop.user.servicer import SERVICE as USER
@@ -29,6 +30,7 @@ _ALL = (
     USER,
     WISHLIST,
     CATALOG,
+    SEARCH,
     REVIEW,
     MEDIA,
     INVENTORY,

@@ -35,7 +35,7 @@ class SimulatedShop:
         *,
         faults: float,
         others: dict[str, Any] | None = None,
-        services: Collection[str] = tuple(SERVICES),
+        services: Collection[str] = tuple(name for name in SERVICES if name != "search"),  # threads
     ) -> None:
         """`others` maps service names to fake servicers."""
         self.services = {name: each for name, each in SERVICES.items() if name in services}

@@ -34,6 +34,7 @@ from dynamo_bench.retail.command import retail
 from dynamo_bench.retail.replay import CartComparison, Replayer
 from dynamo_bench.shop.carts import CartWorkload, open_cart_load
 from dynamo_bench.shop.command import boutique, chaos_shop, shoppers
+from dynamo_bench.shop.search import search
 from dynamo_bench.shop.year.command import shop_year
 from dynamo_bench.suites import batches as batches_suite
 from dynamo_bench.suites import catch_up, scale
@@ -67,7 +68,7 @@ SECTIONS = {
     ),
     "Benchmark large data": ("cold", "large"),
     "Compare performance": ("compare", "yardstick", "history", "peers", "grpc", "sync"),
-    "Benchmark the shop": ("shop", "shoppers", "boutique"),
+    "Benchmark the shop": ("shop", "shoppers", "boutique", "search"),
     "Inject faults": ("chaos", "chaos-shop"),
     "Verify with real invoices": ("data", "replay", "retail", "shop-year"),
 }
@@ -101,6 +102,7 @@ app.command()(predict)
 app.command("shop-year")(shop_year)
 app.command()(chaos_shop)
 app.command()(shoppers)
+app.command()(search)
 app.command()(boutique)
 app.command()(run)
 app.command()(sweep)

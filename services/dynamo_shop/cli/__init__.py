@@ -20,6 +20,7 @@ _EXTRA = (
     "iso4217",
     "prometheus_client",
     "structlog",
+    "tantivy",
     "uvloop",
 )
 """Modules that the `shop` extra installs."""

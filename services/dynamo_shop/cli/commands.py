@@ -10,6 +10,7 @@ from typing import Annotated
 import typer
 
 from dynamo.terminal.help import group_commands
+from dynamo_shop.cli.catalog import import_products, reindex
 from dynamo_shop.cli.demo import demo, learn
 from dynamo_shop.cli.fraud import train_fraud
 from dynamo_shop.cli.gateway import gateway, roles
@@ -43,7 +44,15 @@ app = typer.Typer(
             "Try the shop": ("up", "demo"),
             "Run services": ("serve", "gateway", "vault"),
             "Simulate external systems": ("provider", "sink"),
-            "Maintain data": ("roles", "replay", "rebuild", "learn", "train-fraud"),
+            "Maintain data": (
+                "import",
+                "roles",
+                "replay",
+                "rebuild",
+                "reindex",
+                "learn",
+                "train-fraud",
+            ),
         }
     ),
     help=ABOUT,
@@ -86,6 +95,14 @@ def serve(
     port: Port = 7900,
     ready_file: ReadyFile = None,
     metrics_port: MetricsPort = None,
+    search_index: Annotated[
+        Path | None,
+        typer.Option(
+            metavar="DIR",
+            envvar="DYNAMO_SEARCH_INDEX",
+            help="Keep the search index here. By default it is built in memory at each start.",
+        ),
+    ] = None,
     require_address: Annotated[
         bool,
         typer.Option(
@@ -143,6 +160,7 @@ def serve(
         raise typer.BadParameter(str(error)) from None
     options: dict[str, dict[str, object]] = {
         "email": {"settings": mail},
+        "search": {"index_directory": search_index},
         "shipping": {"settings": carrier},
         "checkout": {"require_address": require_address},
     }
@@ -169,6 +187,8 @@ for command in (
     train_fraud,
 ):
     app.command()(command)
+app.command("import")(import_products)
+app.command()(reindex)
 
 
 def _find_service(name: str) -> Service:

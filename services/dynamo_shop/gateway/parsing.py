@@ -196,6 +196,9 @@ def _is_text(field: Any) -> bool:
 
 
 def _try_json(text: str) -> Any:
+    """Parse JSON, or an amount such as `8.99 USD`; return other text unchanged."""
+    if re.fullmatch(f"{AMOUNT} {CURRENCY}", text):
+        return dict(zip(("amount", "currency_code"), text.split(), strict=True))
     try:
         return json.loads(text)
     except (ValueError, RecursionError):

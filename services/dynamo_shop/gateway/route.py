@@ -18,6 +18,8 @@ from dynamo_shop.runtime.rpcs import find_rpc
 from dynamo_shop.runtime.traffic import Traffic
 
 if TYPE_CHECKING:
+    from starlette.responses import Response
+
     from dynamo_shop.gateway.visit import Visit
 
 Binding: TypeAlias = "Callable[[Visit], object]"
@@ -75,6 +77,8 @@ class Route:
     """The service's name, if it differs from the .proto file's."""
     download: tuple[str, str] | None = None
     """The response fields that hold a raw body and its content type."""
+    respond: "Callable[[Visit, Any], Awaitable[Response]] | None" = None
+    """Builds the whole HTTP response from the result, for files that need their own headers."""
     body_bytes_max: int = BODY_BYTES_MAX
 
     def __post_init__(self) -> None:

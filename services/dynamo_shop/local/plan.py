@@ -140,6 +140,7 @@ class ShopLayout(NamedTuple):
         peers |= {name: self.apart_at(name) for name in self.apart if name not in names}
         peer_flags = [word for name, at in peers.items() for word in ("--peer", f"{name}={at}")]
         options = [*self._seeds(), "--simulate-carrier", *peer_flags]
+        peer_flags += ["--search-index", str(self.directory / "search" / program)]
         return self._program("serve", address, *names, *options, program=program)
 
     def _gateway(self) -> Program:

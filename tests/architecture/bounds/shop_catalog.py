@@ -39,6 +39,23 @@ SHOP_CATALOG: tuple[Bound, ...] = (
         f"{_DETAILS_TEST}::test_the_feed_delivers_everything_in_bounded_responses",
     ),
     Bound(
+        "results of a search",
+        ("dynamo_shop.search.queries:RESULTS_MAX",),
+        "only the best matches and matching best sellers are ranked; counts include all matches",
+        "",
+        "unit/dynamo_shop/test_shop_search.py::test_a_best_seller_beyond_the_result_limit_is_ranked",
+    ),
+    Bound(
+        "cached searches, rankings and purchase histories",
+        (
+            "dynamo_shop.search.servicer:CACHED_SEARCHES_MAX",
+            "dynamo_shop.search.signals:HISTORIES_MAX",
+        ),
+        "the least recently used is evicted; its next page continues after the last product shown",
+        "",
+        "unit/dynamo_shop/test_shop_search.py::test_pages_neither_repeat_nor_skip",
+    ),
+    Bound(
         "reviews of a product",
         ("dynamo_shop.review.servicer:REVIEWS_MAX",),
         "RESOURCE_EXHAUSTED for a new review; concurrent ones may exceed the limit",
@@ -56,6 +73,10 @@ SHOP_CATALOG: tuple[Bound, ...] = (
 
 SHOP_CATALOG_OTHER_LIMITS: dict[str, str] = {
     "dynamo_shop.catalog.logic:WEIGHT_GRAMS_MAX": "numeric range",
+    "dynamo_shop.search.servicer:QUERY_CHARS_MAX": "argument validation",
+    "dynamo_shop.search.servicer:FILTER_VALUES_MAX": "argument validation",
+    "dynamo_shop.search.servicer:PAGE_MAX": "argument validation",
+    "dynamo_shop.search.servicer:QUERY_WORDS_MAX": "query length; further words are ignored",
     "dynamo_shop.review.logic:TEXT_CHARS_MAX": "argument validation",
     "dynamo_shop.review.logic:TITLE_CHARS_MAX": "argument validation",
     "dynamo_shop.review.servicer:PAGE_MAX": "argument validation",

@@ -12,6 +12,7 @@ from dynamo_shop.domain.json_messages import to_json
 from dynamo_shop.gateway.errors import HttpError, invalid
 from dynamo_shop.gateway.guard import BODY_LIMIT
 from dynamo_shop.gateway.parsing import decode_body, decode_texts
+from dynamo_shop.gateway.rest.validators import is_current
 from dynamo_shop.gateway.route import Route
 from dynamo_shop.gateway.visit import Gateway
 
@@ -24,6 +25,8 @@ def build_endpoint(gateway: Gateway, route: Route) -> Callable[[Request], Awaita
         async with gateway.visit(request, route.traffic, route.is_anonymous) as visit:
             visit.authorize(route.action)
             result = await visit.run(route, **_decode_input(route, request, body))
+            if route.respond:
+                return await route.respond(visit, result)
         response = _render(route, result)
         return add_validator(request, response, route.cache_s) if route.cache_s else response
 
@@ -33,8 +36,7 @@ def build_endpoint(gateway: Gateway, route: Route) -> Callable[[Request], Awaita
 def add_validator(request: Request, response: Response, cache_s: int) -> Response:
     """Make a public response cacheable, and replace it with a 304 if the client has it."""
     etag = f'"{hashlib.sha256(response.body).hexdigest()[:32]}"'
-    known = request.headers.get("if-none-match", "").replace("W/", "").replace(",", " ").split()
-    if etag in known or "*" in known:
+    if is_current(request.headers, etag):
         response = Response(status_code=304)
     response.headers["etag"] = etag
     response.headers["cache-control"] = f"public, max-age={cache_s}, stale-if-error=600"

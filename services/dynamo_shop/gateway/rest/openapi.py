@@ -61,7 +61,10 @@ class OpenApi:
             parameters.append(key | {"required": required, "schema": schema})
         result = _as_json(self._describe_message(route.response_type.DESCRIPTOR, False, route.hide))
         error = {"description": "An error", "content": _as_json(_refer("Error"))}
-        success = {"description": "Success", "content": {"*/*": {}} if route.download else result}
+        success = {
+            "description": "Success",
+            "content": {"*/*": {}} if route.download or route.respond else result,
+        }
         operation: Schema = {
             "operationId": "_".join([route.method.lower(), *_split_path(route.path)]),
             "tags": _split_path(route.path)[:1],

@@ -1,0 +1,57 @@
+"""Products and their variants."""
+
+from dynamo_shop.gateway.route import ALL, REQUEST_ID, Route
+
+CACHE_S = 5
+
+GET_PRODUCT = Route(
+    "GET /api/products/{product_id}",
+    "catalog.GetProduct",
+    "browse",
+    "Get a product, optionally as it is listed in one market.",
+    accept=("market",),
+    cache_s=CACHE_S,
+)
+LIST_FEATURED = Route(
+    "GET /api/featured",
+    "catalog.ListFeatured",
+    "browse",
+    "List featured products.",
+    cache_s=CACHE_S,
+)
+LIST_VARIANTS = Route(
+    "GET /api/variants/{group_id}",
+    "catalog.ListVariants",
+    "browse",
+    "List the products of a variant group.",
+    accept=("market",),
+    cache_s=CACHE_S,
+)
+
+ROUTES = (
+    GET_PRODUCT,
+    LIST_FEATURED,
+    LIST_VARIANTS,
+    Route(
+        "GET /api/admin/products",
+        "catalog.ListProducts",
+        "administer",
+        "List all products, including sellers' offers.",
+        accept=ALL,
+    ),
+    Route(
+        "POST /api/admin/products",
+        "catalog.PutProduct",
+        "administer",
+        "Create or replace a product, or update the fields in `only`.",
+        accept=ALL,
+        bind={"idempotency_key": REQUEST_ID},
+    ),
+    Route(
+        "DELETE /api/admin/products/{product_id}",
+        "catalog.DeleteProduct",
+        "administer",
+        "Remove a product.",
+        bind={"idempotency_key": REQUEST_ID},
+    ),
+)

@@ -1,0 +1,1 @@
+"""`dynamo-shop import`: read a product file and load it into the catalog and the inventory."""

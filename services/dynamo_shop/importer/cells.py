@@ -1,0 +1,127 @@
+"""Parse the cells of a product file. A ValueError gives the value and a remedy."""
+
+import hashlib
+import re
+import unicodedata
+from decimal import Decimal
+from html.parser import HTMLParser
+
+from dynamo.inputs.numbers import parse_decimal, parse_integer
+from dynamo_shop.domain.ids import ID_CHARS_MAX
+from dynamo_shop.domain.money import DECIMALS, Money
+
+_SIGNS = {
+    "€": ("EUR",),
+    "£": ("GBP",),
+    "₹": ("INR",),
+    "¥": ("JPY", "CNY"),
+    "$": ("USD", "CAD", "AUD", "NZD", "SGD", "HKD", "MXN"),
+}
+"""A sign means the first of its currencies, unless the file's currency is another of them."""
+_GRAMS = {"g": "1", "grams": "1", "kg": "1000", "oz": "28.349523125", "lb": "453.59237"}
+_LARGEST = 10**9
+_PRICE = re.compile(r"([A-Za-z]{3}(?![A-Za-z]))?(.*?)([A-Za-z]{3})?", re.DOTALL)
+_MARKUP = re.compile(r"</[a-z][a-z0-9]*>|<(br|p|img|hr)\b[^<>]*>|&(#\d+|[a-z]+);", re.IGNORECASE)
+
+
+def parse_id(text: str) -> str:
+    """Replace the characters that ids cannot have. A hash keeps lossy results distinct."""
+    if re.fullmatch(r"\d[.,]\d+E\+\d+", text):
+        raise ValueError(f"a spreadsheet has rounded {text!r}; format the column as text")
+    id = re.sub(r"[^A-Za-z0-9._@+-]+", "-", text.lstrip("'"))
+    if text.isascii() and len(id) <= ID_CHARS_MAX and id.strip(".-"):
+        return id
+    return f"{id[:50].strip('-')}-{hashlib.sha256(text.encode()).hexdigest()[:10]}".lstrip("-")
+
+
+def parse_currency(text: str) -> str:
+    code = _SIGNS.get(text, (text.upper(),))[0]
+    if code not in DECIMALS:
+        raise ValueError(f"{text!r} is not a currency; use a code such as EUR")
+    return code
+
+
+def parse_price(text: str, currency: str, separator: str) -> Money:
+    """Parse `8.99`, `8,99 €` or `USD 1,200.00`. `currency` applies if the text names none."""
+    match = _PRICE.fullmatch(text)
+    assert match, "the pattern matches any text"
+    number = match[2]
+    for sign, codes in _SIGNS.items():
+        if sign in number:
+            number, currency = number.replace(sign, ""), currency if currency in codes else codes[0]
+    if (code := (match[1] or match[3] or "").upper()) in DECIMALS:
+        currency = code
+    elif code or not re.search(r"\d", text):
+        raise ValueError(f"{text!r} is not a price; write it like 8.99")
+    amount = _check_range(text, parse_decimal(re.sub(r"(?<=\d)[.,]-\s*$", "", number), separator))
+    if re.fullmatch(r"[1-9]\d{0,2}[.,]\d{3}", number.strip()) and DECIMALS[currency] != 3:
+        raise ValueError(f"{text!r} is ambiguous; write two decimals or no thousands separator")
+    return Money.of(currency, amount)
+
+
+def parse_stock(text: str, separator: str) -> int:
+    """A negative count, which shops use for back orders, means no stock."""
+    return int(_check_range(text, Decimal(max(parse_integer(text.lstrip("'"), separator), 0))))
+
+
+def parse_weight(text: str, unit: str, separator: str) -> int:
+    """Return grams. `unit` applies if the text names none."""
+    number = text.rstrip("abcdefghijklmnopqrstuvwxyzKGLBOZS")
+    unit = (text[len(number) :] or unit).lower().replace("lbs", "lb")
+    if unit not in _GRAMS:
+        raise ValueError(f"{text!r} needs a unit: g, kg, oz or lb, as in a column `Weight (kg)`")
+    if _GRAMS[unit] == "1" and separator == "," and re.fullmatch(r"\d{1,3},\d{3}", number.strip()):
+        number = number.replace(",", "")  # nobody gives grams with three decimals
+    return round(_check_range(text, parse_decimal(number, separator) * Decimal(_GRAMS[unit])))
+
+
+def parse_flag(text: str) -> bool:
+    if text.lower() in ("1", "true", "yes", "y", "x", "ja", "wahr"):
+        return True
+    if text.lower() in ("0", "-1", "'-1", "false", "no", "n", "nein", "falsch"):
+        return False
+    raise ValueError(f"{text!r} is neither true nor false")
+
+
+def parse_categories(text: str) -> list[str]:
+    """Split `Home > Kitchen, Gifts`. A backslash escapes a comma."""
+    text = unicodedata.normalize("NFKC", text)
+    names = (name.replace("\\,", ",").strip() for name in re.split(r"(?<!\\),|[>|;]", text))
+    return list(dict.fromkeys(" ".join(name.lower().split()) for name in names if name))
+
+
+def strip_markup(text: str) -> str:
+    """Return the text of an HTML description, one line per block. Plain text is unchanged."""
+    if not _MARKUP.search(text):
+        return text
+    parser = _TextParser()
+    parser.feed(text.replace("\\n", "\n"))
+    parser.close()
+    lines = (" ".join(line.split()) for line in "".join(parser.parts).splitlines())
+    return "\n".join(filter(None, lines))
+
+
+def _check_range(text: str, number: Decimal) -> Decimal:
+    if not 0 <= number <= _LARGEST:
+        raise ValueError(f"{text!r} is not within 0 to {_LARGEST:,}")
+    return number
+
+
+class _TextParser(HTMLParser):
+    def __init__(self) -> None:
+        super().__init__()
+        self.parts: list[str] = []
+        self._is_code = False
+
+    def handle_starttag(self, tag: str, attrs: object) -> None:
+        self.handle_endtag(tag)
+        self._is_code = tag in ("script", "style")
+
+    def handle_endtag(self, tag: str) -> None:
+        self._is_code = False
+        if re.fullmatch(r"p|br|div|li|tr|td|h\d", tag):
+            self.parts.append("\n")
+
+    def handle_data(self, data: str) -> None:
+        if not self._is_code:
+            self.parts.append(data)

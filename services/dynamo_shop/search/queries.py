@@ -1,0 +1,187 @@
+"""Queries on one commit of the index. Methods block; call the long ones in a thread.
+
+Queries are built from analyzed words. A user's text never reaches tantivy's query parser.
+"""
+
+from collections.abc import Iterator, Sequence
+from difflib import SequenceMatcher
+from typing import Any, NamedTuple
+
+import tantivy
+from tantivy import Occur, Query
+
+from dynamo_protos.shop import catalog_pb2, search_pb2
+from dynamo_shop.search.ranking import Candidate
+from dynamo_shop.search.schema import (
+    ANALYZERS,
+    BOOSTS,
+    FACETS,
+    KEYS,
+    collect_texts,
+    split_words,
+)
+
+RESULTS_MAX = 1_000
+"""Matches that are ranked and can be paged through. Raising it slows every search."""
+FACET_VALUES = 30
+SUGGESTIONS = 8
+_CORRECTION_SAMPLE = 20
+_PRICE_ORDERS = {
+    search_pb2.SEARCH_SORT_PRICE_ASCENDING: tantivy.Order.Asc,
+    search_pb2.SEARCH_SORT_PRICE_DESCENDING: tantivy.Order.Desc,
+}
+
+
+class Criteria(NamedTuple):
+    """Everything that determines the matches of a search. It has nothing about the user."""
+
+    words: tuple[str, ...] | None
+    """None matches every product."""
+    filters: tuple[tuple[str, ...], ...]
+    """The accepted values of each of FACETS."""
+    min_price: float | None
+    max_price: float | None
+    market: str
+    sort: search_pb2.SearchSort.ValueType
+
+
+class Matches(NamedTuple):
+    candidates: list[Candidate]
+    summary: search_pb2.SearchResponse
+    """The total, the facets and the corrected query."""
+
+
+class IndexReader:
+    def __init__(self, schema: tantivy.Schema, searcher: tantivy.Searcher) -> None:
+        self._schema, self._searcher = schema, searcher
+
+    def __len__(self) -> int:
+        return self._searcher.num_docs
+
+    def find_product(self, key: int) -> catalog_pb2.Product | None:
+        return next(self._load(self._term("key", key), 1), None)
+
+    def list_products(self) -> Iterator[catalog_pb2.Product]:
+        return self._load(Query.all_query(), len(self) or 1)
+
+    def search(self, criteria: Criteria, best_sellers: Sequence[int]) -> Matches:
+        """Find the best matches, and those among `best_sellers`, which ranking may lift."""
+        summary, text = search_pb2.SearchResponse(), Query.all_query()
+        if criteria.words is not None:
+            words = tuple(map(self._correct, criteria.words))
+            summary.corrected_query = " ".join(words) if words != criteria.words else ""
+            text = self._match_words(words, Occur.Must)
+            if len(words) > 1 and not self._has_match(text):
+                text = self._match_words(words, Occur.Should)
+        query = self._restrict(text, criteria)
+        if (order := _PRICE_ORDERS.get(criteria.sort)) is not None:
+            result: Any = self._searcher.search(
+                query, RESULTS_MAX, order_by_field="price", order=order
+            )
+            hits = [(0.0, address) for _, address in result.hits]
+        else:
+            result = self._searcher.search(query, RESULTS_MAX)
+            hits = result.hits
+            if result.count > RESULTS_MAX and best_sellers:
+                popular = Query.term_set_query(self._schema, "key", best_sellers)
+                hits += self._searcher.search(_filter(query, [popular]), len(best_sellers)).hits
+        summary.total = result.count
+        for facet in FACETS:
+            counted = self._restrict(text, criteria, ignore=facet)
+            getattr(summary, facet).extend(self._count_values(counted, facet))
+        addresses = [address for _, address in hits]
+        columns = (self._searcher.fast_field_values(name, addresses) for name in (*KEYS, "price"))
+        rows = zip(*columns, (score for score, _ in hits), strict=True)
+        return Matches(list({row[0]: Candidate._make(row) for row in rows}.values()), summary)
+
+    def suggest(self, words: Sequence[str]) -> list[str]:
+        """Complete the last word with words of the products that match the others."""
+        *start, last = words
+        start = [self._correct(word) for word in start]
+        within = self._match_words(start, Occur.Must) if start else Query.all_query()
+        for prefix in (last, None):
+            terms = self._complete(prefix or self._correct(last), within, SUGGESTIONS + len(start))
+            if terms := [term for term in terms if term not in start]:
+                break
+        return [" ".join([*start, term]) for term in terms[:SUGGESTIONS]]
+
+    def _complete(self, prefix: str, within: Query, limit: int) -> list[str]:
+        terms = self._searcher.terms_with_prefix("title_words", prefix, within, limit)
+        return [term for term, count in terms if count]
+
+    def _correct(self, word: str) -> str:
+        """Replace a word that no product has with the nearest that one has, or complete it."""
+        if len(word) < 3 or not word.isalpha() or self._has_match(self._match_word(word)):
+            return word
+        for distance in (1, 2) if len(word) > 5 else (1,):
+            near = Query.fuzzy_term_query(self._schema, "all_words", word, distance)
+            sample = [
+                each
+                for product in self._load(near, _CORRECTION_SAMPLE)
+                for each in split_words(collect_texts(product)["all_words"])
+                if abs(len(each) - len(word)) <= distance
+            ]
+            if sample:
+                return max(sorted(set(sample)), key=lambda each: _measure_likeness(word, each))
+        return next(iter(self._complete(word, Query.all_query(), 1)), word)
+
+    def _match_words(self, words: Sequence[str], occur: Occur) -> Query:
+        return Query.boolean_query([(occur, self._match_word(word)) for word in words])
+
+    def _match_word(self, word: str) -> Query:
+        fields = [
+            Query.boost_query(self._term(field, stem), boost)
+            for stem in ANALYZERS["stems"].analyze(word)
+            for field, boost in BOOSTS.items()
+        ]
+        return Query.boolean_query([(Occur.Should, field) for field in fields])
+
+    def _restrict(self, text: Query, criteria: Criteria, ignore: str = "") -> Query:
+        """Apply the filters. An attribute's values are alternatives; attributes must all match."""
+        groups: dict[tuple[str, str], list[str]] = {}
+        for facet, values in zip(FACETS, criteria.filters, strict=True):
+            for value in values:
+                if facet == "attributes":
+                    groups.setdefault((facet, value.partition(":")[0]), []).append(value)
+                elif facet != ignore:
+                    groups.setdefault((facet, ""), []).append(value)
+        filters = [
+            Query.term_set_query(self._schema, facet, values)
+            for (facet, _), values in groups.items()
+        ]
+        if (criteria.min_price, criteria.max_price) != (None, None):
+            low, high = criteria.min_price, criteria.max_price
+            kind = tantivy.FieldType.Float
+            filters.append(Query.range_query(self._schema, "price", kind, low, high))
+        query = _filter(text, filters)
+        if criteria.market:
+            return query.and_must_not_match(self._term("unavailable_in", criteria.market))
+        return query
+
+    def _count_values(self, query: Query, facet: str) -> list[search_pb2.FacetCount]:
+        request = {"values": {"terms": {"field": facet, "size": FACET_VALUES}}}
+        buckets = self._searcher.aggregate(query, request)["values"]["buckets"]
+        counts = sorted((-bucket["doc_count"], bucket["key"]) for bucket in buckets)
+        return [search_pb2.FacetCount(value=value, count=-count) for count, value in counts]
+
+    def _term(self, field: str, value: str | int) -> Query:
+        return Query.term_query(self._schema, field, value, "freq")
+
+    def _has_match(self, query: Query) -> bool:
+        return bool(self._searcher.search(query, 1, count=False).hits)
+
+    def _load(self, query: Query, limit: int) -> Iterator[catalog_pb2.Product]:
+        for _, address in self._searcher.search(query, limit, count=False).hits:
+            yield catalog_pb2.Product.FromString(bytes(self._searcher.doc(address)["product"][0]))
+
+
+def _filter(query: Query, filters: Sequence[Query]) -> Query:
+    """Require the filters without letting them affect the score."""
+    unscored = [(Occur.Must, Query.const_score_query(each, 0.0)) for each in filters]
+    return Query.boolean_query([(Occur.Must, query), *unscored]) if filters else query
+
+
+def _measure_likeness(typed: str, word: str) -> float:
+    """Compare letters in order and regardless of order, so that a transposition scores high."""
+    matcher = SequenceMatcher(None, typed, word)
+    return matcher.ratio() + matcher.quick_ratio()

@@ -1,0 +1,168 @@
+"""The read models of the ranking: sales and stock from events, history from the user's orders.
+
+    shop_search_signal   product id, "sales"  -> [event offset, decayed orders, time]
+                         product id, "stock"  -> [stock version, is sold out]
+
+One process at a time consumes the events into the table; every process mirrors it in memory. The
+first element of a value only grows, which makes a repeated event harmless.
+"""
+
+import asyncio
+import heapq
+from collections.abc import Callable, Sequence
+from typing import Any, NamedTuple
+
+from dynamo_client import DynamoError, Write
+from dynamo_protos.shop import (
+    events_pb2,
+    inventory_pb2,
+    order_pb2,
+    order_pb2_grpc,
+    user_pb2,
+    user_pb2_grpc,
+)
+from dynamo_shop.domain.errors import PeerFailed, ShopError
+from dynamo_shop.domain.settings import Feature
+from dynamo_shop.runtime.cache import Cache
+from dynamo_shop.runtime.events import ORDERS, consume_batches, read_order_change
+from dynamo_shop.runtime.peers import call_peer
+from dynamo_shop.runtime.service import ServiceHost
+from dynamo_shop.search.queries import IndexReader
+from dynamo_shop.search.ranking import History, Sales, Signals
+from dynamo_shop.search.schema import derive_keys, hash_key
+from dynamo_shop.store.tables import TableSpec
+
+SIGNALS = TableSpec("shop_search_signal", "lww")
+
+HISTORY_WAIT_S = 0.05
+"""Raising it delays searches while the order service is slow; lowering it degrades more of them."""
+HISTORY_ORDERS, HISTORY_PRODUCTS = 20, 100
+HISTORIES_MAX, HISTORY_TTL_S = 1_000, 30.0
+BEST_SELLERS = 200
+SALES_PACE_S = 5.0
+"""Raising it merges more orders into one write, and delays their effect on the ranking."""
+TIMEOUT_MS = 5_000
+_BATCH_ITEMS = 500
+
+
+class _Update(NamedTuple):
+    product_id: str
+    position: int
+    apply: Callable[[list[Any]], list[Any]]
+    """Maps the stored value after its position (empty if there is none) to the new one."""
+
+
+class SignalStore:
+    def __init__(self, host: ServiceHost) -> None:
+        self._host, self._table = host, host.tables.table(SIGNALS.name)
+        self._orders = host.peers.stub("order", order_pb2_grpc.OrderServiceStub)
+        self._users = host.peers.stub("user", user_pb2_grpc.UserServiceStub)
+        self._histories = Cache[str, History](HISTORIES_MAX, HISTORY_TTL_S)
+        self._sales: dict[int, Sales] = {}
+        self._best_sellers: list[int] | None = None
+        self.sold_out: set[int] = set()
+
+    def list_best_sellers(self) -> list[int]:
+        if self._best_sellers is None:
+            now_ms, sales = self._host.wall_ms(), self._sales
+            self._best_sellers = heapq.nlargest(
+                BEST_SELLERS, sales, key=lambda key: sales[key].count_at(now_ms)
+            )
+        return self._best_sellers
+
+    async def collect(self, user_id: str, reader: IndexReader) -> Signals | None:
+        """Return the signals for one search, or None if the user's history is late."""
+        history = History()
+        if user_id and self._host.flags.is_enabled(Feature.PERSONALIZATION):
+            load = asyncio.ensure_future(self._find_history(user_id, reader))
+            await asyncio.wait([load], timeout=HISTORY_WAIT_S)  # a late load still fills the cache
+            if not load.done() or (loaded := load.result()) is None:
+                return None
+            history = loaded
+        return Signals(self._sales, self.sold_out, history, self._host.wall_ms())
+
+    async def mirror_table(self) -> None:
+        async for change in self._table.watch(existing=True):
+            key = hash_key(change.key.decode())
+            match change.sort_key, change.values:
+                case b"sales", [[_, orders, at_ms]]:
+                    self._sales[key], self._best_sellers = Sales(orders, at_ms), None
+                case b"stock", [[_, True]]:
+                    self.sold_out.add(key)
+                case b"stock", _:
+                    self.sold_out.discard(key)
+
+    async def consume_orders(self) -> None:
+        kinds = ("order.confirmed",)
+        await consume_batches(
+            self._host, ORDERS, "search", self.record_sales, kinds=kinds, pace_s=SALES_PACE_S
+        )
+
+    async def consume_stock(self) -> None:
+        kinds = ("stock.in_stock", "stock.low", "stock.sold_out")
+        await consume_batches(self._host, "stock", "search", self.record_stock, kinds=kinds)
+
+    async def record_sales(self, events: Sequence[events_pb2.Event]) -> None:
+        updates = []
+        for event in events:
+            order = read_order_change(event).order
+            updates += [
+                _Update(line.product_id, event.offset, _count_order(order.placed_ms))
+                for line in order.lines
+            ]
+        await self._write("sales", updates)
+
+    async def record_stock(self, events: Sequence[events_pb2.Event]) -> None:
+        await self._write("stock", [_read_stock_event(event) for event in events])
+
+    async def _write(self, kind: str, updates: Sequence[_Update]) -> None:
+        for start in range(0, len(updates), _BATCH_ITEMS):
+            batch = updates[start : start + _BATCH_ITEMS]
+            ids = list(dict.fromkeys(each.product_id for each in batch))
+            items = await self._table.batch_get([(id, kind) for id in ids], timeout_ms=TIMEOUT_MS)
+            values, contexts = {}, {}
+            for id, item in zip(ids, items, strict=True):
+                if isinstance(item, DynamoError):
+                    raise item
+                values[id], contexts[id] = max(item.values, default=[-1]), item.context
+            for id, position, apply in batch:
+                if position > values[id][0]:
+                    values[id] = [position, *apply(values[id][1:])]
+            writes = [Write(id, values[id], contexts[id], kind) for id in ids]
+            for result in await self._table.batch_put(writes, timeout_ms=TIMEOUT_MS):
+                if isinstance(result, DynamoError):
+                    raise result
+
+    async def _find_history(self, user_id: str, reader: IndexReader) -> History | None:
+        try:
+            return await self._histories.get(user_id, lambda: self._load_history(user_id, reader))
+        except ShopError:
+            return None
+
+    async def _load_history(self, user_id: str, reader: IndexReader) -> History:
+        if self._host.peers.missing("order") or await self._has_opted_out(user_id):
+            return History()
+        request = order_pb2.ListOrdersRequest(user_id=user_id, limit=HISTORY_ORDERS)
+        orders = (await call_peer(self._orders.ListOrders, request, TIMEOUT_MS)).orders
+        ids = list(dict.fromkeys(line.product_id for order in orders for line in order.lines))
+        products = (reader.find_product(hash_key(id)) for id in ids[:HISTORY_PRODUCTS])
+        keys = [derive_keys(product)[1:] for product in products if product]
+        return History(*(set(column) - {0} for column in zip(*keys, strict=True)))
+
+    async def _has_opted_out(self, user_id: str) -> bool:
+        request = user_pb2.GetUserRequest(user_id=user_id)
+        try:
+            return bool((await call_peer(self._users.GetConsent, request, TIMEOUT_MS)).do_not_sell)
+        except PeerFailed as error:
+            if error.code != "NOT_FOUND" and error.reason != "PEER_MISSING":
+                raise
+            return False
+
+
+def _count_order(placed_ms: int) -> Callable[[list[Any]], list[Any]]:
+    return lambda stored: list(Sales(*stored).add_order(placed_ms))
+
+
+def _read_stock_event(event: events_pb2.Event) -> _Update:
+    version = inventory_pb2.StockEvent.FromString(event.payload).version
+    return _Update(event.key, version, lambda _: [event.kind == "stock.sold_out"])
