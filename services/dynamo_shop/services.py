@@ -12,6 +12,7 @@ from dynamo_shop.fraud.servicer import SERVICE as FRAUD
 from dynamo_shop.hipstershop.servicer import SERVICE as HIPSTERSHOP
 from dynamo_shop.inventory.servicer import SERVICE as INVENTORY
 from dynamo_shop.media.servicer import SERVICE as MEDIA
+from dynamo_shop.notification.servicer import SERVICE as NOTIFICATION
 from dynamo_shop.order.servicer import SERVICE as ORDER
 from dynamo_shop.payment.servicer import SERVICE as PAYMENT
 from dynamo_shop.pricing.servicer import SERVICE as PRICING
@@ -19,9 +20,11 @@ from dynamo_shop.recommendation.servicer import SERVICE as RECOMMENDATION
 from dynamo_shop.review.servicer import SERVICE as REVIEW
 from dynamo_shop.runtime.service import Service
 from dynamo_shop.search.servicer import SERVICE as SEARCH
+from dynamo_shop.seller.servicer import SERVICE as SELLER
 from dynamo_shop.session.servicer import SERVICE as SESSION
 from dynamo_shop.shipping.servicer import SERVICE as SHIPPING
 from dynamo_shop.user.servicer import SERVICE as USER
+from dynamo_shop.warehouse.servicer import SERVICE as WAREHOUSE
 from dynamo_shop.wishlist.servicer import SERVICE as WISHLIST
 
 _ALL = (
@@ -34,6 +37,8 @@ _ALL = (
     REVIEW,
     MEDIA,
     INVENTORY,
+    WAREHOUSE,
+    SELLER,
     PAYMENT,
     CHECKOUT,
     ORDER,
@@ -45,6 +50,7 @@ _ALL = (
     RECOMMENDATION,
     ADS,
     EMAIL,
+    NOTIFICATION,
     HIPSTERSHOP,
     CONFIG,
 )

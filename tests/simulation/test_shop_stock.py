@@ -1,6 +1,7 @@
-"""Contended reservations under faults: no overselling, no lost commit and no leaked hold."""
+"""Contended reservations under faults: no overselling, and no unit lost in any warehouse."""
 
 import asyncio
+from collections import Counter
 from collections.abc import Callable
 from functools import partial
 from random import Random
@@ -13,12 +14,16 @@ from virtual_loop import passing, run_virtually
 
 from dynamo_client import DynamoError
 from dynamo_shop.domain.errors import FailedPrecondition, ShopError
-from dynamo_shop.inventory.logic import ReservationState, Stock, build_reservation, stock_from_value
+from dynamo_shop.inventory.logic import ReservationState, Stock, build_reservation
+from dynamo_shop.inventory.records import from_value, stock_from_value
 from dynamo_shop.inventory.reservations import Reservations
 from dynamo_shop.runtime.deadline import Deadline
 
 PRODUCTS = {"bag": 1000, "cup": 8, "lid": 45, "mug": 8, "pot": 8}
 """Initial units: a mix of scarce and plentiful products, which are held differently."""
+SPREAD = ("bag", "lid", "mug")
+"""The products that are moved between warehouses and get a quota."""
+WAREHOUSES = ("default", "east", "west")
 BUYERS, TTL_MS = 12, 60_000
 FAULTS = (Fault.REFUSED, Fault.LOST, Fault.ACK_LOST, Fault.LATE)
 
@@ -31,6 +36,8 @@ class InventorySimulation:
         self.store = MemoryStore(self._inject_fault)
         self.faults_off = False
         self.sold: dict[str, dict[str, int]] = {}
+        self.allocations: list[tuple[str, Any]] = []
+        self.transfers: dict[str, tuple[str, str, str, int]] = {}
         self._long_lived = [self._start(), self._start()]
 
     def process(self) -> Reservations:
@@ -52,13 +59,13 @@ class InventorySimulation:
         return self.rng.choice(FAULTS)
 
     async def retry(self, act: Callable[[], Any], tries: int) -> Any:
-        """Retry a call, cancelling some attempts; return the state or None."""
+        """Retry a call, cancelling some attempts; return its result or None."""
         for _ in range(tries):
             task = asyncio.ensure_future(act())
             if self.rng.random() < 0.15:
                 asyncio.get_running_loop().call_later(self.rng.random() * 0.05, task.cancel)
             try:
-                return (await task).state
+                return await task
             except FailedPrecondition:
                 return None
             except (ShopError, DynamoError, asyncio.CancelledError):
@@ -69,9 +76,10 @@ class InventorySimulation:
         """Reserve twice concurrently, then commit, release or abandon."""
         lines = {name: self.rng.randint(1, 3) for name in PRODUCTS if self.rng.random() < 0.7}
         lines = lines or {"cup": 1}
+        channel = self.rng.choice(["", "app"])
 
         async def reserve() -> Any:
-            requested = build_reservation(lines, TTL_MS, self.wall_ms())
+            requested = build_reservation(lines, TTL_MS, self.wall_ms())._replace(channel=channel)
             return await self.process().reserve(id, requested, Deadline(1000))
 
         calls = [asyncio.ensure_future(self.retry(reserve, 6)) for _ in range(2)]
@@ -81,9 +89,30 @@ class InventorySimulation:
             done = await self.retry(lambda: self.process().commit(id, Deadline(1000)), 30)
             if done is not None:
                 self.sold[id] = lines
+                await asyncio.gather(*(self._allocate(id) for _ in range(self.rng.randrange(3))))
         elif draw < 0.8:
             await self.retry(lambda: self.process().release(id, Deadline(1000)), 6)
         await asyncio.gather(*calls)
+
+    async def clerk(self, number: int) -> None:
+        """Transfer units and set a quota while the buyers run."""
+        await passing(self.rng.random() * number / 50)
+        name, id, units = self.rng.choice(SPREAD), f"t{number}", self.rng.randint(1, 6)
+        source, target = ("default", "east") if number < 4 else self.rng.sample(WAREHOUSES, 2)
+        self.transfers[id] = name, source, target, units
+        await self._change(name, lambda stock: stock.transfer(source, target, units, id, 10**12))
+        await self._change(name, lambda stock: stock.with_quota("app", units, f"q{id}", 10**12))
+
+    async def _change(self, name: str, change: Callable[[Stock], Stock]) -> None:
+        await self.retry(lambda: self.process().change_stock(name, change, Deadline(1000)), 3)
+
+    async def _allocate(self, id: str) -> None:
+        order = self.rng.sample(WAREHOUSES, 3)
+        taken = await self.retry(
+            lambda: self.process().allocations.allocate(id, order, Deadline(1000)), 3
+        )
+        if taken is not None:
+            self.allocations.append((id, taken))
 
 
 async def run(seed: int) -> InventorySimulation:
@@ -96,7 +125,8 @@ async def run(seed: int) -> InventorySimulation:
         )
         await first.change_stock(name, change, Deadline(1000))
     simulation.faults_off = False
-    await asyncio.gather(*(simulation.buyer(f"r{number}") for number in range(BUYERS)))
+    buyers = [simulation.buyer(f"r{number}") for number in range(BUYERS)]
+    await asyncio.gather(*buyers, *map(simulation.clerk, range(8)))
     simulation.faults_off = True
     for _ in range(3):
         await passing(TTL_MS / 1000)
@@ -109,16 +139,26 @@ async def run(seed: int) -> InventorySimulation:
 def test_a_schedule_sells_nothing_twice_and_no_hold_outlives_its_deadline(seed: int) -> None:
     simulation = run_virtually(run(seed))
     dump = simulation.store.dump()
-    records = {key: value for (key, _), (value,) in dump["shop_reservation"].items()}
-    committed = [
-        value for value in records.values() if value[1] == ReservationState.COMMITTED.value
-    ]
-    assert {id.encode() for id in simulation.sold} <= {
-        key for key, value in records.items() if value in committed
+    records = {key.decode(): from_value(v) for (key, _), (v,) in dump["shop_reservation"].items()}
+    committed = {
+        id: record.allocation or {name: {"default": units} for name, units in record.lines}
+        for id, record in records.items()
+        if record.state is ReservationState.COMMITTED
     }
+    assert simulation.sold.keys() <= committed.keys()
+    for id, taken in simulation.allocations:
+        assert taken == committed[id]
     for name in PRODUCTS:
         (value,) = dump["shop_stock"][name.encode(), b""]
         stock = stock_from_value(value)
-        sold = sum(dict(map(tuple, lines)).get(name, 0) for _, _, lines, _, _ in committed)
+        sold = sum(dict(records[id].lines).get(name, 0) for id in committed)
         assert (stock.on_hand + stock.shipped, stock.shipped) == (PRODUCTS[name], sold)
-        assert not stock.holds
+        assert (stock.holds, stock.sales) == ({}, {})
+        assert min(stock.available(), stock.available("app"), *stock.warehouses.values()) >= 0
+        expected = Counter(default=PRODUCTS[name])
+        for id, (moved, source, target, units) in simulation.transfers.items():
+            if moved == name and id in stock.changes:
+                expected.update({source: -units, target: units})
+        for taken in committed.values():
+            expected.subtract(taken.get(name, {}))
+        assert Counter(stock.warehouses) == expected

@@ -41,6 +41,11 @@ LAST_WINS = (
     "shop_demand",
     "shop_price_history",
     "shop_featured",
+    "shop_notification",
+    "shop_notification_preference",
+    "shop_offer",
+    "shop_open_job",
+    "shop_warehouse",
     "shop_order_of_user",
     "shop_variant",
     "shop_review_of_user",
@@ -198,18 +203,14 @@ class MemoryStrongTable:
             if data is not None:
                 yield StrongEntry(*full_key, [MSGPACK.decode(data)], version.to_bytes(8, "big"))
 
-    async def scan(
+    def scan(
         self,
         *,
         limit: int | None = None,
         after: bytes | None = None,
         timeout_ms: float | None = None,
-    ) -> AsyncIterator[StrongEntry]:
-        await self._store.read(self.name)
-        for full_key in sorted(self.items)[:limit]:
-            data, version = self.items[full_key]
-            if data is not None:
-                yield StrongEntry(*full_key, [MSGPACK.decode(data)], version.to_bytes(8, "big"))
+    ) -> "StrongScan":
+        return StrongScan(self, limit, after)
 
     def dump(self) -> dict[FullKey, list[Any]]:
         return {
@@ -391,6 +392,24 @@ class Scan:
         self._after, self._limit = left[0], self._limit - 1
         item = await self._table.get(*left[0][:1], sort_key=left[0][1])
         return Entry(*left[0], item.values, item.context)
+
+
+class StrongScan:
+    """Like `Scan`, for a strong table."""
+
+    def __init__(self, table: MemoryStrongTable, limit: int | None, after: bytes | None) -> None:
+        self._table, self._limit, self.cursor = table, limit, after
+
+    async def __aiter__(self) -> AsyncIterator[StrongEntry]:
+        table, after = self._table, tuple(MSGPACK.decode(self.cursor)) if self.cursor else ()
+        await table._store.read(table.name)
+        left = sorted(key for key, (data, _) in table.items.items() if data and key > after)
+        page = left[: self._limit]
+        self.cursor = MSGPACK.encode(list(page[-1])) if len(page) < len(left) else None
+        for full_key in page:
+            data, version = table.items[full_key]
+            if data is not None:
+                yield StrongEntry(*full_key, [MSGPACK.decode(data)], version.to_bytes(8, "big"))
 
 
 def _select_keys(

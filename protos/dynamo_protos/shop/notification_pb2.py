@@ -22,9 +22,10 @@ _runtime_version.ValidateProtobufRuntimeVersion(
 _sym_db = _symbol_database.Default()
 
 
+from dynamo_protos.shop import privacy_pb2 as dynamo__protos_dot_shop_dot_privacy__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n%dynamo_protos/shop/notification.proto\x12\x07shop.v1\"j\n\x17NotificationPreferences\x12\x0f\n\x07user_id\x18\x01 \x01(\t\x12\x0c\n\x04mail\x18\x02 \x01(\x08\x12\r\n\x05phone\x18\x03 \x01(\t\x12\x12\n\npush_token\x18\x04 \x01(\t\x12\r\n\x05muted\x18\x05 \x03(\t\"(\n\x15GetPreferencesRequest\x12\x0f\n\x07user_id\x18\x01 \x01(\t\"N\n\x15PutPreferencesRequest\x12\x35\n\x0bpreferences\x18\x01 \x01(\x0b\x32 .shop.v1.NotificationPreferences\"w\n\x0cNotification\x12\x17\n\x0fnotification_id\x18\x01 \x01(\t\x12\x10\n\x08order_id\x18\x02 \x01(\t\x12\x0c\n\x04kind\x18\x03 \x01(\t\x12\x0f\n\x07\x63hannel\x18\x04 \x01(\t\x12\x0c\n\x04text\x18\x05 \x01(\t\x12\x0f\n\x07sent_ms\x18\x06 \x01(\x03\"N\n\x18ListNotificationsRequest\x12\x0f\n\x07user_id\x18\x01 \x01(\t\x12\r\n\x05limit\x18\x02 \x01(\x05\x12\x12\n\npage_token\x18\x03 \x01(\t\"b\n\x19ListNotificationsResponse\x12,\n\rnotifications\x18\x01 \x03(\x0b\x32\x15.shop.v1.Notification\x12\x17\n\x0fnext_page_token\x18\x02 \x01(\t\",\n\x19\x45raseNotificationsRequest\x12\x0f\n\x07user_id\x18\x01 \x01(\t\"\x1c\n\x1a\x45raseNotificationsResponse2\xf8\x02\n\x13NotificationService\x12R\n\x0eGetPreferences\x12\x1e.shop.v1.GetPreferencesRequest\x1a .shop.v1.NotificationPreferences\x12R\n\x0ePutPreferences\x12\x1e.shop.v1.PutPreferencesRequest\x1a .shop.v1.NotificationPreferences\x12Z\n\x11ListNotifications\x12!.shop.v1.ListNotificationsRequest\x1a\".shop.v1.ListNotificationsResponse\x12]\n\x12\x45raseNotifications\x12\".shop.v1.EraseNotificationsRequest\x1a#.shop.v1.EraseNotificationsResponseB3\n\x07shop.v1B\x16NotificationOuterClassZ\x10\x64ynamo-kv/shopv1b\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n%dynamo_protos/shop/notification.proto\x12\x07shop.v1\x1a dynamo_protos/shop/privacy.proto\"x\n\x17NotificationPreferences\x12\x0f\n\x07user_id\x18\x01 \x01(\t\x12\x11\n\x04mail\x18\x02 \x01(\x08H\x00\x88\x01\x01\x12\r\n\x05phone\x18\x03 \x01(\t\x12\x12\n\npush_token\x18\x04 \x01(\t\x12\r\n\x05muted\x18\x05 \x03(\tB\x07\n\x05_mail\"(\n\x15GetPreferencesRequest\x12\x0f\n\x07user_id\x18\x01 \x01(\t\"N\n\x15PutPreferencesRequest\x12\x35\n\x0bpreferences\x18\x01 \x01(\x0b\x32 .shop.v1.NotificationPreferences\"w\n\x0cNotification\x12\x17\n\x0fnotification_id\x18\x01 \x01(\t\x12\x10\n\x08order_id\x18\x02 \x01(\t\x12\x0c\n\x04kind\x18\x03 \x01(\t\x12\x0f\n\x07\x63hannel\x18\x04 \x01(\t\x12\x0c\n\x04text\x18\x05 \x01(\t\x12\x0f\n\x07sent_ms\x18\x06 \x01(\x03\"N\n\x18ListNotificationsRequest\x12\x0f\n\x07user_id\x18\x01 \x01(\t\x12\r\n\x05limit\x18\x02 \x01(\x05\x12\x12\n\npage_token\x18\x03 \x01(\t\"b\n\x19ListNotificationsResponse\x12,\n\rnotifications\x18\x01 \x03(\x0b\x32\x15.shop.v1.Notification\x12\x17\n\x0fnext_page_token\x18\x02 \x01(\t2\x95\x03\n\x13NotificationService\x12R\n\x0eGetPreferences\x12\x1e.shop.v1.GetPreferencesRequest\x1a .shop.v1.NotificationPreferences\x12R\n\x0ePutPreferences\x12\x1e.shop.v1.PutPreferencesRequest\x1a .shop.v1.NotificationPreferences\x12Z\n\x11ListNotifications\x12!.shop.v1.ListNotificationsRequest\x1a\".shop.v1.ListNotificationsResponse\x12=\n\x0e\x45xportUserData\x12\x18.shop.v1.UserDataRequest\x1a\x11.shop.v1.UserData\x12;\n\rEraseUserData\x12\x18.shop.v1.UserDataRequest\x1a\x10.shop.v1.ErasureB3\n\x07shop.v1B\x16NotificationOuterClassZ\x10\x64ynamo-kv/shopv1b\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -32,22 +33,18 @@ _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'dynamo_protos.shop.notifica
 if not _descriptor._USE_C_DESCRIPTORS:
   _globals['DESCRIPTOR']._loaded_options = None
   _globals['DESCRIPTOR']._serialized_options = b'\n\007shop.v1B\026NotificationOuterClassZ\020dynamo-kv/shopv1'
-  _globals['_NOTIFICATIONPREFERENCES']._serialized_start=50
-  _globals['_NOTIFICATIONPREFERENCES']._serialized_end=156
-  _globals['_GETPREFERENCESREQUEST']._serialized_start=158
-  _globals['_GETPREFERENCESREQUEST']._serialized_end=198
-  _globals['_PUTPREFERENCESREQUEST']._serialized_start=200
-  _globals['_PUTPREFERENCESREQUEST']._serialized_end=278
-  _globals['_NOTIFICATION']._serialized_start=280
-  _globals['_NOTIFICATION']._serialized_end=399
-  _globals['_LISTNOTIFICATIONSREQUEST']._serialized_start=401
-  _globals['_LISTNOTIFICATIONSREQUEST']._serialized_end=479
-  _globals['_LISTNOTIFICATIONSRESPONSE']._serialized_start=481
-  _globals['_LISTNOTIFICATIONSRESPONSE']._serialized_end=579
-  _globals['_ERASENOTIFICATIONSREQUEST']._serialized_start=581
-  _globals['_ERASENOTIFICATIONSREQUEST']._serialized_end=625
-  _globals['_ERASENOTIFICATIONSRESPONSE']._serialized_start=627
-  _globals['_ERASENOTIFICATIONSRESPONSE']._serialized_end=655
-  _globals['_NOTIFICATIONSERVICE']._serialized_start=658
-  _globals['_NOTIFICATIONSERVICE']._serialized_end=1034
+  _globals['_NOTIFICATIONPREFERENCES']._serialized_start=84
+  _globals['_NOTIFICATIONPREFERENCES']._serialized_end=204
+  _globals['_GETPREFERENCESREQUEST']._serialized_start=206
+  _globals['_GETPREFERENCESREQUEST']._serialized_end=246
+  _globals['_PUTPREFERENCESREQUEST']._serialized_start=248
+  _globals['_PUTPREFERENCESREQUEST']._serialized_end=326
+  _globals['_NOTIFICATION']._serialized_start=328
+  _globals['_NOTIFICATION']._serialized_end=447
+  _globals['_LISTNOTIFICATIONSREQUEST']._serialized_start=449
+  _globals['_LISTNOTIFICATIONSREQUEST']._serialized_end=527
+  _globals['_LISTNOTIFICATIONSRESPONSE']._serialized_start=529
+  _globals['_LISTNOTIFICATIONSRESPONSE']._serialized_end=627
+  _globals['_NOTIFICATIONSERVICE']._serialized_start=630
+  _globals['_NOTIFICATIONSERVICE']._serialized_end=1035
 # @@protoc_insertion_point(module_scope)

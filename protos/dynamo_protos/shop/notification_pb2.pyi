@@ -29,7 +29,9 @@ class NotificationPreferences(_message.Message):
     MUTED_FIELD_NUMBER: _builtins.int
     user_id: _builtins.str
     mail: _builtins.bool
-    """Whether to send mail after the confirmation, which is always sent."""
+    """Whether to send mail after the confirmation, which is always sent. Default: if the user has an
+    account.
+    """
     phone: _builtins.str
     """An E.164 number such as +442079460000. Empty turns SMS off."""
     push_token: _builtins.str
@@ -42,16 +44,18 @@ class NotificationPreferences(_message.Message):
         self,
         *,
         user_id: _builtins.str = ...,
-        mail: _builtins.bool = ...,
+        mail: _builtins.bool | None = ...,
         phone: _builtins.str = ...,
         push_token: _builtins.str = ...,
         muted: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_mail", b"_mail", "mail", b"mail"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["mail", b"mail", "muted", b"muted", "phone", b"phone", "push_token", b"push_token", "user_id", b"user_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_mail", b"_mail", "mail", b"mail", "muted", b"muted", "phone", b"phone", "push_token", b"push_token", "user_id", b"user_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
+    _WhichOneofReturnType__mail: _TypeAlias = _typing.Literal["mail"]  # noqa: Y015
+    _WhichOneofArgType__mail: _TypeAlias = _typing.Literal["_mail", b"_mail"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__mail) -> _WhichOneofReturnType__mail | None: ...
 
 Global___NotificationPreferences: _TypeAlias = NotificationPreferences  # noqa: Y015
 
@@ -179,37 +183,3 @@ class ListNotificationsResponse(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___ListNotificationsResponse: _TypeAlias = ListNotificationsResponse  # noqa: Y015
-
-@_typing.final
-class EraseNotificationsRequest(_message.Message):
-    DESCRIPTOR: _descriptor.Descriptor
-
-    USER_ID_FIELD_NUMBER: _builtins.int
-    user_id: _builtins.str
-    def __init__(
-        self,
-        *,
-        user_id: _builtins.str = ...,
-    ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
-    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["user_id", b"user_id"]  # noqa: Y015
-    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
-
-Global___EraseNotificationsRequest: _TypeAlias = EraseNotificationsRequest  # noqa: Y015
-
-@_typing.final
-class EraseNotificationsResponse(_message.Message):
-    DESCRIPTOR: _descriptor.Descriptor
-
-    def __init__(
-        self,
-    ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
-    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
-    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
-
-Global___EraseNotificationsResponse: _TypeAlias = EraseNotificationsResponse  # noqa: Y015

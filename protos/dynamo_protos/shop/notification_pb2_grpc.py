@@ -4,6 +4,7 @@ import grpc
 import warnings
 
 from dynamo_protos.shop import notification_pb2 as dynamo__protos_dot_shop_dot_notification__pb2
+from dynamo_protos.shop import privacy_pb2 as dynamo__protos_dot_shop_dot_privacy__pb2
 
 GRPC_GENERATED_VERSION = '1.76.0'
 GRPC_VERSION = grpc.__version__
@@ -49,10 +50,15 @@ class NotificationServiceStub(object):
                 request_serializer=dynamo__protos_dot_shop_dot_notification__pb2.ListNotificationsRequest.SerializeToString,
                 response_deserializer=dynamo__protos_dot_shop_dot_notification__pb2.ListNotificationsResponse.FromString,
                 _registered_method=True)
-        self.EraseNotifications = channel.unary_unary(
-                '/shop.v1.NotificationService/EraseNotifications',
-                request_serializer=dynamo__protos_dot_shop_dot_notification__pb2.EraseNotificationsRequest.SerializeToString,
-                response_deserializer=dynamo__protos_dot_shop_dot_notification__pb2.EraseNotificationsResponse.FromString,
+        self.ExportUserData = channel.unary_unary(
+                '/shop.v1.NotificationService/ExportUserData',
+                request_serializer=dynamo__protos_dot_shop_dot_privacy__pb2.UserDataRequest.SerializeToString,
+                response_deserializer=dynamo__protos_dot_shop_dot_privacy__pb2.UserData.FromString,
+                _registered_method=True)
+        self.EraseUserData = channel.unary_unary(
+                '/shop.v1.NotificationService/EraseUserData',
+                request_serializer=dynamo__protos_dot_shop_dot_privacy__pb2.UserDataRequest.SerializeToString,
+                response_deserializer=dynamo__protos_dot_shop_dot_privacy__pb2.Erasure.FromString,
                 _registered_method=True)
 
 
@@ -74,14 +80,20 @@ class NotificationServiceServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def ListNotifications(self, request, context):
-        """Lists what was sent to a user in the last 30 days, in unspecified order.
+        """Lists what was sent to a user in the last 30 days, newest first.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
-    def EraseNotifications(self, request, context):
-        """Deletes a user's preferences and notifications. Idempotent.
+    def ExportUserData(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def EraseUserData(self, request, context):
+        """Deletes a user's preferences and notifications.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -105,10 +117,15 @@ def add_NotificationServiceServicer_to_server(servicer, server):
                     request_deserializer=dynamo__protos_dot_shop_dot_notification__pb2.ListNotificationsRequest.FromString,
                     response_serializer=dynamo__protos_dot_shop_dot_notification__pb2.ListNotificationsResponse.SerializeToString,
             ),
-            'EraseNotifications': grpc.unary_unary_rpc_method_handler(
-                    servicer.EraseNotifications,
-                    request_deserializer=dynamo__protos_dot_shop_dot_notification__pb2.EraseNotificationsRequest.FromString,
-                    response_serializer=dynamo__protos_dot_shop_dot_notification__pb2.EraseNotificationsResponse.SerializeToString,
+            'ExportUserData': grpc.unary_unary_rpc_method_handler(
+                    servicer.ExportUserData,
+                    request_deserializer=dynamo__protos_dot_shop_dot_privacy__pb2.UserDataRequest.FromString,
+                    response_serializer=dynamo__protos_dot_shop_dot_privacy__pb2.UserData.SerializeToString,
+            ),
+            'EraseUserData': grpc.unary_unary_rpc_method_handler(
+                    servicer.EraseUserData,
+                    request_deserializer=dynamo__protos_dot_shop_dot_privacy__pb2.UserDataRequest.FromString,
+                    response_serializer=dynamo__protos_dot_shop_dot_privacy__pb2.Erasure.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -203,7 +220,7 @@ class NotificationService(object):
             _registered_method=True)
 
     @staticmethod
-    def EraseNotifications(request,
+    def ExportUserData(request,
             target,
             options=(),
             channel_credentials=None,
@@ -216,9 +233,36 @@ class NotificationService(object):
         return grpc.experimental.unary_unary(
             request,
             target,
-            '/shop.v1.NotificationService/EraseNotifications',
-            dynamo__protos_dot_shop_dot_notification__pb2.EraseNotificationsRequest.SerializeToString,
-            dynamo__protos_dot_shop_dot_notification__pb2.EraseNotificationsResponse.FromString,
+            '/shop.v1.NotificationService/ExportUserData',
+            dynamo__protos_dot_shop_dot_privacy__pb2.UserDataRequest.SerializeToString,
+            dynamo__protos_dot_shop_dot_privacy__pb2.UserData.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def EraseUserData(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/shop.v1.NotificationService/EraseUserData',
+            dynamo__protos_dot_shop_dot_privacy__pb2.UserDataRequest.SerializeToString,
+            dynamo__protos_dot_shop_dot_privacy__pb2.Erasure.FromString,
             options,
             channel_credentials,
             insecure,

@@ -5,6 +5,7 @@ Notifications about orders, by mail, SMS and push. Order events trigger them."""
 
 from collections import abc as _abc
 from dynamo_protos.shop import notification_pb2 as _notification_pb2
+from dynamo_protos.shop import privacy_pb2 as _privacy_pb2
 from grpc import aio as _aio
 import abc as _abc_1
 import grpc as _grpc
@@ -36,9 +37,10 @@ class NotificationServiceStub:
     PutPreferences: _grpc.UnaryUnaryMultiCallable[_notification_pb2.PutPreferencesRequest, _notification_pb2.NotificationPreferences]
     """Replaces a user's preferences."""
     ListNotifications: _grpc.UnaryUnaryMultiCallable[_notification_pb2.ListNotificationsRequest, _notification_pb2.ListNotificationsResponse]
-    """Lists what was sent to a user in the last 30 days, in unspecified order."""
-    EraseNotifications: _grpc.UnaryUnaryMultiCallable[_notification_pb2.EraseNotificationsRequest, _notification_pb2.EraseNotificationsResponse]
-    """Deletes a user's preferences and notifications. Idempotent."""
+    """Lists what was sent to a user in the last 30 days, newest first."""
+    ExportUserData: _grpc.UnaryUnaryMultiCallable[_privacy_pb2.UserDataRequest, _privacy_pb2.UserData]
+    EraseUserData: _grpc.UnaryUnaryMultiCallable[_privacy_pb2.UserDataRequest, _privacy_pb2.Erasure]
+    """Deletes a user's preferences and notifications."""
 
 @_typing.type_check_only
 class NotificationServiceAsyncStub(NotificationServiceStub):
@@ -48,9 +50,10 @@ class NotificationServiceAsyncStub(NotificationServiceStub):
     PutPreferences: _aio.UnaryUnaryMultiCallable[_notification_pb2.PutPreferencesRequest, _notification_pb2.NotificationPreferences]  # type: ignore[assignment]
     """Replaces a user's preferences."""
     ListNotifications: _aio.UnaryUnaryMultiCallable[_notification_pb2.ListNotificationsRequest, _notification_pb2.ListNotificationsResponse]  # type: ignore[assignment]
-    """Lists what was sent to a user in the last 30 days, in unspecified order."""
-    EraseNotifications: _aio.UnaryUnaryMultiCallable[_notification_pb2.EraseNotificationsRequest, _notification_pb2.EraseNotificationsResponse]  # type: ignore[assignment]
-    """Deletes a user's preferences and notifications. Idempotent."""
+    """Lists what was sent to a user in the last 30 days, newest first."""
+    ExportUserData: _aio.UnaryUnaryMultiCallable[_privacy_pb2.UserDataRequest, _privacy_pb2.UserData]  # type: ignore[assignment]
+    EraseUserData: _aio.UnaryUnaryMultiCallable[_privacy_pb2.UserDataRequest, _privacy_pb2.Erasure]  # type: ignore[assignment]
+    """Deletes a user's preferences and notifications."""
 
 class NotificationServiceServicer(metaclass=_abc_1.ABCMeta):
     @_abc_1.abstractmethod
@@ -75,14 +78,21 @@ class NotificationServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _notification_pb2.ListNotificationsRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_notification_pb2.ListNotificationsResponse, _abc.Awaitable[_notification_pb2.ListNotificationsResponse]]:
-        """Lists what was sent to a user in the last 30 days, in unspecified order."""
+        """Lists what was sent to a user in the last 30 days, newest first."""
 
     @_abc_1.abstractmethod
-    def EraseNotifications(
+    def ExportUserData(
         self,
-        request: _notification_pb2.EraseNotificationsRequest,
+        request: _privacy_pb2.UserDataRequest,
         context: _ServicerContext,
-    ) -> _typing.Union[_notification_pb2.EraseNotificationsResponse, _abc.Awaitable[_notification_pb2.EraseNotificationsResponse]]:
-        """Deletes a user's preferences and notifications. Idempotent."""
+    ) -> _typing.Union[_privacy_pb2.UserData, _abc.Awaitable[_privacy_pb2.UserData]]: ...
+
+    @_abc_1.abstractmethod
+    def EraseUserData(
+        self,
+        request: _privacy_pb2.UserDataRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_privacy_pb2.Erasure, _abc.Awaitable[_privacy_pb2.Erasure]]:
+        """Deletes a user's preferences and notifications."""
 
 def add_NotificationServiceServicer_to_server(servicer: NotificationServiceServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

@@ -50,15 +50,13 @@ class Seller(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     SELLER_ID_FIELD_NUMBER: _builtins.int
-    USER_ID_FIELD_NUMBER: _builtins.int
     NAME_FIELD_NUMBER: _builtins.int
     COMMISSION_BP_FIELD_NUMBER: _builtins.int
     SUSPENDED_FIELD_NUMBER: _builtins.int
     seller_id: _builtins.str
-    """1 to 32 lowercase letters, digits and hyphens."""
-    user_id: _builtins.str
-    """The owner."""
+    """The owner's user id: up to 44 characters, without a colon."""
     name: _builtins.str
+    """Up to 80 characters. Required for a new seller."""
     commission_bp: _builtins.int
     """The shop's share in hundredths of a percent, 0 to 10,000. Default: 1,500."""
     suspended: _builtins.bool
@@ -67,18 +65,22 @@ class Seller(_message.Message):
         self,
         *,
         seller_id: _builtins.str = ...,
-        user_id: _builtins.str = ...,
         name: _builtins.str = ...,
         commission_bp: _builtins.int | None = ...,
-        suspended: _builtins.bool = ...,
+        suspended: _builtins.bool | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_commission_bp", b"_commission_bp", "commission_bp", b"commission_bp"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_commission_bp", b"_commission_bp", "_suspended", b"_suspended", "commission_bp", b"commission_bp", "suspended", b"suspended"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_commission_bp", b"_commission_bp", "commission_bp", b"commission_bp", "name", b"name", "seller_id", b"seller_id", "suspended", b"suspended", "user_id", b"user_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_commission_bp", b"_commission_bp", "_suspended", b"_suspended", "commission_bp", b"commission_bp", "name", b"name", "seller_id", b"seller_id", "suspended", b"suspended"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__commission_bp: _TypeAlias = _typing.Literal["commission_bp"]  # noqa: Y015
     _WhichOneofArgType__commission_bp: _TypeAlias = _typing.Literal["_commission_bp", b"_commission_bp"]  # noqa: Y015
+    _WhichOneofReturnType__suspended: _TypeAlias = _typing.Literal["suspended"]  # noqa: Y015
+    _WhichOneofArgType__suspended: _TypeAlias = _typing.Literal["_suspended", b"_suspended"]  # noqa: Y015
+    @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__commission_bp) -> _WhichOneofReturnType__commission_bp | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__suspended) -> _WhichOneofReturnType__suspended | None: ...
 
 Global___Seller: _TypeAlias = Seller  # noqa: Y015
 
@@ -107,22 +109,17 @@ class GetSellerRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     SELLER_ID_FIELD_NUMBER: _builtins.int
-    USER_ID_FIELD_NUMBER: _builtins.int
     seller_id: _builtins.str
-    user_id: _builtins.str
     def __init__(
         self,
         *,
         seller_id: _builtins.str = ...,
-        user_id: _builtins.str = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "seller_id", b"seller_id", "user_id", b"user_id"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "seller_id", b"seller_id", "user_id", b"user_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["seller_id", b"seller_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    _WhichOneofReturnType_key: _TypeAlias = _typing.Literal["seller_id", "user_id"]  # noqa: Y015
-    _WhichOneofArgType_key: _TypeAlias = _typing.Literal["key", b"key"]  # noqa: Y015
-    def WhichOneof(self, oneof_group: _WhichOneofArgType_key) -> _WhichOneofReturnType_key | None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___GetSellerRequest: _TypeAlias = GetSellerRequest  # noqa: Y015
 

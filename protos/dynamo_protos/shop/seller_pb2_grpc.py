@@ -3,6 +3,7 @@
 import grpc
 import warnings
 
+from dynamo_protos.shop import privacy_pb2 as dynamo__protos_dot_shop_dot_privacy__pb2
 from dynamo_protos.shop import seller_pb2 as dynamo__protos_dot_shop_dot_seller__pb2
 
 GRPC_GENERATED_VERSION = '1.76.0'
@@ -84,14 +85,23 @@ class SellerServiceStub(object):
                 request_serializer=dynamo__protos_dot_shop_dot_seller__pb2.CreatePayoutRequest.SerializeToString,
                 response_deserializer=dynamo__protos_dot_shop_dot_seller__pb2.SellerEntry.FromString,
                 _registered_method=True)
+        self.ExportUserData = channel.unary_unary(
+                '/shop.v1.SellerService/ExportUserData',
+                request_serializer=dynamo__protos_dot_shop_dot_privacy__pb2.UserDataRequest.SerializeToString,
+                response_deserializer=dynamo__protos_dot_shop_dot_privacy__pb2.UserData.FromString,
+                _registered_method=True)
+        self.EraseUserData = channel.unary_unary(
+                '/shop.v1.SellerService/EraseUserData',
+                request_serializer=dynamo__protos_dot_shop_dot_privacy__pb2.UserDataRequest.SerializeToString,
+                response_deserializer=dynamo__protos_dot_shop_dot_privacy__pb2.Erasure.FromString,
+                _registered_method=True)
 
 
 class SellerServiceServicer(object):
     """Missing associated documentation comment in .proto file."""
 
     def PutSeller(self, request, context):
-        """Creates a seller or changes its name, commission or suspension. A user owns at most one seller,
-        for ever: otherwise FAILED_PRECONDITION with reason SELLER_TAKEN.
+        """Creates a seller, or changes the fields that are set. Suspension withdraws all its offers.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -161,6 +171,19 @@ class SellerServiceServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def ExportUserData(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def EraseUserData(self, request, context):
+        """Suspends the user's seller and blanks its name. The ledger is kept.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
 
 def add_SellerServiceServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -213,6 +236,16 @@ def add_SellerServiceServicer_to_server(servicer, server):
                     servicer.CreatePayout,
                     request_deserializer=dynamo__protos_dot_shop_dot_seller__pb2.CreatePayoutRequest.FromString,
                     response_serializer=dynamo__protos_dot_shop_dot_seller__pb2.SellerEntry.SerializeToString,
+            ),
+            'ExportUserData': grpc.unary_unary_rpc_method_handler(
+                    servicer.ExportUserData,
+                    request_deserializer=dynamo__protos_dot_shop_dot_privacy__pb2.UserDataRequest.FromString,
+                    response_serializer=dynamo__protos_dot_shop_dot_privacy__pb2.UserData.SerializeToString,
+            ),
+            'EraseUserData': grpc.unary_unary_rpc_method_handler(
+                    servicer.EraseUserData,
+                    request_deserializer=dynamo__protos_dot_shop_dot_privacy__pb2.UserDataRequest.FromString,
+                    response_serializer=dynamo__protos_dot_shop_dot_privacy__pb2.Erasure.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -485,6 +518,60 @@ class SellerService(object):
             '/shop.v1.SellerService/CreatePayout',
             dynamo__protos_dot_shop_dot_seller__pb2.CreatePayoutRequest.SerializeToString,
             dynamo__protos_dot_shop_dot_seller__pb2.SellerEntry.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ExportUserData(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/shop.v1.SellerService/ExportUserData',
+            dynamo__protos_dot_shop_dot_privacy__pb2.UserDataRequest.SerializeToString,
+            dynamo__protos_dot_shop_dot_privacy__pb2.UserData.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def EraseUserData(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/shop.v1.SellerService/EraseUserData',
+            dynamo__protos_dot_shop_dot_privacy__pb2.UserDataRequest.SerializeToString,
+            dynamo__protos_dot_shop_dot_privacy__pb2.Erasure.FromString,
             options,
             channel_credentials,
             insecure,

@@ -8,6 +8,7 @@ Customers put that id in their cart.
 """
 
 from collections import abc as _abc
+from dynamo_protos.shop import privacy_pb2 as _privacy_pb2
 from dynamo_protos.shop import seller_pb2 as _seller_pb2
 from grpc import aio as _aio
 import abc as _abc_1
@@ -36,9 +37,7 @@ class SellerServiceStub:
     @_typing.overload
     def __new__(cls, channel: _aio.Channel) -> SellerServiceAsyncStub: ...
     PutSeller: _grpc.UnaryUnaryMultiCallable[_seller_pb2.PutSellerRequest, _seller_pb2.Seller]
-    """Creates a seller or changes its name, commission or suspension. A user owns at most one seller,
-    for ever: otherwise FAILED_PRECONDITION with reason SELLER_TAKEN.
-    """
+    """Creates a seller, or changes the fields that are set. Suspension withdraws all its offers."""
     GetSeller: _grpc.UnaryUnaryMultiCallable[_seller_pb2.GetSellerRequest, _seller_pb2.Seller]
     ListSellers: _grpc.UnaryUnaryMultiCallable[_seller_pb2.ListSellersRequest, _seller_pb2.ListSellersResponse]
     """Returns a page of sellers in unspecified order."""
@@ -60,14 +59,15 @@ class SellerServiceStub:
     """Books a payout of what the shop owes in one currency. Idempotent. FAILED_PRECONDITION with
     reason NOTHING_PAYABLE or SELLER_SUSPENDED.
     """
+    ExportUserData: _grpc.UnaryUnaryMultiCallable[_privacy_pb2.UserDataRequest, _privacy_pb2.UserData]
+    EraseUserData: _grpc.UnaryUnaryMultiCallable[_privacy_pb2.UserDataRequest, _privacy_pb2.Erasure]
+    """Suspends the user's seller and blanks its name. The ledger is kept."""
 
 @_typing.type_check_only
 class SellerServiceAsyncStub(SellerServiceStub):
     def __init__(self, channel: _aio.Channel) -> None: ...
     PutSeller: _aio.UnaryUnaryMultiCallable[_seller_pb2.PutSellerRequest, _seller_pb2.Seller]  # type: ignore[assignment]
-    """Creates a seller or changes its name, commission or suspension. A user owns at most one seller,
-    for ever: otherwise FAILED_PRECONDITION with reason SELLER_TAKEN.
-    """
+    """Creates a seller, or changes the fields that are set. Suspension withdraws all its offers."""
     GetSeller: _aio.UnaryUnaryMultiCallable[_seller_pb2.GetSellerRequest, _seller_pb2.Seller]  # type: ignore[assignment]
     ListSellers: _aio.UnaryUnaryMultiCallable[_seller_pb2.ListSellersRequest, _seller_pb2.ListSellersResponse]  # type: ignore[assignment]
     """Returns a page of sellers in unspecified order."""
@@ -89,6 +89,9 @@ class SellerServiceAsyncStub(SellerServiceStub):
     """Books a payout of what the shop owes in one currency. Idempotent. FAILED_PRECONDITION with
     reason NOTHING_PAYABLE or SELLER_SUSPENDED.
     """
+    ExportUserData: _aio.UnaryUnaryMultiCallable[_privacy_pb2.UserDataRequest, _privacy_pb2.UserData]  # type: ignore[assignment]
+    EraseUserData: _aio.UnaryUnaryMultiCallable[_privacy_pb2.UserDataRequest, _privacy_pb2.Erasure]  # type: ignore[assignment]
+    """Suspends the user's seller and blanks its name. The ledger is kept."""
 
 class SellerServiceServicer(metaclass=_abc_1.ABCMeta):
     @_abc_1.abstractmethod
@@ -97,9 +100,7 @@ class SellerServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _seller_pb2.PutSellerRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_seller_pb2.Seller, _abc.Awaitable[_seller_pb2.Seller]]:
-        """Creates a seller or changes its name, commission or suspension. A user owns at most one seller,
-        for ever: otherwise FAILED_PRECONDITION with reason SELLER_TAKEN.
-        """
+        """Creates a seller, or changes the fields that are set. Suspension withdraws all its offers."""
 
     @_abc_1.abstractmethod
     def GetSeller(
@@ -175,5 +176,20 @@ class SellerServiceServicer(metaclass=_abc_1.ABCMeta):
         """Books a payout of what the shop owes in one currency. Idempotent. FAILED_PRECONDITION with
         reason NOTHING_PAYABLE or SELLER_SUSPENDED.
         """
+
+    @_abc_1.abstractmethod
+    def ExportUserData(
+        self,
+        request: _privacy_pb2.UserDataRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_privacy_pb2.UserData, _abc.Awaitable[_privacy_pb2.UserData]]: ...
+
+    @_abc_1.abstractmethod
+    def EraseUserData(
+        self,
+        request: _privacy_pb2.UserDataRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_privacy_pb2.Erasure, _abc.Awaitable[_privacy_pb2.Erasure]]:
+        """Suspends the user's seller and blanks its name. The ledger is kept."""
 
 def add_SellerServiceServicer_to_server(servicer: SellerServiceServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

@@ -385,10 +385,13 @@ class ReturnReceipt(_message.Message):
     LINES_FIELD_NUMBER: _builtins.int
     WAREHOUSE_ID_FIELD_NUMBER: _builtins.int
     DAMAGED_FIELD_NUMBER: _builtins.int
+    RESTOCKED_FIELD_NUMBER: _builtins.int
     return_id: _builtins.str
     job_id: _builtins.str
     warehouse_id: _builtins.str
     damaged: _builtins.bool
+    restocked: _builtins.bool
+    """Whether the units are back in stock."""
     @_builtins.property
     def lines(self) -> _containers.RepeatedCompositeFieldContainer[_common_pb2.Line]: ...
     def __init__(
@@ -399,10 +402,11 @@ class ReturnReceipt(_message.Message):
         lines: _abc.Iterable[_common_pb2.Line] | None = ...,
         warehouse_id: _builtins.str = ...,
         damaged: _builtins.bool = ...,
+        restocked: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["damaged", b"damaged", "job_id", b"job_id", "lines", b"lines", "return_id", b"return_id", "warehouse_id", b"warehouse_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["damaged", b"damaged", "job_id", b"job_id", "lines", b"lines", "restocked", b"restocked", "return_id", b"return_id", "warehouse_id", b"warehouse_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

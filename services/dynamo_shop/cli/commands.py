@@ -29,6 +29,7 @@ from dynamo_shop.cli.rebuild import rebuild
 from dynamo_shop.cli.up import sink, up
 from dynamo_shop.domain.errors import ShopError
 from dynamo_shop.email.settings import SENDER, MailSettings, SmtpTls
+from dynamo_shop.notification.webhooks import Webhooks
 from dynamo_shop.runtime.process import run_server
 from dynamo_shop.runtime.serve import ServeOptions, run_services
 from dynamo_shop.runtime.service import Service
@@ -144,6 +145,18 @@ def serve(
             "--simulate-carrier", help="Without --carrier-url, mark shipments delivered on a timer."
         ),
     ] = False,
+    sms_webhook: Annotated[
+        str | None,
+        typer.Option(envvar="DYNAMO_SMS_WEBHOOK", metavar="URL", help="Post text messages here."),
+    ] = None,
+    push_webhook: Annotated[
+        str | None,
+        typer.Option(envvar="DYNAMO_PUSH_WEBHOOK", metavar="URL", help="Post push messages here."),
+    ] = None,
+    webhook_key: Annotated[
+        Path | None,
+        typer.Option(envvar="DYNAMO_WEBHOOK_KEY", help="File with the key that signs webhooks."),
+    ] = None,
 ) -> None:
     """Run some or all services in one process.
 
@@ -156,12 +169,14 @@ def serve(
         mail = MailSettings(mail_from, smtp_user, password, smtp_tls, smtp_ca)
         secret = os.environ.get("DYNAMO_CARRIER_SECRET", "")
         carrier = CarrierSettings(simulate_carrier, carrier_url, secret)
+        webhooks = Webhooks({"sms": sms_webhook, "push": push_webhook}, webhook_key)
     except ShopError as error:
         raise typer.BadParameter(str(error)) from None
     options: dict[str, dict[str, object]] = {
         "email": {"settings": mail},
         "search": {"index_directory": search_index},
         "shipping": {"settings": carrier},
+        "notification": {"webhooks": webhooks},
         "checkout": {"require_address": require_address},
     }
     services = [

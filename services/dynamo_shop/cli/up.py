@@ -18,7 +18,7 @@ from dynamo_shop.local.run import UpOptions
 from dynamo_shop.local.run import up as run_shop
 from dynamo_shop.runtime.process import run_server
 from dynamo_shop.services import SERVICES
-from dynamo_shop.simulated.sink.server import serve_mailbox
+from dynamo_shop.simulated.sink.server import WebhookSink, serve_mailbox
 
 STOCK_MAX = 1_000_000_000
 
@@ -73,6 +73,17 @@ def sink(
     host: Listen = "127.0.0.1",
     port: Port = 7903,
     ready_file: ReadyFile = None,
+    webhook_port: Annotated[
+        int | None,
+        typer.Option(min=1, max=65_535, help="Also receive SMS and push webhooks on this port."),
+    ] = None,
+    webhook_directory: Annotated[Path, typer.Option(help="Directory for webhooks.")] = Path(
+        "webhooks"
+    ),
+    webhook_key: Annotated[
+        Path, typer.Option(help="File with the key that signs webhooks; created if missing.")
+    ] = Path("webhook.key"),
 ) -> None:
     """Run an SMTP server that saves each email as a file."""
-    run_server(serve_mailbox(directory, host, port, ready_file))
+    webhooks = WebhookSink(webhook_port, webhook_directory, webhook_key) if webhook_port else None
+    run_server(serve_mailbox(directory, host, port, ready_file, webhooks))

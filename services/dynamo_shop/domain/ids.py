@@ -8,6 +8,8 @@ ID_CHARS_MAX = 64
 """Raising it enlarges every cart change; a full cart must stay below 1 MiB."""
 ANSWER_CHARS_MAX = 256
 """Maximum length of a challenge answer, which both checkout and payment store."""
+DEFAULT_WAREHOUSE = "default"
+"""Holds the stock for which no warehouse was named."""
 
 _ID = re.compile(rf"[A-Za-z0-9._:@+-]{{1,{ID_CHARS_MAX}}}")
 _TOKEN = re.compile(

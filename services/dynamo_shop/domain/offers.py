@@ -5,12 +5,15 @@ The id names the seller, so an order can be attributed without reading anything 
 
 import hashlib
 
+SELLER_ID_CHARS_MAX = 44
+"""Leaves room in an id for the prefix and the hash."""
+
 _PREFIX = "offer:"
 
 
 def build_offer_id(seller_id: str, product_id: str) -> str:
     """Hash the product id, so that the result is a valid id whatever its length."""
-    return f"{_PREFIX}{seller_id}:{hashlib.sha256(product_id.encode()).hexdigest()[:24]}"
+    return f"{_PREFIX}{seller_id}:{hashlib.sha256(product_id.encode()).hexdigest()[:13]}"
 
 
 def is_offer(product_id: str) -> bool:

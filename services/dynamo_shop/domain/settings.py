@@ -103,3 +103,12 @@ CARRIER_PACE_S = declare(
     "Seconds between the simulated carrier's reports.",
     high=7 * 86_400,
 )
+PICK_DELAY_S = declare(
+    "warehouse.pick_delay_s",
+    0.0,
+    "Seconds that the simulated worker takes to pack an order. Until then it can be cancelled.",
+    high=86_400,
+)
+MANUAL_PICKING = declare(
+    "warehouse.manual_picking", False, "Turn the simulated worker off; staff pack each order."
+)

@@ -1,1 +1,1 @@
-"""Order confirmation emails over SMTP."""
+"""Emails over SMTP."""

@@ -4,12 +4,14 @@ The service is stateless: the caller retries until the SMTP server accepts the e
 rejects it permanently.
 """
 
+from email.message import EmailMessage
+
 import aiosmtplib
 import structlog
 
 from dynamo_protos.shop import email_pb2, email_pb2_grpc
 from dynamo_shop.domain.errors import FailedPrecondition, PeerFailed
-from dynamo_shop.email.logic import build_confirmation
+from dynamo_shop.email.logic import build_confirmation, build_mail
 from dynamo_shop.email.settings import MailSettings, SmtpTls, domain_of
 from dynamo_shop.runtime.calls import slow_write_rpc
 from dynamo_shop.runtime.peers import missing_peers_error
@@ -28,8 +30,20 @@ class EmailService(email_pb2_grpc.EmailServiceServicer):
     async def SendOrderConfirmation(
         self, request: email_pb2.SendOrderConfirmationRequest, timeout_ms: float
     ) -> email_pb2.SendOrderConfirmationResponse:
+        mail = build_confirmation(request.order, self._settings.sender)
+        await self._send(mail, timeout_ms, order=request.order.order_id)
+        return email_pb2.SendOrderConfirmationResponse(message_id=mail["Message-ID"])
+
+    @slow_write_rpc
+    async def SendMail(
+        self, request: email_pb2.SendMailRequest, timeout_ms: float
+    ) -> email_pb2.SendMailResponse:
+        mail = build_mail(request, self._settings.sender)
+        await self._send(mail, timeout_ms, mail_id=request.mail_id)
+        return email_pb2.SendMailResponse(message_id=mail["Message-ID"])
+
+    async def _send(self, mail: EmailMessage, timeout_ms: float, **log_fields: str) -> None:
         settings = self._settings
-        mail = build_confirmation(request.order, settings.sender)
         if missing := self._peers.missing(SMTP):
             raise missing_peers_error(missing)
         host, _, port = self._peers.address(SMTP).rpartition(":")
@@ -49,13 +63,10 @@ class EmailService(email_pb2_grpc.EmailServiceServicer):
         except (aiosmtplib.SMTPException, OSError) as error:
             if _is_permanent_rejection(error):
                 message = f"the mail server refuses the email: {error}"
-                structlog.get_logger().warning(
-                    "email refused", order=request.order.order_id, why=str(error)
-                )
+                structlog.get_logger().warning("email refused", why=str(error), **log_fields)
                 raise FailedPrecondition("MAIL_REFUSED", message) from None
             message = f"cannot send through the mail server at {host}:{port}: {error}"
             raise PeerFailed("UNAVAILABLE", "MAIL_NOT_SENT", message, unknown=True) from None
-        return email_pb2.SendOrderConfirmationResponse(message_id=mail["Message-ID"])
 
 
 def _is_permanent_rejection(error: Exception) -> bool:
@@ -72,5 +83,6 @@ SERVICE = Service(
     grpc_names=("shop.v1.EmailService",),
     needs=(SMTP,),
     make=EmailService,
+    restricted={"SendMail": ("notification",)},
     register=email_pb2_grpc.add_EmailServiceServicer_to_server,
 )

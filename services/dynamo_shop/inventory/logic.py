@@ -1,6 +1,7 @@
 """Stock and reservation state. Invariants:
 
     received + adjusted = on_hand + shipped          sum of holds <= on_hand
+    sum of warehouse levels = on_hand + unallocated  sum of quotas <= on_hand
 
     HOLDING ──▶ HELD ──▶ COMMITTED
        ├─────────┴─────▶ RELEASED
@@ -8,27 +9,32 @@
 
 The reservation record is authoritative and stock records follow it. A hold is therefore never
 dropped on a clock reading alone, and never counted twice.
+
+One record holds all of a product's warehouses and quotas, so a transfer is a single write. Holds
+ignore warehouses: the sale is allocated afterwards, when the address is known.
 """
 
 from collections.abc import Mapping
 from enum import Enum
-from typing import Any, NamedTuple, TypeVar
+from typing import NamedTuple
 
 from dynamo_shop.domain.errors import (
     Busy,
     FailedPrecondition,
     InvalidArgument,
     LimitExceeded,
-    UnreadableValue,
 )
-from dynamo_shop.domain.ids import check_id
+from dynamo_shop.domain.ids import DEFAULT_WAREHOUSE, check_id
 
 LINES_MAX = 500
 """Products per reservation; matches the cart limit."""
 HOLDS_MAX = 2_000
-"""Concurrent holds per product. Raising it enlarges every write to a hot product."""
+"""Holds and unallocated sales per product. Raising it enlarges every write to a hot product."""
 CHANGES_MAX = 500
 """Receipts and adjustments per product within DEDUP_WINDOW_MS."""
+WAREHOUSES_MAX, QUOTAS_MAX = 500, 32
+"""Per product. Raising them enlarges every write to it."""
+REORDER_POINT = 10
 DEDUP_WINDOW_MS = 24 * 3600 * 1000
 QUANTITY_MAX = 1_000_000_000
 TTL_MS_MIN, TTL_MS_MAX = 1_000, 24 * 3600 * 1000
@@ -36,16 +42,27 @@ SCARCITY_FACTOR = 20
 """A product is scarce if it cannot cover this many equal purchases. Raising it serializes more
 holds; lowering it lets two purchases fail each other more often."""
 
-_FORMAT = 1
-
-Record = TypeVar("Record")
-
 
 class Hold(NamedTuple):
     """Reserved units. After `expires_ms`, others may check the reservation to reclaim them."""
 
     quantity: int
     expires_ms: int
+    channel: str = ""
+
+
+class Sale(NamedTuple):
+    """Sold units of a product that is in several warehouses."""
+
+    quantity: int
+    taken: Mapping[str, int] = {}
+    """Units by warehouse, once allocated."""
+
+
+class Level(Enum):
+    IN_STOCK = "in_stock"
+    LOW = "low"
+    SOLD_OUT = "sold_out"
 
 
 class Stock(NamedTuple):
@@ -56,26 +73,53 @@ class Stock(NamedTuple):
     holds: Mapping[str, Hold] = {}
     changes: Mapping[str, int] = {}
     """Request id -> time of each receipt or adjustment, to deduplicate retries."""
+    remote: Mapping[str, int] = {}
+    """Units by warehouse. The default warehouse has the remainder."""
+    sales: Mapping[str, Sale] = {}
+    """By reservation id, until the reservation has recorded its allocation."""
+    quotas: Mapping[str, int] = {}
+    reorder_point: int = REORDER_POINT
 
     def held(self, now_ms: int) -> int:
         """Return the units in unexpired holds."""
         return sum(hold.quantity for hold in self.holds.values() if hold.expires_ms > now_ms)
 
-    @property
-    def free(self) -> int:
-        """Units not in any hold, expired or not."""
-        return self.on_hand - sum(hold.quantity for hold in self.holds.values())
+    def available(self, channel: str = "", now_ms: int = -1) -> int:
+        """Return the units that a channel can still hold. By default, expired holds count."""
+        quotas, pool = self.quotas, channel if channel in self.quotas else ""
+        units = quotas[pool] if pool else self.on_hand - sum(quotas.values())
+        return units - sum(
+            hold.quantity
+            for hold in self.holds.values()
+            if hold.expires_ms > now_ms and (hold.channel if hold.channel in quotas else "") == pool
+        )
 
-    def is_scarce(self, quantity: int) -> bool:
-        return self.free < SCARCITY_FACTOR * quantity
+    @property
+    def unallocated(self) -> int:
+        return sum(sale.quantity for sale in self.sales.values() if not sale.taken)
+
+    @property
+    def warehouses(self) -> dict[str, int]:
+        """Units by warehouse, without empty ones."""
+        rest = self.on_hand + self.unallocated - sum(self.remote.values())
+        return {DEFAULT_WAREHOUSE: rest, **self.remote} if rest else dict(self.remote)
+
+    @property
+    def level(self) -> Level:
+        if self.on_hand > self.reorder_point:
+            return Level.IN_STOCK
+        return Level.LOW if self.on_hand else Level.SOLD_OUT
+
+    def is_scarce(self, quantity: int, channel: str = "") -> bool:
+        return self.available(channel) < SCARCITY_FACTOR * quantity
 
     def with_hold(self, reservation_id: str, hold: Hold) -> "Stock":
         """Add a hold idempotently. Raises OutOfStock or Busy."""
         if reservation_id in self.holds:
             return self
-        if len(self.holds) >= HOLDS_MAX:
+        if len(self.holds) + len(self.sales) >= HOLDS_MAX:
             raise Busy(f"{HOLDS_MAX:,} purchases hold this product; try again later")
-        if hold.quantity > self.free:
+        if hold.quantity > self.available(hold.channel):
             raise OutOfStock
         return self._replace(holds={**self.holds, reservation_id: hold})
 
@@ -85,27 +129,109 @@ class Stock(NamedTuple):
         if hold is None:
             return self
         holds = {id: each for id, each in self.holds.items() if id != reservation_id}
-        sold = hold.quantity if is_sold else 0
-        return self._replace(on_hand=self.on_hand - sold, shipped=self.shipped + sold, holds=holds)
+        if not is_sold:
+            return self._replace(holds=holds)
+        sold, quotas, sales = hold.quantity, self.quotas, self.sales
+        if hold.channel in quotas:
+            quotas = {**quotas, hold.channel: quotas[hold.channel] - sold}
+        if self.remote:
+            sales = {**sales, reservation_id: Sale(sold)}
+        return self._replace(
+            on_hand=self.on_hand - sold,
+            shipped=self.shipped + sold,
+            holds=holds,
+            quotas=quotas,
+            sales=sales,
+        )
 
-    def apply_change(self, difference: int, request_id: str, now_ms: int) -> "Stock":
-        """Adjust `on_hand` once per request id, never below the held units."""
+    def with_allocation(self, reservation_id: str, taken: Mapping[str, int]) -> "Stock":
+        """Take an unallocated sale's units out of their warehouses."""
+        sale = self.sales[reservation_id]
+        assert not sale.taken, "a sale is allocated once"
+        assert sum(taken.values()) == sale.quantity, "every unit has a warehouse"
+        remote = self._shift({id: -units for id, units in taken.items()})
+        sales = {**self.sales, reservation_id: sale._replace(taken=taken)}
+        return self._replace(remote=remote, sales=sales)
+
+    def without_sale(self, reservation_id: str) -> "Stock":
+        sales = {id: sale for id, sale in self.sales.items() if id != reservation_id}
+        return self._replace(sales=sales)
+
+    def apply_change(
+        self, difference: int, request_id: str, now_ms: int, shares: Mapping[str, int] | None = None
+    ) -> "Stock":
+        """Adjust `on_hand` once per request id, never below the held units.
+
+        `shares` divides the difference among warehouses; the default is the default warehouse.
+        """
         if request_id in self.changes:
             return self
-        if not 1 <= abs(difference) <= QUANTITY_MAX:
-            raise InvalidArgument("quantity", f"{difference} is not within 1 to {QUANTITY_MAX:,}")
+        check_quantity("quantity", abs(difference))
+        changed = self._with_request(request_id, now_ms)._replace(on_hand=self.on_hand + difference)
+        held = sum(hold.quantity for hold in self.holds.values())
+        if changed.on_hand < held:
+            raise FailedPrecondition(
+                "HELD", f"{held} of {self.on_hand} units are held; release their reservations first"
+            )
+        if changed.available() < 0:
+            message = f"only {self.available()} units are outside quotas; lower a quota first"
+            raise FailedPrecondition("HELD", message)
+        return changed._replace(remote=self._shift(shares or {DEFAULT_WAREHOUSE: difference}))
+
+    def transfer(
+        self, source: str, target: str, quantity: int, request_id: str, now_ms: int
+    ) -> "Stock":
+        """Move units between warehouses once per request id."""
+        if request_id in self.changes:
+            return self
+        check_quantity("quantity", quantity)
+        if source == target:
+            message = f"to_warehouse_id {target!r} is also the source; choose another warehouse"
+            raise InvalidArgument("to_warehouse_id", message)
+        remote = self._shift({source: -quantity, target: quantity})
+        return self._with_request(request_id, now_ms)._replace(remote=remote)
+
+    def with_quota(self, channel: str, units: int | None, request_id: str, now_ms: int) -> "Stock":
+        """Set or remove a channel's quota once per request id."""
+        if request_id in self.changes:
+            return self
+        quotas = {name: each for name, each in self.quotas.items() if name != channel}
+        if units is not None:
+            check_quantity("units", units, 0)
+            quotas[channel] = units
+        if len(quotas) > QUOTAS_MAX:
+            raise LimitExceeded(f"the product has {QUOTAS_MAX} quotas; remove one first")
+        changed = self._with_request(request_id, now_ms)._replace(quotas=quotas)
+        if (least := changed.available(channel)) < 0 or (least := changed.available()) < 0:
+            message = f"a quota of {units} leaves holds or other quotas {-least} units short"
+            raise FailedPrecondition("HELD", f"{message}; choose another number")
+        return changed
+
+    def _with_request(self, request_id: str, now_ms: int) -> "Stock":
         changes = {id: at for id, at in self.changes.items() if at > now_ms - DEDUP_WINDOW_MS}
         if len(changes) >= CHANGES_MAX:
             raise LimitExceeded(
                 f"the stock was adjusted {CHANGES_MAX} times in 24 hours; retry later"
             )
-        held = sum(hold.quantity for hold in self.holds.values())
-        if self.on_hand + difference < held:
-            raise FailedPrecondition(
-                "HELD", f"{held} of {self.on_hand} units are held; release their reservations first"
-            )
-        changes[request_id] = now_ms
-        return self._replace(on_hand=self.on_hand + difference, changes=changes)
+        return self._replace(changes={**changes, request_id: now_ms})
+
+    def _shift(self, differences: Mapping[str, int]) -> dict[str, int]:
+        """Return `remote` after adding units to warehouses, none of which may go below zero."""
+        levels = self.warehouses
+        for id, difference in differences.items():
+            if (units := levels.get(id, 0)) + difference < 0:
+                message = f"warehouse {id!r} has {units} units, not {-difference}; take fewer"
+                raise FailedPrecondition("OUT_OF_STOCK", message)
+            levels[id] = units + difference
+        remote = {id: units for id, units in levels.items() if units and id != DEFAULT_WAREHOUSE}
+        if len(remote) > WAREHOUSES_MAX:
+            raise LimitExceeded(f"the product is in {WAREHOUSES_MAX} warehouses; use one of them")
+        return remote
+
+
+def check_quantity(field: str, quantity: int, least: int = 1) -> None:
+    if not least <= quantity <= QUANTITY_MAX:
+        raise InvalidArgument(field, f"{quantity} is not within {least} to {QUANTITY_MAX:,}")
 
 
 class OutOfStock(Exception):
@@ -127,6 +253,9 @@ class Reservation(NamedTuple):
     expires_ms: int
     short: str = ""
     """If REFUSED, the product that was out of stock."""
+    channel: str = ""
+    allocation: Mapping[str, Mapping[str, int]] = {}
+    """Product -> warehouse -> units. Empty until allocated, or if all came from the default."""
 
     @property
     def is_over(self) -> bool:
@@ -152,10 +281,7 @@ def build_reservation(lines: Mapping[str, int], ttl_ms: int, now_ms: int) -> Res
         raise LimitExceeded(f"{len(lines)} products exceed the limit of {LINES_MAX}")
     for product_id, quantity in lines.items():
         check_id("lines.product_id", product_id)
-        if not 1 <= quantity <= QUANTITY_MAX:
-            raise InvalidArgument(
-                "lines.quantity", f"{quantity} is not within 1 to {QUANTITY_MAX:,}"
-            )
+        check_quantity("lines.quantity", quantity)
     return Reservation(
         ReservationState.HOLDING, tuple(sorted(lines.items())), _expiry(ttl_ms, now_ms)
     )
@@ -176,47 +302,3 @@ def _expiry(ttl_ms: int, now_ms: int) -> int:
             "ttl_ms", f"ttl_ms {ttl_ms} is not within {TTL_MS_MIN:,} to {TTL_MS_MAX:,}"
         )
     return now_ms + ttl_ms
-
-
-def stock_as_value(stock: Stock) -> list[Any]:
-    holds = [[id, *hold] for id, hold in stock.holds.items()]
-    return [_FORMAT, stock.on_hand, stock.shipped, holds, dict(stock.changes)]
-
-
-def stock_from_value(value: Any) -> Stock:
-    """Decode a stock record; None means that nothing was ever received."""
-    if value is None:
-        return Stock()
-    try:
-        format, on_hand, shipped, holds, changes = value
-        held = {str(id): Hold(int(quantity), int(expiry)) for id, quantity, expiry in holds}
-        times = {str(id): int(at_ms) for id, at_ms in changes.items()}
-        stock = Stock(int(on_hand), int(shipped), held, times)
-    except (TypeError, ValueError, AttributeError) as error:
-        raise UnreadableValue(
-            f"cannot decode the stored stock: {error}; check what else writes to its table"
-        ) from error
-    return _check_format(format, stock)
-
-
-def as_value(reservation: Reservation) -> list[Any]:
-    state, lines, expires_ms, short = reservation
-    return [_FORMAT, state.value, [list(line) for line in lines], expires_ms, short]
-
-
-def from_value(value: Any) -> Reservation:
-    try:
-        format, state, lines, expires_ms, short = value
-        pairs = tuple((str(product_id), int(quantity)) for product_id, quantity in lines)
-        reservation = Reservation(ReservationState(state), pairs, int(expires_ms), str(short))
-    except (TypeError, ValueError) as error:
-        raise UnreadableValue(
-            f"cannot decode the stored reservation: {error}; check what else writes to its table"
-        ) from error
-    return _check_format(format, reservation)
-
-
-def _check_format(format: Any, record: Record) -> Record:
-    if format != _FORMAT:
-        raise UnreadableValue(f"unsupported record format {format!r}; upgrade the shop")
-    return record

@@ -7,26 +7,35 @@ The ordering stops two buyers of the last units of two products from taking one 
 failing.
 
 Invariant: a hold is written by compare-and-set on a stock version from before the reservation was
-last seen HOLDING. A delayed retry therefore cannot hold sold units again. It can leave a hold for a
-released reservation, which the timer or the next buyer reclaims.
+last seen HOLDING, or on one that only this process has changed since (stocks.py). A delayed retry
+therefore cannot hold sold units again. It can leave a hold for a released reservation, which the
+timer or the next buyer reclaims.
 """
 
 import asyncio
 from collections.abc import Callable, Iterable, Mapping
+from contextlib import suppress
 from functools import partial
 
 from dynamo_client import Conflict
 from dynamo_shop.domain.errors import Busy, FailedPrecondition, InvalidArgument
+from dynamo_shop.inventory.allocations import Allocations
 from dynamo_shop.inventory.logic import (
     Hold,
     OutOfStock,
     Reservation,
     ReservationState,
     Stock,
-    as_value,
-    from_value,
 )
-from dynamo_shop.inventory.stocks import STOCK_CONCURRENCY, StockTable, VersionedStock
+from dynamo_shop.inventory.records import as_value, from_value
+from dynamo_shop.inventory.stocks import (
+    STOCK_CONCURRENCY,
+    Attempt,
+    LevelObserver,
+    StockTable,
+    VersionedStock,
+)
+from dynamo_shop.runtime.cache import Cache
 from dynamo_shop.runtime.concurrency import for_each
 from dynamo_shop.runtime.deadline import Deadline
 from dynamo_shop.runtime.failures import after_first_write
@@ -40,17 +49,28 @@ RESERVATIONS = TableSpec("shop_reservation", "strong")
 RETENTION_MS = 24 * 3600 * 1000
 """How long a reservation is kept after expiry, so that late calls get its outcome."""
 TIMER_TIMEOUT_MS = 10_000
+HELD_CACHE_SIZE, HELD_CACHE_TTL_S = 1_024, 60
+"""Held reservations that a process can commit without reading them first."""
 
 
 class Reservations:
-    def __init__(self, host: ServiceHost) -> None:
-        self._stocks = StockTable(host.tables.strong(STOCKS.name))
+    def __init__(self, host: ServiceHost, observer: LevelObserver | None = None) -> None:
+        self._stocks = StockTable(host.tables.strong(STOCKS.name), observer)
         self._records = host.tables.strong(RESERVATIONS.name)
+        self._held = Cache[str, tuple[Reservation, int]](HELD_CACHE_SIZE, HELD_CACHE_TTL_S)
+        self.allocations = Allocations(self._stocks, self._records)
         self.timers = DurableTimers(host.tables.table(TIMERS.name), "reservation", host.wall_ms)
         self._wall_ms = host.wall_ms
 
     async def reserve(self, id: str, requested: Reservation, deadline: Deadline) -> Reservation:
         """Hold all lines or none. Raises FailedPrecondition, InvalidArgument or DynamoError."""
+        with self._stocks.attempt(id) as attempt:
+            return await self._reserve(attempt, requested, deadline)
+
+    async def _reserve(
+        self, attempt: Attempt, requested: Reservation, deadline: Deadline
+    ) -> Reservation:
+        id = attempt.reservation_id
         await self.timers.set(id, requested.expires_ms, deadline.left_ms())
         seen = await self._stocks.read_cached(
             [product_id for product_id, _ in requested.lines], id, deadline
@@ -61,15 +81,16 @@ class Reservations:
             )
         except Conflict as conflict:
             current = from_value(conflict.item.value)
-            if current.lines and current.lines != requested.lines:
-                message = f"reservation {id!r} has different lines; use a new id"
+            is_same = (current.lines, current.channel) == (requested.lines, requested.channel)
+            if current.lines and not is_same:
+                message = f"reservation {id!r} has different lines or channel; use a new id"
                 raise InvalidArgument("reservation_id", message) from None
             if current.state is not ReservationState.HOLDING:
                 return current.require_valid(id)
             requested, version = current, conflict.item.version
         with after_first_write():
             try:
-                await self._hold(id, requested, seen, deadline)
+                await self._hold(attempt, requested, seen, deadline)
                 record = await self._mark_held(id, requested, version, deadline)
             except OutOfStock as short:
                 record = await self._update_and_settle(
@@ -105,6 +126,16 @@ class Reservations:
                 )
             return current.require_valid(id)._replace(state=ReservationState.COMMITTED)
 
+        if cached := self._held.peek(id):
+            self._held.invalidate(id)
+            sold, version = mark_committed(cached[0]), cached[1]
+            with suppress(Conflict):
+                await self._records.put(
+                    id, as_value(sold), if_version=version, timeout_ms=deadline.left_ms()
+                )
+                with after_first_write():
+                    await self._settle_holds(id, sold, deadline)
+                return sold
         return await self._update_and_settle(id, mark_committed, deadline)
 
     async def extend(
@@ -126,11 +157,11 @@ class Reservations:
         if current is None and since_ms + RETENTION_MS <= now_ms:
             return None  # another process has just deleted it
         if current is not None and current.is_over and current.expires_ms + RETENTION_MS <= now_ms:
-            await self._settle_holds(id, current, deadline)
+            await self._finish(id, current, deadline)
             await self._records.delete(id, if_version=item.version, timeout_ms=deadline.left_ms())
             return None
         if current is not None and current.is_over:
-            await self._settle_holds(id, current, deadline)
+            await self._finish(id, current, deadline)
         else:
             current = await self._expire(id, deadline)
         return current.expires_ms + (RETENTION_MS if current.is_over else 0)
@@ -143,6 +174,11 @@ class Reservations:
         self, product_id: str, change: Callable[[Stock], Stock], deadline: Deadline
     ) -> Stock:
         return await self._stocks.change(product_id, change, deadline)
+
+    async def _finish(self, id: str, current: Reservation, deadline: Deadline) -> None:
+        """Remove the reservation from its stock records, even if nobody asked to allocate it."""
+        if any(id in stock.sales for stock in await self._settle_holds(id, current, deadline)):
+            await self.allocations.allocate(id, (), deadline)
 
     async def _expire(self, id: str, deadline: Deadline) -> Reservation:
         """Release the reservation if it has expired or its creation is still in flight."""
@@ -159,7 +195,7 @@ class Reservations:
 
     async def _hold(
         self,
-        id: str,
+        attempt: Attempt,
         requested: Reservation,
         seen: Mapping[str, VersionedStock],
         deadline: Deadline,
@@ -168,35 +204,40 @@ class Reservations:
 
         `seen` must predate the last time the reservation was seen HOLDING.
         """
-        quantities = dict(requested.lines)
+        quantities, channel = dict(requested.lines), requested.channel
 
         async def hold(product_id: str) -> None:
-            part = Hold(quantities[product_id], requested.expires_ms)
-            await self._hold_one(id, product_id, part, seen[product_id], deadline)
+            part = Hold(quantities[product_id], requested.expires_ms, channel)
+            await self._hold_one(attempt, product_id, part, seen[product_id], deadline)
 
-        scarce = {each for each, count in requested.lines if seen[each].stock.is_scarce(count)}
+        scarce = {
+            each for each, count in requested.lines if seen[each].stock.is_scarce(count, channel)
+        }
         await for_each(sorted(scarce), hold, 1)
         await for_each(sorted(quantities.keys() - scarce), hold, STOCK_CONCURRENCY)
 
     async def _hold_one(
-        self, id: str, product_id: str, hold: Hold, seen: VersionedStock, deadline: Deadline
+        self,
+        attempt: Attempt,
+        product_id: str,
+        hold: Hold,
+        seen: VersionedStock,
+        deadline: Deadline,
     ) -> None:
         """An observed hold still exists: holds are removed only after their reservation ends."""
-        is_fresh = False
+        id, is_fresh = attempt.reservation_id, False
         while id not in seen.stock.holds:
             try:
-                after = seen.stock.with_hold(id, hold)
+                seen.stock.with_hold(id, hold)
             except (OutOfStock, Busy) as error:
                 if is_fresh and not await self._reclaim_expired(product_id, seen.stock, deadline):
                     raise (
                         OutOfStock(product_id) if isinstance(error, OutOfStock) else error
                     ) from None
-                seen = await self._stocks.read(product_id, deadline)
             else:
-                other = await self._stocks.replace(product_id, seen, after, deadline)
-                if other is None:
+                if await self._stocks.add_hold(product_id, seen, attempt, hold, deadline):
                     return
-                seen = other
+            seen = await self._stocks.read(product_id, deadline)
             record, is_fresh = await self._records.get(id, timeout_ms=deadline.left_ms()), True
             if from_value(record.value).state is not ReservationState.HOLDING:
                 return
@@ -209,9 +250,10 @@ class Reservations:
         while current.state is ReservationState.HOLDING:
             current = current._replace(state=ReservationState.HELD)
             try:
-                await self._records.put(
+                version = await self._records.put(
                     id, as_value(current), if_version=version, timeout_ms=deadline.left_ms()
                 )
+                self._held.put(id, (current, version))
             except Conflict as conflict:
                 current, version = from_value(conflict.item.value), conflict.item.version
         if current.is_over:
@@ -255,11 +297,15 @@ class Reservations:
         )
         return from_value(item.value)
 
-    async def _settle_holds(self, id: str, current: Reservation, deadline: Deadline) -> None:
-        """Commit or release the hold on every product, idempotently."""
-        is_sold = current.state is ReservationState.COMMITTED
-        free = partial(self._stocks.free, id=id, is_sold=is_sold, deadline=deadline)
+    async def _settle_holds(self, id: str, current: Reservation, deadline: Deadline) -> list[Stock]:
+        """Commit or release the hold on every product, idempotently; return the stocks."""
+        is_sold, stocks = current.state is ReservationState.COMMITTED, []
+
+        async def free(product_id: str) -> None:
+            stocks.append(await self._stocks.free(product_id, id, is_sold, deadline))
+
         await for_each([product_id for product_id, _ in current.lines], free, STOCK_CONCURRENCY)
+        return stocks
 
 
 def _mark_refused(short: str, current: Reservation | None) -> Reservation:

@@ -1,29 +1,38 @@
 """gRPC handlers for `shop.v1.InventoryService`; see inventory.proto."""
 
+import asyncio
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 
 from dynamo_protos.shop import common_pb2, inventory_pb2, inventory_pb2_grpc
-from dynamo_shop.domain.errors import InvalidArgument, LimitExceeded
-from dynamo_shop.domain.ids import check_id
+from dynamo_shop.domain.errors import FailedPrecondition, InvalidArgument, LimitExceeded
+from dynamo_shop.domain.ids import DEFAULT_WAREHOUSE, check_id
+from dynamo_shop.inventory.allocations import NOT_COMMITTED
+from dynamo_shop.inventory.levels import LevelEvents, render_stock
 from dynamo_shop.inventory.logic import (
+    WAREHOUSES_MAX,
     Reservation,
     ReservationState,
     Stock,
     build_reservation,
+    check_quantity,
     extend_reservation,
 )
+from dynamo_shop.inventory.records import stock_from_value
 from dynamo_shop.inventory.reservations import RESERVATIONS, STOCKS, Reservations
+from dynamo_shop.inventory.routing import take_units
 from dynamo_shop.runtime.calls import read_rpc, write_rpc
 from dynamo_shop.runtime.deadline import Deadline
 from dynamo_shop.runtime.service import Service, ServiceHost
 from dynamo_shop.store.idempotency import get_first_call_ms
+from dynamo_shop.store.paging import parse_limit, scan_page
 from dynamo_shop.store.tables import KEYS
 from dynamo_shop.store.timers import TIMERS
 
 PRODUCTS_MAX = 50
 """Products per GetAvailability call."""
+PAGE_DEFAULT, PAGE_MAX = 50, 200
 TIMER_POLL_S = 2.0
 """Raising it delays the release of expired holds."""
 
@@ -39,7 +48,9 @@ _STATES = {
 class InventoryService(inventory_pb2_grpc.InventoryServiceServicer):
     def __init__(self, host: ServiceHost) -> None:
         self.calls, self._wall_ms = host.calls, host.wall_ms
-        self._reservations = Reservations(host)
+        self._stocks = host.tables.strong(STOCKS.name)
+        self._levels = LevelEvents(host, self._stocks)
+        self._reservations = Reservations(host, self._levels)
         self._keys = host.tables.strong(KEYS.name)
 
     @read_rpc
@@ -51,10 +62,23 @@ class InventoryService(inventory_pb2_grpc.InventoryServiceServicer):
             raise LimitExceeded(f"pass 1 to {PRODUCTS_MAX} product_ids, got {len(product_ids)}")
         for product_id in product_ids:
             check_id("product_ids", product_id)
+        channel, now_ms = _parse_optional_id("channel", request.channel), self._wall_ms()
         stocks = await self._reservations.stocks(product_ids, Deadline(timeout_ms))
+        pairs = zip(product_ids, stocks, strict=True)
         return inventory_pb2.GetAvailabilityResponse(
-            stocks=[self._stock_to_proto(*pair) for pair in zip(product_ids, stocks, strict=True)]
+            stocks=[render_stock(id, stock, now_ms, channel) for id, stock in pairs]
         )
+
+    @read_rpc
+    async def ListStock(
+        self, request: inventory_pb2.ListStockRequest, timeout_ms: float
+    ) -> inventory_pb2.ListStockResponse:
+        limit, now_ms = parse_limit(request.limit, PAGE_DEFAULT, PAGE_MAX), self._wall_ms()
+        entries, token = await scan_page(self._stocks, limit, request.page_token, timeout_ms)
+        stocks = [render_stock(e.key.decode(), stock_from_value(e.value), now_ms) for e in entries]
+        if request.only_short:
+            stocks = [each for each in stocks if each.level != inventory_pb2.STOCK_LEVEL_IN_STOCK]
+        return inventory_pb2.ListStockResponse(stocks=stocks, next_page_token=token)
 
     @write_rpc
     async def Reserve(
@@ -62,6 +86,7 @@ class InventoryService(inventory_pb2_grpc.InventoryServiceServicer):
     ) -> inventory_pb2.Reservation:
         check_id("reservation_id", request.reservation_id)
         requested = build_reservation(_parse_lines(request.lines), request.ttl_ms, self._wall_ms())
+        requested = requested._replace(channel=_parse_optional_id("channel", request.channel))
         held = self._reservations.reserve(request.reservation_id, requested, Deadline(timeout_ms))
         return _to_proto(request.reservation_id, await held)
 
@@ -99,43 +124,129 @@ class InventoryService(inventory_pb2_grpc.InventoryServiceServicer):
     ) -> inventory_pb2.Stock:
         if request.quantity < 1:
             raise InvalidArgument("quantity", f"quantity must be positive, got {request.quantity}")
-        return await self._adjust(
-            request.product_id, request.quantity, request.request_id, timeout_ms
-        )
+        deadline = Deadline(timeout_ms)
+        shares = _assign(request.warehouse_id, request.quantity)
+        if _parse_optional_id("reservation_id", request.reservation_id):
+            shares = await self._find_origins(request, deadline) or shares
+        return await self._adjust(request.product_id, shares, request.request_id, deadline)
 
     @write_rpc
     async def Adjust(
         self, request: inventory_pb2.AdjustRequest, timeout_ms: float
     ) -> inventory_pb2.Stock:
-        return await self._adjust(
-            request.product_id, request.difference, request.request_id, timeout_ms
+        check_quantity("difference", abs(request.difference))
+        shares, deadline = _assign(request.warehouse_id, request.difference), Deadline(timeout_ms)
+        return await self._adjust(request.product_id, shares, request.request_id, deadline)
+
+    @write_rpc
+    async def Transfer(
+        self, request: inventory_pb2.TransferRequest, timeout_ms: float
+    ) -> inventory_pb2.Stock:
+        source, target, id = request.from_warehouse_id, request.to_warehouse_id, request.request_id
+        check_id("from_warehouse_id", source)
+        check_id("to_warehouse_id", target)
+        check_id("request_id", id)
+        return await self._change(
+            request.product_id,
+            lambda stock: stock.transfer(source, target, request.quantity, id, self._wall_ms()),
+            Deadline(timeout_ms),
+        )
+
+    @write_rpc
+    async def SetQuota(
+        self, request: inventory_pb2.SetQuotaRequest, timeout_ms: float
+    ) -> inventory_pb2.Stock:
+        check_id("channel", request.channel)
+        check_id("request_id", request.request_id)
+        units, now_ms = request.units if request.HasField("units") else None, self._wall_ms()
+        return await self._change(
+            request.product_id,
+            lambda stock: stock.with_quota(request.channel, units, request.request_id, now_ms),
+            Deadline(timeout_ms),
+        )
+
+    @write_rpc
+    async def SetReorderPoint(
+        self, request: inventory_pb2.SetReorderPointRequest, timeout_ms: float
+    ) -> inventory_pb2.Stock:
+        check_quantity("units", request.units, 0)
+        return await self._change(
+            request.product_id,
+            lambda stock: stock._replace(reorder_point=request.units),
+            Deadline(timeout_ms),
+        )
+
+    @write_rpc
+    async def Allocate(
+        self, request: inventory_pb2.AllocateRequest, timeout_ms: float
+    ) -> inventory_pb2.AllocateResponse:
+        check_id("reservation_id", request.reservation_id)
+        if (count := len(request.warehouse_ids)) > WAREHOUSES_MAX:
+            raise LimitExceeded(f"pass at most {WAREHOUSES_MAX} warehouse_ids, got {count}")
+        taken = await self._reservations.allocations.allocate(
+            request.reservation_id, request.warehouse_ids, Deadline(timeout_ms)
+        )
+        lines: dict[str, list[common_pb2.Line]] = {}
+        for product_id, shares in sorted(taken.items()):
+            for warehouse_id, units in shares.items():
+                line = common_pb2.Line(product_id=product_id, quantity=units)
+                lines.setdefault(warehouse_id, []).append(line)
+        return inventory_pb2.AllocateResponse(
+            allocations=[
+                inventory_pb2.Allocation(warehouse_id=id, lines=lines[id]) for id in sorted(lines)
+            ]
         )
 
     async def work(self) -> None:
-        """Release expired holds and delete old reservations."""
-        await self._reservations.timers.watch(self._reservations.on_timer, TIMER_POLL_S)
+        """Release expired holds, delete old reservations and publish stock events."""
+        reservations = self._reservations
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(reservations.timers.watch(reservations.on_timer, TIMER_POLL_S))
+            tasks.create_task(self._levels.run())
+
+    async def _find_origins(
+        self, request: inventory_pb2.ReceiveRequest, deadline: Deadline
+    ) -> Mapping[str, int]:
+        """Return the warehouses that cancelled units came from, if the reservation still knows."""
+        try:
+            taken = await self._reservations.allocations.allocate(
+                request.reservation_id, (), deadline
+            )
+        except FailedPrecondition as error:
+            if error.reason != NOT_COMMITTED:
+                raise
+            return {}
+        origins = taken.get(request.product_id, {})
+        shares = take_units(request.quantity, origins, list(origins))
+        return shares if sum(shares.values()) == request.quantity else {}
 
     async def _adjust(
-        self, product_id: str, difference: int, request_id: str, timeout_ms: float
+        self, product_id: str, shares: Mapping[str, int], request_id: str, deadline: Deadline
+    ) -> inventory_pb2.Stock:
+        check_id("request_id", request_id)
+        difference, now_ms = sum(shares.values()), self._wall_ms()
+        return await self._change(
+            product_id,
+            lambda stock: stock.apply_change(difference, request_id, now_ms, shares),
+            deadline,
+        )
+
+    async def _change(
+        self, product_id: str, change: Callable[[Stock], Stock], deadline: Deadline
     ) -> inventory_pb2.Stock:
         check_id("product_id", product_id)
-        check_id("request_id", request_id)
-        now_ms = self._wall_ms()
-        stock = await self._reservations.change_stock(
-            product_id,
-            lambda stock: stock.apply_change(difference, request_id, now_ms),
-            Deadline(timeout_ms),
-        )
-        return self._stock_to_proto(product_id, stock)
+        stock = await self._reservations.change_stock(product_id, change, deadline)
+        return render_stock(product_id, stock, self._wall_ms())
 
-    def _stock_to_proto(self, product_id: str, stock: Stock) -> inventory_pb2.Stock:
-        held = stock.held(self._wall_ms())
-        return inventory_pb2.Stock(
-            product_id=product_id,
-            on_hand=stock.on_hand,
-            held=held,
-            available=stock.on_hand - held,
-        )
+
+def _assign(warehouse_id: str, units: int) -> Mapping[str, int]:
+    return {_parse_optional_id("warehouse_id", warehouse_id) or DEFAULT_WAREHOUSE: units}
+
+
+def _parse_optional_id(field: str, id: str) -> str:
+    if id:
+        check_id(field, id)
+    return id
 
 
 def _parse_lines(requested: Sequence[common_pb2.Line]) -> Counter[str]:
@@ -162,4 +273,5 @@ SERVICE = Service(
     register=inventory_pb2_grpc.add_InventoryServiceServicer_to_server,
     tables=(STOCKS, RESERVATIONS, TIMERS, KEYS),
     work=InventoryService.work,
+    uses=("events",),
 )

@@ -7,6 +7,7 @@ PORT+3     mail sink                     DIR/mails
 PORT+4 …   services named by --apart
 PORT+10    gateway (HTTP)                DIR/staff.password
 PORT-100 … metrics of the above, except the sink
+PORT-97    SMS and push sink             DIR/webhooks, DIR/webhook.key
 PORT-500 … store nodes                   DIR/store
 PORT-400 … their gRPC ports; PORT-300 … their metrics
 """
@@ -71,6 +72,14 @@ class ShopLayout(NamedTuple):
         return self.directory / "mails"
 
     @property
+    def webhook_sink(self) -> str:
+        return self._address(_METRICS + 3)
+
+    @property
+    def webhooks(self) -> Path:
+        return self.directory / "webhooks"
+
+    @property
     def run(self) -> Path:
         """The directory of ready files."""
         return self.directory / "run"
@@ -103,7 +112,9 @@ class ShopLayout(NamedTuple):
             [
                 self._store(),
                 self._program("provider", self.provider, *self._ledger(), "--notify", notify),
-                self._program("sink", self.smtp, "--directory", str(self.mails)),
+                self._program(
+                    "sink", self.smtp, "--directory", str(self.mails), *self._webhook_sink()
+                ),
             ],
             [
                 self._program("vault", self.vault, *self._seeds(), *self._key()),
@@ -122,6 +133,13 @@ class ShopLayout(NamedTuple):
     def _key(self) -> Sequence[str]:
         return "--key-file", str(self.directory / "vault.key")
 
+    def _webhook_key(self) -> Sequence[str]:
+        return "--webhook-key", str(self.directory / "webhook.key")
+
+    def _webhook_sink(self) -> Sequence[str]:
+        port, saved = self.webhook_sink.rpartition(":")[2], str(self.webhooks)
+        return "--webhook-port", port, "--webhook-directory", saved, *self._webhook_key()
+
     def _ledger(self) -> Sequence[str]:
         return "--ledger", str(self.directory / "provider.ledger")
 
@@ -139,8 +157,10 @@ class ShopLayout(NamedTuple):
             peers |= {name: self.shop for name in SERVICES if name not in names}
         peers |= {name: self.apart_at(name) for name in self.apart if name not in names}
         peer_flags = [word for name, at in peers.items() for word in ("--peer", f"{name}={at}")]
-        options = [*self._seeds(), "--simulate-carrier", *peer_flags]
-        peer_flags += ["--search-index", str(self.directory / "search" / program)]
+        options = [*self._seeds(), "--simulate-carrier", *peer_flags, *self._webhook_key()]
+        for channel in ("sms", "push"):
+            options += (f"--{channel}-webhook", f"http://{self.webhook_sink}/{channel}")
+        options += ["--search-index", str(self.directory / "search" / program)]
         return self._program("serve", address, *names, *options, program=program)
 
     def _gateway(self) -> Program:

@@ -47,6 +47,8 @@ class ShopReporter(Reporter):
         lines.append((layout.vault, "card vault"))
         lines.append((layout.provider, "payment provider (simulated)"))
         lines.append((layout.smtp, f"mail sink, saving to {shorten_path(layout.mails)}"))
+        saved = shorten_path(layout.webhooks)
+        lines.append((layout.webhook_sink, f"SMS and push sink, saving to {saved}"))
         lines.append((first, f"store, with {' and '.join(others)}"))
         self._out.print(Text(f"shop is ready; data is in {shorten_path(layout.directory)}", "bold"))
         for address, description in lines:

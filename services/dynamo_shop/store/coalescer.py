@@ -22,33 +22,31 @@ per change to a full cart)."""
 State = TypeVar("State")
 
 
-class SiblingTable(Protocol):
+class UpdatableTable(Protocol):
+    async def update(
+        self, key: str | bytes, fn: Callable[[list[Any]], Any], *, timeout_ms: float
+    ) -> object:
+        """Replace the values with `fn(values)`."""
+
+
+class SiblingTable(UpdatableTable, Protocol):
     """A table whose items can have several values."""
 
     async def get(self, key: str | bytes, *, timeout_ms: float) -> Item:
         """Read all values of an item."""
 
-    async def update(
-        self, key: str | bytes, fn: Callable[[list[Any]], Any], *, timeout_ms: float
-    ) -> Item:
-        """Replace the values with `fn(values)`."""
 
-
-class WriteCoalescer(Generic[State]):
+class ChangeBatcher(Generic[State]):
     """Coalesces writes to one table. `join` merges siblings; `as_value` encodes the result."""
 
     def __init__(
         self,
-        table: SiblingTable,
+        table: UpdatableTable,
         join: Callable[[list[Any]], State],
         as_value: Callable[[State], Any],
     ) -> None:
         self._table, self._join, self._as_value = table, join, as_value
         self._queues: dict[str | bytes, _ItemQueue[State]] = {}
-
-    async def read(self, key: str | bytes, timeout_ms: float) -> State:
-        """Read and merge an item's siblings. Raises ShopError or DynamoError."""
-        return self._join((await self._table.get(key, timeout_ms=timeout_ms)).values)
 
     async def apply_change(
         self, key: str | bytes, change: Callable[[State], State], timeout_ms: float
@@ -107,6 +105,16 @@ class WriteCoalescer(Generic[State]):
             raise batch[0].choose_error(error) from None
         for pending, outcome in zip(batch, outcomes, strict=True):
             pending.outcome = outcome
+
+
+class WriteCoalescer(ChangeBatcher[State]):
+    """A batcher that also reads."""
+
+    _table: SiblingTable
+
+    async def read(self, key: str | bytes, timeout_ms: float) -> State:
+        """Read and merge an item's siblings. Raises ShopError or DynamoError."""
+        return self._join((await self._table.get(key, timeout_ms=timeout_ms)).values)
 
 
 class _PendingChange(Generic[State]):

@@ -12,6 +12,7 @@ from bounds.console import CONSOLE
 from bounds.security import SECURITY, SECURITY_OTHER_LIMITS
 from bounds.shop import SHOP, SHOP_OTHER_LIMITS
 from bounds.shop_catalog import SHOP_CATALOG, SHOP_CATALOG_OTHER_LIMITS
+from bounds.shop_fulfilment import SHOP_FULFILMENT, SHOP_FULFILMENT_OTHER_LIMITS
 from bounds.shop_gateway import SHOP_GATEWAY
 from bounds.shop_orders import SHOP_ORDERS, SHOP_ORDERS_OTHER_LIMITS
 from bounds.shop_pricing import SHOP_PRICING
@@ -541,6 +542,7 @@ BOUNDS: dict[str, tuple[Bound, ...]] = {
     "Shop gateway and accounts": SHOP_GATEWAY,
     "Shop pricing and fraud": SHOP_PRICING,
     "Shop events and orders": SHOP_ORDERS,
+    "Shop fulfilment and marketplace": SHOP_FULFILMENT,
     "Shop catalog": SHOP_CATALOG,
     "Shop runtime": SHOP_RUNTIME,
 }
@@ -587,6 +589,7 @@ OTHER_LIMITS: dict[str, str] = {
     **SHOP_ORDERS_OTHER_LIMITS,
     "dynamo_shop.gateway.route:Route.body_bytes_max": "an upload route's own body limit",
     **SHOP_OTHER_LIMITS,
+    **SHOP_FULFILMENT_OTHER_LIMITS,
     **SHOP_CATALOG_OTHER_LIMITS,
 }
 """Names ending in `max` that do not limit a growing resource."""

@@ -52,6 +52,42 @@ async def test_a_line_is_two_writes_and_no_read() -> None:
     assert processes.operations == {"writes": 2}
 
 
+async def test_concurrent_purchases_share_writes_and_read_nothing() -> None:
+    processes = TwoProcesses()
+    await receive(processes.one, "mug", 1000)
+    processes.operations.clear()
+
+    async def buy(id: str) -> None:
+        await reserve(processes.one, id, mug=1)
+        await processes.one.commit(id, Deadline(3000))
+
+    await asyncio.gather(*(buy(f"r{number}") for number in range(20)))
+    assert processes.operations["writes"] <= 6
+    assert processes.operations["reads"] == 0
+    (stock,) = await processes.one.stocks(["mug"], Deadline(3000))
+    assert (stock.on_hand, stock.holds) == (980, {})
+
+
+def test_delayed_retry_in_the_same_process_does_not_hold_sold_units() -> None:
+    """The retry sees HOLDING, then stalls on one product until the first call has committed."""
+
+    async def run(rng: Random) -> None:
+        processes = TwoProcesses()
+        for name in ("cup", "mug", "pot"):
+            await receive(processes.one, name, 10)
+        processes.store.fault_hook = lambda table, writes: passing(rng.random() ** 8 / 10)
+        lines = {"cup": 1, "mug": 1, "pot": 1}
+        calls = [asyncio.create_task(reserve(processes.one, "r", **lines)) for _ in range(3)]
+        await asyncio.wait(calls, return_when=asyncio.FIRST_COMPLETED)
+        await processes.one.commit("r", Deadline(3000))
+        await asyncio.gather(*calls)
+        stocks = await processes.one.stocks(lines, Deadline(3000))
+        assert [(stock.on_hand, stock.holds) for stock in stocks] == [(9, {})] * 3
+
+    for seed in range(40):
+        run_virtually(run(Random(seed)))
+
+
 async def test_stale_cache_causes_no_refusal_oversell_or_leak() -> None:
     processes = TwoProcesses()
     await receive(processes.one, "mug", 1)

@@ -1,16 +1,26 @@
 """The SMTP server in front of a mailbox."""
 
 import asyncio
+from contextlib import ExitStack
 from pathlib import Path
+from typing import NamedTuple
 
 from aiosmtpd.smtp import SMTP, Envelope, Session
 
 from dynamo.process.signals import stop_signal
 from dynamo_shop.domain.errors import CannotServe, LimitExceeded
+from dynamo_shop.domain.webhook_keys import create_webhook_key, load_webhook_key
 from dynamo_shop.runtime.process import ready_file
 from dynamo_shop.simulated.sink.mailbox import Mailbox
+from dynamo_shop.simulated.sink.webhooks import receive_webhooks
 
 MAIL_BYTES_MAX = 1 << 20
+
+
+class WebhookSink(NamedTuple):
+    port: int
+    directory: Path
+    key_file: Path
 
 
 class _Handler:
@@ -28,11 +38,19 @@ class _Handler:
         return f"250 saved; delivery {count}"
 
 
-async def serve_mailbox(directory: Path, host: str, port: int, ready: Path | None) -> None:
+async def serve_mailbox(
+    directory: Path, host: str, port: int, ready: Path | None, webhooks: WebhookSink | None = None
+) -> None:
     """Serve until SIGTERM or SIGINT. Raises CannotServe or OSError."""
     stop, mailbox = stop_signal(), Mailbox(directory)
     async with await smtp_server(mailbox, host, port) as server:
-        with ready_file(ready, host, server.sockets[0].getsockname()[1]):
+        with ExitStack() as stack:
+            if webhooks is not None:
+                saved = Mailbox(webhooks.directory)
+                create_webhook_key(webhooks.key_file)
+                key = load_webhook_key(webhooks.key_file)
+                stack.enter_context(receive_webhooks(saved, key, host, webhooks.port))
+            stack.enter_context(ready_file(ready, host, server.sockets[0].getsockname()[1]))
             await stop
 
 

@@ -1,0 +1,1 @@
+"""Order notifications by mail, SMS and push."""

@@ -1,0 +1,1 @@
+"""The marketplace: sellers, offers and payout ledgers."""

@@ -1,0 +1,1 @@
+"""Warehouses, order routing, pick jobs and the receipt of returns."""
