@@ -147,7 +147,7 @@ def as_value(product: Product) -> list[Any]:
 
 def details_as_value(product: Product) -> list[Any]:
     """Encode the details; nothing if all have their defaults."""
-    if product == Product(*product[:BASE_FIELDS]):
+    if not any(product[BASE_FIELDS:]):
         return []
     return [
         product.brand,

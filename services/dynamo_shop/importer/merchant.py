@@ -131,8 +131,10 @@ class _RowParser:
             featured=_parse_cell(row, "featured", cells.parse_flag) or False,
             brand=row.get("brand", ""),
             attributes=attributes,
-            weight_grams=_parse_cell(row, "weight", cells.parse_weight, unit, self._separator),
-            group_id=_parse_cell(row, "group", cells.parse_id) if "is variant" in row else "",
+            weight_grams=_parse_cell(row, "weight", cells.parse_weight, unit, self._separator) or 0,
+            group_id=(_parse_cell(row, "group", cells.parse_id) or "")
+            if "is variant" in row
+            else "",
         )
         try:
             check_product(from_proto(product))

@@ -86,12 +86,13 @@ class IndexReader:
                 popular = Query.term_set_query(self._schema, "key", best_sellers)
                 hits += self._searcher.search(_filter(query, [popular]), len(best_sellers)).hits
         summary.total = result.count
-        for facet in FACETS:
-            counted = self._restrict(text, criteria, ignore=facet)
-            getattr(summary, facet).extend(self._count_values(counted, facet))
+        self._count_values(query, FACETS, summary)
+        for facet, values in zip(FACETS, criteria.filters, strict=True):
+            if values and facet != "attributes":  # show the alternatives to the chosen values
+                self._count_values(self._restrict(text, criteria, ignore=facet), [facet], summary)
         addresses = [address for _, address in hits]
         columns = (self._searcher.fast_field_values(name, addresses) for name in (*KEYS, "price"))
-        rows = zip(*columns, (score for score, _ in hits), strict=True)
+        rows = zip(*columns, [score for score, _ in hits], strict=True)
         return Matches(list({row[0]: Candidate._make(row) for row in rows}.values()), summary)
 
     def suggest(self, words: Sequence[str]) -> list[str]:
@@ -158,11 +159,15 @@ class IndexReader:
             return query.and_must_not_match(self._term("unavailable_in", criteria.market))
         return query
 
-    def _count_values(self, query: Query, facet: str) -> list[search_pb2.FacetCount]:
-        request = {"values": {"terms": {"field": facet, "size": FACET_VALUES}}}
-        buckets = self._searcher.aggregate(query, request)["values"]["buckets"]
-        counts = sorted((-bucket["doc_count"], bucket["key"]) for bucket in buckets)
-        return [search_pb2.FacetCount(value=value, count=-count) for count, value in counts]
+    def _count_values(
+        self, query: Query, facets: Sequence[str], summary: search_pb2.SearchResponse
+    ) -> None:
+        """Set the counts of these facets in `summary`, in one pass over the matches."""
+        request = {facet: {"terms": {"field": facet, "size": FACET_VALUES}} for facet in facets}
+        for facet, result in self._searcher.aggregate(query, request).items():
+            summary.ClearField(facet)
+            for count, value in sorted((-b["doc_count"], b["key"]) for b in result["buckets"]):
+                getattr(summary, facet).add(value=value, count=-count)
 
     def _term(self, field: str, value: str | int) -> Query:
         return Query.term_query(self._schema, field, value, "freq")

@@ -107,7 +107,7 @@ class SearchService(search_pb2_grpc.SearchServiceServicer):
         response.MergeFrom(matches.summary)
         start = position.find_start(ranking.hits)
         page = ranking.hits[start : start + limit]
-        response.hits.extend(filter(None, (self._render(reader, hit, criteria) for hit in page)))
+        response.hits.extend(filter(None, [self._render(reader, hit, criteria) for hit in page]))
         if start + limit < len(ranking.hits):
             self._rankings.put(ranking_key, ranking)
             end = f"{start + limit}-{page[-1].key:x}"
