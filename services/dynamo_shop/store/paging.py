@@ -1,5 +1,7 @@
 """Page sizes and page tokens of listing RPCs."""
 
+from collections.abc import Sequence
+
 from dynamo_client import Entry, InvalidRequest, StrongTable
 from dynamo_shop.domain.errors import InvalidArgument
 
@@ -21,7 +23,7 @@ def parse_sort_key(page_token: str) -> str:
     return page_token
 
 
-def build_page_token(entries: list[Entry], limit: int) -> str:
+def build_page_token(entries: Sequence[Entry], limit: int) -> str:
     """Return the last sort key of a full page, or "" for the last page."""
     return entries[-1].sort_key.decode() if len(entries) == limit else ""
 
