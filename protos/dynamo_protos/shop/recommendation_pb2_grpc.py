@@ -39,6 +39,21 @@ class RecommendationServiceStub(object):
                 request_serializer=dynamo__protos_dot_shop_dot_recommendation__pb2.ListRecommendationsRequest.SerializeToString,
                 response_deserializer=dynamo__protos_dot_shop_dot_recommendation__pb2.ListRecommendationsResponse.FromString,
                 _registered_method=True)
+        self.Recommend = channel.unary_unary(
+                '/shop.v1.RecommendationService/Recommend',
+                request_serializer=dynamo__protos_dot_shop_dot_recommendation__pb2.RecommendRequest.SerializeToString,
+                response_deserializer=dynamo__protos_dot_shop_dot_recommendation__pb2.Recommendations.FromString,
+                _registered_method=True)
+        self.ListModels = channel.unary_unary(
+                '/shop.v1.RecommendationService/ListModels',
+                request_serializer=dynamo__protos_dot_shop_dot_recommendation__pb2.ListModelsRequest.SerializeToString,
+                response_deserializer=dynamo__protos_dot_shop_dot_recommendation__pb2.ModelVersions.FromString,
+                _registered_method=True)
+        self.ActivateModel = channel.unary_unary(
+                '/shop.v1.RecommendationService/ActivateModel',
+                request_serializer=dynamo__protos_dot_shop_dot_recommendation__pb2.ActivateModelRequest.SerializeToString,
+                response_deserializer=dynamo__protos_dot_shop_dot_recommendation__pb2.ModelVersions.FromString,
+                _registered_method=True)
 
 
 class RecommendationServiceServicer(object):
@@ -51,6 +66,27 @@ class RecommendationServiceServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def Recommend(self, request, context):
+        """Returns products by one method, filled up with top sellers and then featured products.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ListModels(self, request, context):
+        """Lists the three latest model versions, newest first.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ActivateModel(self, request, context):
+        """Serves another listed version. Other processes follow within five seconds.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
 
 def add_RecommendationServiceServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -58,6 +94,21 @@ def add_RecommendationServiceServicer_to_server(servicer, server):
                     servicer.ListRecommendations,
                     request_deserializer=dynamo__protos_dot_shop_dot_recommendation__pb2.ListRecommendationsRequest.FromString,
                     response_serializer=dynamo__protos_dot_shop_dot_recommendation__pb2.ListRecommendationsResponse.SerializeToString,
+            ),
+            'Recommend': grpc.unary_unary_rpc_method_handler(
+                    servicer.Recommend,
+                    request_deserializer=dynamo__protos_dot_shop_dot_recommendation__pb2.RecommendRequest.FromString,
+                    response_serializer=dynamo__protos_dot_shop_dot_recommendation__pb2.Recommendations.SerializeToString,
+            ),
+            'ListModels': grpc.unary_unary_rpc_method_handler(
+                    servicer.ListModels,
+                    request_deserializer=dynamo__protos_dot_shop_dot_recommendation__pb2.ListModelsRequest.FromString,
+                    response_serializer=dynamo__protos_dot_shop_dot_recommendation__pb2.ModelVersions.SerializeToString,
+            ),
+            'ActivateModel': grpc.unary_unary_rpc_method_handler(
+                    servicer.ActivateModel,
+                    request_deserializer=dynamo__protos_dot_shop_dot_recommendation__pb2.ActivateModelRequest.FromString,
+                    response_serializer=dynamo__protos_dot_shop_dot_recommendation__pb2.ModelVersions.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -87,6 +138,87 @@ class RecommendationService(object):
             '/shop.v1.RecommendationService/ListRecommendations',
             dynamo__protos_dot_shop_dot_recommendation__pb2.ListRecommendationsRequest.SerializeToString,
             dynamo__protos_dot_shop_dot_recommendation__pb2.ListRecommendationsResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def Recommend(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/shop.v1.RecommendationService/Recommend',
+            dynamo__protos_dot_shop_dot_recommendation__pb2.RecommendRequest.SerializeToString,
+            dynamo__protos_dot_shop_dot_recommendation__pb2.Recommendations.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ListModels(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/shop.v1.RecommendationService/ListModels',
+            dynamo__protos_dot_shop_dot_recommendation__pb2.ListModelsRequest.SerializeToString,
+            dynamo__protos_dot_shop_dot_recommendation__pb2.ModelVersions.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ActivateModel(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/shop.v1.RecommendationService/ActivateModel',
+            dynamo__protos_dot_shop_dot_recommendation__pb2.ActivateModelRequest.SerializeToString,
+            dynamo__protos_dot_shop_dot_recommendation__pb2.ModelVersions.FromString,
             options,
             channel_credentials,
             insecure,
