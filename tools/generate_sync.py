@@ -50,10 +50,14 @@ TARGETS = (
     Target("sync/strong.py", "strong.py", "self._table", ("StrongTable",), ("with_codec",)),
     Target("sync/documents.py", "documents.py", "self._part", CRDTS, ("of",)),
     Target("sync/security.py", "security.py", "self._security", ("Security",)),
+    Target("sync/transactions.py", "transactions/manager.py", "self._manager", ("Transactions",)),
+    Target(
+        "sync/transactional.py", "transactions/table.py", "self._items", ("TransactionalTable",)
+    ),
     Target("sync_backups.py", "backups/__init__.py", "backups"),
 )
 SYNC_NAMES = {"Maximum": "Extreme", "Minimum": "Extreme"}
-ITERATORS = ("Entries", "Changes", "StrongEntries", "StrongChanges", "Group")
+ITERATORS = ("Entries", "Changes", "StrongEntries", "StrongChanges", "Group", "Records")
 TASKLESS = {"get", "put", "delete", "touch", "compare_and_set"}
 """Methods of tables that need no asyncio task, and so can run in the calling thread."""
 WRAPPED_PARAMETERS = {

@@ -55,14 +55,37 @@ from dynamo_client.streams.strong_changes import StrongChange
 from dynamo_client.streams.strong_entries import StrongEntry
 from dynamo_client.strong import Conflict, StrongItem, StrongTable, StrongWrite
 from dynamo_client.table import Table
+from dynamo_client.transactions.errors import (
+    ConditionFailed,
+    TableExists,
+    TableNotReady,
+    TokenMismatch,
+    TransactionCancelled,
+    TransactionConflict,
+    UnknownIndex,
+)
+from dynamo_client.transactions.manager import Transactions
+from dynamo_client.transactions.optimistic import Action, Transaction
+from dynamo_client.transactions.schema import (
+    Field,
+    Index,
+    LogInfo,
+    TableInfo,
+    TableSpec,
+    encode_number,
+)
+from dynamo_client.transactions.table import Records, TransactionalTable
+from dynamo_client.transactions.values import KEEP, LogPage, LogRecord, Record, Written
 from dynamo_client.typed_values import typed
 
 __all__ = [
     "JSON",
+    "KEEP",
     "MSGPACK",
     "RAW",
     "AccessDenied",
     "AccessKey",
+    "Action",
     "CannotDecode",
     "CannotEncode",
     "Change",
@@ -70,6 +93,7 @@ __all__ = [
     "Client",
     "Closed",
     "Codec",
+    "ConditionFailed",
     "Conflict",
     "CorruptData",
     "CursorTooOld",
@@ -78,14 +102,19 @@ __all__ = [
     "DynamoError",
     "Entries",
     "Entry",
+    "Field",
     "Group",
     "IncompatiblePeer",
+    "Index",
     "InvalidCertificate",
     "InvalidContext",
     "InvalidQuorum",
     "InvalidRequest",
     "Item",
     "KeyTooLarge",
+    "LogInfo",
+    "LogPage",
+    "LogRecord",
     "NoNodeAnswered",
     "NotFound",
     "OutcomeUnknown",
@@ -94,6 +123,8 @@ __all__ = [
     "ProtocolViolation",
     "QuorumNotReached",
     "RateLimited",
+    "Record",
+    "Records",
     "Session",
     "Siblings",
     "StrongChange",
@@ -102,15 +133,28 @@ __all__ = [
     "StrongTable",
     "StrongWrite",
     "Table",
+    "TableExists",
+    "TableInfo",
+    "TableNotReady",
+    "TableSpec",
     "Tls",
     "TlsFailed",
+    "TokenMismatch",
     "TooManySiblings",
+    "Transaction",
+    "TransactionCancelled",
+    "TransactionConflict",
+    "TransactionalTable",
+    "Transactions",
     "Unauthenticated",
     "Unavailable",
+    "UnknownIndex",
     "UnknownTable",
     "ValueTooLarge",
     "Write",
+    "Written",
     "WrongCluster",
     "connect",
+    "encode_number",
     "typed",
 ]

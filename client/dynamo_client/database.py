@@ -7,9 +7,10 @@ async with connect("127.0.0.1:7400") as db:
 
 import asyncio
 import os
+from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack
 from types import TracebackType
-from typing import Any, Literal
+from typing import Any, Literal, TypeVar
 
 from dynamo.config import TableConfig
 from dynamo.errors import Code, Failure, InvalidRequest, Unavailable
@@ -43,6 +44,11 @@ from dynamo_client.security import Security
 from dynamo_client.session import Session
 from dynamo_client.strong import StrongTable, strong_outcome
 from dynamo_client.table import Table
+from dynamo_client.transactions.manager import Transactions
+from dynamo_client.transactions.optimistic import Transaction
+from dynamo_client.transactions.storage.cluster import ClusterStore
+
+T = TypeVar("T")
 
 
 def connect(
@@ -129,6 +135,7 @@ class Database:
         self._session_option = session
         self._session: Session | None = None
         self._guard: ForkGuard | None = None
+        self._transactions: Transactions | None = None
 
     async def __aenter__(self) -> "Database":
         if self._router is not None:
@@ -170,6 +177,21 @@ class Database:
     def security(self) -> Security:
         """Users, roles, access keys, rate limits and the audit log."""
         return Security(self, self._require_router())
+
+    @property
+    def transactions(self) -> Transactions:
+        """Tables with multi-item transactions, secondary indexes and a change log."""
+        router = self._require_router()
+        if self._transactions is None:
+            assert self._operations is not None, "the database is open"
+            store = ClusterStore(self, router, self._operations, self._lookup)
+            self._transactions = Transactions(store, self.security, self._timeout_ms)
+            self._stack.push_async_callback(self._transactions._close)
+        return self._transactions
+
+    async def transact(self, fn: Callable[[Transaction], Awaitable[T]]) -> T:
+        """Run `fn` as a serializable transaction; see `Transactions.transact`."""
+        return await self.transactions.transact(fn)
 
     def clone(self) -> "Database":
         """Return an unopened database with the same options, which continues this one's session."""

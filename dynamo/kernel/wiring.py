@@ -162,6 +162,7 @@ class Components:
             self._build_abstention_check(),
             self.replica.damaged,
             floors,
+            lambda table, now_ms: self.snapshots.holds(table, now_ms),
         )
 
         self.puts = PutCoordinator(state, self.hints)
@@ -189,7 +190,7 @@ class Components:
         self.strong: StrongCoordinator = self._build_strong()
         if previous is not None and previous.state.ring.epoch == ring.epoch:
             self.strong.continue_from(previous.strong)
-        self.snapshots = SnapshotService(
+        self.snapshots: SnapshotService = SnapshotService(
             trees,
             lambda: state.epoch,
             identity.actor,

@@ -17,6 +17,19 @@ from dynamo.messages.validation import (
 )
 from dynamo.model.types import Actor, ItemKey, NodeId
 
+TRANSACTION_CATALOG, TRANSACTION_PREFIX = "tx-catalog", "tx."
+HOLD_MS = 5000.0
+"""The longest time for which BeginSnapshot stops the writes of transactional tables (122)."""
+
+
+def is_transactional(table: str) -> bool:
+    """Return whether a strong table belongs to `dynamo_client.transactions`."""
+    return table.startswith(TRANSACTION_PREFIX) or table in (
+        TRANSACTION_CATALOG,
+        "tx-heads",
+        "tx-commits",
+    )
+
 
 def _check_begin_restore(raw: tuple[Any, ...]) -> bool:
     return 0 < len(raw[2]) <= 64 and are_all(raw[3], str)

@@ -1,6 +1,7 @@
 """Messages for strong tables (CASPaxos, dynamo.strong).
 
     StrongPut, StrongGet, StrongTouch ────▶ StrongResponse or Failed
+    StrongCount ──────────────────────────▶ StrongResponse or Failed
     PrepareRequest, AcceptorStateRequest ─▶ AcceptorStateResponse
     AcceptRequest ────────────────────────▶ Accepted
     TombstoneCheck ───────────────────────▶ TombstonesHeld, and then RemoveTombstones
@@ -92,6 +93,24 @@ class StrongGet(NamedTuple):
 
 
 STRONG_GET = declare(StrongGet, 91, from_clients=True, permission=READ_ITEM)
+
+
+class StrongCount(NamedTuple):
+    """A StrongGet that reports the version of a deletion too, until it is collected. Protocol 10.
+
+    Two equal responses show that an absent item was not written in between.
+    """
+
+    kind: int
+    id: int
+    deadline_ms: int
+    epoch: int
+    table: TableId
+    key: bytes
+    sort_key: bytes
+
+
+STRONG_COUNT = declare(StrongCount, 230, from_clients=True, permission=READ_ITEM)
 
 
 class StrongTouch(NamedTuple):

@@ -22,7 +22,7 @@ from dynamo.limits import ConfigError, Limits
 from dynamo.model.keys import TABLE_ID_MAX
 from dynamo.model.types import TableId
 
-TABLES_MAX = 256
+TABLES_MAX = 1024
 """Tables per cluster. Raising it: each epoch and discovery response grows by about 150 bytes per
 table."""
 FIXED = ("id", "name", "conflict_rule")

@@ -88,10 +88,12 @@ class AcceptorStore(Component):
         abstains: Callable[[PartitionId], str],
         damaged: list[ItemKey],
         floors: Floors,
+        holds: Callable[[TableConfig, float], str] = lambda table, now_ms: "",
     ) -> None:
         """`abstains` returns why this node cannot vote in a partition, or an empty string. Corrupt
-        register keys are appended to `damaged` for repair."""
-        self._state, self._epoch = state, state.rings.epoch
+        register keys are appended to `damaged` for repair. `holds` returns why a table must accept
+        no value at that time, or an empty string."""
+        self._state, self._epoch, self._holds = state, state.rings.epoch, holds
         self._actor, self._store, self.abstains = actor, store, abstains
         self._damaged, self.floors = damaged, floors
         self._unsynced: dict[ItemKey, Ballot] = {}
@@ -194,6 +196,8 @@ class AcceptorStore(Component):
         state, refused = self._load_if_voter(source, message, ballot.epoch)
         if state is None:
             return refused
+        if cause := self._holds(self._state.tables[table_of_key(message.key)], now.monotonic_ms):
+            return _reply(source, ReplicaRefused(REPLICA_REFUSED, message.id, cause))
         after = state.accept(ballot, message.value, message.next_counter)
         if after is None:
             return self._reject_ballot(source, message.id, state)

@@ -10,6 +10,7 @@ from dynamo.messages.kv import failed
 from dynamo.messages.registry import Message
 from dynamo.messages.strong import (
     STRONG_RESPONSE,
+    StrongCount,
     StrongGet,
     StrongPut,
     StrongResponse,
@@ -24,14 +25,14 @@ from dynamo.records.idempotency import KEYS_NEED_UPGRADE, is_keyed, write_identi
 from dynamo.records.restamping import refuse_old_write
 from dynamo.ring.joint import Rings
 from dynamo.strong.acceptor import Acceptor
-from dynamo.strong.register import NO_OPERATION, ChangeOutcome, RegisterChange, Verdict
+from dynamo.strong.register import NO_OPERATION, ChangeOutcome, Register, RegisterChange, Verdict
 
 OPERATION_BYTES = 20
 INTERNAL_SOURCE = -1
 """The source of repair and expiry rounds, which have no client."""
 
 
-StrongMessage: TypeAlias = StrongPut | StrongGet | StrongTouch | StrongVersions
+StrongMessage: TypeAlias = StrongPut | StrongGet | StrongCount | StrongTouch | StrongVersions
 
 
 class CoordinatorView(Protocol):
@@ -71,7 +72,17 @@ class CoordinatorView(Protocol):
 class StrongRequest:
     """An admitted read or change."""
 
-    __slots__ = ("change", "id", "is_open", "key", "mark_ms", "source", "started_ms", "tried")
+    __slots__ = (
+        "change",
+        "counts_deletes",
+        "id",
+        "is_open",
+        "key",
+        "mark_ms",
+        "source",
+        "started_ms",
+        "tried",
+    )
 
     def __init__(
         self, source: Source, id: int, key: ItemKey, change: RegisterChange | None, now_ms: float
@@ -84,6 +95,12 @@ class StrongRequest:
         """Whether an acceptor may have a value that includes this change."""
         self.mark_ms = 0
         """If set, the wall-clock time with which to mark the item if it is deleted."""
+        self.counts_deletes = False
+
+    def read(self, register: Register) -> ChangeOutcome:
+        """Return this read's outcome."""
+        version = register.changes if self.counts_deletes else register.version
+        return ChangeOutcome(Verdict.READ, version, register.payload)
 
 
 class RequestTracker:
@@ -209,7 +226,3 @@ class RequestTracker:
                 Code.VALUE_TOO_LARGE, f"the value has {size} bytes; the limit is {limit}"
             )
         return validate_ttl(message.ttl_ms)
-
-
-def read(version: int, payload: bytes | None) -> ChangeOutcome:
-    return ChangeOutcome(Verdict.READ, version, payload)

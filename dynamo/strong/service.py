@@ -18,6 +18,7 @@ from dynamo.messages.strong import (
     AcceptorStateRequest,
     AcceptorStateResponse,
     BallotRejected,
+    StrongCount,
     StrongGet,
     StrongPut,
     StrongTouch,
@@ -37,7 +38,6 @@ from dynamo.strong.requests import (
     RequestTracker,
     StrongMessage,
     StrongRequest,
-    read,
 )
 from dynamo.strong.versions import VersionReader
 from dynamo.util.timers import TimerWheel
@@ -100,6 +100,7 @@ class StrongCoordinator(Component):
             StrongPut: self._on_change,
             StrongTouch: self._on_change,
             StrongGet: self._on_get,
+            StrongCount: self._on_get,
             AcceptorStateResponse: self._on_acceptor_state,
             Accepted: lambda s, m, now: self._proposer.accepted(s, m.id, now.monotonic_ms),
             BallotRejected: self._on_ballot_rejected,
@@ -177,11 +178,14 @@ class StrongCoordinator(Component):
             return request
         return self._proposer.add(request, now.monotonic_ms)
 
-    def _on_get(self, source: Source, message: StrongGet, now: Instant) -> list[Effect]:
+    def _on_get(
+        self, source: Source, message: StrongGet | StrongCount, now: Instant
+    ) -> list[Effect]:
         now_ms = now.monotonic_ms
         request = self._admit(source, message, now)
         if isinstance(request, list):
             return request
+        request.counts_deletes = type(message) is StrongCount
         key, voter_set = request.key, self._proposer.voter_set(request.key)
         nodes = self._proposer.reachable(voter_set)
         if not voter_set.is_quorum(nodes):
@@ -238,7 +242,7 @@ class StrongCoordinator(Component):
             return self._requests.fail(pending.request, failure, now_ms)
         if apply_expiry(register, self._expiry_clock_ms) is not register:
             return self._proposer.add(pending.request, now_ms)  # decide the expiry first
-        outcome = read(register.version, register.payload)
+        outcome = pending.request.read(register)
         return self._requests.complete(pending.request, outcome, now_ms)
 
     def _on_ballot_rejected(

@@ -40,6 +40,7 @@ TRACED_KINDS: Final = frozenset(
         query.REGISTER_QUERY,
         strong.STRONG_PUT,
         strong.STRONG_GET,
+        strong.STRONG_COUNT,
         strong.STRONG_TOUCH,
         ttl.TOUCH,
         strong.PREPARE_REQUEST,

@@ -54,7 +54,7 @@ async def change_table(
     fields: tuple[object, ...] = (name, options)
     if action == "drop":  # send the id, so that a retry cannot drop a re-created table
         known = router.view.by_name.get(name)
-        options = {} if known is None else {"id": known.id}
+        options = options or ({} if known is None else {"id": known.id})
         fields = (name, *options.values())
     deadline_ms, maybe_applied = router.calls.now_ms() + timeout_ms, False
     while True:

@@ -24,9 +24,11 @@ from dynamo.encryption.keyring import Keyring
 from dynamo.errors import AccessDenied, Code, CorruptData, DynamoError, Failure
 from dynamo.messages.snapshot import (
     BEGIN_SNAPSHOT,
+    HOLD_MS,
     READ_SNAPSHOT,
     SNAPSHOT_BEGUN,
     SNAPSHOT_PAGE,
+    TRANSACTION_CATALOG,
     SnapshotBegun,
     SnapshotPage,
 )
@@ -44,7 +46,7 @@ from dynamo_client.database import Database
 PAGE_TIMEOUT_MS = 10_000.0
 """How long a node may take for one page."""
 
-_FIRST = ItemKey(b"")
+_FIRST, _BEFORE_ALL_ITEMS = ItemKey(b""), ItemKey(b"\x00")
 
 
 class SnapshotSources:
@@ -56,10 +58,43 @@ class SnapshotSources:
         """The nodes whose data could not be read completely, with the reasons."""
         self._smallest_w = min((table.w_least for table in db.view().tables.values()), default=1)
 
-    async def begin(self, node: NodeId) -> SnapshotBegun | None:
+    async def begin_all(
+        self, nodes: Sequence[NodeId], timeout_ms: float | None = None
+    ) -> dict[NodeId, SnapshotBegun]:
+        """Pin the nodes' current data, and return the responses of those that did."""
+        begun = await asyncio.gather(*(self.begin(node, timeout_ms) for node in nodes))
+        return {node: response for node, response in zip(nodes, begun, strict=True) if response}
+
+    async def begin_together(self, nodes: Sequence[NodeId]) -> dict[NodeId, SnapshotBegun]:
+        """Pin views in which no write of a transactional table lacks one that preceded it.
+
+        The first round stops those writes on every node, the second pins what was written before,
+        and the first page lets them continue (decision 122).
+        """
+        router = self._db._require_router()
+
+        def find_link(node: NodeId) -> object:
+            peer = router.peer(node)
+            return peer and peer.link
+
+        started_ms = router.calls.now_ms()
+        links = {node: find_link(node) for node in nodes}
+        holding = await self.begin_all(nodes, HOLD_MS / 3)
+        pinned = await self.begin_all([*holding], HOLD_MS / 3)
+        is_late = router.calls.now_ms() - started_ms > 0.9 * HOLD_MS
+        if is_late or any(find_link(node) is not links[node] for node in pinned):
+            await asyncio.gather(*map(self.end, pinned))
+            problem = "transactions resumed before every node had begun the snapshot; try again"
+            raise Failure(Code.NOT_SERVING, problem).error()
+        await asyncio.gather(*(self.page(node, _FIRST, _BEFORE_ALL_ITEMS) for node in pinned))
+        return pinned
+
+    async def begin(self, node: NodeId, timeout_ms: float | None = None) -> SnapshotBegun | None:
         """Pin a node's current data. Return None if that fails."""
         try:
-            begun: SnapshotBegun = await self._db.ask(node, BEGIN_SNAPSHOT, SNAPSHOT_BEGUN)
+            begun: SnapshotBegun = await self._db.ask(
+                node, BEGIN_SNAPSHOT, SNAPSHOT_BEGUN, timeout_ms=timeout_ms
+            )
         except AccessDenied:
             raise
         except DynamoError as error:
@@ -156,10 +191,10 @@ async def read_snapshot(
     the records are read.
     """
     view, nodes = db.view(), SnapshotSources(db)
-    begun = await asyncio.gather(*map(nodes.begin, view.rings.members))
-    pinned = {
-        node: response for node, response in zip(view.rings.members, begun, strict=True) if response
-    }
+    if TRANSACTION_CATALOG in view.by_name:
+        pinned = await nodes.begin_together(view.rings.members)
+    else:
+        pinned = await nodes.begin_all(view.rings.members)
     if any(response.epoch != view.ring.epoch for response in pinned.values()):
         raise Failure(Code.WRONG_RING, "the members are changing; try again").error()
     manifest = Manifest(

@@ -10,6 +10,7 @@ from dynamo.config import ConflictRule
 from dynamo.crdt.documents import list_crdts
 from dynamo.crdt.entries import CHANGES_MAX, Entry, Kind, Removal, encode_changes
 from dynamo.errors import InvalidRequest
+from dynamo.messages.snapshot import TRANSACTION_CATALOG, TRANSACTION_PREFIX
 from dynamo.model.keys import parse_item_key, table_of_key
 from dynamo.model.types import ItemKey
 from dynamo.records.codec import decode_document_value, decode_record
@@ -50,6 +51,11 @@ async def restore_table(
     saved = {table["name"]: table for table in source.manifest.tables}
     if name not in saved:
         raise InvalidRequest(f"the backup has no table {name!r}; it has {', '.join(saved)}")
+    if TRANSACTION_CATALOG in saved and name.startswith((TRANSACTION_PREFIX, "tx-")):
+        raise InvalidRequest(
+            f"{name} is a part of the transactional tables and is not consistent by itself; "
+            "restore the whole backup into a new cluster, and copy the items from there"
+        )
     table, rule = {**saved[name], "name": target}, saved[name]["conflict_rule"]
     await db.tables()  # refreshes the view
     exists = check_table(db.view(), table)

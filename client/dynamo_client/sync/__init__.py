@@ -68,14 +68,36 @@ from dynamo_client.sync.iterators import Changes, Entries
 from dynamo_client.sync.security import Security
 from dynamo_client.sync.strong import StrongTable
 from dynamo_client.sync.table import Session, Table
+from dynamo_client.sync.transactional import Records, TransactionalTable
+from dynamo_client.sync.transactions import Action, Transaction, Transactions
+from dynamo_client.transactions.errors import (
+    ConditionFailed,
+    TableExists,
+    TableNotReady,
+    TokenMismatch,
+    TransactionCancelled,
+    TransactionConflict,
+    UnknownIndex,
+)
+from dynamo_client.transactions.schema import (
+    Field,
+    Index,
+    LogInfo,
+    TableInfo,
+    TableSpec,
+    encode_number,
+)
+from dynamo_client.transactions.values import KEEP, LogPage, LogRecord, Record, Written
 from dynamo_client.typed_values import typed
 
 __all__ = [
     "JSON",
+    "KEEP",
     "MSGPACK",
     "RAW",
     "AccessDenied",
     "AccessKey",
+    "Action",
     "CannotDecode",
     "CannotEncode",
     "Change",
@@ -83,6 +105,7 @@ __all__ = [
     "Client",
     "Closed",
     "Codec",
+    "ConditionFailed",
     "Conflict",
     "CorruptData",
     "CursorTooOld",
@@ -91,14 +114,19 @@ __all__ = [
     "DynamoError",
     "Entries",
     "Entry",
+    "Field",
     "Group",
     "IncompatiblePeer",
+    "Index",
     "InvalidCertificate",
     "InvalidContext",
     "InvalidQuorum",
     "InvalidRequest",
     "Item",
     "KeyTooLarge",
+    "LogInfo",
+    "LogPage",
+    "LogRecord",
     "NoNodeAnswered",
     "NotFound",
     "OutcomeUnknown",
@@ -107,6 +135,8 @@ __all__ = [
     "ProtocolViolation",
     "QuorumNotReached",
     "RateLimited",
+    "Record",
+    "Records",
     "Session",
     "Siblings",
     "StrongChange",
@@ -115,16 +145,29 @@ __all__ = [
     "StrongTable",
     "StrongWrite",
     "Table",
+    "TableExists",
+    "TableInfo",
+    "TableNotReady",
+    "TableSpec",
     "Tls",
     "TlsFailed",
+    "TokenMismatch",
     "TooManySiblings",
+    "Transaction",
+    "TransactionCancelled",
+    "TransactionConflict",
+    "TransactionalTable",
+    "Transactions",
     "Unauthenticated",
     "Unavailable",
+    "UnknownIndex",
     "UnknownTable",
     "ValueTooLarge",
     "Write",
+    "Written",
     "WrongCluster",
     "connect",
+    "encode_number",
     "typed",
 ]
 
@@ -211,6 +254,15 @@ class Database:
     def security(self) -> Security:
         """Users, roles, access keys, rate limits and the audit log."""
         return Security(self._connector)
+
+    @property
+    def transactions(self) -> Transactions:
+        """Tables with multi-item transactions, secondary indexes and a change log."""
+        return Transactions(self._connector)
+
+    def transact(self, fn: Callable[[Transaction], T]) -> T:
+        """Run `fn` in this thread as a serializable transaction, again after a conflict."""
+        return self.transactions.transact(fn)
 
     def token(self) -> bytes:
         """Return the token of this connection's session. Raises InvalidRequest without one."""

@@ -2,7 +2,8 @@
 
 Nodes pin their stores at different moments. A record that an unpinned node hands to a pinned one
 and then drops would be in neither view. An owner therefore refuses hints and former-owner handoffs
-until the first page is read, by which time all nodes have pinned.
+until the first page is read, by which time all nodes have pinned. For the same time it accepts
+no value for a transactional table (decision 122).
 
 A pinned view costs memory and disk, so there is at most one. It is released when the client
 disconnects, after IDLE_MS, or on a ring change. Writes continue meanwhile.
@@ -14,12 +15,14 @@ from collections.abc import Set as AbstractSet
 from typing import Any
 
 from dynamo.component import Component, Handler
+from dynamo.config import TableConfig
 from dynamo.errors import Code, CorruptData, Failure
 from dynamo.merkle.tree import ROOT
 from dynamo.messages.events import Effect, Send, Source
 from dynamo.messages.kv import failed
 from dynamo.messages.snapshot import (
     DIGESTS_RESPONSE,
+    HOLD_MS,
     SNAPSHOT_BEGUN,
     SNAPSHOT_PAGE,
     BeginSnapshot,
@@ -28,6 +31,7 @@ from dynamo.messages.snapshot import (
     ReadSnapshot,
     SnapshotBegun,
     SnapshotPage,
+    is_transactional,
 )
 from dynamo.model.types import Actor, Instant, ItemKey, NodeId, PartitionId
 from dynamo.ports import Pinned
@@ -79,6 +83,11 @@ class SnapshotService(Component):
 
     def handlers(self) -> dict[type[Any], Handler]:
         return {BeginSnapshot: self._begin, ReadSnapshot: self._read, DigestsRequest: self._digests}
+
+    def holds(self, table: TableConfig, now_ms: float) -> str:
+        """Return why a strong table must accept no value now, or an empty string."""
+        is_held = self.is_beginning and now_ms < self._last_request_ms + HOLD_MS
+        return BEGINNING if is_held and is_transactional(table.name) else ""
 
     def client_disconnected(self, client: int) -> None:
         if client == self._reader:

@@ -44,6 +44,7 @@ ALLOWED: dict[str, set[str]] = {
     "ReplicaGet": READERS,
     "ReplicaGets": READERS,
     "RepairRequest": READERS,
+    "StrongCount": READERS,
     "StrongGet": READERS,
     "StrongVersions": READERS,
     "AcceptorStateRequest": READERS,

@@ -1,0 +1,114 @@
+"""The blocking interface to `dynamo_client.transactions.table`."""
+
+from typing import Any, Self, Unpack
+
+from dynamo_client._runtime.connector import Connector
+from dynamo_client.sync.calls import Caller
+from dynamo_client.table import Key
+from dynamo_client.transactions import table
+from dynamo_client.transactions.schema import TableInfo
+from dynamo_client.transactions.table import Bounds, Condition
+from dynamo_client.transactions.values import Record, Update, Written
+
+
+class Records:
+    """The items of a query or scan, for one thread at a time."""
+
+    def __init__(self, caller: Caller, source: table.Records) -> None:
+        self._caller, self._source = caller, source
+
+    def __iter__(self) -> Self:
+        return self
+
+    def __next__(self) -> Record:
+        if not (self._source.ready or self._caller.wait(self._source.more)):
+            raise StopIteration
+        return self._source.take()
+
+
+class TransactionalTable:
+    """See `dynamo_client.TransactionalTable`. Functions run in the client's own thread."""
+
+    def __init__(self, connector: Connector, target: str | TableInfo) -> None:
+        self._connector, self._target = connector, target
+        self.name = target.name if isinstance(target, TableInfo) else target
+
+    @property
+    def _items(self) -> table.TransactionalTable:
+        return self._connector.connection().database.transactions.table(self._target)
+
+    # Generated below this line by tools/generate_sync.py; do not edit.
+
+    def get(self, key: Key, *, sort_key: Key = b"") -> Any:
+        """Return an item's latest value, or None if it is missing."""
+        return self._connector.wait(lambda: self._items.get(key, sort_key=sort_key))
+
+    def put(
+        self, key: Key, value: Any, *, sort_key: Key = b"", condition: Condition | None = None
+    ) -> Written:
+        """Write a value other than None. Raises ConditionFailed unless `condition(old value)`."""
+        return self._connector.wait(
+            lambda: self._items.put(key, value, sort_key=sort_key, condition=condition)
+        )
+
+    def delete(
+        self, key: Key, *, sort_key: Key = b"", condition: Condition | None = None
+    ) -> Written:
+        """Delete an item if it exists. Raises ConditionFailed unless `condition(old value)`."""
+        return self._connector.wait(
+            lambda: self._items.delete(key, sort_key=sort_key, condition=condition)
+        )
+
+    def update(self, key: Key, fn: Update, *, sort_key: Key = b"") -> Written:
+        """Atomically replace the value with `fn(value)`, where None means missing."""
+        return self._connector.wait(lambda: self._items.update(key, fn, sort_key=sort_key))
+
+    def query(
+        self,
+        key: Key,
+        *,
+        reverse: bool = False,
+        after: Record | None = None,
+        limit: int | None = None,
+        **bounds: Unpack[Bounds],
+    ) -> Records:
+        """Iterate over the items of one key, in the order of their sort keys' bytes."""
+        return Records(
+            self._connector.connection(),
+            self._items.query(key, reverse=reverse, after=after, limit=limit, **bounds),
+        )
+
+    def query_index(
+        self,
+        index: str,
+        key: Any,
+        *,
+        reverse: bool = False,
+        after: Record | None = None,
+        limit: int | None = None,
+        **bounds: Unpack[Bounds],
+    ) -> Records:
+        """Iterate over the items whose partition field is `key`, in the order of the sort field."""
+        return Records(
+            self._connector.connection(),
+            self._items.query_index(
+                index, key, reverse=reverse, after=after, limit=limit, **bounds
+            ),
+        )
+
+    def scan(
+        self,
+        *,
+        segment: int = 0,
+        segments: int = 1,
+        index: str | None = None,
+        after: Record | None = None,
+        limit: int | None = None,
+    ) -> Records:
+        """Iterate over one of `segments` disjoint parts of the table, grouped by key."""
+        return Records(
+            self._connector.connection(),
+            self._items.scan(
+                segment=segment, segments=segments, index=index, after=after, limit=limit
+            ),
+        )

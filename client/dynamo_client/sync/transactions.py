@@ -1,0 +1,177 @@
+"""The blocking interface to `dynamo_client.transactions`."""
+
+from collections.abc import Callable, Iterable
+from typing import Any, NamedTuple, TypeVar
+
+from dynamo.errors import InvalidRequest
+from dynamo_client._runtime.connector import Connector
+from dynamo_client.security import AccessLevel
+from dynamo_client.sync.transactional import TransactionalTable
+from dynamo_client.table import Key
+from dynamo_client.transactions import manager, optimistic
+from dynamo_client.transactions import table as asynchronous
+from dynamo_client.transactions.errors import TransactionConflict
+from dynamo_client.transactions.schema import Field, Index, LogInfo, TableInfo, TableSpec
+from dynamo_client.transactions.values import LogPage, Update, Written
+
+T = TypeVar("T")
+
+ItemName = tuple[TransactionalTable, Key] | tuple[TransactionalTable, Key, Key]
+
+
+class Action(NamedTuple):
+    """One item of a write transaction, and its update function."""
+
+    table: TransactionalTable
+    key: Key
+    fn: Update
+    sort_key: Key = b""
+
+
+class Transaction:
+    """One run of the function that `transact` was given. It sees its own writes."""
+
+    def __init__(self, connector: Connector) -> None:
+        self._connector, self._buffer = connector, optimistic.Transaction()
+
+    def get(self, table: TransactionalTable, key: Key, *, sort_key: Key = b"") -> Any:
+        """Return an item's value, or None if it is missing."""
+        items = _unwrap(table)
+        return self._connector.wait(lambda: self._buffer.get(items, key, sort_key=sort_key))
+
+    def put(self, table: TransactionalTable, key: Key, value: Any, *, sort_key: Key = b"") -> None:
+        """Write a value at the commit."""
+        self._buffer.put(_unwrap(table), key, value, sort_key=sort_key)
+
+    def delete(self, table: TransactionalTable, key: Key, *, sort_key: Key = b"") -> None:
+        """Delete an item at the commit."""
+        self._buffer.delete(_unwrap(table), key, sort_key=sort_key)
+
+
+class Transactions:
+    """See `dynamo_client.Transactions`. Only `transact` runs its function in the calling thread."""
+
+    def __init__(self, connector: Connector) -> None:
+        self._connector = connector
+
+    @property
+    def _manager(self) -> manager.Transactions:
+        return self._connector.connection().database.transactions
+
+    def table(self, table: str | TableInfo) -> TransactionalTable:
+        """Open a table without I/O. Given a TableInfo, it excludes a later table of that name."""
+        return TransactionalTable(self._connector, table)
+
+    def write(
+        self, actions: Iterable[Action], *, token: str | None = None, fingerprint: bytes = b""
+    ) -> list[Written] | None:
+        """Apply up to 100 updates of distinct items, all or none. Raises TransactionCancelled."""
+        unwrapped = [optimistic.Action(_unwrap(each[0]), *each[1:]) for each in actions]
+        return self._connector.wait(
+            lambda: self._manager.write(unwrapped, token=token, fingerprint=fingerprint)
+        )
+
+    def read(self, items: Iterable[ItemName]) -> list[Any]:
+        """Return the values that up to 100 (table, key[, sort key]) had at one moment."""
+        unwrapped: list[Any] = [(_unwrap(each[0]), *each[1:]) for each in items]
+        return self._connector.wait(lambda: self._manager.read(unwrapped))
+
+    def transact(self, fn: Callable[[Transaction], T]) -> T:
+        """Run `fn` as a serializable transaction, again after a conflict, and return its result."""
+        wait, backoff = self._connector.wait, self._manager._start_backoff()
+        while True:
+            transaction = Transaction(self._connector)
+            try:
+                result = fn(transaction)
+            except Exception:
+                if wait(transaction._buffer._is_current):
+                    raise
+            else:
+                if wait(transaction._buffer._commit):
+                    return result
+            if not wait(backoff.wait):
+                raise TransactionConflict()
+
+    # Generated below this line by tools/generate_sync.py; do not edit.
+
+    def create_table(
+        self,
+        name: str,
+        *,
+        indexes: Iterable[Index] = (),
+        change_log: bool = False,
+        expiry: Field | None = None,
+        metadata: Any = None,
+    ) -> TableInfo:
+        """Create a table that is ready for use; see `TableSpec`. Raises TableExists."""
+        return self._connector.wait(
+            lambda: self._manager.create_table(
+                name, indexes=list(indexes), change_log=change_log, expiry=expiry, metadata=metadata
+            )
+        )
+
+    def describe_table(self, name: str, *, cached: bool = False) -> TableInfo:
+        """Return a table's entry; with `cached`, one up to 1 s old. Raises UnknownTable."""
+        return self._connector.wait(lambda: self._manager.describe_table(name, cached=cached))
+
+    def list_tables(self) -> list[str]:
+        """Return the names of the transactional tables, sorted."""
+        return self._connector.wait(lambda: self._manager.list_tables())
+
+    def alter_table(
+        self, name: str, change: Callable[[TableSpec], TableSpec], *, wait: bool = True
+    ) -> TableInfo:
+        """Atomically replace a table's spec with `change(spec)`, which may run several times."""
+        return self._connector.wait(lambda: self._manager.alter_table(name, change, wait=wait))
+
+    def create_index(self, table: str, index: Index, *, wait: bool = True) -> TableInfo:
+        """Add an index while the table is in use, as `alter_table` does."""
+        return self._connector.wait(lambda: self._manager.create_index(table, index, wait=wait))
+
+    def drop_index(self, table: str, index: str) -> TableInfo:
+        """Remove an index; a maintainer deletes its rows. Raises UnknownIndex."""
+        return self._connector.wait(lambda: self._manager.drop_index(table, index))
+
+    def drop_table(
+        self, name: str, *, check: Callable[[TableInfo], None] | None = None
+    ) -> TableInfo:
+        """Drop a table unless `check` raises. Its change log stays readable for a day."""
+        return self._connector.wait(lambda: self._manager.drop_table(name, check=check))
+
+    def list_logs(self, table: str | None = None) -> list[LogInfo]:
+        """Return the change logs of one or all tables, including those closed within a day."""
+        return self._connector.wait(lambda: self._manager.list_logs(table))
+
+    def read_log(
+        self, log: LogInfo, shard: int, *, after: int | None = None, limit: int = 1000
+    ) -> LogPage:
+        """Read a shard's records behind the sequence number `after`, or from the oldest."""
+        return self._connector.wait(
+            lambda: self._manager.read_log(log, shard, after=after, limit=limit)
+        )
+
+    def log_position(self, log: LogInfo, shard: int) -> int:
+        """Return the sequence number of a shard's newest record, or 0."""
+        return self._connector.wait(lambda: self._manager.log_position(log, shard))
+
+    def maintain(self, *, interval_ms: float = 30000) -> None:
+        """Sweep all tables and finish interrupted table changes, until cancelled."""
+        self._connector.wait(lambda: self._manager.maintain(interval_ms=interval_ms))
+
+    def sweep(self, table: str) -> None:
+        """Do all of a maintainer's work for one table at once."""
+        self._connector.wait(lambda: self._manager.sweep(table))
+
+    def flush(self) -> None:
+        """Wait for this client's background work, such as publishing its changes."""
+        self._connector.wait(lambda: self._manager.flush())
+
+    def grant(self, role: str, table: str, access: AccessLevel) -> None:
+        """Give a role the grants with which it can read, write or administer a table."""
+        self._connector.wait(lambda: self._manager.grant(role, table, access))
+
+
+def _unwrap(table: object) -> asynchronous.TransactionalTable:
+    if not isinstance(table, TransactionalTable):
+        raise InvalidRequest(f"expected a table from db.transactions.table, not {table!r:.100}")
+    return table._items

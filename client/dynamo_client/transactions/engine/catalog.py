@@ -1,0 +1,223 @@
+"""Reads and changes table definitions, and caches them under a lease.
+
+Invariant: an operation returns only after `open`, called after its last access to an item, has
+given it the definition that it used. A backfill starts FENCE_MS after its generation was published,
+so either it finds the item, or the operation learns of the generation and updates the item itself.
+"""
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from typing import NamedTuple, TypeVar
+
+from dynamo.errors import Code, Failure, UnknownTable
+from dynamo_client.transactions.schema import check_name
+from dynamo_client.transactions.storage import layout
+from dynamo_client.transactions.storage.definition import Definition, load_field
+from dynamo_client.transactions.storage.envelope import Address, pack, unpack
+from dynamo_client.transactions.storage.index_rows import IndexFields
+from dynamo_client.transactions.storage.port import Segment, Slot, Store
+
+T = TypeVar("T")
+
+LEASE_MS = 1000.0
+"""How long a definition is used. Raising it delays backfills; lowering it adds catalog reads."""
+FENCE_MS = 1.25 * LEASE_MS
+"""The margin is for clocks that run at different rates."""
+PAGE_ITEMS = 256
+
+
+class TableRef(NamedTuple):
+    """A table's name and, unless any table of that name will do, its id."""
+
+    name: str
+    id: str | None = None
+
+
+class OpenTable:
+    """An active table's definition, and the ids of the store's tables that hold its data."""
+
+    def __init__(self, name: str, definition: Definition, items: int, rows: int) -> None:
+        self.name, self.definition, self.items, self.rows = name, definition, items, rows
+        self.id, self.generation = definition.id, definition.generation
+        self.ref, self.info = TableRef(name, definition.id), definition.describe(name)
+        self.indexes = {
+            index.name: IndexFields(index.id, load_field(index.partition), load_field(index.sort))
+            for index in definition.indexes
+        }
+        self.log = definition.log.created_ms if definition.log else 0
+        self.valid_until_ms = 0.0
+        self.expects_inserts = True
+        """Whether the last write of an item that was not remembered found it missing."""
+
+    def locate(self, key: bytes, sort_key: bytes) -> "Item":
+        return Item(self, key, Slot(self.items, layout.shorten_key(key), sort_key))
+
+
+class Item(NamedTuple):
+    """An item's place. If only its register was known, a long `key` is in its shortened form."""
+
+    table: OpenTable
+    key: bytes
+    slot: Slot
+
+    @property
+    def address(self) -> Address:
+        return Address(self.table.name, self.table.id, self.slot.key, self.slot.sort_key)
+
+
+COMMITS = TableRef("", "")
+"""The built-in table `tx-commits`."""
+
+
+class Catalog:
+    def __init__(self, store: Store) -> None:
+        self._store = store
+        self._open: dict[str, OpenTable] = {}
+        self._loading: dict[str, asyncio.Event] = {}
+
+    async def open(self, ref: TableRef, deadline_ms: float) -> OpenTable:
+        """Return a definition that was current less than a lease ago. Raises UnknownTable."""
+        called_ms = self._store.now_ms()
+        while True:
+            table = self._open.get(ref.name)
+            if table and called_ms < table.valid_until_ms and ref.id in (None, table.id):
+                return table
+            loading = self._loading.get(ref.name)
+            if loading is None or self._store.now_ms() >= deadline_ms:
+                return await self.reload(ref, deadline_ms)
+            await loading.wait()
+
+    async def reload(self, ref: TableRef, deadline_ms: float) -> OpenTable:
+        """Return the current definition. Raises UnknownTable."""
+        loaded = self._loading[ref.name] = asyncio.Event()
+        try:
+            table = await self._load(ref.name, deadline_ms)
+        finally:
+            if self._loading.get(ref.name) is loaded:
+                del self._loading[ref.name]
+            loaded.set()
+        if ref.id not in (None, table.id):
+            raise UnknownTable(f"the table {ref.name} was dropped and created again; reopen it")
+        return table
+
+    async def run(
+        self, ref: TableRef, deadline_ms: float, operation: Callable[[OpenTable], Awaitable[T]]
+    ) -> T:
+        """Run an operation, and again if the cached table turns out to have been replaced."""
+        table = await self.open(ref, deadline_ms)
+        try:
+            return await operation(table)
+        except UnknownTable:
+            self.forget(ref.name)
+        return await operation(await self.open(ref, deadline_ms))
+
+    async def locate(self, address: Address, deadline_ms: float) -> Item:
+        """Raises UnknownTable only if the table is gone for good."""
+        table = await self.open(TableRef(address.table, address.table_id), deadline_ms)
+        return Item(table, address.key, Slot(table.items, address.key, address.sort_key))
+
+    def forget(self, name: str) -> None:
+        self._open.pop(name, None)
+
+    def expire_unless(self, name: str, current: Definition | None) -> None:
+        """End the lease on a cached definition that differs from the current one."""
+        table = self._open.get(name)
+        if table is not None and table.definition != current:
+            table.valid_until_ms = 0.0
+
+    async def find_shared(self, name: str) -> int:
+        """Return the id of one of the shared tables. Raises UnknownTable."""
+        id = await self._store.find_table(name)
+        if id is None:
+            raise UnknownTable(f"the table {name} is missing; creating a table restores it")
+        return id
+
+    async def read(self, name: str, deadline_ms: float) -> Definition | None:
+        """Return the current entry, even that of a deleted table."""
+        check_name(name)
+        catalog = await self._store.find_table(layout.CATALOG)
+        if catalog is None:
+            return None
+        stored = await self._store.read(Slot(catalog, layout.build_shared_key(name)), deadline_ms)
+        return _decode(stored.payload)
+
+    async def read_all(self, deadline_ms: float) -> dict[str, Definition]:
+        """Return all entries, sorted by name."""
+        catalog, cursor, found = await self._store.find_table(layout.CATALOG), None, {}
+        while catalog is not None:
+            page = await self._store.read_page(catalog, Segment(), cursor, PAGE_ITEMS, deadline_ms)
+            for slot, stored in page.entries:
+                found[slot.key[:-1].decode()] = unpack(stored.payload or b"", Definition)
+            if (cursor := page.cursor) is None:
+                break
+        for name in self._open.keys() - found.keys() - {COMMITS.name}:
+            self.forget(name)
+        return dict(sorted(found.items()))
+
+    async def change(
+        self, name: str, edit: Callable[[Definition | None], Definition | None], deadline_ms: float
+    ) -> Definition | None:
+        """Atomically replace an entry with `edit(entry)`, and return that."""
+        slot = Slot(await self.find_shared(layout.CATALOG), layout.build_shared_key(name))
+        stored = await self._store.read(slot, deadline_ms)
+        try:
+            while True:
+                before = _decode(stored.payload)
+                after = edit(before)
+                if after == before:
+                    return after
+                payload = None if after is None else pack(after)
+                is_applied, stored = await self._store.swap(
+                    slot, payload, stored.version, deadline_ms
+                )
+                if is_applied:
+                    return after
+        finally:
+            self.expire_unless(name, None)
+
+    async def _load(self, name: str, deadline_ms: float) -> OpenTable:
+        if name == COMMITS.name:
+            commits = await self.find_shared(layout.COMMITS)
+            table = self._open[name] = OpenTable(name, Definition("", "active", 0), commits, 0)
+            table.valid_until_ms = float("inf")
+            return table
+        known = self._open.get(name)
+        while True:
+            started_ms = self._store.now_ms()
+            definition = await self.read(name, deadline_ms)
+            if definition is None or definition.state != "active":
+                self.forget(name)
+                raise unknown_table(name)
+            if known and known.id == definition.id and (known.rows or not definition.indexes):
+                break
+            # The ids belong to this table only if the catalog still names it afterwards.
+            known = await self._bind(name, definition, deadline_ms)
+        if known.definition != definition:
+            known = OpenTable(name, definition, known.items, known.rows)
+        known.valid_until_ms = max(known.valid_until_ms, started_ms + LEASE_MS)
+        cached = self._open.get(name)
+        if cached is None or cached.valid_until_ms <= known.valid_until_ms:
+            self._open[name] = known
+        return known
+
+    async def _bind(self, name: str, definition: Definition, deadline_ms: float) -> OpenTable:
+        items = await self._store.find_table(layout.name_items(name), refresh=True)
+        rows = await self._store.find_table(layout.name_rows(name)) if definition.indexes else 0
+        if items is None or rows is None:
+            current = await self.read(name, deadline_ms)
+            if current is None or current.state != "active" or current.id != definition.id:
+                raise unknown_table(name)
+            missing = layout.name_items(name) if items is None else layout.name_rows(name)
+            problem = f"no reachable node has {missing}; if it was dropped, drop {name} too"
+            raise Failure(Code.NOT_SERVING, problem).error()
+        return OpenTable(name, definition, items, rows)
+
+
+def unknown_table(name: str) -> UnknownTable:
+    return UnknownTable(
+        f"there is no transactional table {name!r}; create it with db.transactions.create_table"
+    )
+
+
+def _decode(payload: bytes | None) -> Definition | None:
+    return None if payload is None else unpack(payload, Definition)

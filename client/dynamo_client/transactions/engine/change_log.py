@@ -1,0 +1,252 @@
+"""Moves changes from outboxes to a table's log, and reads the log.
+
+A shard's *head* is a register with the newest batch of records. A publisher
+
+ 1. copies the head's batch to rows and removes its entries from their outboxes;
+ 2. only then reads outboxes again, and swaps them in as the next batch.
+
+Invariant: each change gets one sequence number, in its item's order. Step 1 can be repeated, and a
+publisher that has not done it for the current head fails the swap in step 2.
+"""
+
+from functools import partial
+from itertools import islice
+from typing import NamedTuple
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from dynamo.errors import CursorTooOld, InvalidRequest, Unavailable, UnknownTable
+from dynamo_client.transactions.engine.background import TIMEOUT_MS, Background, run_all
+from dynamo_client.transactions.engine.catalog import Catalog, Item, OpenTable
+from dynamo_client.transactions.engine.registers import Backoff, Registers
+from dynamo_client.transactions.schema import LogInfo
+from dynamo_client.transactions.storage import layout
+from dynamo_client.transactions.storage.definition import RETENTION_MS
+from dynamo_client.transactions.storage.envelope import Entry, Envelope, decode_image, pack, unpack
+from dynamo_client.transactions.storage.port import Slot, SortRange, Store, Stored
+from dynamo_client.transactions.values import LogPage, LogRecord
+
+SHARDS = 4
+"""Shards of a new log. Raising it spreads the log over more nodes, and consumers poll more."""
+BATCH_DELAY_MS = 10.0
+"""How long changes are collected. Raising it saves writes; lowering it delivers them sooner."""
+BATCH_ITEMS, BATCH_RECORDS, BATCH_BYTES = 64, 512, 128 << 10
+"""A batch ends at any of these sizes, but has at least one record."""
+UNPUBLISHED_MAX = 10_000
+"""Items that wait for one shard; further ones are left to their next write or to a sweep."""
+
+
+class Change(Struct, array_like=True, frozen=True):
+    """A record as it is stored."""
+
+    key: bytes
+    sort_key: bytes
+    entry: Entry
+
+
+class Head(Struct, array_like=True, frozen=True):
+    first: int = 1
+    """The sequence number of the batch's first record."""
+    batch: tuple[Change, ...] = ()
+
+    @property
+    def end(self) -> int:
+        return self.first + len(self.batch)
+
+
+class _Shard(NamedTuple):
+    key: bytes
+    log: int
+
+
+def build_shard_key(table: str, log_id: str, shard: int) -> bytes:
+    return layout.build_shared_key(table, f"{log_id}/{shard}")
+
+
+class Publisher:
+    def __init__(
+        self, store: Store, catalog: Catalog, registers: Registers, background: Background
+    ) -> None:
+        self._store, self._catalog = store, catalog
+        self._registers, self._background = registers, background
+        self._unpublished: dict[_Shard, dict[Slot, None]] = {}
+        registers.observers.append(self.notify)
+
+    def notify(self, item: Item, envelope: Envelope) -> None:
+        """Have an envelope's outbox published soon."""
+        if not envelope.outbox:
+            return
+        wanted, name = {entry.log for entry in envelope.outbox}, item.table.name
+        for log in item.table.definition.logs:
+            if log.created_ms in wanted:
+                number = int.from_bytes(layout.compute_digest(item.slot.key, 4)) % log.shards
+                shard = _Shard(build_shard_key(name, log.id, number), log.created_ms)
+                if shard not in self._unpublished:
+                    self._unpublished[shard] = {}
+                    self._background.start(self._publish(item.table, shard))
+                if len(self._unpublished[shard]) < UNPUBLISHED_MAX:
+                    self._unpublished[shard][item.slot] = None
+
+    async def drain(self, item: Item, envelope: Envelope, deadline_ms: float) -> bool:
+        """Wait until the envelope's entries are published; return False at the deadline."""
+        item = item._replace(table=await self._catalog.open(item.table.ref, deadline_ms))
+        if envelope.generation > item.table.generation:
+            item = item._replace(table=await self._catalog.reload(item.table.ref, deadline_ms))
+        retained = {log.created_ms for log in item.table.definition.logs}
+        if expired := {entry.id for entry in envelope.outbox if entry.log not in retained}:
+            await self._registers.clean(item, partial(_remove_entries, expired), deadline_ms)
+        awaited, backoff = (
+            {entry.id for entry in envelope.outbox},
+            Backoff(self._store, deadline_ms),
+        )
+        current: Envelope | None = envelope
+        while current is not None and any(entry.id in awaited for entry in current.outbox):
+            self.notify(item, current)
+            if not await backoff.wait():
+                return False
+            current = await self._registers.read(item.slot, deadline_ms)
+        return True
+
+    async def _publish(self, table: OpenTable, shard: _Shard) -> None:
+        """Publish until no item waits. A failure is retried for a while, and then left."""
+        backoff = None
+        try:
+            while self._unpublished[shard]:
+                try:
+                    await self._publish_batches(table, shard)
+                except Unavailable:
+                    backoff = backoff or Backoff(self._store, self._store.now_ms() + TIMEOUT_MS)
+                    if not await backoff.wait():
+                        raise
+        finally:
+            del self._unpublished[shard]
+
+    async def _publish_batches(self, table: OpenTable, shard: _Shard) -> None:
+        store, waiting = self._store, self._unpublished[shard]
+        slot = Slot(await self._catalog.find_shared(layout.HEADS), shard.key)
+        stored = await store.read(slot, store.now_ms() + TIMEOUT_MS)
+        while True:
+            head, deadline_ms = _decode_head(stored), store.now_ms() + TIMEOUT_MS
+            await self._archive(table, shard, head, deadline_ms)
+            await self._background.delay(BATCH_DELAY_MS)
+            taken = list(islice(waiting, BATCH_ITEMS))
+            for each in taken:
+                del waiting[each]
+            is_applied = False
+            try:
+                batch, unfinished = await self._collect(shard, taken, deadline_ms)
+                if not batch and not head.batch:
+                    is_applied = True
+                    return
+                payload = pack(Head(head.end, batch))
+                is_applied, stored = await store.swap(slot, payload, stored.version, deadline_ms)
+            finally:
+                waiting.update(dict.fromkeys(unfinished if is_applied else taken))
+            if not waiting and not (is_applied and batch):
+                return
+
+    async def _collect(
+        self, shard: _Shard, slots: list[Slot], deadline_ms: float
+    ) -> tuple[tuple[Change, ...], list[Slot]]:
+        """Return the next batch, and the items whose entries did not all fit."""
+        envelopes = await run_all(self._registers.read(slot, deadline_ms) for slot in slots)
+        batch: list[Change] = []
+        size, room = 0, min(BATCH_BYTES, self._store.value_bytes_max // 2)
+        for at, (slot, envelope) in enumerate(zip(slots, envelopes, strict=True)):
+            for entry in envelope.outbox if envelope else ():
+                if envelope and entry.log == shard.log:
+                    change = Change(envelope.long_key or slot.key, slot.sort_key, entry)
+                    size += len(pack(change))
+                    if batch and (size > room or len(batch) >= BATCH_RECORDS):
+                        return tuple(batch), slots[at:]
+                    batch.append(change)
+        return tuple(batch), []
+
+    async def _archive(
+        self, table: OpenTable, shard: _Shard, head: Head, deadline_ms: float
+    ) -> None:
+        log = await self._catalog.find_shared(layout.LOG)
+        rows = [
+            (Slot(log, shard.key, _encode_sequence(sequence)), pack(change))
+            for sequence, change in enumerate(head.batch, head.first)
+        ]
+        await self._store.put_rows(rows, deadline_ms, RETENTION_MS)
+        edit = partial(_remove_entries, {change.entry.id for change in head.batch})
+        keys = dict.fromkeys((change.key, change.sort_key) for change in head.batch)
+        await run_all(self._registers.clean(table.locate(*key), edit, deadline_ms) for key in keys)
+
+
+class LogReader:
+    def __init__(self, store: Store, catalog: Catalog) -> None:
+        self._store, self._catalog = store, catalog
+
+    async def read_head(self, log: LogInfo, shard: int, deadline_ms: float) -> Head:
+        if type(shard) is not int or not 0 <= shard < log.shards:
+            raise InvalidRequest(f"shard must be from 0 to {log.shards - 1}, not {shard!r}")
+        heads = await self._catalog.find_shared(layout.HEADS)
+        slot = Slot(heads, build_shard_key(log.table, log.id, shard))
+        return _decode_head(await self._store.read(slot, deadline_ms))
+
+    async def read(
+        self, log: LogInfo, shard: int, after: int | None, limit: int, deadline_ms: float
+    ) -> LogPage:
+        is_disabled = await self._is_disabled(log, deadline_ms)  # before the head, which may grow
+        head = await self.read_head(log, shard, deadline_ms)
+        if after is not None and (type(after) is not int or not 0 <= after < head.end):
+            raise InvalidRequest(f"after must be from 0 to {head.end - 1}, not {after!r}")
+        found = await self._read_rows(log, shard, after or 0, head.first, limit, deadline_ms)
+        if not found or found[-1][0] + 1 == head.first:
+            found += [each for each in enumerate(head.batch, head.first) if each[0] > (after or 0)]
+        first = found[0][0] if found else head.end
+        if after is not None and first != after + 1:
+            raise CursorTooOld(
+                f"the records after {after} have expired; read again without `after`"
+            )
+        records = [
+            _build_record(sequence, change)
+            for expected, (sequence, change) in enumerate(found[:limit], first)
+            if sequence == expected  # rows of one batch expire in any order
+        ]
+        position = first + len(records) - 1
+        return LogPage(records, position, is_disabled and position + 1 == head.end)
+
+    async def _read_rows(
+        self, log: LogInfo, shard: int, after: int, end: int, limit: int, deadline_ms: float
+    ) -> list[tuple[int, Change]]:
+        key = build_shard_key(log.table, log.id, shard)
+        selection = SortRange(key, _encode_sequence(after + 1), _encode_sequence(end))
+        table = await self._catalog.find_shared(layout.LOG)
+        page = await self._store.read_page(table, selection, None, limit, deadline_ms)
+        return [
+            (int.from_bytes(slot.sort_key), unpack(stored.payload or b"", Change))
+            for slot, stored in page.entries
+        ]
+
+    async def _is_disabled(self, log: LogInfo, deadline_ms: float) -> bool:
+        definition = await self._catalog.read(log.table, deadline_ms)
+        for each in definition.list_retained_logs(self._store.wall_ms()) if definition else ():
+            if definition and each.id == log.id:
+                return definition.describe_log(log.table, each).state == "disabled"
+        raise UnknownTable(f"the log {log.id} of {log.table} has expired; see list_logs")
+
+
+def _remove_entries(ids: set[bytes], envelope: Envelope) -> Envelope:
+    outbox = tuple([entry for entry in envelope.outbox if entry.id not in ids])
+    return envelope if len(outbox) == len(envelope.outbox) else replace(envelope, outbox=outbox)
+
+
+def _decode_head(stored: Stored) -> Head:
+    return Head() if stored.payload is None else unpack(stored.payload, Head)
+
+
+def _encode_sequence(sequence: int) -> bytes:
+    return sequence.to_bytes(8)
+
+
+def _build_record(sequence: int, change: Change) -> LogRecord:
+    entry = change.entry
+    old, new = decode_image(entry.old), decode_image(entry.new)
+    return LogRecord(
+        sequence, change.key, change.sort_key, old, new, entry.time_ms, entry.is_expiry
+    )

@@ -1,0 +1,343 @@
+"""Write transactions, in the manner of Percolator (Peng and Dabek 2010) but without timestamps.
+
+One item is the *primary*; a transaction that spans tables uses a register of `tx-commits`.
+
+ 1. Prepare: every other item gets an intent, which names the primary and its nonce.
+ 2. Commit: one swap changes the primary and adds a mark, if the nonce is still the same.
+ 3. In the background, each intent is applied. A later write of the primary removes the mark.
+
+Invariant: at the commit, every item is either being swapped or claimed by an intent, in the state
+that its function saw. Transactions are therefore serializable in commit order. None waits for
+another while it holds intents, so there is no deadlock.
+"""
+
+import asyncio
+from collections.abc import Sequence
+from contextlib import AsyncExitStack
+from functools import partial
+from typing import NamedTuple
+
+from msgspec.structs import replace
+
+from dynamo.errors import DynamoError, InvalidRequest, UnknownTable
+from dynamo_client.errors import OutcomeUnknown
+from dynamo_client.transactions.engine import edits
+from dynamo_client.transactions.engine.background import TIMEOUT_MS, logger, run_all
+from dynamo_client.transactions.engine.catalog import COMMITS, Item, TableRef
+from dynamo_client.transactions.engine.edits import Blocked, Rejected
+from dynamo_client.transactions.engine.items import as_not_applied
+from dynamo_client.transactions.engine.recovery import Status
+from dynamo_client.transactions.engine.registers import Backoff, Full
+from dynamo_client.transactions.engine.wiring import Engine
+from dynamo_client.transactions.errors import (
+    TokenMismatch,
+    TransactionCancelled,
+    TransactionConflict,
+)
+from dynamo_client.transactions.storage.envelope import Envelope, Intent, Mark
+from dynamo_client.transactions.values import KEEP, Update, Written
+
+COMMIT_REGISTERS = 256
+"""Registers in `tx-commits`. Clients must agree on it, because a token selects its register."""
+SECONDARIES_KEPT = 3
+"""A mark with more is removed at once, rather than by the primary's next write."""
+
+
+class Target(NamedTuple):
+    """An item of a transaction."""
+
+    table: TableRef
+    key: bytes
+    sort_key: bytes
+
+
+class Request(NamedTuple):
+    targets: Sequence[Target]
+    updates: Sequence[Update]
+    token: bytes = b""
+    fingerprint: bytes = b""
+
+
+class _Committed(Exception):
+    """The token was committed earlier."""
+
+    def __init__(self, fingerprint: bytes) -> None:
+        self.fingerprint = fingerprint
+
+
+class _ReceiptPossible(Exception):
+    """The token's mark may have been replaced by a receipt since that was looked up."""
+
+    def __init__(self, retired: int) -> None:
+        self.retired = retired
+
+
+class _Aborted(Exception):
+    """Another client, or a new table definition, ended this attempt."""
+
+
+class _Failed(Exception):
+    """The attempt did not commit, because of these problems with the items at these positions."""
+
+    def __init__(self, problems: dict[int, Exception]) -> None:
+        self.problems = problems
+
+
+async def locate_all(engine: Engine, targets: Sequence[Target], deadline_ms: float) -> list[Item]:
+    refs = dict.fromkeys(target.table for target in targets)
+    tables = {ref: await engine.catalog.open(ref, deadline_ms) for ref in refs}
+    return [tables[ref].locate(key, sort_key) for ref, key, sort_key in targets]
+
+
+async def run_transaction(
+    engine: Engine, request: Request, deadline_ms: float
+) -> list[Written] | None:
+    """Return the results, or None if the token was committed earlier."""
+    items = await locate_all(engine, request.targets, deadline_ms)
+    if len({item.slot for item in items}) < len(items):
+        raise InvalidRequest("a transaction has two actions on one item; combine them")
+    async with AsyncExitStack() as locks:
+        for slot in sorted(item.slot for item in items):  # spares this client its own conflicts
+            left_ms = deadline_ms - engine.store.now_ms()
+            await locks.enter_async_context(engine.locks.take(slot, left_ms))
+        try:
+            return await _retry(engine, request, items, deadline_ms)
+        except _Committed as earlier:
+            if earlier.fingerprint == request.fingerprint:
+                return None
+    raise TokenMismatch("the token was used for another transaction; choose a new token")
+
+
+async def _retry(
+    engine: Engine, request: Request, items: list[Item], deadline_ms: float
+) -> list[Written]:
+    backoff, may_reopen = Backoff(engine.store, deadline_ms), True
+    while True:
+        attempt = _Attempt(engine, request, items, deadline_ms)
+        try:
+            return await attempt.run()
+        except _Failed as failure:
+            problems = failure.problems
+        except UnknownTable:
+            if not may_reopen:
+                raise
+            may_reopen, problems = False, {}
+            for item in items:
+                engine.catalog.forget(item.table.name)
+        try:
+            is_rejected = any(isinstance(problem, Rejected) for problem in problems.values())
+            if is_rejected or not (await attempt.clear_way(problems) or await backoff.wait()):
+                raise TransactionCancelled(await attempt.explain(problems))
+        except OutcomeUnknown as error:
+            raise as_not_applied(error) from None
+        items = await locate_all(engine, request.targets, deadline_ms)
+
+
+class _Attempt:
+    def __init__(
+        self, engine: Engine, request: Request, items: list[Item], deadline_ms: float
+    ) -> None:
+        self._engine, self._request, self._deadline_ms = engine, request, deadline_ms
+        self._items, self._updates = [*items], [*request.updates]
+        self._id = engine.store.random.randbytes(12)
+        self._primary_at = min(range(len(items)), key=lambda at: items[at].slot)
+        self._prepares: dict[int, asyncio.Future[Written]] = {}
+
+    @property
+    def _primary(self) -> Item:
+        return self._items[self._primary_at]
+
+    async def run(self) -> list[Written]:
+        """Raises _Failed, _Committed, DynamoError."""
+        try:
+            intent, retired, results = await self._prepare()
+        except BaseException as error:
+            self._roll_back()
+            if isinstance(error, OutcomeUnknown):
+                raise as_not_applied(error) from None
+            raise
+        engine, request = self._engine, self._request
+        secondaries = tuple([self._items[at].address for at in self._prepares])
+        mark = Mark(self._id, intent.started_ms, secondaries, request.token, request.fingerprint)
+        engine.recovery.in_progress.add(self._id)
+        try:
+            results[self._primary_at] = await self._commit(intent, mark, retired)
+        except (OutcomeUnknown, asyncio.CancelledError):
+            engine.background.start(self._recover(intent))
+            raise
+        except Exception:
+            engine.recovery.in_progress.discard(self._id)
+            self._roll_back()
+            raise
+        await self._complete(mark)
+        return [results[at] for at in range(len(request.targets))]
+
+    async def clear_way(self, problems: dict[int, Exception]) -> bool:
+        """Remove what stopped the attempt; return whether the next one can start at once."""
+        cleared = await run_all(
+            self._engine.items.remove_obstacle(self._items[at], problem, self._deadline_ms)
+            for at, problem in problems.items()
+            if isinstance(problem, Blocked | Full)
+        )
+        return bool(cleared) and all(cleared)
+
+    async def explain(self, problems: dict[int, Exception]) -> list[Exception | None]:
+        """Return a reason for each action. Raises _Committed if an earlier commit is the cause."""
+        engine, token, count = self._engine, self._request.token, len(self._request.targets)
+        reasons: list[Exception | None] = [None] * count
+        for at, problem in problems.items():
+            reason = problem.cause if isinstance(problem, Rejected) else TransactionConflict()
+            reasons[min(at, count - 1)] = reason
+        is_untried = self._primary_at < count and self._primary_at not in problems
+        if not (token or is_untried):
+            return reasons
+        envelope = await engine.registers.read(self._primary.slot, self._deadline_ms)
+        if token:
+            self._check_marks(envelope)
+            await self._check_receipt()
+        if is_untried:
+            image = await engine.items.find_image(self._primary, envelope, self._deadline_ms)
+            fn = self._updates[self._primary_at]
+            try:
+                edits.propose(engine.store, self._primary, Envelope(b"", 0, image), fn)
+            except Rejected as rejected:
+                reasons[self._primary_at] = rejected.cause
+                if token:  # the item may show the effect of a twin that has just committed
+                    return await self.explain({**problems, self._primary_at: rejected})
+        return reasons
+
+    async def _prepare(self) -> tuple[Intent, int, dict[int, Written]]:
+        engine, deadline_ms = self._engine, self._deadline_ms
+        if len({item.table.id for item in self._items}) > 1:
+            await self._add_commit_register()
+        primary = engine.registers.recall(self._primary.slot) or await engine.registers.clean(
+            self._primary, _reserve, deadline_ms
+        )
+        self._check_marks(primary)
+        intent = Intent(self._id, engine.store.wall_ms(), self._primary.address, primary.nonce)
+        for at, item in enumerate(self._items):
+            if at != self._primary_at:
+                step = partial(edits.prepare, engine.store, fn=self._updates[at], intent=intent)
+                self._prepares[at] = engine.registers.submit(item, step, deadline_ms)
+        await self._check_receipt()
+        results: dict[int, Written] = {}
+        problems: dict[int, Exception] = {}
+        for at, prepare in self._prepares.items():
+            try:
+                results[at] = await prepare
+            except (Blocked, Full, Rejected) as problem:
+                problems[at] = problem
+        for table in dict.fromkeys(item.table for item in self._items):
+            # A backfill that starts after this check finds the intents and waits for them.
+            if (await engine.catalog.open(table.ref, deadline_ms)).generation != table.generation:
+                problems.setdefault(self._primary_at, _Aborted())
+        if problems:
+            raise _Failed(problems)
+        return intent, primary.retired, results
+
+    async def _add_commit_register(self) -> None:
+        """Commit outside the tables, each of which others may drop, or be unable to read."""
+        choice = int.from_bytes(self._request.token or self._id) % COMMIT_REGISTERS
+        commits = await self._engine.catalog.open(COMMITS, self._deadline_ms)
+        self._primary_at = len(self._items)
+        self._items.append(commits.locate(str(choice).encode(), b""))
+        self._updates.append(lambda _: KEEP)
+
+    async def _commit(self, intent: Intent, mark: Mark, retired: int) -> Written:
+        store, fn = self._engine.store, self._updates[self._primary_at]
+
+        def step(item: Item, envelope: Envelope) -> tuple[Envelope, Written]:
+            self._check_marks(envelope)
+            if envelope.nonce != intent.nonce:
+                raise _Aborted()
+            if mark.token and edits.may_have_retired(envelope, mark.token, retired):
+                raise _ReceiptPossible(envelope.retired)
+            envelope, written = edits.write(store, item, envelope, fn)
+            marks = (*envelope.marks, mark) if mark.secondaries or mark.token else envelope.marks
+            return replace(envelope, marks=marks, is_reserved=not item.table.name), written
+
+        while True:
+            try:
+                return await self._engine.registers.submit(self._primary, step, self._deadline_ms)
+            except (Blocked, Full, Rejected, _Aborted) as problem:
+                raise _Failed({self._primary_at: problem}) from None
+            except _ReceiptPossible as newer:
+                retired = newer.retired
+            await self._check_receipt()
+
+    async def _complete(self, mark: Mark) -> None:
+        """Start applying the intents, and write the receipt, which shows a mismatch to others."""
+        engine, applied, has_receipt = self._engine, self._release(is_committed=True), False
+        try:
+            await engine.receipts.write(mark, self._deadline_ms)
+            has_receipt = True
+        except DynamoError as error:
+            logger.debug("the receipt is left to recovery: %s", error)
+        finally:
+            engine.background.start(self._finish(mark, applied, has_receipt))
+
+    async def _finish(
+        self, mark: Mark, applied: list["asyncio.Future[Envelope]"], has_receipt: bool
+    ) -> None:
+        engine = self._engine
+        try:
+            await run_all(applied)
+            if not has_receipt:
+                return
+            engine.registers.mark_finished(self._id)
+            primary = engine.registers.recall(self._primary.slot)
+            is_garbage = primary is not None and primary.image is None and not primary.is_reserved
+            if is_garbage or len(mark.secondaries) > SECONDARIES_KEPT:
+                deadline_ms = engine.store.now_ms() + TIMEOUT_MS
+                await engine.recovery.remove_marks(self._primary, {self._id}, deadline_ms)
+        finally:
+            engine.recovery.in_progress.discard(self._id)
+
+    async def _recover(self, intent: Intent) -> None:
+        """Decide a commit whose outcome is unknown, so that others need not wait to do it."""
+        engine = self._engine
+        try:
+            status = await engine.recovery.abort(intent, engine.store.now_ms() + TIMEOUT_MS)
+            await run_all(self._release(is_committed=status is Status.COMMITTED))
+        finally:
+            engine.recovery.in_progress.discard(self._id)
+
+    def _roll_back(self) -> None:
+        """Undo an attempt whose commit was not sent, or certainly failed."""
+        engine = self._engine
+        for at, prepare in [*self._prepares.items()]:
+            prepare.cancel()
+            if not prepare.cancelled() and isinstance(
+                prepare.exception(), Blocked | Full | Rejected
+            ):
+                del self._prepares[at]
+        undone = self._release(is_committed=False)
+        primary = engine.registers.recall(self._primary.slot)
+        if primary is not None and primary.is_reserved and self._primary.table.name:
+            deadline_ms = engine.store.now_ms() + TIMEOUT_MS
+            undone.append(engine.registers.clean(self._primary, edits.unreserve, deadline_ms))
+        engine.background.start(run_all(undone))
+
+    def _release(self, *, is_committed: bool) -> list["asyncio.Future[Envelope]"]:
+        deadline_ms, recovery = self._engine.store.now_ms() + TIMEOUT_MS, self._engine.recovery
+        return [
+            recovery.release(self._items[at], self._id, is_committed, deadline_ms)
+            for at in self._prepares
+        ]
+
+    def _check_marks(self, primary: Envelope | None) -> None:
+        if self._request.token and primary is not None:
+            fingerprint = self._engine.receipts.find_in_marks(primary, self._request.token)
+            if fingerprint is not None:
+                raise _Committed(fingerprint)
+
+    async def _check_receipt(self) -> None:
+        if self._request.token:
+            fingerprint = await self._engine.receipts.find(self._request.token, self._deadline_ms)
+            if fingerprint is not None:
+                raise _Committed(fingerprint)
+
+
+def _reserve(envelope: Envelope) -> Envelope:
+    """Make sure that the primary's nonce is stored."""
+    return replace(envelope, is_reserved=True) if envelope.is_empty else envelope

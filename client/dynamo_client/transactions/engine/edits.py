@@ -1,0 +1,166 @@
+"""Functions from one envelope to the next. They do no I/O; `registers` writes their results."""
+
+from collections.abc import Container
+from typing import Any, NamedTuple
+
+from msgspec.structs import replace
+
+from dynamo_client.transactions.engine.catalog import Item
+from dynamo_client.transactions.storage.envelope import (
+    Entry,
+    Envelope,
+    Intent,
+    RowIds,
+    decode_image,
+    encode_image,
+)
+from dynamo_client.transactions.storage.index_rows import ROW_ID_BYTES
+from dynamo_client.transactions.storage.port import Store
+from dynamo_client.transactions.values import KEEP, Update, Written
+
+NONCE_BYTES = 8
+RETIRED_TOKENS, RETIRED_TOKEN_BYTES = 8, 8
+
+
+class Blocked(Exception):
+    """The item has another transaction's intent."""
+
+    def __init__(self, intent: Intent) -> None:
+        self.intent = intent
+
+
+class Rejected(Exception):
+    """The caller's function raised `cause`, or its result cannot be stored."""
+
+    def __init__(self, cause: Exception) -> None:
+        self.cause = cause
+
+
+class Proposal(NamedTuple):
+    """The state that an update function gives an item."""
+
+    image: bytes | None
+    rows: RowIds
+
+
+def upgrade(store: Store, item: Item, envelope: Envelope) -> Envelope:
+    """Bring an envelope up to the table's generation. Raises Blocked."""
+    if envelope.intent is not None:
+        raise Blocked(envelope.intent)
+    table = item.table
+    if envelope.generation >= table.generation:
+        return envelope
+    value, log, outbox = decode_image(envelope.image), table.definition.log, envelope.outbox
+    if (
+        log
+        and value is not None
+        and envelope.generation < log.generation <= table.definition.filled
+    ):
+        # A stalled client inserted it behind the backfill, so no caller has seen it yet.
+        outbox += (_build_entry(store, table.log, None, envelope.image),)
+    rows = _assign_rows(store, item, envelope, value, value)
+    return replace(envelope, generation=table.generation, rows=rows, outbox=outbox)
+
+
+def propose(store: Store, item: Item, envelope: Envelope, fn: Update) -> Proposal:
+    """Run an update function on an upgraded envelope. Raises Rejected."""
+    try:
+        value = fn(decode_image(envelope.image))
+        image = envelope.image if value is KEEP else encode_image(value, store.value_bytes_max)
+        if image == envelope.image:
+            return Proposal(envelope.image, envelope.rows)
+        if not item.table.indexes:
+            return Proposal(image, ())
+        old, new = decode_image(envelope.image), decode_image(image)
+        for index in item.table.indexes.values():
+            index.check_change(old, new)
+    except Exception as error:
+        raise Rejected(error) from None
+    return Proposal(image, _assign_rows(store, item, envelope, old, new))
+
+
+def write(
+    store: Store, item: Item, envelope: Envelope, fn: Update, *, is_expiry: bool = False
+) -> tuple[Envelope, Written]:
+    """Change an item. Raises Blocked, Rejected."""
+    envelope = upgrade(store, item, envelope)
+    proposal = propose(store, item, envelope, fn)
+    after = _install(store, envelope, proposal, item.table.log, is_expiry)
+    return after, Written(envelope.image, proposal.image)
+
+
+def prepare(
+    store: Store, item: Item, envelope: Envelope, fn: Update, intent: Intent
+) -> tuple[Envelope, Written]:
+    """Claim an item for a transaction. Raises Blocked, Rejected."""
+    envelope = upgrade(store, item, envelope)
+    image, rows = propose(store, item, envelope, fn)
+    if image != envelope.image:
+        intent = replace(intent, is_change=True, image=image, rows=rows, log=item.table.log)
+    return replace(envelope, intent=intent), Written(envelope.image, image)
+
+
+def release(store: Store, envelope: Envelope, transaction: bytes, is_committed: bool) -> Envelope:
+    """Remove a decided transaction's intent, if it is still there."""
+    intent = envelope.intent
+    if intent is None or intent.transaction != transaction:
+        return envelope
+    envelope = replace(envelope, intent=None)
+    if not (is_committed and intent.is_change):
+        return envelope
+    return _install(store, envelope, Proposal(intent.image, intent.rows), intent.log)
+
+
+def unreserve(envelope: Envelope) -> Envelope:
+    return replace(envelope, is_reserved=False) if envelope.is_reserved else envelope
+
+
+def retire_marks(envelope: Envelope, finished: Container[bytes]) -> Envelope:
+    """Remove the marks of transactions that need no proof any more."""
+    kept = tuple([mark for mark in envelope.marks if mark.transaction not in finished])
+    if len(kept) == len(envelope.marks):
+        return envelope
+    tokens = [
+        mark.token[:RETIRED_TOKEN_BYTES]
+        for mark in envelope.marks
+        if mark.token and mark.transaction in finished
+    ]
+    recent = b"".join([envelope.retired_tokens, *tokens])[-RETIRED_TOKENS * RETIRED_TOKEN_BYTES :]
+    retired = envelope.retired + len(tokens)
+    return replace(envelope, marks=kept, retired=retired, retired_tokens=recent)
+
+
+def may_have_retired(envelope: Envelope, token: bytes, since: int) -> bool:
+    """Return whether a mark with this token may have been removed since `retired` was `since`."""
+    count = envelope.retired - since
+    recent = envelope.retired_tokens[-count * RETIRED_TOKEN_BYTES :]
+    return count > RETIRED_TOKENS or (count > 0 and token[:RETIRED_TOKEN_BYTES] in recent)
+
+
+def _install(
+    store: Store, envelope: Envelope, proposal: Proposal, log: int, is_expiry: bool = False
+) -> Envelope:
+    if proposal.image == envelope.image:
+        return envelope
+    outbox = envelope.outbox
+    if log:
+        outbox += (_build_entry(store, log, envelope.image, proposal.image, is_expiry),)
+    return replace(envelope, image=proposal.image, rows=proposal.rows, outbox=outbox)
+
+
+def _build_entry(
+    store: Store, log: int, old: bytes | None, new: bytes | None, is_expiry: bool = False
+) -> Entry:
+    return Entry(store.random.randbytes(8), log, store.wall_ms(), old, new, is_expiry)
+
+
+def _assign_rows(store: Store, item: Item, envelope: Envelope, old: Any, new: Any) -> RowIds:
+    """Keep the rows whose index keys stay, and name a new row for each other key."""
+    key, existing, rows = envelope.long_key or item.slot.key, dict(envelope.rows), []
+    for index in item.table.indexes.values():
+        index_key = index.find_key(key, new)
+        if index_key is not None:
+            is_kept = index.id in existing and index.find_key(key, old) == index_key
+            row_id = existing[index.id] if is_kept else store.random.randbytes(ROW_ID_BYTES)
+            rows.append((index.id, row_id))
+    return tuple(rows)

@@ -1,0 +1,76 @@
+"""Keeps index rows in step with envelopes.
+
+Invariant: a row is written before the envelope that names it, and deleted only when no envelope can
+name it any more. A crash therefore leaves a row too many, never one too few, and queries check each
+row against its item. Row ids are never reused, so a late delete removes nothing that is needed.
+"""
+
+from collections.abc import Iterable
+
+from dynamo_client.transactions.engine.background import TIMEOUT_MS, Background, run_all
+from dynamo_client.transactions.engine.catalog import Item
+from dynamo_client.transactions.storage.envelope import Envelope, decode_image, pack
+from dynamo_client.transactions.storage.index_rows import Pointer
+from dynamo_client.transactions.storage.port import Slot, Store
+
+DELETE_DELAY_MS = 500.0
+"""A query that started before an item's new row was written must still find the old one."""
+DELETES_AT_ONCE = 64
+DEAD_ROWS_MAX = 20_000
+"""Rows that wait to be deleted; further ones are left to a sweep."""
+
+
+def list_named_rows(envelope: Envelope) -> dict[tuple[int, bytes], bytes | None]:
+    """Return the image for which each (index id, row id) was written."""
+    named = dict.fromkeys(envelope.rows, envelope.image)
+    if envelope.intent is not None:
+        named |= dict.fromkeys(envelope.intent.rows, envelope.intent.image)
+    return named
+
+
+def subtract_rows(item: Item, envelope: Envelope, other: Envelope) -> list[Slot]:
+    """Return the rows that `envelope` names and `other` does not."""
+    named, slots = list_named_rows(other), []
+    indexes = {index.id: index for index in item.table.indexes.values()}
+    for (index_id, row_id), image in list_named_rows(envelope).items():
+        if (index_id, row_id) not in named and (index := indexes.get(index_id)):
+            key = index.find_key(envelope.long_key or item.slot.key, decode_image(image))
+            assert key is not None, "a row is named only for an item in the index"
+            slots.append(index.place_row(item.table.rows, key, item.slot, row_id))
+    return slots
+
+
+class IndexWriter:
+    def __init__(self, store: Store, background: Background) -> None:
+        self._store, self._background = store, background
+        self._dead: list[Slot] = []
+        self._waiting = 0
+
+    async def add(self, item: Item, rows: list[Slot], version: int, deadline_ms: float) -> None:
+        """Write rows for a swap that will expect `version`."""
+        pointer = pack(Pointer(item.slot.key, item.slot.sort_key, version, self._store.wall_ms()))
+        await self._store.put_rows([(row, pointer) for row in rows], deadline_ms)
+
+    def discard(self, rows: list[Slot]) -> None:
+        """Delete rows soon."""
+        if rows and self._waiting < DEAD_ROWS_MAX:
+            if not self._dead:
+                self._background.start(self._delete_dead())
+            self._dead += rows
+            self._waiting += len(rows)
+
+    async def delete(self, rows: Iterable[Slot]) -> None:
+        rows = list(rows)
+        for start in range(0, len(rows), DELETES_AT_ONCE):
+            deadline_ms = self._store.now_ms() + TIMEOUT_MS
+            chunk = rows[start : start + DELETES_AT_ONCE]
+            await run_all(self._store.delete_row(row, deadline_ms) for row in chunk)
+
+    async def _delete_dead(self) -> None:
+        await self._background.delay(DELETE_DELAY_MS)
+        rows, self._dead = self._dead, []
+        try:
+            await self._background.delay(DELETE_DELAY_MS)
+            await self.delete(rows)
+        finally:
+            self._waiting -= len(rows)

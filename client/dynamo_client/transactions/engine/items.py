@@ -1,0 +1,122 @@
+"""Linearizable reads and writes of single items, which may meet other clients' intents."""
+
+from contextlib import suppress
+from functools import partial
+from typing import TypeVar
+
+from dynamo.errors import AccessDenied, Code, DynamoError, Failure, Unavailable, UnknownTable
+from dynamo_client.errors import OutcomeUnknown
+from dynamo_client.transactions.engine import edits
+from dynamo_client.transactions.engine.catalog import Catalog, Item
+from dynamo_client.transactions.engine.change_log import Publisher
+from dynamo_client.transactions.engine.edits import Blocked
+from dynamo_client.transactions.engine.recovery import Recovery, Status
+from dynamo_client.transactions.engine.registers import Backoff, Full, Registers, Step
+from dynamo_client.transactions.errors import TransactionConflict
+from dynamo_client.transactions.storage.envelope import Envelope
+from dynamo_client.transactions.storage.port import Store
+from dynamo_client.transactions.values import Update, Written
+
+T = TypeVar("T")
+
+_LOG_IS_BEHIND = Failure(
+    Code.OVERLOADED, "the item changes faster than its log is written", retry_after_ms=50
+)
+
+
+class Items:
+    def __init__(
+        self,
+        store: Store,
+        catalog: Catalog,
+        registers: Registers,
+        recovery: Recovery,
+        publisher: Publisher,
+    ) -> None:
+        self._store, self._catalog, self._registers = store, catalog, registers
+        self._recovery, self._publisher = recovery, publisher
+
+    async def get(self, item: Item, deadline_ms: float) -> bytes | None:
+        """Return the item's image."""
+        envelope = await self._registers.read(item.slot, deadline_ms)
+        return await self.find_image(item, envelope, deadline_ms)
+
+    async def find_image(
+        self, item: Item, envelope: Envelope | None, deadline_ms: float
+    ) -> bytes | None:
+        """Return an image that the item has had since `envelope` was read."""
+        while envelope and (intent := envelope.intent) and intent.is_change:
+            status = await self._recovery.read_status(intent, deadline_ms)
+            if status is not Status.OVER:
+                return intent.image if status is Status.COMMITTED else envelope.image
+            envelope = await self._registers.read(item.slot, deadline_ms)
+            if envelope and envelope.intent == intent:
+                break
+        if envelope is None or envelope.image is None:
+            return None
+        table = await self._catalog.open(item.table.ref, deadline_ms)
+        if envelope.generation < table.generation and envelope.intent is None:
+            with suppress(AccessDenied):  # a sweep upgrades it instead
+                await self.upgrade(item._replace(table=table), deadline_ms)
+        return envelope.image
+
+    async def write(
+        self, item: Item, fn: Update, deadline_ms: float, *, is_expiry: bool = False
+    ) -> Written:
+        """Change an item. Raises Rejected."""
+        step = partial(edits.write, self._store, fn=fn, is_expiry=is_expiry)
+        written: Written = await self._run(item, step, deadline_ms)
+        try:
+            table = await self._catalog.open(item.table.ref, deadline_ms)
+            if table.generation > item.table.generation:
+                await self.upgrade(item._replace(table=table), deadline_ms)
+        except UnknownTable:
+            self._catalog.forget(item.table.name)
+        except DynamoError as error:
+            # The write is stored, but it may be missing from an index that was added meanwhile.
+            failure = error.failure if isinstance(error, Unavailable) else None
+            raise OutcomeUnknown(failure or Failure(Code.NOT_SERVING, str(error)), "") from None
+        return written
+
+    async def upgrade(self, item: Item, deadline_ms: float) -> Envelope:
+        """Bring an envelope up to the table's generation, and return it."""
+
+        def step(item: Item, envelope: Envelope) -> tuple[Envelope, Envelope]:
+            if envelope.generation < item.table.generation:
+                envelope = edits.upgrade(self._store, item, envelope)
+            return envelope, envelope
+
+        return await self._run(item, step, deadline_ms)
+
+    async def remove_obstacle(
+        self, item: Item, obstacle: Blocked | Full, deadline_ms: float
+    ) -> bool:
+        """Try to make a step possible; return False if another transaction must finish first."""
+        if isinstance(obstacle, Blocked):
+            return await self._recovery.resolve(item, obstacle.intent, deadline_ms)
+        envelope = obstacle.envelope
+        if envelope.marks:
+            await self._recovery.finish(item, envelope.marks, deadline_ms)
+        if envelope.outbox and not await self._publisher.drain(item, envelope, deadline_ms):
+            raise _LOG_IS_BEHIND.error()
+        return bool(envelope.marks or envelope.outbox)
+
+    async def _run(self, item: Item, step: Step[T], deadline_ms: float) -> T:
+        backoff = None
+        while True:
+            try:
+                return await self._registers.submit(item, step, deadline_ms)
+            except (Blocked, Full) as obstacle:
+                try:
+                    if await self.remove_obstacle(item, obstacle, deadline_ms):
+                        continue
+                except OutcomeUnknown as error:
+                    raise as_not_applied(error) from None
+            backoff = backoff or Backoff(self._store, deadline_ms)
+            if not await backoff.wait():
+                raise TransactionConflict()
+
+
+def as_not_applied(error: OutcomeUnknown) -> DynamoError:
+    """Convert the failure of a preparatory write, which leaves the caller's own write undone."""
+    return error.failure._replace(unknown=False).error()

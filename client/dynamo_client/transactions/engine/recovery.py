@@ -1,0 +1,132 @@
+"""Decides and finishes transactions from what they left in envelopes. Any client can do so.
+
+An intent's transaction is
+
+    committed   if its primary has its mark,
+    pending     if not, and the primary still has the intent's nonce,
+    over        otherwise: aborted, or committed with every intent applied already.
+
+So an intent that is still there after its transaction was seen to be over was aborted.
+"""
+
+import asyncio
+from enum import Enum
+from functools import partial
+
+from msgspec.structs import replace
+
+from dynamo.errors import UnknownTable
+from dynamo_client.transactions.engine import edits
+from dynamo_client.transactions.engine.background import TIMEOUT_MS, Background, run_all
+from dynamo_client.transactions.engine.catalog import Catalog, Item
+from dynamo_client.transactions.engine.receipts import Receipts
+from dynamo_client.transactions.engine.registers import Registers
+from dynamo_client.transactions.storage.envelope import Address, Envelope, Intent, Mark
+from dynamo_client.transactions.storage.port import Store
+
+OVERDUE_MS = 2000
+"""The age at which others abort a pending transaction. Raising it lets a dead client block its
+items longer; lowering it aborts slow transactions under contention. Safety does not depend on it.
+"""
+MARKS_TOLERATED = 8
+"""Marks of other clients that an envelope collects before a writer verifies and removes them."""
+
+
+class Status(Enum):
+    PENDING = "pending"
+    COMMITTED = "committed"
+    OVER = "over"
+
+
+def find_status(primary: Envelope | None, intent: Intent) -> Status:
+    if primary is None:
+        return Status.OVER
+    if any(mark.transaction == intent.transaction for mark in primary.marks):
+        return Status.COMMITTED
+    return Status.PENDING if primary.nonce == intent.nonce else Status.OVER
+
+
+class Recovery:
+    def __init__(
+        self,
+        store: Store,
+        catalog: Catalog,
+        registers: Registers,
+        receipts: Receipts,
+        background: Background,
+    ) -> None:
+        self._store, self._catalog, self._registers = store, catalog, registers
+        self._receipts, self._background = receipts, background
+        self.in_progress: set[bytes] = set()
+        """The transactions that this client is committing or finishing."""
+        registers.observers.append(self._on_written)
+
+    async def read_status(self, intent: Intent, deadline_ms: float) -> Status:
+        primary = await self._catalog.locate(intent.primary, deadline_ms)
+        return find_status(await self._registers.read(primary.slot, deadline_ms), intent)
+
+    async def abort(self, intent: Intent, deadline_ms: float) -> Status:
+        """Abort a transaction unless it has committed; return which."""
+
+        def replace_nonce(envelope: Envelope) -> Envelope:
+            if find_status(envelope, intent) is not Status.PENDING:
+                return envelope
+            nonce = self._store.random.randbytes(edits.NONCE_BYTES)
+            return replace(envelope, nonce=nonce, is_reserved=False)
+
+        primary = await self._catalog.locate(intent.primary, deadline_ms)
+        return find_status(await self._registers.clean(primary, replace_nonce, deadline_ms), intent)
+
+    async def resolve(self, item: Item, intent: Intent, deadline_ms: float) -> bool:
+        """Apply or remove an intent. Return False if its transaction is pending and not overdue."""
+        status = await self.read_status(intent, deadline_ms)
+        if status is Status.PENDING:
+            if abs(self._store.wall_ms() - intent.started_ms) < OVERDUE_MS:
+                return False
+            status = await self.abort(intent, deadline_ms)
+        await self.release(item, intent.transaction, status is Status.COMMITTED, deadline_ms)
+        return True
+
+    def release(
+        self, item: Item, transaction: bytes, is_committed: bool, deadline_ms: float
+    ) -> "asyncio.Future[Envelope]":
+        """Queue the removal of an intent, ahead of this client's later writes of the item."""
+        edit = partial(
+            edits.release, self._store, transaction=transaction, is_committed=is_committed
+        )
+        return self._registers.clean(item, edit, deadline_ms)
+
+    async def finish(self, primary: Item, marks: tuple[Mark, ...], deadline_ms: float) -> None:
+        """Apply the intents of committed transactions, and then remove their marks."""
+        unfinished = [mark for mark in marks if mark.transaction not in self._registers.finished]
+        await run_all(self._finish_one(mark, deadline_ms) for mark in unfinished)
+        await self.remove_marks(primary, {mark.transaction for mark in marks}, deadline_ms)
+
+    async def remove_marks(self, primary: Item, finished: set[bytes], deadline_ms: float) -> None:
+        edit = partial(edits.retire_marks, finished=finished)
+        await self._registers.clean(primary, edit, deadline_ms)
+
+    async def _finish_one(self, mark: Mark, deadline_ms: float) -> None:
+        await run_all(self._apply(address, mark, deadline_ms) for address in mark.secondaries)
+        await self._receipts.write(mark, deadline_ms)
+        self._registers.mark_finished(mark.transaction)
+
+    async def _apply(self, address: Address, mark: Mark, deadline_ms: float) -> None:
+        try:
+            item = await self._catalog.locate(address, deadline_ms)
+        except UnknownTable:
+            return  # the intent went with its table
+        await self.release(item, mark.transaction, True, deadline_ms)
+
+    def _on_written(self, item: Item, envelope: Envelope) -> None:
+        marks = tuple([mark for mark in envelope.marks if mark.transaction not in self.in_progress])
+        is_due = len(marks) >= MARKS_TOLERATED or (envelope.image is None and item.table.name)
+        if marks and is_due and not self._background.is_full:
+            self.in_progress.update(mark.transaction for mark in marks)
+            self._background.start(self._finish_later(item, marks))
+
+    async def _finish_later(self, item: Item, marks: tuple[Mark, ...]) -> None:
+        try:
+            await self.finish(item, marks, self._store.now_ms() + TIMEOUT_MS)
+        finally:
+            self.in_progress.difference_update(mark.transaction for mark in marks)

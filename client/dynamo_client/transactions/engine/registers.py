@@ -1,0 +1,275 @@
+"""The only writer of envelopes: it runs an item's waiting steps and swaps in their joint result.
+
+    steps ─▶ remembered, guessed or read envelope ─▶ new index rows ─▶ swap ─▶ results
+                           ▲───────────── conflict ────────────────────┘
+
+Invariant: a step's result or exception is delivered only if the envelope that it ran on was current
+at some moment since it was submitted. A successful swap proves that, and so does a read.
+"""
+
+import asyncio
+from collections import OrderedDict
+from collections.abc import Callable
+from typing import Any, NamedTuple, TypeVar
+
+from dynamo.errors import Code, Failure
+from dynamo_client.errors import OutcomeUnknown
+from dynamo_client.transactions.engine.background import Background
+from dynamo_client.transactions.engine.catalog import Catalog, Item
+from dynamo_client.transactions.engine.edits import NONCE_BYTES, retire_marks
+from dynamo_client.transactions.engine.indexes import IndexWriter, subtract_rows
+from dynamo_client.transactions.storage.envelope import Envelope, decode_envelope, encode_envelope
+from dynamo_client.transactions.storage.port import ABSENT, Slot, Store, Stored
+
+T = TypeVar("T")
+Step = Callable[[Item, Envelope], tuple[Envelope, T]]
+
+WAITING_MAX = 1024
+"""Steps that wait for one item; further ones fail with Overloaded."""
+FOLDED_MAX = 64
+"""Steps per swap. Raising it speeds up a hot item but lengthens event loop pauses."""
+REMEMBERED_BYTES_MAX = 32 << 20
+"""Memory for envelopes that save a read before the next write; the oldest are evicted."""
+FINISHED_MAX = 32_768
+"""Finished transactions whose marks the next write removes; others must be verified again."""
+OUTBOX_MAX, MARKS_MAX = 256, 64
+"""Entries and marks per envelope. At the limit, a write first waits for their removal."""
+PAUSE_MS_MIN, PAUSE_MS_MAX = 2.0, 64.0
+"""Bounds of the backoff on a contended item."""
+
+_ENTRY_BYTES = 400
+"""The memory of a remembered envelope apart from its keys and payload."""
+_SPARE_BYTES = 512
+"""Room for what `release` and `upgrade` add."""
+_TOO_MANY = Failure(Code.OVERLOADED, "too many writes wait for this item", retry_after_ms=50)
+_TOO_LATE = Failure(Code.DEADLINE_EXCEEDED, "other writes kept the item busy; raise timeout_ms")
+_STOPPED = Failure(Code.NOT_SERVING, "the connection was closed", unknown=True)
+
+
+class Full(Exception):
+    """The envelope has no room until its outbox is published and its marks are removed."""
+
+    def __init__(self, envelope: Envelope) -> None:
+        self.envelope = envelope
+
+
+class Backoff:
+    """Jittered exponential pauses between the attempts of one operation."""
+
+    def __init__(self, store: Store, deadline_ms: float) -> None:
+        self._store, self._deadline_ms, self._pause_ms = store, deadline_ms, PAUSE_MS_MIN
+
+    async def wait(self) -> bool:
+        """Pause, or return False if too little time is left for another attempt."""
+        if self._store.now_ms() + 2 * self._pause_ms >= self._deadline_ms:
+            return False
+        await asyncio.sleep(self._store.random.uniform(0, self._pause_ms) / 1000)
+        self._pause_ms = min(2 * self._pause_ms, PAUSE_MS_MAX)
+        return True
+
+
+class _Request(NamedTuple):
+    item: Item
+    step: Step[Any]
+    deadline_ms: float
+    is_cleanup: bool
+    future: "asyncio.Future[Any]"
+
+
+_Outcome = tuple[Any, Exception | None]
+
+
+class Registers:
+    def __init__(
+        self, store: Store, catalog: Catalog, indexes: IndexWriter, background: Background
+    ) -> None:
+        self._store, self._catalog = store, catalog
+        self._indexes, self._background = indexes, background
+        self._waiting: dict[Slot, list[_Request]] = {}
+        self._remembered: OrderedDict[Slot, Stored] = OrderedDict()
+        self._remembered_bytes = 0
+        self.finished: OrderedDict[bytes, None] = OrderedDict()
+        self.observers: list[Callable[[Item, Envelope], None]] = []
+        """Called after each write that leaves marks or outbox entries."""
+
+    def submit(
+        self, item: Item, step: Step[T], deadline_ms: float, *, is_cleanup: bool = False
+    ) -> "asyncio.Future[T]":
+        """Queue a step. The future may also fail with Full, unless `is_cleanup`, or DynamoError."""
+        future: asyncio.Future[T] = asyncio.get_running_loop().create_future()
+        waiting = self._waiting.get(item.slot)
+        if waiting is None:
+            waiting = self._waiting[item.slot] = []
+            self._background.start(self._serve(item.slot, waiting))
+        if len(waiting) < WAITING_MAX:
+            waiting.append(_Request(item, step, deadline_ms, is_cleanup, future))
+        else:
+            future.set_exception(_TOO_MANY.error())
+        return future
+
+    def clean(
+        self, item: Item, edit: Callable[[Envelope], Envelope], deadline_ms: float
+    ) -> "asyncio.Future[Envelope]":
+        """Queue an edit that needs no room, and return the envelope after it."""
+
+        def step(_: Item, envelope: Envelope) -> tuple[Envelope, Envelope]:
+            after = edit(envelope)
+            return after, after
+
+        return self.submit(item, step, deadline_ms, is_cleanup=True)
+
+    async def read(self, slot: Slot, deadline_ms: float) -> Envelope | None:
+        stored = await self._store.read(slot, deadline_ms)
+        self.remember(slot, stored)
+        return None if stored.payload is None else decode_envelope(stored.payload)
+
+    def recall(self, slot: Slot) -> Envelope | None:
+        """Return an envelope that the item once had, if one is remembered."""
+        payload = self._remembered.get(slot, ABSENT).payload
+        return None if payload is None else decode_envelope(payload)
+
+    def remember(self, slot: Slot, stored: Stored) -> None:
+        remembered = self._remembered
+        if (previous := remembered.pop(slot, None)) is not None:
+            self._remembered_bytes -= _measure(slot, previous)
+        remembered[slot] = stored
+        self._remembered_bytes += _measure(slot, stored)
+        while self._remembered_bytes > REMEMBERED_BYTES_MAX:
+            self._remembered_bytes -= _measure(*remembered.popitem(last=False))
+
+    def mark_finished(self, transaction: bytes) -> None:
+        self.finished[transaction] = None
+        if len(self.finished) > FINISHED_MAX:
+            self.finished.popitem(last=False)
+
+    async def _serve(self, slot: Slot, waiting: list[_Request]) -> None:
+        batch: list[_Request] = []
+        try:
+            while waiting:
+                batch, waiting[:] = waiting[:FOLDED_MAX], waiting[FOLDED_MAX:]
+                try:
+                    outcomes = await self._write(batch)
+                except Exception as error:
+                    outcomes = [(None, error)] * len(batch)
+                for request, (result, problem) in zip(batch, outcomes, strict=True):
+                    if request.future.done():
+                        continue
+                    if problem is None:
+                        request.future.set_result(result)
+                    else:
+                        request.future.set_exception(problem)
+        except asyncio.CancelledError:
+            for request in (*batch, *waiting):
+                if not request.future.done():
+                    request.future.set_exception(OutcomeUnknown(_STOPPED, ""))
+            raise
+        finally:
+            del self._waiting[slot]
+
+    async def _write(self, batch: list[_Request]) -> list[_Outcome]:
+        store, item, deadline_ms = self._store, batch[0].item, batch[0].deadline_ms
+        for request in batch[1:]:
+            deadline_ms = max(deadline_ms, request.deadline_ms)
+            other = request.item
+            table = other.table if other.table.generation >= item.table.generation else item.table
+            item = Item(table, _find_long_key(other) or item.key, item.slot)
+        stored, backoff = self._remembered.get(item.slot), None
+        is_unknown, is_fresh = stored is None, False
+        if stored is None and item.table.expects_inserts:
+            stored = ABSENT
+        while True:
+            if stored is None:
+                stored, is_fresh = await store.read(item.slot, deadline_ms), True
+            if is_fresh:
+                self.remember(item.slot, stored)
+                if is_unknown:
+                    item.table.expects_inserts, is_unknown = stored.payload is None, False
+            before = self._open_envelope(item, stored)
+            if before.generation > item.table.generation:
+                item = item._replace(table=await self._catalog.reload(item.table.ref, deadline_ms))
+            after, payload, outcomes = self._fold(item, before, stored.payload, batch)
+            if payload == stored.payload:
+                if is_fresh:
+                    return outcomes
+                stored = None
+                continue
+            is_applied, stored = await self._swap(item, before, after, payload, stored, deadline_ms)
+            if is_applied:
+                return outcomes
+            is_fresh = True
+            if backoff is None:
+                backoff = Backoff(store, deadline_ms)
+            elif await backoff.wait():
+                stored = None
+            else:
+                raise _TOO_LATE.error()
+
+    def _open_envelope(self, item: Item, stored: Stored) -> Envelope:
+        if stored.payload is not None:
+            return decode_envelope(stored.payload)
+        nonce = self._store.random.randbytes(NONCE_BYTES)
+        return Envelope(nonce, item.table.generation, None, _find_long_key(item))
+
+    def _fold(
+        self, item: Item, envelope: Envelope, payload: bytes | None, batch: list[_Request]
+    ) -> tuple[Envelope, bytes | None, list[_Outcome]]:
+        """Run the steps in order. One that raises leaves the envelope as it was."""
+        outcomes: list[_Outcome] = []
+        now_ms = self._store.now_ms()
+        for request in batch:
+            try:
+                if request.future.done() or now_ms >= request.deadline_ms:
+                    raise _TOO_LATE.error()
+                after, result = request.step(item, envelope)
+                if after is not envelope:
+                    after = retire_marks(after, self.finished) if after.marks else after
+                    encoded = encode_envelope(after)
+                    if not request.is_cleanup and self._is_overfull(after, encoded):
+                        raise Full(envelope)
+                    envelope, payload = after, encoded
+            except Exception as error:
+                outcomes.append((None, error))
+            else:
+                outcomes.append((result, None))
+        return envelope, payload, outcomes
+
+    def _is_overfull(self, envelope: Envelope, payload: bytes | None) -> bool:
+        return (
+            len(payload or b"") > self._store.value_bytes_max - _SPARE_BYTES
+            or len(envelope.outbox) > OUTBOX_MAX
+            or len(envelope.marks) > MARKS_MAX
+        )
+
+    async def _swap(
+        self,
+        item: Item,
+        before: Envelope,
+        after: Envelope,
+        payload: bytes | None,
+        stored: Stored,
+        deadline_ms: float,
+    ) -> tuple[bool, Stored]:
+        added = subtract_rows(item, after, before) if item.table.indexes else []
+        if added:
+            await self._indexes.add(item, added, stored.version, deadline_ms)
+        if self._store.now_ms() >= deadline_ms:  # a sweep relies on this after a very long stall
+            raise _TOO_LATE.error()
+        is_applied, stored = await self._store.swap(item.slot, payload, stored.version, deadline_ms)
+        if not is_applied:
+            self._indexes.discard(added)
+            return False, stored
+        self.remember(item.slot, stored)
+        if item.table.indexes:
+            self._indexes.discard(subtract_rows(item, before, after))
+        if after.outbox or after.marks:
+            for observer in self.observers:
+                observer(item, after)
+        return True, stored
+
+
+def _measure(slot: Slot, stored: Stored) -> int:
+    return _ENTRY_BYTES + len(slot.key) + len(slot.sort_key) + len(stored.payload or b"")
+
+
+def _find_long_key(item: Item) -> bytes:
+    return b"" if item.key == item.slot.key else item.key

@@ -1,0 +1,69 @@
+"""Read transactions, which write nothing unless the items keep changing.
+
+Invariant: if two passes find the same versions and values, every item had its value throughout the
+time between the passes. Versions count deletions too, so a missing item was missing throughout.
+"""
+
+from collections.abc import Sequence
+from contextlib import suppress
+
+from dynamo.errors import AccessDenied, UnknownTable
+from dynamo_client.transactions.engine.background import run_all
+from dynamo_client.transactions.engine.catalog import Item
+from dynamo_client.transactions.engine.commit import Request, Target, locate_all, run_transaction
+from dynamo_client.transactions.engine.registers import Backoff
+from dynamo_client.transactions.engine.wiring import Engine
+from dynamo_client.transactions.errors import TransactionCancelled, TransactionConflict
+from dynamo_client.transactions.storage.envelope import decode_envelope, decode_image
+from dynamo_client.transactions.values import KEEP
+
+PASSES_BEFORE_CLAIMING = 4
+"""After these, a client that may write claims the items as a write transaction does."""
+
+
+async def read_together(
+    engine: Engine, targets: Sequence[Target], deadline_ms: float
+) -> list[object]:
+    """Return the values that the items had at one moment."""
+    try:
+        return await _read_until_stable(engine, targets, deadline_ms)
+    except UnknownTable:
+        for target in targets:
+            engine.catalog.forget(target.table.name)
+    return await _read_until_stable(engine, targets, deadline_ms)
+
+
+async def _read_until_stable(
+    engine: Engine, targets: Sequence[Target], deadline_ms: float
+) -> list[object]:
+    items, store = await locate_all(engine, targets, deadline_ms), engine.store
+    backoff, passes = Backoff(store, deadline_ms), 1
+
+    async def observe(item: Item) -> tuple[int, bytes | None]:
+        payload, version = await store.read(item.slot, deadline_ms, count_deletes=True)
+        envelope = None if payload is None else decode_envelope(payload)
+        return version, await engine.items.find_image(item, envelope, deadline_ms)
+
+    started_ms, earlier = store.now_ms(), await run_all(map(observe, items))
+    while len(items) > 1:
+        previous_ms, started_ms = started_ms, store.now_ms()
+        later, passes = await run_all(map(observe, items)), passes + 1
+        # The store forgets a deletion only after a longer time than this.
+        if later == earlier and store.now_ms() - previous_ms < store.deletions_kept_ms:
+            break
+        if passes == PASSES_BEFORE_CLAIMING:
+            with suppress(AccessDenied):
+                return await _claim(engine, targets, deadline_ms)
+        if passes >= PASSES_BEFORE_CLAIMING and not await backoff.wait():
+            pairs = zip(earlier, later, strict=True)
+            raise TransactionCancelled(
+                [None if a == b else TransactionConflict() for a, b in pairs]
+            )
+        earlier = later
+    return [decode_image(image) for _, image in earlier]
+
+
+async def _claim(engine: Engine, targets: Sequence[Target], deadline_ms: float) -> list[object]:
+    request = Request(targets, [lambda _: KEEP] * len(targets))
+    results = await run_transaction(engine, request, deadline_ms)
+    return [written.old for written in results or ()]

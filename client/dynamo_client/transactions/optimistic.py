@@ -1,0 +1,94 @@
+"""Transactions written as functions: reads are noted, writes are buffered, and the commit checks
+that every item that was read still has the same value."""
+
+from functools import partial
+from typing import Any, NamedTuple
+
+from dynamo.errors import InvalidRequest
+from dynamo_client.codecs import MSGPACK, decode_value, encode_value
+from dynamo_client.table import Key
+from dynamo_client.transactions.errors import TransactionCancelled, TransactionConflict
+from dynamo_client.transactions.storage.layout import parse_keys
+from dynamo_client.transactions.table import TransactionalTable, require_value
+from dynamo_client.transactions.values import KEEP, Update
+
+_Name = tuple[str, bytes, bytes]
+
+
+class Action(NamedTuple):
+    """One item of a write transaction, and its update function."""
+
+    table: TransactionalTable
+    key: Key
+    fn: Update
+    sort_key: Key = b""
+
+
+class Transaction:
+    """One run of the function that `transact` was given. It sees its own writes."""
+
+    def __init__(self) -> None:
+        self._tables: dict[_Name, TransactionalTable] = {}
+        self._read: dict[_Name, bytes] = {}
+        self._written: dict[_Name, bytes] = {}
+
+    async def get(self, table: TransactionalTable, key: Key, *, sort_key: Key = b"") -> Any:
+        """Return an item's value, or None if it is missing."""
+        name = self._add(table, key, sort_key)
+        if name not in self._written and name not in self._read:
+            self._read.setdefault(name, _encode(await table.get(key, sort_key=sort_key)))
+        return decode_value(MSGPACK, self._written.get(name) or self._read[name])
+
+    def put(self, table: TransactionalTable, key: Key, value: Any, *, sort_key: Key = b"") -> None:
+        """Write a value at the commit."""
+        payload = _encode(require_value(value))
+        self._written[self._add(table, key, sort_key)] = payload
+
+    def delete(self, table: TransactionalTable, key: Key, *, sort_key: Key = b"") -> None:
+        """Delete an item at the commit."""
+        self._written[self._add(table, key, sort_key)] = _encode(None)
+
+    async def _commit(self) -> bool:
+        """Return False if an item has changed since it was read."""
+        if not self._written:
+            return await self._is_current()
+        actions = [
+            Action(table, name[1], partial(self._update, name), name[2])
+            for name, table in self._tables.items()
+        ]
+        try:
+            await actions[0].table._transactions.write(actions)
+        except TransactionCancelled as cancelled:
+            reasons = [reason for reason in cancelled.reasons if reason is not None]
+            if any(isinstance(reason, TransactionConflict) for reason in reasons):
+                return False
+            raise reasons[0] from None
+        return True
+
+    async def _is_current(self) -> bool:
+        """Return whether the values that were read existed together."""
+        if len(self._read) <= 1:
+            return True
+        items = [(self._tables[name], name[1], name[2]) for name in self._read]
+        values = await items[0][0]._transactions.read(items)
+        return [*map(_encode, values)] == [*self._read.values()]
+
+    def _update(self, name: _Name, current: Any) -> Any:
+        if name in self._read and _encode(current) != self._read[name]:
+            raise TransactionConflict()
+        return decode_value(MSGPACK, self._written[name]) if name in self._written else KEEP
+
+    def _add(self, table: TransactionalTable, key: Key, sort_key: Key) -> _Name:
+        name = (require_table(table).name, *parse_keys(key, sort_key))
+        self._tables[name] = table
+        return name
+
+
+def require_table(table: object) -> TransactionalTable:
+    if not isinstance(table, TransactionalTable):
+        raise InvalidRequest(f"expected a table from db.transactions.table, not {table!r:.100}")
+    return table
+
+
+def _encode(value: Any) -> bytes:
+    return encode_value(MSGPACK, value)

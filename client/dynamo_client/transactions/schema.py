@@ -1,0 +1,191 @@
+"""Definitions of transactional tables. They are data, so every client derives the same keys."""
+
+import re
+from base64 import b64decode
+from decimal import Decimal
+from typing import Any, Literal, NamedTuple, get_args
+
+from dynamo.errors import InvalidRequest
+
+INDEXES_MAX = 32
+"""Indexes per table. Raising it makes each item larger and each insert write more rows."""
+
+FieldType = Literal["string", "number", "bytes", "base64"]
+TableState = Literal["creating", "active", "deleting"]
+LogState = Literal["enabling", "enabled", "disabling", "disabled"]
+
+_NAME = re.compile(r"[A-Za-z0-9._-]{1,255}")
+_NUMBER = re.compile(r"[+-]?([0-9]+(\.[0-9]*)?|\.[0-9]+)([eE][+-]?[0-9]{1,9})?")
+_EXPONENT_BIAS = 130
+_INVERTED = bytes(range(255, -1, -1))
+
+
+class Field(NamedTuple):
+    """A part of an item's value: `value[path[0]][path[1]]…`. It may be missing or None."""
+
+    path: str | tuple[str, ...]
+    type: FieldType = "string"
+    """`number` is an int, float, Decimal or decimal string; `base64` is a str that holds bytes."""
+    bytes_max: int | None = None
+    """If set, only values of 1 to this many bytes are valid."""
+
+
+class Index(NamedTuple):
+    """A secondary index of the items that have its fields. A str names a string field."""
+
+    name: str
+    partition: Field | str | None
+    """None selects the item's own key, which makes a local index."""
+    sort: Field | str | None = None
+
+
+class TableSpec(NamedTuple):
+    """The settings of a table, all of which can be altered."""
+
+    indexes: tuple[Index, ...] = ()
+    change_log: bool = False
+    expiry: Field | None = None
+    """A time in seconds since 1970, after which a maintainer deletes the item."""
+    metadata: Any = None
+    """Any value that the default codec can store."""
+
+
+class LogInfo(NamedTuple):
+    """A change log. Switching the log off and on again starts another."""
+
+    table: str
+    table_id: str
+    id: str
+    created_ms: int
+    """Unique among the logs of a table name."""
+    state: LogState
+    shards: int
+    metadata: Any
+    """The table's metadata when the log was enabled."""
+
+
+class TableInfo(NamedTuple):
+    """A table's entry in the catalog."""
+
+    name: str
+    id: str
+    """Differs each time a table of this name is created."""
+    state: TableState
+    created_ms: int
+    generation: int
+    spec: TableSpec
+    building: frozenset[str]
+    """The indexes that cannot be queried yet."""
+    logs: tuple[LogInfo, ...]
+    """Oldest first."""
+
+    @property
+    def log(self) -> LogInfo | None:
+        """The log that records new changes, if any."""
+        return self.logs[-1] if self.spec.change_log else None
+
+
+def check_name(name: object, what: str = "table") -> None:
+    """Raise InvalidRequest unless `name` can name a table or an index."""
+    if not isinstance(name, str) or not _NAME.fullmatch(name):
+        raise InvalidRequest(
+            f"the {what} name {name!r:.300} must be 1 to 255 letters, digits, `.`, `_` or `-`"
+        )
+
+
+def normalize_spec(spec: TableSpec) -> TableSpec:
+    """Return the spec with every field in full form. Raises InvalidRequest."""
+    if not isinstance(spec, TableSpec) or type(spec.change_log) is not bool:
+        raise InvalidRequest(f"expected a TableSpec whose change_log is a bool, not {spec!r:.300}")
+    indexes = tuple(map(_normalize_index, spec.indexes))
+    if len(indexes) > INDEXES_MAX:
+        raise InvalidRequest(f"a table can have {INDEXES_MAX} indexes, not {len(indexes)}")
+    names = [index.name for index in indexes]
+    if repeated := [name for name in names if names.count(name) > 1]:
+        raise InvalidRequest(f"two indexes are named {repeated[0]}; rename one")
+    expiry = _normalize_field(spec.expiry)
+    if expiry is not None and expiry.type != "number":
+        raise InvalidRequest(f'expiry must be Field(path, "number"), not {spec.expiry!r}')
+    return spec._replace(indexes=indexes, expiry=expiry)
+
+
+def extract_field(value: Any, field: Field) -> Any:
+    """Return the part of `value` that a normalized field names, or None."""
+    for name in field.path:
+        if not isinstance(value, dict):
+            return None
+        value = value.get(name)
+    return value
+
+
+def encode_field(part: object, field: Field) -> bytes:
+    """Return bytes that sort like the field's values. Raises InvalidRequest."""
+    try:
+        encoded = _encode_as(part, field.type)
+    except (ValueError, InvalidRequest) as error:
+        name = ".".join(field.path)
+        raise InvalidRequest(f"the indexed field {name} cannot be {part!r:.100}: {error}") from None
+    if field.bytes_max is not None and not 0 < len(encoded) <= field.bytes_max:
+        raise InvalidRequest(
+            f"the indexed field {'.'.join(field.path)} has {len(encoded)} bytes; "
+            f"it must have 1 to {field.bytes_max}"
+        )
+    return encoded
+
+
+def parse_number(number: object) -> Decimal:
+    """Convert a finite number or a decimal string exactly. Raises InvalidRequest."""
+    is_number = isinstance(number, int | float | Decimal | str) and not isinstance(number, bool)
+    if not is_number or not _NUMBER.fullmatch(text := str(number)):
+        raise InvalidRequest(f"expected a finite number, not {number!r:.100}")
+    return Decimal(text)
+
+
+def encode_number(number: object) -> bytes:
+    """Return bytes that sort like the number; `1`, `1.0` and `"1e0"` give the same.
+
+    Raises InvalidRequest unless it is 0 or its magnitude is from 1e-130 to below 1e126.
+    """
+    exact = parse_number(number)
+    if not exact:
+        return b"\x02"
+    exponent = exact.adjusted() + _EXPONENT_BIAS
+    if not 0 <= exponent <= 0xFF:
+        raise InvalidRequest(f"the magnitude of {number!r:.100} must be from 1e-130 to below 1e126")
+    sign, digits, _ = exact.as_tuple()
+    body = bytes([exponent]) + "".join(map(str, digits)).rstrip("0").encode() + b"\x00"
+    return b"\x01" + body.translate(_INVERTED) if sign else b"\x03" + body
+
+
+def _encode_as(part: object, kind: FieldType) -> bytes:
+    if kind == "number":
+        return encode_number(part)
+    if kind == "bytes" and isinstance(part, bytes):
+        return part
+    if kind != "bytes" and isinstance(part, str):
+        return part.encode() if kind == "string" else b64decode(part, validate=True)
+    raise ValueError(f"its declared type is {kind}")
+
+
+def _normalize_index(index: Index) -> Index:
+    if not isinstance(index, Index):
+        raise InvalidRequest(f"expected Index(name, partition, sort), not {index!r:.300}")
+    check_name(index.name, "index")
+    if index.partition is None and index.sort is None:
+        raise InvalidRequest(f"the index {index.name} needs a partition field or a sort field")
+    return Index(index.name, _normalize_field(index.partition), _normalize_field(index.sort))
+
+
+def _normalize_field(field: Field | str | None) -> Field | None:
+    if field is None:
+        return None
+    path, kind, bytes_max = field if isinstance(field, Field) else Field(field)
+    path = tuple(path) if isinstance(path, tuple | list) else (path,)
+    if not path or not all(isinstance(name, str) for name in path):
+        raise InvalidRequest(f"a field's path must be a str or a tuple of them, not {path!r:.300}")
+    if kind not in get_args(FieldType):
+        choices = ", ".join(get_args(FieldType))
+        raise InvalidRequest(f"a field's type must be one of {choices}, not {kind!r:.100}")
+    if bytes_max is not None and (type(bytes_max) is not int or not 0 < bytes_max < 1 << 32):
+        raise InvalidRequest(f"bytes_max must be a positive int or None, not {bytes_max!r:.100}")
+    return Field(path, kind, bytes_max)

@@ -1,0 +1,1 @@
+"""The interface to the cluster, and the formats in which transactional tables are stored."""

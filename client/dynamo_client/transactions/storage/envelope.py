@@ -1,0 +1,166 @@
+"""The register of an item: its value, and all state that must change atomically with it.
+
+An *image* is an encoded value. A register is deleted once its envelope is empty.
+"""
+
+import zlib
+from typing import Any, TypeVar
+
+import msgspec
+from msgspec import Struct
+from msgspec.structs import replace
+
+from dynamo.errors import ValueTooLarge
+from dynamo_client.codecs import MSGPACK, decode_value, encode_value
+from dynamo_client.errors import CannotDecode
+
+T = TypeVar("T")
+
+RowIds = tuple[tuple[int, bytes], ...]
+"""(index id, row id) for each index that contains the item."""
+
+_COMPRESSED = b"\xc1"
+"""No msgpack value starts with this byte."""
+_NEXT_IMAGE = b""
+"""Stored in place of an entry's new image if that is the next old image, or the item's."""
+_OVERHEAD_BYTES = 148_576
+"""The part of a register that two images leave free; enough for a mark with 99 long keys."""
+
+
+class Address(Struct, array_like=True, frozen=True):
+    """Names a register in a way that survives a restore, which changes the store's table ids."""
+
+    table: str
+    table_id: str
+    key: bytes
+    sort_key: bytes
+
+
+class Intent(Struct, array_like=True, frozen=True):
+    """A transaction's exclusive claim on an item, with the item's state if it commits."""
+
+    transaction: bytes
+    started_ms: int
+    primary: Address
+    nonce: bytes
+    """The transaction can commit only while the primary has this nonce."""
+    is_change: bool = False
+    image: bytes | None = None
+    rows: RowIds = ()
+    log: int = 0
+
+
+class Mark(Struct, array_like=True, frozen=True):
+    """Proof of a commit. It stays until the intents are applied and the receipt is written."""
+
+    transaction: bytes
+    time_ms: int
+    secondaries: tuple[Address, ...]
+    token: bytes
+    fingerprint: bytes
+
+
+class Entry(Struct, array_like=True, frozen=True):
+    """A change that waits to be published in the log that was created at `log`."""
+
+    id: bytes
+    log: int
+    time_ms: int
+    old: bytes | None
+    new: bytes | None
+    is_expiry: bool = False
+
+
+class Envelope(Struct, array_like=True, frozen=True, omit_defaults=True):
+    nonce: bytes
+    """Random. It is replaced to abort the transactions that have this item as their primary."""
+    generation: int
+    """The newest table definition that `rows` and `outbox` follow."""
+    image: bytes | None = None
+    long_key: bytes = b""
+    """The item's key, if the register's key is a hash of it."""
+    rows: RowIds = ()
+    intent: Intent | None = None
+    marks: tuple[Mark, ...] = ()
+    outbox: tuple[Entry, ...] = ()
+    is_reserved: bool = False
+    """Keeps the nonce of a missing item for a transaction."""
+    retired: int = 0
+    """How many marks with a token were removed."""
+    retired_tokens: bytes = b""
+    """The last few of those tokens, abbreviated."""
+
+    @property
+    def is_empty(self) -> bool:
+        return self.image is None and not (
+            self.intent or self.marks or self.outbox or self.is_reserved
+        )
+
+
+pack = msgspec.msgpack.Encoder().encode
+_decode_envelope = msgspec.msgpack.Decoder(Envelope).decode
+
+
+def unpack(payload: bytes, kind: type[T]) -> T:
+    """Decode any stored structure. Raises CannotDecode."""
+    try:
+        return msgspec.msgpack.decode(payload, type=kind)
+    except msgspec.DecodeError as error:
+        raise _foreign_data(error) from None
+
+
+def encode_envelope(envelope: Envelope) -> bytes | None:
+    """Return the register's payload, or None if it is to be deleted."""
+    if envelope.outbox:
+        outbox = [
+            replace(entry, new=_NEXT_IMAGE) if entry.new == image else entry
+            for entry, image in zip(envelope.outbox, _list_next_images(envelope), strict=True)
+        ]
+        envelope = replace(envelope, outbox=tuple(outbox))
+    return None if envelope.is_empty else pack(envelope)
+
+
+def decode_envelope(payload: bytes) -> Envelope:
+    """Raises CannotDecode."""
+    try:
+        envelope = _decode_envelope(payload)
+    except msgspec.DecodeError as error:
+        raise _foreign_data(error) from None
+    if not envelope.outbox:
+        return envelope
+    outbox = [
+        replace(entry, new=image) if entry.new == _NEXT_IMAGE else entry
+        for entry, image in zip(envelope.outbox, _list_next_images(envelope), strict=True)
+    ]
+    return replace(envelope, outbox=tuple(outbox))
+
+
+def encode_image(value: Any, register_bytes: int) -> bytes | None:
+    """Encode a value so that two fit a register. Raises CannotEncode, ValueTooLarge."""
+    if value is None:
+        return None
+    image = encode_value(MSGPACK, value)
+    limit = max((register_bytes - _OVERHEAD_BYTES) // 2, register_bytes // 4)
+    if len(image) <= limit:
+        return image
+    compressed = _COMPRESSED + zlib.compress(image)
+    if len(compressed) > limit:
+        raise ValueTooLarge(
+            f"the value has {len(compressed)} bytes when compressed; the limit is {limit}"
+        )
+    return compressed
+
+
+def decode_image(image: bytes | None) -> Any:
+    """Raises CannotDecode."""
+    if image is None:
+        return None
+    return decode_value(MSGPACK, zlib.decompress(image[1:]) if image[:1] == _COMPRESSED else image)
+
+
+def _list_next_images(envelope: Envelope) -> list[bytes | None]:
+    return [*(entry.old for entry in envelope.outbox[1:]), envelope.image]
+
+
+def _foreign_data(error: Exception) -> CannotDecode:
+    return CannotDecode(f"a `tx` table holds data that `db.transactions` did not write: {error}")

@@ -1,0 +1,100 @@
+"""Index rows: pointers to items, ordered by the index's keys.
+
+    key       index id · hash of the index's partition key
+    sort key  group · hash of the item's keys · row id
+
+A *group* is the index's sort key, cut to GROUP_BYTES and escaped. Rows whose keys were cut are out
+of order within their group, so a query reads such a group whole and sorts it.
+"""
+
+from typing import Any, NamedTuple
+
+from msgspec import Struct
+
+from dynamo.errors import InvalidRequest
+from dynamo.model.keys import escape_key
+from dynamo_client.transactions.schema import Field, encode_field, extract_field
+from dynamo_client.transactions.storage.layout import compute_digest
+from dynamo_client.transactions.storage.port import Slot
+
+GROUP_BYTES = 480
+ROW_ID_BYTES = 8
+_HASH_BYTES = 16
+
+
+class Pointer(Struct, array_like=True, frozen=True):
+    """The payload of a row."""
+
+    key: bytes
+    sort_key: bytes
+    version: int
+    """The register's version that the write which names this row expects."""
+    written_ms: int
+
+
+class IndexKey(NamedTuple):
+    partition: bytes
+    sort: bytes
+
+
+class IndexFields(NamedTuple):
+    """An index in the form that writes and queries use."""
+
+    id: int
+    partition: Field | None
+    sort: Field | None
+
+    def find_key(self, key: bytes, value: Any) -> IndexKey | None:
+        """Return an item's key in this index; None if a field is missing or invalid."""
+        if value is None:
+            return None
+        try:
+            partition = key if self.partition is None else _encode(value, self.partition)
+            sort = b"" if self.sort is None else _encode(value, self.sort)
+        except InvalidRequest:
+            return None
+        return None if partition is None or sort is None else IndexKey(partition, sort)
+
+    def check_change(self, old: Any, new: Any) -> None:
+        """Raise InvalidRequest if a write gives a field an invalid value."""
+        for field in (self.partition, self.sort):
+            if field is not None and extract_field(new, field) != extract_field(old, field):
+                _encode(new, field)
+
+    def build_row_key(self, partition: bytes) -> bytes:
+        return self.id.to_bytes(4, "big") + compute_digest(partition)
+
+    def place_row(self, table: int, key: IndexKey, item: Slot, row_id: bytes) -> Slot:
+        sort_key = build_group(key.sort) + hash_item(item) + row_id
+        return Slot(table, self.build_row_key(key.partition), sort_key)
+
+
+def build_group(sort: bytes) -> bytes:
+    return escape_key(sort[:GROUP_BYTES]) + b"\x00\x01"
+
+
+def hash_item(item: Slot) -> bytes:
+    """Return what orders the items that have the same index key."""
+    return compute_digest(len(item.key).to_bytes(2, "big") + item.key + item.sort_key, _HASH_BYTES)
+
+
+def find_position(sort: bytes, item: Slot) -> bytes:
+    """Return the part of a row's sort key within which rows are not ordered."""
+    return build_group(sort) + (hash_item(item) if len(sort) < GROUP_BYTES else b"")
+
+
+def parse_position(row: Slot) -> bytes:
+    """Return `find_position` for the item and index key that a row was written for."""
+    group = row.sort_key[: -_HASH_BYTES - ROW_ID_BYTES]
+    is_cut = len(group) - group.count(0) > GROUP_BYTES  # zeros are escaped, and one ends the group
+    return group if is_cut else row.sort_key[:-ROW_ID_BYTES]
+
+
+def parse_row_id(row: Slot) -> tuple[int, bytes]:
+    """Return (index id, row id)."""
+    return int.from_bytes(row.key[:4], "big"), row.sort_key[-ROW_ID_BYTES:]
+
+
+def _encode(value: Any, field: Field) -> bytes | None:
+    part = extract_field(value, field)
+    return None if part is None else encode_field(part, field)

@@ -1,0 +1,75 @@
+"""Where transactional tables keep their data.
+
+    tx.NAME        strong   an envelope for each item
+    tx-index.NAME  rows     a pointer for each item and index
+    tx-catalog     strong   NAME/            the table's definition
+    tx-heads       strong   NAME/LOG/SHARD   the newest batch of a change log; NAME/JOB, a lease
+    tx-log         rows     NAME/LOG/SHARD   the older records, by sequence number
+    tx-commits     strong   the primaries of transactions that span tables
+    tx-tokens      rows     a receipt for each committed token
+
+Keys in shared tables start with `NAME/`, so that a grant can cover one table's part.
+"""
+
+from hashlib import blake2b
+
+from dynamo.errors import KeyTooLarge
+from dynamo.messages.snapshot import TRANSACTION_CATALOG, TRANSACTION_PREFIX
+from dynamo_client._requests.arguments import as_key
+
+CATALOG, HEADS, COMMITS = TRANSACTION_CATALOG, "tx-heads", "tx-commits"
+LOG, TOKENS = "tx-log", "tx-tokens"
+
+KEY_BYTES_MAX, SORT_KEY_BYTES_MAX = 2048, 1024
+
+_SHORT_NAME_CHARS = 53
+_LONG_KEY_BYTES = 256
+
+
+def name_items(table: str) -> str:
+    """Return the name of the strong table that holds a transactional table's items."""
+    return TRANSACTION_PREFIX + _shorten_name(table)
+
+
+def name_rows(table: str) -> str:
+    """Return the name of the table that holds its index rows."""
+    return "tx-index." + _shorten_name(table)
+
+
+def build_shared_key(table: str, suffix: str = "") -> bytes:
+    return f"{table}/{suffix}".encode()
+
+
+def parse_keys(key: object, sort_key: object) -> tuple[bytes, bytes]:
+    """Validate an item's keys. Raises InvalidRequest."""
+    key, sort_key = as_key(key), as_key(sort_key)
+    if not 0 < len(key) <= KEY_BYTES_MAX:
+        raise KeyTooLarge(f"the key has {len(key)} bytes; it must have 1 to {KEY_BYTES_MAX}")
+    if len(sort_key) > SORT_KEY_BYTES_MAX:
+        raise KeyTooLarge(
+            f"the sort key has {len(sort_key)} bytes; the limit is {SORT_KEY_BYTES_MAX}"
+        )
+    return key, sort_key
+
+
+def shorten_key(key: bytes) -> bytes:
+    """Return the register's key for an item's key. It may be applied once only."""
+    if len(key) < _LONG_KEY_BYTES:
+        return key
+    return key[: _LONG_KEY_BYTES - 32] + compute_digest(key, 32)
+
+
+def compute_digest(data: bytes, size: int = 16) -> bytes:
+    return blake2b(data, digest_size=size).digest()
+
+
+def find_prefix_end(prefix: bytes) -> bytes | None:
+    """Return the least string above all that have this prefix, or None if there is none."""
+    prefix = prefix.rstrip(b"\xff")
+    return prefix[:-1] + bytes([prefix[-1] + 1]) if prefix else None
+
+
+def _shorten_name(name: str) -> str:
+    if len(name) <= _SHORT_NAME_CHARS:
+        return name
+    return f"{name[: _SHORT_NAME_CHARS - 32]}.{compute_digest(name.encode()).hex()}"

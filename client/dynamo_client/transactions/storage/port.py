@@ -1,0 +1,106 @@
+"""All that the protocols need from a cluster, a clock and a random source.
+
+Strong tables hold registers. The other tables hold rows, which are read and written by majorities.
+Deadlines are on the `now_ms` clock. Methods raise DynamoError; Unavailable from `swap` means that
+nothing was written, unless it is an OutcomeUnknown.
+"""
+
+from collections.abc import Sequence
+from random import Random
+from typing import NamedTuple, Protocol
+
+
+class Slot(NamedTuple):
+    """The place of a register or row."""
+
+    table: int
+    key: bytes
+    sort_key: bytes = b""
+
+
+class Stored(NamedTuple):
+    """A register's content. Version 0 means absent, and other versions are never reused."""
+
+    payload: bytes | None
+    version: int
+
+
+ABSENT = Stored(None, 0)
+
+
+class SortRange(NamedTuple):
+    """The sort keys of one key from `start` to before `stop`."""
+
+    key: bytes
+    start: bytes = b""
+    stop: bytes | None = None
+    reverse: bool = False
+
+
+class Segment(NamedTuple):
+    """One of `total` disjoint parts of a table, optionally behind a (key, sort key)."""
+
+    number: int = 0
+    total: int = 1
+    after: tuple[bytes, bytes] | None = None
+
+
+class Page(NamedTuple):
+    """Registers or rows in key order. `cursor` is None at the end."""
+
+    entries: list[tuple[Slot, Stored]]
+    cursor: bytes | None
+
+
+class Store(Protocol):
+    random: Random
+    value_bytes_max: int
+    deletions_kept_ms: int
+    """The least time for which `count_deletes` reports a deletion."""
+
+    def now_ms(self) -> float:
+        """Return a monotonic time."""
+
+    def wall_ms(self) -> int:
+        """Return the cluster's time since 1970."""
+
+    async def require_support(self) -> None:
+        """Raise InvalidRequest while a node may run a release without transactional tables."""
+
+    async def find_table(self, name: str, *, refresh: bool = False) -> int | None:
+        """Return a table's id, or None. A known name is looked up again only with `refresh`."""
+
+    async def create_table(self, name: str, *, strong: bool) -> None:
+        """Create a table unless it exists."""
+
+    async def drop_table(self, name: str, id: int) -> None:
+        """Drop the table if it still has this id."""
+
+    async def read(self, slot: Slot, deadline_ms: float, *, count_deletes: bool = False) -> Stored:
+        """Read a register. With `count_deletes`, a deleted one has the version of its deletion."""
+
+    async def swap(
+        self, slot: Slot, payload: bytes | None, version: int, deadline_ms: float
+    ) -> tuple[bool, Stored]:
+        """Write or delete a register if it has `version`. Return whether it had, and its state."""
+
+    async def get_row(self, slot: Slot, deadline_ms: float) -> bytes | None:
+        """Read a row."""
+
+    async def put_rows(
+        self, rows: Sequence[tuple[Slot, bytes]], deadline_ms: float, ttl_ms: int = 0
+    ) -> None:
+        """Write rows of one table."""
+
+    async def delete_row(self, slot: Slot, deadline_ms: float) -> None:
+        """Delete a row."""
+
+    async def read_page(
+        self,
+        table: int,
+        selection: SortRange | Segment,
+        cursor: bytes | None,
+        limit: int,
+        deadline_ms: float,
+    ) -> Page:
+        """Read up to `limit` entries after `cursor`. Only the last page can be empty."""

@@ -1,0 +1,246 @@
+"""Creates, alters and drops tables.
+
+    creating ─▶ active ─▶ deleting ─▶ deleted (while it has logs) ─▶ no entry
+
+The catalog records the intention first, so that any client can finish the store's part.
+"""
+
+from collections.abc import Callable
+from contextlib import suppress
+
+from msgspec.structs import replace
+
+from dynamo.errors import InvalidRequest, UnknownTable, ValueTooLarge
+from dynamo_client.codecs import MSGPACK, encode_value
+from dynamo_client.transactions.engine.background import TIMEOUT_MS
+from dynamo_client.transactions.engine.catalog import TableRef, unknown_table
+from dynamo_client.transactions.engine.change_log import SHARDS, build_shard_key
+from dynamo_client.transactions.engine.wiring import Engine
+from dynamo_client.transactions.errors import TableExists, TableNotReady
+from dynamo_client.transactions.schema import TableInfo, TableSpec, check_name, normalize_spec
+from dynamo_client.transactions.storage import layout
+from dynamo_client.transactions.storage.definition import (
+    Definition,
+    IndexDefinition,
+    LogDefinition,
+    store_field,
+)
+from dynamo_client.transactions.storage.port import Segment, Slot
+from dynamo_client.transactions.upkeep.sweep import sweep_items
+
+LOGS_MAX = 32
+"""Logs per table name; the oldest closed one is forgotten early."""
+METADATA_BYTES_MAX = 24 << 10
+"""Each log keeps a copy, and all must fit the catalog's entry."""
+
+JOBS = ("backfill", "items", "rows")
+"""The maintainers' leases on each table."""
+
+
+class Lifecycle:
+    def __init__(self, engine: Engine) -> None:
+        self._engine, self._store, self._catalog = engine, engine.store, engine.catalog
+
+    async def create_shared(self) -> None:
+        """Create the shared tables. The catalog comes last, so it shows that all exist."""
+        await self._store.require_support()
+        for name in (layout.LOG, layout.TOKENS, layout.HEADS, layout.COMMITS, layout.CATALOG):
+            if await self._store.find_table(layout.CATALOG) and await self._store.find_table(name):
+                continue
+            await self._store.create_table(name, strong=name not in (layout.LOG, layout.TOKENS))
+
+    async def create(self, name: str, spec: TableSpec) -> TableInfo:
+        check_name(name)
+        spec = normalize_spec(spec)
+        empty = Definition(
+            self._store.random.randbytes(16).hex(), "creating", self._store.wall_ms()
+        )
+        self._apply_spec(empty, spec)
+        await self.create_shared()
+
+        def begin(current: Definition | None) -> Definition | None:
+            if current is not None and current.state != "deleted":
+                return current
+            logs = () if current is None else current.list_retained_logs(self._store.wall_ms())
+            return self._apply_spec(replace(empty, logs=logs), spec)
+
+        while True:
+            await self._check_name_is_free(name)
+            definition = await self._catalog.change(name, begin, self._deadline_ms())
+            assert definition is not None, "`begin` returns an entry"
+            await self.finish(name, definition)
+            if definition.id == empty.id:
+                return replace(definition, state="active").describe(name)
+            if definition.state != "deleting":
+                raise TableExists(f"the table {name} exists already; choose another name")
+
+    async def alter(self, name: str, change: Callable[[TableSpec], TableSpec]) -> TableInfo:
+        def edit(current: Definition | None) -> Definition:
+            current = _require_active(name, current)
+            spec = normalize_spec(change(current.describe(name).spec))
+            if spec.indexes and not (current.indexes or has_rows_table):
+                raise _RowsTableNeeded()
+            return self._apply_spec(current, spec)
+
+        _require_active(name, await self._catalog.read(name, self._deadline_ms()))
+        has_rows_table = False
+        while True:
+            try:
+                altered = await self._catalog.change(name, edit, self._deadline_ms())
+            except _RowsTableNeeded:
+                await self._store.create_table(layout.name_rows(name), strong=False)
+                has_rows_table = True
+            else:
+                return _require_active(name, altered).describe(name)
+
+    async def drop(self, name: str, check: Callable[[TableInfo], None] | None) -> TableInfo:
+        def require_droppable(current: Definition | None) -> Definition:
+            if current is None or current.state == "deleted":
+                raise unknown_table(name)
+            if check is not None and current.state != "deleting":
+                check(current.describe(name))
+            return current
+
+        found = require_droppable(await self._catalog.read(name, self._deadline_ms()))
+        has_items = await self._store.find_table(layout.name_items(name))
+        if has_items and found.describe(name).logs:
+            with suppress(UnknownTable):  # the log outlives the outboxes
+                await sweep_items(self._engine, TableRef(name, found.id))
+        definition = await self._catalog.change(
+            name,
+            lambda each: replace(require_droppable(each), state="deleting"),
+            self._deadline_ms(),
+        )
+        assert definition is not None, "the edit returns an entry"
+        await self.finish(name, definition)
+        return definition.describe(name)
+
+    async def finish(self, name: str, definition: Definition) -> None:
+        """Complete a creation or a drop, if one has begun."""
+        if definition.state == "creating":
+            await self._store.create_table(layout.name_items(name), strong=True)
+            if definition.indexes:
+                await self._store.create_table(layout.name_rows(name), strong=False)
+            await self._advance(name, definition, lambda each: replace(each, state="active"))
+        elif definition.state == "deleting":
+            for table in (layout.name_items(name), layout.name_rows(name)):
+                id = await self._store.find_table(table, refresh=True)
+                # If the entry is still the same, the id is not that of a newer table of this name.
+                current = await self._catalog.read(name, self._deadline_ms())
+                if id and current and (current.id, current.state) == (definition.id, "deleting"):
+                    await self._store.drop_table(table, id)
+            for job in JOBS:
+                await self._delete_head(layout.build_shared_key(name, job))
+            await self._advance(name, definition, self._mark_deleted)
+            self._catalog.forget(name)
+
+    async def remove_expired_logs(self, name: str, definition: Definition) -> None:
+        retained = definition.list_retained_logs(self._store.wall_ms())
+        expired = [log for log in definition.logs if log not in retained]
+        for log in expired:
+            for shard in range(log.shards):
+                await self._delete_head(build_shard_key(name, log.id, shard))
+
+        def remove(current: Definition) -> Definition | None:
+            logs = tuple(log for log in current.logs if log not in expired)
+            return replace(current, logs=logs) if logs or current.state != "deleted" else None
+
+        if expired:
+            await self._advance(name, definition, remove)
+
+    def _apply_spec(self, current: Definition, spec: TableSpec) -> Definition:
+        """Return the definition for a normalized spec. Raises InvalidRequest."""
+        metadata = encode_value(MSGPACK, spec.metadata)
+        if len(metadata) > METADATA_BYTES_MAX:
+            raise ValueTooLarge(
+                f"the metadata has {len(metadata)} bytes; the limit is {METADATA_BYTES_MAX}"
+            )
+        generation = current.generation + (current.state == "active")
+        existing, indexes = {index.describe(): index for index in current.indexes}, []
+        last_id = current.last_index_id
+        for index in spec.indexes:
+            if index not in existing:
+                last_id, fields = (
+                    last_id + 1,
+                    (store_field(index.partition), store_field(index.sort)),
+                )
+                existing[index] = IndexDefinition(last_id, generation, index.name, *fields)
+            indexes.append(existing[index])
+        logs = current.logs
+        if spec.change_log != (current.log is not None):
+            logs = self._switch_log(current, generation, metadata)
+        is_new = logs != current.logs or last_id != current.last_index_id
+        return replace(
+            current,
+            generation=generation if is_new else current.generation,
+            indexes=tuple(indexes),
+            last_index_id=last_id,
+            logs=logs,
+            expiry=store_field(spec.expiry),
+            metadata=metadata,
+        )
+
+    def _switch_log(
+        self, current: Definition, generation: int, metadata: bytes
+    ) -> tuple[LogDefinition, ...]:
+        logs, now_ms = current.logs, self._store.wall_ms()
+        if current.log is not None:
+            return (*logs[:-1], replace(logs[-1], closed_generation=generation, closed_ms=now_ms))
+        created_ms = max([now_ms, *(log.created_ms + 1 for log in logs)])
+        id = self._store.random.randbytes(16).hex()
+        log = LogDefinition(id, current.id, created_ms, generation, SHARDS, metadata)
+        return (*logs, log)[-LOGS_MAX:]
+
+    def _mark_deleted(self, current: Definition) -> Definition | None:
+        now_ms = self._store.wall_ms()
+        logs = tuple(replace(log, closed_ms=log.closed_ms or now_ms) for log in current.logs)
+        return Definition(current.id, "deleted", current.created_ms, logs=logs) if logs else None
+
+    async def _advance(
+        self, name: str, known: Definition, edit: Callable[[Definition], Definition | None]
+    ) -> None:
+        """Edit the entry, unless another client has moved it to another state."""
+
+        def guarded(current: Definition | None) -> Definition | None:
+            is_same = current and (current.id, current.state) == (known.id, known.state)
+            return edit(current) if current and is_same else current
+
+        await self._catalog.change(name, guarded, self._deadline_ms())
+
+    async def _check_name_is_free(self, name: str) -> None:
+        """Refuse to adopt, and later drop, a table of the store that has data of its own."""
+        for table in (layout.name_items(name), layout.name_rows(name)):
+            id = await self._store.find_table(table, refresh=table == layout.name_items(name))
+            if id is None:
+                continue
+            before = await self._catalog.read(name, self._deadline_ms())
+            if before is not None and before.state != "deleted":
+                return
+            with suppress(UnknownTable):
+                page = await self._store.read_page(id, Segment(), None, 1, self._deadline_ms())
+                if page.entries and before == await self._catalog.read(name, self._deadline_ms()):
+                    raise InvalidRequest(
+                        f"the table {table} has data that the catalog does not list; "
+                        "drop it or choose another name"
+                    )
+
+    async def _delete_head(self, key: bytes) -> None:
+        slot = Slot(await self._catalog.find_shared(layout.HEADS), key)
+        stored = await self._store.read(slot, self._deadline_ms())
+        if stored.payload is not None:
+            await self._store.swap(slot, None, stored.version, self._deadline_ms())
+
+    def _deadline_ms(self) -> float:
+        return self._store.now_ms() + TIMEOUT_MS
+
+
+class _RowsTableNeeded(Exception):
+    """The table's first index must not be published before there is a table for its rows."""
+
+
+def _require_active(name: str, definition: Definition | None) -> Definition:
+    if definition is None or definition.state == "deleted":
+        raise unknown_table(name)
+    if definition.state != "active":
+        raise TableNotReady(f"the table {name} is {definition.state}; retry later")
+    return definition

@@ -1,0 +1,143 @@
+"""Passes over a table that finish what clients left undone. Any number may run at once."""
+
+import asyncio
+from contextlib import suppress
+from functools import partial
+from typing import Any
+
+from msgspec.structs import replace
+
+from dynamo.errors import Code, Failure, InvalidRequest
+from dynamo_client.transactions.engine import edits
+from dynamo_client.transactions.engine.background import TIMEOUT_MS, run_all
+from dynamo_client.transactions.engine.catalog import FENCE_MS, Item, OpenTable, TableRef
+from dynamo_client.transactions.engine.indexes import list_named_rows
+from dynamo_client.transactions.engine.ranges import list_envelopes
+from dynamo_client.transactions.engine.wiring import Engine
+from dynamo_client.transactions.schema import Field, extract_field, parse_number
+from dynamo_client.transactions.storage.definition import Definition
+from dynamo_client.transactions.storage.envelope import (
+    Envelope,
+    decode_envelope,
+    decode_image,
+    unpack,
+)
+from dynamo_client.transactions.storage.index_rows import Pointer, parse_row_id
+from dynamo_client.transactions.storage.port import Segment, Slot, Stored
+from dynamo_client.transactions.values import KEEP
+
+PAGE_ITEMS = 64
+"""Items handled at once. Raising it speeds up a backfill at the expense of requests."""
+EXPIRY_HORIZON_S = 5 * 365 * 86_400
+"""An older expiry time is taken for a mistake, and ignored."""
+ORPHAN_AGE_MS = 86_400_000
+"""The age at which an index row whose write was never decided is removed."""
+
+_UNPUBLISHED = Failure(Code.DEADLINE_EXCEEDED, "changes could not be written to the log; retry")
+
+
+async def backfill(engine: Engine, ref: TableRef) -> None:
+    """Bring every item up to the table's generation, and record that in the catalog."""
+    table = await engine.catalog.reload(ref, _deadline_ms(engine))
+    if table.definition.filled == table.generation:
+        return
+    await asyncio.sleep(FENCE_MS / 1000)
+    await sweep_items(engine, table.ref)
+
+    def record(definition: Definition | None) -> Definition | None:
+        if definition is None or definition.id != table.id:
+            return definition
+        return replace(definition, filled=max(definition.filled, table.generation))
+
+    await engine.catalog.change(ref.name, record, _deadline_ms(engine))
+
+
+async def sweep_items(engine: Engine, ref: TableRef) -> None:
+    """Resolve intents, upgrade envelopes, publish outboxes, remove marks and expire items."""
+    cursor = None
+    while True:
+        deadline_ms = _deadline_ms(engine)
+        table = await engine.catalog.open(ref, deadline_ms)
+        page = await engine.store.read_page(table.items, Segment(), cursor, PAGE_ITEMS, deadline_ms)
+        await run_all(
+            _tidy(engine, item, envelope, deadline_ms)
+            for item, envelope in list_envelopes(table, page)
+            if _is_untidy(engine, table, envelope)
+        )
+        if (cursor := page.cursor) is None:
+            return
+
+
+async def sweep_rows(engine: Engine, ref: TableRef, rows_table: int) -> None:
+    """Delete the index rows that no envelope names, or ever will."""
+    cursor = None
+    while True:
+        deadline_ms = _deadline_ms(engine)
+        page = await engine.store.read_page(rows_table, Segment(), cursor, PAGE_ITEMS, deadline_ms)
+        table = await engine.catalog.open(ref, deadline_ms)
+        verdicts = await run_all(_is_dead(engine, table, *row, deadline_ms) for row in page.entries)
+        pairs = zip(page.entries, verdicts, strict=True)
+        await engine.indexes.delete(row for (row, _), is_dead in pairs if is_dead)
+        if (cursor := page.cursor) is None:
+            return
+
+
+def _is_untidy(engine: Engine, table: OpenTable, envelope: Envelope) -> bool:
+    if envelope.intent or envelope.marks or envelope.outbox:
+        return True
+    if (envelope.is_reserved and table.name) or envelope.generation < table.generation:
+        return True
+    field = table.info.spec.expiry
+    return isinstance(field, Field) and _has_expired(engine, field, decode_image(envelope.image))
+
+
+async def _tidy(engine: Engine, item: Item, envelope: Envelope, deadline_ms: float) -> None:
+    if envelope.marks:
+        await engine.recovery.finish(item, envelope.marks, deadline_ms)
+    if envelope.intent:
+        await engine.recovery.resolve(item, envelope.intent, deadline_ms)
+    if envelope.is_reserved and item.table.name:
+        await engine.registers.clean(item, edits.unreserve, deadline_ms)
+    field = item.table.info.spec.expiry
+    if field is not None and _has_expired(engine, field, decode_image(envelope.image)):
+        expire = partial(_delete_if_expired, engine, field)
+        await engine.items.write(item, expire, deadline_ms, is_expiry=True)
+    if envelope.generation < item.table.generation or envelope.outbox or envelope.intent:
+        envelope = await engine.items.upgrade(item, deadline_ms)
+    if envelope.outbox and not await engine.publisher.drain(item, envelope, deadline_ms):
+        raise _UNPUBLISHED.error()
+
+
+def _delete_if_expired(engine: Engine, field: Field, value: Any) -> Any:
+    return None if _has_expired(engine, field, value) else KEEP
+
+
+def _has_expired(engine: Engine, field: Field, value: Any) -> bool:
+    part, now_s = extract_field(value, field), engine.store.wall_ms() // 1000
+    with suppress(InvalidRequest):
+        return part is not None and now_s - EXPIRY_HORIZON_S < parse_number(part) <= now_s
+    return False
+
+
+async def _is_dead(
+    engine: Engine, table: OpenTable, row: Slot, content: Stored, deadline_ms: float
+) -> bool:
+    index_id, _ = name = parse_row_id(row)
+    if all(index.id != index_id for index in table.indexes.values()):
+        return index_id <= table.definition.last_index_id
+    pointer = unpack(content.payload or b"", Pointer)
+    item = Item(table, pointer.key, Slot(table.items, pointer.key, pointer.sort_key))
+    payload, version = await engine.store.read(item.slot, deadline_ms)
+    if payload is not None and name in list_named_rows(decode_envelope(payload)):
+        return False
+    if pointer.version not in (0, version):
+        return True
+    if engine.store.wall_ms() - pointer.written_ms < ORPHAN_AGE_MS:
+        return False
+    # Its writer gave up long ago. A write of the same state overrules what a minority accepted.
+    is_applied, _ = await engine.store.swap(item.slot, payload, version, deadline_ms)
+    return is_applied
+
+
+def _deadline_ms(engine: Engine) -> float:
+    return engine.store.now_ms() + TIMEOUT_MS

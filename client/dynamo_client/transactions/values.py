@@ -1,0 +1,70 @@
+"""The arguments and results of reads and writes."""
+
+from collections.abc import Callable
+from typing import Any, Final, NamedTuple
+
+from dynamo_client.transactions.storage.envelope import decode_image
+
+
+class _Keep:
+    def __repr__(self) -> str:
+        return "KEEP"
+
+
+KEEP: Final = _Keep()
+"""The result with which an update function leaves the item as it is."""
+
+Update = Callable[[Any], Any]
+"""Maps a value (None if missing) to a new value, None to delete, or KEEP. It may run many times."""
+
+
+class Written:
+    """An item before and after a write. Each access decodes a new copy; None means missing."""
+
+    __slots__ = ("_new", "_old")
+
+    def __init__(self, old: bytes | None, new: bytes | None) -> None:
+        self._old, self._new = old, new
+
+    @property
+    def old(self) -> Any:
+        return decode_image(self._old)
+
+    @property
+    def new(self) -> Any:
+        return decode_image(self._new)
+
+    def __repr__(self) -> str:
+        return f"Written(old={self.old!r}, new={self.new!r})"
+
+
+class Record(NamedTuple):
+    """An item from a query or scan. Pass it as `after=` to resume behind it."""
+
+    key: bytes
+    sort_key: bytes = b""
+    value: Any = None
+
+
+class LogRecord(NamedTuple):
+    """One change of an item. `old` is None for an insert, and `new` for a delete."""
+
+    sequence: int
+    """Counts from 1 in each shard."""
+    key: bytes
+    sort_key: bytes
+    old: Any
+    new: Any
+    time_ms: int
+    is_expiry: bool
+    """Whether a maintainer deleted the item because it had expired."""
+
+
+class LogPage(NamedTuple):
+    """Consecutive records of one shard."""
+
+    records: list[LogRecord]
+    position: int
+    """Pass it as `after=` to read on."""
+    is_closed: bool
+    """Whether the log is disabled and the shard has no further records."""

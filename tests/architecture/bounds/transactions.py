@@ -1,0 +1,68 @@
+"""Bounds of transactional tables."""
+
+from bounds.bound import Bound
+
+_PACKAGE = "dynamo_client.transactions"
+_REGISTERS = f"{_PACKAGE}.engine.registers"
+_TEST = "unit/dynamo_client/transactional/test_transaction_bounds.py"
+
+TRANSACTIONS: tuple[Bound, ...] = (
+    Bound(
+        "a client's writes that wait for one item",
+        (f"{_REGISTERS}:WAITING_MAX", f"{_REGISTERS}:FOLDED_MAX"),
+        "Overloaded (not applied)",
+        "",
+        f"{_TEST}::test_writes_that_wait_for_one_item",
+    ),
+    Bound(
+        "a client's remembered items and finished transactions",
+        (f"{_REGISTERS}:REMEMBERED_BYTES_MAX", f"{_REGISTERS}:FINISHED_MAX"),
+        "the oldest are evicted, and read again when needed",
+        "",
+        f"{_TEST}::test_small_bounds_lose_nothing",
+    ),
+    Bound(
+        "an item's unpublished changes and commit marks",
+        (f"{_REGISTERS}:OUTBOX_MAX", f"{_REGISTERS}:MARKS_MAX"),
+        "a write waits for their removal; Overloaded at its deadline",
+        "",
+        f"{_TEST}::test_full_outbox_throttles_writes",
+    ),
+    Bound(
+        "a client's background tasks, dead index rows and unpublished items",
+        (
+            f"{_PACKAGE}.engine.background:TASKS_MAX",
+            f"{_PACKAGE}.engine.indexes:DEAD_ROWS_MAX",
+            f"{_PACKAGE}.engine.change_log:UNPUBLISHED_MAX",
+        ),
+        "the work is left to a maintainer",
+        "",
+        f"{_TEST}::test_small_bounds_lose_nothing",
+    ),
+    Bound(
+        "items per transaction; indexes and metadata per table",
+        (
+            f"{_PACKAGE}.manager:ACTIONS_MAX",
+            f"{_PACKAGE}.schema:INDEXES_MAX",
+            f"{_PACKAGE}.upkeep.lifecycle:METADATA_BYTES_MAX",
+        ),
+        "InvalidRequest",
+        "",
+        f"{_TEST}::test_oversized_requests_are_refused",
+    ),
+    Bound(
+        "change logs per table name",
+        (f"{_PACKAGE}.upkeep.lifecycle:LOGS_MAX",),
+        "the oldest is forgotten",
+        "",
+        f"{_TEST}::test_oldest_log_is_forgotten",
+    ),
+)
+
+TRANSACTION_OTHER_LIMITS = {
+    f"{_PACKAGE}.schema:Field.bytes_max": "an index's declared key length",
+    f"{_PACKAGE}.storage.layout:KEY_BYTES_MAX": "key length",
+    f"{_PACKAGE}.storage.layout:SORT_KEY_BYTES_MAX": "key length",
+    f"{_PACKAGE}.storage.port:Store.value_bytes_max": "the cluster's limit",
+    f"{_PACKAGE}.table:SEGMENTS_MAX": "numeric range",
+}
