@@ -8,8 +8,8 @@ import asyncio
 from collections import Counter
 from collections.abc import Callable, Coroutine, Sequence
 from functools import wraps
-from typing import Any
 from random import Random
+from typing import Any
 from zlib import crc32
 
 from virtual_loop import passing, run_virtually
@@ -60,7 +60,7 @@ class MemoryCluster:
 
 
 class MemoryStore(Store):
-    value_bytes_max, deletions_kept_ms = 1 << 20, 10_000
+    register_bytes, deletions_kept_ms = 1 << 20, 10_000
 
     def __init__(self, cluster: MemoryCluster, faults: float) -> None:
         self._cluster, self.faults = cluster, faults
@@ -102,7 +102,7 @@ class MemoryStore(Store):
     async def swap(
         self, slot: Slot, payload: bytes | None, version: int, deadline_ms: float
     ) -> tuple[bool, Stored]:
-        if len(payload or b"") > self.value_bytes_max:
+        if len(payload or b"") > self.register_bytes:
             raise ValueTooLarge("the register is too large")
         await self._travel("swap", slot.table)
         table = self._open(slot.table)
@@ -158,7 +158,9 @@ class MemoryStore(Store):
                 if stored.payload is not None
                 and not self._has_expired(slot)
                 and _is_selected(slot, selection)
-                and (cursor is None or (_order(slot) < cursor if reverse else _order(slot) > cursor))
+                and (
+                    cursor is None or (_order(slot) < cursor if reverse else _order(slot) > cursor)
+                )
             ),
             key=lambda each: _order(each[0]),
             reverse=reverse,

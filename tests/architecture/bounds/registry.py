@@ -18,6 +18,7 @@ from bounds.shop_orders import SHOP_ORDERS, SHOP_ORDERS_OTHER_LIMITS
 from bounds.shop_pricing import SHOP_PRICING
 from bounds.shop_runtime import SHOP_RUNTIME
 from bounds.streams import STREAMS
+from bounds.transactions import TRANSACTION_OTHER_LIMITS, TRANSACTIONS
 
 _LIMITS, _WIRE = "dynamo.limits:Limits", "dynamo.wire.limits:LinkLimits"
 _NODE, _ENGINE = "dynamo.limits:NodeLimits", "dynamo.storage.port:EngineOptions"
@@ -538,6 +539,7 @@ BOUNDS: dict[str, tuple[Bound, ...]] = {
     "Logs": LOGS,
     "Client": CLIENT,
     "Batches": BATCHES,
+    "Transactional tables": TRANSACTIONS,
     "Shop": SHOP,
     "Shop gateway and accounts": SHOP_GATEWAY,
     "Shop pricing and fraud": SHOP_PRICING,
@@ -548,6 +550,7 @@ BOUNDS: dict[str, tuple[Bound, ...]] = {
 }
 
 OTHER_LIMITS: dict[str, str] = {
+    **TRANSACTION_OTHER_LIMITS,
     "dynamo.model.cursors:NUMBER_MAX": "numeric range",
     "dynamo.config:NODES_MAX": "members of the built-in configuration",
     "dynamo.config:PARTITIONS_MAX": "Q, fixed at creation",

@@ -63,6 +63,5 @@ TRANSACTION_OTHER_LIMITS = {
     f"{_PACKAGE}.schema:Field.bytes_max": "an index's declared key length",
     f"{_PACKAGE}.storage.layout:KEY_BYTES_MAX": "key length",
     f"{_PACKAGE}.storage.layout:SORT_KEY_BYTES_MAX": "key length",
-    f"{_PACKAGE}.storage.port:Store.value_bytes_max": "the cluster's limit",
     f"{_PACKAGE}.table:SEGMENTS_MAX": "numeric range",
 }

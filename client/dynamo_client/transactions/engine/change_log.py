@@ -152,7 +152,7 @@ class Publisher:
         """Return the next batch, and the items whose entries did not all fit."""
         envelopes = await run_all(self._registers.read(slot, deadline_ms) for slot in slots)
         batch: list[Change] = []
-        size, room = 0, min(BATCH_BYTES, self._store.value_bytes_max // 2)
+        size, room = 0, min(BATCH_BYTES, self._store.register_bytes // 2)
         for at, (slot, envelope) in enumerate(zip(slots, envelopes, strict=True)):
             for entry in envelope.outbox if envelope else ():
                 if envelope and entry.log == shard.log:

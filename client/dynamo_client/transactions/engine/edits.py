@@ -66,7 +66,7 @@ def propose(store: Store, item: Item, envelope: Envelope, fn: Update) -> Proposa
     """Run an update function on an upgraded envelope. Raises Rejected."""
     try:
         value = fn(decode_image(envelope.image))
-        image = envelope.image if value is KEEP else encode_image(value, store.value_bytes_max)
+        image = envelope.image if value is KEEP else encode_image(value, store.register_bytes)
         if image == envelope.image:
             return Proposal(envelope.image, envelope.rows)
         if not item.table.indexes:

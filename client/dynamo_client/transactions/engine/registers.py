@@ -235,7 +235,7 @@ class Registers:
 
     def _is_overfull(self, envelope: Envelope, payload: bytes | None) -> bool:
         return (
-            len(payload or b"") > self._store.value_bytes_max - _SPARE_BYTES
+            len(payload or b"") > self._store.register_bytes - _SPARE_BYTES
             or len(envelope.outbox) > OUTBOX_MAX
             or len(envelope.marks) > MARKS_MAX
         )

@@ -42,6 +42,8 @@ T = TypeVar("T")
 
 PAUSE_MS_MIN, PAUSE_MS_MAX = 10.0, 200.0
 """Bounds of the backoff after a failed request."""
+ATTEMPT_MS = 1000.0
+"""The time, doubling, after which an unanswered write is fenced and sent anew."""
 TABLE_CHANGE_TIMEOUT_MS = 30_000.0
 """Table changes are decided one at a time, so concurrent ones queue."""
 _UNKNOWN_VERSION = 1 << 62
@@ -54,7 +56,7 @@ class ClusterStore(Store):
     ) -> None:
         self._db, self._router, self._operations, self._lookup = db, router, operations, lookup
         self.random = Random(os.urandom(32))
-        self.value_bytes_max = router.view.limits.value_bytes_max
+        self.register_bytes = router.view.limits.value_bytes_max
         self.deletions_kept_ms = router.view.limits.retry_window_ms
         self._is_supported = False
 
@@ -129,9 +131,14 @@ class ClusterStore(Store):
         self._router.calls.require_usable()
         table, pause_ms = self._open_registers(slot.table), PAUSE_MS_MIN
         place = self._operations.place(TableId(slot.table), *slot[1:])
+        attempt_ms = ATTEMPT_MS
         while True:
-            # The other half of the time is for learning the outcome.
-            until_ms = (self.now_ms() + deadline_ms) / 2
+            # Half of the remaining time is kept for learning the outcome.
+            now_ms = self.now_ms()
+            until_ms, attempt_ms = (
+                min(now_ms + attempt_ms, (now_ms + deadline_ms) / 2),
+                2 * attempt_ms,
+            )
             try:
                 written = await table._put(place, until_ms, payload, version)
             except Conflict as conflict:

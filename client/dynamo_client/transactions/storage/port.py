@@ -54,7 +54,8 @@ class Page(NamedTuple):
 
 class Store(Protocol):
     random: Random
-    value_bytes_max: int
+    register_bytes: int
+    """The largest payload."""
     deletions_kept_ms: int
     """The least time for which `count_deletes` reports a deletion."""
 

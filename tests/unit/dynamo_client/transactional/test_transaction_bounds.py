@@ -56,7 +56,9 @@ async def test_small_bounds_lose_nothing(monkeypatch: pytest.MonkeyPatch) -> Non
     monkeypatch.setattr(change_log, "UNPUBLISHED_MAX", 1)
     cluster = MemoryCluster()
     client = cluster.connect()
-    info = await client.create_table("t", indexes=[Index("n", Field("n", "number"))], change_log=True)
+    info = await client.create_table(
+        "t", indexes=[Index("n", Field("n", "number"))], change_log=True
+    )
     table, keys = client.table(info), [f"k{number}" for number in range(10)]
     await asyncio.gather(*(table.put(key, {"n": 0}) for key in keys))
     for count in range(1, 6):
