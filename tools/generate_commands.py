@@ -12,6 +12,7 @@ PAGE = Path(__file__).resolve().parents[1] / "docs" / "reference" / "commands.md
 PROGRAMS = {
     "dynamo": "dynamo_client.cli",
     "dynamo-node": "dynamo_node.cli.commands",
+    "dynamo-ddb": "dynamo_ddb.cli.commands",
     "dynamo-shop": "dynamo_shop.cli.commands",
     "dynamo-bench": "dynamo_bench.cli.commands",
 }

@@ -17,6 +17,7 @@ from dynamo.messages.security import (
     POLICY_COMMAND,
     POLICY_QUERY,
     POLICY_RESPONSE,
+    SIGNING_KEY_REQUEST,
     WHO_AM_I,
     AuditPage,
     PolicyResponse,
@@ -99,6 +100,17 @@ class Security:
         """Revoke an access key, given as itself, its id or `ID:SECRET`."""
         id = key.id if isinstance(key, AccessKey) else str(key).partition(":")[0]
         return await self._change("revoke key", id)
+
+    async def derive_signing_key(self, key_id: str, scope: str) -> dict[str, Any] | None:
+        """Return what a gateway needs to verify an AWS Signature Version 4, without the secret.
+
+        `scope` is `DATE/REGION/SERVICE`. The result has the `signing_key`, and the `owner` of the
+        access key with its `grants` and `per_second` limit. It is None for an unknown key.
+        """
+        response = await self._ask_any(SIGNING_KEY_REQUEST, key_id, scope)
+        if response.verdict != "done":
+            raise Failure(Code.NOT_SERVING, response.text).error()
+        return response.result or None
 
     async def create_role(self, role: str) -> Unconfirmed:
         """Create a role without grants."""

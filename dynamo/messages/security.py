@@ -1,6 +1,7 @@
 """Messages for users, roles and the audit log (dynamo.security). All need protocol 10.
 
 PolicyCommand, PolicyQuery, WhoAmI ─▶ PolicyResponse   client to any node
+SigningKeyRequest ──────────────────▶ PolicyResponse   DynamoDB gateway to any node
 AuditRequest ───────────────────────▶ AuditPage        client to the node that keeps the log
 PolicyFetch ────────────────────────▶ PolicyState      between nodes, after a PolicyVersion
 AuditHeads                                             between nodes
@@ -50,6 +51,20 @@ class WhoAmI(NamedTuple):
 
 
 WHO_AM_I = declare(WhoAmI, 212, from_clients=True, permission=ANY_USER)
+
+
+class SigningKeyRequest(NamedTuple):
+    """Request a SigV4 signing key for `DATE/REGION/SERVICE`, and the grants of its user."""
+
+    kind: int
+    id: int
+    key_id: str
+    scope: str
+
+
+SIGNING_KEY_REQUEST = declare(
+    SigningKeyRequest, 220, from_clients=True, permission=unaudited(SECURITY_ADMIN)
+)
 
 
 class PolicyResponse(NamedTuple):

@@ -8,6 +8,7 @@ create key   USER ID:SECRET          revoke key   ID
 limit user   USER PER_SECOND         limit table  TABLE PER_SECOND    (0 removes the limit)
 """
 
+import re
 from collections.abc import Collection, Sequence
 from typing import Any, Final, NamedTuple
 
@@ -31,6 +32,8 @@ from dynamo.security.policy import (
 PREFIX_BYTES_MAX: Final = 1024
 RATE_MAX: Final = 1_000_000_000
 LIMIT_TABLE: Final = "limit table"
+_DYNAMODB_TABLE: Final = re.compile(r"[a-zA-Z0-9_.-]{3,255}")
+"""The DynamoDB gateway applies grants to its own table names."""
 
 
 class Change(NamedTuple):
@@ -171,7 +174,7 @@ def format_grant(grant: Grant) -> str:
 def _parse_grant(role: str, access: str, table: str, prefix: bytes) -> Grant:
     if access not in ("read", "write", "admin"):
         raise InvalidRequest(f"access {access[:64]!r} must be read, write or admin")
-    if table != ALL_TABLES:
+    if table != ALL_TABLES and not _DYNAMODB_TABLE.fullmatch(table):
         _check_name("table", table)
     if len(prefix) > PREFIX_BYTES_MAX:
         raise InvalidRequest(f"the prefix has {len(prefix)} bytes; use at most {PREFIX_BYTES_MAX}")

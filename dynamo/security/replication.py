@@ -29,6 +29,7 @@ from dynamo.messages.security import (
     PolicyResponse,
     PolicyState,
     PolicyVersion,
+    SigningKeyRequest,
     WhoAmI,
 )
 from dynamo.model.types import Instant, NodeId
@@ -37,6 +38,7 @@ from dynamo.security.access_keys import redact
 from dynamo.security.commands import LIMIT_TABLE, Planner, describe_policy
 from dynamo.security.peers import Peers
 from dynamo.security.policy import EMPTY_POLICY, Policy, TableLimit, Version, includes
+from dynamo.security.signing_keys import describe_signer
 
 POLICY: Final = "policy"
 """Metadata name of the encoded policy."""
@@ -93,6 +95,7 @@ class PolicyService(Component):
             PolicyCommand: self._run_command,
             PolicyQuery: self._describe,
             WhoAmI: self._describe_anonymous,
+            SigningKeyRequest: self._derive_signing_key,
             PolicyVersion: self._on_version,
             PolicyFetch: self._on_fetch,
             PolicyState: self._on_state,
@@ -154,6 +157,15 @@ class PolicyService(Component):
     def _describe_anonymous(self, source: Source, message: WhoAmI, now: Instant) -> list[Effect]:
         """The guard adds the user, whom only it knows."""
         result = {"user": None, "grants": (), "authorization": self._config.authorization}
+        return [_respond(source, message.id, "done", result=result)]
+
+    def _derive_signing_key(
+        self, source: Source, message: SigningKeyRequest, now: Instant
+    ) -> list[Effect]:
+        if not self.is_current:  # The key may have been revoked while this node was down.
+            text = f"{self._peers.me} has not confirmed its users and roles with a peer yet; retry"
+            return [_respond(source, message.id, "busy", text)]
+        result = describe_signer(self.policy, message.key_id, message.scope)
         return [_respond(source, message.id, "done", result=result)]
 
     def _on_version(self, source: NodeId, message: PolicyVersion, now: Instant) -> list[Effect]:

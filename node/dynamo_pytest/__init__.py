@@ -64,6 +64,15 @@ def dynamo_async_db(dynamo_url: str) -> "Client":
     return Client(dynamo_url)
 
 
+@pytest.fixture
+def dynamodb_endpoint(dynamo_url: str) -> Iterator[str]:
+    """The URL of a DynamoDB gateway on `dynamo_cluster`, which accepts any access key."""
+    from dynamo_ddb.threaded import ThreadedGateway
+
+    with ThreadedGateway(dynamo_url) as gateway:
+        yield gateway.endpoint
+
+
 def _build_cluster(
     settings: pytest.Config, nodes: int | None = None, config: str | Path | None = None
 ) -> "ThreadedCluster":

@@ -94,6 +94,59 @@ class IdempotentParameterMismatchException(DynamoDBError):
     message_member = "Message"
 
 
+class MissingAuthenticationTokenException(DynamoDBError):
+    """The request is not signed."""
+
+    namespace = _SERVICE
+
+
+class IncompleteSignatureException(DynamoDBError):
+    """The `Authorization` header is malformed."""
+
+    namespace = _SERVICE
+
+
+class InvalidSignatureException(DynamoDBError):
+    """The signature is wrong, expired or has another scope."""
+
+    namespace = _SERVICE
+
+
+class UnrecognizedClientException(DynamoDBError):
+    """The access key is unknown or revoked."""
+
+    namespace = _SERVICE
+
+
+class AccessDeniedException(DynamoDBError):
+    """None of the user's roles grants the request."""
+
+    namespace = _SERVICE
+    message_member = "Message"
+
+
+class TableNotFoundException(DynamoDBError):
+    """The backup operations' name for a missing table."""
+
+
+class PolicyNotFoundException(DynamoDBError):
+    """The resource has no resource-based policy."""
+
+
+class ExpiredIteratorException(DynamoDBError):
+    """The shard iterator is older than 15 minutes."""
+
+
+class TrimmedDataAccessException(DynamoDBError):
+    """The position in the stream is older than its retention period."""
+
+
+class ServiceUnavailable(DynamoDBError):
+    """The gateway or the cluster cannot serve the request at present, and applied nothing."""
+
+    status = 503
+
+
 class InternalServerError(DynamoDBError):
     """The gateway or the cluster failed; a write may have been applied."""
 

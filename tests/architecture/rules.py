@@ -182,7 +182,7 @@ def may_import(importer: str, imported: str) -> bool:
 def _application_may_import(package: str, imported: str) -> bool:
     if imported in ("dynamo_client", "dynamo_client.sync"):
         return True
-    if (package, imported) == ("dynamo_pytest", "dynamo_node"):
+    if package == "dynamo_pytest" and imported in ("dynamo_node", "dynamo_ddb.threaded"):
         return True
     if find_layer(imported) in (
         (IO_LAYER, "inputs"),

@@ -54,6 +54,10 @@ class Security:
         """Revoke an access key, given as itself, its id or `ID:SECRET`."""
         return self._connector.wait(lambda: self._security.revoke_key(key))
 
+    def derive_signing_key(self, key_id: str, scope: str) -> dict[str, Any] | None:
+        """Return what a gateway needs to verify an AWS Signature Version 4, without the secret."""
+        return self._connector.wait(lambda: self._security.derive_signing_key(key_id, scope))
+
     def create_role(self, role: str) -> Unconfirmed:
         """Create a role without grants."""
         return self._connector.wait(lambda: self._security.create_role(role))

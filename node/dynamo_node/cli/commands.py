@@ -122,6 +122,10 @@ def up(
             "--secure", help="Turn on every protection, with new secrets in DATA. It stays on."
         ),
     ] = False,
+    dynamodb_port: Annotated[
+        int | None,
+        typer.Option(min=1, max=65_535, help="Also serve the DynamoDB API on this loopback port."),
+    ] = None,
     print_config: Annotated[
         bool, typer.Option("--print-config", help="Print the configuration and exit.")
     ] = False,
@@ -138,7 +142,8 @@ def up(
     if print_config:
         typer.echo(render(cluster), nl=False)
         return
-    raise typer.Exit(run_cluster(UpOptions(cluster, data, ready_file, restart, verbose)))
+    chosen = UpOptions(cluster, data, ready_file, restart, verbose, dynamodb_port)
+    raise typer.Exit(run_cluster(chosen))
 
 
 @app.command()

@@ -13,6 +13,7 @@ from dynamo.config import ClusterConfig, NodeConfig
 from dynamo.process.files import write_atomically
 from dynamo.process.reporter import Reporter, locate_command, shorten_path
 from dynamo.wire.tls import Tls
+from dynamo_node.local import dynamodb
 from dynamo_node.local.cluster_directory import ClusterDirectory
 from dynamo_node.local.secure import certificate_path, is_secured
 from dynamo_node.runtime.directory import CannotStart
@@ -40,6 +41,8 @@ class StatusReporter(Reporter):
         self._members: Mapping[str, str] = {}
         """Addresses of all members, as reported by the node that became ready last."""
         self._left: set[str] = set()
+        self._gateway: Mapping[str, Any] = {}
+        """What the DynamoDB gateway reported, if there is one."""
 
     def prepare(self) -> None:
         """Remove a stale ready file. Raises CannotStart if its directory is missing."""
@@ -63,11 +66,14 @@ class StatusReporter(Reporter):
 
     def on_output(self, name: str, line: str) -> None:
         """Print the line with a coloured node name."""
-        prefix = (f"{name:<{self._width}} | ", self._colour[name])
+        prefix = (f"{name:<{self._width}} | ", self._colour.get(name, "white"))
         self._err.print(Text.assemble(prefix, Text.from_ansi(line.rstrip())))
 
     def on_ready(self, name: str, details: Mapping[str, Any]) -> None:
         """Record that the node must never be bootstrapped again."""
+        if name == dynamodb.PROGRAM:
+            self._gateway = details
+            return
         self._members = details.get("members", {})
         self._directory.mark_bootstrapped(name)
 
@@ -97,6 +103,7 @@ class StatusReporter(Reporter):
             "pid": os.getpid(),
             "seeds": [node.seed for node in nodes],
             **({"environment": variables} if (variables := self._client_environment()) else {}),
+            **({"dynamodb": dict(self._gateway)} if self._gateway else {}),
             "nodes": [
                 {
                     "name": node.name,
@@ -127,6 +134,14 @@ class StatusReporter(Reporter):
         if config.security.console.access != "disabled" and (nodes := self._supervised_nodes()):
             url = f"{scheme}://{nodes[0].place(nodes[0].metrics_port)}/console"
             show(Text.assemble("console  ", (url, "bold")))
+        if self._gateway:
+            keys = "any access key"
+            if self._gateway["is_authenticated"]:
+                keys = "keys from `dynamo user create-key`"
+            if is_secured(config, self._directory.path):
+                ca = certificate_path(self._directory.path) / "ca.crt"
+                keys += f", AWS_CA_BUNDLE={shlex.quote(str(ca))}"
+            show(Text.assemble("DynamoDB ", (self._gateway["endpoint"], "bold"), f"  ({keys})"))
         if variables := self._client_environment():
             settings = " ".join(f"{name}={shlex.quote(path)}" for name, path in variables.items())
             show(Text("to connect as root, with `dynamo` or from Python:"))

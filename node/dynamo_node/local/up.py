@@ -14,6 +14,7 @@ from dynamo.process.restarts import RestartPolicy
 from dynamo.process.signals import StopSignalHandler
 from dynamo.process.streams import protect_standard_streams
 from dynamo.process.supervisor import Supervisor
+from dynamo_node.local import dynamodb
 from dynamo_node.local.cluster_directory import ClusterDirectory
 from dynamo_node.local.ports import require_free
 from dynamo_node.local.reporter import StatusReporter
@@ -29,6 +30,7 @@ class UpOptions:
     ready_file: Path | None = None
     restart: bool = True
     verbose: bool = False
+    dynamodb_port: int | None = None
 
 
 def up(options: UpOptions) -> int:
@@ -37,6 +39,8 @@ def up(options: UpOptions) -> int:
     directory = ClusterDirectory(options.data)
     with directory.lock():
         require_free(options.config.nodes)
+        if options.dynamodb_port is not None:
+            dynamodb.check_port(options.dynamodb_port, options.config)
         config = directory.adopt(options.config)
         reporter = StatusReporter(config, directory, options.ready_file)
         reporter.prepare()
@@ -56,8 +60,12 @@ async def _supervise(
         SocketProgram(node.name, partial(_command, directory, options.verbose, node.name))
         for node in config.nodes
     ]
+    stages = [programs]
+    if options.dynamodb_port is not None:
+        command = partial(dynamodb.build_command, config, directory.path, options.dynamodb_port)
+        stages.append([SocketProgram(dynamodb.PROGRAM, command)])
     policy = RestartPolicy() if options.restart else None
-    supervisor = Supervisor([programs], reporter, policy, retired_status=HasLeft.status)
+    supervisor = Supervisor(stages, reporter, policy, retired_status=HasLeft.status)
     StopSignalHandler(supervisor.stop, reporter.on_stopping).install()
     return await supervisor.run()
 

@@ -62,6 +62,7 @@ ALLOWED: dict[str, set[str]] = {
     "AdminRequest": ADMINS,
     "PolicyCommand": ADMINS,
     "PolicyQuery": ADMINS,
+    "SigningKeyRequest": ADMINS,
     "AuditRequest": ADMINS,
     "ClusterRequest": USERS,
     "TopologyRequest": USERS,

@@ -117,6 +117,7 @@ SAMPLES: list[Any] = [
     a.PolicyCommand(a.POLICY_COMMAND, 1, "create role", ("shop",)),
     a.PolicyQuery(a.POLICY_QUERY, 1),
     a.WhoAmI(a.WHO_AM_I, 1),
+    a.SigningKeyRequest(a.SIGNING_KEY_REQUEST, 1, "DK", "20260101/local/dynamodb"),
     a.PolicyResponse(a.POLICY_RESPONSE, 1, "done", "", {"unconfirmed": ()}),
     a.PolicyVersion(a.POLICY_VERSION, (("n1/a 1 0", 2),)),
     a.PolicyFetch(a.POLICY_FETCH),

@@ -1,0 +1,1 @@
+"""Signature Version 4, and the grants of the users that sign requests."""

@@ -1,0 +1,91 @@
+"""Maps a signed request to a user of the cluster.
+
+Invariant: a request is accepted only on the strength of an answer that a node gave less than
+SIGNER_TTL_S before the request arrived, so revoked keys and grants stop working within that time.
+"""
+
+import asyncio
+import hmac
+import re
+import time
+from typing import NamedTuple
+
+from dynamo_client import Database
+from dynamo_ddb.auth.callers import Caller
+from dynamo_ddb.auth.sigv4 import derive_signing_key, parse_signature, verify_signature
+from dynamo_ddb.errors import ThrottlingException, UnrecognizedClientException
+from dynamo_ddb.http.messages import Request
+
+SIGNER_TTL_S = 1.0
+"""Raising it delays revocations; lowering it sends the nodes more lookups."""
+SIGNERS_MAX = 4096
+"""Cached lookups, of unknown keys too. The oldest is dropped."""
+_BEARER = re.compile(rb"Bearer (\w{1,128}):(\w{1,128})")
+_BEARER_SCOPE = "00000000/none/metrics"
+
+
+class _Signer(NamedTuple):
+    signing_key: bytes
+    caller: Caller
+    per_second: int | None
+
+
+class Authenticator:
+    """Verifies signatures and applies each user's rate limit, in requests per gateway."""
+
+    def __init__(self, database: Database) -> None:
+        self._database = database
+        self._lookups: dict[tuple[str, str], tuple[float, asyncio.Task[_Signer | None]]] = {}
+        self._busy_until_s: dict[str, float] = {}
+        """For each limited user, when its requests so far are paid off (GCRA)."""
+
+    async def authenticate(self, request: Request) -> Caller:
+        """Return the signer. Raises DynamoDBError, or Unavailable if no node answers."""
+        signature = parse_signature(request, time.time())
+        lookup = self._find_lookup(signature.key_id, signature.scope)
+        signer = lookup.result() if lookup.done() else await asyncio.shield(lookup)
+        if signer is None:
+            raise UnrecognizedClientException(
+                "The security token included in the request is invalid."
+            )
+        verify_signature(request, signature, signer.signing_key)
+        if signer.per_second:
+            self._charge(signer.caller.user, signer.per_second)
+        return signer.caller
+
+    async def check_bearer_token(self, request: Request) -> None:
+        """Require `Authorization: Bearer ID:SECRET`, which scrapers can send; they cannot sign."""
+        match = _BEARER.fullmatch(request.headers.get(b"authorization", b""))
+        if match is not None:
+            signer = await asyncio.shield(self._find_lookup(match[1].decode(), _BEARER_SCOPE))
+            presented = derive_signing_key(match[2], _BEARER_SCOPE)
+            if signer is not None and hmac.compare_digest(signer.signing_key, presented):
+                return
+        raise UnrecognizedClientException("Send a valid key as `Authorization: Bearer ID:SECRET`")
+
+    def _find_lookup(self, key_id: str, scope: str) -> "asyncio.Task[_Signer | None]":
+        now_s, key = time.monotonic(), (key_id, scope)
+        cached = self._lookups.get(key)
+        if cached is None or cached[0] <= now_s:
+            self._lookups.pop(key, None)
+            if len(self._lookups) >= SIGNERS_MAX:
+                del self._lookups[next(iter(self._lookups))]
+            lookup = asyncio.create_task(self._fetch_signer(key_id, scope))
+            cached = self._lookups[key] = now_s + SIGNER_TTL_S, lookup
+        return cached[1]
+
+    async def _fetch_signer(self, key_id: str, scope: str) -> _Signer | None:
+        found = await self._database.security.derive_signing_key(key_id, scope)
+        if found is None:
+            return None
+        caller = Caller(found["owner"], found["grants"])
+        return _Signer(found["signing_key"], caller, found["per_second"])
+
+    def _charge(self, user: str, per_second: int) -> None:
+        now_s = time.monotonic()
+        busy_until_s = max(self._busy_until_s.get(user, now_s), now_s)
+        if busy_until_s - now_s > 1 - 1 / per_second:
+            raise ThrottlingException(
+                f"User {user} is over its rate limit of {per_second} requests per second"
+            )
+        self._busy_until_s[user] = busy_until_s + 1 / per_second

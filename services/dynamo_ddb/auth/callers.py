@@ -1,0 +1,52 @@
+"""What the user who signed a request may do."""
+
+from collections.abc import Iterable, Mapping
+from typing import Any, Literal
+
+from dynamo_ddb.errors import AccessDeniedException
+
+Access = Literal["read", "write", "admin"]
+
+_INCLUDED: dict[str, tuple[Access, ...]] = {
+    "read": ("read",),
+    "write": ("read", "write"),
+    "admin": ("read", "write", "admin"),
+}
+
+
+class Caller:
+    """A user and its grants, which name DynamoDB tables or `*`."""
+
+    def __init__(self, user: str, grants: Iterable[Mapping[str, Any]]) -> None:
+        self.user = user
+        self._prefixes: dict[tuple[Access, str], tuple[bytes, ...]] = {}
+        for grant in grants:
+            for access in _INCLUDED[grant["access"]]:
+                key = access, grant["table"]
+                self._prefixes[key] = (*self._prefixes.get(key, ()), grant["prefix"])
+        self.is_unrestricted = b"" in self._prefixes.get(("admin", "*"), ())
+
+    def require(self, access: Access, table: str, partition_key: bytes = b"") -> None:
+        """Raise AccessDeniedException unless a grant covers the key, or by default all keys."""
+        if not (self.is_unrestricted or partition_key.startswith(self._find(access, table))):
+            part = "this key" if partition_key else "all keys"
+            is_partial = bool(self._find(access, table))
+            raise self._deny(access, f"{part} of table {table}" if is_partial else f"table {table}")
+
+    def require_any_key(self, access: Access, table: str) -> None:
+        """Raise AccessDeniedException unless a grant covers some part of the table."""
+        if not (self.is_unrestricted or self._find(access, table)):
+            raise self._deny(access, f"table {table}")
+
+    def _find(self, access: Access, table: str) -> tuple[bytes, ...]:
+        return self._prefixes.get((access, table), ()) + self._prefixes.get((access, "*"), ())
+
+    def _deny(self, access: Access, subject: str) -> AccessDeniedException:
+        return AccessDeniedException(
+            f"User: {self.user} has no {access} access to {subject}; "
+            "an administrator can run `dynamo role grant`"
+        )
+
+
+ANYONE = Caller("", [{"access": "admin", "table": "*", "prefix": b""}])
+"""Every caller of a cluster without authorization."""

@@ -1,0 +1,31 @@
+"""Entry point of `dynamo-ddb`. Exit status: 0 success, 1 failure, 2 usage error."""
+
+import sys
+from collections.abc import Sequence
+from importlib.util import find_spec
+from typing import NoReturn
+
+from dynamo.terminal import escape_controls
+
+_EXTRA = ("httptools", "prometheus_client", "structlog", "uvloop")
+"""Modules that the `dynamodb` extra installs."""
+
+
+def main(arguments: Sequence[str] | None = None) -> NoReturn:
+    """Run `dynamo-ddb` and exit."""
+    if missing := [name for name in _EXTRA if find_spec(name) is None]:
+        _exit(1, f"{', '.join(missing)} not installed; pip install 'dynamo-kv[dynamodb]'")
+
+    from dynamo_client import DynamoError, InvalidRequest
+    from dynamo_ddb.cli.commands import app
+
+    try:
+        app(args=arguments, prog_name="dynamo-ddb")
+    except (DynamoError, OSError) as error:
+        _exit(2 if isinstance(error, InvalidRequest) else 1, str(error))
+    sys.exit(0)
+
+
+def _exit(status: int, message: str) -> NoReturn:
+    print(f"dynamo-ddb: {escape_controls(message)}", file=sys.stderr)
+    sys.exit(status)

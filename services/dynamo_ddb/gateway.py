@@ -1,0 +1,132 @@
+"""Assembles a gateway: the listener, the service and the background work."""
+
+import asyncio
+import ipaddress
+from collections.abc import AsyncIterator, Callable, Coroutine
+from contextlib import asynccontextmanager
+from functools import partial
+from pathlib import Path
+from typing import Any, NamedTuple
+
+import structlog
+
+from dynamo_client import AccessDenied, Database, DynamoError, InvalidCertificate, InvalidRequest
+from dynamo_ddb.auth.authenticator import Authenticator
+from dynamo_ddb.auth.callers import Caller
+from dynamo_ddb.http.server import HttpServer
+from dynamo_ddb.http.tls import ServerCertificate
+from dynamo_ddb.service import Service
+
+TIMEOUT_MS = 5000
+"""For each request to the cluster."""
+WATCH_INTERVAL_S = 2.0
+"""How often the gateway checks the cluster and its certificate files."""
+RESTART_DELAY_S = 5.0
+
+
+class Listener(NamedTuple):
+    """Where and how a gateway listens. Port 0 picks a free one."""
+
+    host: str = "127.0.0.1"
+    port: int = 0
+    https_cert: Path | None = None
+    https_key: Path | None = None
+    allows_http: bool = False
+    """Whether plain HTTP may be served beyond loopback."""
+
+
+class Gateway(NamedTuple):
+    endpoint: str
+    is_authenticated: bool
+
+
+@asynccontextmanager
+async def running_gateway(database: Database, listener: Listener) -> AsyncIterator[Gateway]:
+    """Serve the DynamoDB API on an open connection, and drain on exit.
+
+    Raises InvalidRequest for an unsafe listener, AccessDenied unless the connection's user is an
+    administrator, and OSError.
+    """
+    service = Service(database)
+    identity = await database.security.whoami()
+    if identity["authorization"] != "disabled":
+        if not Caller("", identity["grants"]).is_unrestricted:
+            raise AccessDenied(
+                f"a gateway needs admin on `*`, which {identity['user'] or 'an anonymous client'} "
+                "lacks; connect with an administrator's certificate or access key"
+            )
+        service.authenticator = Authenticator(database)
+    _check_exposure(listener, is_authenticated=service.authenticator is not None)
+    certificate = None
+    if listener.https_cert is not None:
+        certificate = ServerCertificate(listener.https_cert, listener.https_key)
+    server = HttpServer(service.handle)
+    port = await server.start(listener.host, listener.port, certificate and certificate.context)
+    jobs = (
+        database.transactions.maintain,
+        service.counter.run,
+        partial(_watch, database, service, certificate),
+    )
+    tasks = [asyncio.create_task(_keep_running(job)) for job in jobs]
+    host = f"[{listener.host}]" if ":" in listener.host else listener.host
+    endpoint = f"{'https' if certificate else 'http'}://{host}:{port}"
+    try:
+        yield Gateway(endpoint, service.authenticator is not None)
+    finally:
+        await server.stop()
+        for task in tasks:
+            task.cancel()
+        await asyncio.wait(tasks)
+
+
+def _check_exposure(listener: Listener, *, is_authenticated: bool) -> None:
+    try:
+        is_loopback = ipaddress.ip_address(listener.host).is_loopback
+    except ValueError:
+        is_loopback = listener.host == "localhost"
+    if not is_loopback and not is_authenticated:
+        raise InvalidRequest(
+            f"cannot listen on {listener.host!r}: the cluster has no authorization, so the gateway "
+            "would accept any key; listen on 127.0.0.1, or secure the cluster"
+        )
+    if not is_loopback and listener.https_cert is None and not listener.allows_http:
+        raise InvalidRequest(
+            f"cannot listen on {listener.host!r} without TLS; pass --https-cert, or --allow-http "
+            "behind a proxy that terminates TLS"
+        )
+
+
+async def _watch(
+    database: Database, service: Service, certificate: ServerCertificate | None
+) -> None:
+    """Track the cluster's health, and require signatures once it turns authorization on."""
+    log, certificate_problem = structlog.get_logger(), ""
+    while True:
+        await asyncio.sleep(WATCH_INTERVAL_S)
+        problem = ""
+        try:
+            mode = (await database.security.whoami())["authorization"]
+            if mode != "disabled" and service.authenticator is None:
+                service.authenticator = Authenticator(database)
+        except DynamoError as error:
+            problem = str(error)
+        if bool(problem) != bool(service.health_problem):
+            log.warning("cluster availability changed", answers=not problem, why=problem)
+        service.health_problem = problem
+        try:
+            if certificate is not None:
+                certificate.reload()
+            certificate_problem = ""
+        except InvalidCertificate as error:
+            if certificate_problem != str(error):
+                log.warning("certificate not reloaded", why=str(error))
+            certificate_problem = str(error)
+
+
+async def _keep_running(job: Callable[[], Coroutine[Any, Any, None]]) -> None:
+    while True:
+        try:
+            await job()
+        except Exception:
+            structlog.get_logger().exception("background task failed")
+        await asyncio.sleep(RESTART_DELAY_S)

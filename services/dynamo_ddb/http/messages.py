@@ -1,0 +1,89 @@
+"""HTTP requests and responses, and their JSON bodies."""
+
+import os
+from collections.abc import Awaitable, Callable
+from http import HTTPStatus
+from itertools import count
+from typing import Any, NamedTuple
+from zlib import crc32
+
+import msgspec
+
+from dynamo_ddb.errors import DynamoDBError, SerializationException, ValidationException
+
+JSON_ELEMENTS_MAX = 600_000
+"""Objects, arrays and separators in one body; each takes about 100 bytes once decoded. The densest
+400 KB item has 400,000."""
+
+_JSON = b"application/x-amz-json-1.0"
+_HEAD = (
+    b"HTTP/1.1 %b\r\nContent-Type: %b\r\nContent-Length: %d\r\n"
+    b"x-amz-crc32: %d\r\nx-amzn-RequestId: %b%016X\r\n%b\r\n"
+)
+_STATUS_LINES = {status.value: f"{status.value} {status.phrase}".encode() for status in HTTPStatus}
+_ID_PREFIX = os.urandom(18).hex().upper().encode()
+_ids = count()
+_decode = msgspec.json.Decoder().decode
+encode_json = msgspec.json.Encoder().encode
+
+
+class Request(NamedTuple):
+    """Header names are in lower case; the values of a repeated header are joined by commas."""
+
+    method: bytes
+    url: bytes
+    headers: dict[bytes, bytes]
+    body: bytes
+
+
+class Response(NamedTuple):
+    status: int
+    body: bytes
+    content_type: bytes = _JSON
+
+
+Handler = Callable[[Request], Awaitable[Response]]
+
+
+def build_error_response(error: DynamoDBError, status: int | None = None) -> Response:
+    """Return the error as DynamoDB would send it."""
+    return Response(status or error.status, encode_json(error.to_body()))
+
+
+def encode_head(response: Response, extra_headers: bytes) -> bytes:
+    """Return the status line and the headers, with a checksum and a new request id."""
+    status, body, content_type = response
+    line = _STATUS_LINES[status]
+    id = next(_ids)
+    return _HEAD % (line, content_type, len(body), crc32(body), _ID_PREFIX, id, extra_headers)
+
+
+def decode_body(body: bytes) -> dict[str, Any]:
+    """Parse a JSON object. Raises SerializationException or ValidationException."""
+    if len(body) > JSON_ELEMENTS_MAX and _has_too_many_elements(body):
+        raise ValidationException(
+            f"The request has more than {JSON_ELEMENTS_MAX} JSON elements; split it"
+        )
+    try:
+        decoded = _decode(body)
+    except (msgspec.DecodeError, UnicodeDecodeError) as error:
+        raise SerializationException(f"The request body is not valid JSON: {error}") from None
+    except RecursionError:
+        raise ValidationException("Nesting Levels have exceeded supported limits") from None
+    if type(decoded) is not dict:
+        raise SerializationException("The request body must be a JSON object")
+    return decoded
+
+
+def _has_too_many_elements(body: bytes) -> bool:
+    if _count_elements(body) <= JSON_ELEMENTS_MAX:
+        return False
+    unescaped = body.replace(b"\\\\", b"").replace(b'\\"', b"")
+    if unescaped.count(b'"') > 4 * JSON_ELEMENTS_MAX:
+        return True
+    outside_strings = b"".join(unescaped.split(b'"')[::2])
+    return _count_elements(outside_strings) > JSON_ELEMENTS_MAX
+
+
+def _count_elements(text: bytes) -> int:
+    return text.count(b"{") + text.count(b"[") + text.count(b",")

@@ -1,0 +1,141 @@
+"""BatchGetItem and BatchWriteItem. Each item succeeds or fails by itself."""
+
+import asyncio
+from collections.abc import Awaitable, Iterable, Sequence
+from typing import TypeVar
+
+from dynamo_client import DynamoError, OutcomeUnknown, TransactionConflict, Unavailable
+from dynamo_ddb.errors import ValidationException
+from dynamo_ddb.expressions import parse_expressions
+from dynamo_ddb.operations import writes
+from dynamo_ddb.operations.capacity import Capacity
+from dynamo_ddb.operations.context import Context, Members
+from dynamo_ddb.operations.reads import Read, has_duplicates
+from dynamo_ddb.shapes.model import (
+    OBJECT,
+    ListOf,
+    Unnamed,
+    add_violation,
+    build_violation_error,
+    validate,
+)
+from dynamo_ddb.tables.table import Table
+from dynamo_ddb.values import item_size, normalize_item
+
+GETS_MAX = 100
+WRITES_MAX = 25
+RESPONSE_BYTES_MAX = 16 << 20
+"""Further keys are returned as unprocessed."""
+CONCURRENT_GETS = 34
+"""Raising it shortens large batches, and lets one request hold more items beyond the limit."""
+
+T = TypeVar("T")
+
+
+async def batch_get_item(context: Context, request: Members) -> Members:
+    tables = _get_request_items(request, "BatchGetItem")
+    for name, entry in tables.items():
+        shape = Unnamed(ListOf(OBJECT, 1, GETS_MAX), f"RequestItems.{name[:255]}.member.Keys")
+        validate(shape, entry["Keys"])
+    if sum(len(entry["Keys"]) for entry in tables.values()) > GETS_MAX:
+        raise ValidationException("Too many items requested for the BatchGetItem call")
+    sources: list[tuple[str, Members]] = []
+    reads: list[Read] = []
+    for name, entry in tables.items():
+        keys = [normalize_item(key) for key in entry["Keys"]]
+        projection = parse_expressions("GetItem", entry).projection
+        select = None if projection is None else projection.apply
+        table = await context.open_table(name, "read")
+        reads += [Read(table, table.encode_key(key), select) for key in keys]
+        sources += [(name, key) for key in keys]
+    _check_actions(context, reads)
+
+    found: Members = {name: [] for name in tables}
+    unprocessed: Members = {}
+    capacity, size = Capacity.requested(request), 0
+    results = []
+    for position, (read, (name, key)) in enumerate(zip(reads, sources, strict=True)):
+        if position == len(results) and size <= RESPONSE_BYTES_MAX:
+            wave = reads[position : position + CONCURRENT_GETS]
+            results += await _run_all((each.run() for each in wave), may_all_fail=position > 0)
+        if position < len(results) and not isinstance(item := results[position], DynamoError):
+            size += item_size(item or {})
+            if size <= RESPONSE_BYTES_MAX:
+                found[name] += read.describe(item).values()
+                if capacity:
+                    capacity.add_get(read.table, item, tables[name].get("ConsistentRead", False))
+                continue
+        unprocessed.setdefault(name, {**tables[name], "Keys": []})["Keys"].append(key)
+    response: Members = {"Responses": found, "UnprocessedKeys": unprocessed}
+    if capacity:
+        response["ConsumedCapacity"] = capacity.describe()
+    return response
+
+
+async def batch_write_item(context: Context, request: Members) -> Members:
+    tables = _get_request_items(request, "BatchWriteItem")
+    if not all(1 <= len(entries) <= WRITES_MAX for entries in tables.values()):
+        violations: list[str] = []
+        rule = (
+            "Map value must satisfy constraint: [Member must have length less than or equal to "
+            f"{WRITES_MAX}, Member must have length greater than or equal to 1]"
+        )
+        add_violation(violations, tables, "requestItems", rule)
+        raise build_violation_error(violations)
+    sources = [(name, entry) for name, entries in tables.items() for entry in entries]
+    if len(sources) > WRITES_MAX:
+        raise ValidationException("Too many items requested for the BatchWriteItem call")
+    planned = [_plan(await context.open_table(name, "write"), entry) for name, entry in sources]
+    _check_actions(context, planned)
+
+    results = await _run_all(write.run() for write in planned)
+    done = []
+    unprocessed: Members = {}
+    for write, (name, entry), result in zip(planned, sources, results, strict=True):
+        if isinstance(result, DynamoError):
+            unprocessed.setdefault(name, []).append(entry)
+        else:
+            done.append((write, result))
+    return {"UnprocessedItems": unprocessed, **writes.describe_writes(request, done)}
+
+
+def _get_request_items(request: Members, operation: str) -> Members:
+    tables: Members | None = request.get("RequestItems")
+    if not tables:
+        raise ValidationException(f"The requestItems parameter is required for {operation}")
+    return tables
+
+
+def _plan(table: Table, entry: Members) -> writes.Write:
+    if len(entry) != 1:
+        raise ValidationException(
+            "A WriteRequest must contain exactly one of PutRequest and DeleteRequest"
+        )
+    if "PutRequest" in entry:
+        return writes.build_put(table, writes.parse_item(entry["PutRequest"]["Item"]))
+    return writes.build_delete(table, normalize_item(entry["DeleteRequest"]["Key"]))
+
+
+def _check_actions(context: Context, actions: Sequence[Read | writes.Write]) -> None:
+    if has_duplicates(actions):
+        raise ValidationException("Provided list of item keys contains duplicates")
+    for action in actions:
+        action.authorize(context.caller)
+
+
+async def _run_all(
+    calls: Iterable[Awaitable[T]], *, may_all_fail: bool = False
+) -> list[T | DynamoError]:
+    """Return each result, or the error of a call that was not applied and may be repeated."""
+    results: list[T | DynamoError] = []
+    for result in await asyncio.gather(*calls, return_exceptions=True):
+        if isinstance(result, BaseException) and (
+            isinstance(result, OutcomeUnknown)
+            or not isinstance(result, Unavailable | TransactionConflict)
+        ):
+            raise result
+        results.append(result)
+    refusals = [result for result in results if isinstance(result, Unavailable)]
+    if len(refusals) == len(results) and not may_all_fail:
+        raise refusals[0]
+    return results

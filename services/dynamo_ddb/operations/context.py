@@ -1,0 +1,47 @@
+"""What a handler needs beside its request."""
+
+from typing import Any
+
+from dynamo_ddb.auth.callers import Access, Caller
+from dynamo_ddb.errors import ResourceNotFoundException
+from dynamo_ddb.names import parse_table_name
+from dynamo_ddb.tables.catalog import Catalog
+from dynamo_ddb.tables.statistics import TableCounter
+from dynamo_ddb.tables.table import Table
+
+Members = dict[str, Any]
+"""A JSON object. A request has passed the check of its shape."""
+
+
+class Context:
+    """One attempt at one request."""
+
+    __slots__ = ("caller", "catalog", "counter", "host", "tables", "uses_cache")
+
+    def __init__(
+        self, catalog: Catalog, counter: TableCounter, caller: Caller, host: bytes
+    ) -> None:
+        self.catalog, self.counter, self.caller, self.host = catalog, counter, caller, host
+        self.uses_cache = True
+        self.tables: dict[str, Table] = {}
+        """The tables opened so far, so that a request sees one version of each."""
+
+    async def open_table(self, reference: str, access: Access) -> Table:
+        """Return an active table. The handler must still check the grants for its keys."""
+        name = parse_table_name(reference)
+        self.caller.require_any_key(access, name)
+        table = self.tables.get(name) or await self.catalog.find(name, cached=self.uses_cache)
+        if table is not None:
+            self.tables[name] = table
+            if table.info.state == "active":
+                return table
+        raise ResourceNotFoundException("Requested resource not found")
+
+    async def discard_stale_tables(self) -> bool:
+        """Return whether another gateway has changed a table that the request used."""
+        used, self.tables, self.uses_cache = self.tables, {}, False
+        for name, table in used.items():
+            current = await self.catalog.find(name)
+            if current is None or current.info != table.info:
+                return True
+        return False

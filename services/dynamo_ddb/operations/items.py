@@ -1,0 +1,67 @@
+"""GetItem, PutItem, UpdateItem and DeleteItem."""
+
+from dynamo_ddb.errors import ValidationException
+from dynamo_ddb.expressions import parse_expressions
+from dynamo_ddb.operations import writes
+from dynamo_ddb.operations.capacity import Capacity
+from dynamo_ddb.operations.context import Context, Members
+from dynamo_ddb.values import normalize_item
+
+
+async def get_item(context: Context, request: Members) -> Members:
+    key = normalize_item(request["Key"])
+    projection = parse_expressions("GetItem", request).projection if len(request) > 2 else None
+    table = await context.open_table(request["TableName"], "read")
+    partition_key, sort_key = table.encode_key(key)
+    context.caller.require("read", table.name, partition_key)
+    item = await table.store.get(partition_key, sort_key=sort_key)
+    response: Members = {}
+    if item is not None:
+        response["Item"] = item if projection is None else projection.apply(item)
+    if capacity := Capacity.requested(request):
+        capacity.add_get(table, item, request.get("ConsistentRead", False))
+        response["ConsumedCapacity"] = capacity.describe()[0]
+    return response
+
+
+async def put_item(context: Context, request: Members) -> Members:
+    item = writes.parse_item(request["Item"])
+    guard = _parse_guard("PutItem", request) if len(request) > 2 else None
+    table = await context.open_table(request["TableName"], "write")
+    return await _run(context, request, writes.build_put(table, item, guard))
+
+
+async def delete_item(context: Context, request: Members) -> Members:
+    key = normalize_item(request["Key"])
+    guard = _parse_guard("DeleteItem", request)
+    table = await context.open_table(request["TableName"], "write")
+    return await _run(context, request, writes.build_delete(table, key, guard))
+
+
+async def update_item(context: Context, request: Members) -> Members:
+    key = normalize_item(request["Key"])
+    expressions = parse_expressions("UpdateItem", request)
+    guard = writes.build_guard(expressions.condition, request)
+    table = await context.open_table(request["TableName"], "write")
+    return await _run(context, request, writes.build_update(table, key, expressions.update, guard))
+
+
+def _parse_guard(operation: str, request: Members) -> writes.Guard | None:
+    if request.get("ReturnValues", "NONE") not in ("NONE", "ALL_OLD"):
+        raise ValidationException("ReturnValues can only be ALL_OLD or NONE")
+    return writes.build_guard(parse_expressions(operation, request).condition, request)
+
+
+async def _run(context: Context, request: Members, write: writes.Write) -> Members:
+    write.authorize(context.caller)
+    written = await write.run()
+    response: Members = {}
+    if attributes := write.select_attributes(request.get("ReturnValues", "NONE"), written):
+        response["Attributes"] = attributes
+    if capacity := Capacity.requested(request):
+        capacity.add_write(write.table, written.old, written.new)
+        response["ConsumedCapacity"] = capacity.describe()[0]
+    wants_metrics = request.get("ReturnItemCollectionMetrics") == "SIZE"
+    if wants_metrics and (metrics := writes.describe_collection(write)):
+        response["ItemCollectionMetrics"] = metrics
+    return response

@@ -1,0 +1,130 @@
+"""Reads pages of a table or an index, for Query, Scan and PartiQL's SELECT."""
+
+from collections.abc import AsyncIterator, Callable
+from typing import NamedTuple
+
+from dynamo_client import Record
+from dynamo_ddb.auth.callers import Caller
+from dynamo_ddb.errors import ValidationException, invalid_parameter
+from dynamo_ddb.expressions import KeyRange
+from dynamo_ddb.operations.capacity import Capacity
+from dynamo_ddb.tables.table import SecondaryIndex, Table
+from dynamo_ddb.values import Item, encode_key_value, item_size, normalize_item
+
+PAGE_BYTES_MAX = 1 << 20
+"""By DynamoDB's size rule, before the filter. The item that reaches it is the page's last."""
+
+
+class Page(NamedTuple):
+    items: list[Item]
+    scanned_count: int
+    last_key: Item | None
+
+
+class Source:
+    """A table, or one of its indexes."""
+
+    def __init__(self, table: Table, index_name: str | None, is_consistent: bool) -> None:
+        self.table, self._is_consistent = table, is_consistent
+        self.index: SecondaryIndex | None = None
+        if index_name is not None:
+            self.index = table.indexes.get(index_name)
+            if self.index is None:
+                raise ValidationException(
+                    f"The table does not have the specified index: {index_name}"
+                )
+            if is_consistent and self.index.is_global:
+                raise ValidationException(
+                    "Consistent reads are not supported on global secondary indexes"
+                )
+            if index_name in table.info.building:
+                raise ValidationException(
+                    f"Cannot read from backfilling global secondary index: {index_name}"
+                )
+        self.schema = (self.index or table).schema
+        self._key_names = self.index.key_names if self.index else table.schema.names
+
+    def authorize(self, caller: Caller, keys: KeyRange | None) -> None:
+        """Check the grants for a query, or with None for a scan."""
+        if keys is None or (self.index is not None and self.index.is_global):
+            caller.require("read", self.table.name)
+        else:
+            caller.require("read", self.table.name, encode_key_value(keys.partition))
+
+    def require_projected(self, names: frozenset[str]) -> None:
+        """Refuse attributes that a global index lacks; a local one reads them from the table."""
+        index = self.index
+        if index and index.is_global and (missing := names - (index.projected or names)):
+            raise invalid_parameter(
+                f"Global secondary index {index.name} does not project "
+                f"[{', '.join(sorted(missing))}]"
+            )
+
+    def parse_start(self, raw: object) -> Record:
+        """Return the position of an `ExclusiveStartKey`, whose item need not exist."""
+        key = normalize_item(raw)
+        try:
+            if key.keys() != set(self._key_names):
+                raise ValidationException("The provided key element does not match the schema")
+            for schema in (self.table.schema, self.schema):
+                schema.check_key({name: key[name] for name in schema.names})
+        except ValidationException as error:
+            raise ValidationException(
+                f"The provided starting key is invalid: {error.message}"
+            ) from None
+        return Record(*self.table.schema.encode(key), key)
+
+    def is_within(self, keys: KeyRange, start: Record) -> bool:
+        """Return whether a position lies in the range."""
+        partition_key, sort_key = self.schema.encode(start.value)
+        return partition_key == encode_key_value(keys.partition) and keys.contains(sort_key)
+
+    def query(
+        self, keys: KeyRange, is_reversed: bool, after: Record | None, limit: int | None
+    ) -> AsyncIterator[Record]:
+        store, start, stop = self.table.store, keys.start, keys.stop
+        if self.index is None:
+            key = encode_key_value(keys.partition)
+            return store.query(
+                key, ge=start, lt=stop, reverse=is_reversed, after=after, limit=limit
+            )
+        (value,) = keys.partition.values()
+        return store.query_index(
+            self.index.name, value, ge=start, lt=stop, reverse=is_reversed, after=after, limit=limit
+        )
+
+    def scan(
+        self, after: Record | None, limit: int | None, segment: int = 0, segments: int = 1
+    ) -> AsyncIterator[Record]:
+        index = self.index.name if self.index else None
+        return self.table.store.scan(
+            segment=segment, segments=segments, index=index, after=after, limit=limit
+        )
+
+    def project(self, item: Item) -> Item:
+        """Return the attributes that the source holds."""
+        return item if self.index is None else self.index.project(item)
+
+    async def read_page(
+        self,
+        records: AsyncIterator[Record],
+        limit: int | None,
+        select: Callable[[Item], Item | None],
+        capacity: Capacity | None,
+    ) -> Page:
+        """Read one page. `select` filters and projects; a local index shows it whole items."""
+        is_global = self.index is not None and self.index.is_global
+        items: list[Item] = []
+        count, size, last_key = 0, 0, None
+        async for record in records:
+            entry = self.project(record.value)
+            count += 1
+            size += item_size(entry)
+            if (item := select(entry if is_global else record.value)) is not None:
+                items.append(item)
+            if count == limit or size >= PAGE_BYTES_MAX:
+                last_key = {name: entry[name] for name in self._key_names}
+                break
+        if capacity:
+            capacity.add_read(self.table, size, self._is_consistent, self.index)
+        return Page(items, count, last_key)

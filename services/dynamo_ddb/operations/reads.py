@@ -1,0 +1,38 @@
+"""Reads of one item by its key, for batches and transactions."""
+
+from collections.abc import Awaitable, Callable, Iterable
+from typing import NamedTuple
+
+from dynamo_ddb.auth.callers import Caller
+from dynamo_ddb.operations.context import Members
+from dynamo_ddb.operations.writes import Write
+from dynamo_ddb.tables.table import Table
+from dynamo_ddb.values import Item
+
+
+class Read(NamedTuple):
+    table: Table
+    stored_key: tuple[bytes, bytes]
+    select: Callable[[Item], Item | None] | None = None
+    """Projects the item; its result is None if a filter rejects the item."""
+
+    def authorize(self, caller: Caller) -> None:
+        """Raise AccessDeniedException unless a grant covers the item."""
+        caller.require("read", self.table.name, self.stored_key[0])
+
+    def run(self) -> Awaitable[Item | None]:
+        """Read the whole item."""
+        key, sort_key = self.stored_key
+        return self.table.store.get(key, sort_key=sort_key)
+
+    def describe(self, item: Item | None) -> Members:
+        """Return an `ItemResponse`."""
+        if item is not None and self.select is not None:
+            item = self.select(item)
+        return {} if item is None else {"Item": item}
+
+
+def has_duplicates(actions: Iterable[Read | Write]) -> bool:
+    """Return whether two actions address one item."""
+    items = [(action.table.name, action.stored_key) for action in actions]
+    return len(set(items)) < len(items)

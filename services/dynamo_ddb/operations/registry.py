@@ -1,0 +1,80 @@
+"""The supported operations, by the `X-Amz-Target` header that selects them."""
+
+from collections.abc import Awaitable, Callable
+from typing import NamedTuple
+
+from dynamo_ddb.operations import (
+    batches,
+    features,
+    items,
+    queries,
+    statements,
+    streams,
+    tables,
+    transactions,
+)
+from dynamo_ddb.operations.context import Context, Members
+from dynamo_ddb.shapes import items as item_shapes
+from dynamo_ddb.shapes import tables as table_shapes
+from dynamo_ddb.shapes.model import Shape
+
+Handler = Callable[[Context, Members], Awaitable[Members]]
+
+
+class Operation(NamedTuple):
+    name: str
+    shape: Shape
+    handler: Handler
+
+
+def _index(service: str, handlers: dict[Handler, Shape]) -> dict[bytes, Operation]:
+    """Each operation has its handler's name, in camel case."""
+    operations = (
+        Operation(handler.__name__.title().replace("_", ""), shape, handler)
+        for handler, shape in handlers.items()
+    )
+    return {f"{service}_20120810.{each.name}".encode(): each for each in operations}
+
+
+OPERATIONS = _index(
+    "DynamoDB",
+    {
+        items.get_item: item_shapes.GET_ITEM,
+        items.put_item: item_shapes.PUT_ITEM,
+        items.update_item: item_shapes.UPDATE_ITEM,
+        items.delete_item: item_shapes.DELETE_ITEM,
+        queries.query: item_shapes.QUERY,
+        queries.scan: item_shapes.SCAN,
+        batches.batch_get_item: item_shapes.BATCH_GET_ITEM,
+        batches.batch_write_item: item_shapes.BATCH_WRITE_ITEM,
+        transactions.transact_get_items: item_shapes.TRANSACT_GET_ITEMS,
+        transactions.transact_write_items: item_shapes.TRANSACT_WRITE_ITEMS,
+        statements.execute_statement: item_shapes.EXECUTE_STATEMENT,
+        statements.batch_execute_statement: item_shapes.BATCH_EXECUTE_STATEMENT,
+        statements.execute_transaction: item_shapes.EXECUTE_TRANSACTION,
+        tables.create_table: table_shapes.CREATE_TABLE,
+        tables.describe_table: table_shapes.TABLE_ONLY,
+        tables.update_table: table_shapes.UPDATE_TABLE,
+        tables.delete_table: table_shapes.TABLE_ONLY,
+        tables.list_tables: table_shapes.LIST_TABLES,
+        tables.update_time_to_live: table_shapes.UPDATE_TIME_TO_LIVE,
+        tables.describe_time_to_live: table_shapes.TABLE_ONLY,
+        tables.tag_resource: table_shapes.TAG_RESOURCE,
+        tables.untag_resource: table_shapes.UNTAG_RESOURCE,
+        tables.list_tags_of_resource: table_shapes.LIST_TAGS,
+        features.describe_endpoints: table_shapes.EMPTY,
+        features.describe_limits: table_shapes.EMPTY,
+        features.describe_continuous_backups: table_shapes.TABLE_ONLY,
+        features.describe_contributor_insights: table_shapes.TABLE_OR_INDEX,
+        features.describe_kinesis_streaming_destination: table_shapes.TABLE_ONLY,
+        features.get_resource_policy: table_shapes.RESOURCE_ONLY,
+    },
+) | _index(
+    "DynamoDBStreams",
+    {
+        streams.list_streams: table_shapes.LIST_STREAMS,
+        streams.describe_stream: table_shapes.DESCRIBE_STREAM,
+        streams.get_shard_iterator: table_shapes.GET_SHARD_ITERATOR,
+        streams.get_records: table_shapes.GET_RECORDS,
+    },
+)

@@ -1,0 +1,122 @@
+"""The operations on tables, their TTL setting and their tags."""
+
+from msgspec.structs import replace
+
+from dynamo_client import TableExists, TableInfo, UnknownTable
+from dynamo_ddb.errors import ResourceInUseException, ValidationException
+from dynamo_ddb.names import parse_table_arn
+from dynamo_ddb.operations.context import Context, Members
+from dynamo_ddb.tables import description, rules
+from dynamo_ddb.tables.catalog import build_not_found
+from dynamo_ddb.tables.definition import TableDefinition, is_definition, load_definition
+
+
+async def create_table(context: Context, request: Members) -> Members:
+    if "TableName" not in request:
+        raise ValidationException(
+            "The parameter 'TableName' is required but was not present in the request"
+        )
+    name, spec = request["TableName"], rules.define_table(request).to_spec()
+    context.caller.require("admin", name)
+    try:
+        info = await context.catalog.transactions.create_table(name, **spec._asdict())
+    except TableExists:
+        raise ResourceInUseException(f"Table already exists: {name}") from None
+    return {"TableDescription": description.describe_table(info)}
+
+
+async def describe_table(context: Context, request: Members) -> Members:
+    context.caller.require_any_key("read", request["TableName"])
+    table = await context.catalog.require(request["TableName"])
+    context.counter.request(table)
+    return {"Table": description.describe_table(table.info)}
+
+
+async def update_table(context: Context, request: Members) -> Members:
+    name = request["TableName"]
+    context.caller.require("admin", name)
+    info = await context.catalog.change(name, lambda old: rules.change_table(old, request))
+    return {"TableDescription": description.describe_table(info)}
+
+
+async def delete_table(context: Context, request: Members) -> Members:
+    name = request["TableName"]
+    context.caller.require("admin", name)
+
+    def check(info: TableInfo) -> None:
+        if not is_definition(info.spec.metadata):
+            raise build_not_found(name)
+        if load_definition(info.spec.metadata).is_protected:
+            raise ValidationException(
+                "Resource cannot be deleted as it is currently protected against deletion. "
+                "Disable deletion protection first."
+            )
+
+    try:
+        info = await context.catalog.transactions.drop_table(name, check=check)
+    except UnknownTable:
+        raise build_not_found(name) from None
+    return {"TableDescription": {**description.describe_table(info), "TableStatus": "DELETING"}}
+
+
+async def list_tables(context: Context, request: Members) -> Members:
+    limit = request.get("Limit", 100)
+    names = await context.catalog.list_names(request.get("ExclusiveStartTableName", ""), limit + 1)
+    if len(names) > limit:
+        return {"TableNames": names[:limit], "LastEvaluatedTableName": names[limit - 1]}
+    return {"TableNames": names}
+
+
+async def update_time_to_live(context: Context, request: Members) -> Members:
+    name, specification = request["TableName"], request["TimeToLiveSpecification"]
+    context.caller.require("admin", name)
+    attribute, is_enabled = specification["AttributeName"], specification["Enabled"]
+
+    def change(table: TableDefinition) -> TableDefinition:
+        if table.ttl_attribute not in (None, attribute):
+            raise ValidationException("TimeToLive is active on a different AttributeName")
+        if is_enabled == (table.ttl_attribute is not None):
+            state = "enabled" if is_enabled else "disabled"
+            raise ValidationException(f"TimeToLive is already {state}")
+        return replace(table, ttl_attribute=attribute if is_enabled else None)
+
+    await context.catalog.change(name, change)
+    return {"TimeToLiveSpecification": specification}
+
+
+async def describe_time_to_live(context: Context, request: Members) -> Members:
+    context.caller.require_any_key("read", request["TableName"])
+    attribute = (await context.catalog.require(request["TableName"])).definition.ttl_attribute
+    if attribute is None:
+        return {"TimeToLiveDescription": {"TimeToLiveStatus": "DISABLED"}}
+    return {"TimeToLiveDescription": {"TimeToLiveStatus": "ENABLED", "AttributeName": attribute}}
+
+
+async def tag_resource(context: Context, request: Members) -> Members:
+    name = parse_table_arn(request["ResourceArn"])
+    context.caller.require("admin", name)
+    await context.catalog.change(
+        name, lambda table: replace(table, tags=rules.add_tags(table.tags, request["Tags"]))
+    )
+    return {}
+
+
+async def untag_resource(context: Context, request: Members) -> Members:
+    name, removed = parse_table_arn(request["ResourceArn"]), set(request["TagKeys"])
+    context.caller.require("admin", name)
+
+    def change(table: TableDefinition) -> TableDefinition:
+        tags = {key: value for key, value in table.tags.items() if key not in removed}
+        return replace(table, tags=tags)
+
+    await context.catalog.change(name, change)
+    return {}
+
+
+async def list_tags_of_resource(context: Context, request: Members) -> Members:
+    name = parse_table_arn(request["ResourceArn"])
+    context.caller.require_any_key("read", name)
+    if "NextToken" in request:
+        raise ValidationException("Invalid NextToken: all tags fit in one response")
+    tags = (await context.catalog.require(name)).definition.tags
+    return {"Tags": [{"Key": key, "Value": value} for key, value in tags.items()]}

@@ -1,0 +1,160 @@
+"""TransactWriteItems and TransactGetItems, and the execution that ExecuteTransaction shares."""
+
+from collections.abc import Callable, Sequence
+from functools import partial
+from hashlib import sha256
+from typing import TypeVar
+
+import msgspec
+
+from dynamo_client import Action, DynamoError, TransactionCancelled, TransactionConflict
+from dynamo_ddb.errors import DynamoDBError, TransactionCanceledException, ValidationException
+from dynamo_ddb.expressions import parse_expressions
+from dynamo_ddb.operations import writes
+from dynamo_ddb.operations.capacity import Capacity
+from dynamo_ddb.operations.context import Context, Members
+from dynamo_ddb.operations.failures import describe_failure
+from dynamo_ddb.operations.reads import Read, has_duplicates
+from dynamo_ddb.operations.writes import Write
+from dynamo_ddb.tables.table import Table
+from dynamo_ddb.values import Item, item_size, normalize_item
+
+TRANSACTION_BYTES_MAX = 4 << 20
+
+ActionT = TypeVar("ActionT", Read, Write)
+
+
+async def transact_write_items(context: Context, request: Members) -> Members:
+    builders: list[Callable[[], Write]] = []
+    size = 0
+    for entry in request["TransactItems"]:
+        if len(entry) != 1:
+            raise ValidationException(
+                "TransactItems can only contain one of Check, Put, Update or Delete"
+            )
+        ((kind, action),) = entry.items()
+        item = writes.parse_item(action["Item"]) if kind == "Put" else normalize_item(action["Key"])
+        expressions = parse_expressions("UpdateItem" if kind == "Update" else "DeleteItem", action)
+        guard = writes.build_guard(expressions.condition, action)
+        is_check = kind == "ConditionCheck"
+        table = await context.open_table(action["TableName"], "read" if is_check else "write")
+        size += item_size(item)
+        if kind == "Update":
+            size += item_size(normalize_item(action.get("ExpressionAttributeValues", {})))
+            builders.append(partial(writes.build_update, table, item, expressions.update, guard))
+        else:
+            builders.append(partial(_BUILDERS[kind], table, item, guard))
+    check_transaction_size(size)
+    return await write_atomically(context, request, _build_all(builders))
+
+
+async def transact_get_items(context: Context, request: Members) -> Members:
+    builders: list[Callable[[], Read]] = []
+    for entry in request["TransactItems"]:
+        key = normalize_item(entry["Get"]["Key"])
+        projection = parse_expressions("GetItem", entry["Get"]).projection
+        select = None if projection is None else projection.apply
+        table = await context.open_table(entry["Get"]["TableName"], "read")
+        builders.append(partial(_build_read, table, key, select))
+    return await read_atomically(context, request, _build_all(builders))
+
+
+async def write_atomically(context: Context, request: Members, planned: Sequence[Write]) -> Members:
+    """Apply all the writes or none. Raises TransactionCanceledException."""
+    _check_actions(context, planned)
+    actions = [
+        Action(write.table.store, write.stored_key[0], write.compute, write.stored_key[1])
+        for write in planned
+    ]
+    token, fingerprint = None, b""
+    if "ClientRequestToken" in request:
+        token = f"{context.caller.user}/{request['ClientRequestToken']}"
+        fingerprint = sha256(msgspec.json.encode(request, order="sorted")).digest()[:16]
+    try:
+        results = await context.catalog.transactions.write(
+            actions, token=token, fingerprint=fingerprint
+        )
+    except TransactionCancelled as error:
+        raise _build_cancellation(error.reasons) from None
+    if results is not None:
+        done = list(zip(planned, results, strict=True))
+        return writes.describe_writes(request, done, is_transaction=True)
+    if capacity := Capacity.requested(request, is_transaction=True):  # A replay costs reads.
+        for write in planned:
+            capacity.add_get(write.table, write.key, True)
+        return {"ConsumedCapacity": capacity.describe()}
+    return {}
+
+
+async def read_atomically(context: Context, request: Members, reads: Sequence[Read]) -> Members:
+    """Read the items as of one moment. Raises TransactionCanceledException."""
+    _check_actions(context, reads)
+    try:
+        items = await context.catalog.transactions.read(
+            [(read.table.store, *read.stored_key) for read in reads]
+        )
+    except TransactionCancelled as error:
+        raise _build_cancellation(error.reasons) from None
+    except TransactionConflict as error:
+        raise _build_cancellation([error] * len(reads)) from None
+    check_transaction_size(sum(item_size(item) for item in items if item))
+    pairs = list(zip(reads, items, strict=True))
+    response: Members = {"Responses": [read.describe(item) for read, item in pairs]}
+    if capacity := Capacity.requested(request, is_transaction=True):
+        for read, item in pairs:
+            capacity.add_get(read.table, item, True)
+        response["ConsumedCapacity"] = capacity.describe()
+    return response
+
+
+def check_transaction_size(size: int) -> None:
+    if size > TRANSACTION_BYTES_MAX:
+        raise ValidationException("Transaction request cannot be larger than 4 MB")
+
+
+_BUILDERS: dict[str, Callable[[Table, Item, writes.Guard | None], Write]] = {
+    "Put": writes.build_put,
+    "Delete": writes.build_delete,
+    "ConditionCheck": writes.build_check,
+}
+
+
+def _build_read(table: Table, key: Item, select: Callable[[Item], Item] | None) -> Read:
+    return Read(table, table.encode_key(key), select)
+
+
+def _build_all(builders: Sequence[Callable[[], ActionT]]) -> list[ActionT]:
+    """An action that does not fit its table's schema cancels the transaction."""
+    actions: list[ActionT] = []
+    reasons: list[Exception | None] = []
+    for build in builders:
+        try:
+            actions.append(build())
+            reasons.append(None)
+        except ValidationException as error:
+            reasons.append(error)
+    if any(reasons):
+        raise _build_cancellation(reasons)
+    return actions
+
+
+def _check_actions(context: Context, actions: Sequence[Read | Write]) -> None:
+    if has_duplicates(actions):
+        raise ValidationException(
+            "Transaction request cannot include multiple operations on one item"
+        )
+    for action in actions:
+        action.authorize(context.caller)
+
+
+def _build_cancellation(reasons: Sequence[BaseException | None]) -> TransactionCanceledException:
+    described: list[Members] = []
+    for reason in reasons:
+        if reason is not None and not isinstance(reason, DynamoError | DynamoDBError):
+            raise reason
+        described.append({"Code": "None"} if reason is None else describe_failure(reason))
+    codes = ", ".join(reason["Code"] for reason in described)
+    return TransactionCanceledException(
+        f"Transaction cancelled, please refer cancellation reasons for specific reasons [{codes}]",
+        CancellationReasons=described,
+    )

@@ -1,0 +1,154 @@
+"""Single-item writes as functions of the old item. Every operation that writes builds these."""
+
+from collections.abc import Awaitable, Callable, Sequence
+from typing import Any, NamedTuple
+
+from dynamo_client import KEEP, Written
+from dynamo_ddb.auth.callers import Access, Caller
+from dynamo_ddb.errors import ConditionalCheckFailedException, ValidationException
+from dynamo_ddb.expressions import Condition, Update, matches
+from dynamo_ddb.operations.capacity import Capacity
+from dynamo_ddb.operations.context import Members
+from dynamo_ddb.tables.table import Table
+from dynamo_ddb.values import MAX_ITEM_BYTES, Item, item_size, items_equal, normalize_item
+
+Guard = Callable[[Item | None], None]
+"""Raises unless the write may replace this item."""
+
+
+class Write(NamedTuple):
+    table: Table
+    key: Item
+    stored_key: tuple[bytes, bytes]
+    compute: Callable[[Item | None], Any]
+    """Returns the new item, None to delete it, or KEEP. It may run several times."""
+    update: Update | None = None
+    access: Access = "write"
+
+    def authorize(self, caller: Caller) -> None:
+        """Raise AccessDeniedException unless a grant covers the item."""
+        caller.require(self.access, self.table.name, self.stored_key[0])
+
+    def run(self) -> Awaitable[Written]:
+        """Apply the write on its own."""
+        key, sort_key = self.stored_key
+        return self.table.store.update(key, self.compute, sort_key=sort_key)
+
+    def select_attributes(self, return_values: str, written: Written) -> Item | None:
+        """Return what `ReturnValues` asks for."""
+        if return_values == "NONE":
+            return None
+        if return_values == "ALL_OLD" or return_values == "ALL_NEW":
+            item: Item | None = written.old if return_values == "ALL_OLD" else written.new
+            return item
+        if self.update is None:
+            return None
+        if return_values == "UPDATED_OLD":
+            return self.update.select_old(written.old or self.key)
+        return self.update.select_new(written.old or self.key)
+
+
+def parse_item(raw: object) -> Item:
+    """Validate an `Item` parameter."""
+    return check_size(normalize_item(raw))
+
+
+def check_size(item: Item) -> Item:
+    """Return the item unless it exceeds 400 KB."""
+    if item_size(item) > MAX_ITEM_BYTES:
+        raise ValidationException("Item size has exceeded the maximum allowed size")
+    return item
+
+
+def build_guard(condition: Condition | None, request: Members) -> Guard | None:
+    """Return the check of a condition, if there is one."""
+    if condition is None:
+        return None
+    returns_item = request.get("ReturnValuesOnConditionCheckFailure") == "ALL_OLD"
+
+    def guard(old: Item | None) -> None:
+        if not matches(condition, old):
+            fields = {"Item": old} if returns_item and old else {}
+            raise ConditionalCheckFailedException("The conditional request failed", **fields)
+
+    return guard
+
+
+def build_put(table: Table, item: Item, guard: Guard | None = None) -> Write:
+    key = table.schema.extract_key(item)
+    table.check_index_keys(item)
+
+    def put(old: Item | None) -> Any:
+        if guard is not None:
+            guard(old)
+        return KEEP if old is not None and items_equal(old, item) else item
+
+    return Write(table, key, table.schema.encode(key), put)
+
+
+def build_update(table: Table, key: Item, update: Update | None, guard: Guard | None) -> Write:
+    stored_key = table.encode_key(key)
+    if update is not None:
+        update.check_keys(table.schema)
+
+    def apply(old: Item | None) -> Any:
+        if guard is not None:
+            guard(old)
+        if update is None:
+            return KEEP if old else key
+        if old is None and not update.creates_item:
+            return KEEP
+        new = update.apply(old or key)
+        if item_size(new) > MAX_ITEM_BYTES:
+            raise ValidationException("Item size to update has exceeded the maximum allowed size")
+        table.check_index_keys(new, old)
+        return KEEP if old is not None and items_equal(old, new) else new
+
+    return Write(table, key, stored_key, apply, update)
+
+
+def build_delete(table: Table, key: Item, guard: Guard | None = None) -> Write:
+    def delete(old: Item | None) -> Any:
+        if guard is not None:
+            guard(old)
+        return KEEP if old is None else None
+
+    return Write(table, key, table.encode_key(key), delete)
+
+
+def build_check(table: Table, key: Item, guard: Guard | None) -> Write:
+    def check(old: Item | None) -> Any:
+        if guard is not None:
+            guard(old)
+        return KEEP
+
+    return Write(table, key, table.encode_key(key), check, access="read")
+
+
+def describe_collection(write: Write) -> Members | None:
+    """Return `ItemCollectionMetrics`, which only tables with a local index have.
+
+    Collections have no size limit here and are not measured, so the range is DynamoDB's lowest.
+    """
+    if all(index.is_global for index in write.table.indexes.values()):
+        return None
+    name = write.table.schema.partition.name
+    return {"ItemCollectionKey": {name: write.key[name]}, "SizeEstimateRangeGB": [0.0, 1.0]}
+
+
+def describe_writes(
+    request: Members, done: Sequence[tuple[Write, Written]], *, is_transaction: bool = False
+) -> Members:
+    """Return the consumed capacity and collection metrics of a batch or a transaction."""
+    response: Members = {}
+    if capacity := Capacity.requested(request, is_transaction=is_transaction):
+        for write, written in done:
+            capacity.add_write(write.table, written.old, written.new)
+        response["ConsumedCapacity"] = capacity.describe()
+    if request.get("ReturnItemCollectionMetrics") == "SIZE":
+        for write, _ in done:
+            if metrics := describe_collection(write):
+                tables = response.setdefault("ItemCollectionMetrics", {})
+                if metrics not in tables.setdefault(write.table.name, []):
+                    tables[write.table.name].append(metrics)
+    return response

@@ -1,0 +1,116 @@
+"""Answers HTTP requests: authenticate, decode, validate, run the operation, encode."""
+
+import time
+
+import structlog
+from prometheus_client import CONTENT_TYPE_LATEST
+
+from dynamo_client import Database, DynamoError, InvalidRequest
+from dynamo_ddb.auth.authenticator import Authenticator
+from dynamo_ddb.auth.callers import ANYONE
+from dynamo_ddb.errors import (
+    AccessDeniedException,
+    DynamoDBError,
+    InternalServerError,
+    ResourceNotFoundException,
+    TransactionCanceledException,
+    UnknownOperationException,
+    ValidationException,
+)
+from dynamo_ddb.http.messages import (
+    Request,
+    Response,
+    build_error_response,
+    decode_body,
+    encode_json,
+)
+from dynamo_ddb.http.metrics import GatewayMetrics
+from dynamo_ddb.names import parse_table_name
+from dynamo_ddb.operations.context import Context, Members
+from dynamo_ddb.operations.failures import translate_error
+from dynamo_ddb.operations.registry import OPERATIONS, Operation
+from dynamo_ddb.shapes.model import validate
+from dynamo_ddb.tables.catalog import Catalog
+from dynamo_ddb.tables.statistics import TableCounter
+
+_TEXT = b"text/plain; charset=utf-8"
+_STALE_TABLE_ERRORS = InvalidRequest, ValidationException, ResourceNotFoundException
+"""What an outdated definition can cause."""
+
+
+class Service:
+    """The API of one gateway."""
+
+    def __init__(self, database: Database) -> None:
+        self._catalog = Catalog(database.transactions)
+        self._metrics = GatewayMetrics()
+        self.counter = TableCounter(self._catalog)
+        self.authenticator: Authenticator | None = None
+        """None while the cluster has no authorization."""
+        self.health_problem = ""
+
+    async def handle(self, request: Request) -> Response:
+        """Return the response to any request; never raises."""
+        started_s = time.perf_counter()
+        operation = OPERATIONS.get(request.headers.get(b"x-amz-target", b""))
+        name = "other" if operation is None else operation.name
+        try:
+            if request.method != b"POST":
+                return await self._serve_page(request)
+            response = Response(200, encode_json(await self._run(operation, request)))
+        except Exception as error:
+            if isinstance(error, DynamoError | DynamoDBError):
+                failure = translate_error(error)
+            else:
+                structlog.get_logger().exception("request failed", operation=name)
+                failure = InternalServerError("Internal server error; see the gateway's log")
+            self._metrics.errors[name, failure.code] += 1
+            response = build_error_response(failure)
+        self._metrics.observe(name, time.perf_counter() - started_s)
+        return response
+
+    async def _run(self, operation: Operation | None, request: Request) -> Members:
+        headers = request.headers
+        if self.authenticator is not None:
+            caller = await self.authenticator.authenticate(request)
+        elif b"origin" in headers:  # Any web page could otherwise reach a loopback port.
+            raise AccessDeniedException("Requests from web pages need a secured cluster")
+        else:
+            caller = ANYONE
+        if operation is None:
+            target = headers.get(b"x-amz-target", b"")[:100].decode(errors="replace")
+            raise UnknownOperationException(
+                f"The operation {target!r} is not supported by dynamo-kv"
+            )
+        if headers.get(b"content-encoding", b"identity") != b"identity":
+            raise ValidationException("Content-Encoding is not supported; send plain JSON")
+        members = decode_body(request.body)
+        # DynamoDB reports a bad table name alone, before all other violations.
+        if type(table_name := members.get("TableName")) is str:
+            members["TableName"] = parse_table_name(table_name)
+        validate(operation.shape, members)
+        context = Context(self._catalog, self.counter, caller, headers.get(b"host", b""))
+        try:
+            return await operation.handler(context, members)
+        except (*_STALE_TABLE_ERRORS, TransactionCanceledException) as error:
+            if not _may_be_stale(error) or not await context.discard_stale_tables():
+                raise
+        return await operation.handler(context, members)
+
+    async def _serve_page(self, request: Request) -> Response:
+        path = request.url.partition(b"?")[0]
+        if request.method not in (b"GET", b"HEAD"):
+            return Response(405, b"use POST for the DynamoDB API\n", _TEXT)
+        if path in (b"/", b"/health"):
+            if self.health_problem:
+                return Response(503, b"unhealthy: the cluster does not answer\n", _TEXT)
+            return Response(200, b"healthy\n", _TEXT)
+        if path != b"/metrics":
+            return Response(404, b"not found; the pages are /health and /metrics\n", _TEXT)
+        if self.authenticator is not None:
+            await self.authenticator.check_bearer_token(request)
+        return Response(200, self._metrics.render(), CONTENT_TYPE_LATEST.encode())
+
+
+def _may_be_stale(error: Exception) -> bool:
+    return not isinstance(error, TransactionCanceledException) or "ValidationError" in error.message

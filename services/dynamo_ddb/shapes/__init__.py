@@ -1,0 +1,1 @@
+"""The members, types and constraints of each request."""

@@ -1,0 +1,205 @@
+"""Request shapes, and their validation with DynamoDB's messages.
+
+A wrong JSON type is a SerializationException. All violated constraints are reported together in one
+ValidationException. A member that the shape lacks is refused by name. Null members are removed.
+"""
+
+import re
+from collections.abc import Mapping, Sized
+from typing import Any
+
+from dynamo_ddb.errors import SerializationException, ValidationException
+
+VIOLATIONS_MAX = 10
+"""Violations listed in one message."""
+ECHOED_CHARS_MAX = 8192
+"""Characters of an offending value that a message repeats."""
+
+_JSON_TYPES = {
+    str: "a string",
+    int: "an integer",
+    float: "a number",
+    bool: "a boolean",
+    list: "an array",
+    dict: "an object",
+}
+
+
+class Shape:
+    """Any value of one JSON type."""
+
+    def __init__(self, json_type: type) -> None:
+        self.json_type = json_type
+
+    def check(self, value: Any, path: str, violations: list[str]) -> None:
+        """Append the violations of a value that has the right JSON type."""
+
+
+class Text(Shape):
+    def __init__(self, min: int = 0, max: int | None = None, pattern: str | None = None) -> None:
+        super().__init__(str)
+        self._min, self._max = min, max
+        self._pattern = re.compile(pattern) if pattern else None
+
+    def check(self, value: str, path: str, violations: list[str]) -> None:
+        if self._pattern and value and not self._pattern.fullmatch(value):
+            rule = f"Member must satisfy regular expression pattern: {self._pattern.pattern}"
+            add_violation(violations, value, path, rule)
+        _check_length(value, self._min, self._max, path, violations)
+
+
+class Choice(Shape):
+    def __init__(self, *choices: str) -> None:
+        super().__init__(str)
+        self._choices = choices
+
+    def check(self, value: str, path: str, violations: list[str]) -> None:
+        if value not in self._choices:
+            rule = f"Member must satisfy enum value set: [{', '.join(self._choices)}]"
+            add_violation(violations, value, path, rule)
+
+
+class Integer(Shape):
+    def __init__(self, min: int, max: int = 2**63 - 1) -> None:
+        super().__init__(int)
+        self._min, self._max = min, max
+
+    def check(self, value: int, path: str, violations: list[str]) -> None:
+        if value < self._min:
+            rule = f"Member must have value greater than or equal to {self._min}"
+            add_violation(violations, value, path, rule)
+        elif value > self._max:
+            rule = f"Member must have value less than or equal to {self._max}"
+            add_violation(violations, value, path, rule)
+
+
+class ListOf(Shape):
+    def __init__(self, member: Shape, min: int = 0, max: int | None = None) -> None:
+        super().__init__(list)
+        self._member, self._min, self._max = member, min, max
+
+    def check(self, value: list[Any], path: str, violations: list[str]) -> None:
+        _check_length(value, self._min, self._max, path, violations)
+        for number, member in enumerate(value[: self._max], 1):
+            _check_member(self._member, member, f"{path}.{number}.member", violations)
+
+
+class MapOf(Shape):
+    def __init__(self, member: Shape) -> None:
+        super().__init__(dict)
+        self._member = member
+
+    def check(self, value: dict[str, Any], path: str, violations: list[str]) -> None:
+        for key, member in value.items():
+            _check_member(self._member, member, f"{path}.{key[:255]}.member", violations)
+
+
+class Unnamed(Shape):
+    """A member whose violations DynamoDB reports under `path`, without the value."""
+
+    def __init__(self, shape: Shape, path: str) -> None:
+        super().__init__(shape.json_type)
+        self._shape, self._path = shape, path
+
+    def check(self, value: Any, path: str, violations: list[str]) -> None:
+        found: list[str] = []
+        self._shape.check(value, self._path, found)
+        violations += [f"Value{each[each.rindex(f' at {self._path!r}') :]}" for each in found]
+
+
+class Structure(Shape):
+    def __init__(self, *required: str, **members: Shape) -> None:
+        super().__init__(dict)
+        self._required = required
+        self._members = {
+            name: (shape, name[0].lower() + name[1:]) for name, shape in members.items()
+        }
+
+    def check(self, value: dict[str, Any], path: str, violations: list[str]) -> None:
+        prefix, has_nulls = path and f"{path}.", False
+        for name, member in value.items():
+            if member is None:
+                has_nulls = True
+                continue
+            if name not in self._members:
+                raise ValidationException(
+                    f"The parameter {name[:255]}{path and f' in {path}'} is not supported by "
+                    "dynamo-kv; remove it"
+                )
+            shape, label = self._members[name]
+            if type(member) is not shape.json_type:
+                raise _wrong_type(shape, member, prefix + label)
+            shape.check(member, prefix + label, violations)
+        if has_nulls:
+            for name in [name for name, member in value.items() if member is None]:
+                del value[name]
+        for name in self._required:
+            if name not in value:
+                add_violation(violations, None, prefix + self._members[name][1], _NOT_NULL)
+
+
+BOOLEAN = Shape(bool)
+STRING = Shape(str)
+OBJECT = Shape(dict)
+"""An attribute value, or a map of them; `dynamo_ddb.values` checks the contents."""
+_NOT_NULL = "Member must not be null"
+
+
+def validate(shape: Shape, value: Any, path: str = "") -> None:
+    """Raise SerializationException or ValidationException unless the value has the shape."""
+    violations: list[str] = []
+    _check_member(shape, value, path, violations)
+    if violations:
+        raise build_violation_error(violations)
+
+
+def add_violation(violations: list[str], value: object, path: str, rule: str) -> None:
+    """Describe one violated constraint."""
+    if len(violations) < VIOLATIONS_MAX:
+        shown = "null" if value is None else f"'{_render(value)[:ECHOED_CHARS_MAX]}'"
+        violations.append(f"Value {shown} at '{path}' failed to satisfy constraint: {rule}")
+
+
+def build_violation_error(violations: list[str]) -> ValidationException:
+    """Combine violations into one error."""
+    count = f"{len(violations)} validation error{'s' if len(violations) > 1 else ''}"
+    return ValidationException(f"{count} detected: {'; '.join(violations)}")
+
+
+def _check_member(shape: Shape, value: Any, path: str, violations: list[str]) -> None:
+    if type(value) is shape.json_type:
+        shape.check(value, path, violations)
+    elif value is None:
+        add_violation(violations, None, path, _NOT_NULL)
+    else:
+        raise _wrong_type(shape, value, path)
+
+
+def _check_length(
+    value: Sized, min: int, max: int | None, path: str, violations: list[str]
+) -> None:
+    if len(value) < min:
+        rule = f"Member must have length greater than or equal to {min}"
+        add_violation(violations, value, path, rule)
+    elif max is not None and len(value) > max:
+        rule = f"Member must have length less than or equal to {max}"
+        add_violation(violations, value, path, rule)
+
+
+def _wrong_type(shape: Shape, value: object, path: str) -> SerializationException:
+    found, expected = _JSON_TYPES[type(value)], _JSON_TYPES[shape.json_type]
+    return SerializationException(f"The value at '{path}' is {found}; expected {expected}")
+
+
+def _render(value: object, depth: int = 0) -> str:
+    """Render a value as Java's `toString` does, down to a depth that omits item contents."""
+    if isinstance(value, list):
+        members = (_render(each, depth + 1) for each in value[:128])
+        return f"[{', '.join(members) if depth < 3 else '...'}]"
+    if not isinstance(value, Mapping):
+        return str(value)[:ECHOED_CHARS_MAX]
+    if value.keys() == {"AttributeName", "KeyType"} and depth < 3:
+        name, key_type = (_render(value[each], 3) for each in ("AttributeName", "KeyType"))
+        return f"KeySchemaElement(attributeName={name}, keyType={key_type})"
+    pairs = (f"{key[:255]}={_render(each, depth + 1)}" for key, each in list(value.items())[:8])
+    return f"{{{', '.join(pairs) if depth < 2 else '...'}}}"

@@ -1,0 +1,1 @@
+"""DynamoDB tables on top of the client's transactional tables."""

@@ -1,0 +1,73 @@
+"""Finds, lists and changes the DynamoDB tables in the store's catalog."""
+
+import asyncio
+from collections.abc import Callable
+
+from dynamo_client import TableInfo, TableSpec, Transactions, UnknownTable
+from dynamo_ddb.errors import ResourceNotFoundException
+from dynamo_ddb.tables.definition import TableDefinition, is_definition, load_definition
+from dynamo_ddb.tables.table import Table
+
+CACHED_TABLES_MAX = 1024
+"""Prepared tables. The oldest is dropped."""
+
+
+class Catalog:
+    """Transactional tables that native clients created are not visible."""
+
+    def __init__(self, transactions: Transactions) -> None:
+        self.transactions = transactions
+        self._tables: dict[str, Table] = {}
+
+    async def find(self, name: str, *, cached: bool = False) -> Table | None:
+        """Return the table, in any state. With `cached` it may be a second old."""
+        try:
+            info = await self.transactions.describe_table(name, cached=cached)
+        except UnknownTable:
+            self._tables.pop(name, None)
+            return None
+        table = self._tables.get(name)
+        if table is None or table.info is not info:
+            if not is_definition(info.spec.metadata):
+                return None
+            if table is None and len(self._tables) >= CACHED_TABLES_MAX:
+                del self._tables[next(iter(self._tables))]
+            table = self._tables[name] = Table(info, self.transactions)
+        return table
+
+    async def require(self, name: str) -> Table:
+        """Return the current table. Raises ResourceNotFoundException."""
+        table = await self.find(name)
+        if table is None:
+            raise build_not_found(name)
+        return table
+
+    async def list_names(self, after: str, limit: int) -> list[str]:
+        """Return the first `limit` names that sort after `after`."""
+        remaining = [name for name in await self.transactions.list_tables() if name > after]
+        names: list[str] = []
+        while remaining and (wanted := limit - len(names)):
+            batch, remaining = remaining[:wanted], remaining[wanted:]
+            tables = await asyncio.gather(*(self.find(name) for name in batch))
+            names += [table.name for table in tables if table is not None]
+        return names
+
+    async def change(
+        self, name: str, change: Callable[[TableDefinition], TableDefinition]
+    ) -> TableInfo:
+        """Replace a definition atomically; backfills continue in the background."""
+
+        def change_spec(spec: TableSpec) -> TableSpec:
+            if not is_definition(spec.metadata):
+                raise build_not_found(name)
+            return change(load_definition(spec.metadata)).to_spec()
+
+        try:
+            return await self.transactions.alter_table(name, change_spec, wait=False)
+        except UnknownTable:
+            raise build_not_found(name) from None
+
+
+def build_not_found(name: str) -> ResourceNotFoundException:
+    """Return the error of table operations; that of item operations has no name."""
+    return ResourceNotFoundException(f"Requested resource not found: Table: {name} not found")

@@ -1,0 +1,85 @@
+"""What DynamoDB knows about a table. It is stored as the metadata of the table's catalog entry."""
+
+from typing import Any
+
+import msgspec
+
+from dynamo_client import Field, Index, TableSpec
+from dynamo_ddb.values import KeyAttribute, KeySchema
+
+Keys = tuple[tuple[str, str], ...]
+"""The name and type of the partition key, and then of the sort key if there is one."""
+Throughput = tuple[int, int]
+"""Read and write capacity units. They are recorded, not enforced."""
+
+
+class Statistics(msgspec.Struct, frozen=True):
+    items: int = 0
+    bytes: int = 0
+
+
+class IndexDefinition(msgspec.Struct, frozen=True):
+    name: str
+    keys: Keys
+    is_global: bool
+    projection_type: str
+    non_key_attributes: tuple[str, ...] = ()
+    throughput: Throughput | None = None
+
+
+class TableDefinition(msgspec.Struct, frozen=True, tag_field="api", tag="dynamodb"):
+    """Field names are a storage format."""
+
+    keys: Keys
+    indexes: tuple[IndexDefinition, ...] = ()
+    throughput: Throughput | None = None
+    """None if the table is billed per request."""
+    stream_view: str | None = None
+    ttl_attribute: str | None = None
+    tags: dict[str, str] = {}
+    is_protected: bool = False
+    table_class: str | None = None
+    counted_ms: int = 0
+    statistics: dict[str, Statistics] = {}
+    """By index name; the empty name is the table."""
+
+    @property
+    def attribute_types(self) -> dict[str, str]:
+        """The types of all key attributes, of the indexes too."""
+        return dict([*self.keys, *(key for index in self.indexes for key in index.keys)])
+
+    def to_spec(self) -> TableSpec:
+        """Return the catalog entry that implements this definition."""
+        ttl = self.ttl_attribute
+        return TableSpec(
+            indexes=tuple(map(_build_index, self.indexes)),
+            change_log=self.stream_view is not None,
+            expiry=None if ttl is None else Field((ttl, "N"), "number"),
+            metadata=msgspec.to_builtins(self),
+        )
+
+
+def is_definition(metadata: Any) -> bool:
+    """Return whether a catalog entry is a DynamoDB table, rather than a native one."""
+    return isinstance(metadata, dict) and metadata.get("api") == "dynamodb"
+
+
+def load_definition(metadata: Any) -> TableDefinition:
+    """Invert `to_spec`."""
+    return msgspec.convert(metadata, TableDefinition)
+
+
+def build_schema(keys: Keys) -> KeySchema:
+    """Return the schema that checks and encodes these keys."""
+    return KeySchema(*(KeyAttribute(*key) for key in keys))
+
+
+def _build_index(index: IndexDefinition) -> Index:
+    sort = _build_field(*index.keys[1], 1024) if len(index.keys) > 1 else None
+    return Index(index.name, _build_field(*index.keys[0], 2048), sort)
+
+
+def _build_field(name: str, type: str, bytes_max: int) -> Field:
+    if type == "N":
+        return Field((name, type), "number")
+    return Field((name, type), "string" if type == "S" else "base64", bytes_max)

@@ -1,0 +1,98 @@
+"""Renders a catalog entry as DynamoDB's `TableDescription`."""
+
+from datetime import UTC, datetime, timedelta
+from typing import Any
+from uuid import UUID
+
+from dynamo_client import LogInfo, TableInfo
+from dynamo_ddb.names import build_arn
+from dynamo_ddb.tables.definition import (
+    IndexDefinition,
+    Keys,
+    Statistics,
+    TableDefinition,
+    Throughput,
+    load_definition,
+)
+
+
+def describe_table(info: TableInfo) -> dict[str, Any]:
+    """Return the description in the responses of the table operations."""
+    table = load_definition(info.spec.metadata)
+    statistics = table.statistics.get("", Statistics())
+    is_updating = any(log.state in ("enabling", "disabling") for log in info.logs)
+    description = {
+        "TableName": info.name,
+        "TableArn": build_arn(info.name),
+        "TableId": str(UUID(info.id)),
+        "TableStatus": "UPDATING" if is_updating and info.state == "active" else info.state.upper(),
+        "CreationDateTime": info.created_ms / 1000,
+        "KeySchema": describe_keys(table.keys),
+        "AttributeDefinitions": [
+            {"AttributeName": name, "AttributeType": type}
+            for name, type in sorted(table.attribute_types.items())
+        ],
+        "ProvisionedThroughput": _describe_throughput(table.throughput),
+        "BillingModeSummary": {
+            "BillingMode": "PROVISIONED" if table.throughput else "PAY_PER_REQUEST"
+        },
+        "ItemCount": statistics.items,
+        "TableSizeBytes": statistics.bytes,
+        "DeletionProtectionEnabled": table.is_protected,
+    }
+    for member, is_global in (("LocalSecondaryIndexes", False), ("GlobalSecondaryIndexes", True)):
+        if indexes := [index for index in table.indexes if index.is_global == is_global]:
+            description[member] = [_describe_index(info, table, index) for index in indexes]
+    if table.table_class:
+        description["TableClassSummary"] = {"TableClass": table.table_class}
+    if table.stream_view:
+        stream = {"StreamEnabled": True, "StreamViewType": table.stream_view}
+        description["StreamSpecification"] = stream
+    if info.logs:
+        description["LatestStreamLabel"] = format_stream_label(info.logs[-1])
+        description["LatestStreamArn"] = build_stream_arn(info.logs[-1])
+    return description
+
+
+def describe_keys(keys: Keys) -> list[dict[str, str]]:
+    """Return a `KeySchema`."""
+    roles = zip(keys, ("HASH", "RANGE"), strict=False)
+    return [{"AttributeName": name, "KeyType": role} for (name, _), role in roles]
+
+
+def format_stream_label(log: LogInfo) -> str:
+    """Return the stream's creation time, which identifies it among those of one table name."""
+    created = datetime.fromtimestamp(0, UTC) + timedelta(milliseconds=log.created_ms)
+    return created.replace(tzinfo=None).isoformat(timespec="milliseconds")
+
+
+def build_stream_arn(log: LogInfo) -> str:
+    return build_arn(log.table, "stream", format_stream_label(log))
+
+
+def _describe_index(
+    info: TableInfo, table: TableDefinition, index: IndexDefinition
+) -> dict[str, Any]:
+    projection: dict[str, Any] = {"ProjectionType": index.projection_type}
+    if index.non_key_attributes:
+        projection["NonKeyAttributes"] = index.non_key_attributes
+    statistics = table.statistics.get(index.name, Statistics())
+    description = {
+        "IndexName": index.name,
+        "IndexArn": build_arn(info.name, "index", index.name),
+        "KeySchema": describe_keys(index.keys),
+        "Projection": projection,
+        "ItemCount": statistics.items,
+        "IndexSizeBytes": statistics.bytes,
+    }
+    if index.is_global:
+        description["ProvisionedThroughput"] = _describe_throughput(index.throughput)
+        description["IndexStatus"] = "ACTIVE"
+        if index.name in info.building:
+            description.update(IndexStatus="CREATING", Backfilling=True)
+    return description
+
+
+def _describe_throughput(throughput: Throughput | None) -> dict[str, int]:
+    reads, writes = throughput or (0, 0)
+    return {"ReadCapacityUnits": reads, "WriteCapacityUnits": writes, "NumberOfDecreasesToday": 0}

@@ -1,0 +1,270 @@
+"""Turns CreateTable and UpdateTable requests into definitions, by DynamoDB's rules."""
+
+from collections import Counter
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+from msgspec.structs import replace
+
+from dynamo_ddb.errors import (
+    LimitExceededException,
+    ResourceNotFoundException,
+    ValidationException,
+    invalid_parameter,
+)
+from dynamo_ddb.tables.definition import IndexDefinition, Keys, TableDefinition, Throughput
+
+LOCAL_INDEXES_MAX = 5
+GLOBAL_INDEXES_MAX = 20
+PROJECTED_ATTRIBUTES_MAX = 100
+TAGS_MAX = 50
+
+Members = Mapping[str, Any]
+
+
+def define_table(request: Members) -> TableDefinition:
+    """Return the table that a CreateTable request describes. Raises ValidationException."""
+    throughput = _choose_throughput(request, None, "PROVISIONED")
+    types = _parse_attribute_types(request)
+    names = [element["AttributeName"] for element in request["KeySchema"]]
+    if len(names) > len(types):
+        raise ValidationException("Invalid KeySchema: Some index key attribute have no definition")
+    keys = _parse_keys(request["KeySchema"], types)
+    indexes: list[IndexDefinition] = []
+    for member, is_global in (("LocalSecondaryIndexes", False), ("GlobalSecondaryIndexes", True)):
+        if request.get(member) == []:
+            raise invalid_parameter(f"List of {member} is empty")
+        indexes += [_parse_index(each, types, is_global) for each in request.get(member, ())]
+    table = TableDefinition(
+        keys,
+        tuple(indexes),
+        throughput,
+        stream_view=_parse_stream_view(request.get("StreamSpecification", {})),
+        tags=add_tags({}, request.get("Tags", ())),
+    )
+    _check_indexes(table)
+    if not indexes and len(types) != len(keys):
+        raise invalid_parameter(
+            "Number of attributes in KeySchema does not exactly match number of attributes "
+            "defined in AttributeDefinitions"
+        )
+    if types.keys() != table.attribute_types.keys():
+        raise invalid_parameter(
+            f"Some AttributeDefinitions are not used. AttributeDefinitions: [{', '.join(types)}], "
+            f"keys used: [{', '.join(table.attribute_types)}]"
+        )
+    return _apply_options(table, request)
+
+
+def change_table(old: TableDefinition, request: Members) -> TableDefinition:
+    """Return the table after an UpdateTable request. Raises DynamoDBError."""
+    if not request.keys() - {"TableName", "AttributeDefinitions"}:
+        raise ValidationException(
+            "At least one of ProvisionedThroughput, BillingMode, UpdateStreamEnabled, "
+            "GlobalSecondaryIndexUpdates or SSESpecification or ReplicaUpdates is required"
+        )
+    mode = "PAY_PER_REQUEST" if old.throughput is None else "PROVISIONED"
+    table = replace(old, throughput=_choose_throughput(request, old.throughput, mode))
+    if table.throughput is None:
+        table = replace(table, indexes=tuple(replace(i, throughput=None) for i in table.indexes))
+    if "StreamSpecification" in request:
+        view = _parse_stream_view(request["StreamSpecification"])
+        if (view is None) == (old.stream_view is None):
+            state = "already has an enabled stream" if view else "has no stream to disable"
+            raise ValidationException(f"Table {state}: TableName: {request['TableName']}")
+        table = replace(table, stream_view=view)
+    table = _apply_options(_change_indexes(table, request), request)
+    if "ProvisionedThroughput" in request and table == old:
+        raise ValidationException(
+            "The provisioned throughput for the table will not change. The requested value equals "
+            "the current value."
+        )
+    _check_indexes(table)
+    return table
+
+
+def add_tags(old: Mapping[str, str], added: Sequence[Members]) -> dict[str, str]:
+    """Return the tags of a table after TagResource."""
+    new = {tag["Key"]: tag["Value"] for tag in added}
+    if len(new) < len(added):
+        raise ValidationException("Duplicate Tag Keys provided as input")
+    if any(key.lower().startswith("aws:") for key in new):
+        raise invalid_parameter("Tag keys must not start with the reserved prefix aws:")
+    if len(tags := {**old, **new}) > TAGS_MAX:
+        raise invalid_parameter(f"Number of Tags exceed the limit of {TAGS_MAX}")
+    return tags
+
+
+def _apply_options(table: TableDefinition, request: Members) -> TableDefinition:
+    if request.get("SSESpecification", {}).get("Enabled"):
+        raise ValidationException(
+            "SSESpecification with Enabled is not supported by dynamo-kv; remove it, and turn on "
+            "the cluster's encryption at rest"
+        )
+    return replace(
+        table,
+        is_protected=request.get("DeletionProtectionEnabled", table.is_protected),
+        table_class=request.get("TableClass", table.table_class),
+    )
+
+
+def _choose_throughput(request: Members, old: Throughput | None, mode: str) -> Throughput | None:
+    requested = _parse_throughput(request)
+    if request.get("BillingMode", mode) == "PAY_PER_REQUEST":
+        if requested is not None:
+            raise invalid_parameter(
+                "Neither ReadCapacityUnits nor WriteCapacityUnits can be specified when "
+                "BillingMode is PAY_PER_REQUEST"
+            )
+        return None
+    if requested is None and old is None:
+        raise invalid_parameter(
+            "ReadCapacityUnits and WriteCapacityUnits must both be specified when BillingMode is "
+            "PROVISIONED"
+        )
+    return requested or old
+
+
+def _parse_throughput(owner: Members) -> Throughput | None:
+    units = owner.get("ProvisionedThroughput")
+    return None if units is None else (units["ReadCapacityUnits"], units["WriteCapacityUnits"])
+
+
+def _parse_stream_view(specification: Members) -> str | None:
+    view: str | None = specification.get("StreamViewType")
+    if specification.get("StreamEnabled") and view is None:
+        raise invalid_parameter("StreamViewType is required when StreamEnabled is true")
+    return view if specification.get("StreamEnabled") else None
+
+
+def _parse_attribute_types(request: Members) -> dict[str, str]:
+    definitions = request.get("AttributeDefinitions", ())
+    types = {each["AttributeName"]: each["AttributeType"] for each in definitions}
+    if len(types) < len(definitions):
+        raise invalid_parameter("Duplicate AttributeName in AttributeDefinitions")
+    return types
+
+
+def _parse_keys(elements: Sequence[Members], types: Mapping[str, str]) -> Keys:
+    names = [element["AttributeName"] for element in elements]
+    if any(name not in types for name in names):
+        raise invalid_parameter(
+            "Some index key attributes are not defined in AttributeDefinitions. "
+            f"Keys: [{', '.join(names)}], AttributeDefinitions: [{', '.join(types)}]"
+        )
+    if len(set(names)) < len(names):
+        raise ValidationException(
+            "Both the Hash Key and the Range Key element in the KeySchema have the same name"
+        )
+    expected = ("first", "HASH"), ("second", "RANGE")
+    for element, (position, key_type) in zip(elements, expected, strict=False):
+        if element["KeyType"] != key_type:
+            raise ValidationException(
+                f"Invalid KeySchema: The {position} KeySchemaElement is not a {key_type} key type"
+            )
+    return tuple((name, types[name]) for name in names)
+
+
+def _parse_index(index: Members, types: Mapping[str, str], is_global: bool) -> IndexDefinition:
+    keys = _parse_keys(index["KeySchema"], types)
+    projection_type = index["Projection"].get("ProjectionType")
+    included = tuple(index["Projection"].get("NonKeyAttributes", ()))
+    if projection_type is None:
+        raise invalid_parameter("Unknown ProjectionType: null")
+    if (projection_type == "INCLUDE") != bool(included):
+        state = "specified" if included else "not specified"
+        raise invalid_parameter(
+            f"ProjectionType is {projection_type}, but NonKeyAttributes is {state}"
+        )
+    if len(set(included)) < len(included):
+        raise invalid_parameter("Duplicate attribute in NonKeyAttributes")
+    throughput = _parse_throughput(index)
+    return IndexDefinition(
+        index["IndexName"], keys, is_global, projection_type, included, throughput
+    )
+
+
+def _check_indexes(table: TableDefinition) -> None:
+    for index in table.indexes:
+        if not index.is_global:
+            _check_local_index(index, table.keys)
+        elif table.throughput is None and index.throughput is not None:
+            raise invalid_parameter(
+                f"ProvisionedThroughput should not be specified for index: {index.name} when "
+                "BillingMode is PAY_PER_REQUEST"
+            )
+        elif table.throughput is not None and index.throughput is None:
+            raise invalid_parameter(
+                f"ProvisionedThroughput must be specified for index: {index.name}"
+            )
+    for name, count in Counter(index.name for index in table.indexes).items():
+        if count > 1:
+            raise invalid_parameter(f"Duplicate index name: {name}")
+    global_count = sum(index.is_global for index in table.indexes)
+    if len(table.indexes) - global_count > LOCAL_INDEXES_MAX:
+        raise invalid_parameter(
+            f"Number of LocalSecondaryIndexes exceeds per-table limit of {LOCAL_INDEXES_MAX}"
+        )
+    if global_count > GLOBAL_INDEXES_MAX:
+        raise invalid_parameter(
+            f"GlobalSecondaryIndex count exceeds the per-table limit of {GLOBAL_INDEXES_MAX}"
+        )
+    if sum(len(index.non_key_attributes) for index in table.indexes) > PROJECTED_ATTRIBUTES_MAX:
+        raise invalid_parameter(
+            "Number of projected attributes in all indexes exceeds limit of "
+            f"{PROJECTED_ATTRIBUTES_MAX}"
+        )
+
+
+def _check_local_index(index: IndexDefinition, table_keys: Keys) -> None:
+    if len(table_keys) < 2:
+        raise invalid_parameter(
+            "Table KeySchema does not have a range key, which is required when specifying a "
+            "LocalSecondaryIndex"
+        )
+    if len(index.keys) < 2:
+        raise invalid_parameter(
+            f"Index KeySchema does not have a range key for index: {index.name}"
+        )
+    if index.keys[0] != table_keys[0]:
+        raise invalid_parameter(
+            "Index KeySchema does not have the same leading hash key as table KeySchema for index: "
+            f"{index.name}. index hash key: {index.keys[0][0]}, table hash key: {table_keys[0][0]}"
+        )
+
+
+def _change_indexes(table: TableDefinition, request: Members) -> TableDefinition:
+    updates = request.get("GlobalSecondaryIndexUpdates", ())
+    if any(len(update) != 1 for update in updates):
+        raise invalid_parameter("One of Create, Update or Delete is required per index update")
+    actions = [action for update in updates for action in update.items()]
+    if len({index["IndexName"] for _, index in actions}) < len(actions):
+        raise invalid_parameter(
+            "Only one global secondary index update per index is allowed simultaneously"
+        )
+    if sum(action != "Update" for action, _ in actions) > 1:
+        raise LimitExceededException(
+            "Subscriber limit exceeded: Only 1 online index can be created or deleted "
+            "simultaneously per table"
+        )
+    types = _parse_attribute_types(request)
+    for name, existing in table.attribute_types.items():
+        if types.get(name, existing) != existing:
+            raise invalid_parameter(f"Cannot change the type of attribute {name} from {existing}")
+    indexes = {index.name: index for index in table.indexes}
+    for action, index in actions:
+        name = index["IndexName"]
+        if action == "Create":
+            if name in indexes:
+                raise ValidationException("Attempting to create an index which already exists")
+            indexes[name] = _parse_index(index, {**table.attribute_types, **types}, True)
+        elif name not in indexes or not indexes[name].is_global:
+            raise ResourceNotFoundException(
+                f"Requested resource not found: Index: {name} not found"
+            )
+        elif action == "Update":
+            indexes[name] = replace(indexes[name], throughput=_parse_throughput(index))
+        else:
+            del indexes[name]
+    statistics = {name: each for name, each in table.statistics.items() if name in ("", *indexes)}
+    return replace(table, indexes=tuple(indexes.values()), statistics=statistics)

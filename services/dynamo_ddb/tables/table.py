@@ -1,0 +1,56 @@
+"""One version of a table, prepared for item operations."""
+
+from dynamo_client import TableInfo, Transactions
+from dynamo_ddb.errors import ValidationException
+from dynamo_ddb.tables.definition import IndexDefinition, build_schema, load_definition
+from dynamo_ddb.values import Item, KeySchema
+
+
+class SecondaryIndex:
+    """The store's indexes yield whole items, so the gateway applies the projection."""
+
+    def __init__(self, definition: IndexDefinition, table_schema: KeySchema) -> None:
+        self.name, self.is_global = definition.name, definition.is_global
+        self.schema = build_schema(definition.keys)
+        self.key_names = tuple(dict.fromkeys((*self.schema.names, *table_schema.names)))
+        self.projected: frozenset[str] | None = None
+        """None if it projects all attributes."""
+        if definition.projection_type != "ALL":
+            self.projected = frozenset((*self.key_names, *definition.non_key_attributes))
+
+    def project(self, item: Item) -> Item:
+        """Return the attributes that the index holds."""
+        if self.projected is None:
+            return item
+        return {name: value for name, value in item.items() if name in self.projected}
+
+    def find_entry(self, item: Item | None) -> Item | None:
+        """Return the item's projection, or None if it is not in the index."""
+        try:
+            if item is None or self.schema.extract_index_key(item, self.name) is None:
+                return None
+        except ValidationException:  # The item is older than the index.
+            return None
+        return self.project(item)
+
+
+class Table:
+    def __init__(self, info: TableInfo, transactions: Transactions) -> None:
+        self.info, self.name = info, info.name
+        self.definition = load_definition(info.spec.metadata)
+        self.schema = build_schema(self.definition.keys)
+        self.store = transactions.table(info)
+        self.indexes = {
+            index.name: SecondaryIndex(index, self.schema) for index in self.definition.indexes
+        }
+
+    def encode_key(self, key: Item) -> tuple[bytes, bytes]:
+        """Check a `Key` parameter, and return the store's partition key and sort key."""
+        self.schema.check_key(key)
+        return self.schema.encode(key)
+
+    def check_index_keys(self, new: Item, old: Item | None = None) -> None:
+        """Refuse invalid index keys, unless the item had them before the index existed."""
+        for index in self.indexes.values():
+            if old is None or any(new.get(name) != old.get(name) for name in index.schema.names):
+                index.schema.extract_index_key(new, index.name)
