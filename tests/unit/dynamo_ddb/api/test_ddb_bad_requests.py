@@ -1,0 +1,119 @@
+"""Malformed requests get a 400 that names the problem, never a 500."""
+
+import copy
+import json
+import zlib
+from collections.abc import Iterator
+from contextlib import closing
+from http.client import HTTPConnection
+from typing import Any
+
+import pytest
+from ddb_clients import Client, build_index, build_key_schema, build_types, create_table
+
+from dynamo_ddb.http.messages import JSON_ELEMENTS_MAX, decode_body
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.fixture
+def connection(endpoint: str) -> Iterator[HTTPConnection]:
+    with closing(HTTPConnection(endpoint.removeprefix("http://"), timeout=30)) as opened:
+        yield opened
+
+
+def post(
+    connection: HTTPConnection, operation: str, body: bytes, **headers: str
+) -> tuple[int, Any]:
+    connection.request(
+        "POST", "/", body, {"X-Amz-Target": f"DynamoDB_20120810.{operation}"} | headers
+    )
+    response = connection.getresponse()
+    data = response.read()
+    assert int(response.headers["x-amz-crc32"]) == zlib.crc32(data)
+    return response.status, json.loads(data)
+
+
+@pytest.mark.parametrize(
+    ("body", "error"),
+    [
+        pytest.param(b"", "SerializationException", id="empty"),
+        pytest.param(b'{"TableName": "abc"', "SerializationException", id="truncated"),
+        pytest.param(b"[]", "SerializationException", id="array"),
+        pytest.param(b'{"TableName": "\xff"}', "SerializationException", id="not UTF-8"),
+        pytest.param(b'{"TableName": "\\ud800"}', "SerializationException", id="surrogate"),
+        pytest.param(b'{"Key": 1e999999}', "SerializationException", id="huge number"),
+        pytest.param(b'{"Key": ' + b"9" * 9000 + b"}", "SerializationException", id="long number"),
+        pytest.param(b'{"TableName": 5, "Key": {}}', "SerializationException", id="wrong type"),
+        pytest.param(b'{"Key":' * 50_000, "ValidationException", id="deep"),
+        pytest.param(b"[" + b"{}," * JSON_ELEMENTS_MAX, "ValidationException", id="wide"),
+    ],
+)
+def test_a_malformed_body_is_refused(connection: HTTPConnection, body: bytes, error: str) -> None:
+    status, response = post(connection, "GetItem", body)
+    assert (status, response["__type"].partition("#")[2]) == (400, error)
+
+
+def test_punctuation_inside_strings_does_not_count_as_elements() -> None:
+    value = {"text": '\\",{[' * JSON_ELEMENTS_MAX + "\\"}
+    assert decode_body(json.dumps(value).encode()) == value
+
+
+def mutate(value: Any) -> Iterator[Any]:
+    """Yield copies in which one node is missing or has another type."""
+    yield from (None, "", -1, [], {}, [{}])
+    if isinstance(value, dict | list):
+        for key in list(value) if isinstance(value, dict) else range(len(value)):
+            for replacement in mutate(value[key]):
+                changed = copy.copy(value)
+                changed[key] = replacement
+                yield changed
+
+
+def test_no_mutation_of_a_valid_request_is_a_server_error(
+    ddb: Client, connection: HTTPConnection
+) -> None:
+    table = create_table(ddb, {"g": "N"}, GlobalSecondaryIndexes=[build_index("by_g", "g")])
+    key = {"pk": {"S": "a"}}
+    item = {"TableName": table, "Key": key}
+    legacy = {"g": {"ComparisonOperator": "EQ", "AttributeValueList": [{"N": "1"}]}}
+    statement = {"Statement": f'SELECT * FROM "{table}" WHERE pk = ?', "Parameters": [{"S": "a"}]}
+    requests = {
+        "UpdateItem": item | {"AttributeUpdates": {"g": {"Value": {"N": "1"}}}, "Expected": legacy},
+        "Query": {
+            "TableName": table,
+            "IndexName": "by_g",
+            "KeyConditions": legacy,
+            "ExclusiveStartKey": key | {"g": {"N": "1"}},
+        },
+        "BatchGetItem": {"RequestItems": {table: {"Keys": [key], "AttributesToGet": ["g"]}}},
+        "BatchWriteItem": {"RequestItems": {table: [{"PutRequest": {"Item": key}}]}},
+        "TransactWriteItems": {"TransactItems": [{"Delete": item}]},
+        "TransactGetItems": {"TransactItems": [{"Get": item}]},
+        "BatchExecuteStatement": {"Statements": [statement]},
+        "CreateTable": {
+            "TableName": table,
+            "BillingMode": "PAY_PER_REQUEST",
+            "KeySchema": build_key_schema("pk"),
+            "AttributeDefinitions": build_types(pk="S"),
+            "GlobalSecondaryIndexes": [build_index("by_pk", "pk")],
+        },
+    }
+    for operation, request in requests.items():
+        for changed in mutate(request):
+            status, response = post(connection, operation, json.dumps(changed).encode())
+            assert status in (200, 400), (operation, changed, response)
+
+
+def test_web_pages_cannot_use_an_unsecured_gateway(connection: HTTPConnection) -> None:
+    assert post(connection, "ListTables", b"{}")[0] == 200
+    status, response = post(connection, "ListTables", b"{}", Origin="http://page.example")
+    assert (status, response["__type"].partition("#")[2]) == (400, "AccessDeniedException")
+
+
+def test_metrics_count_errors_without_labels_from_the_request(connection: HTTPConnection) -> None:
+    post(connection, "Invented", b"{}")
+    connection.request("GET", "/metrics")
+    metrics = connection.getresponse().read().decode()
+    assert 'dynamo_ddb_errors_total{operation="other",type="UnknownOperationException"}' in metrics
+    assert "Invented" not in metrics

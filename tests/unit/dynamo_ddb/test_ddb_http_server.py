@@ -1,0 +1,145 @@
+"""The HTTP server's framing, bounds and shutdown, with a handler that echoes the body."""
+
+import asyncio
+import re
+from collections.abc import AsyncIterator
+from contextlib import suppress
+
+import pytest
+
+from dynamo_ddb.http import server
+from dynamo_ddb.http.messages import Request, Response
+
+
+class Echo:
+    def __init__(self) -> None:
+        self.server = server.HttpServer(self._handle)
+        self.has_request, self.may_respond = asyncio.Event(), asyncio.Event()
+        self.may_respond.set()
+        self.writers: list[asyncio.StreamWriter] = []
+        self.port = 0
+
+    async def _handle(self, request: Request) -> Response:
+        self.has_request.set()
+        await self.may_respond.wait()
+        return Response(200, request.body)
+
+    async def send(self, data: bytes) -> asyncio.StreamReader:
+        reader, writer = await asyncio.open_connection("127.0.0.1", self.port)
+        writer.write(data)
+        self.writers.append(writer)
+        return reader
+
+
+@pytest.fixture
+async def echo(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Echo]:
+    monkeypatch.setattr(server, "_EXPIRY_INTERVAL_S", 0.01)
+    running = Echo()
+    running.port = await running.server.start("127.0.0.1", 0)
+    yield running
+    for writer in running.writers:
+        writer.transport.abort()
+    await running.server.stop()
+    assert running.server.buffered_bytes == 0
+
+
+def post(body: bytes, length: int | None = None, headers: bytes = b"") -> bytes:
+    return b"POST / HTTP/1.1\r\n%bContent-Length: %d\r\n\r\n%b" % (
+        headers,
+        length or len(body),
+        body,
+    )
+
+
+async def receive(reader: asyncio.StreamReader) -> tuple[int, bytes]:
+    async with asyncio.timeout(30):
+        head = await reader.readuntil(b"\r\n\r\n")
+        length = re.search(rb"Content-Length: (\d+)", head)
+        return int(head.split()[1]), await reader.readexactly(int(length[1]) if length else 0)
+
+
+async def wait_until_closed(reader: asyncio.StreamReader) -> None:
+    with suppress(ConnectionResetError):
+        assert await asyncio.wait_for(reader.read(), 30) == b""
+
+
+async def test_pipelined_requests_are_answered_in_order_after_a_half_close(echo: Echo) -> None:
+    chunked = b"POST / HTTP/1.1\r\nTransfer-Encoding: chunked\r\n\r\n1\r\nb\r\n1\r\nc\r\n0\r\n\r\n"
+    reader = await echo.send(post(b"a") + chunked + post(b"d"))
+    echo.writers[0].write_eof()
+    assert [(await receive(reader))[1] for _ in range(3)] == [b"a", b"bc", b"d"]
+    await wait_until_closed(reader)
+
+
+async def test_a_client_that_expects_100_is_told_to_continue(echo: Echo) -> None:
+    reader = await echo.send(post(b"", 1, b"Expect: 100-continue\r\n"))
+    assert await receive(reader) == (100, b"")
+    echo.writers[0].write(b"a")
+    assert await receive(reader) == (200, b"a")
+
+
+@pytest.mark.parametrize(
+    ("data", "status"),
+    [
+        pytest.param(b"\x16\x03\x01 not HTTP", 400, id="TLS"),
+        pytest.param(post(b"a", headers=b"Transfer-Encoding: chunked\r\n"), 400, id="two lengths"),
+        pytest.param(post(b"", server.BODY_BYTES_MAX + 1), 413, id="body"),
+        pytest.param(b"POST / HTTP/1.1\r\nA: " + b"a" * server.HEAD_BYTES_MAX, 431, id="header"),
+    ],
+)
+async def test_a_bad_request_is_refused_before_it_is_complete(
+    echo: Echo, data: bytes, status: int
+) -> None:
+    reader = await echo.send(data)
+    assert (await receive(reader))[0] == status
+    await wait_until_closed(reader)
+    assert not echo.has_request.is_set()
+
+
+async def test_large_bodies_share_a_budget_that_small_ones_bypass(
+    echo: Echo, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(server, "BUFFERED_BYTES_MAX", 50_000)
+    echo.may_respond.clear()
+    first = await echo.send(post(bytes(50_000)))
+    await echo.has_request.wait()
+    assert (await receive(await echo.send(post(bytes(20_000)))))[0] == 503
+    small = await echo.send(post(b"a"))
+    echo.may_respond.set()
+    assert [(await receive(each))[0] for each in (first, small)] == [200, 200]
+
+
+async def test_a_new_connection_displaces_an_idle_one_but_not_a_busy_one(
+    echo: Echo, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(server, "CONNECTIONS_MAX", 1)
+    idle = await echo.send(post(b"a"))
+    await receive(idle)
+    echo.has_request.clear()
+    echo.may_respond.clear()
+    busy = await echo.send(post(b"b"))
+    await wait_until_closed(idle)
+    await echo.has_request.wait()
+    await wait_until_closed(await echo.send(b""))
+    echo.may_respond.set()
+    assert await receive(busy) == (200, b"b")
+
+
+async def test_a_stalled_request_is_dropped(echo: Echo, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(server, "TRANSFER_TIMEOUT_S", 0.01)
+    await wait_until_closed(await echo.send(post(b"a", 2)))
+    assert not echo.has_request.is_set()
+
+
+async def test_stopping_answers_the_request_in_progress(echo: Echo) -> None:
+    idle = await echo.send(post(b"a"))
+    await receive(idle)
+    echo.has_request.clear()
+    echo.may_respond.clear()
+    busy = await echo.send(post(b"b"))
+    await echo.has_request.wait()
+    stopping = asyncio.create_task(echo.server.stop())
+    await wait_until_closed(idle)
+    echo.may_respond.set()
+    assert await receive(busy) == (200, b"b")
+    await stopping

@@ -1,0 +1,219 @@
+"""SigV4, grants and TLS on a secured cluster, and the limits of an unsecured gateway."""
+
+import ssl
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, closing
+from http.client import HTTPSConnection
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any, NamedTuple
+from uuid import uuid4
+
+import pytest
+from botocore.exceptions import ClientError
+from ddb_clients import Client, create_client, create_table, placeholders, refused, wire
+
+from dynamo_client import AccessDenied, InvalidRequest, Tls, sync
+from dynamo_ddb.auth import authenticator, sigv4
+from dynamo_ddb.gateway import Listener
+from dynamo_ddb.threaded import ThreadedGateway
+from dynamo_node import ThreadedCluster
+
+pytestmark = pytest.mark.slow
+
+TABLE = "_Orders.2026"
+
+
+class Secured(NamedTuple):
+    cluster: ThreadedCluster
+    root: sync.Database
+    endpoint: str
+    ca: str
+    log_in: Callable[[str], Client]
+
+    def create_key(self, access: Any, table: str, prefix: str = "") -> str:
+        """Return the key of a new user with one grant."""
+        name = f"u{uuid4().hex[:8]}"
+        self.root.security.create_role(name)
+        self.root.security.grant(name, access, table, prefix=prefix)
+        self.root.security.create_user(name, roles=[name])
+        return self.root.security.create_key(name).reveal()
+
+
+@pytest.fixture(scope="module")
+def secured() -> Iterator[Secured]:
+    with ExitStack() as stack:
+        cluster = stack.enter_context(ThreadedCluster(1, secure=True))
+        assert cluster.tls
+        ca = str(cluster.tls.ca)
+        listener = Listener(https_cert=Path(ca).with_name("node.n1.crt"))
+        gateway = stack.enter_context(ThreadedGateway(cluster.seeds, listener, tls=cluster.tls))
+        root = stack.enter_context(sync.connect(cluster.seeds, tls=cluster.tls, timeout_ms=10_000))
+
+        def log_in(key: str) -> Client:
+            return stack.enter_context(closing(create_client(gateway.endpoint, key=key, ca=ca)))
+
+        running = Secured(cluster, root, gateway.endpoint, ca, log_in)
+        create_table(log_in(running.create_key("admin", TABLE)), TableName=TABLE)
+        yield running
+
+
+def test_only_an_intact_recent_signature_of_a_valid_key_is_accepted(
+    secured: Secured, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(authenticator, "SIGNER_TTL_S", 0)
+    monkeypatch.setattr(authenticator, "SIGNERS_MAX", 1)
+    key = secured.create_key("read", TABLE)
+    client = secured.log_in(key)
+    assert client.list_tables()["TableNames"] == [TABLE]
+    with refused("UnrecognizedClientException"):
+        secured.log_in("dummy:dummy").list_tables()
+    with refused("InvalidSignatureException"):
+        secured.log_in(key + "x").list_tables()
+    with monkeypatch.context() as patch, refused("InvalidSignatureException", "expired"):
+        patch.setattr(sigv4, "CLOCK_SKEW_S", -1)
+        client.list_tables()
+    tampering: list[tuple[Callable[..., None], str]] = [
+        (lambda request, **_: setattr(request, "body", b"[]"), "InvalidSignatureException"),
+        (
+            lambda request, **_: request.headers.update({"X-Amz-Target": "DynamoDB_20120810.Scan"}),
+            "InvalidSignatureException",
+        ),
+        (
+            lambda request, **_: request.headers.__delitem__("Authorization"),
+            "MissingAuthenticationTokenException",
+        ),
+    ]
+    for tamper, error in tampering:
+        client.meta.events.register("before-send", tamper)
+        with refused(error):
+            client.list_tables()
+        client.meta.events.unregister("before-send", tamper)
+    secured.root.security.revoke_key(key)
+    with refused("UnrecognizedClientException"):
+        client.list_tables()
+
+
+def build_calls(client: Client, pk: str) -> dict[str, Callable[[], Any]]:
+    key = wire(pk=pk)
+    item = {"TableName": TABLE, "Key": key}
+    arn = f"arn:aws:dynamodb:eu-west-1:123456789012:table/{TABLE}"
+    select = {"Statement": f"SELECT * FROM \"{TABLE}\" WHERE pk = '{pk}'"}
+    delete = {"Statement": f"DELETE FROM \"{TABLE}\" WHERE pk = '{pk}'"}
+    condition = {
+        "KeyConditionExpression": "pk = :pk",
+        "ExpressionAttributeValues": placeholders(pk=pk),
+    }
+
+    def batch(statement: dict[str, str]) -> None:
+        (response,) = client.batch_execute_statement(Statements=[statement])["Responses"]
+        if "Error" in response:
+            raise ClientError({"Error": {"Code": response["Error"]["Code"] + "Exception"}}, "")
+
+    return {
+        "read get": lambda: client.get_item(**item),
+        "read by ARN": lambda: client.get_item(TableName=arn, Key=key),
+        "read query": lambda: client.query(TableName=TABLE, **condition),
+        "read batch": lambda: client.batch_get_item(RequestItems={TABLE: {"Keys": [key]}}),
+        "read transaction": lambda: client.transact_get_items(TransactItems=[{"Get": item}]),
+        "read statement": lambda: client.execute_statement(**select),
+        "read statements": lambda: batch(select),
+        "scan": lambda: client.scan(TableName=TABLE),
+        "scan statement": lambda: client.execute_statement(Statement=f'SELECT * FROM "{TABLE}"'),
+        "write put": lambda: client.put_item(TableName=TABLE, Item=key),
+        "write update": lambda: client.update_item(**item),
+        "write delete": lambda: client.delete_item(**item),
+        "write batch": lambda: client.batch_write_item(
+            RequestItems={TABLE: [{"DeleteRequest": {"Key": key}}]}
+        ),
+        "write transaction": lambda: client.transact_write_items(TransactItems=[{"Delete": item}]),
+        "write statement": lambda: client.execute_statement(**delete),
+        "write statements": lambda: batch(delete),
+        "write statement transaction": lambda: client.execute_transaction(
+            TransactStatements=[delete]
+        ),
+        "admin create": lambda: create_table(client, TableName=TABLE),
+        "admin update": lambda: client.update_table(TableName=TABLE, TableClass="STANDARD"),
+        "admin tag": lambda: client.tag_resource(ResourceArn=arn, Tags=[]),
+        "admin untag": lambda: client.untag_resource(ResourceArn=arn, TagKeys=[]),
+        "admin ttl": lambda: client.update_time_to_live(
+            TableName=TABLE, TimeToLiveSpecification={"Enabled": True, "AttributeName": "a"}
+        ),
+        "admin delete": lambda: client.delete_table(TableName=TABLE),
+    }
+
+
+@pytest.mark.parametrize(
+    ("grant", "pk", "allowed"),
+    [
+        (("admin", "other"), "eu/1", ()),
+        (("read", TABLE), "eu/1", ("read", "scan")),
+        (("write", "*"), "eu/1", ("read", "scan", "write")),
+        (("write", TABLE, "eu/"), "eu/1", ("read", "write")),
+        (("write", TABLE, "eu/"), "us/1", ()),
+    ],
+)
+def test_grants_apply_to_every_way_of_reaching_an_item(
+    secured: Secured, grant: tuple[str, ...], pk: str, allowed: tuple[str, ...]
+) -> None:
+    for name, call in build_calls(secured.log_in(secured.create_key(*grant)), pk).items():
+        if name.startswith(allowed):
+            call()
+        else:
+            with refused("AccessDeniedException"):
+                call()
+
+
+def test_a_stream_needs_read_access_to_the_whole_table(secured: Secured) -> None:
+    arn = f"arn:aws:dynamodb:eu-west-1:123456789012:table/{TABLE}/stream/2026"
+    key = secured.create_key("write", TABLE, "eu/")
+    with closing(create_client(secured.endpoint, "dynamodbstreams", key, secured.ca)) as streams:
+        with refused("AccessDeniedException"):
+            streams.describe_stream(StreamArn=arn)
+        with refused("AccessDeniedException"):
+            streams.get_records(ShardIterator=f"{arn}|0||0")
+
+
+def test_a_users_rate_limit_applies(secured: Secured, monkeypatch: pytest.MonkeyPatch) -> None:
+    key = secured.create_key("read", TABLE)
+    user = secured.root.security.derive_signing_key(key.partition(":")[0], "any/scope")["owner"]
+    secured.root.security.limit_user(user, 3)
+    clock = SimpleNamespace(time=authenticator.time.time, monotonic=lambda: 0.0)
+    monkeypatch.setattr(authenticator, "time", clock)
+    client = secured.log_in(key)
+    for _ in range(3):
+        client.describe_limits()
+    with refused("ThrottlingException"):
+        client.describe_limits()
+
+
+def test_metrics_need_a_key_and_health_does_not(secured: Secured) -> None:
+    key, context = secured.create_key("read", TABLE), ssl.create_default_context(cafile=secured.ca)
+    host = secured.endpoint.removeprefix("https://")
+    with closing(HTTPSConnection(host, context=context, timeout=30)) as connection:
+        for path, token, status in (
+            ("/health", "", 200),
+            ("/metrics", "", 400),
+            ("/metrics", key + "x", 400),
+            ("/metrics", key, 200),
+        ):
+            connection.request("GET", path, headers={"Authorization": f"Bearer {token}"})
+            response = connection.getresponse()
+            assert (response.status, bool(response.read())) == (status, True)
+
+
+def test_a_gateway_needs_an_administrator_and_tls_beyond_loopback(secured: Secured) -> None:
+    seeds, key = secured.cluster.seeds, secured.create_key("write", "*")
+    with pytest.raises(AccessDenied), ThreadedGateway(seeds, tls=Tls(secured.ca), access_key=key):
+        pass
+    exposed = ThreadedGateway(seeds, Listener("0.0.0.0"), tls=secured.cluster.tls)
+    with pytest.raises(InvalidRequest, match="--https-cert"), exposed:
+        pass
+
+
+@pytest.mark.parametrize("host", ["0.0.0.0", "::", ""])
+def test_an_unsecured_gateway_stays_on_loopback(host: str) -> None:
+    with ThreadedCluster(1) as cluster:
+        exposed = ThreadedGateway(cluster.seeds, Listener(host, allows_http=True))
+        with pytest.raises(InvalidRequest, match="any key"), exposed:
+            pass
