@@ -13,7 +13,7 @@ from rules import SourceFile, read_sources
 ROOT = Path(__file__).resolve().parents[2]
 ALL_BOUNDS = [bound for bounds in BOUNDS.values() for bound in bounds]
 REGISTERED = {limit for bound in ALL_BOUNDS for limit in bound.limits} | set(OTHER_LIMITS)
-PACKAGES = ("dynamo", "dynamo_node", "dynamo_client", "dynamo_shop")
+PACKAGES = ("dynamo", "dynamo_node", "dynamo_client", "dynamo_shop", "dynamo_ddb")
 
 
 def find_limits(source: SourceFile) -> Iterator[str]:

@@ -9,6 +9,7 @@ from bounds.batches import BATCHES
 from bounds.bound import Bound
 from bounds.connections import CONNECTIONS, LOGS
 from bounds.console import CONSOLE
+from bounds.ddb import DDB, DDB_OTHER_LIMITS
 from bounds.security import SECURITY, SECURITY_OTHER_LIMITS
 from bounds.shop import SHOP, SHOP_OTHER_LIMITS
 from bounds.shop_catalog import SHOP_CATALOG, SHOP_CATALOG_OTHER_LIMITS
@@ -534,6 +535,7 @@ BOUNDS: dict[str, tuple[Bound, ...]] = {
     "Storage": STORE,
     "Change streams": STREAMS,
     "Security": SECURITY,
+    "DynamoDB gateway": DDB,
     "Connections": CONNECTIONS,
     "Console": CONSOLE,
     "Logs": LOGS,
@@ -589,6 +591,7 @@ OTHER_LIMITS: dict[str, str] = {
     "dynamo.inputs.yaml_files:ALIAS_VALUES_MAX": "alias expansion in a YAML file",
     "dynamo_client.backups.transfer.reader:TRACKED_KEYS_MAX": "duplicate detection in an import",
     **SECURITY_OTHER_LIMITS,
+    **DDB_OTHER_LIMITS,
     **SHOP_ORDERS_OTHER_LIMITS,
     "dynamo_shop.gateway.route:Route.body_bytes_max": "an upload route's own body limit",
     **SHOP_OTHER_LIMITS,

@@ -16,6 +16,7 @@ from ddb_clients import Client, create_client, create_table, placeholders, refus
 from dynamo_client import AccessDenied, InvalidRequest, Tls, sync
 from dynamo_ddb.auth import authenticator, sigv4
 from dynamo_ddb.gateway import Listener
+from dynamo_ddb.http.server import HttpServer
 from dynamo_ddb.threaded import ThreadedGateway
 from dynamo_node import ThreadedCluster
 
@@ -202,6 +203,13 @@ def test_metrics_need_a_key_and_health_does_not(secured: Secured) -> None:
             assert (response.status, bool(response.read())) == (status, True)
 
 
+@pytest.fixture
+def no_listening(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Even if a check is broken, these tests must not open a port beyond loopback."""
+    monkeypatch.delattr(HttpServer, "start")
+
+
+@pytest.mark.usefixtures("no_listening")
 def test_a_gateway_needs_an_administrator_and_tls_beyond_loopback(secured: Secured) -> None:
     seeds, key = secured.cluster.seeds, secured.create_key("write", "*")
     with pytest.raises(AccessDenied), ThreadedGateway(seeds, tls=Tls(secured.ca), access_key=key):
@@ -211,6 +219,7 @@ def test_a_gateway_needs_an_administrator_and_tls_beyond_loopback(secured: Secur
         pass
 
 
+@pytest.mark.usefixtures("no_listening")
 @pytest.mark.parametrize("host", ["0.0.0.0", "::", ""])
 def test_an_unsecured_gateway_stays_on_loopback(host: str) -> None:
     with ThreadedCluster(1) as cluster:

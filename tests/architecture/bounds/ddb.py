@@ -1,0 +1,72 @@
+"""Bounds of the DynamoDB gateway."""
+
+from bounds.bound import Bound
+
+_SERVER, _OPERATIONS = "dynamo_ddb.http.server", "dynamo_ddb.operations"
+_RULES = "dynamo_ddb.tables.rules"
+_SERVER_TEST = "unit/dynamo_ddb/test_ddb_http_server.py"
+_API_TESTS = "unit/dynamo_ddb/api"
+
+DDB: tuple[Bound, ...] = (
+    Bound(
+        "connections",
+        (f"{_SERVER}:CONNECTIONS_MAX",),
+        "one that waits for a request is closed, or else the new one",
+        "",
+        f"{_SERVER_TEST}::test_a_new_connection_displaces_an_idle_one_but_not_a_busy_one",
+    ),
+    Bound(
+        "body and headers of a request",
+        (f"{_SERVER}:BODY_BYTES_MAX", f"{_SERVER}:HEAD_BYTES_MAX"),
+        "HTTP 413 or 431",
+        "",
+        f"{_SERVER_TEST}::test_a_bad_request_is_refused_before_it_is_complete",
+    ),
+    Bound(
+        "bodies of all unanswered requests",
+        (f"{_SERVER}:BUFFERED_BYTES_MAX",),
+        "HTTP 503 for bodies over 16 KiB",
+        "",
+        f"{_SERVER_TEST}::test_large_bodies_share_a_budget_that_small_ones_bypass",
+    ),
+    Bound(
+        "JSON elements of a request",
+        ("dynamo_ddb.http.messages:JSON_ELEMENTS_MAX",),
+        "ValidationException",
+        "",
+        f"{_API_TESTS}/test_ddb_bad_requests.py::test_a_malformed_body_is_refused",
+    ),
+    Bound(
+        "items in a page, and in a BatchGetItem response",
+        (f"{_OPERATIONS}.pages:PAGE_BYTES_MAX", f"{_OPERATIONS}.batches:RESPONSE_BYTES_MAX"),
+        "LastEvaluatedKey; UnprocessedKeys",
+        "",
+        f"{_API_TESTS}/test_ddb_items.py::test_pages_and_batches_stop_at_their_size_limits",
+    ),
+    Bound(
+        "cached table definitions",
+        ("dynamo_ddb.tables.catalog:CACHED_TABLES_MAX",),
+        "the oldest is dropped",
+        "",
+        f"{_API_TESTS}/test_ddb_tables.py::test_listing_pages_and_hides_native_tables",
+    ),
+    Bound(
+        "cached signing keys",
+        ("dynamo_ddb.auth.authenticator:SIGNERS_MAX",),
+        "the oldest is dropped",
+        "",
+        "unit/dynamo_ddb/test_ddb_security.py"
+        "::test_only_an_intact_recent_signature_of_a_valid_key_is_accepted",
+    ),
+)
+DDB_OTHER_LIMITS = {
+    f"{_OPERATIONS}.batches:GETS_MAX": "keys of a BatchGetItem",
+    f"{_OPERATIONS}.batches:WRITES_MAX": "requests of a BatchWriteItem",
+    f"{_OPERATIONS}.transactions:TRANSACTION_BYTES_MAX": "items of a DynamoDB transaction",
+    f"{_RULES}:GLOBAL_INDEXES_MAX": "global indexes of a DynamoDB table",
+    f"{_RULES}:LOCAL_INDEXES_MAX": "local indexes of a DynamoDB table",
+    f"{_RULES}:PROJECTED_ATTRIBUTES_MAX": "NonKeyAttributes of a DynamoDB table",
+    f"{_RULES}:TAGS_MAX": "tags of a DynamoDB table",
+    "dynamo_ddb.shapes.model:ECHOED_CHARS_MAX": "text of an error message",
+    "dynamo_ddb.shapes.model:VIOLATIONS_MAX": "violations in an error message",
+}

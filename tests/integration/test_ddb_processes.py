@@ -1,0 +1,65 @@
+"""`dynamo-node up --dynamodb-port`, `dynamo-ddb serve` and the pytest fixture."""
+
+import os
+import signal
+import sys
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+from cluster_process import ClusterProcess, Program, free_port, run, until
+from ddb_clients import create_client, create_table, refused, wire
+
+from dynamo_client import Tls, connect
+
+pytestmark = [pytest.mark.slow, pytest.mark.integration]
+
+SERVE = (sys.executable, "-P", "-m", "dynamo_ddb", "serve", "--port", "0", "--seeds")
+
+
+@pytest.mark.dynamo(nodes=1)
+def test_the_fixture_gives_an_endpoint(dynamodb_endpoint: str) -> None:
+    with closing(create_client(dynamodb_endpoint)) as ddb:
+        table = create_table(ddb)
+        assert ddb.list_tables()["TableNames"] == [table]
+
+
+async def test_up_restarts_its_gateway_and_another_can_join(tmp_path: Path) -> None:
+    port = free_port(1)
+    async with ClusterProcess(tmp_path / "data", 1, "--dynamodb-port", str(port)) as cluster:
+        gateway = cluster.facts["dynamodb"]
+        assert gateway["endpoint"] == f"http://127.0.0.1:{port}"
+        with closing(create_client(gateway["endpoint"])) as ddb:
+            table = create_table(ddb)
+            ddb.put_item(TableName=table, Item=wire(pk="a"))
+        os.kill(gateway["pid"], signal.SIGKILL)
+        second = Program(*SERVE, cluster.seeds)
+        try:
+            await until(lambda: cluster.facts["dynamodb"]["pid"] != gateway["pid"], "a restart")
+            await until(lambda: second.out, "the second gateway serves")
+            for endpoint in (gateway["endpoint"], second.out[0].split()[3].rstrip(",")):
+                with closing(create_client(endpoint)) as ddb:
+                    assert ddb.get_item(TableName=table, Key=wire(pk="a"))["Item"] == wire(pk="a")
+        finally:
+            os.kill(second.pid, signal.SIGTERM)
+            assert await second.ended() == 0
+        assert await cluster.stop() == 0
+
+
+@pytest.mark.long
+async def test_up_secure_serves_https_to_the_clusters_users(tmp_path: Path) -> None:
+    options = "--secure", "--dynamodb-port", str(free_port(1))
+    async with ClusterProcess(tmp_path / "data", 1, *options) as cluster:
+        endpoint, certs = cluster.facts["dynamodb"]["endpoint"], cluster.data / "certs"
+        root, ca = Tls(certs / "ca.crt", certs / "client.root.crt"), str(certs / "ca.crt")
+        async with connect(cluster.seeds, tls=root, timeout_ms=10_000) as db:
+            await db.security.create_user("alice")
+            key = (await db.security.create_key("alice")).reveal()
+        with closing(create_client(endpoint, key=key, ca=ca)) as ddb:
+            assert ddb.list_tables()["TableNames"] == []
+            with refused("AccessDeniedException"):
+                create_table(ddb)
+        unusable = "--https-cert", ca, "--tls-ca", ca, "--tls-cert", str(root.cert)
+        program = await run(*SERVE, cluster.seeds, *unusable)
+        assert program.status == 2
+        assert "cannot serve HTTPS" in program.all_output()
