@@ -61,7 +61,8 @@ async def running_gateway(database: Database, listener: Listener) -> AsyncIterat
     if listener.https_cert is not None:
         certificate = ServerCertificate(listener.https_cert, listener.https_key)
     server = HttpServer(service.handle)
-    port = await server.start(listener.host, listener.port, certificate and certificate.context)
+    tls = None if certificate is None else certificate.context
+    port = await server.start(listener.host, listener.port, tls)
     jobs = (
         database.transactions.maintain,
         service.counter.run,

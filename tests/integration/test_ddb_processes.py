@@ -59,7 +59,14 @@ async def test_up_secure_serves_https_to_the_clusters_users(tmp_path: Path) -> N
             assert ddb.list_tables()["TableNames"] == []
             with refused("AccessDeniedException"):
                 create_table(ddb)
-        unusable = "--https-cert", ca, "--tls-ca", ca, "--tls-cert", str(root.cert)
+        unusable = (
+            "--https-cert",
+            str(cluster.ready_file),
+            "--tls-ca",
+            ca,
+            "--tls-cert",
+            str(root.cert),
+        )
         program = await run(*SERVE, cluster.seeds, *unusable)
         assert program.status == 2
         assert "cannot serve HTTPS" in program.all_output()

@@ -86,7 +86,7 @@ def refused(code: str, text: str = "") -> Iterator[dict[str, Any]]:
         yield response
     response.update(caught.value.response)
     assert response["Error"]["Code"] == code, response["Error"]
-    assert text in response["Error"]["Message"]
+    assert text in response["Error"].get("Message", "")
 
 
 def poll(probe: Callable[[], Any], timeout_s: float = 60) -> Any:

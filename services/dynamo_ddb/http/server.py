@@ -38,6 +38,8 @@ TRANSFER_TIMEOUT_S = 30.0
 LINGER_S = 2.0
 """How long a refused request is read and discarded, so that the client gets the response."""
 DRAIN_TIMEOUT_S = 10.0
+_CLOSE_TIMEOUT_S = 0.5
+"""Clients do not read their pooled connections, so they never confirm the end of a TLS session."""
 _EXPIRY_INTERVAL_S = 2.0
 
 
@@ -69,10 +71,15 @@ class HttpServer:
         self.is_stopping = True
         self._listener.close()
         self._expiry.cancel()
-        deadline_s = time.monotonic() + DRAIN_TIMEOUT_S
+        limit_s = time.monotonic() + DRAIN_TIMEOUT_S
+        deadline_s = time.monotonic() + _CLOSE_TIMEOUT_S
         while time.monotonic() < deadline_s and (self.connections or self.tasks):
-            for connection in [each for each in self.connections if each.is_idle]:
-                connection.transport.close()
+            idle = [each for each in self.connections if each.is_idle]
+            if self.tasks or len(idle) < len(self.connections):
+                deadline_s = min(time.monotonic() + _CLOSE_TIMEOUT_S, limit_s)
+            for connection in idle:
+                if not connection.transport.is_closing():
+                    connection.transport.close()
             await asyncio.sleep(0.005)
         for connection in list(self.connections):
             connection.transport.abort()
@@ -133,7 +140,7 @@ class _Connection(asyncio.Protocol):
 
     @property
     def is_idle(self) -> bool:
-        return self._task is None and not self._waiting and not self._received_bytes
+        return not (self._task or self._waiting or self._received_bytes or self._is_write_paused)
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.transport = cast(asyncio.Transport, transport)

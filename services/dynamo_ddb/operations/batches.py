@@ -20,7 +20,7 @@ from dynamo_ddb.shapes.model import (
     validate,
 )
 from dynamo_ddb.tables.table import Table
-from dynamo_ddb.values import item_size, normalize_item
+from dynamo_ddb.values import Item, item_size, normalize_item
 
 GETS_MAX = 100
 WRITES_MAX = 25
@@ -53,7 +53,7 @@ async def batch_get_item(context: Context, request: Members) -> Members:
     found: Members = {name: [] for name in tables}
     unprocessed: Members = {}
     capacity, size = Capacity.requested(request), 0
-    results = []
+    results: list[Item | DynamoError | None] = []
     for position, (read, (name, key)) in enumerate(zip(reads, sources, strict=True)):
         if position == len(results) and size <= RESPONSE_BYTES_MAX:
             wave = reads[position : position + CONCURRENT_GETS]

@@ -4,7 +4,7 @@ from collections.abc import AsyncIterator
 
 from dynamo_client import Record
 from dynamo_ddb.errors import ValidationException, invalid_parameter
-from dynamo_ddb.expressions import Expressions, matches, parse_expressions, plan_query
+from dynamo_ddb.expressions import Expressions, KeyRange, matches, parse_expressions, plan_query
 from dynamo_ddb.operations.capacity import Capacity
 from dynamo_ddb.operations.context import Context, Members
 from dynamo_ddb.operations.pages import Source
@@ -18,7 +18,7 @@ async def query(context: Context, request: Members) -> Members:
     keys = plan_query(expressions.key_condition, source.schema, expressions.filter)
     source.authorize(context.caller, keys)
     if after is not None and not source.is_within(keys, after):
-        if source.is_within(keys._replace(start=None, stop=None), after):
+        if source.is_within(KeyRange(keys.partition), after):
             problem = "does not match the range key predicate"
         else:
             problem = "is outside query boundaries based on provided conditions"

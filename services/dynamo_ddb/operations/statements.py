@@ -20,7 +20,7 @@ from dynamo_ddb.operations.failures import describe_failure
 from dynamo_ddb.operations.pages import Source
 from dynamo_ddb.operations.reads import Read, has_duplicates
 from dynamo_ddb.operations.writes import Write
-from dynamo_ddb.values import Item, item_size, normalize_item
+from dynamo_ddb.values import Item, normalize_value, value_size
 
 
 async def execute_statement(context: Context, request: Members) -> Members:
@@ -86,7 +86,7 @@ async def execute_transaction(context: Context, request: Members) -> Members:
             reads.append(action)
         else:
             planned.append(action)
-            size += sum(item_size(normalize_item({"": v})) for v in entry.get("Parameters", ()))
+            size += sum(value_size(normalize_value(each)) for each in entry.get("Parameters", ()))
     if reads and planned:
         raise ValidationException(
             "ExecuteTransaction API does not support both read and write operations in the same "

@@ -143,7 +143,7 @@ def _describe_record(
         images["OldImage"] = record.old
     if record.new is not None and "NEW" in view:
         images["NewImage"] = record.new
-    description = {
+    description: Members = {
         "eventID": f"{log.id[:12]}{shard:04x}{record.sequence:016x}",
         "eventName": "INSERT" if not record.old else "MODIFY" if record.new else "REMOVE",
         "eventSource": "aws:dynamodb",
