@@ -27,7 +27,7 @@ def load_webhook_key(file: Path) -> Webhook:
     remedy = f"write one with `openssl rand -base64 {KEY_BYTES}`"
     try:
         with file.open("rb") as source:
-            text = source.read(1024).removeprefix(b"\xef\xbb\xbf").strip()
+            text = b"".join(source.read(1024).removeprefix(b"\xef\xbb\xbf").split())
         key = base64.b64decode(text.removeprefix(_PREFIX), validate=True)
     except (OSError, ValueError) as error:
         message = f"cannot read a base64 key from {file}: {error}; {remedy}"
