@@ -58,13 +58,18 @@ class Supervisor:
         self._killing = asyncio.Event()
         self._status = 0
 
-    async def run(self, on_started: Callable[[], Awaitable[None]] | None = None) -> int:
+    async def run(
+        self,
+        on_started: Callable[[], Awaitable[None]] | None = None,
+        on_stage_ready: Callable[[int], Awaitable[None]] | None = None,
+    ) -> int:
         """Run until `stop` or until no program is left; return 0, or 1 after a failure.
 
-        `on_started` runs once, after the last stage is ready. If it or the reporter raises, or a
-        process cannot be spawned, all programs are stopped before the exception propagates.
+        `on_stage_ready` gets each stage's index before the next stage starts, and `on_started` runs
+        after the last. If they or the reporter raise, or a process cannot be spawned, all programs
+        are stopped before the exception propagates.
         """
-        startup = asyncio.create_task(self._start_stages(on_started))
+        startup = asyncio.create_task(self._start_stages(on_started, on_stage_ready))
         startup.add_done_callback(self._stop_on_error)
         try:
             await self._stopping.wait()
@@ -85,8 +90,12 @@ class Supervisor:
             self._killing.set()
         self._stopping.set()
 
-    async def _start_stages(self, on_started: Callable[[], Awaitable[None]] | None) -> None:
-        for stage in self._stages:
+    async def _start_stages(
+        self,
+        on_started: Callable[[], Awaitable[None]] | None,
+        on_stage_ready: Callable[[int], Awaitable[None]] | None,
+    ) -> None:
+        for index, stage in enumerate(self._stages):
             tasks = {
                 program.name: asyncio.create_task(self._supervise(program)) for program in stage
             }
@@ -95,6 +104,8 @@ class Supervisor:
                 task.add_done_callback(self._stop_on_error)
             for name in tasks:
                 await self._was_ready[name].wait()
+            if on_stage_ready is not None:
+                await on_stage_ready(index)
         if on_started is not None:
             await on_started()
 

@@ -184,6 +184,8 @@ def _application_may_import(package: str, imported: str) -> bool:
         return True
     if package == "dynamo_pytest" and imported in ("dynamo_node", "dynamo_ddb.threaded"):
         return True
+    if (package, imported) == ("dynamo_shop", "dynamo_node.certificates"):
+        return True
     if find_layer(imported) in (
         (IO_LAYER, "inputs"),
         (IO_LAYER, "terminal"),

@@ -14,7 +14,7 @@ from dynamo_shop.runtime.deadline import Deadline
 from dynamo_shop.runtime.failures import after_first_write
 from dynamo_shop.runtime.peers import missing_peers_error
 from dynamo_shop.runtime.service import Service, ServiceHost
-from dynamo_shop.store.timers import TIMERS
+from dynamo_shop.store.timers import declare_timers
 
 TIMER_POLL_S = 2.0
 
@@ -180,6 +180,6 @@ SERVICE = Service(
     uses=("pricing",),
     make=CheckoutService,
     register=checkout_pb2_grpc.add_CheckoutServiceServicer_to_server,
-    tables=(SAGAS, CLAIMS, TIMERS),
+    tables=(SAGAS, CLAIMS, declare_timers("saga")),
     work=CheckoutService.work,
 )

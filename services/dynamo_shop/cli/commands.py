@@ -11,6 +11,7 @@ import typer
 
 from dynamo.terminal.help import group_commands
 from dynamo_shop.cli.catalog import import_products, reindex
+from dynamo_shop.cli.credentials import credentials
 from dynamo_shop.cli.demo import demo, learn
 from dynamo_shop.cli.fraud import train_fraud
 from dynamo_shop.cli.gateway import gateway, roles
@@ -33,6 +34,8 @@ from dynamo_shop.notification.webhooks import Webhooks
 from dynamo_shop.runtime.process import run_server
 from dynamo_shop.runtime.serve import ServeOptions, run_services
 from dynamo_shop.runtime.service import Service
+from dynamo_shop.security.credentials import VARIABLE
+from dynamo_shop.security.declarations import ALL_SERVICES
 from dynamo_shop.services import DEFAULT_PEERS, SERVICES
 from dynamo_shop.shipping.carriers import CarrierSettings
 
@@ -43,7 +46,7 @@ app = typer.Typer(
     cls=group_commands(
         {
             "Try the shop": ("up", "demo"),
-            "Run services": ("serve", "gateway", "vault"),
+            "Run services": ("serve", "gateway", "vault", "credentials"),
             "Simulate external systems": ("provider", "sink"),
             "Maintain data": (
                 "import",
@@ -78,8 +81,19 @@ def shop(
             "--version", callback=_print_version, is_eager=True, help="Print the version and exit."
         ),
     ] = False,
+    credentials_directory: Annotated[
+        Path | None,
+        typer.Option(
+            "--credentials",
+            metavar="DIR",
+            envvar=VARIABLE,
+            help="Certificates and store keys of a secured shop.",
+        ),
+    ] = None,
 ) -> None:
-    """Declare the global options."""
+    """Apply the global options."""
+    if credentials_directory is not None:
+        os.environ[VARIABLE] = str(credentials_directory)
 
 
 @app.command()
@@ -184,7 +198,11 @@ def serve(
     ]
     others = {**DEFAULT_PEERS, **parse_peers(peer)}
     run_server(
-        run_services(ServeOptions(services, seeds, host, port, others, ready_file, metrics_port))
+        run_services(
+            ServeOptions(
+                services, seeds, host, port, others, ready_file, metrics_port, ALL_SERVICES
+            )
+        )
     )
 
 
@@ -196,6 +214,7 @@ for command in (
     gateway,
     roles,
     vault,
+    credentials,
     provider,
     replay,
     rebuild,

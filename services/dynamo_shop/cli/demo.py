@@ -10,7 +10,6 @@ import typer
 
 from dynamo.terminal import escape_controls
 from dynamo.terminal.console import SafeConsole
-from dynamo_client import connect
 from dynamo_shop.cli.options import Address, PeerOptions, Seeds, derive_peer_addresses, parse_peers
 from dynamo_shop.demo.output import as_json, show
 from dynamo_shop.demo.story import DemoScript
@@ -18,6 +17,7 @@ from dynamo_shop.local.plan import DEFAULT_DIRECTORY
 from dynamo_shop.order.servicer import ORDERS
 from dynamo_shop.recommendation.servicer import RELATED
 from dynamo_shop.runtime.peers import Peers
+from dynamo_shop.security.credentials import connect_store
 from dynamo_shop.services import SHOP
 from dynamo_shop.store.tables import open_tables
 
@@ -58,7 +58,7 @@ def learn(
     file_baskets = read_file_baskets(file) if file else None
 
     async def run() -> LearningCounts:
-        async with connect(seeds) as database:
+        async with connect_store(seeds) as database:
             tables = await open_tables(database, [RELATED, *(() if file else (ORDERS,))])
             sold = (
                 await read_order_baskets(tables.strong(ORDERS.name))

@@ -22,6 +22,7 @@ from dynamo_shop.domain.json_messages import to_json
 from dynamo_shop.gateway import RATE_LIMIT, SIGN_IN_LIMIT
 from dynamo_shop.runtime.peers import Peers, call_peer
 from dynamo_shop.runtime.process import run_server
+from dynamo_shop.security.credentials import GATEWAY
 from dynamo_shop.services import SHOP
 
 TIMEOUT_MS = 10_000
@@ -83,7 +84,7 @@ def gateway(
     from dynamo_shop.gateway.visit import Gateway
 
     log_as_json()
-    peers = Peers(address, derive_peer_addresses(address) | parse_peers(peer))
+    peers = Peers(address, derive_peer_addresses(address) | parse_peers(peer), GATEWAY)
     options = ListenOptions(host, port, trusted_proxy or [], ready_file, metrics_port)
     run_server(serve_gateway(Gateway(peers, rate_limit, sign_in_limit), options))
 

@@ -9,7 +9,6 @@ from typing import Annotated, Any
 import typer
 
 from dynamo.terminal import escape_controls
-from dynamo_client import connect
 from dynamo_shop.cli.options import (
     Address,
     Listen,
@@ -29,6 +28,8 @@ from dynamo_shop.payment.replay import TIMEOUT_MS, PaymentReplay, ReplayReport
 from dynamo_shop.runtime.peers import Peers
 from dynamo_shop.runtime.process import run_server
 from dynamo_shop.runtime.serve import ServeOptions, run_services
+from dynamo_shop.security.credentials import connect_store
+from dynamo_shop.security.declarations import ALL_SERVICES
 from dynamo_shop.services import SHOP
 from dynamo_shop.simulated.provider.ledger import Ledger
 from dynamo_shop.simulated.provider.servicer import ProviderFaults, provider_service
@@ -60,7 +61,9 @@ def vault(
         asyncio.run(_check_no_cards(seeds, key_file))
     services = [vault_service(load_or_create_key(key_file))]
     run_server(
-        run_services(ServeOptions(services, seeds, host, port, {}, ready_file, metrics_port))
+        run_services(
+            ServeOptions(services, seeds, host, port, {}, ready_file, metrics_port, ALL_SERVICES)
+        )
     )
 
 
@@ -86,7 +89,11 @@ def provider(
         services = [provider_service(open_ledger, behaviour, random.Random(), bool(notify))]
         peers = {"payment": notify}
         run_server(
-            run_services(ServeOptions(services, "", host, port, peers, ready_file, metrics_port))
+            run_services(
+                ServeOptions(
+                    services, "", host, port, peers, ready_file, metrics_port, ALL_SERVICES
+                )
+            )
         )
 
 
@@ -120,7 +127,7 @@ def replay(
 
 async def _check_no_cards(seeds: str, key_file: Path) -> None:
     """Refuse to create a new key while cards or data keys encrypted with the old one exist."""
-    async with connect(seeds) as database:
+    async with connect_store(seeds, "vault") as database:
         tables = await database.tables()
         for name, content in ((CARDS.name, "cards"), (DATA_KEYS.name, "account keys")):
             if name in tables and [
@@ -133,7 +140,7 @@ async def _check_no_cards(seeds: str, key_file: Path) -> None:
 
 
 async def _replay_payments(verify: bool, seeds: str, peers: Peers) -> ReplayReport:
-    async with connect(seeds) as database, peers:
+    async with connect_store(seeds) as database, peers:
         tables = await open_tables(database, [PAYMENTS, ORDERS] if verify else [PAYMENTS])
         replayer = PaymentReplay(tables.strong(PAYMENTS.name), peers)
         return await (replayer.verify(scan_orders(tables)) if verify else replayer.count())

@@ -5,8 +5,8 @@ from typing import Annotated
 
 import typer
 
-from dynamo_client import connect
 from dynamo_shop.cli.options import Seeds
+from dynamo_shop.security.credentials import connect_store
 from dynamo_shop.services import SERVICES
 from dynamo_shop.store.read_models import digest, digest_source, rebuild_model
 from dynamo_shop.store.tables import Tables, open_tables
@@ -31,7 +31,7 @@ def rebuild(
 async def _run(verify: bool, seeds: str) -> bool:
     with_models = [service for service in SERVICES.values() if service.read_models]
     specs = [spec for service in with_models for spec in service.tables]
-    async with connect(seeds) as database:
+    async with connect_store(seeds) as database:
         tables = await open_tables(database, specs)
         return await (verify_all(tables) if verify else rebuild_all(tables))
 

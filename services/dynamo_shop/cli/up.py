@@ -51,6 +51,14 @@ def up(
     verbose: Annotated[
         bool, typer.Option("--verbose", help="Show all log events, not only warnings.")
     ] = False,
+    secure: Annotated[
+        bool,
+        typer.Option(
+            "--secure",
+            help="Use mutual TLS, a store user per service and encryption at rest. The data "
+            "directory stays secured.",
+        ),
+    ] = False,
 ) -> None:
     """Run a complete shop on this machine.
 
@@ -65,6 +73,7 @@ def up(
     if len(names) > APART_MAX:
         raise typer.BadParameter(f"--apart accepts at most {APART_MAX} services, got {len(names)}")
     plan = ShopLayout(port, data.absolute(), names)
+    plan = plan._replace(secure=secure or plan.credentials.exists())
     raise typer.Exit(run_shop(UpOptions(plan, stock, ready_file, verbose)))
 
 

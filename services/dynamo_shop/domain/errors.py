@@ -35,6 +35,12 @@ class FailedPrecondition(ShopError):
         self.reason = reason
 
 
+class CallerDenied(ShopError):
+    """In a secured shop, the caller's certificate does not allow this RPC."""
+
+    reason = "CALLER_DENIED"
+
+
 class InProgress(ShopError):
     """The same request is in progress elsewhere; retry to get its result."""
 

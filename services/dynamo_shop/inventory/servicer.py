@@ -28,7 +28,7 @@ from dynamo_shop.runtime.service import Service, ServiceHost
 from dynamo_shop.store.idempotency import get_first_call_ms
 from dynamo_shop.store.paging import parse_limit, scan_page
 from dynamo_shop.store.tables import KEYS
-from dynamo_shop.store.timers import TIMERS
+from dynamo_shop.store.timers import declare_timers
 
 PRODUCTS_MAX = 50
 """Products per GetAvailability call."""
@@ -271,7 +271,7 @@ SERVICE = Service(
     grpc_names=("shop.v1.InventoryService",),
     make=InventoryService,
     register=inventory_pb2_grpc.add_InventoryServiceServicer_to_server,
-    tables=(STOCKS, RESERVATIONS, TIMERS, KEYS),
+    tables=(STOCKS, RESERVATIONS, declare_timers("reservation", "stock-level"), KEYS),
     work=InventoryService.work,
     uses=("events",),
 )

@@ -18,6 +18,7 @@ from typing import NamedTuple
 
 from dynamo.process.child import python_command
 from dynamo.process.programs import Program
+from dynamo_client import Tls
 from dynamo_shop.services import SERVICES
 
 HOST, DEFAULT_PORT = "127.0.0.1", 7900
@@ -38,6 +39,7 @@ class ShopLayout(NamedTuple):
     """An absolute path."""
     apart: tuple[str, ...] = ()
     """Services whose traffic is routed to a separate process."""
+    secure: bool = False
 
     @property
     def shop(self) -> str:
@@ -58,6 +60,16 @@ class ShopLayout(NamedTuple):
     @property
     def gateway(self) -> str:
         return self._address(_GATEWAY)
+
+    @property
+    def credentials(self) -> Path:
+        return self.directory / "credentials"
+
+    @property
+    def store_admin(self) -> Tls:
+        """The files that `dynamo-node up --secure` creates for its admin."""
+        certs = self.directory / "store" / "certs"
+        return Tls(certs / "ca.crt", certs / "client.root.crt")
 
     @property
     def staff_password(self) -> Path:
@@ -148,6 +160,7 @@ class ShopLayout(NamedTuple):
         ready = self.run / "store.json"
         options = ["--data", str(self.directory / "store"), "--nodes", str(NODES)]
         options += ["--port", str(self.port + _FIRST_NODE), "--ready-file", str(ready)]
+        options += ["--secure"] if self.secure else []
         return Program("store", python_command("dynamo_node", "up", *options), ready)
 
     def _services(self, program: str, address: str, *names: str) -> Program:

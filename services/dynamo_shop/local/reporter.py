@@ -5,6 +5,7 @@ only warnings and errors, as text.
 """
 
 import json
+from pathlib import Path
 
 from rich.text import Text
 
@@ -38,6 +39,8 @@ class ShopReporter(Reporter):
     def print_banner(self, has_staff: bool) -> None:
         """Print the addresses and some commands to try."""
         layout, command = self._layout, locate_command("dynamo-shop")
+        if layout.secure:
+            command += f" --credentials {shorten_path(layout.credentials)}"
         flags = "" if layout.port == DEFAULT_PORT else f" --address {layout.shop}"
         if layout.directory != DEFAULT_DIRECTORY.absolute():
             flags += f" --data {shorten_path(layout.directory)}"
@@ -64,6 +67,12 @@ class ShopReporter(Reporter):
         self._out.print(Text(f"  staff     {staff}"))
         self._out.print(Text.assemble("try  ", (f"{command} demo{flags}", "bold")))
         seeds = "" if layout.port == DEFAULT_PORT else f" --seeds {first}"
+        if layout.secure:
+            ca, cert = (
+                shorten_path(Path(str(each)))
+                for each in (layout.store_admin.ca, layout.store_admin.cert)
+            )
+            seeds += f" --tls-ca {ca} --tls-cert {cert}"
         status = f"{locate_command('dynamo')}{seeds} status"
         self._out.print(Text.assemble("     ", (status, "bold")))
         self._out.print("Press Ctrl-C to stop.")

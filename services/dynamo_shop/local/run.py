@@ -19,6 +19,8 @@ from dynamo_shop.local.reporter import ShopReporter
 from dynamo_shop.local.seed_data import seed_products
 from dynamo_shop.local.staff import STAFF_EMAIL, seed_staff
 from dynamo_shop.runtime.peers import Peers
+from dynamo_shop.security.credentials import VARIABLE, Credentials
+from dynamo_shop.security.provisioning import create_store_users, issue_certificates
 
 STOP_TIMEOUT_S = 20.0
 """Per stage. Must exceed the time that `dynamo-node up` gives its own nodes."""
@@ -43,6 +45,10 @@ def up(options: UpOptions) -> int:
         layout.run.mkdir(exist_ok=True)
         for old in layout.run.iterdir():
             old.unlink()
+        os.environ.pop(VARIABLE, None)
+        if layout.secure:
+            os.environ[VARIABLE] = str(layout.credentials)  # the child processes inherit it
+            issue_certificates(Credentials(layout.credentials))
         return asyncio.run(_run(options))
 
 
@@ -51,6 +57,11 @@ async def _run(options: UpOptions) -> int:
     reporter = ShopReporter(layout, options.verbose)
     policy = RestartPolicy(startup_attempts=3)
     supervisor = Supervisor(layout.stages(), reporter, policy, stop_timeout_s=STOP_TIMEOUT_S)
+
+    async def on_stage_ready(index: int) -> None:
+        if layout.secure and index == 0:
+            credentials, seeds = Credentials(layout.credentials), ",".join(layout.nodes)
+            await create_store_users(credentials, seeds, layout.store_admin)
 
     async def on_started() -> None:
         async with Peers(layout.shop) as peers:
@@ -62,7 +73,7 @@ async def _run(options: UpOptions) -> int:
 
     StopSignalHandler(supervisor.stop, reporter.on_stopping).install()
     try:
-        return await supervisor.run(on_started)
+        return await supervisor.run(on_started, on_stage_ready)
     finally:
         if options.ready_file is not None:
             options.ready_file.unlink(missing_ok=True)
@@ -84,6 +95,7 @@ def _describe(layout: ShopLayout) -> dict[str, object]:
         "metrics": layout.metrics(),
         "mails": str(layout.mails),
         "run": str(layout.run),
+        "credentials": str(layout.credentials) if layout.secure else None,
     }
 
 

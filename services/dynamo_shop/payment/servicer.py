@@ -18,7 +18,7 @@ from dynamo_shop.runtime.deadline import Deadline
 from dynamo_shop.runtime.order_updates import OrderUpdates
 from dynamo_shop.runtime.peers import call_peer
 from dynamo_shop.runtime.service import Service, ServiceHost
-from dynamo_shop.store.timers import TIMERS
+from dynamo_shop.store.timers import declare_timers
 
 TIMER_POLL_S = 5.0
 """Raising it delays the recovery of abandoned payments."""
@@ -229,6 +229,6 @@ SERVICE = Service(
     needs=("provider", "vault"),
     make=PaymentService,
     register=payment_pb2_grpc.add_PaymentServiceServicer_to_server,
-    tables=(PAYMENTS, TIMERS),
+    tables=(PAYMENTS, declare_timers("payment")),
     work=PaymentService.work,
 )

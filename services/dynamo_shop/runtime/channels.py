@@ -21,8 +21,8 @@ _UNREACHABLE = (grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED)
 
 
 class LocalChannel:
-    def __init__(self, handlers: LocalHandlers) -> None:
-        self._handlers = handlers
+    def __init__(self, handlers: LocalHandlers, caller: str) -> None:
+        self._handlers, self._caller = handlers, caller
 
     def unary_unary(
         self,
@@ -32,7 +32,8 @@ class LocalChannel:
         _registered_method: bool = False,
     ) -> Method:
         async def call(request: Any, timeout: float | None = None) -> Any:
-            response = await self._handlers.call(path, request_serializer(request), timeout)
+            data = request_serializer(request)
+            response = await self._handlers.call(self._caller, path, data, timeout)
             return response_deserializer(response)
 
         return call

@@ -34,6 +34,7 @@ from dynamo_client import (
 from dynamo_protos import kv_pb2
 from dynamo_shop.domain.errors import (
     Busy,
+    CallerDenied,
     CircuitOpen,
     DeadlineExpired,
     Degraded,
@@ -53,6 +54,7 @@ STATUS: tuple[tuple[type[Exception], StatusCode], ...] = (
     (InvalidArgument, StatusCode.INVALID_ARGUMENT),
     (NotFound, StatusCode.NOT_FOUND),
     (FailedPrecondition, StatusCode.FAILED_PRECONDITION),
+    (CallerDenied, StatusCode.PERMISSION_DENIED),
     (InProgress, StatusCode.ABORTED),
     (LimitExceeded, StatusCode.RESOURCE_EXHAUSTED),
     (Busy, StatusCode.RESOURCE_EXHAUSTED),

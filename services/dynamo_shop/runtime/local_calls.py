@@ -6,15 +6,20 @@ tell where its peer runs.
 
 import asyncio
 import time
-from collections.abc import Mapping
-from typing import Any, NoReturn
+from collections.abc import Callable, Mapping
+from typing import Any, NoReturn, TypeAlias
 
 import grpc
 import grpc.aio
 import structlog
 
+from dynamo_shop.domain.errors import CallerDenied
 from dynamo_shop.runtime import tracing
+from dynamo_shop.runtime.failures import build_status
 from dynamo_shop.runtime.metrics import Metrics
+
+CheckAccess: TypeAlias = Callable[[str, str], None]
+"""(caller, RPC path). Raises CallerDenied."""
 
 
 class LocalContext:
@@ -36,8 +41,8 @@ class LocalContext:
 class LocalHandlers:
     """The RPCs of this process. Generated `add_…_to_server` functions fill it like a server."""
 
-    def __init__(self, metrics: Metrics) -> None:
-        self._metrics = metrics
+    def __init__(self, metrics: Metrics, check_access: CheckAccess | None) -> None:
+        self._metrics, self._check_access = metrics, check_access
         self._handlers: dict[str, Any] = {}
 
     def add_generic_rpc_handlers(self, handlers: object) -> None:
@@ -46,11 +51,16 @@ class LocalHandlers:
     def add_registered_method_handlers(self, service: str, handlers: Mapping[str, Any]) -> None:
         self._handlers |= {f"/{service}/{method}": each for method, each in handlers.items()}
 
-    async def call(self, path: str, request: bytes, timeout_s: float | None) -> bytes:
+    async def call(self, caller: str, path: str, request: bytes, timeout_s: float | None) -> bytes:
         """Raises AioRpcError."""
         handler = self._handlers.get(path)
         if handler is None:
             raise build_rpc_error(grpc.StatusCode.UNIMPLEMENTED, f"{path} is not served here")
+        if self._check_access is not None:
+            try:
+                self._check_access(caller, path)
+            except CallerDenied as error:
+                await LocalContext(None).abort_with_status(build_status(error, writes=True))
         started_s, code = time.monotonic(), "CANCELLED"
         try:
             with tracing.child_span(path[1:]):

@@ -1,4 +1,4 @@
-"""The server's interceptor: traffic class, span, request parsing and metrics of every unary RPC.
+"""The server's interceptor: access check, traffic class, span, parsing and metrics of each RPC.
 
 Undecodable requests become INVALID_ARGUMENT; gRPC alone would return a bare UNKNOWN.
 """
@@ -13,9 +13,10 @@ import grpc
 import grpc.aio
 from google.protobuf.message import DecodeError
 
-from dynamo_shop.domain.errors import InvalidArgument
+from dynamo_shop.domain.errors import CallerDenied, InvalidArgument
 from dynamo_shop.runtime import tracing
 from dynamo_shop.runtime.failures import build_status
+from dynamo_shop.runtime.local_calls import CheckAccess
 from dynamo_shop.runtime.metrics import Metrics
 from dynamo_shop.runtime.traffic import TRAFFIC, TRAFFIC_HEADER, Traffic
 
@@ -27,9 +28,11 @@ _TRAFFIC_BY_NAME: dict[object, Traffic] = {traffic.value: traffic for traffic in
 class ParsingInterceptor(grpc.aio.ServerInterceptor):
     """Parses the request and records metrics for every unary RPC."""
 
-    def __init__(self, metrics: Metrics, traffic: Mapping[str, Traffic]) -> None:
+    def __init__(
+        self, metrics: Metrics, traffic: Mapping[str, Traffic], check_access: CheckAccess | None
+    ) -> None:
         """`traffic` has the default class of each gRPC service."""
-        self._metrics, self._traffic = metrics, traffic
+        self._metrics, self._traffic, self._check_access = metrics, traffic, check_access
 
     async def intercept_service(
         self,
@@ -54,6 +57,8 @@ class ParsingInterceptor(grpc.aio.ServerInterceptor):
             del data  # may hold a card number; keep it out of tracebacks
             started_s, code = time.monotonic(), "OK"
             try:
+                if self._check_access is not None:
+                    await _authorize(self._check_access, path, context)
                 if isinstance(request, InvalidArgument):
                     await context.abort_with_status(build_status(request, writes=False))
                 TRAFFIC.set(traffic)
@@ -68,6 +73,14 @@ class ParsingInterceptor(grpc.aio.ServerInterceptor):
         return grpc.unary_unary_rpc_method_handler(
             parse_and_call, response_serializer=handler.response_serializer
         )
+
+
+async def _authorize(check_access: CheckAccess, path: str, context: Any) -> None:
+    caller = b"".join(context.auth_context().get("x509_common_name", ())).decode(errors="replace")
+    try:
+        check_access(caller, path)
+    except CallerDenied as error:
+        await context.abort_with_status(build_status(error, writes=True))
 
 
 def _code(error: BaseException, context: Any) -> str:

@@ -4,6 +4,7 @@ Services never import each other; they share only the .proto files.
 """
 
 import asyncio
+import copy
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from types import TracebackType
 from typing import Any, Self, TypeVar, cast
@@ -16,6 +17,7 @@ from dynamo_shop.runtime.channels import LocalChannel, RemoteChannel
 from dynamo_shop.runtime.deadline import Deadline
 from dynamo_shop.runtime.failures import peer_error
 from dynamo_shop.runtime.local_calls import LocalHandlers
+from dynamo_shop.security.credentials import OPERATOR, Credentials, build_host_name
 
 Stub = TypeVar("Stub")
 Response = TypeVar("Response")
@@ -37,9 +39,13 @@ of a DNS name."""
 class Peers:
     """Maps service names to `HOST:PORT`; names not in `others` use `default`."""
 
-    def __init__(self, default: str = "", others: Mapping[str, str] | None = None) -> None:
+    def __init__(
+        self, default: str = "", others: Mapping[str, str] | None = None, caller: str = OPERATOR
+    ) -> None:
+        """In a secured shop, calls carry the certificate of `caller`."""
+        self._caller, self._credentials = caller, Credentials.from_environment()
         self._default, self._others = default, dict(others or {})
-        self._channels: dict[str, grpc.aio.Channel] = {}
+        self._channels: dict[tuple[str, ...], grpc.aio.Channel] = {}
         self._local: frozenset[str] | None = None
         """The services at the default address, if known."""
         self._handlers: LocalHandlers | None = None
@@ -64,6 +70,12 @@ class Peers:
         if not self._default:
             self._default, self._local, self._handlers = address, frozenset(names), handlers
 
+    def as_caller(self, caller: str) -> "Peers":
+        """Return a view for one service of this process. Its channels close with these."""
+        view = copy.copy(self)
+        view._caller, view._stubs = caller, {}
+        return view
+
     def missing(self, *names: str) -> list[str]:
         """Return the names that are neither local nor configured."""
         if self._local is None:
@@ -84,11 +96,19 @@ class Peers:
 
     def _open_channel(self, name: str) -> LocalChannel | RemoteChannel:
         if self._handlers is not None and name not in self._others:
-            return LocalChannel(self._handlers)
+            return LocalChannel(self._handlers, self._caller)
         address = self.address(name)
-        if address not in self._channels:
-            self._channels[address] = grpc.aio.insecure_channel(address, options=_CHANNEL_OPTIONS)
-        return RemoteChannel(name, self._channels[address])
+        key = (address,) if self._credentials is None else (address, name, self._caller)
+        if key not in self._channels:
+            self._channels[key] = self._dial(name, address)
+        return RemoteChannel(name, self._channels[key])
+
+    def _dial(self, name: str, address: str) -> grpc.aio.Channel:
+        if self._credentials is None:
+            return grpc.aio.insecure_channel(address, options=_CHANNEL_OPTIONS)
+        credentials = self._credentials.build_channel_credentials(self._caller)
+        host = ("grpc.ssl_target_name_override", build_host_name(name))
+        return grpc.aio.secure_channel(address, credentials, options=[*_CHANNEL_OPTIONS, host])
 
 
 def missing_peers_error(names: Iterable[str]) -> PeerFailed:

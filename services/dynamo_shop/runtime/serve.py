@@ -14,15 +14,16 @@ from typing import NamedTuple, TypeAlias
 import structlog
 
 from dynamo.process.signals import stop_signal
-from dynamo_client import connect
 from dynamo_shop.runtime import tracing
 from dynamo_shop.runtime.calls import Calls
 from dynamo_shop.runtime.flags import Flags, follow_config, refresh_config
 from dynamo_shop.runtime.peers import Peers, missing_peers_error
 from dynamo_shop.runtime.process import ready_file
-from dynamo_shop.runtime.server import ShopServer, start_server
+from dynamo_shop.runtime.server import Security, ShopServer, start_server
 from dynamo_shop.runtime.service import RunningService, Service, ServiceHost
-from dynamo_shop.store.tables import Tables, open_tables
+from dynamo_shop.security.access import AccessPolicy
+from dynamo_shop.security.credentials import Credentials, connect_store
+from dynamo_shop.store.tables import KEYS, Tables, open_tables
 
 GRACE_S = 10.0
 """Time for in-flight calls at shutdown. Raising it can delay the exit."""
@@ -40,6 +41,8 @@ class ServeOptions(NamedTuple):
     """`HOST:PORT` by service name; other services are expected in this process."""
     ready_file: Path | None = None
     metrics_port: int | None = None
+    callers: Sequence[Service] = ()
+    """All services. A secured shop admits those that declare the called service as a peer."""
 
 
 async def run_services(options: ServeOptions) -> None:
@@ -48,15 +51,17 @@ async def run_services(options: ServeOptions) -> None:
     async with AsyncExitStack() as stack:
         names = [service.name for service in options.services]
         stack.enter_context(tracing.configure(names[0] if len(names) == 1 else "shop"))
-        tables = await stack.enter_async_context(_connect_tables(options))
-        peers = await stack.enter_async_context(Peers(others=options.peers))
+        tables, security = await _open_store(options, stack)
+        peers = await stack.enter_async_context(Peers(others=options.peers, caller=names[0]))
         calls = Calls()
         service_host = ServiceHost(calls, tables, peers, flags=Flags(calls.load))
         if options.metrics_port is not None:
             stack.enter_context(
                 service_host.calls.metrics.serve_http(options.host, options.metrics_port)
             )
-        server = await start_server(options.services, service_host, options.host, options.port)
+        server = await start_server(
+            options.services, service_host, options.host, options.port, security
+        )
         stack.push_async_callback(server.stop, GRACE_S)
         await refresh_config(service_host.flags, peers)
         work: dict[str, Work] = {
@@ -73,14 +78,41 @@ async def run_services(options: ServeOptions) -> None:
 
 
 @asynccontextmanager
-async def _connect_tables(options: ServeOptions) -> AsyncIterator[Tables]:
+async def _connect_tables(
+    seeds: str, services: Sequence[Service], owner: str = ""
+) -> AsyncIterator[Tables]:
     """Open the services' tables, connecting to the cluster only if there are any."""
-    needed = [spec for service in options.services for spec in service.tables]
+    needed = [spec for service in services for spec in service.tables]
     if not needed:
         yield Tables(None, {})
         return
-    async with connect(options.seeds) as database:
-        yield await open_tables(database, needed)
+    async with connect_store(seeds, owner) as database:
+        yield await open_tables(database, needed, owner)
+
+
+async def _open_store(
+    options: ServeOptions, stack: AsyncExitStack
+) -> tuple[Tables, Security | None]:
+    """Return the tables to probe for health and, in a secured shop, each service's own."""
+    services, credentials = options.services, Credentials.from_environment()
+    if credentials is None:
+        return await stack.enter_async_context(_connect_tables(options.seeds, services)), None
+    server_credentials = credentials.build_server_credentials(each.name for each in services)
+    tables = {
+        each.name: await stack.enter_async_context(
+            _connect_tables(options.seeds, [each], each.name)
+        )
+        for each in services
+    }
+    strictest = max(services, key=_rank_consistency)
+    policy = AccessPolicy([*options.callers, *services])
+    return tables[strictest.name], Security(server_credentials, policy.check, tables)
+
+
+def _rank_consistency(service: Service) -> int:
+    """Return 2 for a service with a strong table, 1 for one with other tables, else 0."""
+    rules = {spec.conflict_rule for spec in service.tables if spec != KEYS}
+    return 2 if "strong" in rules else int(bool(rules))
 
 
 def _select_work(running: Sequence[RunningService], peers: Peers) -> dict[str, Work]:

@@ -5,9 +5,10 @@ RESOURCE_EXHAUSTED; excess connections are closed.
 """
 
 import asyncio
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
-from typing import cast
+from dataclasses import replace
+from typing import NamedTuple, cast
 
 import grpc
 import grpc.aio
@@ -16,9 +17,10 @@ from grpc_reflection.v1alpha import reflection
 
 from dynamo_shop.domain.errors import CannotServe
 from dynamo_shop.runtime.calls import Calls
-from dynamo_shop.runtime.local_calls import LocalHandlers
+from dynamo_shop.runtime.local_calls import CheckAccess, LocalHandlers
 from dynamo_shop.runtime.parsing import ParsingInterceptor
 from dynamo_shop.runtime.service import RunningService, Service, ServiceHost
+from dynamo_shop.store.tables import Tables
 
 OVERALL = ""
 """The health service's name for the whole server."""
@@ -49,6 +51,15 @@ _SERVER_OPTIONS = [
     ("grpc.http2.min_ping_interval_without_data_ms", 500),
     ("grpc.so_reuseport", 0),
 ]
+
+
+class Security(NamedTuple):
+    """What a server of a secured shop needs."""
+
+    credentials: grpc.ServerCredentials
+    check_access: CheckAccess
+    tables: Mapping[str, Tables]
+    """Each service's tables, on its own connection."""
 
 
 class ShopServer:
@@ -83,32 +94,48 @@ class ShopServer:
         await self._server.stop(FLUSH_GRACE_S)
 
 
-def new_server(calls: Calls, services: Sequence[Service] = ()) -> grpc.aio.Server:
+def new_server(
+    calls: Calls, services: Sequence[Service] = (), check_access: CheckAccess | None = None
+) -> grpc.aio.Server:
     """Create an empty server with the shop's limits."""
     traffic = {name: service.traffic for service in services for name in service.grpc_names}
     return grpc.aio.server(
-        interceptors=[ParsingInterceptor(calls.metrics, traffic)],
+        interceptors=[ParsingInterceptor(calls.metrics, traffic, check_access)],
         options=_SERVER_OPTIONS,
         maximum_concurrent_rpcs=calls.calls_max + OTHER_CALLS_MAX,
     )
 
 
 async def start_server(
-    services: Sequence[Service], service_host: ServiceHost, host: str, port: int
+    services: Sequence[Service],
+    service_host: ServiceHost,
+    host: str,
+    port: int,
+    security: Security | None = None,
 ) -> ShopServer:
     """Start listening; health is NOT_SERVING until `set_serving(True)`. Raises CannotServe."""
-    server, health_servicer = new_server(service_host.calls, services), health.aio.HealthServicer()
+    check_access = security.check_access if security else None
+    server = new_server(service_host.calls, services, check_access)
+    health_servicer = health.aio.HealthServicer()
     address = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
     try:
-        port = server.add_insecure_port(address)
+        if security is None:
+            port = server.add_insecure_port(address)
+        else:
+            port = server.add_secure_port(address, security.credentials)
     except RuntimeError as error:
         cause = "it is in use or not permitted; choose another --port or --host"
+        if security is not None:
+            cause += ", or renew invalid certificates with `dynamo-shop credentials`"
         raise CannotServe(f"{address} cannot be used for gRPC: {cause}") from error
-    local = LocalHandlers(service_host.calls.metrics)
+    local = LocalHandlers(service_host.calls.metrics, check_access)
     service_host.peers.register_local(
         f"{address.rpartition(':')[0]}:{port}", (each.name for each in services), local
     )
-    running = [RunningService(service, service.make(service_host)) for service in services]
+    running = [
+        RunningService(service, service.make(_restrict(service_host, service.name, security)))
+        for service in services
+    ]
     for service, servicer in running:
         service.register(servicer, server)
         service.register(servicer, cast(grpc.aio.Server, local))
@@ -122,3 +149,10 @@ async def start_server(
     await server.start()
     await shop.set_serving(False)
     return shop
+
+
+def _restrict(host: ServiceHost, name: str, security: Security | None) -> ServiceHost:
+    """In a secured shop, give a service its own identity towards its peers and the store."""
+    if security is None:
+        return host
+    return replace(host, tables=security.tables[name], peers=host.peers.as_caller(name))

@@ -19,7 +19,7 @@ from dynamo_shop.seller.offers import OFFERS, OfferBook
 from dynamo_shop.seller.sales import SalesRecorder
 from dynamo_shop.store.messages import decode_message
 from dynamo_shop.store.paging import parse_limit, parse_sort_key, scan_page
-from dynamo_shop.store.timers import TIMERS
+from dynamo_shop.store.timers import declare_timers
 
 PAGE_DEFAULT, PAGE_MAX, OFFER_PAGE_MAX = 20, 100, 50
 ERASED_NAME = "Former seller"
@@ -205,7 +205,7 @@ SERVICE = Service(
     grpc_names=("shop.v1.SellerService",),
     make=SellerService,
     register=seller_pb2_grpc.add_SellerServiceServicer_to_server,
-    tables=(SELLERS, OFFERS, LEDGERS, TIMERS),
+    tables=(SELLERS, OFFERS, LEDGERS, declare_timers("seller")),
     needs=("catalog", "inventory", "order"),
     uses=("events",),
     work=SellerService.work,

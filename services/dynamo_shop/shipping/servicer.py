@@ -31,7 +31,7 @@ from dynamo_shop.shipping.logic import (
 from dynamo_shop.shipping.rates import build_default_rates, parse_rates
 from dynamo_shop.store.policies import Policy
 from dynamo_shop.store.tables import TableSpec
-from dynamo_shop.store.timers import TIMERS
+from dynamo_shop.store.timers import declare_timers
 
 SHIPMENTS = TableSpec("shop_shipment", "strong")
 """Keyed by tracking id. Addresses go to the carrier and are not stored."""
@@ -197,6 +197,6 @@ SERVICE = Service(
     uses=("events", "order"),
     make=ShippingService,
     register=shipping_pb2_grpc.add_ShippingServiceServicer_to_server,
-    tables=(SHIPMENTS, RATES, TIMERS),
+    tables=(SHIPMENTS, RATES, declare_timers("carrier")),
     work=ShippingService.work,
 )

@@ -21,6 +21,15 @@ class TableSpec(NamedTuple):
     conflict_rule: str
     fields: Mapping[str, Any] = {}
     """Non-default table settings, as in cluster.yml."""
+    prefixes: tuple[str, ...] = ()
+    """If services share the table, the key prefixes that belong to this one."""
+
+    def for_service(self, service: str) -> "TableSpec":
+        """Return the table that a service uses in a secured shop.
+
+        Idempotency keys are hashed and have no prefix, so each service gets a table of its own.
+        """
+        return self._replace(name=f"{self.name}_{service}") if self.name == KEYS.name else self
 
 
 KEYS = TableSpec("shop_key", "strong", {"ttl": "1h"})
@@ -31,10 +40,13 @@ class Tables:
     """The open tables of one process, by name."""
 
     def __init__(
-        self, database: Database | None, settings: Mapping[str, Mapping[str, Any]]
+        self,
+        database: Database | None,
+        settings: Mapping[str, Mapping[str, Any]],
+        keys_table: str = KEYS.name,
     ) -> None:
         """`database` is None if no service needs a table."""
-        self._database, self._settings = database, settings
+        self._database, self._settings, self._keys_table = database, settings, keys_table
 
     def table(self, name: str) -> Table:
         """Return an eventually consistent table."""
@@ -43,7 +55,7 @@ class Tables:
 
     def strong(self, name: str) -> StrongTable:
         assert self._database is not None, f"no service declares the table {name}"
-        return self._database.strong(name)
+        return self._database.strong(self._keys_table if name == KEYS.name else name)
 
     def overlapping_r(self, name: str) -> int:
         """Return N-W+1, the read quorum that overlaps every acknowledged write."""
@@ -52,7 +64,7 @@ class Tables:
 
     async def is_available(self, timeout_ms: float) -> bool:
         """Probe the store with the strictest kind of read that these tables use."""
-        needed = [name for name in self._settings if name != KEYS.name]
+        needed = [name for name in self._settings if name != self._keys_table]
         strong = [name for name in needed if self._settings[name]["conflict_rule"] == "strong"]
         try:
             if strong:
@@ -64,9 +76,17 @@ class Tables:
         return True
 
 
-async def open_tables(database: Database, specs: Iterable[TableSpec]) -> Tables:
-    """Open or create the tables. Raises CannotServe if one has a different conflict rule."""
-    settings = await database.tables()
+async def open_tables(database: Database, specs: Iterable[TableSpec], owner: str = "") -> Tables:
+    """Open or create the tables. Raises CannotServe if one has a different conflict rule.
+
+    In a secured shop, `owner` is the service that the connection belongs to.
+    """
+    settings, keys_table = await database.tables(), KEYS.name
+    if owner:
+        specs, keys_table = (
+            [spec.for_service(owner) for spec in specs],
+            KEYS.for_service(owner).name,
+        )
     required = {spec.name: spec for spec in specs}
     for spec in required.values():
         if spec.name not in settings:
@@ -77,7 +97,7 @@ async def open_tables(database: Database, specs: Iterable[TableSpec]) -> Tables:
                 f"the table {spec.name} has conflict_rule: {rule}, the shop needs "
                 f"{spec.conflict_rule}; `dynamo table drop {spec.name}` removes it and its items"
             )
-    return Tables(database, {name: settings[name] for name in required})
+    return Tables(database, {name: settings[name] for name in required}, keys_table)
 
 
 async def _create_table(database: Database, spec: TableSpec) -> dict[str, dict[str, Any]]:

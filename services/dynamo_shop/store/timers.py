@@ -47,6 +47,11 @@ TimerHandler: TypeAlias = Callable[[str, int], Awaitable[int | None]]
 """(id, time first set) -> next due time, or None when done. Times are Unix milliseconds."""
 
 
+def declare_timers(*kinds: str) -> TableSpec:
+    """Return the table for `Service.tables`, limited to these kinds in a secured shop."""
+    return TIMERS._replace(prefixes=kinds)
+
+
 class DurableTimers:
     """The timers of one kind, such as `saga`."""
 

@@ -19,7 +19,7 @@ from dynamo_shop.runtime.deadline import Deadline
 from dynamo_shop.runtime.failures import after_first_write
 from dynamo_shop.runtime.peers import call_peer
 from dynamo_shop.runtime.service import Service, ServiceHost
-from dynamo_shop.store.timers import TIMERS
+from dynamo_shop.store.timers import declare_timers
 from dynamo_shop.user import logic
 from dynamo_shop.user.accounts import ACCOUNTS, CLAIMS, Accounts
 from dynamo_shop.user.logic import Account, require_live
@@ -213,7 +213,7 @@ SERVICE = Service(
     grpc_names=("shop.v1.UserService",),
     make=UserService,
     register=user_pb2_grpc.add_UserServiceServicer_to_server,
-    tables=(ACCOUNTS, CLAIMS, FAMILIES, ATTEMPTS, TIMERS),
+    tables=(ACCOUNTS, CLAIMS, FAMILIES, ATTEMPTS, declare_timers("erasure")),
     needs=("currency", "session", "vault"),
     uses=HOLDERS,
     restricted=dict.fromkeys(("SetRoles", "EraseUser", "ExportUser"), ("gateway",)),

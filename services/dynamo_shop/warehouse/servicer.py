@@ -23,7 +23,7 @@ from dynamo_shop.runtime.service import Service, ServiceHost
 from dynamo_shop.store.messages import decode_message, encode_message
 from dynamo_shop.store.paging import parse_limit, parse_sort_key
 from dynamo_shop.store.tables import TableSpec
-from dynamo_shop.store.timers import TIMERS
+from dynamo_shop.store.timers import declare_timers
 from dynamo_shop.warehouse import jobs
 from dynamo_shop.warehouse.board import JOBS, OPEN_JOBS, JobBoard, require_job
 from dynamo_shop.warehouse.locations import normalize_warehouse, rank_warehouses
@@ -206,7 +206,7 @@ SERVICE = Service(
     grpc_names=("shop.v1.WarehouseService",),
     make=WarehouseService,
     register=warehouse_pb2_grpc.add_WarehouseServiceServicer_to_server,
-    tables=(WAREHOUSES, JOBS, OPEN_JOBS, TIMERS),
+    tables=(WAREHOUSES, JOBS, OPEN_JOBS, declare_timers("pick")),
     needs=("inventory",),
     uses=("events",),
     work=WarehouseService.work,

@@ -161,7 +161,7 @@ def test_vault_creates_no_key_if_cards_exist(
     database.strong = MemoryStore().strong
     if has_cards:
         database.strong("shop_vault").items[b"card-1", b""] = b"\x01", 1
-    monkeypatch.setattr(payment, "connect", lambda _: nullcontext(database))
+    monkeypatch.setattr(payment, "connect_store", lambda *_: nullcontext(database))
     monkeypatch.setattr(payment, "run_server", lambda serving: serving.close())
     status, _, err = command("vault", "--key-file", str(tmp_path / "key"))
     assert (status, "put the file back" in err) == (int(has_cards), has_cards)

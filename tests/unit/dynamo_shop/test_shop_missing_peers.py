@@ -48,3 +48,11 @@ def test_every_service_names_the_peers_that_it_calls() -> None:
         code = "".join(file.read_text("utf-8") for file in files if file.stem != "replay")
         called = set(re.findall(r'\.stub\(\s*"(\w+)"', code))
         assert set(service.needs) - {"smtp"} <= called <= {*service.needs, *service.uses}, name
+
+
+def test_every_service_names_the_kinds_of_timers_that_it_sets() -> None:
+    for name, service in SERVICES.items():
+        files = (Path(dynamo_shop.__file__).parent / name).rglob("*.py")
+        code = "".join(file.read_text("utf-8") for file in files)
+        declared = {kind for spec in service.tables for kind in spec.prefixes}
+        assert set(re.findall(r'DurableTimers\([^"]*"([\w-]+)"', code)) == declared, name

@@ -3,6 +3,7 @@
 import asyncio
 import random
 from collections.abc import Sequence
+from dataclasses import replace
 from functools import partial
 from typing import NamedTuple
 
@@ -160,14 +161,21 @@ def _to_proto(numbered: NumberedEntry) -> provider_pb2.LedgerEntry:
     )
 
 
+DECLARATION = Service(
+    name="provider",
+    grpc_names=("shop.v1.ProviderService",),
+    make=ProviderService,  # type: ignore[arg-type]  # provider_service binds the other arguments
+    register=provider_pb2_grpc.add_ProviderServiceServicer_to_server,
+    uses=("payment",),
+)
+
+
 def provider_service(
     ledger: Ledger, behaviour: ProviderFaults, rng: random.Random, calls_back: bool
 ) -> Service:
     """Declare the provider. Like a real one, it runs outside `dynamo-shop serve`."""
-    return Service(
-        name="provider",
-        grpc_names=("shop.v1.ProviderService",),
+    return replace(
+        DECLARATION,
         make=partial(ProviderService, ledger, behaviour, rng),
-        register=provider_pb2_grpc.add_ProviderServiceServicer_to_server,
         work=ProviderService.run_callbacks if calls_back else None,
     )
