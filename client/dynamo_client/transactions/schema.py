@@ -135,8 +135,9 @@ def encode_field(part: object, field: Field) -> bytes:
 
 def parse_number(number: object) -> Decimal:
     """Convert a finite number or a decimal string exactly. Raises InvalidRequest."""
-    is_number = isinstance(number, int | float | Decimal | str) and not isinstance(number, bool)
-    if not is_number or not _NUMBER.fullmatch(text := str(number)):
+    if isinstance(number, int) and not isinstance(number, bool):
+        return Decimal(number)
+    if not isinstance(number, float | Decimal | str) or not _NUMBER.fullmatch(text := str(number)):
         raise InvalidRequest(f"expected a finite number, not {number!r:.100}")
     return Decimal(text)
 
@@ -151,7 +152,7 @@ def encode_number(number: object) -> bytes:
         return b"\x02"
     exponent = exact.adjusted() + _EXPONENT_BIAS
     if not 0 <= exponent <= 0xFF:
-        raise InvalidRequest(f"the magnitude of {number!r:.100} must be from 1e-130 to below 1e126")
+        raise InvalidRequest(f"the magnitude of {exact:.6e} must be from 1e-130 to below 1e126")
     sign, digits, _ = exact.as_tuple()
     body = bytes([exponent]) + "".join(map(str, digits)).rstrip("0").encode() + b"\x00"
     return b"\x01" + body.translate(_INVERTED) if sign else b"\x03" + body

@@ -129,7 +129,7 @@ class Publisher:
         while True:
             head, deadline_ms = _decode_head(stored), store.now_ms() + TIMEOUT_MS
             await self._archive(table, shard, head, deadline_ms)
-            await self._background.delay(BATCH_DELAY_MS)
+            await self._background.delay(store.random.uniform(0.5, 1.5) * BATCH_DELAY_MS)
             taken = list(islice(waiting, BATCH_ITEMS))
             for each in taken:
                 del waiting[each]

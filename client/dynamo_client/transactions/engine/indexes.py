@@ -22,7 +22,7 @@ DEAD_ROWS_MAX = 20_000
 
 def list_named_rows(envelope: Envelope) -> dict[tuple[int, bytes], bytes | None]:
     """Return the image for which each (index id, row id) was written."""
-    named = dict.fromkeys(envelope.rows, envelope.image)
+    named: dict[tuple[int, bytes], bytes | None] = dict.fromkeys(envelope.rows, envelope.image)
     if envelope.intent is not None:
         named |= dict.fromkeys(envelope.intent.rows, envelope.intent.image)
     return named

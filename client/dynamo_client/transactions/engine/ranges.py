@@ -43,7 +43,7 @@ class ItemRange(NamedTuple):
     engine: Engine
     table: OpenTable
     selection: SortRange | Segment
-    index: IndexFields | None = None
+    fields: IndexFields | None = None
     cursor: bytes | None = None
 
     async def __call__(self, limit: int, deadline_ms: float) -> RecordPage:
@@ -64,7 +64,7 @@ class IndexRange(NamedTuple):
 
     engine: Engine
     table: OpenTable
-    index: IndexFields
+    fields: IndexFields
     selection: SortRange
     after: tuple[bytes, Slot] | None
     """The index sort key and the item behind which the query starts."""
@@ -83,7 +83,7 @@ class IndexRange(NamedTuple):
         ordered = []
         for record in await _build_records(engine, table, found, deadline_ms):
             key, slot = (
-                self.index.find_key(record.key, record.value),
+                self.fields.find_key(record.key, record.value),
                 table.locate(*record[:2]).slot,
             )
             if key and key.partition == self.selection.key and self._covers(key.sort, slot, edge):
@@ -146,7 +146,7 @@ class IndexRange(NamedTuple):
         else:
             starts += [position] if position else []
             starts += [_find_end(self.edge)] if self.edge else []
-        key = self.index.build_row_key(partition)
+        key = self.fields.build_row_key(partition)
         return SortRange(key, max(starts), min(stops, default=None), reverse)
 
 

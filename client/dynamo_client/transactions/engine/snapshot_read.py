@@ -8,9 +8,11 @@ from collections.abc import Sequence
 from contextlib import suppress
 
 from dynamo.errors import AccessDenied, UnknownTable
+from dynamo_client.errors import OutcomeUnknown
 from dynamo_client.transactions.engine.background import run_all
 from dynamo_client.transactions.engine.catalog import Item
 from dynamo_client.transactions.engine.commit import Request, Target, locate_all, run_transaction
+from dynamo_client.transactions.engine.items import as_not_applied
 from dynamo_client.transactions.engine.registers import Backoff
 from dynamo_client.transactions.engine.wiring import Engine
 from dynamo_client.transactions.errors import TransactionCancelled, TransactionConflict
@@ -65,5 +67,8 @@ async def _read_until_stable(
 
 async def _claim(engine: Engine, targets: Sequence[Target], deadline_ms: float) -> list[object]:
     request = Request(targets, [lambda _: KEEP] * len(targets))
-    results = await run_transaction(engine, request, deadline_ms)
+    try:
+        results = await run_transaction(engine, request, deadline_ms)
+    except OutcomeUnknown as error:
+        raise as_not_applied(error) from None
     return [written.old for written in results or ()]

@@ -70,6 +70,7 @@ async def sweep_items(engine: Engine, ref: TableRef) -> None:
 
 async def sweep_rows(engine: Engine, ref: TableRef, rows_table: int) -> None:
     """Delete the index rows that no envelope names, or ever will."""
+    await engine.catalog.reload(ref, _deadline_ms(engine))  # so `rows_table` is not a successor's
     cursor = None
     while True:
         deadline_ms = _deadline_ms(engine)
