@@ -131,8 +131,9 @@ class MemoryStore(Store):
     async def put_rows(
         self, rows: Sequence[tuple[Slot, bytes]], deadline_ms: float, ttl_ms: int = 0
     ) -> None:
-        for slot, payload in rows:
-            await self._travel("put_row", slot.table)
+        for at, (slot, payload) in enumerate(rows):
+            if at < 3:  # a batch can fail in part
+                await self._travel("put_row", slot.table)
             self._open(slot.table)[slot] = Stored(payload, 0)
             if ttl_ms:
                 self._cluster.expiries_ms[slot] = self.wall_ms() + ttl_ms

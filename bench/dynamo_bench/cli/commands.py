@@ -46,6 +46,7 @@ from dynamo_bench.suites.security import security
 from dynamo_bench.suites.space import space
 from dynamo_bench.suites.sync_client import sync_client
 from dynamo_bench.suites.tables.commands import ranges, table_changes
+from dynamo_bench.suites.transactions import transactions
 from dynamo_bench.tuning.command import tune
 from dynamo_bench.tuning.pbs.command import predict
 from dynamo_bench.tuning.sweep.command import sweep
@@ -58,6 +59,7 @@ SECTIONS = {
         "run",
         "batches",
         "strong",
+        "transactions",
         "ranges",
         "table-changes",
         "growth",
@@ -92,6 +94,7 @@ app.command()(large)
 app.command()(security)
 app.command()(growth)
 app.command()(ranges)
+app.command()(transactions)
 app.command()(table_changes)
 app.command()(space)
 app.command("sync")(sync_client)

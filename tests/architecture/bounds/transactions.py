@@ -29,11 +29,12 @@ TRANSACTIONS: tuple[Bound, ...] = (
         f"{_TEST}::test_full_outbox_throttles_writes",
     ),
     Bound(
-        "a client's background tasks, dead index rows and unpublished items",
+        "a client's background tasks, dead index rows, unpublished items and receipts",
         (
             f"{_PACKAGE}.engine.background:TASKS_MAX",
             f"{_PACKAGE}.engine.indexes:DEAD_ROWS_MAX",
             f"{_PACKAGE}.engine.change_log:UNPUBLISHED_MAX",
+            f"{_PACKAGE}.engine.receipts:BATCH_MAX",
         ),
         "the work is left to a maintainer",
         "",

@@ -19,10 +19,10 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from dynamo.errors import DynamoError, InvalidRequest, UnknownTable
+from dynamo.errors import InvalidRequest, UnknownTable
 from dynamo_client.errors import OutcomeUnknown
 from dynamo_client.transactions.engine import edits
-from dynamo_client.transactions.engine.background import TIMEOUT_MS, logger, run_all
+from dynamo_client.transactions.engine.background import TIMEOUT_MS, run_all
 from dynamo_client.transactions.engine.catalog import COMMITS, Item, TableRef
 from dynamo_client.transactions.engine.edits import Blocked, Rejected
 from dynamo_client.transactions.engine.items import as_not_applied
@@ -169,7 +169,8 @@ class _Attempt:
             engine.recovery.in_progress.discard(self._id)
             self._roll_back()
             raise
-        await self._complete(mark)
+        applied, receipt = self._release(is_committed=True), engine.receipts.add(mark)
+        engine.background.start(self._finish(mark, applied, receipt))
         return [results[at] for at in range(len(request.targets))]
 
     async def clear_way(self, problems: dict[int, Exception]) -> bool:
@@ -265,24 +266,13 @@ class _Attempt:
                 retired = newer.retired
             await self._check_receipt()
 
-    async def _complete(self, mark: Mark) -> None:
-        """Start applying the intents, and write the receipt, which shows a mismatch to others."""
-        engine, applied, has_receipt = self._engine, self._release(is_committed=True), False
-        try:
-            await engine.receipts.write(mark, self._deadline_ms)
-            has_receipt = True
-        except DynamoError as error:
-            logger.debug("the receipt is left to recovery: %s", error)
-        finally:
-            engine.background.start(self._finish(mark, applied, has_receipt))
-
     async def _finish(
-        self, mark: Mark, applied: list["asyncio.Future[Envelope]"], has_receipt: bool
+        self, mark: Mark, applied: list["asyncio.Future[Envelope]"], receipt: "asyncio.Future[bool]"
     ) -> None:
         engine = self._engine
         try:
             await run_all(applied)
-            if not has_receipt:
+            if not await receipt:
                 return
             engine.registers.mark_finished(self._id)
             primary = engine.registers.recall(self._primary.slot)

@@ -4,7 +4,10 @@ Invariant: a committed token is in a mark of its primary or has a receipt, becau
 written first. A lookup therefore reads the primary and then the receipt.
 """
 
+import asyncio
+
 from dynamo.util.durations import TTL_MS_MIN
+from dynamo_client.transactions.engine.background import TIMEOUT_MS, Background
 from dynamo_client.transactions.engine.catalog import Catalog
 from dynamo_client.transactions.storage import layout
 from dynamo_client.transactions.storage.envelope import Envelope, Mark, pack, unpack
@@ -12,11 +15,18 @@ from dynamo_client.transactions.storage.port import Slot, Store
 
 TOKEN_MS = 600_000
 """How long after its commit a token prevents a repetition."""
+BATCH_DELAY_MS = 10.0
+"""How long receipts are collected. Until one is written, another client detects the token's reuse
+only for a transaction with the same primary, which every true repetition has."""
+BATCH_MAX = 1000
+"""Receipts per batch; the marks of further ones stay until another client finishes them."""
 
 
 class Receipts:
-    def __init__(self, store: Store, catalog: Catalog) -> None:
-        self._store, self._catalog = store, catalog
+    def __init__(self, store: Store, catalog: Catalog, background: Background) -> None:
+        self._store, self._catalog, self._background = store, catalog, background
+        self._batch: list[tuple[Mark, asyncio.Future[bool]]] = []
+        self._unwritten: dict[bytes, bytes] = {}
 
     def find_in_marks(self, envelope: Envelope, token: bytes) -> bytes | None:
         """Return the fingerprint with which the token was committed, or None."""
@@ -27,6 +37,8 @@ class Receipts:
 
     async def find(self, token: bytes, deadline_ms: float) -> bytes | None:
         """Return the fingerprint on the token's receipt, or None."""
+        if token in self._unwritten:
+            return self._unwritten[token]
         slot = Slot(await self._catalog.find_shared(layout.TOKENS), token)
         payload = await self._store.get_row(slot, deadline_ms)
         if payload is None:
@@ -34,12 +46,35 @@ class Receipts:
         time_ms, fingerprint = unpack(payload, tuple[int, bytes])
         return fingerprint if self._left_ms(time_ms) > 0 else None
 
-    async def write(self, mark: Mark, deadline_ms: float) -> None:
-        left_ms = self._left_ms(mark.time_ms)
-        if mark.token and left_ms > 0:
-            slot = Slot(await self._catalog.find_shared(layout.TOKENS), mark.token)
-            rows = [(slot, pack((mark.time_ms, mark.fingerprint)))]
-            await self._store.put_rows(rows, deadline_ms, left_ms + TTL_MS_MIN)
+    def add(self, mark: Mark) -> "asyncio.Future[bool]":
+        """Write a mark's receipt with the next batch. The result is whether that succeeded."""
+        written: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
+        needs_none = not mark.token or self._left_ms(mark.time_ms) <= 0
+        if needs_none or len(self._batch) >= BATCH_MAX:
+            written.set_result(needs_none)
+            return written
+        if not self._batch:
+            self._background.start(self._write_batch())
+        self._batch.append((mark, written))
+        self._unwritten[mark.token] = mark.fingerprint
+        return written
+
+    async def _write_batch(self) -> None:
+        await self._background.delay(BATCH_DELAY_MS)
+        batch, self._batch, is_written = self._batch, [], False
+        try:
+            table = await self._catalog.find_shared(layout.TOKENS)
+            rows = {
+                Slot(table, mark.token): pack((mark.time_ms, mark.fingerprint)) for mark, _ in batch
+            }
+            deadline_ms = self._store.now_ms() + TIMEOUT_MS
+            await self._store.put_rows([*rows.items()], deadline_ms, TOKEN_MS + TTL_MS_MIN)
+            is_written = True
+        finally:
+            for mark, written in batch:
+                self._unwritten.pop(mark.token, None)
+                if not written.done():
+                    written.set_result(is_written)
 
     def _left_ms(self, time_ms: int) -> int:
         return time_ms + TOKEN_MS - self._store.wall_ms()

@@ -15,7 +15,7 @@ from functools import partial
 
 from msgspec.structs import replace
 
-from dynamo.errors import UnknownTable
+from dynamo.errors import Code, Failure, UnknownTable
 from dynamo_client.transactions.engine import edits
 from dynamo_client.transactions.engine.background import TIMEOUT_MS, Background, run_all
 from dynamo_client.transactions.engine.catalog import Catalog, Item
@@ -30,6 +30,8 @@ items longer; lowering it aborts slow transactions under contention. Safety does
 """
 MARKS_TOLERATED = 8
 """Marks of other clients that an envelope collects before a writer verifies and removes them."""
+
+_NO_RECEIPT = Failure(Code.NOT_SERVING, "a transaction's token could not be written to tx-tokens")
 
 
 class Status(Enum):
@@ -108,7 +110,8 @@ class Recovery:
 
     async def _finish_one(self, mark: Mark, deadline_ms: float) -> None:
         await run_all(self._apply(address, mark, deadline_ms) for address in mark.secondaries)
-        await self._receipts.write(mark, deadline_ms)
+        if not await self._receipts.add(mark):
+            raise _NO_RECEIPT.error()
         self._registers.mark_finished(mark.transaction)
 
     async def _apply(self, address: Address, mark: Mark, deadline_ms: float) -> None:

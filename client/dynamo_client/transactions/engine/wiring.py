@@ -19,7 +19,7 @@ class Engine:
         self.catalog = catalog = Catalog(store)
         self.indexes = IndexWriter(store, background)
         self.registers = registers = Registers(store, catalog, self.indexes, background)
-        self.receipts = Receipts(store, catalog)
+        self.receipts = Receipts(store, catalog, background)
         self.recovery = Recovery(store, catalog, registers, self.receipts, background)
         self.publisher = Publisher(store, catalog, registers, background)
         self.logs = LogReader(store, catalog)

@@ -124,6 +124,7 @@ async def test_token_applies_once_for_ten_minutes() -> None:
         return await client.write(actions, token="once", fingerprint=keys.encode())
 
     assert (await asyncio.gather(*map(send, clients))).count(None) == 3
+    await passing(0.1)
     with pytest.raises(TokenMismatch):
         await send(clients[1], "xy")
     await passing(590)
@@ -131,6 +132,8 @@ async def test_token_applies_once_for_ten_minutes() -> None:
     assert await send(clients[2]) is None
     await passing(20)
     assert await send(clients[2]) is not None
+    with pytest.raises(TokenMismatch):
+        await send(clients[2], "xy")
     assert await clients[3].table("t").get("b") == 2
 
 
