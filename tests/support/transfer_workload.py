@@ -100,8 +100,11 @@ class Bank:
             self.committed += 1
 
 
-async def check_tables(client: Transactions) -> None:
-    """Check the total, and that indexes and logs agree with a scan."""
+async def check_tables(client: Transactions, enabled_ms: int = 0) -> None:
+    """Check the total, and that indexes and logs agree with a scan.
+
+    If `south` has a log, that is complete from `enabled_ms`, when its backfill ended.
+    """
     total = 0
     for name in TABLES:
         await client.sweep(name)
@@ -115,15 +118,18 @@ async def check_tables(client: Transactions) -> None:
                 indexed += [(record.key, record.value) async for record in found]
             assert sorted(indexed, key=lambda each: each[0]) == sorted(items.items())
         if info.log is not None:
-            await _check_log(client, info.log, items, is_whole=name == "north")
+            await _check_log(client, info.log, items, 0 if name == "north" else enabled_ms)
     assert total == TOTAL
 
 
 async def _check_log(
-    client: Transactions, log: LogInfo, items: dict[bytes, Any], *, is_whole: bool
+    client: Transactions, log: LogInfo, items: dict[bytes, Any], since_ms: int
 ) -> None:
     replayed: dict[bytes, Any] = {}
+    is_whole = not since_ms
     for record in await read_whole_log(client, log):
+        if record.time_ms < since_ms:
+            continue
         previous = replayed.get(record.key, None if is_whole else record.old)
         assert record.old == previous != record.new, f"{record} follows {previous}"
         replayed[record.key] = record.new

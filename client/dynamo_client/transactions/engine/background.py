@@ -55,9 +55,11 @@ class Background:
     async def cancel(self) -> None:
         """Abandon all work, as a crash would."""
         while self._tasks:
-            for task in self._tasks:
+            tasks = [*self._tasks]
+            await asyncio.sleep(0)  # a task that has not started would not fail its waiters
+            for task in tasks:
                 task.cancel()
-            await asyncio.wait(self._tasks)
+            await asyncio.wait(tasks)
 
     def _on_done(self, task: "asyncio.Task[object]") -> None:
         del self._tasks[task]

@@ -60,9 +60,10 @@ class Receipts:
         return written
 
     async def _write_batch(self) -> None:
-        await self._background.delay(BATCH_DELAY_MS)
-        batch, self._batch, is_written = self._batch, [], False
+        batch, is_written = self._batch, False
         try:
+            await self._background.delay(BATCH_DELAY_MS)
+            self._batch = []
             table = await self._catalog.find_shared(layout.TOKENS)
             rows = {
                 Slot(table, mark.token): pack((mark.time_ms, mark.fingerprint)) for mark, _ in batch
@@ -71,6 +72,8 @@ class Receipts:
             await self._store.put_rows([*rows.items()], deadline_ms, TOKEN_MS + TTL_MS_MIN)
             is_written = True
         finally:
+            if self._batch is batch:
+                self._batch = []
             for mark, written in batch:
                 self._unwritten.pop(mark.token, None)
                 if not written.done():

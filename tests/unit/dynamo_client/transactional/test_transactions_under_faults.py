@@ -34,18 +34,19 @@ async def test_transfers_indexes_and_logs_survive_client_faults(seed: int) -> No
                     await asyncio.gather(work(), work())
             await cluster.crash(client)
 
-    async def alter() -> None:
+    async def alter() -> int:
         await passing(random.uniform(0, 1))
         await judge.alter_table(
             "south", lambda spec: spec._replace(indexes=(BY_BALANCE,), change_log=True), wait=False
         )
-        for _ in range(5):
+        while (await judge.describe_table("south")).building:
             with suppress(*FAILURES):
                 await judge.sweep(random.choice(["north", "south"]))
+        return cluster.stores[judge].wall_ms()
 
-    await asyncio.gather(live(), live(), live(), alter())
+    *_, enabled_ms = await asyncio.gather(live(), live(), live(), alter())
     await passing(10)
     await bank.settle(judge)
-    await check_tables(judge)
+    await check_tables(judge, enabled_ms)
     await judge.flush()
     assert bank.committed > 5
