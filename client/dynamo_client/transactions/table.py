@@ -147,7 +147,7 @@ class TransactionalTable:
         selection = SortRange(shorten_key(parse_keys(key, b"")[0]), start, stop, reverse)
 
         async def select(table: OpenTable, _: float) -> ReadPage:
-            return ItemRange(self._engine, table, selection)
+            return ItemRange(self._engine, table, selection).read
 
         return self._iterate(select, limit)
 
@@ -178,7 +178,7 @@ class TransactionalTable:
                 part = fields.sort and extract_field(after.value, fields.sort)
                 position = _encode_bound(fields.sort, part) if fields.sort else b"", slot
             selection = SortRange(partition, start, stop, reverse)
-            return IndexRange(self._engine, table, fields, selection, position)
+            return IndexRange(self._engine, table, fields, selection, position).read
 
         return self._iterate(select, limit)
 
@@ -206,7 +206,7 @@ class TransactionalTable:
             fields = None
             if index is not None:
                 table, fields = await self._find_index(table, index, deadline_ms)
-            return ItemRange(self._engine, table, selection, fields)
+            return ItemRange(self._engine, table, selection, fields).read
 
         return self._iterate(select, limit)
 

@@ -192,5 +192,6 @@ def test_exports_match_the_asyncio_client() -> None:
     assert set(sync.__all__) == set(dynamo_client.__all__)
     for name in sync.__all__:
         own = ("Changes", "Database", "Entries", "Group", "Session", "StrongTable", "Table")
-        if name not in ("connect", "Client", *own):
+        transactional = ("Action", "Records", "Transaction", "TransactionalTable", "Transactions")
+        if name not in ("connect", "Client", *own, *transactional):
             assert getattr(sync, name) is getattr(dynamo_client, name)

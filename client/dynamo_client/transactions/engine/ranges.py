@@ -46,13 +46,13 @@ class ItemRange(NamedTuple):
     fields: IndexFields | None = None
     cursor: bytes | None = None
 
-    async def __call__(self, limit: int, deadline_ms: float) -> RecordPage:
+    async def read(self, limit: int, deadline_ms: float) -> RecordPage:
         engine, table, selection, index, cursor = self
         page = await engine.store.read_page(table.items, selection, cursor, limit, deadline_ms)
         records = await _build_records(engine, table, list_envelopes(table, page), deadline_ms)
         if index is not None:
             records = [each for each in records if index.find_key(each.key, each.value)]
-        return RecordPage(records, self._replace(cursor=page.cursor) if page.cursor else None)
+        return RecordPage(records, self._replace(cursor=page.cursor).read if page.cursor else None)
 
 
 class IndexRange(NamedTuple):
@@ -71,7 +71,7 @@ class IndexRange(NamedTuple):
     edge: bytes | None = None
     """The position up to which earlier pages have covered the index."""
 
-    async def __call__(self, limit: int, deadline_ms: float) -> RecordPage:
+    async def read(self, limit: int, deadline_ms: float) -> RecordPage:
         engine, table, reverse = self.engine, self.table, self.selection.reverse
         slots, edge = await self._read_rows(min(limit, INDEX_PAGE_ROWS), deadline_ms)
         envelopes = await run_all(engine.registers.read(slot, deadline_ms) for slot in slots)
@@ -89,7 +89,9 @@ class IndexRange(NamedTuple):
             if key and key.partition == self.selection.key and self._covers(key.sort, slot, edge):
                 ordered.append((key.sort, index_rows.hash_item(slot), record))
         ordered.sort(key=lambda each: each[:2], reverse=reverse)
-        return RecordPage([each[2] for each in ordered], self._replace(edge=edge) if edge else None)
+        return RecordPage(
+            [each[2] for each in ordered], self._replace(edge=edge).read if edge else None
+        )
 
     def _covers(self, sort: bytes, slot: Slot, edge: bytes | None) -> bool:
         _, start, stop, reverse = self.selection
