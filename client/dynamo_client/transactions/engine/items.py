@@ -45,20 +45,28 @@ class Items:
         self, item: Item, envelope: Envelope | None, deadline_ms: float
     ) -> bytes | None:
         """Return an image that the item has had since `envelope` was read."""
-        while envelope and (intent := envelope.intent) and intent.is_change:
-            status = await self._recovery.read_status(intent, deadline_ms)
-            if status is not Status.OVER:
-                return intent.image if status is Status.COMMITTED else envelope.image
+        image, _ = await self.trace_image(item, envelope, deadline_ms)
+        return image
+
+    async def trace_image(
+        self, item: Item, envelope: Envelope | None, deadline_ms: float
+    ) -> tuple[bytes | None, bool]:
+        """Return what `find_image` does, and whether that image is one of `envelope`'s own."""
+        is_own = True
+        if envelope and (intent := envelope.intent) and intent.is_change:
+            if await self._recovery.read_status(intent, deadline_ms) is Status.COMMITTED:
+                return intent.image, True
+            # It may have committed and lost its mark, but then the intent is gone. If another has
+            # taken its place, the envelope's image was current when that happened.
             envelope = await self._registers.read(item.slot, deadline_ms)
-            if envelope and envelope.intent == intent:
-                break
+            is_own = envelope is not None and envelope.intent == intent
         if envelope is None or envelope.image is None:
-            return None
+            return None, is_own
         table = await self._catalog.open(item.table.ref, deadline_ms)
         if envelope.generation < table.generation and envelope.intent is None:
             with suppress(AccessDenied):  # a sweep upgrades it instead
                 await self.upgrade(item._replace(table=table), deadline_ms)
-        return envelope.image
+        return envelope.image, is_own
 
     async def write(
         self, item: Item, fn: Update, deadline_ms: float, *, is_expiry: bool = False

@@ -4,9 +4,10 @@ An intent's transaction is
 
     committed   if its primary has its mark,
     pending     if not, and the primary still has the intent's nonce,
-    over        otherwise: aborted, or committed with every intent applied already.
+    over        otherwise, which means aborted.
 
-So an intent that is still there after its transaction was seen to be over was aborted.
+A mark is removed once every intent is applied. The last two verdicts therefore hold only if the
+intent is still there afterwards, which a reader checks by reading again and a writer by its swap.
 """
 
 import asyncio

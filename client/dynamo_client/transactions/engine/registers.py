@@ -15,7 +15,7 @@ from typing import Any, NamedTuple, TypeVar
 from dynamo.errors import Code, Failure
 from dynamo_client.errors import OutcomeUnknown
 from dynamo_client.transactions.engine.background import Background
-from dynamo_client.transactions.engine.catalog import Catalog, Item
+from dynamo_client.transactions.engine.catalog import Catalog, Item, OpenTable
 from dynamo_client.transactions.engine.edits import NONCE_BYTES, retire_marks
 from dynamo_client.transactions.engine.indexes import IndexWriter, subtract_rows
 from dynamo_client.transactions.storage.envelope import Envelope, decode_envelope, encode_envelope
@@ -185,8 +185,9 @@ class Registers:
                 if is_unknown:
                     item.table.expects_inserts, is_unknown = stored.payload is None, False
             before = self._open_envelope(item, stored)
-            if before.generation > item.table.generation:
-                item = item._replace(table=await self._catalog.reload(item.table.ref, deadline_ms))
+            if stored.payload is not None:
+                table = await self._open_table(item, before, deadline_ms)
+                item = item if table is item.table else item._replace(table=table)
             after, payload, outcomes = self._fold(item, before, stored.payload, batch)
             if payload == stored.payload:
                 if is_fresh:
@@ -203,6 +204,16 @@ class Registers:
                 stored = None
             else:
                 raise _TOO_LATE.error()
+
+    async def _open_table(self, item: Item, envelope: Envelope, deadline_ms: float) -> OpenTable:
+        """Return a definition that is recent enough for an envelope that a backfill missed."""
+        table = await self._catalog.open(item.table.ref, deadline_ms)
+        log = table.definition.log
+        # Only the current catalog tells whether the item is older than the log, or a late insert.
+        is_unclear = log and max(envelope.generation, table.definition.filled) < log.generation
+        if is_unclear or envelope.generation > table.generation:
+            return await self._catalog.reload(table.ref, deadline_ms)
+        return table
 
     def _open_envelope(self, item: Item, stored: Stored) -> Envelope:
         if stored.payload is not None:

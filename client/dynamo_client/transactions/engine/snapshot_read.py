@@ -41,10 +41,11 @@ async def _read_until_stable(
     items, store = await locate_all(engine, targets, deadline_ms), engine.store
     backoff, passes = Backoff(store, deadline_ms), 1
 
-    async def observe(item: Item) -> tuple[int, bytes | None]:
+    async def observe(item: Item) -> tuple[object, bytes | None]:
         payload, version = await store.read(item.slot, deadline_ms, count_deletes=True)
         envelope = None if payload is None else decode_envelope(payload)
-        return version, await engine.items.find_image(item, envelope, deadline_ms)
+        image, is_own = await engine.items.trace_image(item, envelope, deadline_ms)
+        return version if is_own else object(), image  # a later image has no known version
 
     started_ms, earlier = store.now_ms(), await run_all(map(observe, items))
     while len(items) > 1:

@@ -177,6 +177,46 @@ async def test_read_transaction_notices_an_item_that_came_and_went() -> None:
     assert (await reader.read((reader.table("t"), key) for key in "ab")).count("coin") == 1
 
 
+@virtually
+async def test_slow_reader_sees_a_commit_whose_mark_is_gone() -> None:
+    cluster = MemoryCluster()
+    reader, writer = cluster.connect(), cluster.connect()
+    table = writer.table(await writer.create_table("t"))
+    await asyncio.gather(table.put("a", 0), table.put("b", 0), reader.table("t").get("b"))
+    slow, reads = cluster.stores[writer], cluster.stores[reader].requests
+    slow.requests.clear()
+    slow.stalls_s = lambda kind, _: 0.1 if kind == "swap" and slow.requests["swap"] == 3 else 0.0
+    await writer.write(Action(table, key, increment) for key in "ab")
+    reads.clear()
+    cluster.stores[reader].stalls_s = lambda *_: 0.5 if reads["read"] == 2 else 0.0
+    reading = asyncio.ensure_future(reader.table("t").get("b"))
+    await writer.flush()
+    await table.update("a", increment)  # removes the mark
+    assert not reading.done()
+    assert await reading == 1
+
+
+@virtually
+async def test_late_insert_is_logged_by_a_client_that_saw_the_log_enabling() -> None:
+    cluster = MemoryCluster()
+    admin, stalled, reader = cluster.connect(), cluster.connect(), cluster.connect()
+    await admin.create_table("t")
+    store = cluster.stores[stalled]
+    store.stalls_s = lambda kind, _: 1.6 if kind == "swap" else 0.0
+    store.refuses = lambda kind, _: kind == "read" and store.requests["swap"] > 0
+    insert = asyncio.ensure_future(stalled.table("t").put("late", 1))
+    await passing(0.1)
+    await admin.alter_table("t", lambda spec: spec._replace(change_log=True), wait=False)
+    await passing(1.1)
+    info = await reader.describe_table("t", cached=True)
+    assert info.logs[0].state == "enabling"
+    with pytest.raises(Unavailable):
+        await insert
+    await reader.table("t").update("late", increment)
+    await reader.flush()
+    assert [each.new for each in await read_whole_log(admin, info.logs[0])] == [1, 2]
+
+
 @pytest.mark.parametrize("survives", [True, False])
 @virtually
 async def test_insert_that_stalls_past_a_backfill_is_indexed_and_logged(survives: bool) -> None:
