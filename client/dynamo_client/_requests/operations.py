@@ -36,6 +36,7 @@ from dynamo.records.overwrite import decode_single_value
 from dynamo.records.record import EMPTY_RECORD, Record, highest_stamp, reader_context
 from dynamo.records.restamping import compute_value_stamp, raise_stamp, required_stamp, restamp
 from dynamo.ring import partition_of, token_of
+from dynamo.strong.register import Register
 from dynamo.util.tuples import new_tuple
 from dynamo_client._cluster.router import Router
 from dynamo_client._requests.arguments import as_context, as_flag, as_key, as_quorum
@@ -44,6 +45,7 @@ from dynamo_client._requests.grouped_read import ReadCoalescer
 from dynamo_client._requests.key_locks import KeyLocks
 from dynamo_client._requests.partial_decode import decode_sole_value
 from dynamo_client._requests.quorum_read import ReplicaRead
+from dynamo_client._requests.register_read import RegisterRead
 from dynamo_client._requests.single import DirectCall
 from dynamo_client._requests.ttl import parse_ttl_ms
 from dynamo_client.codecs import RAW, Codec, decode_value, encode_value
@@ -525,6 +527,16 @@ class Operations:
             if peer.link is not None:
                 peer.link.send((REPAIR_REQUEST, key))
                 return
+
+    async def read_register(self, place: ItemLocation, deadline_ms: float) -> Register | None:
+        """Read a strong item from a majority of its owners; None if a coordinator is needed."""
+        if self._reads == "server":
+            return None
+        table, key, sort_key, partition, _ = place
+        stored_key = item_key(partition, table.id, key, sort_key)
+        read = RegisterRead(self._router, stored_key, partition, table.n, deadline_ms)
+        register = await self._calls.run(read, self._calls.now_ms())
+        return register if type(register) is Register else None
 
     async def call_coordinator(
         self,

@@ -119,6 +119,8 @@ class ClusterStore(Store):
         operations, kind = self._operations, STRONG_COUNT if count_deletes else STRONG_GET
         self._router.calls.require_usable()
         place, pause_ms = operations.place(TableId(slot.table), *slot[1:]), PAUSE_MS_MIN
+        if (register := await operations.read_register(place, deadline_ms)) is not None:
+            return Stored(register.payload, register.changes if count_deletes else register.version)
         while True:
             response = await operations.call_coordinator(kind, place, (), deadline_ms)
             if type(response) is not Failure:
