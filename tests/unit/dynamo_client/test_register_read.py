@@ -18,7 +18,7 @@ def prefer_all_but(db: Database, name: str) -> None:
 
 
 def count_coordinated_gets(cluster: LocalCluster) -> int:
-    return sum(cluster.node(name).core.metrics.get_ok.count for name in cluster.names)
+    return sum(cluster.node(name).metrics.get_ok.count for name in cluster.names)
 
 
 async def test_every_majority_reads_the_latest_value(
