@@ -5,6 +5,7 @@ Shopping carts. Additions are never lost or counted twice."""
 
 from collections import abc as _abc
 from dynamo_protos.shop import cart_pb2 as _cart_pb2
+from dynamo_protos.shop import privacy_pb2 as _privacy_pb2
 from grpc import aio as _aio
 import abc as _abc_1
 import grpc as _grpc
@@ -49,6 +50,9 @@ class CartServiceStub:
     """Moves a guest cart's content into another cart. Idempotent, even with concurrent calls."""
     WatchCart: _grpc.UnaryUnaryMultiCallable[_cart_pb2.WatchCartRequest, _cart_pb2.Cart]
     """Returns the cart as soon as its context differs from the given one, or after `wait_ms`."""
+    ExportUserData: _grpc.UnaryUnaryMultiCallable[_privacy_pb2.UserDataRequest, _privacy_pb2.UserData]
+    """These apply to the cart whose id is the user id."""
+    EraseUserData: _grpc.UnaryUnaryMultiCallable[_privacy_pb2.UserDataRequest, _privacy_pb2.Erasure]
 
 @_typing.type_check_only
 class CartServiceAsyncStub(CartServiceStub):
@@ -71,6 +75,9 @@ class CartServiceAsyncStub(CartServiceStub):
     """Moves a guest cart's content into another cart. Idempotent, even with concurrent calls."""
     WatchCart: _aio.UnaryUnaryMultiCallable[_cart_pb2.WatchCartRequest, _cart_pb2.Cart]  # type: ignore[assignment]
     """Returns the cart as soon as its context differs from the given one, or after `wait_ms`."""
+    ExportUserData: _aio.UnaryUnaryMultiCallable[_privacy_pb2.UserDataRequest, _privacy_pb2.UserData]  # type: ignore[assignment]
+    """These apply to the cart whose id is the user id."""
+    EraseUserData: _aio.UnaryUnaryMultiCallable[_privacy_pb2.UserDataRequest, _privacy_pb2.Erasure]  # type: ignore[assignment]
 
 class CartServiceServicer(metaclass=_abc_1.ABCMeta):
     @_abc_1.abstractmethod
@@ -138,5 +145,20 @@ class CartServiceServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_cart_pb2.Cart, _abc.Awaitable[_cart_pb2.Cart]]:
         """Returns the cart as soon as its context differs from the given one, or after `wait_ms`."""
+
+    @_abc_1.abstractmethod
+    def ExportUserData(
+        self,
+        request: _privacy_pb2.UserDataRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_privacy_pb2.UserData, _abc.Awaitable[_privacy_pb2.UserData]]:
+        """These apply to the cart whose id is the user id."""
+
+    @_abc_1.abstractmethod
+    def EraseUserData(
+        self,
+        request: _privacy_pb2.UserDataRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_privacy_pb2.Erasure, _abc.Awaitable[_privacy_pb2.Erasure]]: ...
 
 def add_CartServiceServicer_to_server(servicer: CartServiceServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

@@ -3,7 +3,7 @@
 from collections.abc import Callable
 from typing import TypeAlias
 
-from dynamo_protos.shop import cart_pb2, cart_pb2_grpc, common_pb2
+from dynamo_protos.shop import cart_pb2, cart_pb2_grpc, common_pb2, privacy_pb2
 from dynamo_shop.cart.documents import CartDraft, CartTable, build_draft
 from dynamo_shop.cart.logic import (
     Cart,
@@ -18,6 +18,7 @@ from dynamo_shop.cart.logic import (
 )
 from dynamo_shop.domain.errors import InvalidArgument
 from dynamo_shop.domain.ids import check_id
+from dynamo_shop.domain.json_messages import build_user_record
 from dynamo_shop.runtime.calls import read_rpc, write_rpc
 from dynamo_shop.runtime.deadline import Deadline
 from dynamo_shop.runtime.failures import after_first_write
@@ -36,7 +37,8 @@ Request: TypeAlias = (
 class CartService(cart_pb2_grpc.CartServiceServicer):
     def __init__(self, host: ServiceHost) -> None:
         self.calls, self._wall_ms = host.calls, host.wall_ms
-        table = CartTable(host.tables.table(CARTS.name), host.wall_ms)
+        self._documents = host.tables.table(CARTS.name)
+        table = CartTable(self._documents, host.wall_ms)
         self._carts = WriteCoalescer[CartDraft](table, build_draft, lambda draft: draft)
 
     @read_rpc
@@ -116,6 +118,22 @@ class CartService(cart_pb2_grpc.CartServiceServicer):
             ids = list(guest.edits)
             await self._change(source, lambda cart: cart.without(ids, now_ms), deadline.left_ms())
         return _to_proto(target, both)
+
+    @read_rpc
+    async def ExportUserData(
+        self, request: privacy_pb2.UserDataRequest, timeout_ms: float
+    ) -> privacy_pb2.UserData:
+        check_id("user_id", request.user_id)
+        cart = _to_proto(request.user_id, await self._carts.read(request.user_id, timeout_ms))
+        return privacy_pb2.UserData(records=[build_user_record("cart", cart)] if cart.lines else [])
+
+    @write_rpc
+    async def EraseUserData(
+        self, request: privacy_pb2.UserDataRequest, timeout_ms: float
+    ) -> privacy_pb2.Erasure:
+        check_id("user_id", request.user_id)
+        await self._documents.map(request.user_id, timeout_ms=timeout_ms).clear()
+        return privacy_pb2.Erasure()
 
     async def _change_line(
         self, request: Request, change: Callable[[Cart], Cart], timeout_ms: float

@@ -64,7 +64,7 @@ def gateway(
         typer.Option(
             envvar="DYNAMO_SIGN_IN_LIMIT",
             callback=_check_rate,
-            help="Logins, registrations and new cards per client address.",
+            help="Requests with a password or a card, per client address.",
         ),
     ] = SIGN_IN_LIMIT,
     trusted_proxy: Annotated[

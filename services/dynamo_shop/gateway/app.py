@@ -13,7 +13,9 @@ from starlette.routing import Route as HttpRoute
 from starlette.types import ASGIApp
 
 from dynamo_shop.domain.errors import ShopError
+from dynamo_shop.gateway import tracking
 from dynamo_shop.gateway.errors import HttpError, hide_card_numbers, not_found, translate_error
+from dynamo_shop.gateway.graphql.endpoint import build_graphql_endpoint
 from dynamo_shop.gateway.guard import Guard
 from dynamo_shop.gateway.rest.endpoints import build_endpoint
 from dynamo_shop.gateway.rest.openapi import OpenApi
@@ -25,10 +27,12 @@ def create_app(gateway: Gateway) -> ASGIApp:
     """Build the application, with the guard outermost so that it covers every response."""
     app = FastAPI(docs_url=None, redoc_url=None, redirect_slashes=False)
     app.openapi = describe_api  # type: ignore[method-assign]  # FastAPI's documented hook
-    app.add_exception_handler(ShopError, _render_error)
-    app.add_exception_handler(HTTPException, _render_error)
-    app.add_exception_handler(ClientDisconnect, _render_error)
+    for kind in (ShopError, HTTPException, ClientDisconnect):
+        app.add_exception_handler(kind, _render_error)
+    app.add_exception_handler(Exception, _render_bug)
     app.add_route("/healthz", _report_health)
+    app.add_api_route("/graphql", build_graphql_endpoint(gateway), methods=["GET", "POST"])
+    app.add_api_websocket_route(tracking.PATH, tracking.Tracking(gateway).serve)
     for route in load_routes():
         methods = ["GET", "HEAD"] if route.method == "GET" else [route.method]
         app.add_api_route(route.path, build_endpoint(gateway, route), methods=methods)
@@ -52,6 +56,7 @@ async def _report_health(request: Request) -> Response:
 async def _render_error(request: Request, error: Exception) -> Response:
     if isinstance(error, ShopError):
         shown = translate_error(error)
+        shown.unknown &= request.method not in ("GET", "HEAD")
         if shown.status == 500:
             cause = hide_card_numbers(str(shown.__cause__))
             structlog.get_logger().error("request failed", reason=shown.reason, cause=cause)
@@ -64,6 +69,13 @@ async def _render_error(request: Request, error: Exception) -> Response:
         refusal = HttpError(405, "METHOD_NOT_ALLOWED", f"this path accepts only {allowed}")
         return refusal.to_response({"allow": allowed})
     return HttpError(status, "MALFORMED", "the request cannot be parsed").to_response()
+
+
+async def _render_bug(request: Request, error: Exception) -> Response:
+    """Starlette raises the error again afterwards, and uvicorn logs it."""
+    shown = translate_error(ShopError())
+    shown.unknown = True
+    return shown.to_response()
 
 
 def _find_methods(request: Request) -> set[str]:

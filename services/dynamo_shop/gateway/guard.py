@@ -68,9 +68,8 @@ class Guard:
         async def send_with_headers(message: Message) -> None:
             if message["type"] == "http.response.start":
                 _add_headers(scope, MutableHeaders(scope=message))
-                route = scope.get("route")
-                name = f"{scope['method']} {route.path}" if _is_served(route, scope) else "other"
-                self._metrics.observe(name, str(message["status"]), time.monotonic() - started_s)
+                elapsed_s = time.monotonic() - started_s
+                self._metrics.observe(name_route(scope), str(message["status"]), elapsed_s)
             await send(message)
 
         try:
@@ -88,9 +87,12 @@ def get_client_ip(scope: Scope) -> str:
     return str(scope["client"][0]) if scope.get("client") else ""
 
 
-def _is_served(route: object, scope: Scope) -> bool:
-    """Return whether the method is the route's own, which keeps metric labels bounded."""
-    return scope["method"] in (getattr(route, "methods", None) or ())
+def name_route(scope: Scope) -> str:
+    """Return a name for metrics and spans that contains no client input."""
+    route, method = scope.get("route"), scope.get("method", "WebSocket")
+    if route is None or method not in (getattr(route, "methods", None) or ("WebSocket",)):
+        return "other"
+    return f"{method} {route.path}"
 
 
 def _check_head(scope: Scope) -> None:

@@ -75,8 +75,6 @@ class Route:
     response: type[Message] | None = None
     peer: str = ""
     """The service's name, if it differs from the .proto file's."""
-    download: tuple[str, str] | None = None
-    """The response fields that hold a raw body and its content type."""
     respond: "Callable[[Visit, Any], Awaitable[Response]] | None" = None
     """Builds the whole HTTP response from the result, for files that need their own headers."""
     body_bytes_max: int = BODY_BYTES_MAX
@@ -120,6 +118,11 @@ class Route:
         return is_public or self.action == "sign_in" or self.cache_s > 0
 
     @cached_property
+    def checks_secret(self) -> bool:
+        """Whether it takes a password or a card, and so has the lower rate limit."""
+        return "password" in self.inputs or "security_code" in self.inputs
+
+    @cached_property
     def inputs(self) -> dict[str, str]:
         """Map each name that a client may send to its field's path."""
         paths = self.accept
@@ -132,7 +135,7 @@ class Route:
     def _find_problems(self) -> list[str]:
         for path in (*self.inputs.values(), *self.bind):
             find_field(self.request_type, path)
-        for path in (*self.hide, *(self.download or ())):
+        for path in self.hide:
             find_field(self.response_type, path)
         if self.owner:
             find_field(find_rpc(self.owner.rpc).response, self.owner.field)

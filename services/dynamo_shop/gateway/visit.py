@@ -28,7 +28,7 @@ from dynamo_shop.gateway.cookies import (
     check_origin,
 )
 from dynamo_shop.gateway.errors import HttpError, invalid, not_found, translate_error
-from dynamo_shop.gateway.guard import RateLimit, get_client_ip
+from dynamo_shop.gateway.guard import RateLimit, get_client_ip, name_route
 from dynamo_shop.gateway.parsing import build_request, find_parent
 from dynamo_shop.gateway.policy import is_allowed
 from dynamo_shop.gateway.route import Owner, Route
@@ -79,8 +79,7 @@ class Gateway:
 
         `anonymous` ignores the credentials. `read_only` waives the CSRF token for a POST.
         """
-        scope = connection.scope
-        name = f"{scope.get('method', 'WebSocket')} {getattr(scope.get('route'), 'path', '')}"
+        name = name_route(connection.scope)
         with tracing.span(name, connection.headers.get(tracing.HEADER, "")):
             async with self._bulkheads.admit(traffic):
                 visit = Visit(self, connection)
@@ -136,7 +135,7 @@ class Visit:
     async def run(self, route: Route, /, **values: Any) -> Any:
         """Authorize and run a route with client input as JSON values. Raises HttpError."""
         self.authorize(route.action)
-        if route.action == "sign_in":
+        if route.checks_secret:
             self.gateway.sign_in_limit.check(self.client_ip)
         request = build_request(route, values)
         for path, binding in route.bind.items():
@@ -241,7 +240,7 @@ class Visit:
     async def _dispatch(self, route: Route, request: Message, values: dict[str, Any]) -> Message:
         if route.owner is not None:
             record = await self._read_owned(route, route.owner, values)
-            if route.owner.rpc == route.rpc and route.handler is None:
+            if route.owner.rpc == route.rpc and not (route.handler or route.accept or route.bind):
                 return record
         if route.handler is not None:
             return await route.handler(self, request)

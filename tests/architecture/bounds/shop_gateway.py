@@ -4,6 +4,8 @@ from bounds.bound import Bound
 
 _ACCOUNTS_TEST = "unit/dynamo_shop/test_shop_accounts.py"
 _REST_TEST = "unit/dynamo_shop/test_shop_gateway_rest.py"
+_GRAPHQL_TEST = "unit/dynamo_shop/test_shop_graphql.py"
+_TRACKING_TEST = "unit/dynamo_shop/test_shop_order_sockets.py"
 
 SHOP_GATEWAY: tuple[Bound, ...] = (
     Bound(
@@ -26,6 +28,38 @@ SHOP_GATEWAY: tuple[Bound, ...] = (
         "the rest are left out",
         "",
         f"{_REST_TEST}::test_bad_input_names_its_fields_and_changes_nothing",
+    ),
+    Bound(
+        "tokens, depth and cost of a GraphQL query",
+        (
+            "dynamo_shop.gateway.graphql.endpoint:TOKENS_MAX",
+            "dynamo_shop.gateway.graphql.cost:DEPTH_MAX",
+            "dynamo_shop.gateway.graphql.cost:COST_MAX",
+        ),
+        "400 before it runs",
+        "",
+        f"{_GRAPHQL_TEST}::test_oversized_queries_do_not_run",
+    ),
+    Bound(
+        "service calls of a GraphQL query",
+        ("dynamo_shop.gateway.graphql.loaders:CALLS_MAX",),
+        "further fields fail with TOO_COMPLEX",
+        "",
+        f"{_GRAPHQL_TEST}::test_lookups_are_batched_and_bounded",
+    ),
+    Bound(
+        "tracking sockets of a user on one gateway",
+        ("dynamo_shop.gateway.tracking:SOCKETS_PER_USER_MAX",),
+        "closed with 4429",
+        "",
+        f"{_TRACKING_TEST}::test_only_the_owner_may_track",
+    ),
+    Bound(
+        "long polls for tracking sockets",
+        ("dynamo_shop.gateway.tracking:LONG_POLLS_MAX",),
+        "further sockets poll every five seconds",
+        "",
+        f"{_TRACKING_TEST}::test_reconnect_resumes_without_a_gap",
     ),
     Bound(
         "characters of a user's name, and of a password",

@@ -279,11 +279,28 @@ async def export(client: Client) -> dict[str, Any]:
             return records
 
 
-async def test_export_covers_other_services(web: Web) -> None:
+async def test_export_and_erasure_cover_other_services(web: Web) -> None:
     await web.stock("mug")
-    ann = await web.sign_up("ann")
-    await ann.ok("PUT", "/api/wishlist/items/mug")
-    records = await export(ann)
-    assert records["account"]["email"] == ann.email
-    assert records["wishlist"] == {"product_ids": ["mug"]}
+    ann, bob = await web.sign_up("ann"), await web.sign_up("bob")
+    order_id = await ann.buy("mug")
+    for user in (ann, bob):
+        await user.ok("PUT", "/api/wishlist/items/mug")
+        await user.ok("POST", "/api/cart/items", product_id="mug", quantity=7)
+        await user.ok("PUT", "/api/products/mug/review", stars=5, text=f"By {user.email}")
+    await ann.ok("PUT", "/api/me/notification-preferences", phone="+33123456789")
+    records, others = await export(ann), await export(bob)
+    assert {"account", "cart", "order", "review", "wishlist"} <= set(records)
+    assert records["order"]["address"]["street_address"] == ADDRESS["street_address"]
+    assert "+33123456789" in repr(records)
+    assert bob.email not in repr(records)
     assert (await ann.get("/api/me/export?page_token=vault/")).status_code == 422
+
+    assert (await ann.ok("POST", "/api/me/erase", password=PASSWORD))["pending"], "on its way"
+    await web.call("order.Cancel", order_id=order_id, request_id="cancel")
+    assert await find_servicer(web, "user").privacy.on_timer(ann.user_id, 0) is None
+    expiring = {"shop_saga", "shop_event"}
+    for table, rows in web.shop.tables.dump().items():
+        for secret in (ann.email, ADDRESS["street_address"], "+33123456789"):
+            assert table in expiring or secret not in repr(rows), table
+    assert not (await web.call("cart.GetCart", cart_id=ann.user_id)).lines
+    assert await export(bob) == others

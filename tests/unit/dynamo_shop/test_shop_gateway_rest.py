@@ -191,6 +191,9 @@ async def test_size_limits(web: Web) -> None:
 
     guest = web.guest()
     assert (await guest.post("/api/cart/items", content=stream(), headers=JSON)).status_code == 413
+    upload = stream()
+    assert (await guest.post("/api/admin/media", content=upload, headers=JSON)).status_code == 401
+    assert len([chunk async for chunk in upload]) > BODY_BYTES_MAX // 1024, "nothing was read"
     assert (await guest.get("/api/cart", headers={"x": "x" * HEAD_BYTES_MAX})).status_code == 431
 
 

@@ -13,12 +13,15 @@ from dynamo_shop.gateway.errors import HttpError, invalid
 from dynamo_shop.gateway.guard import BODY_LIMIT
 from dynamo_shop.gateway.parsing import decode_body, decode_texts
 from dynamo_shop.gateway.rest.validators import is_current
-from dynamo_shop.gateway.route import Route
+from dynamo_shop.gateway.route import BODY_BYTES_MAX, Route
 from dynamo_shop.gateway.visit import Gateway
 
 
 def build_endpoint(gateway: Gateway, route: Route) -> Callable[[Request], Awaitable[Response]]:
     async def endpoint(request: Request) -> Response:
+        if route.body_bytes_max > BODY_BYTES_MAX:  # only permitted callers may send that much
+            async with gateway.visit(request, route.traffic) as visit:
+                visit.authorize(route.action)
         # A slow upload must not occupy a bulkhead slot, so the body is read first.
         request.scope[BODY_LIMIT] = route.body_bytes_max
         body = await request.body()
@@ -61,10 +64,6 @@ def _decode_input(route: Route, request: Request, body: bytes) -> dict[str, Any]
 
 
 def _render(route: Route, result: Message) -> Response:
-    if route.download:
-        data, content_type = (getattr(result, name) for name in route.download)
-        sandbox = {"content-security-policy": "default-src 'none'; sandbox"}
-        return Response(data, media_type=content_type, headers=sandbox)
     values = to_json(result)
     for path in route.hide:
         _remove(values, path.split("."))

@@ -63,7 +63,7 @@ class OpenApi:
         error = {"description": "An error", "content": _as_json(_refer("Error"))}
         success = {
             "description": "Success",
-            "content": {"*/*": {}} if route.download or route.respond else result,
+            "content": {"*/*": {}} if route.respond else result,
         }
         operation: Schema = {
             "operationId": "_".join([route.method.lower(), *_split_path(route.path)]),

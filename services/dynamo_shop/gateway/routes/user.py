@@ -9,15 +9,9 @@ from dynamo_shop.gateway.visit import Visit
 _MyRoute = partial(Route, bind={"user_id": USER_ID}, lane="checkout")
 
 
-async def _tokenize(visit: Visit, request: vault_pb2.TokenizeRequest) -> vault_pb2.Card:
-    """The number goes straight to the vault. The rate limit slows the testing of stolen cards."""
-    visit.gateway.sign_in_limit.check(visit.client_ip)
-    card: vault_pb2.Card = await visit.call("vault.Tokenize", request)
-    return card
-
-
 async def _save_card(visit: Visit, request: vault_pb2.TokenizeRequest) -> vault_pb2.Card:
-    card = await _tokenize(visit, request)
+    """The number goes only to the vault."""
+    card: vault_pb2.Card = await visit.call("vault.Tokenize", request)
     await visit.call("user.SaveCard", user_id=visit.user_id, card_token=card.card_token)
     return card
 
@@ -60,7 +54,6 @@ TOKENIZE_CARD = _MyRoute(
     "Get a token for a card without saving it to your account.",
     accept=ALL,
     hide=("fingerprint",),
-    handler=_tokenize,
 )
 SAVE_CARD = _MyRoute(
     "POST /api/me/cards",
