@@ -132,8 +132,8 @@ class ShopLayout(NamedTuple):
                 self._program("vault", self.vault, *self._seeds(), *self._key()),
                 self._services("shop", self.shop),
                 *(self._services(name, self.apart_at(name), name) for name in self.apart),
-                self._gateway(),
             ],
+            [self._gateway()],
         ]
 
     def _address(self, offset: int) -> str:

@@ -296,7 +296,7 @@ async def test_export_and_erasure_cover_other_services(web: Web) -> None:
     assert (await ann.get("/api/me/export?page_token=vault/")).status_code == 422
 
     assert (await ann.ok("POST", "/api/me/erase", password=PASSWORD))["pending"], "on its way"
-    await web.call("order.Cancel", order_id=order_id, request_id="cancel")
+    await web.call("order.Cancel", order_id=order_id)
     assert await find_servicer(web, "user").privacy.on_timer(ann.user_id, 0) is None
     expiring = {"shop_saga", "shop_event"}
     for table, rows in web.shop.tables.dump().items():
