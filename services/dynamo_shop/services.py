@@ -1,13 +1,16 @@
 """The service registry, keyed by the names that `dynamo-shop serve` accepts."""
 
 from dynamo_shop.ads.servicer import SERVICE as ADS
+from dynamo_shop.analytics.servicer import SERVICE as ANALYTICS
 from dynamo_shop.cart.servicer import SERVICE as CART
 from dynamo_shop.catalog.servicer import SERVICE as CATALOG
 from dynamo_shop.checkout.servicer import SERVICE as CHECKOUT
+from dynamo_shop.clickstream.servicer import SERVICE as CLICKSTREAM
 from dynamo_shop.config.servicer import SERVICE as CONFIG
 from dynamo_shop.currency.servicer import SERVICE as CURRENCY
 from dynamo_shop.email.servicer import SERVICE as EMAIL
 from dynamo_shop.events.servicer import SERVICE as EVENTS
+from dynamo_shop.experiment.servicer import SERVICE as EXPERIMENT
 from dynamo_shop.fraud.servicer import SERVICE as FRAUD
 from dynamo_shop.hipstershop.servicer import SERVICE as HIPSTERSHOP
 from dynamo_shop.inventory.servicer import SERVICE as INVENTORY
@@ -17,6 +20,7 @@ from dynamo_shop.order.servicer import SERVICE as ORDER
 from dynamo_shop.payment.servicer import SERVICE as PAYMENT
 from dynamo_shop.pricing.servicer import SERVICE as PRICING
 from dynamo_shop.recommendation.servicer import SERVICE as RECOMMENDATION
+from dynamo_shop.replenishment.servicer import SERVICE as REPLENISHMENT
 from dynamo_shop.review.servicer import SERVICE as REVIEW
 from dynamo_shop.runtime.service import Service
 from dynamo_shop.search.servicer import SERVICE as SEARCH
@@ -48,6 +52,10 @@ _ALL = (
     FRAUD,
     CURRENCY,
     RECOMMENDATION,
+    CLICKSTREAM,
+    EXPERIMENT,
+    REPLENISHMENT,
+    ANALYTICS,
     ADS,
     EMAIL,
     NOTIFICATION,

@@ -4,6 +4,7 @@ import grpc
 import warnings
 
 from dynamo_protos.shop import clickstream_pb2 as dynamo__protos_dot_shop_dot_clickstream__pb2
+from dynamo_protos.shop import privacy_pb2 as dynamo__protos_dot_shop_dot_privacy__pb2
 
 GRPC_GENERATED_VERSION = '1.76.0'
 GRPC_VERSION = grpc.__version__
@@ -44,6 +45,16 @@ class ClickstreamServiceStub(object):
                 request_serializer=dynamo__protos_dot_shop_dot_clickstream__pb2.ListClicksRequest.SerializeToString,
                 response_deserializer=dynamo__protos_dot_shop_dot_clickstream__pb2.Clicks.FromString,
                 _registered_method=True)
+        self.ExportUserData = channel.unary_unary(
+                '/shop.v1.ClickstreamService/ExportUserData',
+                request_serializer=dynamo__protos_dot_shop_dot_privacy__pb2.UserDataRequest.SerializeToString,
+                response_deserializer=dynamo__protos_dot_shop_dot_privacy__pb2.UserData.FromString,
+                _registered_method=True)
+        self.EraseUserData = channel.unary_unary(
+                '/shop.v1.ClickstreamService/EraseUserData',
+                request_serializer=dynamo__protos_dot_shop_dot_privacy__pb2.UserDataRequest.SerializeToString,
+                response_deserializer=dynamo__protos_dot_shop_dot_privacy__pb2.Erasure.FromString,
+                _registered_method=True)
 
 
 class ClickstreamServiceServicer(object):
@@ -63,6 +74,18 @@ class ClickstreamServiceServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def ExportUserData(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def EraseUserData(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
 
 def add_ClickstreamServiceServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -75,6 +98,16 @@ def add_ClickstreamServiceServicer_to_server(servicer, server):
                     servicer.ListClicks,
                     request_deserializer=dynamo__protos_dot_shop_dot_clickstream__pb2.ListClicksRequest.FromString,
                     response_serializer=dynamo__protos_dot_shop_dot_clickstream__pb2.Clicks.SerializeToString,
+            ),
+            'ExportUserData': grpc.unary_unary_rpc_method_handler(
+                    servicer.ExportUserData,
+                    request_deserializer=dynamo__protos_dot_shop_dot_privacy__pb2.UserDataRequest.FromString,
+                    response_serializer=dynamo__protos_dot_shop_dot_privacy__pb2.UserData.SerializeToString,
+            ),
+            'EraseUserData': grpc.unary_unary_rpc_method_handler(
+                    servicer.EraseUserData,
+                    request_deserializer=dynamo__protos_dot_shop_dot_privacy__pb2.UserDataRequest.FromString,
+                    response_serializer=dynamo__protos_dot_shop_dot_privacy__pb2.Erasure.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -131,6 +164,60 @@ class ClickstreamService(object):
             '/shop.v1.ClickstreamService/ListClicks',
             dynamo__protos_dot_shop_dot_clickstream__pb2.ListClicksRequest.SerializeToString,
             dynamo__protos_dot_shop_dot_clickstream__pb2.Clicks.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ExportUserData(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/shop.v1.ClickstreamService/ExportUserData',
+            dynamo__protos_dot_shop_dot_privacy__pb2.UserDataRequest.SerializeToString,
+            dynamo__protos_dot_shop_dot_privacy__pb2.UserData.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def EraseUserData(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/shop.v1.ClickstreamService/EraseUserData',
+            dynamo__protos_dot_shop_dot_privacy__pb2.UserDataRequest.SerializeToString,
+            dynamo__protos_dot_shop_dot_privacy__pb2.Erasure.FromString,
             options,
             channel_credentials,
             insecure,

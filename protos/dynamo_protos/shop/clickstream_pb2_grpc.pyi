@@ -5,6 +5,7 @@ What visitors view and click. Events also go to the topic `clicks`, without thei
 
 from collections import abc as _abc
 from dynamo_protos.shop import clickstream_pb2 as _clickstream_pb2
+from dynamo_protos.shop import privacy_pb2 as _privacy_pb2
 from grpc import aio as _aio
 import abc as _abc_1
 import grpc as _grpc
@@ -35,6 +36,8 @@ class ClickstreamServiceStub:
     """Records 1 to 50 events of one visitor, or none if one is invalid. Safe to repeat."""
     ListClicks: _grpc.UnaryUnaryMultiCallable[_clickstream_pb2.ListClicksRequest, _clickstream_pb2.Clicks]
     """Returns a visitor's latest 200 events of the last 30 days, newest first."""
+    ExportUserData: _grpc.UnaryUnaryMultiCallable[_privacy_pb2.UserDataRequest, _privacy_pb2.UserData]
+    EraseUserData: _grpc.UnaryUnaryMultiCallable[_privacy_pb2.UserDataRequest, _privacy_pb2.Erasure]
 
 @_typing.type_check_only
 class ClickstreamServiceAsyncStub(ClickstreamServiceStub):
@@ -43,6 +46,8 @@ class ClickstreamServiceAsyncStub(ClickstreamServiceStub):
     """Records 1 to 50 events of one visitor, or none if one is invalid. Safe to repeat."""
     ListClicks: _aio.UnaryUnaryMultiCallable[_clickstream_pb2.ListClicksRequest, _clickstream_pb2.Clicks]  # type: ignore[assignment]
     """Returns a visitor's latest 200 events of the last 30 days, newest first."""
+    ExportUserData: _aio.UnaryUnaryMultiCallable[_privacy_pb2.UserDataRequest, _privacy_pb2.UserData]  # type: ignore[assignment]
+    EraseUserData: _aio.UnaryUnaryMultiCallable[_privacy_pb2.UserDataRequest, _privacy_pb2.Erasure]  # type: ignore[assignment]
 
 class ClickstreamServiceServicer(metaclass=_abc_1.ABCMeta):
     @_abc_1.abstractmethod
@@ -60,5 +65,19 @@ class ClickstreamServiceServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_clickstream_pb2.Clicks, _abc.Awaitable[_clickstream_pb2.Clicks]]:
         """Returns a visitor's latest 200 events of the last 30 days, newest first."""
+
+    @_abc_1.abstractmethod
+    def ExportUserData(
+        self,
+        request: _privacy_pb2.UserDataRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_privacy_pb2.UserData, _abc.Awaitable[_privacy_pb2.UserData]]: ...
+
+    @_abc_1.abstractmethod
+    def EraseUserData(
+        self,
+        request: _privacy_pb2.UserDataRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_privacy_pb2.Erasure, _abc.Awaitable[_privacy_pb2.Erasure]]: ...
 
 def add_ClickstreamServiceServicer_to_server(servicer: ClickstreamServiceServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

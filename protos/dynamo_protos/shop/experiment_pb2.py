@@ -22,9 +22,10 @@ _runtime_version.ValidateProtobufRuntimeVersion(
 _sym_db = _symbol_database.Default()
 
 
+from dynamo_protos.shop import privacy_pb2 as dynamo__protos_dot_shop_dot_privacy__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n#dynamo_protos/shop/experiment.proto\x12\x07shop.v1\"1\n\x11\x45xperimentVariant\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x0e\n\x06weight\x18\x02 \x01(\x05\"v\n\nExperiment\x12\x15\n\rexperiment_id\x18\x01 \x01(\t\x12,\n\x08variants\x18\x02 \x03(\x0b\x32\x1a.shop.v1.ExperimentVariant\x12\x0f\n\x07running\x18\x03 \x01(\x08\x12\x12\n\ncreated_ms\x18\x04 \x01(\x03\"\x18\n\x16ListExperimentsRequest\"7\n\x0b\x45xperiments\x12(\n\x0b\x65xperiments\x18\x01 \x03(\x0b\x32\x13.shop.v1.Experiment\"*\n\x11\x45xperimentRequest\x12\x15\n\rexperiment_id\x18\x01 \x01(\t\":\n\rExposeRequest\x12\x15\n\rexperiment_id\x18\x01 \x01(\t\x12\x12\n\nvisitor_id\x18\x02 \x01(\t\"W\n\x08\x45xposure\x12\x15\n\rexperiment_id\x18\x01 \x01(\t\x12\x0f\n\x07variant\x18\x02 \x01(\t\x12\x10\n\x08\x66irst_ms\x18\x03 \x01(\x03\x12\x11\n\tconverted\x18\x04 \x01(\x08\"\x7f\n\rVariantResult\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x10\n\x08visitors\x18\x02 \x01(\x03\x12\x13\n\x0b\x63onversions\x18\x03 \x01(\x03\x12\x17\n\x0f\x63onversion_rate\x18\x04 \x01(\x01\x12\x14\n\x07p_value\x18\x05 \x01(\x01H\x00\x88\x01\x01\x42\n\n\x08_p_value\"\x8d\x01\n\x11\x45xperimentResults\x12(\n\x08variants\x18\x01 \x03(\x0b\x32\x16.shop.v1.VariantResult\x12\x1c\n\x14sample_ratio_p_value\x18\x02 \x01(\x01\x12\x1d\n\x15sample_ratio_mismatch\x18\x03 \x01(\x08\x12\x11\n\ttruncated\x18\x04 \x01(\x08\x32\xd9\x02\n\x11\x45xperimentService\x12\x39\n\rPutExperiment\x12\x13.shop.v1.Experiment\x1a\x13.shop.v1.Experiment\x12\x44\n\x10\x44\x65leteExperiment\x12\x1a.shop.v1.ExperimentRequest\x1a\x14.shop.v1.Experiments\x12H\n\x0fListExperiments\x12\x1f.shop.v1.ListExperimentsRequest\x1a\x14.shop.v1.Experiments\x12\x33\n\x06\x45xpose\x12\x16.shop.v1.ExposeRequest\x1a\x11.shop.v1.Exposure\x12\x44\n\nGetResults\x12\x1a.shop.v1.ExperimentRequest\x1a\x1a.shop.v1.ExperimentResultsB1\n\x07shop.v1B\x14\x45xperimentOuterClassZ\x10\x64ynamo-kv/shopv1b\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n#dynamo_protos/shop/experiment.proto\x12\x07shop.v1\x1a dynamo_protos/shop/privacy.proto\"1\n\x11\x45xperimentVariant\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x0e\n\x06weight\x18\x02 \x01(\x05\"v\n\nExperiment\x12\x15\n\rexperiment_id\x18\x01 \x01(\t\x12,\n\x08variants\x18\x02 \x03(\x0b\x32\x1a.shop.v1.ExperimentVariant\x12\x0f\n\x07running\x18\x03 \x01(\x08\x12\x12\n\ncreated_ms\x18\x04 \x01(\x03\"\x18\n\x16ListExperimentsRequest\"7\n\x0b\x45xperiments\x12(\n\x0b\x65xperiments\x18\x01 \x03(\x0b\x32\x13.shop.v1.Experiment\"*\n\x11\x45xperimentRequest\x12\x15\n\rexperiment_id\x18\x01 \x01(\t\":\n\rExposeRequest\x12\x15\n\rexperiment_id\x18\x01 \x01(\t\x12\x12\n\nvisitor_id\x18\x02 \x01(\t\"W\n\x08\x45xposure\x12\x15\n\rexperiment_id\x18\x01 \x01(\t\x12\x0f\n\x07variant\x18\x02 \x01(\t\x12\x10\n\x08\x66irst_ms\x18\x03 \x01(\x03\x12\x11\n\tconverted\x18\x04 \x01(\x08\"\x7f\n\rVariantResult\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x10\n\x08visitors\x18\x02 \x01(\x03\x12\x13\n\x0b\x63onversions\x18\x03 \x01(\x03\x12\x17\n\x0f\x63onversion_rate\x18\x04 \x01(\x01\x12\x14\n\x07p_value\x18\x05 \x01(\x01H\x00\x88\x01\x01\x42\n\n\x08_p_value\"\x8d\x01\n\x11\x45xperimentResults\x12(\n\x08variants\x18\x01 \x03(\x0b\x32\x16.shop.v1.VariantResult\x12\x1c\n\x14sample_ratio_p_value\x18\x02 \x01(\x01\x12\x1d\n\x15sample_ratio_mismatch\x18\x03 \x01(\x08\x12\x11\n\ttruncated\x18\x04 \x01(\x08\x32\xd5\x03\n\x11\x45xperimentService\x12\x39\n\rPutExperiment\x12\x13.shop.v1.Experiment\x1a\x13.shop.v1.Experiment\x12\x44\n\x10\x44\x65leteExperiment\x12\x1a.shop.v1.ExperimentRequest\x1a\x14.shop.v1.Experiments\x12H\n\x0fListExperiments\x12\x1f.shop.v1.ListExperimentsRequest\x1a\x14.shop.v1.Experiments\x12\x33\n\x06\x45xpose\x12\x16.shop.v1.ExposeRequest\x1a\x11.shop.v1.Exposure\x12\x44\n\nGetResults\x12\x1a.shop.v1.ExperimentRequest\x1a\x1a.shop.v1.ExperimentResults\x12=\n\x0e\x45xportUserData\x12\x18.shop.v1.UserDataRequest\x1a\x11.shop.v1.UserData\x12;\n\rEraseUserData\x12\x18.shop.v1.UserDataRequest\x1a\x10.shop.v1.ErasureB1\n\x07shop.v1B\x14\x45xperimentOuterClassZ\x10\x64ynamo-kv/shopv1b\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -32,24 +33,24 @@ _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'dynamo_protos.shop.experime
 if not _descriptor._USE_C_DESCRIPTORS:
   _globals['DESCRIPTOR']._loaded_options = None
   _globals['DESCRIPTOR']._serialized_options = b'\n\007shop.v1B\024ExperimentOuterClassZ\020dynamo-kv/shopv1'
-  _globals['_EXPERIMENTVARIANT']._serialized_start=48
-  _globals['_EXPERIMENTVARIANT']._serialized_end=97
-  _globals['_EXPERIMENT']._serialized_start=99
-  _globals['_EXPERIMENT']._serialized_end=217
-  _globals['_LISTEXPERIMENTSREQUEST']._serialized_start=219
-  _globals['_LISTEXPERIMENTSREQUEST']._serialized_end=243
-  _globals['_EXPERIMENTS']._serialized_start=245
-  _globals['_EXPERIMENTS']._serialized_end=300
-  _globals['_EXPERIMENTREQUEST']._serialized_start=302
-  _globals['_EXPERIMENTREQUEST']._serialized_end=344
-  _globals['_EXPOSEREQUEST']._serialized_start=346
-  _globals['_EXPOSEREQUEST']._serialized_end=404
-  _globals['_EXPOSURE']._serialized_start=406
-  _globals['_EXPOSURE']._serialized_end=493
-  _globals['_VARIANTRESULT']._serialized_start=495
-  _globals['_VARIANTRESULT']._serialized_end=622
-  _globals['_EXPERIMENTRESULTS']._serialized_start=625
-  _globals['_EXPERIMENTRESULTS']._serialized_end=766
-  _globals['_EXPERIMENTSERVICE']._serialized_start=769
-  _globals['_EXPERIMENTSERVICE']._serialized_end=1114
+  _globals['_EXPERIMENTVARIANT']._serialized_start=82
+  _globals['_EXPERIMENTVARIANT']._serialized_end=131
+  _globals['_EXPERIMENT']._serialized_start=133
+  _globals['_EXPERIMENT']._serialized_end=251
+  _globals['_LISTEXPERIMENTSREQUEST']._serialized_start=253
+  _globals['_LISTEXPERIMENTSREQUEST']._serialized_end=277
+  _globals['_EXPERIMENTS']._serialized_start=279
+  _globals['_EXPERIMENTS']._serialized_end=334
+  _globals['_EXPERIMENTREQUEST']._serialized_start=336
+  _globals['_EXPERIMENTREQUEST']._serialized_end=378
+  _globals['_EXPOSEREQUEST']._serialized_start=380
+  _globals['_EXPOSEREQUEST']._serialized_end=438
+  _globals['_EXPOSURE']._serialized_start=440
+  _globals['_EXPOSURE']._serialized_end=527
+  _globals['_VARIANTRESULT']._serialized_start=529
+  _globals['_VARIANTRESULT']._serialized_end=656
+  _globals['_EXPERIMENTRESULTS']._serialized_start=659
+  _globals['_EXPERIMENTRESULTS']._serialized_end=800
+  _globals['_EXPERIMENTSERVICE']._serialized_start=803
+  _globals['_EXPERIMENTSERVICE']._serialized_end=1272
 # @@protoc_insertion_point(module_scope)

@@ -5,6 +5,7 @@ A/B experiments. A visitor's variant is a hash of the experiment's and the visit
 
 from collections import abc as _abc
 from dynamo_protos.shop import experiment_pb2 as _experiment_pb2
+from dynamo_protos.shop import privacy_pb2 as _privacy_pb2
 from grpc import aio as _aio
 import abc as _abc_1
 import grpc as _grpc
@@ -43,6 +44,8 @@ class ExperimentServiceStub:
     experiment is not running or the user has opted out.
     """
     GetResults: _grpc.UnaryUnaryMultiCallable[_experiment_pb2.ExperimentRequest, _experiment_pb2.ExperimentResults]
+    ExportUserData: _grpc.UnaryUnaryMultiCallable[_privacy_pb2.UserDataRequest, _privacy_pb2.UserData]
+    EraseUserData: _grpc.UnaryUnaryMultiCallable[_privacy_pb2.UserDataRequest, _privacy_pb2.Erasure]
 
 @_typing.type_check_only
 class ExperimentServiceAsyncStub(ExperimentServiceStub):
@@ -59,6 +62,8 @@ class ExperimentServiceAsyncStub(ExperimentServiceStub):
     experiment is not running or the user has opted out.
     """
     GetResults: _aio.UnaryUnaryMultiCallable[_experiment_pb2.ExperimentRequest, _experiment_pb2.ExperimentResults]  # type: ignore[assignment]
+    ExportUserData: _aio.UnaryUnaryMultiCallable[_privacy_pb2.UserDataRequest, _privacy_pb2.UserData]  # type: ignore[assignment]
+    EraseUserData: _aio.UnaryUnaryMultiCallable[_privacy_pb2.UserDataRequest, _privacy_pb2.Erasure]  # type: ignore[assignment]
 
 class ExperimentServiceServicer(metaclass=_abc_1.ABCMeta):
     @_abc_1.abstractmethod
@@ -102,5 +107,19 @@ class ExperimentServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _experiment_pb2.ExperimentRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_experiment_pb2.ExperimentResults, _abc.Awaitable[_experiment_pb2.ExperimentResults]]: ...
+
+    @_abc_1.abstractmethod
+    def ExportUserData(
+        self,
+        request: _privacy_pb2.UserDataRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_privacy_pb2.UserData, _abc.Awaitable[_privacy_pb2.UserData]]: ...
+
+    @_abc_1.abstractmethod
+    def EraseUserData(
+        self,
+        request: _privacy_pb2.UserDataRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_privacy_pb2.Erasure, _abc.Awaitable[_privacy_pb2.Erasure]]: ...
 
 def add_ExperimentServiceServicer_to_server(servicer: ExperimentServiceServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

@@ -137,6 +137,31 @@ class RecommendRequest(_message.Message):
 Global___RecommendRequest: _TypeAlias = RecommendRequest  # noqa: Y015
 
 @_typing.final
+class ProductListRequest(_message.Message):
+    """The request of the REST routes that fix the method."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    PRODUCT_ID_FIELD_NUMBER: _builtins.int
+    LIMIT_FIELD_NUMBER: _builtins.int
+    product_id: _builtins.str
+    limit: _builtins.int
+    """1 to 50; 0 means 5."""
+    def __init__(
+        self,
+        *,
+        product_id: _builtins.str = ...,
+        limit: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["limit", b"limit", "product_id", b"product_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ProductListRequest: _TypeAlias = ProductListRequest  # noqa: Y015
+
+@_typing.final
 class Recommendations(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 

@@ -3,6 +3,7 @@
 import grpc
 import warnings
 
+from dynamo_protos.shop import privacy_pb2 as dynamo__protos_dot_shop_dot_privacy__pb2
 from dynamo_protos.shop import recommendation_pb2 as dynamo__protos_dot_shop_dot_recommendation__pb2
 
 GRPC_GENERATED_VERSION = '1.76.0'
@@ -54,6 +55,16 @@ class RecommendationServiceStub(object):
                 request_serializer=dynamo__protos_dot_shop_dot_recommendation__pb2.ActivateModelRequest.SerializeToString,
                 response_deserializer=dynamo__protos_dot_shop_dot_recommendation__pb2.ModelVersions.FromString,
                 _registered_method=True)
+        self.ExportUserData = channel.unary_unary(
+                '/shop.v1.RecommendationService/ExportUserData',
+                request_serializer=dynamo__protos_dot_shop_dot_privacy__pb2.UserDataRequest.SerializeToString,
+                response_deserializer=dynamo__protos_dot_shop_dot_privacy__pb2.UserData.FromString,
+                _registered_method=True)
+        self.EraseUserData = channel.unary_unary(
+                '/shop.v1.RecommendationService/EraseUserData',
+                request_serializer=dynamo__protos_dot_shop_dot_privacy__pb2.UserDataRequest.SerializeToString,
+                response_deserializer=dynamo__protos_dot_shop_dot_privacy__pb2.Erasure.FromString,
+                _registered_method=True)
 
 
 class RecommendationServiceServicer(object):
@@ -87,6 +98,18 @@ class RecommendationServiceServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def ExportUserData(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def EraseUserData(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
 
 def add_RecommendationServiceServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -109,6 +132,16 @@ def add_RecommendationServiceServicer_to_server(servicer, server):
                     servicer.ActivateModel,
                     request_deserializer=dynamo__protos_dot_shop_dot_recommendation__pb2.ActivateModelRequest.FromString,
                     response_serializer=dynamo__protos_dot_shop_dot_recommendation__pb2.ModelVersions.SerializeToString,
+            ),
+            'ExportUserData': grpc.unary_unary_rpc_method_handler(
+                    servicer.ExportUserData,
+                    request_deserializer=dynamo__protos_dot_shop_dot_privacy__pb2.UserDataRequest.FromString,
+                    response_serializer=dynamo__protos_dot_shop_dot_privacy__pb2.UserData.SerializeToString,
+            ),
+            'EraseUserData': grpc.unary_unary_rpc_method_handler(
+                    servicer.EraseUserData,
+                    request_deserializer=dynamo__protos_dot_shop_dot_privacy__pb2.UserDataRequest.FromString,
+                    response_serializer=dynamo__protos_dot_shop_dot_privacy__pb2.Erasure.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -219,6 +252,60 @@ class RecommendationService(object):
             '/shop.v1.RecommendationService/ActivateModel',
             dynamo__protos_dot_shop_dot_recommendation__pb2.ActivateModelRequest.SerializeToString,
             dynamo__protos_dot_shop_dot_recommendation__pb2.ModelVersions.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ExportUserData(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/shop.v1.RecommendationService/ExportUserData',
+            dynamo__protos_dot_shop_dot_privacy__pb2.UserDataRequest.SerializeToString,
+            dynamo__protos_dot_shop_dot_privacy__pb2.UserData.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def EraseUserData(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/shop.v1.RecommendationService/EraseUserData',
+            dynamo__protos_dot_shop_dot_privacy__pb2.UserDataRequest.SerializeToString,
+            dynamo__protos_dot_shop_dot_privacy__pb2.Erasure.FromString,
             options,
             channel_credentials,
             insecure,

@@ -4,6 +4,7 @@ isort:skip_file
 Recommendations from the models that `dynamo-shop learn` stores."""
 
 from collections import abc as _abc
+from dynamo_protos.shop import privacy_pb2 as _privacy_pb2
 from dynamo_protos.shop import recommendation_pb2 as _recommendation_pb2
 from grpc import aio as _aio
 import abc as _abc_1
@@ -39,6 +40,8 @@ class RecommendationServiceStub:
     """Lists the three latest model versions, newest first."""
     ActivateModel: _grpc.UnaryUnaryMultiCallable[_recommendation_pb2.ActivateModelRequest, _recommendation_pb2.ModelVersions]
     """Serves another listed version. Other processes follow within five seconds."""
+    ExportUserData: _grpc.UnaryUnaryMultiCallable[_privacy_pb2.UserDataRequest, _privacy_pb2.UserData]
+    EraseUserData: _grpc.UnaryUnaryMultiCallable[_privacy_pb2.UserDataRequest, _privacy_pb2.Erasure]
 
 @_typing.type_check_only
 class RecommendationServiceAsyncStub(RecommendationServiceStub):
@@ -51,6 +54,8 @@ class RecommendationServiceAsyncStub(RecommendationServiceStub):
     """Lists the three latest model versions, newest first."""
     ActivateModel: _aio.UnaryUnaryMultiCallable[_recommendation_pb2.ActivateModelRequest, _recommendation_pb2.ModelVersions]  # type: ignore[assignment]
     """Serves another listed version. Other processes follow within five seconds."""
+    ExportUserData: _aio.UnaryUnaryMultiCallable[_privacy_pb2.UserDataRequest, _privacy_pb2.UserData]  # type: ignore[assignment]
+    EraseUserData: _aio.UnaryUnaryMultiCallable[_privacy_pb2.UserDataRequest, _privacy_pb2.Erasure]  # type: ignore[assignment]
 
 class RecommendationServiceServicer(metaclass=_abc_1.ABCMeta):
     @_abc_1.abstractmethod
@@ -84,5 +89,19 @@ class RecommendationServiceServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_recommendation_pb2.ModelVersions, _abc.Awaitable[_recommendation_pb2.ModelVersions]]:
         """Serves another listed version. Other processes follow within five seconds."""
+
+    @_abc_1.abstractmethod
+    def ExportUserData(
+        self,
+        request: _privacy_pb2.UserDataRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_privacy_pb2.UserData, _abc.Awaitable[_privacy_pb2.UserData]]: ...
+
+    @_abc_1.abstractmethod
+    def EraseUserData(
+        self,
+        request: _privacy_pb2.UserDataRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_privacy_pb2.Erasure, _abc.Awaitable[_privacy_pb2.Erasure]]: ...
 
 def add_RecommendationServiceServicer_to_server(servicer: RecommendationServiceServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

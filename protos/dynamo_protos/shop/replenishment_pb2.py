@@ -24,7 +24,7 @@ _sym_db = _symbol_database.Default()
 
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n&dynamo_protos/shop/replenishment.proto\x12\x07shop.v1\"u\n\x08\x46orecast\x12\x12\n\nproduct_id\x18\x01 \x01(\t\x12\x13\n\x0b\x64\x61ily_units\x18\x02 \x03(\x01\x12\x13\n\x0b\x65rror_units\x18\x03 \x01(\x01\x12\x15\n\rreorder_point\x18\x04 \x01(\x03\x12\x14\n\x0ctarget_units\x18\x05 \x01(\x03\"1\n\tForecasts\x12$\n\tforecasts\x18\x01 \x03(\x0b\x32\x11.shop.v1.Forecast\"(\n\x12GetForecastRequest\x12\x12\n\nproduct_id\x18\x01 \x01(\t\"\x9b\x01\n\rPurchaseOrder\x12\x12\n\nproduct_id\x18\x01 \x01(\t\x12\x0e\n\x06number\x18\x02 \x01(\x03\x12\x10\n\x08quantity\x18\x03 \x01(\x03\x12*\n\x05state\x18\x04 \x01(\x0e\x32\x1b.shop.v1.PurchaseOrderState\x12\x12\n\ncreated_ms\x18\x05 \x01(\x03\x12\x14\n\x0cwarehouse_id\x18\x06 \x01(\t\"/\n\x19ListPurchaseOrdersRequest\x12\x12\n\npage_token\x18\x01 \x01(\t\"f\n\x1aListPurchaseOrdersResponse\x12/\n\x0fpurchase_orders\x18\x01 \x03(\x0b\x32\x16.shop.v1.PurchaseOrder\x12\x17\n\x0fnext_page_token\x18\x02 \x01(\t\"\x83\x01\n\x1b\x41\x64vancePurchaseOrderRequest\x12\x12\n\nproduct_id\x18\x01 \x01(\t\x12\x0e\n\x06number\x18\x02 \x01(\x03\x12*\n\x05state\x18\x03 \x01(\x0e\x32\x1b.shop.v1.PurchaseOrderState\x12\x14\n\x0cwarehouse_id\x18\x04 \x01(\t*\xea\x01\n\x12PurchaseOrderState\x12$\n PURCHASE_ORDER_STATE_UNSPECIFIED\x10\x00\x12!\n\x1dPURCHASE_ORDER_STATE_PROPOSED\x10\x01\x12 \n\x1cPURCHASE_ORDER_STATE_ORDERED\x10\x02\x12\"\n\x1ePURCHASE_ORDER_STATE_RECEIVING\x10\x03\x12!\n\x1dPURCHASE_ORDER_STATE_RECEIVED\x10\x04\x12\"\n\x1ePURCHASE_ORDER_STATE_CANCELLED\x10\x05\x32\xc2\x02\n\x14ReplenishmentService\x12\x36\n\x0cPutForecasts\x12\x12.shop.v1.Forecasts\x1a\x12.shop.v1.Forecasts\x12=\n\x0bGetForecast\x12\x1b.shop.v1.GetForecastRequest\x1a\x11.shop.v1.Forecast\x12]\n\x12ListPurchaseOrders\x12\".shop.v1.ListPurchaseOrdersRequest\x1a#.shop.v1.ListPurchaseOrdersResponse\x12T\n\x14\x41\x64vancePurchaseOrder\x12$.shop.v1.AdvancePurchaseOrderRequest\x1a\x16.shop.v1.PurchaseOrderB*\n\x07shop.v1B\rReplenishmentZ\x10\x64ynamo-kv/shopv1b\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n&dynamo_protos/shop/replenishment.proto\x12\x07shop.v1\"u\n\x08\x46orecast\x12\x12\n\nproduct_id\x18\x01 \x01(\t\x12\x13\n\x0b\x64\x61ily_units\x18\x02 \x03(\x01\x12\x13\n\x0b\x65rror_units\x18\x03 \x01(\x01\x12\x15\n\rreorder_point\x18\x04 \x01(\x03\x12\x14\n\x0ctarget_units\x18\x05 \x01(\x03\"1\n\tForecasts\x12$\n\tforecasts\x18\x01 \x03(\x0b\x32\x11.shop.v1.Forecast\"(\n\x12GetForecastRequest\x12\x12\n\nproduct_id\x18\x01 \x01(\t\"\x9b\x01\n\rPurchaseOrder\x12\x12\n\nproduct_id\x18\x01 \x01(\t\x12\x0e\n\x06number\x18\x02 \x01(\x03\x12\x10\n\x08quantity\x18\x03 \x01(\x03\x12*\n\x05state\x18\x04 \x01(\x0e\x32\x1b.shop.v1.PurchaseOrderState\x12\x12\n\ncreated_ms\x18\x05 \x01(\x03\x12\x14\n\x0cwarehouse_id\x18\x06 \x01(\t\"A\n\x0ePurchaseOrders\x12/\n\x0fpurchase_orders\x18\x01 \x03(\x0b\x32\x16.shop.v1.PurchaseOrder\"/\n\x19ListPurchaseOrdersRequest\x12\x12\n\npage_token\x18\x01 \x01(\t\"f\n\x1aListPurchaseOrdersResponse\x12/\n\x0fpurchase_orders\x18\x01 \x03(\x0b\x32\x16.shop.v1.PurchaseOrder\x12\x17\n\x0fnext_page_token\x18\x02 \x01(\t\"\x83\x01\n\x1b\x41\x64vancePurchaseOrderRequest\x12\x12\n\nproduct_id\x18\x01 \x01(\t\x12\x0e\n\x06number\x18\x02 \x01(\x03\x12*\n\x05state\x18\x03 \x01(\x0e\x32\x1b.shop.v1.PurchaseOrderState\x12\x14\n\x0cwarehouse_id\x18\x04 \x01(\t*\xea\x01\n\x12PurchaseOrderState\x12$\n PURCHASE_ORDER_STATE_UNSPECIFIED\x10\x00\x12!\n\x1dPURCHASE_ORDER_STATE_PROPOSED\x10\x01\x12 \n\x1cPURCHASE_ORDER_STATE_ORDERED\x10\x02\x12\"\n\x1ePURCHASE_ORDER_STATE_RECEIVING\x10\x03\x12!\n\x1dPURCHASE_ORDER_STATE_RECEIVED\x10\x04\x12\"\n\x1ePURCHASE_ORDER_STATE_CANCELLED\x10\x05\x32\xc2\x02\n\x14ReplenishmentService\x12\x36\n\x0cPutForecasts\x12\x12.shop.v1.Forecasts\x1a\x12.shop.v1.Forecasts\x12=\n\x0bGetForecast\x12\x1b.shop.v1.GetForecastRequest\x1a\x11.shop.v1.Forecast\x12]\n\x12ListPurchaseOrders\x12\".shop.v1.ListPurchaseOrdersRequest\x1a#.shop.v1.ListPurchaseOrdersResponse\x12T\n\x14\x41\x64vancePurchaseOrder\x12$.shop.v1.AdvancePurchaseOrderRequest\x1a\x16.shop.v1.PurchaseOrderB*\n\x07shop.v1B\rReplenishmentZ\x10\x64ynamo-kv/shopv1b\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -32,8 +32,8 @@ _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'dynamo_protos.shop.replenis
 if not _descriptor._USE_C_DESCRIPTORS:
   _globals['DESCRIPTOR']._loaded_options = None
   _globals['DESCRIPTOR']._serialized_options = b'\n\007shop.v1B\rReplenishmentZ\020dynamo-kv/shopv1'
-  _globals['_PURCHASEORDERSTATE']._serialized_start=709
-  _globals['_PURCHASEORDERSTATE']._serialized_end=943
+  _globals['_PURCHASEORDERSTATE']._serialized_start=776
+  _globals['_PURCHASEORDERSTATE']._serialized_end=1010
   _globals['_FORECAST']._serialized_start=51
   _globals['_FORECAST']._serialized_end=168
   _globals['_FORECASTS']._serialized_start=170
@@ -42,12 +42,14 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_GETFORECASTREQUEST']._serialized_end=261
   _globals['_PURCHASEORDER']._serialized_start=264
   _globals['_PURCHASEORDER']._serialized_end=419
-  _globals['_LISTPURCHASEORDERSREQUEST']._serialized_start=421
-  _globals['_LISTPURCHASEORDERSREQUEST']._serialized_end=468
-  _globals['_LISTPURCHASEORDERSRESPONSE']._serialized_start=470
-  _globals['_LISTPURCHASEORDERSRESPONSE']._serialized_end=572
-  _globals['_ADVANCEPURCHASEORDERREQUEST']._serialized_start=575
-  _globals['_ADVANCEPURCHASEORDERREQUEST']._serialized_end=706
-  _globals['_REPLENISHMENTSERVICE']._serialized_start=946
-  _globals['_REPLENISHMENTSERVICE']._serialized_end=1268
+  _globals['_PURCHASEORDERS']._serialized_start=421
+  _globals['_PURCHASEORDERS']._serialized_end=486
+  _globals['_LISTPURCHASEORDERSREQUEST']._serialized_start=488
+  _globals['_LISTPURCHASEORDERSREQUEST']._serialized_end=535
+  _globals['_LISTPURCHASEORDERSRESPONSE']._serialized_start=537
+  _globals['_LISTPURCHASEORDERSRESPONSE']._serialized_end=639
+  _globals['_ADVANCEPURCHASEORDERREQUEST']._serialized_start=642
+  _globals['_ADVANCEPURCHASEORDERREQUEST']._serialized_end=773
+  _globals['_REPLENISHMENTSERVICE']._serialized_start=1013
+  _globals['_REPLENISHMENTSERVICE']._serialized_end=1335
 # @@protoc_insertion_point(module_scope)

@@ -160,6 +160,28 @@ class PurchaseOrder(_message.Message):
 Global___PurchaseOrder: _TypeAlias = PurchaseOrder  # noqa: Y015
 
 @_typing.final
+class PurchaseOrders(_message.Message):
+    """As stored: a product's latest purchase orders, newest first."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    PURCHASE_ORDERS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def purchase_orders(self) -> _containers.RepeatedCompositeFieldContainer[Global___PurchaseOrder]: ...
+    def __init__(
+        self,
+        *,
+        purchase_orders: _abc.Iterable[Global___PurchaseOrder] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["purchase_orders", b"purchase_orders"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___PurchaseOrders: _TypeAlias = PurchaseOrders  # noqa: Y015
+
+@_typing.final
 class ListPurchaseOrdersRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 

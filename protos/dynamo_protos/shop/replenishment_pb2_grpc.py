@@ -60,7 +60,7 @@ class ReplenishmentServiceServicer(object):
     """Missing associated documentation comment in .proto file."""
 
     def PutForecasts(self, request, context):
-        """Stores 1 to 100 forecasts, sets their products' reorder points and orders what is short.
+        """Stores 1 to 50 forecasts, sets their products' reorder points and orders what is short.
         Products that the inventory has never stocked are skipped. Safe to repeat.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)

@@ -32,7 +32,7 @@ class ReplenishmentServiceStub:
     @_typing.overload
     def __new__(cls, channel: _aio.Channel) -> ReplenishmentServiceAsyncStub: ...
     PutForecasts: _grpc.UnaryUnaryMultiCallable[_replenishment_pb2.Forecasts, _replenishment_pb2.Forecasts]
-    """Stores 1 to 100 forecasts, sets their products' reorder points and orders what is short.
+    """Stores 1 to 50 forecasts, sets their products' reorder points and orders what is short.
     Products that the inventory has never stocked are skipped. Safe to repeat.
     """
     GetForecast: _grpc.UnaryUnaryMultiCallable[_replenishment_pb2.GetForecastRequest, _replenishment_pb2.Forecast]
@@ -47,7 +47,7 @@ class ReplenishmentServiceStub:
 class ReplenishmentServiceAsyncStub(ReplenishmentServiceStub):
     def __init__(self, channel: _aio.Channel) -> None: ...
     PutForecasts: _aio.UnaryUnaryMultiCallable[_replenishment_pb2.Forecasts, _replenishment_pb2.Forecasts]  # type: ignore[assignment]
-    """Stores 1 to 100 forecasts, sets their products' reorder points and orders what is short.
+    """Stores 1 to 50 forecasts, sets their products' reorder points and orders what is short.
     Products that the inventory has never stocked are skipped. Safe to repeat.
     """
     GetForecast: _aio.UnaryUnaryMultiCallable[_replenishment_pb2.GetForecastRequest, _replenishment_pb2.Forecast]  # type: ignore[assignment]
@@ -65,7 +65,7 @@ class ReplenishmentServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _replenishment_pb2.Forecasts,
         context: _ServicerContext,
     ) -> _typing.Union[_replenishment_pb2.Forecasts, _abc.Awaitable[_replenishment_pb2.Forecasts]]:
-        """Stores 1 to 100 forecasts, sets their products' reorder points and orders what is short.
+        """Stores 1 to 50 forecasts, sets their products' reorder points and orders what is short.
         Products that the inventory has never stocked are skipped. Safe to repeat.
         """
 

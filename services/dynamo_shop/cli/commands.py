@@ -12,9 +12,10 @@ import typer
 from dynamo.terminal.help import group_commands
 from dynamo_shop.cli.catalog import import_products, reindex
 from dynamo_shop.cli.credentials import credentials
-from dynamo_shop.cli.demo import demo, learn
+from dynamo_shop.cli.demo import demo
 from dynamo_shop.cli.fraud import train_fraud
 from dynamo_shop.cli.gateway import gateway, roles
+from dynamo_shop.cli.learn import forecast, learn
 from dynamo_shop.cli.options import (
     Listen,
     MetricsPort,
@@ -47,6 +48,7 @@ app = typer.Typer(
         {
             "Try the shop": ("up", "demo"),
             "Run services": ("serve", "gateway", "vault", "credentials"),
+            "Analyze sales": ("learn", "forecast"),
             "Simulate external systems": ("provider", "sink"),
             "Maintain data": (
                 "import",
@@ -54,7 +56,6 @@ app = typer.Typer(
                 "replay",
                 "rebuild",
                 "reindex",
-                "learn",
                 "train-fraud",
             ),
         }
@@ -210,6 +211,7 @@ for command in (
     up,
     demo,
     learn,
+    forecast,
     sink,
     gateway,
     roles,

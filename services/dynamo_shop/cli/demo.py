@@ -1,4 +1,4 @@
-"""The `demo` and `learn` commands."""
+"""The `demo` command."""
 
 import asyncio
 import json
@@ -10,16 +10,12 @@ import typer
 
 from dynamo.terminal import escape_controls
 from dynamo.terminal.console import SafeConsole
-from dynamo_shop.cli.options import Address, PeerOptions, Seeds, derive_peer_addresses, parse_peers
+from dynamo_shop.cli.options import Address, PeerOptions, derive_peer_addresses, parse_peers
 from dynamo_shop.demo.output import as_json, show
 from dynamo_shop.demo.story import DemoScript
 from dynamo_shop.local.plan import DEFAULT_DIRECTORY
-from dynamo_shop.order.servicer import ORDERS
-from dynamo_shop.recommendation.servicer import RELATED
 from dynamo_shop.runtime.peers import Peers
-from dynamo_shop.security.credentials import connect_store
 from dynamo_shop.services import SHOP
-from dynamo_shop.store.tables import open_tables
 
 
 def demo(
@@ -33,42 +29,6 @@ def demo(
     """Make sample purchases and show each service's records."""
     others = {**derive_peer_addresses(address), **parse_peers(peer)}
     asyncio.run(_run_demo(address, others, data / "mails", json_output))
-
-
-def learn(
-    file: Annotated[
-        Path | None,
-        typer.Argument(
-            metavar="FILE",
-            help="A CSV file, optionally gzipped, with the columns InvoiceNo and StockCode. "
-            "[default: the orders of this shop]",
-        ),
-    ] = None,
-    seeds: Seeds = "127.0.0.1:7400",
-) -> None:
-    """Compute recommendations from orders or a CSV file."""
-    # Imported here because only this command needs NumPy and SciPy.
-    from dynamo_shop.cli.learn import (
-        LearningCounts,
-        read_file_baskets,
-        read_order_baskets,
-        store_recommendations,
-    )
-
-    file_baskets = read_file_baskets(file) if file else None
-
-    async def run() -> LearningCounts:
-        async with connect_store(seeds) as database:
-            tables = await open_tables(database, [RELATED, *(() if file else (ORDERS,))])
-            sold = (
-                await read_order_baskets(tables.strong(ORDERS.name))
-                if file_baskets is None
-                else file_baskets
-            )
-            return await store_recommendations(sold, tables.table(RELATED.name))
-
-    baskets, products = asyncio.run(run())
-    print(f"{baskets:,} baskets; {products:,} products have recommendations")
 
 
 async def _run_demo(address: str, others: dict[str, str], mails: Path, json_output: bool) -> None:

@@ -1,85 +1,194 @@
-"""Compute `shop_related` from the shop's orders or a CSV file of invoices.
+"""The `learn` and `forecast` commands. They import their numeric libraries when they run."""
 
-Products without new results keep their previous recommendations.
-"""
-
-from collections import defaultdict
-from collections.abc import Collection, Iterator
-from contextlib import suppress
-from itertools import islice
+import asyncio
+from collections.abc import Callable, Iterable, Sequence
+from datetime import UTC, datetime
 from pathlib import Path
-from typing import NamedTuple
+from typing import Annotated
 
-from dynamo.inputs.errors import InputError
-from dynamo.inputs.source import open_source
-from dynamo.inputs.tables import read_table
-from dynamo_client import DynamoError, StrongTable, Table
-from dynamo_shop.domain.errors import InvalidArgument
-from dynamo_shop.domain.ids import check_id
-from dynamo_shop.order.logic import from_value
-from dynamo_shop.recommendation.learning import related_products
+import typer
+from rich import box
+from rich.table import Table
 
-BASKETS_MAX = 1_000_000
-"""Further baskets are ignored. Raising it costs about 2 KB per basket of 20 products."""
-BATCH = 500
-ATTEMPTS = 5
-CANCELLED = "C"
-"""Invoice number prefix that marks a cancellation."""
-TIMEOUT_MS = 10_000
-_COLUMNS = ("InvoiceNo", "StockCode")
+from dynamo.terminal.console import SafeConsole
+from dynamo_protos.shop import replenishment_pb2_grpc
+from dynamo_protos.shop.recommendation_pb2 import ModelVersion
+from dynamo_protos.shop.replenishment_pb2 import Forecast, Forecasts
+from dynamo_shop.batch import sources
+from dynamo_shop.batch.invoices import DATE, QUANTITY, read_invoices, to_unix_ms
+from dynamo_shop.catalog.servicer import PRODUCTS
+from dynamo_shop.cli.options import Address, Seeds, derive_peer_addresses
+from dynamo_shop.domain.purchases import DAY_MS, Purchase
+from dynamo_shop.order.servicer import ORDERS
+from dynamo_shop.recommendation import models
+from dynamo_shop.replenishment.logic import FORECASTS_MAX
+from dynamo_shop.runtime.deadline import Deadline
+from dynamo_shop.runtime.peers import Peers, call_with_retries
+from dynamo_shop.runtime.service import wall_ms
+from dynamo_shop.security.credentials import connect_store
+from dynamo_shop.services import SHOP
+from dynamo_shop.store.tables import Tables, open_tables
+from dynamo_shop.user.accounts import ACCOUNTS
 
-
-class LearningCounts(NamedTuple):
-    baskets: int
-    products: int
-
-
-async def read_order_baskets(orders: StrongTable) -> list[Collection[str]]:
-    """Return the product ids of each order."""
-    baskets: list[Collection[str]] = []
-    async for entry in orders.scan(limit=BASKETS_MAX, timeout_ms=TIMEOUT_MS):
-        baskets.append({line.product_id for line in from_value(entry.value).lines})
-    return baskets
+TIMEOUT_MS = 30_000
 
 
-def read_file_baskets(file: Path) -> list[Collection[str]]:
-    """Return the product ids of each invoice. Raises InvalidArgument or OSError."""
-    baskets: defaultdict[str, set[str]] = defaultdict(set)
-    for invoice, product_id in _read_invoice_lines(file):
-        if not invoice or invoice.startswith(CANCELLED):
-            continue
-        with suppress(InvalidArgument):  # skip stock codes that are not valid ids
-            check_id("StockCode", product_id)
-            baskets[invoice].add(product_id)
-    return list(islice(baskets.values(), BASKETS_MAX))
+def learn(
+    file: Annotated[
+        Path | None,
+        typer.Argument(
+            metavar="FILE",
+            help="A CSV file, optionally gzipped, with the columns InvoiceNo and StockCode, and "
+            "optionally InvoiceDate and CustomerID. [default: the orders of this shop]",
+        ),
+    ] = None,
+    until: Annotated[
+        datetime | None,
+        typer.Option(formats=["%Y-%m-%d"], help="Use only purchases before this day (UTC)."),
+    ] = None,
+    evaluate: Annotated[
+        bool,
+        typer.Option(
+            "--evaluate",
+            help="Store nothing; print each method's hit rate on the invoices of FILE from "
+            "--until, or on the last fifth.",
+        ),
+    ] = False,
+    seeds: Seeds = "127.0.0.1:7400",
+) -> None:
+    """Train and activate a recommendation model from orders or a CSV file."""
+    until_ms = to_unix_ms(until) if until else 0
+    if until and until_ms <= 0:
+        raise typer.BadParameter(f"--until {until:%Y-%m-%d} must be after 1970-01-01")
+    if evaluate:
+        _print_hit_rates(_require_file(file, "--evaluate"), until_ms)
+        return
+    purchases = read_invoices(file, [DATE] if until else []).purchases if file else None
+
+    async def run() -> ModelVersion:
+        async with connect_store(seeds) as database:
+            tables = await open_tables(database, [*models.TABLES, ORDERS, PRODUCTS, ACCOUNTS])
+            stored = await store_model(tables, purchases, until_ms)
+        await asyncio.sleep(models.REFRESH_S)  # until every process serves it
+        return stored
+
+    model = asyncio.run(run())
+    print(f"{model.baskets:,} baskets; {model.products:,} products have recommendations")
 
 
-async def store_recommendations(baskets: list[Collection[str]], related: Table) -> LearningCounts:
-    products, rows = 0, related_products(baskets) if baskets else iter(())
-    while batch := list(islice(rows, BATCH)):
-        await _write(related, batch)
-        products += len(batch)
-    return LearningCounts(len(baskets), products)
+async def store_model(
+    tables: Tables, purchases: list[Purchase] | None = None, until_ms: int = 0
+) -> ModelVersion:
+    """Train on the purchases, or else on the shop's orders, and activate the model."""
+    from dynamo_shop.recommendation.learning import train
+
+    purchases = await sources.read_purchases(tables) if purchases is None else purchases
+    purchases = sources.anonymize(purchases, await sources.read_opted_out(tables))
+    texts = await sources.read_product_texts(tables)
+    model = await asyncio.to_thread(train, purchases, texts, until_ms)
+    return await models.ModelStore(tables).publish(model, wall_ms())
 
 
-async def _write(related: Table, batch: list[tuple[str, list[str]]]) -> None:
-    """Write a batch, retrying the failed items."""
-    failed: list[DynamoError] = []
-    for _ in range(ATTEMPTS):
-        results = await related.batch_put(batch, timeout_ms=TIMEOUT_MS)
-        failed = [result for result in results if isinstance(result, DynamoError)]
-        if not failed:
-            return
-        outcomes = zip(batch, results, strict=True)
-        batch = [write for write, result in outcomes if isinstance(result, DynamoError)]
-    raise failed[0]
+def forecast(
+    file: Annotated[
+        Path | None,
+        typer.Argument(
+            metavar="FILE",
+            help="A CSV file, optionally gzipped, with the columns InvoiceNo, StockCode, "
+            "InvoiceDate and Quantity. [default: the orders of this shop]",
+        ),
+    ] = None,
+    products: Annotated[
+        int | None,
+        typer.Option(min=1, help="Only this many best sellers. [default: all; 200 in a backtest]"),
+    ] = None,
+    backtest: Annotated[
+        bool,
+        typer.Option(
+            "--backtest",
+            help="Store nothing; print each method's errors, fill rate and stock on the last "
+            "12 weeks of FILE.",
+        ),
+    ] = False,
+    address: Address = SHOP,
+    seeds: Seeds = "127.0.0.1:7400",
+) -> None:
+    """Forecast demand from full days of sales, and set reorder points."""
+    if backtest:
+        _print_backtest(_require_file(file, "--backtest"), products or 200)
+        return
+    from dynamo_shop.replenishment.forecasting import (
+        HISTORY_DAYS,
+        build_forecast,
+        count_daily_units,
+    )
+
+    peers = Peers(address, derive_peer_addresses(address))
+    if file:
+        purchases = read_invoices(file, [DATE, QUANTITY]).purchases
+        end_ms = max((each.at_ms for each in purchases), default=0)
+    else:
+        purchases, end_ms = asyncio.run(_read_purchases(seeds)), wall_ms()
+    series = count_daily_units(purchases, end_ms // DAY_MS, HISTORY_DAYS)
+    ids = sorted(series, key=lambda id: -series[id].sum())[:products]
+    stored = asyncio.run(_store_forecasts(peers, ids, lambda id: build_forecast(id, series[id])))
+    print(f"{len(ids):,} products forecast; {stored:,} are stocked and have a new reorder point")
 
 
-def _read_invoice_lines(file: Path) -> Iterator[tuple[str, str]]:
-    """Yield (invoice, product id). Both are ASCII, so damage in other columns is tolerated."""
-    try:
-        with open_source(file) as source:
-            for _, (invoice, product) in read_table(source, _COLUMNS, lossy=True).select(_COLUMNS):
-                yield str(invoice).strip(), str(product).strip()
-    except InputError as error:
-        raise InvalidArgument("FILE", str(error)) from error
+async def _read_purchases(seeds: str) -> list[Purchase]:
+    async with connect_store(seeds) as database:
+        return await sources.read_purchases(await open_tables(database, [ORDERS]))
+
+
+async def _store_forecasts(peers: Peers, ids: list[str], build: Callable[[str], Forecast]) -> int:
+    stored = 0
+    async with peers:
+        stub = peers.stub("replenishment", replenishment_pb2_grpc.ReplenishmentServiceStub)
+        for start in range(0, len(ids), FORECASTS_MAX):
+            batch = Forecasts(forecasts=map(build, ids[start : start + FORECASTS_MAX]))
+            response = await call_with_retries(stub.PutForecasts, batch, Deadline(TIMEOUT_MS))
+            stored += len(response.forecasts)
+    return stored
+
+
+def _require_file(file: Path | None, option: str) -> Path:
+    if file is None:
+        raise typer.BadParameter(f"{option} needs a FILE of invoices")
+    return file
+
+
+def _print_hit_rates(file: Path, until_ms: int) -> None:
+    from dynamo_shop.batch.hit_rates import measure_hit_rates
+
+    rates = measure_hit_rates(read_invoices(file, [DATE]), until_ms)
+    split = datetime.fromtimestamp(rates.split_ms / 1000, UTC)
+    print(f"trained on {rates.trained:,} invoices before {split:%Y-%m-%d %H:%M}")
+    known = rates.tested_known
+    _print_table(
+        ["hit-rate@10", f"{rates.tested:,} later invoices", f"{known:,} of known customers"],
+        [
+            [name, f"{hits / rates.tested:.1%}", f"{rates.hits_known[name] / max(known, 1):.1%}"]
+            for name, hits in rates.hits.most_common()
+        ],
+    )
+
+
+def _print_backtest(file: Path, products: int) -> None:
+    from dynamo_shop.batch.backtest import TEST_DAYS, run_backtest
+
+    result = run_backtest(read_invoices(file, [DATE, QUANTITY]).purchases, products)
+    print(f"{result.products:,} products, the last {TEST_DAYS} full days")
+    _print_table(
+        ["method", "WAPE/day", "WAPE/week", "MAPE/week", "fill rate", "days of stock"],
+        [
+            [name, *(f"{share:.1%}" for share in shares), f"{stock_days:.1f}"]
+            for name, (*shares, stock_days) in result.scores.items()
+        ],
+    )
+
+
+def _print_table(columns: Sequence[str], rows: Iterable[Sequence[str]]) -> None:
+    table = Table(*columns, box=box.SIMPLE_HEAD, show_edge=False, pad_edge=False)
+    for row in rows:
+        table.add_row(*row)
+    SafeConsole().print(table)

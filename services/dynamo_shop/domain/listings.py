@@ -5,6 +5,9 @@ import re
 from dynamo_protos.shop import catalog_pb2
 from dynamo_shop.domain.errors import InvalidArgument
 
+NOT_FOR_SALE = "not for sale"
+"""The category of imported fees and adjustments, which are never recommended."""
+
 
 def check_market(field: str, market: str) -> None:
     if not re.fullmatch("[A-Z]{2}", market):

@@ -112,3 +112,15 @@ PICK_DELAY_S = declare(
 MANUAL_PICKING = declare(
     "warehouse.manual_picking", False, "Turn the simulated worker off; staff pack each order."
 )
+REPLENISHMENT_MODE = declare(
+    "replenishment.mode",
+    "propose",
+    "What to do when a forecast product runs low: nothing, propose a purchase order, or place it.",
+    choices=("off", "propose", "order"),
+)
+LEAD_DAYS = declare(
+    "replenishment.lead_days", 7, "Days from a purchase order to its delivery.", low=1, high=365
+)
+COVER_DAYS = declare(
+    "replenishment.cover_days", 14, "Days of demand that a purchase order buys.", low=1, high=365
+)

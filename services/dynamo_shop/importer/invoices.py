@@ -13,6 +13,7 @@ from string import capwords
 from dynamo.inputs.numbers import parse_decimal, parse_integer
 from dynamo.inputs.tables import InputTable
 from dynamo_protos.shop import catalog_pb2
+from dynamo_shop.domain.listings import NOT_FOR_SALE
 from dynamo_shop.domain.money import Money, as_message
 from dynamo_shop.importer.cells import parse_id
 from dynamo_shop.importer.columns import as_text
@@ -99,7 +100,7 @@ def _build(code: str, sales: _Sales, currency: str) -> StockedProduct:
         name=name,
         description=f"{name}. Stock code {code}.",
         price=as_message(Money.of(currency, _most_frequent(sales.prices) or 0).rounded()),
-        categories=[category if is_sold else "not for sale"],
+        categories=[category if is_sold else NOT_FOR_SALE],
         attributes={"color": color} if color else {},
     )
     is_free = not (product.price.units or product.price.nanos)

@@ -1,1 +1,1 @@
-"""Recommendations of products that are bought together."""
+"""Product recommendations."""

@@ -25,6 +25,8 @@ from dynamo_shop.runtime.service import ServiceHost
 PEER = "events"
 ORDERS = "orders"
 """The topic of everything that happens to an order. The key is the order id."""
+CLICKS = "clicks"
+"""The topic of click events and experiment exposures. The key is the visitor id."""
 
 PACE_S = 0.5
 """Default pause after a batch. Raising it makes batches larger and cheaper, but later."""

@@ -7,11 +7,12 @@ for longer only while the store does not answer.
 from collections.abc import Callable
 from typing import Any, Generic, TypeVar
 
-from google.protobuf.message import DecodeError, Message
+from google.protobuf.message import Message
 
 from dynamo_client import StrongTable, Unavailable
-from dynamo_shop.domain.errors import LimitExceeded, UnreadableValue
+from dynamo_shop.domain.errors import LimitExceeded
 from dynamo_shop.runtime.cache import Cache
+from dynamo_shop.store.messages import decode_message, encode_message
 
 MAX_AGE_S = 5.0
 """Raising it delays edits; lowering it adds strong reads."""
@@ -19,8 +20,6 @@ REFRESH_TIMEOUT_MS = 200
 """How long a request waits for the store before it uses the previous copy."""
 POLICY_BYTES_MAX = 256 << 10
 """Raising it lengthens the pause in which a process parses an edited policy."""
-
-_FORMAT = 1
 
 Document = TypeVar("Document", bound=Message)
 Parsed = TypeVar("Parsed")
@@ -53,14 +52,13 @@ class Policy(Generic[Document, Parsed]):
         def apply(value: Any) -> list[Any]:
             document = self._decode(value)
             change(document)
-            data = document.SerializeToString(deterministic=True)
-            if len(data) > POLICY_BYTES_MAX:
+            if (size := document.ByteSize()) > POLICY_BYTES_MAX:
                 raise LimitExceeded(
-                    f"the {self._key} would take {len(data):,} bytes; "
+                    f"the {self._key} would take {size:,} bytes; "
                     f"the limit is {POLICY_BYTES_MAX:,}, so remove some entries"
                 )
             self._parse(document)
-            return [_FORMAT, data]
+            return encode_message(document)
 
         try:
             item = await self._table.update(self._key, apply, timeout_ms=timeout_ms)
@@ -82,18 +80,5 @@ class Policy(Generic[Document, Parsed]):
         return self._last
 
     def _decode(self, value: Any) -> Document:
-        kind = type(self._default)
-        match value:
-            case None:
-                return kind.FromString(self._default.SerializeToString())
-            case [format, bytes(data)] if format == _FORMAT:
-                try:
-                    return kind.FromString(data)
-                except DecodeError as error:
-                    raise self._unreadable() from error
-        raise self._unreadable()
-
-    def _unreadable(self) -> UnreadableValue:
-        return UnreadableValue(
-            f"cannot decode the stored {self._key}; check what else writes to its table"
-        )
+        stored = encode_message(self._default) if value is None else value
+        return decode_message(type(self._default), stored)

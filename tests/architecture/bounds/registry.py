@@ -13,6 +13,7 @@ from bounds.ddb import DDB, DDB_OTHER_LIMITS
 from bounds.security import SECURITY, SECURITY_OTHER_LIMITS
 from bounds.shop import SHOP, SHOP_OTHER_LIMITS
 from bounds.shop_catalog import SHOP_CATALOG, SHOP_CATALOG_OTHER_LIMITS
+from bounds.shop_data import SHOP_DATA, SHOP_DATA_OTHER_LIMITS
 from bounds.shop_fulfilment import SHOP_FULFILMENT, SHOP_FULFILMENT_OTHER_LIMITS
 from bounds.shop_gateway import SHOP_GATEWAY
 from bounds.shop_orders import SHOP_ORDERS, SHOP_ORDERS_OTHER_LIMITS
@@ -547,6 +548,7 @@ BOUNDS: dict[str, tuple[Bound, ...]] = {
     "Shop pricing and fraud": SHOP_PRICING,
     "Shop events and orders": SHOP_ORDERS,
     "Shop fulfilment and marketplace": SHOP_FULFILMENT,
+    "Shop recommendations and analytics": SHOP_DATA,
     "Shop catalog": SHOP_CATALOG,
     "Shop runtime": SHOP_RUNTIME,
 }
@@ -595,6 +597,7 @@ OTHER_LIMITS: dict[str, str] = {
     **SHOP_ORDERS_OTHER_LIMITS,
     "dynamo_shop.gateway.route:Route.body_bytes_max": "an upload route's own body limit",
     **SHOP_OTHER_LIMITS,
+    **SHOP_DATA_OTHER_LIMITS,
     **SHOP_FULFILMENT_OTHER_LIMITS,
     **SHOP_CATALOG_OTHER_LIMITS,
 }

@@ -173,7 +173,7 @@ SHOP: tuple[Bound, ...] = (
     ),
     Bound(
         "baskets used by `dynamo-shop learn`",
-        ("dynamo_shop.cli.learn:BASKETS_MAX",),
+        ("dynamo_shop.batch.invoices:BASKETS_MAX",),
         "the rest are ignored",
         "",
         f"{_LEARN_TEST}::test_basket_limit",

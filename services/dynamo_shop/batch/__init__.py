@@ -1,0 +1,1 @@
+"""Offline jobs that read several services' tables: training, backtests and Parquet export."""

@@ -1,0 +1,1 @@
+"""What visitors view and click."""

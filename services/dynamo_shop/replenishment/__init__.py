@@ -1,0 +1,1 @@
+"""Demand forecasts, reorder points and purchase orders."""

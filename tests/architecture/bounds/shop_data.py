@@ -1,0 +1,66 @@
+"""The limits of recommendations, clicks, experiments, replenishment and analytics."""
+
+from bounds.bound import Bound
+
+_SHOP, _TESTS = "dynamo_shop", "unit/dynamo_shop/test_shop"
+
+SHOP_DATA: tuple[Bound, ...] = (
+    Bound(
+        "recommendation model versions",
+        (f"{_SHOP}.recommendation.models:VERSIONS_MAX",),
+        "the oldest is deleted",
+        "",
+        f"{_TESTS}_learn.py::test_old_model_versions_are_deleted",
+    ),
+    Bound(
+        "click events per call, and kept per visitor",
+        (f"{_SHOP}.clickstream.logic:BATCH_MAX", f"{_SHOP}.clickstream.logic:HISTORY_MAX"),
+        "INVALID_ARGUMENT; the oldest is dropped",
+        "",
+        f"{_TESTS}_personalization.py::test_click_limits",
+    ),
+    Bound(
+        "experiments, their variants, and exposures counted in a result",
+        (
+            f"{_SHOP}.experiment.logic:EXPERIMENTS_MAX",
+            f"{_SHOP}.experiment.logic:VARIANTS_MAX",
+            f"{_SHOP}.experiment.servicer:COUNTED_MAX",
+        ),
+        "RESOURCE_EXHAUSTED; INVALID_ARGUMENT; `truncated`",
+        "",
+        f"{_TESTS}_experiments.py::test_invalid_experiments_and_limits",
+    ),
+    Bound(
+        "forecasts per call, and days per forecast",
+        (f"{_SHOP}.replenishment.logic:FORECASTS_MAX", f"{_SHOP}.replenishment.logic:DAYS_MAX"),
+        "INVALID_ARGUMENT",
+        "",
+        f"{_TESTS}_replenishment.py::test_invalid_forecasts_change_nothing",
+    ),
+    Bound(
+        "purchase orders kept per product, and listed per page",
+        (f"{_SHOP}.replenishment.servicer:HISTORY_MAX", f"{_SHOP}.replenishment.servicer:PAGE_MAX"),
+        "the oldest is dropped; a page token",
+        "",
+        f"{_TESTS}_replenishment.py::test_purchase_order_limits",
+    ),
+    Bound(
+        "ids and products remembered per minute of KPIs, and products checked for overselling",
+        (
+            f"{_SHOP}.analytics.logic:HASHES_MAX",
+            f"{_SHOP}.analytics.logic:PRODUCTS_MAX",
+            f"{_SHOP}.analytics.servicer:CHECKED_PRODUCTS_MAX",
+        ),
+        "further visitors and products are ignored, and repeated events may count twice",
+        "",
+        f"{_TESTS}_kpis.py::test_kpi_limits",
+    ),
+)
+
+SHOP_DATA_OTHER_LIMITS: dict[str, str] = {
+    f"{_SHOP}.recommendation.models:CACHED_PRODUCTS_MAX": "cache size",
+    f"{_SHOP}.clickstream.logic:QUERY_CHARS_MAX": "argument validation",
+    f"{_SHOP}.experiment.logic:WEIGHT_MAX": "numeric range",
+    f"{_SHOP}.replenishment.logic:DAILY_UNITS_MAX": "numeric range",
+    f"{_SHOP}.analytics.logic:WINDOW_MINUTES_MAX": "argument validation",
+}
