@@ -12,6 +12,7 @@ from contextlib import asynccontextmanager, suppress
 from operator import attrgetter
 from typing import Any
 
+import structlog
 from google.protobuf.message import Message
 from starlette.requests import HTTPConnection, Request
 
@@ -27,10 +28,16 @@ from dynamo_shop.gateway.cookies import (
     check_csrf_token,
     check_origin,
 )
-from dynamo_shop.gateway.errors import HttpError, invalid, not_found, translate_error
+from dynamo_shop.gateway.errors import (
+    HttpError,
+    hide_card_numbers,
+    invalid,
+    not_found,
+    translate_error,
+)
 from dynamo_shop.gateway.guard import RateLimit, get_client_ip, name_route
 from dynamo_shop.gateway.parsing import build_request, find_parent
-from dynamo_shop.gateway.policy import is_allowed
+from dynamo_shop.gateway.policy import OWNED_ACTIONS, is_allowed
 from dynamo_shop.gateway.route import Owner, Route
 from dynamo_shop.runtime import tracing
 from dynamo_shop.runtime.cache import Cache
@@ -48,6 +55,7 @@ KEY_PATTERN = "[!-~]{1,128}"
 """The form of an Idempotency-Key."""
 VERIFIER_TTL_S = 3600
 
+_STAFF_ACTIONS = ("administer", *OWNED_ACTIONS)
 _GUEST = Claims("", "", frozenset())
 
 
@@ -141,6 +149,11 @@ class Visit:
         for path, binding in route.bind.items():
             parent, field = find_parent(request, path)
             setattr(parent, field.name, binding(self))
+        if route.method != "GET" and route.action in _STAFF_ACTIONS and self.may("administer"):
+            ids = {name: hide_card_numbers(str(values.get(name))) for name in route.path_names}
+            structlog.get_logger().info(
+                "staff request", staff=self.user_id, route=route.line, ids=ids
+            )
         try:
             response = await self._dispatch(route, request, values)
         except PeerFailed as failure:

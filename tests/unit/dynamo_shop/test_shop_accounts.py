@@ -11,6 +11,7 @@ import pytest
 from shop_documents import MemoryDocuments
 from shop_gateway import ADDRESS, CARD, PASSWORD, Client, Web, running_gateway
 from shop_store import Fault, no_faults
+from structlog.testing import capture_logs
 
 from dynamo_shop.domain.errors import PeerFailed
 from dynamo_shop.local.staff import STAFF_EMAIL, seed_staff
@@ -164,7 +165,10 @@ async def test_staff_grant_and_remove_roles(web: Web, tmp_path: Path) -> None:
     assert (await staff.ok("PUT", path, roles=["staff"]))["roles"] == ["customer", "staff"]
     await ann.log_in(ann.email)
     await ann.ok("GET", f"/api/admin/users?email={STAFF_EMAIL}")
-    await staff.ok("PUT", path, roles=[])
+    with capture_logs() as logs:
+        await staff.ok("PUT", path, roles=[])
+    (logged,) = [each for each in logs if each["event"] == "staff request"]
+    assert (logged["staff"], logged["ids"]) == (staff.user_id, {"user_id": ann.user_id})
     assert not await is_signed_in(ann)
 
 
