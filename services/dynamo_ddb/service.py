@@ -7,7 +7,7 @@ from prometheus_client import CONTENT_TYPE_LATEST
 
 from dynamo_client import Database, DynamoError, InvalidRequest
 from dynamo_ddb.auth.authenticator import Authenticator
-from dynamo_ddb.auth.callers import ANYONE
+from dynamo_ddb.auth.callers import ANYONE, Caller
 from dynamo_ddb.errors import (
     AccessDeniedException,
     DynamoDBError,
@@ -23,8 +23,11 @@ from dynamo_ddb.http.messages import (
     build_error_response,
     decode_body,
     encode_json,
+    estimate_request_bytes,
 )
 from dynamo_ddb.http.metrics import GatewayMetrics
+from dynamo_ddb.http.server import SMALL_BODY_BYTES
+from dynamo_ddb.memory import MemoryBudget
 from dynamo_ddb.names import parse_table_name
 from dynamo_ddb.operations.context import Context, Members
 from dynamo_ddb.operations.failures import translate_error
@@ -44,6 +47,7 @@ class Service:
     def __init__(self, database: Database) -> None:
         self._catalog = Catalog(database.transactions)
         self._metrics = GatewayMetrics()
+        self._body_memory = MemoryBudget()
         self.counter = TableCounter(self._catalog)
         self.authenticator: Authenticator | None = None
         """None while the cluster has no authorization."""
@@ -57,26 +61,35 @@ class Service:
         try:
             if request.method != b"POST":
                 return await self._serve_page(request)
-            response = Response(200, encode_json(await self._run(operation, request)))
-        except Exception as error:
-            if isinstance(error, DynamoError | DynamoDBError):
-                failure = translate_error(error)
+            caller = ANYONE
+            if self.authenticator is not None:
+                caller = await self.authenticator.authenticate(request)
+            elif b"origin" in request.headers:  # Any web page can reach a loopback port.
+                raise AccessDeniedException("Requests from web pages need a secured cluster")
+            if len(request.body) <= SMALL_BODY_BYTES:
+                result = await self._run(operation, caller, request)
             else:
-                structlog.get_logger().exception("request failed", operation=name)
-                failure = InternalServerError("Internal server error; see the gateway's log")
-            self._metrics.errors[name, failure.code] += 1
-            response = build_error_response(failure)
+                async with self._body_memory.reserve(estimate_request_bytes(request.body)):
+                    result = await self._run(operation, caller, request)
+            response = Response(200, encode_json(result))
+        except Exception as error:
+            response = self._report_failure(name, error)
         self._metrics.observe(name, time.perf_counter() - started_s)
         return response
 
-    async def _run(self, operation: Operation | None, request: Request) -> Members:
-        headers = request.headers
-        if self.authenticator is not None:
-            caller = await self.authenticator.authenticate(request)
-        elif b"origin" in headers:  # Any web page could otherwise reach a loopback port.
-            raise AccessDeniedException("Requests from web pages need a secured cluster")
+    def _report_failure(self, operation: str, error: Exception) -> Response:
+        if isinstance(error, DynamoError | DynamoDBError):
+            failure = translate_error(error)
         else:
-            caller = ANYONE
+            structlog.get_logger().exception("request failed", operation=operation)
+            failure = InternalServerError("Internal server error; see the gateway's log")
+        # A cycle through the traceback would keep the request until the next collection.
+        error.__traceback__ = error.__context__ = None
+        self._metrics.errors[operation, failure.code] += 1
+        return build_error_response(failure)
+
+    async def _run(self, operation: Operation | None, caller: Caller, request: Request) -> Members:
+        headers = request.headers
         if operation is None:
             target = headers.get(b"x-amz-target", b"")[:100].decode(errors="replace")
             raise UnknownOperationException(

@@ -1,8 +1,10 @@
 """The commands and options of `dynamo-ddb`."""
 
+import ctypes
 import gc
 import os
 import sys
+from contextlib import suppress
 from pathlib import Path
 from typing import Annotated
 
@@ -15,6 +17,9 @@ from dynamo.process.signals import stop_signal
 from dynamo.process.streams import protect_standard_streams
 from dynamo_client import Database, Tls, connect
 from dynamo_ddb.gateway import TIMEOUT_MS, Listener, running_gateway
+
+_TRIM_THRESHOLD, _MMAP_THRESHOLD = -1, -3
+"""Parameters of glibc's `mallopt`."""
 
 app = typer.Typer(
     name="dynamo-ddb",
@@ -79,6 +84,7 @@ def serve(
     protect_standard_streams()
     supervisor = None if lifeline_fd is None else ReadinessSocket(lifeline_fd)
     _configure_logs()
+    _return_large_buffers()
     files = {"CA": tls_ca, "CERT": tls_cert, "KEY": tls_key}
     if not ignore_environment:
         files = {name: file or os.getenv(f"DYNAMO_TLS_{name}") for name, file in files.items()}
@@ -106,6 +112,14 @@ async def _serve(
         else:
             supervisor.ready({"pid": os.getpid(), **gateway._asdict()})
         await stop
+
+
+def _return_large_buffers() -> None:
+    """glibc otherwise raises both thresholds after one large request, and keeps its memory."""
+    with suppress(AttributeError, OSError):
+        mallopt = ctypes.CDLL(None).mallopt
+        mallopt(_MMAP_THRESHOLD, 1 << 20)
+        mallopt(_TRIM_THRESHOLD, 8 << 20)
 
 
 def _configure_logs() -> None:

@@ -75,6 +75,11 @@ def decode_body(body: bytes) -> dict[str, Any]:
     return decoded
 
 
+def estimate_request_bytes(body: bytes) -> int:
+    """Return the memory that a request may take: its values are copied on their way to a node."""
+    return 4 * len(body) + 250 * body.count(b'{"')
+
+
 def _has_too_many_elements(body: bytes) -> bool:
     if _count_elements(body) <= JSON_ELEMENTS_MAX:
         return False

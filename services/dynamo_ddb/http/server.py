@@ -27,6 +27,9 @@ BODY_BYTES_MAX = 16 << 20
 HEAD_BYTES_MAX = 64 << 10
 BUFFERED_BYTES_MAX = 32 << 20
 """Bodies of all unanswered requests. Beyond it, large requests get 503, which SDKs retry."""
+UNSENT_BYTES_MAX = 16 << 20
+"""Responses that clients have not taken. Beyond it, those that stalled for STALL_S are dropped."""
+STALL_S = 2.0
 SMALL_BODY_BYTES = 16 << 10
 """A body up to this size is always admitted, so that stalled uploads cannot block everything."""
 CONNECTIONS_MAX = 900
@@ -40,7 +43,7 @@ LINGER_S = 2.0
 DRAIN_TIMEOUT_S = 10.0
 _CLOSE_TIMEOUT_S = 0.5
 """Clients do not read their pooled connections, so they never confirm the end of a TLS session."""
-_EXPIRY_INTERVAL_S = 2.0
+_EXPIRY_INTERVAL_S = 1.0
 
 
 class HttpServer:
@@ -101,8 +104,10 @@ class HttpServer:
 
     def _expire_connections(self) -> None:
         now_s = time.monotonic()
+        unsent = sum(each.transport.get_write_buffer_size() for each in self.connections)
         for connection in list(self.connections):
-            if connection.deadline_s < now_s and not connection.is_handling:
+            is_stalled = connection.has_stalled(now_s) and unsent > UNSENT_BYTES_MAX
+            if is_stalled or (connection.deadline_s < now_s and not connection.is_handling):
                 connection.transport.abort()
         loop = asyncio.get_running_loop()
         self._expiry = loop.call_later(_EXPIRY_INTERVAL_S, self._expire_connections)
@@ -129,6 +134,7 @@ class _Connection(asyncio.Protocol):
         self._received_bytes = self._body_bytes = 0
         self._waiting: deque[tuple[Request, bytes]] = deque()
         """Complete requests, each with the `Connection` header of its response."""
+        self._unsent_bytes, self._progressed_s = 0, 0.0
         self._refusal: Response | None = None
         self._task: asyncio.Task[None] | None = None
         self._is_read_paused = self._is_write_paused = self._has_eof = False
@@ -141,6 +147,13 @@ class _Connection(asyncio.Protocol):
     @property
     def is_idle(self) -> bool:
         return not (self._task or self._waiting or self._received_bytes or self._is_write_paused)
+
+    def has_stalled(self, now_s: float) -> bool:
+        """Return whether the client has taken nothing of its response for STALL_S."""
+        unsent = self.transport.get_write_buffer_size()
+        if not unsent or unsent != self._unsent_bytes:
+            self._unsent_bytes, self._progressed_s = unsent, now_s
+        return now_s - self._progressed_s > STALL_S
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.transport = cast(asyncio.Transport, transport)
@@ -276,7 +289,7 @@ class _Connection(asyncio.Protocol):
         timeout_s = TRANSFER_TIMEOUT_S if self._received_bytes else IDLE_TIMEOUT_S
         self.deadline_s = time.monotonic() + timeout_s
         head = encode_head(response, connection)
-        transport.write(head if request.method == b"HEAD" else head + response.body)
+        transport.writelines((head,) if request.method == b"HEAD" else (head, response.body))
         if connection is _CLOSE:
             transport.close()
         else:

@@ -10,7 +10,7 @@ from dynamo_ddb.expressions import parse_expressions
 from dynamo_ddb.operations import writes
 from dynamo_ddb.operations.capacity import Capacity
 from dynamo_ddb.operations.context import Context, Members
-from dynamo_ddb.operations.reads import Read, has_duplicates
+from dynamo_ddb.operations.reads import Read, estimate_read_bytes, has_duplicates, measure_items
 from dynamo_ddb.shapes.model import (
     OBJECT,
     ListOf,
@@ -20,13 +20,13 @@ from dynamo_ddb.shapes.model import (
     validate,
 )
 from dynamo_ddb.tables.table import Table
-from dynamo_ddb.values import Item, item_size, normalize_item
+from dynamo_ddb.values import Item, normalize_item
 
 GETS_MAX = 100
 WRITES_MAX = 25
 RESPONSE_BYTES_MAX = 16 << 20
 """Further keys are returned as unprocessed."""
-CONCURRENT_GETS = 34
+CONCURRENT_GETS = 25
 """Raising it shortens large batches, and lets one request hold more items beyond the limit."""
 
 T = TypeVar("T")
@@ -52,19 +52,15 @@ async def batch_get_item(context: Context, request: Members) -> Members:
 
     found: Members = {name: [] for name in tables}
     unprocessed: Members = {}
-    capacity, size = Capacity.requested(request), 0
-    results: list[Item | DynamoError | None] = []
+    capacity = Capacity.requested(request)
+    async with context.catalog.read_memory.reserve(estimate_read_bytes(reads)):
+        results = await _read_until_full(reads)
     for position, (read, (name, key)) in enumerate(zip(reads, sources, strict=True)):
-        if position == len(results) and size <= RESPONSE_BYTES_MAX:
-            wave = reads[position : position + CONCURRENT_GETS]
-            results += await _run_all((each.run() for each in wave), may_all_fail=position > 0)
         if position < len(results) and not isinstance(item := results[position], DynamoError):
-            size += item_size(item or {})
-            if size <= RESPONSE_BYTES_MAX:
-                found[name] += read.describe(item).values()
-                if capacity:
-                    capacity.add_get(read.table, item, tables[name].get("ConsistentRead", False))
-                continue
+            found[name] += read.describe(item).values()
+            if capacity:
+                capacity.add_get(read.table, item, tables[name].get("ConsistentRead", False))
+            continue
         unprocessed.setdefault(name, {**tables[name], "Keys": []})["Keys"].append(key)
     response: Members = {"Responses": found, "UnprocessedKeys": unprocessed}
     if capacity:
@@ -97,6 +93,19 @@ async def batch_write_item(context: Context, request: Members) -> Members:
         else:
             done.append((write, result))
     return {"UnprocessedItems": unprocessed, **writes.describe_writes(request, done)}
+
+
+async def _read_until_full(reads: Sequence[Read]) -> list[Item | DynamoError | None]:
+    """Return the results of as many of the first reads as fit in a response."""
+    results: list[Item | DynamoError | None] = []
+    total = 0
+    while wave := reads[len(results) : len(results) + CONCURRENT_GETS]:
+        items = await _run_all((read.run() for read in wave), may_all_fail=bool(results))
+        for item, size in zip(items, measure_items(wave, items), strict=True):
+            if (total := total + size) > RESPONSE_BYTES_MAX:
+                return results
+            results.append(item)
+    return results
 
 
 def _get_request_items(request: Members, operation: str) -> Members:

@@ -7,12 +7,15 @@ from dynamo_client import Record
 from dynamo_ddb.auth.callers import Caller
 from dynamo_ddb.errors import ValidationException, invalid_parameter
 from dynamo_ddb.expressions import KeyRange
+from dynamo_ddb.memory import MemoryBudget
 from dynamo_ddb.operations.capacity import Capacity
 from dynamo_ddb.tables.table import SecondaryIndex, Table
 from dynamo_ddb.values import Item, encode_key_value, item_size, normalize_item
 
 PAGE_BYTES_MAX = 1 << 20
 """By DynamoDB's size rule, before the filter. The item that reaches it is the page's last."""
+FETCHED_ITEMS = 64
+"""About how many items the store returns at once, for the estimate of a page's memory."""
 
 
 class Page(NamedTuple):
@@ -111,20 +114,25 @@ class Source:
         limit: int | None,
         select: Callable[[Item], Item | None],
         capacity: Capacity | None,
+        memory: MemoryBudget,
     ) -> Page:
         """Read one page. `select` filters and projects; a local index shows it whole items."""
         is_global = self.index is not None and self.index.is_global
         items: list[Item] = []
-        count, size, last_key = 0, 0, None
-        async for record in records:
-            entry = self.project(record.value)
-            count += 1
-            size += item_size(entry)
-            if (item := select(entry if is_global else record.value)) is not None:
-                items.append(item)
-            if count == limit or size >= PAGE_BYTES_MAX:
-                last_key = {name: entry[name] for name in self._key_names}
-                break
+        count, size, largest, last_key = 0, 0, 0, None
+        fetched = min(limit or FETCHED_ITEMS, FETCHED_ITEMS)
+        async with memory.reserve(self.table.estimate_read_bytes(fetched)):
+            async for record in records:
+                entry = self.project(record.value)
+                whole_size = item_size(record.value)
+                count, largest = count + 1, max(largest, whole_size)
+                size += whole_size if entry is record.value else item_size(entry)
+                if (item := select(entry if is_global else record.value)) is not None:
+                    items.append(item)
+                if count == limit or size >= PAGE_BYTES_MAX:
+                    last_key = {name: entry[name] for name in self._key_names}
+                    break
+        self.table.observe_item_size(largest)
         if capacity:
             capacity.add_read(self.table, size, self._is_consistent, self.index)
         return Page(items, count, last_key)

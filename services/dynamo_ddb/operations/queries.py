@@ -25,7 +25,7 @@ async def query(context: Context, request: Members) -> Members:
         raise ValidationException(f"The provided starting key {problem}")
     is_reversed = not request.get("ScanIndexForward", True)
     records = source.query(keys, is_reversed, after, request.get("Limit"))
-    return await _respond(source, records, request, expressions)
+    return await _respond(context, source, records, request, expressions)
 
 
 async def scan(context: Context, request: Members) -> Members:
@@ -34,7 +34,7 @@ async def scan(context: Context, request: Members) -> Members:
     source, after = await _open_source(context, request, expressions)
     source.authorize(context.caller, None)
     records = source.scan(after, request.get("Limit"), segment, segments)
-    return await _respond(source, records, request, expressions)
+    return await _respond(context, source, records, request, expressions)
 
 
 def _parse_segment(request: Members) -> tuple[int, int]:
@@ -88,7 +88,11 @@ async def _open_source(
 
 
 async def _respond(
-    source: Source, records: AsyncIterator[Record], request: Members, expressions: Expressions
+    context: Context,
+    source: Source,
+    records: AsyncIterator[Record],
+    request: Members,
+    expressions: Expressions,
 ) -> Members:
     condition, projection = expressions.filter, expressions.projection
     is_whole = request.get("Select") == "ALL_ATTRIBUTES"
@@ -101,7 +105,9 @@ async def _respond(
         return item if is_whole else source.project(item)
 
     capacity = Capacity.requested(request)
-    page = await source.read_page(records, request.get("Limit"), select, capacity)
+    page = await source.read_page(
+        records, request.get("Limit"), select, capacity, context.catalog.read_memory
+    )
     response: Members = {"Count": len(page.items), "ScannedCount": page.scanned_count}
     if request.get("Select") != "COUNT":
         response["Items"] = page.items

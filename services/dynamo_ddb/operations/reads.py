@@ -7,7 +7,7 @@ from dynamo_ddb.auth.callers import Caller
 from dynamo_ddb.operations.context import Members
 from dynamo_ddb.operations.writes import Write
 from dynamo_ddb.tables.table import Table
-from dynamo_ddb.values import Item
+from dynamo_ddb.values import Item, item_size
 
 
 class Read(NamedTuple):
@@ -30,6 +30,21 @@ class Read(NamedTuple):
         if item is not None and self.select is not None:
             item = self.select(item)
         return {} if item is None else {"Item": item}
+
+
+def estimate_read_bytes(reads: Iterable[Read]) -> int:
+    return sum(read.table.estimate_read_bytes(1) for read in reads)
+
+
+def measure_items(reads: Iterable[Read], items: Iterable[object]) -> list[int]:
+    """Return the size of each result that is an item, else 0, and update the tables' estimates."""
+    sizes = [item_size(item) if isinstance(item, dict) else 0 for item in items]
+    largest: dict[Table, int] = {}
+    for read, size in zip(reads, sizes, strict=True):
+        largest[read.table] = max(size, largest.get(read.table, 0))
+    for table, size in largest.items():
+        table.observe_item_size(size)
+    return sizes
 
 
 def has_duplicates(actions: Iterable[Read | Write]) -> bool:

@@ -187,7 +187,8 @@ async def _select_page(
         for keys in plan.ranges:
             source.authorize(context.caller, keys)
         records = _query_ranges(source, plan.ranges, plan.descending, after, limit)
-    page = await source.read_page(records, limit, partial(_select, source, plan), capacity)
+    select = partial(_select, source, plan)
+    page = await source.read_page(records, limit, select, capacity, context.catalog.read_memory)
     if page.last_key is None:
         return {"Items": page.items}
     token = urlsafe_b64encode(msgspec.json.encode([_hash_statement(request), page.last_key]))

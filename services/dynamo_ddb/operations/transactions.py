@@ -14,7 +14,7 @@ from dynamo_ddb.operations import writes
 from dynamo_ddb.operations.capacity import Capacity
 from dynamo_ddb.operations.context import Context, Members
 from dynamo_ddb.operations.failures import describe_failure
-from dynamo_ddb.operations.reads import Read, has_duplicates
+from dynamo_ddb.operations.reads import Read, estimate_read_bytes, has_duplicates, measure_items
 from dynamo_ddb.operations.writes import Write
 from dynamo_ddb.tables.table import Table
 from dynamo_ddb.values import Item, item_size, normalize_item
@@ -90,14 +90,15 @@ async def read_atomically(context: Context, request: Members, reads: Sequence[Re
     """Read the items as of one moment. Raises TransactionCanceledException."""
     _check_actions(context, reads)
     try:
-        items = await context.catalog.transactions.read(
-            [(read.table.store, *read.stored_key) for read in reads]
-        )
+        async with context.catalog.read_memory.reserve(estimate_read_bytes(reads)):
+            items = await context.catalog.transactions.read(
+                [(read.table.store, *read.stored_key) for read in reads]
+            )
     except TransactionCancelled as error:
         raise _build_cancellation(error.reasons) from None
     except TransactionConflict as error:
         raise _build_cancellation([error] * len(reads)) from None
-    check_transaction_size(sum(item_size(item) for item in items if item))
+    check_transaction_size(sum(measure_items(reads, items)))
     pairs = list(zip(reads, items, strict=True))
     response: Members = {"Responses": [read.describe(item) for read, item in pairs]}
     if capacity := Capacity.requested(request, is_transaction=True):

@@ -5,6 +5,7 @@ from collections.abc import Callable
 
 from dynamo_client import TableInfo, TableSpec, Transactions, UnknownTable
 from dynamo_ddb.errors import ResourceNotFoundException
+from dynamo_ddb.memory import MemoryBudget
 from dynamo_ddb.tables.definition import TableDefinition, is_definition, load_definition
 from dynamo_ddb.tables.table import Table
 
@@ -17,6 +18,8 @@ class Catalog:
 
     def __init__(self, transactions: Transactions) -> None:
         self.transactions = transactions
+        self.read_memory = MemoryBudget()
+        """For requests that read many items."""
         self._tables: dict[str, Table] = {}
 
     async def find(self, name: str, *, cached: bool = False) -> Table | None:
@@ -27,12 +30,13 @@ class Catalog:
             self._tables.pop(name, None)
             return None
         table = self._tables.get(name)
-        if table is None or table.info is not info:
+        if table is None or (table.info is not info and table.info != info):
             if not is_definition(info.spec.metadata):
                 return None
             if table is None and len(self._tables) >= CACHED_TABLES_MAX:
                 del self._tables[next(iter(self._tables))]
             table = self._tables[name] = Table(info, self.transactions)
+        table.info = info  # Equal, but identity is quicker to test next time.
         return table
 
     async def require(self, name: str) -> Table:

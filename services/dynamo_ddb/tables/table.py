@@ -3,7 +3,7 @@
 from dynamo_client import TableInfo, Transactions
 from dynamo_ddb.errors import ValidationException
 from dynamo_ddb.tables.definition import IndexDefinition, build_schema, load_definition
-from dynamo_ddb.values import Item, KeySchema
+from dynamo_ddb.values import MAX_ITEM_BYTES, Item, KeySchema
 
 
 class SecondaryIndex:
@@ -39,10 +39,19 @@ class Table:
         self.info, self.name = info, info.name
         self.definition = load_definition(info.spec.metadata)
         self.schema = build_schema(self.definition.keys)
+        self._item_bytes = 0
         self.store = transactions.table(info)
         self.indexes = {
             index.name: SecondaryIndex(index, self.schema) for index in self.definition.indexes
         }
+
+    def observe_item_size(self, size: int) -> None:
+        """Update the estimate with the largest item of a request. It falls slowly."""
+        self._item_bytes = max(size, 1, self._item_bytes * 7 // 8)
+
+    def estimate_read_bytes(self, items: int) -> int:
+        """Return the memory that reading this many items may take, encoded and decoded."""
+        return 2 * items * (self._item_bytes or MAX_ITEM_BYTES)
 
     def encode_key(self, key: Item) -> tuple[bytes, bytes]:
         """Check a `Key` parameter, and return the store's partition key and sort key."""

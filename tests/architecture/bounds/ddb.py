@@ -30,6 +30,20 @@ DDB: tuple[Bound, ...] = (
         f"{_SERVER_TEST}::test_large_bodies_share_a_budget_that_small_ones_bypass",
     ),
     Bound(
+        "responses that clients have not taken",
+        (f"{_SERVER}:UNSENT_BYTES_MAX",),
+        "connections that stalled for 2 s are closed",
+        "",
+        f"{_SERVER_TEST}::test_a_client_that_does_not_read_loses_a_large_response",
+    ),
+    Bound(
+        "estimated memory of large requests, and of reads of many items",
+        ("dynamo_ddb.memory:RESERVED_BYTES_MAX",),
+        "they wait in order; ThrottlingException after 20 s",
+        "",
+        "unit/dynamo_ddb/test_ddb_memory.py::test_reservations_are_granted_in_order_within_the_budget",
+    ),
+    Bound(
         "JSON elements of a request",
         ("dynamo_ddb.http.messages:JSON_ELEMENTS_MAX",),
         "ValidationException",

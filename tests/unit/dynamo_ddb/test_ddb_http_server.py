@@ -6,6 +6,7 @@ from collections.abc import AsyncIterator
 from contextlib import suppress
 
 import pytest
+from cluster_process import until
 
 from dynamo_ddb.http import server
 from dynamo_ddb.http.messages import Request, Response
@@ -129,6 +130,16 @@ async def test_a_stalled_request_is_dropped(echo: Echo, monkeypatch: pytest.Monk
     monkeypatch.setattr(server, "TRANSFER_TIMEOUT_S", 0.01)
     await wait_until_closed(await echo.send(post(b"a", 2)))
     assert not echo.has_request.is_set()
+
+
+async def test_a_client_that_does_not_read_loses_a_large_response(
+    echo: Echo, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(server, "UNSENT_BYTES_MAX", 1000)
+    monkeypatch.setattr(server, "STALL_S", 0.01)
+    await echo.send(post(bytes(server.BODY_BYTES_MAX)))
+    await echo.has_request.wait()
+    await until(lambda: not echo.server.connections, "the connection is closed", 20)
 
 
 async def test_stopping_answers_the_request_in_progress(echo: Echo) -> None:
