@@ -62,7 +62,11 @@ async def running_gateway(database: Database, listener: Listener) -> AsyncIterat
         certificate = ServerCertificate(listener.https_cert, listener.https_key)
     server = HttpServer(service.handle)
     tls = None if certificate is None else certificate.context
-    port = await server.start(listener.host, listener.port, tls)
+    try:
+        port = await server.start(listener.host, listener.port, tls)
+    except OSError as error:
+        address = f"{listener.host}:{listener.port}"
+        raise OSError(f"cannot listen on {address}: {error}; choose another address") from error
     jobs = (
         database.transactions.maintain,
         service.counter.run,

@@ -118,7 +118,7 @@ def _return_large_buffers() -> None:
     """glibc otherwise raises both thresholds after one large request, and keeps its memory."""
     with suppress(AttributeError, OSError):
         mallopt = ctypes.CDLL(None).mallopt
-        mallopt(_MMAP_THRESHOLD, 1 << 20)
+        mallopt(_MMAP_THRESHOLD, 288 << 10)  # Above the 256 KiB that each TLS read allocates.
         mallopt(_TRIM_THRESHOLD, 8 << 20)
 
 

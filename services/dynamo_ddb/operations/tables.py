@@ -2,8 +2,8 @@
 
 from msgspec.structs import replace
 
-from dynamo_client import TableExists, TableInfo, UnknownTable
-from dynamo_ddb.errors import ResourceInUseException, ValidationException
+from dynamo_client import InvalidRequest, TableExists, TableInfo, UnknownTable
+from dynamo_ddb.errors import LimitExceededException, ResourceInUseException, ValidationException
 from dynamo_ddb.names import parse_table_arn
 from dynamo_ddb.operations.context import Context, Members
 from dynamo_ddb.tables import description, rules
@@ -22,6 +22,10 @@ async def create_table(context: Context, request: Members) -> Members:
         info = await context.catalog.transactions.create_table(name, **spec._asdict())
     except TableExists:
         raise ResourceInUseException(f"Table already exists: {name}") from None
+    except InvalidRequest as error:
+        if "tables is reached" in str(error):  # The cluster's refusals have no types.
+            raise LimitExceededException(str(error)) from None
+        raise
     return {"TableDescription": description.describe_table(info)}
 
 

@@ -33,6 +33,7 @@ def describe_table(info: TableInfo) -> dict[str, Any]:
             for name, type in sorted(table.attribute_types.items())
         ],
         "ProvisionedThroughput": _describe_throughput(table.throughput),
+        "WarmThroughput": _describe_warm_throughput(table.throughput),
         "BillingModeSummary": {
             "BillingMode": "PROVISIONED" if table.throughput else "PAY_PER_REQUEST"
         },
@@ -87,6 +88,7 @@ def _describe_index(
     }
     if index.is_global:
         description["ProvisionedThroughput"] = _describe_throughput(index.throughput)
+        description["WarmThroughput"] = _describe_warm_throughput(index.throughput)
         description["IndexStatus"] = "ACTIVE"
         if index.name in info.building:
             description.update(IndexStatus="CREATING", Backfilling=True)
@@ -96,3 +98,9 @@ def _describe_index(
 def _describe_throughput(throughput: Throughput | None) -> dict[str, int]:
     reads, writes = throughput or (0, 0)
     return {"ReadCapacityUnits": reads, "WriteCapacityUnits": writes, "NumberOfDecreasesToday": 0}
+
+
+def _describe_warm_throughput(throughput: Throughput | None) -> dict[str, object]:
+    """Terraform waits for this status. The figures are those of a new table in DynamoDB."""
+    reads, writes = throughput or (12_000, 4000)
+    return {"ReadUnitsPerSecond": reads, "WriteUnitsPerSecond": writes, "Status": "ACTIVE"}

@@ -4,9 +4,9 @@ from binascii import a2b_base64
 from dataclasses import dataclass
 from functools import cached_property
 
+from dynamo_client import encode_number
 from dynamo_ddb.errors import ValidationException, invalid_parameter
 from dynamo_ddb.values.model import Item, Value, type_of
-from dynamo_ddb.values.numbers import encode_number
 from dynamo_ddb.values.size import value_size
 
 MAX_PARTITION_KEY_BYTES = 2048

@@ -12,7 +12,6 @@ MAX_EXPONENT = 125
 _is_canonical = re.compile(r"-?[1-9][0-9]*+(?:\.[0-9]*[1-9])?|0|-?0\.[0-9]*[1-9]").fullmatch
 _split = re.compile(r"([+-]?)([0-9]*+)(?:\.([0-9]*+))?(?:[eE]([+-]?)([0-9]++))?").fullmatch
 _EXACT = Context(prec=MAX_EXPONENT - MIN_EXPONENT + 2 * MAX_DIGITS)
-_INVERT = bytes(range(255, -1, -1))
 
 
 def normalize_number(text: str) -> str:
@@ -50,16 +49,6 @@ def add_numbers(left: str, right: str) -> str:
 def subtract_numbers(left: str, right: str) -> str:
     """Return the exact difference. Raises ValidationException instead of rounding."""
     return normalize_number(str(_EXACT.subtract(Decimal(left), Decimal(right))))
-
-
-def encode_number(text: str) -> bytes:
-    """Return bytes that sort as the normalized numbers do. They are part of the stored format."""
-    sign, digits, exponent = _parse(text)
-    if not digits:
-        return b"\x02"
-    # The terminator makes -1.2 sort after -1.23 once the bytes are inverted.
-    magnitude = b"%c%b\0" % (exponent - MIN_EXPONENT, digits.encode())
-    return b"\x01" + magnitude.translate(_INVERT) if sign else b"\x03" + magnitude
 
 
 def _parse(text: str) -> tuple[str, str, int]:

@@ -17,6 +17,7 @@ from ddb_clients import (
     wire,
 )
 
+from dynamo.model import schema
 from dynamo_client import connect
 from dynamo_ddb.tables import catalog, statistics
 from dynamo_ddb.threaded import ThreadedGateway
@@ -46,7 +47,7 @@ def test_a_table_is_active_at_once_and_protected_until_released(ddb: Client) -> 
     table = create_table(ddb, TableName="_." + "x" * 253, DeletionProtectionEnabled=True, Tags=tags)
     description = describe(ddb, table)
     arn = description["TableArn"]
-    assert description["TableStatus"] == "ACTIVE"
+    assert description["TableStatus"] == description["WarmThroughput"]["Status"] == "ACTIVE"
     with refused("ResourceInUseException"):
         create_table(ddb, TableName=table)
     ddb.tag_resource(ResourceArn=arn, Tags=[{"Key": "team", "Value": "b"}])
@@ -82,6 +83,14 @@ def test_an_invalid_table_is_not_created(ddb: Client, options: dict[str, Any], t
         create_table(ddb, TableName="invalid", **options)
     with refused("ResourceNotFoundException"):
         describe(ddb, "invalid")
+
+
+def test_a_full_cluster_refuses_another_table(ddb: Client, monkeypatch: pytest.MonkeyPatch) -> None:
+    create_table(ddb)
+    monkeypatch.setattr(schema, "TABLES_MAX", 1)
+    with refused("LimitExceededException"):
+        create_table(ddb, TableName="too_many")
+    assert "too_many" not in ddb.list_tables()["TableNames"]
 
 
 async def test_listing_pages_and_hides_native_tables(
@@ -173,6 +182,29 @@ async def test_a_stream_has_every_change_and_outlives_its_table(
             assert [each["eventName"] for each in page["Records"]] == names
         with refused("ValidationException"):
             streams.get_records(ShardIterator="nonsense")
+
+
+def test_a_stream_records_only_while_it_is_enabled(ddb: Client, endpoint: str) -> None:
+    table = create_table(ddb)
+
+    def switch(**specification: Any) -> None:
+        ddb.update_table(TableName=table, StreamSpecification=specification)
+        poll(lambda: describe(ddb, table)["TableStatus"] == "ACTIVE")
+
+    ddb.put_item(TableName=table, Item=wire(pk="a", n=1))
+    switch(StreamEnabled=True, StreamViewType="OLD_IMAGE")
+    ddb.put_item(TableName=table, Item=wire(pk="a", n=2))
+    switch(StreamEnabled=False)
+    ddb.put_item(TableName=table, Item=wire(pk="a", n=3))
+    arn = describe(ddb, table)["LatestStreamArn"]
+    with closing(create_client(endpoint, "dynamodbstreams")) as streams:
+        (record,) = read_stream(streams, arn)
+        assert record["dynamodb"]["OldImage"] == wire(pk="a", n=1)
+        assert "NewImage" not in record["dynamodb"]
+        stream = streams.describe_stream(StreamArn=arn)["StreamDescription"]
+        assert stream["StreamStatus"] == "DISABLED"
+        latest = streams.get_shard_iterator(**record["position"], ShardIteratorType="LATEST")
+        assert "NextShardIterator" not in streams.get_records(ShardIterator=latest["ShardIterator"])
 
 
 def test_unsupported_features_are_off_or_refused_by_name(ddb: Client, endpoint: str) -> None:
