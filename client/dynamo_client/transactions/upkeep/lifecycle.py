@@ -68,7 +68,12 @@ class Lifecycle:
             await self._check_name_is_free(name)
             definition = await self._catalog.change(name, begin, self._deadline_ms())
             assert definition is not None, "`begin` returns an entry"
-            await self.finish(name, definition)
+            try:
+                await self.finish(name, definition)
+            except InvalidRequest:
+                if definition.id == empty.id:
+                    await self._abandon(name, definition)
+                raise
             if definition.id == empty.id:
                 return replace(definition, state="active").describe(name)
             if definition.state != "deleting":
@@ -206,6 +211,13 @@ class Lifecycle:
             return edit(current) if current and is_same else current
 
         await self._catalog.change(name, guarded, self._deadline_ms())
+
+    async def _abandon(self, name: str, creating: Definition) -> None:
+        """Undo a creation that the cluster refused, so that no maintainer completes it later."""
+        await self._advance(name, creating, lambda each: replace(each, state="deleting"))
+        current = await self._catalog.read(name, self._deadline_ms())
+        if current is not None and current.state == "deleting":
+            await self.finish(name, current)
 
     async def _check_name_is_free(self, name: str) -> None:
         """Refuse to adopt, and later drop, a table of the store that has data of its own."""
