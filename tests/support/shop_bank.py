@@ -5,7 +5,13 @@ from typing import Any
 
 from dynamo_protos.shop import common_pb2, provider_pb2, vault_pb2
 from dynamo_shop.domain.money import Money, as_message, from_message
-from dynamo_shop.simulated.provider.logic import SUCCEEDED, Entry, Request, process_request
+from dynamo_shop.simulated.provider.logic import (
+    DECLINED,
+    SUCCEEDED,
+    Entry,
+    Request,
+    process_request,
+)
 
 
 class Bank:
@@ -13,6 +19,7 @@ class Bank:
 
     def __init__(self) -> None:
         self.entries: list[Entry] = []
+        self.declines_refunds = False
 
     def captured(self) -> dict[str, common_pb2.Money]:
         """Return captures minus refunds, by payment id."""
@@ -42,7 +49,9 @@ class Bank:
         entries = [entry for entry in self.entries if entry.request.key == proto.key]
         if not entries:
             of_payment = [e for e in self.entries if e.request.payment_id == proto.payment_id]
-            entries = process_request(of_payment, request, 0)
+            entries = process_request(of_payment, request, 0, proto.require_challenge)
+            if kind == "refund" and self.declines_refunds:
+                entries = [Entry(request, DECLINED, "REFUND_FAILED")]
             self.entries += entries
         assert entries[0].request == request, "a key was reused for another request"
         return provider_pb2.ProviderAnswer(result=entries[0].result, reason=entries[0].reason)

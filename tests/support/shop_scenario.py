@@ -1,6 +1,8 @@
 """Simulated customers of a simulated shop, and the invariants to check after recovery."""
 
 import asyncio
+from collections import Counter
+from copy import copy
 from typing import Any
 
 from shop_bank import Bank
@@ -13,6 +15,8 @@ from dynamo_protos.shop import (
     catalog_pb2,
     checkout_pb2,
     common_pb2,
+    events_pb2,
+    fraud_pb2,
     inventory_pb2,
     order_pb2,
     payment_pb2,
@@ -21,6 +25,9 @@ from dynamo_protos.shop import (
 from dynamo_shop.checkout.purchase import order_id_of
 from dynamo_shop.checkout.saga import FINAL_STAGES, Stage
 from dynamo_shop.domain.errors import PeerFailed
+from dynamo_shop.domain.money import from_message
+from dynamo_shop.domain.orders import is_paid, is_shipped, payments_of, refunded_total
+from dynamo_shop.order.logic import from_value
 
 RELEASED_PATH = (
     *("cart", "catalog", "currency", "inventory", "payment"),
@@ -29,24 +36,33 @@ RELEASED_PATH = (
 ORDER_PATH = (*RELEASED_PATH, "events", "pricing", "fraud", "warehouse")
 STOCK = 6
 POLL_S = 0.05
-RECOVERY_S, CLOSED_S, LAST_S = 130.0, 860.0, 10.0
+RECOVERY_S, CLOSED_S, LAST_S = 130.0, 860.0, 30.0
 """Their sum exceeds the longest hold. Time with no process running is free to simulate."""
 
 
 class ShopScenario:
     """A shop, its customers and the responses they received."""
 
-    def __init__(self, seed: int, faults: float, bank: Bank | None = None) -> None:
-        """With `bank`, use the real payment service; otherwise use a fake one."""
+    def __init__(
+        self,
+        seed: int,
+        faults: float,
+        bank: Bank | None = None,
+        services: tuple[str, ...] = ORDER_PATH,
+    ) -> None:
+        """With `bank`, use the real payment service; otherwise a fake one, and no events."""
+        if bank is None:
+            services = tuple(name for name in services if name != "events")
         self.payments: FakePayments | Bank = bank or FakePayments()
         self.mailbox = Mailbox()
         paid = {"payment": self.payments} if bank is None else {"provider": bank, "vault": bank}
         others = {**paid, "email": self.mailbox}
-        self.shop = SimulatedShop(seed, faults=faults, others=others, services=ORDER_PATH)
+        self.shop = SimulatedShop(seed, faults=faults, others=others, services=services)
         self.front: Any = self.shop.start()
         self.answers: dict[str, set[bytes]] = {}
         self.cancel_attempts: set[str] = set()
         """Orders for which a cancellation was attempted."""
+        self.promised_cancellations: set[str] = set()
 
     async def ask(self, service: str, method: str, request: Any, timeout: float = 2.0) -> Any:
         """Retry until the call succeeds or fails permanently; return the response or error."""
@@ -80,12 +96,21 @@ class ShopScenario:
         await asyncio.gather(*(self.place_order(name, request) for _ in range(tabs)))
 
     async def place_order(self, name: str, request: checkout_pb2.PlaceOrderRequest) -> None:
+        """Buy, answering challenges and deciding reviews at random."""
+        request, rng = copy(request), self.shop.rng
         while True:
             answer = await self.ask("checkout", "PlaceOrder", request)
-            assert not isinstance(answer, PeerFailed), answer
-            if answer.state == checkout_pb2.CHECKOUT_STATE_REQUIRES_ACTION:
-                request = purchase(name, request.card_token)
-                request.challenge_answer = self.shop.rng.choice(("yes", "yes", "no", ""))
+            if isinstance(answer, PeerFailed):
+                assert answer.reason == "PROMOTION_REJECTED", answer
+                return
+            if answer.in_review:
+                decision = fraud_pb2.DecideRequest(
+                    order_id=answer.order_id, approve=rng.random() < 0.7, decided_by="staff"
+                )
+                await self.ask("fraud", "Decide", decision)
+            elif answer.state == checkout_pb2.CHECKOUT_STATE_REQUIRES_ACTION:
+                request.challenge_id = answer.challenge_id
+                request.challenge_answer = rng.choice(("yes", "yes", "yes", "no", ""))
                 if not request.challenge_answer:
                     return  # the customer abandons the challenge
             elif answer.state != checkout_pb2.CHECKOUT_STATE_PENDING:
@@ -119,7 +144,7 @@ class ShopScenario:
             if len(alive) < 3:
                 self.shop.start()
 
-    async def recover(self) -> None:
+    async def recover(self, closed_s: float = CLOSED_S) -> None:
         """Stop injecting faults and let recovery and expiry finish."""
         self.shop.faults = self.shop.crash_rate = 0.0
         for process in self.shop.processes:
@@ -127,34 +152,78 @@ class ShopScenario:
         recovering = self.shop.start()
         await passing(RECOVERY_S)
         recovering.kill()
-        await passing(CLOSED_S)
+        await passing(closed_s)
         self.shop.start()
         await passing(LAST_S)
 
-    def check(self) -> list[Any]:
-        """Check stock, money, emails and responses; return the uncancelled orders."""
+    def check(self, has_released_orders: bool = False) -> list[Any]:
+        """Check stock, money, emails, events and responses; return the uncancelled orders."""
         dump = self.shop.store.dump()
-        placed = [
-            order_pb2.Order.FromString(data) for ((_, data),) in dump.get("shop_order", {}).values()
-        ]
+        placed = [from_value(value) for (value,) in dump.get("shop_order", {}).values()]
         orders = [order for order in placed if order.state != order_pb2.ORDER_STATE_CANCELLED]
-        assert {order.order_id for order in placed if order not in orders} <= self.cancel_attempts
-        ((_, on_hand, shipped, holds, _),) = dump["shop_stock"][b"mug", b""]
-        assert (on_hand, shipped, holds) == (self.stock - len(orders), len(placed), [])
-        assert len(orders) <= self.stock
+        cancelled = {order.order_id for order in placed if order not in orders}
+        assert self.promised_cancellations <= cancelled <= self.cancel_attempts
+        assert all(is_paid(order) and is_shipped(order) for order in orders)
+        returns = [each for order in orders for each in order.returns]
+        back = [each for each in returns if each.state != order_pb2.RETURN_STATE_REQUESTED]
+        assert {each.state for each in back} <= {order_pb2.RETURN_STATE_REFUNDED}
+        ((_, on_hand, sold, holds, *_),) = dump["shop_stock"][b"mug", b""]
+        assert on_hand == self.stock - _count_units(orders) + _count_units(back) >= 0
+        assert (sold, holds) == (_count_units(placed), [])
         sagas = [value[6][0] for (value,) in dump.get("shop_saga", {}).values()]
         assert set(sagas) <= {stage.value for stage in FINAL_STAGES}
-        assert sagas.count(Stage.CANCELLED.value) == len(placed) - len(orders)
+        assert sagas.count(Stage.CANCELLED.value) == len(cancelled)
         assert sagas.count(Stage.DONE.value) == len(orders)
-        assert self.payments.captured() == {order.payment_id: order.total for order in orders}
-        assert not self.payments.open(), "an authorization leaked"
-        assert set(self.mailbox.mails) == {order.order_id for order in orders}
+        self._check_money(placed, orders)
+        # An order that waits for the warehouse is mailed, and may still be cancelled.
+        assert set(self.mailbox.mails) - cancelled == {order.order_id for order in orders}
+        if (
+            "events" in self.shop.services and not has_released_orders
+        ):  # their past is not published
+            _check_events(dump, placed)
         bought = {order.user_id for order in placed}
         for name, answers in self.answers.items():
             (answer,) = answers
             state = checkout_pb2.Checkout.FromString(answer).state
             assert (state == checkout_pb2.CHECKOUT_STATE_CONFIRMED) == (name in bought)
         return orders
+
+    def _check_money(self, placed: list[Any], orders: list[Any]) -> None:
+        """Captures minus refunds at the provider are what the orders say."""
+        owed: Counter[str] = Counter()
+        for order in filter(is_paid, placed):
+            if order.payment_state == order_pb2.ORDER_PAYMENT_STATE_REFUNDED and not order.refunds:
+                continue  # release 0.1.0 stored no amounts
+            owed.update({each.payment_id: _nanos(each.amount) for each in payments_of(order)})
+            owed.subtract({each.payment_id: _nanos(each.amount) for each in order.refunds})
+        assert {id: _nanos(kept) for id, kept in self.payments.captured().items()} == +owed
+        assert {id.partition(".")[0] for id in +owed} <= {order.order_id for order in orders}
+        assert not self.payments.open(), "an authorization leaked"
+        for order in orders:
+            done = (each for each in order.returns if each.state == order_pb2.RETURN_STATE_REFUNDED)
+            assert sum(_nanos(each.refund) for each in done) == refunded_total(order).nanos
+
+
+def _check_events(dump: dict[str, Any], placed: list[Any]) -> None:
+    """The topic has every order's history, in order, and no other order event."""
+    published: dict[str, dict[str, str]] = {}
+    for (topic, _), (value,) in sorted(dump.get("shop_event", {}).items()):
+        for event in events_pb2.PublishRequest.FromString(value[1]).events:
+            if topic == b"orders" and event.kind.startswith("order."):
+                published.setdefault(event.key, {}).setdefault(event.event_id, event.kind)
+    assert {id: list(kinds.items()) for id, kinds in published.items()} == {
+        order.order_id: [(f"{order.order_id}/{e.sequence}", e.kind) for e in order.history]
+        for order in placed
+    }
+    assert not dump.get("shop_dead_letter")
+
+
+def _count_units(holders: list[Any]) -> int:
+    return sum(line.quantity for each in holders for line in each.lines)
+
+
+def _nanos(money: common_pb2.Money) -> int:
+    return from_message("amount", money).nanos
 
 
 def purchase(name: str, card_token: str = "good") -> checkout_pb2.PlaceOrderRequest:

@@ -173,7 +173,8 @@ class _Stub:
         try:
             done = await answer
         except asyncio.CancelledError:
-            if process.is_alive:
+            caller: Any = asyncio.current_task()
+            if process.is_alive or caller.cancelling():
                 raise
             raise PeerFailed("UNAVAILABLE", "DIED", "the process died", True) from None
         except (ShopError, DynamoError) as error:

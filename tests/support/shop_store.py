@@ -6,6 +6,7 @@ All simulated processes share one store. It models strong, sibling, LWW and CRDT
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
+from datetime import timedelta
 from enum import Enum
 from typing import Any, NamedTuple
 
@@ -38,6 +39,7 @@ class Fault(Enum):
 
 LAST_WINS = (
     "shop_alarm",
+    "shop_saga_stuck",
     "shop_demand",
     "shop_price_history",
     "shop_featured",
@@ -151,11 +153,12 @@ class MemoryStrongTable:
         if_version: int | None = None,
         sort_key: Key = b"",
         timeout_ms: float | None = None,
+        ttl: timedelta | None = None,
     ) -> int:
         data, expected = MSGPACK.encode(value), 0 if if_absent else if_version
         full_key = _full_key(key, sort_key)
         version: int = await self._store.write(
-            self.name, lambda: self._put(full_key, data, expected)
+            self.name, lambda: self._put(full_key, data, expected, ttl)
         )
         return version
 
@@ -226,13 +229,27 @@ class MemoryStrongTable:
         data, version = self.items.get(full_key, (None, 0))
         return StrongItem(None, 0) if data is None else StrongItem(MSGPACK.decode(data), version)
 
-    def _put(self, full_key: FullKey, data: bytes | None, expected: int | None) -> int:
+    def _put(
+        self,
+        full_key: FullKey,
+        data: bytes | None,
+        expected: int | None,
+        ttl: timedelta | None = None,
+    ) -> int:
         item = self._item(full_key)
         if expected not in (None, item.version):
             raise Conflict(item)
         version = self.items.get(full_key, (None, 0))[1] + 1
         self.items[full_key] = data, version
+        if ttl is not None:
+            asyncio.get_running_loop().call_later(
+                ttl.total_seconds(), self._expire, full_key, version
+            )
         return version
+
+    def _expire(self, full_key: FullKey, version: int) -> None:
+        with suppress(Conflict):
+            self._put(full_key, None, version)
 
 
 class MemoryTable:

@@ -486,7 +486,9 @@ class AdvanceRequest(_message.Message):
     tracking_id: _builtins.str
     @_builtins.property
     def refunded(self) -> Global___PaymentShare:
-        """A payment's total refunds so far. The payment state follows from them."""
+        """A payment's total refunds so far. `payment_state` is then that payment's, and the order's
+        follows from all of them.
+        """
 
     def __init__(
         self,

@@ -120,8 +120,9 @@ class OrderServiceServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def Cancel(self, request, context):
-        """Cancels an order that is not packed. Idempotent. Its checkout then restocks it, releases its
-        promotions and voids or refunds it. FAILED_PRECONDITION with reason ALREADY_PACKED.
+        """Cancels an order that is not packed. Idempotent. If it came from a checkout, that then restocks
+        it, releases its promotions and voids or refunds it. FAILED_PRECONDITION with reason
+        ALREADY_PACKED.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

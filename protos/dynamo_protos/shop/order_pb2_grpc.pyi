@@ -44,8 +44,9 @@ class OrderServiceStub:
     ILLEGAL_TRANSITION.
     """
     Cancel: _grpc.UnaryUnaryMultiCallable[_order_pb2.CancelOrderRequest, _order_pb2.Order]
-    """Cancels an order that is not packed. Idempotent. Its checkout then restocks it, releases its
-    promotions and voids or refunds it. FAILED_PRECONDITION with reason ALREADY_PACKED.
+    """Cancels an order that is not packed. Idempotent. If it came from a checkout, that then restocks
+    it, releases its promotions and voids or refunds it. FAILED_PRECONDITION with reason
+    ALREADY_PACKED.
     """
     RequestReturn: _grpc.UnaryUnaryMultiCallable[_order_pb2.RequestReturnRequest, _order_pb2.Order]
     """Announces a return of a shipped order and fixes its refund. Idempotent. FAILED_PRECONDITION with
@@ -76,8 +77,9 @@ class OrderServiceAsyncStub(OrderServiceStub):
     ILLEGAL_TRANSITION.
     """
     Cancel: _aio.UnaryUnaryMultiCallable[_order_pb2.CancelOrderRequest, _order_pb2.Order]  # type: ignore[assignment]
-    """Cancels an order that is not packed. Idempotent. Its checkout then restocks it, releases its
-    promotions and voids or refunds it. FAILED_PRECONDITION with reason ALREADY_PACKED.
+    """Cancels an order that is not packed. Idempotent. If it came from a checkout, that then restocks
+    it, releases its promotions and voids or refunds it. FAILED_PRECONDITION with reason
+    ALREADY_PACKED.
     """
     RequestReturn: _aio.UnaryUnaryMultiCallable[_order_pb2.RequestReturnRequest, _order_pb2.Order]  # type: ignore[assignment]
     """Announces a return of a shipped order and fixes its refund. Idempotent. FAILED_PRECONDITION with
@@ -135,8 +137,9 @@ class OrderServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _order_pb2.CancelOrderRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_order_pb2.Order, _abc.Awaitable[_order_pb2.Order]]:
-        """Cancels an order that is not packed. Idempotent. Its checkout then restocks it, releases its
-        promotions and voids or refunds it. FAILED_PRECONDITION with reason ALREADY_PACKED.
+        """Cancels an order that is not packed. Idempotent. If it came from a checkout, that then restocks
+        it, releases its promotions and voids or refunds it. FAILED_PRECONDITION with reason
+        ALREADY_PACKED.
         """
 
     @_abc_1.abstractmethod

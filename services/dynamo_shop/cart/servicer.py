@@ -19,9 +19,10 @@ from dynamo_shop.cart.logic import (
 from dynamo_shop.domain.errors import InvalidArgument
 from dynamo_shop.domain.ids import check_id
 from dynamo_shop.domain.json_messages import build_user_record
-from dynamo_shop.runtime.calls import read_rpc, write_rpc
+from dynamo_shop.runtime.calls import poll_rpc, read_rpc, write_rpc
 from dynamo_shop.runtime.deadline import Deadline
 from dynamo_shop.runtime.failures import after_first_write
+from dynamo_shop.runtime.long_poll import Waiters, limit_wait_ms
 from dynamo_shop.runtime.service import Service, ServiceHost
 from dynamo_shop.store.coalescer import WriteCoalescer
 from dynamo_shop.store.tables import TableSpec
@@ -40,11 +41,26 @@ class CartService(cart_pb2_grpc.CartServiceServicer):
         self._documents = host.tables.table(CARTS.name)
         table = CartTable(self._documents, host.wall_ms)
         self._carts = WriteCoalescer[CartDraft](table, build_draft, lambda draft: draft)
+        self._waiters = Waiters()
 
     @read_rpc
     async def GetCart(self, request: cart_pb2.GetCartRequest, timeout_ms: float) -> cart_pb2.Cart:
         check_id("cart_id", request.cart_id)
         return _to_proto(request.cart_id, await self._carts.read(request.cart_id, timeout_ms))
+
+    @poll_rpc
+    async def WatchCart(
+        self, request: cart_pb2.WatchCartRequest, timeout_ms: float
+    ) -> cart_pb2.Cart:
+        id, deadline = request.cart_id, Deadline(timeout_ms)
+        check_id("cart_id", id)
+        draft = await self._waiters.poll(
+            id,
+            lambda: self._carts.read(id, deadline.left_ms()),
+            lambda draft: context_of(draft.cart) != request.context,
+            limit_wait_ms(request.wait_ms, timeout_ms),
+        )
+        return _to_proto(id, draft)
 
     @write_rpc
     async def AddItem(self, request: cart_pb2.AddItemRequest, timeout_ms: float) -> cart_pb2.Cart:
@@ -114,6 +130,7 @@ class CartService(cart_pb2_grpc.CartServiceServicer):
             ),
             deadline.left_ms(),
         )
+        self._waiters.notify(target)
         with after_first_write():
             ids = list(guest.edits)
             await self._change(source, lambda cart: cart.without(ids, now_ms), deadline.left_ms())
@@ -146,8 +163,11 @@ class CartService(cart_pb2_grpc.CartServiceServicer):
     async def _change(
         self, cart_id: str, change: Callable[[Cart], Cart], timeout_ms: float
     ) -> cart_pb2.Cart:
-        draft = self._carts.apply_change(cart_id, lambda draft: draft.after(change), timeout_ms)
-        return _to_proto(cart_id, await draft)
+        after = await self._carts.apply_change(
+            cart_id, lambda draft: draft.after(change), timeout_ms
+        )
+        self._waiters.notify(cart_id)
+        return _to_proto(cart_id, after)
 
 
 def _to_proto(cart_id: str, draft: CartDraft) -> cart_pb2.Cart:

@@ -1,11 +1,8 @@
-"""Saga steps for a purchase cancelled between confirmation and delivery.
+"""Saga steps for a purchase cancelled between confirmation and shipment.
 
-When the order, payment or shipment is cancelled directly, these steps cancel the rest. Each is
+When the order, payment or shipment is cancelled, these steps cancel the rest. Each is
 idempotent and makes late requests from a superseded orchestrator fail.
 """
-
-from collections.abc import Iterator
-from contextlib import contextmanager
 
 from dynamo_protos.shop import (
     inventory_pb2,
@@ -17,12 +14,14 @@ from dynamo_protos.shop import (
     shipping_pb2,
     shipping_pb2_grpc,
 )
+from dynamo_shop.checkout.paying import PaymentSteps
 from dynamo_shop.checkout.purchase import Purchase
 from dynamo_shop.checkout.saga import SagaEvent, Succeeded
-from dynamo_shop.domain.errors import PeerFailed
+from dynamo_shop.domain.orders import payments_of
 from dynamo_shop.runtime.concurrency import for_each
 from dynamo_shop.runtime.deadline import Deadline
-from dynamo_shop.runtime.peers import Peers, call_peer
+from dynamo_shop.runtime.dispatch import Dispatcher
+from dynamo_shop.runtime.peers import Peers, call_peer, ignore_reasons
 
 RESTOCK_CONCURRENCY = 16
 """Raising it lets a few large orders use all of a process's call slots."""
@@ -32,70 +31,70 @@ class CancellationSteps:
     """Each step calls a participant and may raise PeerFailed."""
 
     def __init__(self, peers: Peers) -> None:
+        self._paying, self._dispatcher = PaymentSteps(peers), Dispatcher(peers)
         self._stock = peers.stub("inventory", inventory_pb2_grpc.InventoryServiceStub)
         self._payments = peers.stub("payment", payment_pb2_grpc.PaymentServiceStub)
         self._orders = peers.stub("order", order_pb2_grpc.OrderServiceStub)
         self._shipping = peers.stub("shipping", shipping_pb2_grpc.ShippingServiceStub)
 
-    async def recall(self, purchase: Purchase, timeout_ms: float) -> SagaEvent:
-        """Cancel the shipment."""
-        request = shipping_pb2.CancelShipmentRequest(shipment_id=purchase.order.order_id)
-        await call_peer(self._shipping.CancelShipment, request, timeout_ms)
+    async def recall(self, purchase: Purchase, deadline: Deadline) -> SagaEvent:
+        """Cancel the pick job and the shipment."""
+        id = purchase.order.order_id
+        with ignore_reasons("ALREADY_PACKED"):  # a parcel that has not left can be unpacked
+            await self._dispatcher.cancel_job(id, deadline)
+        request = shipping_pb2.CancelShipmentRequest(shipment_id=id)
+        await call_peer(self._shipping.CancelShipment, request, deadline.left_ms())
         return Succeeded()
 
-    async def restock(self, purchase: Purchase, timeout_ms: float) -> SagaEvent:
+    async def restock(self, purchase: Purchase, deadline: Deadline) -> SagaEvent:
         """Return the sold items to stock."""
+        id, timeout_ms = purchase.order.order_id, deadline.left_ms()
 
         async def receive(line: order_pb2.OrderLine) -> None:
             request = inventory_pb2.ReceiveRequest(
                 product_id=line.product_id,
                 quantity=line.quantity,
-                request_id=f"{purchase.order.order_id}:restock",
+                request_id=f"{id}:restock",
+                reservation_id=id,
             )
             await call_peer(self._stock.Receive, request, timeout_ms)
 
         await for_each(purchase.order.lines, receive, RESTOCK_CONCURRENCY)
         return Succeeded()
 
-    async def cancel(self, purchase: Purchase, timeout_ms: float) -> SagaEvent:
+    async def cancel(self, purchase: Purchase, deadline: Deadline) -> SagaEvent:
         """Mark the order cancelled."""
         request = order_pb2.AdvanceRequest(
             order_id=purchase.order.order_id,
             state=order_pb2.ORDER_STATE_CANCELLED,
             fulfilment_state=order_pb2.FULFILMENT_STATE_CANCELLED,
         )
-        await call_peer(self._orders.Advance, request, timeout_ms)
+        await call_peer(self._orders.Advance, request, deadline.left_ms())
         return Succeeded()
 
-    async def repay(self, purchase: Purchase, timeout_ms: float) -> SagaEvent:
-        """Void or refund the payment, and record which on the order."""
-        order, id, deadline = purchase.order, purchase.order.payment_id, Deadline(timeout_ms)
-        with ignore_illegal_transition():
-            void = payment_pb2.VoidRequest(payment_id=id, request_id=f"{order.order_id}:void")
-            await call_peer(self._payments.Void, void, deadline.left_ms())
-        get = payment_pb2.GetPaymentRequest(payment_id=id)
-        payment = await call_peer(self._payments.GetPayment, get, deadline.left_ms())
-        if payment.captured != payment.refunded:
-            refund = payment_pb2.RefundRequest(payment_id=id, request_id=f"{order.order_id}:repay")
-            payment = await call_peer(self._payments.Refund, refund, deadline.left_ms())
-        states = [order_pb2.ORDER_PAYMENT_STATE_VOIDED]
-        if payment.state == payment_pb2.PAYMENT_STATE_REFUNDED:
-            states = [
-                order_pb2.ORDER_PAYMENT_STATE_CAPTURED,
-                order_pb2.ORDER_PAYMENT_STATE_REFUNDED,
-            ]
-        for state in states:
-            with ignore_illegal_transition():
-                request = order_pb2.AdvanceRequest(order_id=order.order_id, payment_state=state)
+    async def repay(self, purchase: Purchase, deadline: Deadline) -> SagaEvent:
+        """Void or refund every payment, and record which on the order.
+
+        Once any money was captured, the whole order counts as paid and refunded.
+        """
+        order, restarts = purchase.order, purchase.log.restarts
+        if not isinstance(voided := await self._paying.void(purchase, deadline), Succeeded):
+            return voided
+        # The provider's refusal of a request id is final, so an operator's retry needs a new one.
+        request_id = f"{order.order_id}:repay" + (f":{restarts}" if restarts else "")
+        was_captured = False
+        for id in (share.payment_id for share in payments_of(order)):
+            get = payment_pb2.GetPaymentRequest(payment_id=id)
+            payment = await call_peer(self._payments.GetPayment, get, deadline.left_ms())
+            if payment.captured != payment.refunded:
+                refund = payment_pb2.RefundRequest(payment_id=id, request_id=request_id)
+                payment = await call_peer(self._payments.Refund, refund, deadline.left_ms())
+            was_captured |= payment.state == payment_pb2.PAYMENT_STATE_REFUNDED
+        updates = [order_pb2.AdvanceRequest(payment_state=order_pb2.ORDER_PAYMENT_STATE_VOIDED)]
+        if was_captured:
+            updates = [order_pb2.AdvanceRequest(refunded=share) for share in payments_of(order)]
+        for request in updates:
+            request.order_id = order.order_id
+            with ignore_reasons("ILLEGAL_TRANSITION"):  # another caller has advanced the order
                 await call_peer(self._orders.Advance, request, deadline.left_ms())
         return Succeeded()
-
-
-@contextmanager
-def ignore_illegal_transition() -> Iterator[None]:
-    """Suppress ILLEGAL_TRANSITION: another caller may have advanced the state."""
-    try:
-        yield
-    except PeerFailed as error:
-        if error.reason != "ILLEGAL_TRANSITION":
-            raise

@@ -11,8 +11,9 @@ it resumes, it must still be the newest claimant.
 """
 
 from collections.abc import Awaitable, Callable
+from datetime import timedelta
 
-from dynamo_client import Conflict
+from dynamo_client import Conflict, StrongItem
 from dynamo_shop.checkout.purchase import Purchase, is_waiting
 from dynamo_shop.checkout.saga import Refused, SagaEvent, Stage, Succeeded
 from dynamo_shop.domain.cart_contexts import decode_context
@@ -24,6 +25,8 @@ CLAIMS = TableSpec("shop_claim", "strong")
 CLAIMS_KEPT = 4
 """Claims kept per cart. Raising it protects a stalled purchase against more later ones, at one read
 each."""
+CLAIM_TTL = timedelta(days=7)
+"""Far longer than a purchase can take to clear its cart."""
 
 PurchaseLoader = Callable[[str, Deadline], Awaitable[Purchase | None]]
 """Loads a purchase by order id."""
@@ -35,9 +38,8 @@ class CartClaims:
 
     async def claim(self, purchase: Purchase, deadline: Deadline) -> SagaEvent:
         """Claim the cart; refuse if an active purchase shares any of its additions."""
-        id = purchase.order.order_id
+        id, item = purchase.order.order_id, StrongItem(None, 0)  # a conflict corrects the guess
         while True:
-            item = await self._claims.get(purchase.cart_id, timeout_ms=deadline.left_ms())
             others = [other for other in item.value if other != id] if item.found else []
             overlapping = await self._load_overlapping(purchase, others, deadline)
             if any(map(_is_active, overlapping)):
@@ -49,8 +51,10 @@ class CartClaims:
                     claimants,
                     if_version=item.version,
                     timeout_ms=deadline.left_ms(),
+                    ttl=CLAIM_TTL,
                 )
-            except Conflict:
+            except Conflict as conflict:
+                item = conflict.item
                 continue
             if overlapping and any(
                 map(_is_active, await self._load_overlapping(purchase, others, deadline))
@@ -74,7 +78,7 @@ class CartClaims:
         ]
 
     async def forget(self, purchase: Purchase, deadline: Deadline) -> None:
-        """Delete the cart's claims if this expired purchase is the newest claimant."""
+        """Delete the cart's claims, which may have no TTL, if this purchase is the newest."""
         item = await self._claims.get(purchase.cart_id, timeout_ms=deadline.left_ms())
         if item.found and item.value[0] == purchase.order.order_id:
             await self._claims.delete(

@@ -1,7 +1,7 @@
 """Runs sagas: executes their effects and takes over those of crashed processes.
 
-A purchase sets a timer, is stored once with a lease, and then runs its steps. If its process dies,
-the timer lets any other process resume it.
+A purchase sets a timer, is stored with a lease, and then runs its steps. If its process dies or the
+choreography is late, the timer lets any process resume it.
 
 The lease only avoids duplicate work, so clock skew is safe: every save is a compare-and-set that
 stops a superseded orchestrator, and every step is idempotent.
@@ -15,35 +15,40 @@ import structlog
 
 from dynamo_client import Conflict, DynamoError
 from dynamo_shop.checkout.claims import CartClaims
-from dynamo_shop.checkout.purchase import Lease, Purchase, as_value, from_value, is_waiting
+from dynamo_shop.checkout.purchase import Lease, Purchase, from_value, is_in_review, is_settled
+from dynamo_shop.checkout.records import RETENTION_MS, Record, SagaRecords
 from dynamo_shop.checkout.saga import (
+    FINAL_STAGES,
+    SLOWEST_RECHECK_MS,
     Answered,
     Call,
     Effect,
     Saga,
     SagaEvent,
+    SagaLog,
     SagaStep,
     Save,
-    Stage,
     TimePassed,
+    assume_confirmed,
+    has_stopped,
+    is_stuck,
+    may_be_confirmed,
+    restart,
 )
 from dynamo_shop.checkout.steps import StepExecutor
-from dynamo_shop.domain.errors import Busy, ShopError
+from dynamo_shop.checkout.stuck import StuckSagas
+from dynamo_shop.domain.errors import Busy, FailedPrecondition, NotFound, ShopError
+from dynamo_shop.runtime import tracing
 from dynamo_shop.runtime.calls import TIMEOUT_MS_MAX
 from dynamo_shop.runtime.deadline import Deadline
 from dynamo_shop.runtime.service import ServiceHost
-from dynamo_shop.store.tables import TableSpec
 from dynamo_shop.store.timers import TIMERS, DurableTimers
-
-SAGAS = TableSpec("shop_saga", "strong")
 
 LEASE_MS = 10_000
 """Raising it delays recovery after a crash; lowering it duplicates work on slow purchases."""
 STEP_TIMEOUT_MS = 3_000
 INLINE_BACKOFF_MS = 1_000
 """Backoffs up to this long are slept in process; longer ones are left to the timer."""
-RETENTION_MS = 24 * 3600 * 1000
-"""How long a finished purchase, and so its idempotency key, is kept."""
 CREATION_WINDOW_MS = 2 * TIMEOUT_MS_MAX
 """How long after its timer a purchase may still be created: the longest call plus clock skew.
 Lowering it can leave a purchase without a timer."""
@@ -56,82 +61,135 @@ RUNNING_MAX = 256
 
 class Orchestrator:
     def __init__(self, host: ServiceHost) -> None:
-        self._sagas = host.tables.strong(SAGAS.name)
+        self._records = SagaRecords(host)
         self._claims = CartClaims(host, self.find)
         self._steps = StepExecutor(host.peers, self._claims)
+        self.stuck = StuckSagas(host, self._records)
         self.timers = DurableTimers(host.tables.table(TIMERS.name), "saga", host.wall_ms)
         self._wall_ms = host.wall_ms
         self._name = secrets.token_hex(8)
         self._running: dict[str, _Run] = {}
 
     async def find(self, order_id: str, deadline: Deadline) -> Purchase | None:
-        item = await self._sagas.get(order_id, timeout_ms=deadline.left_ms())
-        return from_value(item.value) if item.found else None
+        record = await self._records.load(order_id, deadline)
+        return record.purchase if record else None
+
+    async def describe(self, order_id: str, deadline: Deadline) -> Purchase:
+        """Return the purchase, with its progress since the last save. Raises NotFound."""
+        return (await self._load_progress(order_id, deadline)).purchase
+
+    def is_known(self, order_id: str) -> bool:
+        """Return whether this process has run the purchase recently."""
+        cached = self._records.unsaved.peek(order_id) or self._records.ended.peek(order_id)
+        return order_id in self._running or bool(cached)
 
     async def begin(self, purchase: Purchase, deadline: Deadline) -> Purchase:
         """Store and start the purchase, or return the existing one with its id. Raises Busy."""
         order_id = purchase.order.order_id
         if len(self._running) >= RUNNING_MAX:
             raise Busy(f"{RUNNING_MAX} purchases are in progress; retry later")
-        await self.timers.set(order_id, self._wall_ms() + LEASE_MS, deadline.left_ms())
+        await self._set_timer(order_id, deadline)
         purchase = purchase._replace(lease=self._lease(1))
         try:
-            version = await self._sagas.put(
-                order_id, as_value(purchase), if_absent=True, timeout_ms=deadline.left_ms()
-            )
+            version = await self._records.save(purchase, 0, deadline.left_ms())
         except Conflict as conflict:
             return from_value(conflict.item.value)
         if order_id not in self._running:  # a concurrent call may have resumed it already
-            self._start(_Run(purchase, version), [Call(purchase.log.entries[-1].step)])
+            self._start(_Run(Record(purchase, version)), [Call(purchase.log.entries[-1].step)])
         return purchase
 
-    async def answer_challenge(self, order_id: str, answer: str, deadline: Deadline) -> None:
-        """Resume a purchase with the cardholder's answer."""
-        ending = self._running.get(order_id)
-        if ending is not None and ending.task is not None:
-            await asyncio.wait([ending.task], timeout=deadline.left_ms() / 1000)
-        await self.timers.set(order_id, self._wall_ms() + LEASE_MS, deadline.left_ms())
-        await self._resume(order_id, Answered(answer), deadline)
+    async def answer_challenge(
+        self, order_id: str, challenge_id: str, answer: str, deadline: Deadline
+    ) -> None:
+        """Resume a purchase with the cardholder's answer, if it still awaits that challenge."""
+        await self._wait_for_run(order_id, deadline)
+        await self._set_timer(order_id, deadline)
+        record = await self._load(order_id, deadline)
+        if record.purchase.log.challenge_id in ("", challenge_id):
+            self._resume(record, Answered(answer))
 
     async def wait_for_result(self, order_id: str, deadline: Deadline) -> Purchase:
-        """Wait until `is_settled` or the deadline, and return the purchase's current state."""
+        """Wait until `is_settled`, the start of a review or the deadline; return the purchase."""
         pause_ms: float = POLL_MS
         while True:
             run = self._running.get(order_id)
             if run is not None:
                 await run.wait_until_settled(deadline.left_ms() - POLL_MS)
-            purchase = run.purchase if run else await self.find(order_id, deadline)
-            assert purchase is not None, "the purchase must already be stored"
-            if is_settled(purchase) or deadline.is_over(2 * POLL_MS):
-                return purchase
+            record = run.record if run else await self._load_progress(order_id, deadline)
+            if is_settled(record.purchase) or deadline.is_over(2 * POLL_MS):
+                return record.purchase
+            if run is not None and run.starts_review:
+                return record.purchase
             if run is None:
                 pause_ms = min(pause_ms, deadline.left_ms() - 2 * POLL_MS + 1)
-                if self._can_take_lease(purchase):
-                    await self._resume(order_id, TimePassed(), deadline)
+                if self._is_due(record) and self._resume(record, TimePassed()):
                     pause_ms = POLL_MS
                 await asyncio.sleep(pause_ms / 1000)
                 pause_ms = min(2 * pause_ms, SLOWEST_POLL_MS)
 
+    async def wake(self, order_id: str, event: SagaEvent, deadline: Deadline) -> None:
+        """Resume a waiting purchase early. If this fails, its timer still resumes it."""
+        await self._wait_for_run(order_id, deadline)
+        if self._records.ended.peek(order_id):
+            return
+        record = self._records.unsaved.peek(order_id)
+        record = record or await self._load_progress(order_id, deadline)
+        last = record.purchase.log.entries[-1]
+        if last.state == "waiting":
+            if last.step is not SagaStep.CAPTURE:  # the current timer may be minutes away
+                await self._set_timer(order_id, deadline)
+            self._resume(record, event)
+            await self._wait_for_run(order_id, deadline)
+
+    async def retry(self, order_id: str, deadline: Deadline) -> None:
+        """Unpark or reopen a purchase and run its step now, taking over any lease."""
+        await self._wait_for_run(order_id, deadline)
+        while True:
+            purchase, version, _ = await self._load(order_id, deadline)
+            if purchase.log.stage in FINAL_STAGES and not has_stopped(purchase.log):
+                return
+            await self._set_timer(order_id, deadline)
+            lease = self._lease(purchase.lease.epoch + 1)
+            purchase = purchase._replace(log=restart(purchase.log), lease=lease)
+            with suppress(Conflict):
+                version = await self._records.save(purchase, version, deadline.left_ms())
+                break
+        self._resume(Record(purchase, version), TimePassed())
+        await self._wait_for_run(order_id, deadline)
+
+    async def park(self, order_id: str, note: str, deadline: Deadline) -> None:
+        """Stop a purchase at its next save. Raises FailedPrecondition if it has ended."""
+        while True:
+            purchase, version, _ = await self._load(order_id, deadline)
+            if purchase.log.stage in FINAL_STAGES:
+                message = (
+                    f"purchase {order_id!r} is {purchase.log.stage.value}; nothing is left to park"
+                )
+                raise FailedPrecondition("SAGA_ENDED", message)
+            purchase = purchase._replace(log=purchase.log._replace(parked=note))
+            with suppress(Conflict):
+                await self._records.save(purchase, version, deadline.left_ms())
+                break
+        await self.stuck.add(order_id, deadline)
+
     async def on_timer(self, order_id: str, since_ms: int) -> int | None:
-        """Resume an abandoned purchase, or delete one whose retention has passed."""
-        deadline, now_ms = Deadline(STEP_TIMEOUT_MS), self._wall_ms()
-        item = await self._sagas.get(order_id, timeout_ms=deadline.left_ms())
-        if not item.found:
-            return now_ms + LEASE_MS if now_ms < since_ms + CREATION_WINDOW_MS else None
-        purchase = from_value(item.value)
-        due_ms = Saga(purchase.log).deadline()
-        if due_ms is None:
-            forget_ms = purchase.log.entries[-1].at_ms + RETENTION_MS
-            if now_ms < forget_ms:
-                return forget_ms
-            await self._claims.forget(purchase, deadline)
-            await self._sagas.delete(
-                order_id, if_version=item.version, timeout_ms=deadline.left_ms()
-            )
+        """Resume a purchase that is abandoned or late, and report one that is stuck."""
+        if self._records.ended.peek(order_id):
             return None
+        deadline, now_ms = Deadline(STEP_TIMEOUT_MS), self._wall_ms()
+        record = await self._records.load(order_id, deadline)
+        if record is None:
+            return now_ms + LEASE_MS if now_ms < since_ms + CREATION_WINDOW_MS else None
+        log = record.purchase.log
+        due_ms = Saga(log).deadline()
+        if is_stuck(log, now_ms):
+            await self.stuck.add(order_id, deadline)
+            due_ms = now_ms + SLOWEST_RECHECK_MS if due_ms is None else due_ms
+        if due_ms is None:
+            return None if record.expires else await self._delete_if_old(record, deadline)
         if due_ms > now_ms:
             return due_ms
-        await self._resume(order_id, TimePassed(), deadline)
+        self._resume(record, TimePassed())
         return now_ms + LEASE_MS
 
     async def stop(self) -> None:
@@ -142,26 +200,62 @@ class Orchestrator:
         if tasks:
             await asyncio.wait(tasks)
 
-    async def _resume(self, order_id: str, event: SagaEvent, deadline: Deadline) -> None:
-        """Take over a purchase unless it is leased or its next attempt is not due."""
-        if order_id in self._running or len(self._running) >= RUNNING_MAX:
-            return
-        item = await self._sagas.get(order_id, timeout_ms=deadline.left_ms())
-        purchase = from_value(item.value)
-        due_ms = Saga(purchase.log).deadline()
-        if isinstance(event, TimePassed) and (due_ms is None or due_ms > self._wall_ms()):
-            return
-        if self._can_take_lease(purchase) and order_id not in self._running:
-            lease = self._lease(purchase.lease.epoch + 1)
-            run = _Run(purchase._replace(lease=lease), item.version)
-            self._start(run, run.saga.handle(event, self._wall_ms()))
+    async def _load(self, order_id: str, deadline: Deadline) -> Record:
+        record = await self._records.load(order_id, deadline)
+        if record is None:
+            raise NotFound(f"there is no purchase {order_id!r}")
+        return record
 
-    def _can_take_lease(self, purchase: Purchase) -> bool:
-        holder, _, until_ms = purchase.lease
-        return is_waiting(purchase) or holder == self._name or until_ms <= self._wall_ms()
+    async def _load_progress(self, order_id: str, deadline: Deadline) -> Record:
+        """A confirmed purchase saves nothing until it ends, so ask whether its order exists."""
+        record = await self._load(order_id, deadline)
+        purchase = record.purchase
+        if may_be_confirmed(purchase.log):
+            with suppress(ShopError):  # the purchase then appears to be pending
+                if await self._steps.find_order(purchase, deadline):
+                    await self._steps.clear(purchase, deadline)
+                    log = assume_confirmed(purchase.log)
+                    return record._replace(purchase=purchase._replace(log=log))
+        return record
+
+    async def _delete_if_old(self, record: Record, deadline: Deadline) -> int | None:
+        forget_ms = record.purchase.log.entries[-1].at_ms + RETENTION_MS
+        if self._wall_ms() < forget_ms:
+            return forget_ms
+        await self._claims.forget(record.purchase, deadline)
+        await self._records.delete(record, deadline)
+        return None
+
+    async def _set_timer(self, order_id: str, deadline: Deadline) -> None:
+        await self.timers.set(order_id, self._wall_ms() + LEASE_MS, deadline.left_ms())
+
+    async def _wait_for_run(self, order_id: str, deadline: Deadline) -> None:
+        """Wait for this process's run of the purchase, for at most half the remaining time."""
+        run = self._running.get(order_id)
+        if run is not None and run.task is not None:
+            await asyncio.wait([run.task], timeout=deadline.left_ms() / 2000)
+
+    def _is_due(self, record: Record) -> bool:
+        due_ms = Saga(record.purchase.log).deadline()
+        return due_ms is not None and due_ms <= self._wall_ms()
+
+    def _resume(self, record: Record, event: SagaEvent) -> bool:
+        """Take over a purchase unless it is running here or leased; return whether it was."""
+        purchase = record.purchase
+        if purchase.order.order_id in self._running or len(self._running) >= RUNNING_MAX:
+            return False
+        is_idle = purchase.log.entries[-1].state == "waiting"
+        holder, epoch, until_ms = purchase.lease
+        if not (is_idle or holder == self._name or until_ms <= self._wall_ms()):
+            return False
+        self._records.unsaved.invalidate(purchase.order.order_id)
+        run = _Run(record)
+        run.epoch = epoch + 1
+        self._start(run, run.saga.handle(event, self._wall_ms()))
+        return True
 
     def _start(self, run: "_Run", effects: list[Effect]) -> None:
-        order_id = run.purchase.order.order_id
+        order_id = run.record.purchase.order.order_id
         self._running[order_id] = run
         run.task = asyncio.get_running_loop().create_task(self._run_saga(run, effects))
         run.task.add_done_callback(lambda _: self._on_done(order_id))
@@ -171,16 +265,19 @@ class Orchestrator:
 
     async def _run_saga(self, run: "_Run", effects: list[Effect]) -> None:
         """Run until the saga ends or must wait. After a failure its timer resumes it."""
+        purchase = run.record.purchase
+        order_id = purchase.order.order_id
         try:
-            while effects:
-                event = await self._execute(run, effects)
-                if event is None:
-                    event = await self._back_off(run)
-                effects = [] if event is None else run.saga.handle(event, self._wall_ms())
+            with tracing.span("checkout saga", purchase.trace_parent):
+                while effects:
+                    event = await self._execute(run, effects) or await self._back_off(run)
+                    effects = [] if event is None else run.saga.handle(event, self._wall_ms())
+            if run.saga.log is not run.record.purchase.log:
+                run.show_progress()
+                self._records.unsaved.put(order_id, run.record)
         except Conflict:
-            structlog.get_logger().info("purchase taken over", order=run.purchase.order.order_id)
+            structlog.get_logger().info("purchase taken over", order=order_id)
         except (DynamoError, ShopError) as error:
-            order_id = run.purchase.order.order_id
             structlog.get_logger().warning("purchase suspended", order=order_id, why=str(error))
 
     async def _execute(self, run: "_Run", effects: list[Effect]) -> SagaEvent | None:
@@ -189,18 +286,19 @@ class Orchestrator:
         for effect in effects:
             match effect:
                 case Save(log):
-                    lease = self._lease(run.purchase.lease.epoch)
-                    purchase = run.purchase._replace(log=log, lease=lease)
-                    run.version = await self._sagas.put(
-                        purchase.order.order_id,
-                        as_value(purchase),
-                        if_version=run.version,
-                        timeout_ms=STEP_TIMEOUT_MS,
-                    )
-                    run.on_saved(purchase)
+                    await self._save(run, log)
                 case Call(step):
-                    event = await self._steps.call(step, run.purchase, STEP_TIMEOUT_MS)
+                    if run.record.purchase.lease.until_ms < self._wall_ms() + STEP_TIMEOUT_MS:
+                        await self._save(run, run.saga.log)  # renews the lease
+                    run.show_progress()
+                    event = await self._steps.call(step, run.record.purchase, STEP_TIMEOUT_MS)
         return event
+
+    async def _save(self, run: "_Run", log: SagaLog) -> None:
+        purchase = run.record.purchase._replace(log=log, lease=self._lease(run.epoch))
+        version = await self._records.save(purchase, run.record.version, STEP_TIMEOUT_MS)
+        run.record = Record(purchase, version)
+        run.show_progress()
 
     async def _back_off(self, run: "_Run") -> SagaEvent | None:
         """Sleep through a short backoff and return TimePassed; return None for a long one."""
@@ -217,14 +315,21 @@ class Orchestrator:
 class _Run:
     """A purchase running in this process."""
 
-    def __init__(self, purchase: Purchase, version: int) -> None:
-        self.purchase, self.version = purchase, version
-        self.saga = Saga(purchase.log)
+    def __init__(self, record: Record) -> None:
+        self.record, self.saga = record, Saga(record.purchase.log)
+        self.epoch = record.purchase.lease.epoch
         self.settled = asyncio.Event()
         self.task: asyncio.Task[None] | None = None
+        self._was_reviewed = record.purchase.log.is_reviewed
 
-    def on_saved(self, purchase: Purchase) -> None:
-        self.purchase = purchase
+    @property
+    def starts_review(self) -> bool:
+        return not self._was_reviewed and is_in_review(self.record.purchase)
+
+    def show_progress(self) -> None:
+        """Make the log visible to callers and steps. Any save that it needs must be done."""
+        purchase = self.record.purchase._replace(log=self.saga.log)
+        self.record = self.record._replace(purchase=purchase)
         if is_settled(purchase):
             self.settled.set()
 
@@ -232,10 +337,3 @@ class _Run:
         with suppress(TimeoutError):
             async with asyncio.timeout(timeout_ms / 1000):
                 await self.settled.wait()
-
-
-def is_settled(purchase: Purchase) -> bool:
-    """Return whether the caller has a result: confirmed, failed or challenged."""
-    log = purchase.log
-    is_bought = any(each.step is SagaStep.CLEAR and each.state == "done" for each in log.entries)
-    return is_bought or log.stage is Stage.FAILED or is_waiting(purchase)

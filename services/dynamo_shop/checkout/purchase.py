@@ -3,14 +3,22 @@
 import hashlib
 from typing import Any, NamedTuple
 
-from dynamo_protos.shop import checkout_pb2, order_pb2
+from dynamo_protos.shop import checkout_pb2, fraud_pb2, order_pb2
 from dynamo_shop.checkout import saga
 from dynamo_shop.domain.errors import UnreadableValue
 
 ID_HEX = 24
 """Hex digits of the hash in an order id (96 bits)."""
 
-_FORMAT = 1
+_FORMAT = 2
+_VARYING_FIELDS = (
+    "challenge_answer",
+    "challenge_id",
+    "ip_address",
+    "account_created_ms",
+    "billing_country",
+    "card_fingerprint",
+)
 
 
 class Lease(NamedTuple):
@@ -26,17 +34,37 @@ class Purchase(NamedTuple):
     """Hash of the request, to detect reuse of an idempotency key."""
     order: order_pb2.Order
     """The order to confirm, with final prices."""
-    card_token: str
+    card_tokens: tuple[str, ...]
+    """One for each payment."""
     cart_id: str
     cart_context: bytes
     """The cart edits being bought; later ones stay in the cart."""
     log: saga.SagaLog
+    signals: fraud_pb2.EvaluateRequest
+    """What the front end knows about the customer."""
+    trace_parent: str = ""
     lease: Lease = Lease()
 
 
 def is_waiting(purchase: Purchase) -> bool:
     """Return whether the purchase awaits a challenge answer."""
-    return purchase.log.entries[-1].state == "waiting"
+    last = purchase.log.entries[-1]
+    return last.state == "waiting" and last.step is saga.SagaStep.AUTHORIZE
+
+
+def is_in_review(purchase: Purchase) -> bool:
+    return purchase.log.is_reviewed and purchase.log.entries[-1].step is saga.SagaStep.FRAUD
+
+
+def is_settled(purchase: Purchase) -> bool:
+    """Return whether the caller has a result: confirmed, failed or challenged."""
+    log = purchase.log
+    return saga.is_confirmed(log) or log.stage is saga.Stage.FAILED or is_waiting(purchase)
+
+
+def hold_ms_of(purchase: Purchase) -> int:
+    """Return a reservation TTL that outlasts the steps before the pivot, apart from a review."""
+    return len(purchase.card_tokens) * saga.CHALLENGE_MS + 300_000
 
 
 def order_id_of(user_id: str, idempotency_key: str) -> str:
@@ -46,36 +74,54 @@ def order_id_of(user_id: str, idempotency_key: str) -> str:
 
 
 def hash_request(request: checkout_pb2.PlaceOrderRequest) -> bytes:
-    """Hash the request without its challenge answer, which only a later retry carries."""
+    """Hash the request without the fields that may differ between retries."""
     copy = checkout_pb2.PlaceOrderRequest()
     copy.CopyFrom(request)
-    copy.challenge_answer = ""
+    for name in _VARYING_FIELDS:
+        copy.ClearField(name)  # type: ignore[arg-type]
     return hashlib.sha256(copy.SerializeToString(deterministic=True)).digest()
 
 
 def as_value(purchase: Purchase) -> list[Any]:
-    digest, order, *rest, log, lease = purchase
-    data = order.SerializeToString(deterministic=True)
-    return [_FORMAT, digest, data, *rest, saga.as_value(log), list(lease)]
+    return [
+        _FORMAT,
+        purchase.digest,
+        purchase.order.SerializeToString(deterministic=True),
+        list(purchase.card_tokens),
+        purchase.cart_id,
+        purchase.cart_context,
+        saga.as_value(purchase.log),
+        list(purchase.lease),
+        purchase.signals.SerializeToString(),
+        purchase.trace_parent,
+    ]
 
 
 def from_value(value: Any) -> Purchase:
+    """Decode a purchase. Format 1 has one card and ends with the lease."""
     try:
-        format, digest, data, card_token, cart_id, context, log, lease = value
+        format, digest, data, cards, cart_id, context, log, lease, *rest = value
+        if format not in (1, _FORMAT):
+            raise UnreadableValue(f"unsupported purchase format {format!r}; upgrade the shop")
         holder, epoch, until_ms = lease
-        purchase = Purchase(
+        signals, trace_parent = rest or (b"", "")
+        return Purchase(
             bytes(digest),
             order_pb2.Order.FromString(data),
-            str(card_token),
+            tuple(cards) if format == _FORMAT else (str(cards),),
             str(cart_id),
             bytes(context),
             saga.from_value(log),
+            fraud_pb2.EvaluateRequest.FromString(signals),
+            str(trace_parent),
             Lease(str(holder), int(epoch), int(until_ms)),
         )
     except (TypeError, ValueError) as error:
         raise UnreadableValue(
             f"cannot decode the stored purchase: {error}; check what else writes to its table"
         ) from error
-    if format != _FORMAT:
-        raise UnreadableValue(f"unsupported purchase format {format!r}; upgrade the shop")
-    return purchase
+
+
+def has_expiry(value: Any) -> bool:
+    """Return whether a finished purchase in this format was stored with a TTL."""
+    return bool(value[0] == _FORMAT)

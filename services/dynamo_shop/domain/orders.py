@@ -1,6 +1,6 @@
 """Facts that several services derive from an order."""
 
-from dynamo_protos.shop import common_pb2
+from dynamo_protos.shop import common_pb2, order_pb2
 from dynamo_protos.shop.order_pb2 import Order, PaymentShare
 from dynamo_shop.domain.money import Money, from_message, total
 
@@ -21,3 +21,28 @@ def lines_of(order: Order) -> list[common_pb2.Line]:
     return [
         common_pb2.Line(product_id=line.product_id, quantity=line.quantity) for line in order.lines
     ]
+
+
+def is_paid(order: Order) -> bool:
+    """Return whether the order's money was captured, even if it has been refunded since."""
+    return order.payment_state in (
+        order_pb2.ORDER_PAYMENT_STATE_CAPTURED,
+        order_pb2.ORDER_PAYMENT_STATE_PARTIALLY_REFUNDED,
+        order_pb2.ORDER_PAYMENT_STATE_REFUNDED,
+    )
+
+
+def is_shipped(order: Order) -> bool:
+    return order.fulfilment_state in (
+        order_pb2.FULFILMENT_STATE_SHIPPED,
+        order_pb2.FULFILMENT_STATE_DELIVERED,
+        order_pb2.FULFILMENT_STATE_RETURNED,
+    )
+
+
+def is_cancelled(order: Order) -> bool:
+    """Return whether the order was cancelled, or its payment voided, before it shipped."""
+    if order.fulfilment_state != order_pb2.FULFILMENT_STATE_UNFULFILLED:
+        return order.fulfilment_state == order_pb2.FULFILMENT_STATE_CANCELLED
+    is_void = order.payment_state == order_pb2.ORDER_PAYMENT_STATE_VOIDED
+    return is_void or order.state == order_pb2.ORDER_STATE_CANCELLED

@@ -86,6 +86,8 @@ class CheckoutAdapter:
                 case checkout_pb2.CHECKOUT_STATE_REQUIRES_ACTION:
                     message = "this API does not support card challenges; use another card"
                     raise FailedPrecondition("CHALLENGE_REQUIRED", message)
+            if response.in_review:
+                raise Indeterminate("the purchase awaits a manual review")
             if deadline.is_over(100):
                 raise Indeterminate("the purchase is still in progress")
 

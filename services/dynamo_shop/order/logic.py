@@ -21,12 +21,14 @@ from dynamo_shop.domain.errors import (
 )
 from dynamo_shop.domain.ids import check_id
 from dynamo_shop.domain.money import from_message, total
+from dynamo_shop.domain.orders import is_cancelled, payments_of, refunded_total
 from dynamo_shop.domain.recipients import check_address_lengths
+from dynamo_shop.order.history import extend_history
 
 LINES_MAX = 500
 """Matches the cart limit."""
 
-_FORMAT = 1
+_FORMAT = 2
 
 ORDER: Mapping[int, tuple[int, ...]] = {
     order_pb2.ORDER_STATE_CONFIRMED: (
@@ -66,9 +68,13 @@ def confirm_order(submitted: Order) -> Order:
     check_address_lengths(submitted.email, submitted.address)
     if submitted.tracking_id:
         check_id("order.tracking_id", submitted.tracking_id)
+    if submitted.shipping_option:
+        check_id("order.shipping_option", submitted.shipping_option)
     _check_total(submitted)
+    _check_payments(submitted)
     order = Order()
     order.CopyFrom(submitted)
+    del order.refunds[:], order.returns[:], order.history[:]
     order.state = order_pb2.ORDER_STATE_CONFIRMED
     order.payment_state = order_pb2.ORDER_PAYMENT_STATE_AUTHORIZED
     order.fulfilment_state = order_pb2.FULFILMENT_STATE_UNFULFILLED
@@ -87,6 +93,12 @@ def _check_total(submitted: Order) -> None:
                 f"quantity of {line.product_id!r} must be positive, got {line.quantity}",
             )
         amounts.append(from_message("order.lines.price", line.price).times(line.quantity))
+    if submitted.HasField("breakdown"):
+        charges = submitted.breakdown
+        if len(charges.lines) != len(submitted.lines):
+            raise InvalidArgument("order.breakdown", "breakdown needs one charge for each line")
+        parts = (*charges.lines, charges.shipping)
+        amounts = [from_message("order.breakdown.total", each.total) for each in parts]
     if {each.currency_code for each in amounts} != {stated.currency_code}:
         raise InvalidArgument("order", "all amounts in an order must use one currency")
     if total(stated.currency_code, amounts) != stated:
@@ -95,12 +107,75 @@ def _check_total(submitted: Order) -> None:
         )
 
 
+def _check_payments(submitted: Order) -> None:
+    shares, stated = submitted.payments, from_message("order.total", submitted.total)
+    if not shares:
+        return
+    ids = [share.payment_id for share in shares]
+    for id in ids:
+        check_id("order.payments.payment_id", id)
+    amounts = [from_message("order.payments.amount", share.amount) for share in shares]
+    if (
+        len(set(ids)) < len(ids)
+        or any(each.currency_code != stated.currency_code or each.nanos <= 0 for each in amounts)
+        or total(stated.currency_code, amounts) != stated
+    ):
+        message = f"payments must be distinct, positive and add up to {stated.amount}"
+        raise InvalidArgument("order.payments", message)
+
+
 def is_same(order: Order, submitted: Order) -> bool:
-    """Compare two orders, ignoring their states and tracking ids."""
-    target = confirm_order(submitted)
-    target.state, target.payment_state = order.state, order.payment_state
-    target.fulfilment_state, target.tracking_id = order.fulfilment_state, order.tracking_id
-    return bool(target == order)
+    """Compare two orders, ignoring what changes after confirmation."""
+    stored, target = confirm_order(order), confirm_order(submitted)
+    target.tracking_id = stored.tracking_id
+    return stored in (target, erase_personal_data(confirm_order(target)))
+
+
+def erase_personal_data(order: Order) -> Order:
+    """Blank what identifies the customer, keeping what accounting needs."""
+    order.email = ""
+    if order.HasField("address"):
+        order.address.street_address = order.address.city = order.address.postal_code = ""
+    for each in order.returns:
+        each.reason = ""
+    return order
+
+
+def cancel_order(order: Order) -> Order:
+    """Raises FailedPrecondition if the order has shipped."""
+    if order.fulfilment_state != order_pb2.FULFILMENT_STATE_UNFULFILLED and not is_cancelled(order):
+        raise FailedPrecondition(
+            "ALREADY_PACKED", "the order has shipped; request a return instead"
+        )
+    order.state = order_pb2.ORDER_STATE_CANCELLED
+    order.fulfilment_state = order_pb2.FULFILMENT_STATE_CANCELLED
+    return order
+
+
+def record_refund(order: Order, refunded: order_pb2.PaymentShare, is_whole: bool = False) -> Order:
+    """Record a payment's total refunds; `is_whole` if they equal its captures.
+
+    Reports only move the order forward, so they may be repeated or reordered. One about another
+    order's payment is ignored.
+    """
+    amount, shares = from_message("refunded.amount", refunded.amount), payments_of(order)
+    paid = next((each.amount for each in shares if each.payment_id == refunded.payment_id), None)
+    if paid is None or order.payment_state == order_pb2.ORDER_PAYMENT_STATE_VOIDED:
+        return order
+    if amount.currency_code != paid.currency_code or amount.nanos <= 0:
+        message = f"refunded.amount must be a positive amount in {paid.currency_code}"
+        raise InvalidArgument("refunded.amount", message)
+    known = next((each for each in order.refunds if each.payment_id == refunded.payment_id), None)
+    if known is None:
+        order.refunds.append(refunded)
+    elif from_message("amount", known.amount).nanos < amount.nanos:
+        known.amount.CopyFrom(refunded.amount)
+    is_whole = is_whole and len(shares) == 1
+    if is_whole or refunded_total(order).nanos >= from_message("total", order.total).nanos:
+        order.payment_state = order_pb2.ORDER_PAYMENT_STATE_REFUNDED
+    elif order.payment_state != order_pb2.ORDER_PAYMENT_STATE_REFUNDED:
+        order.payment_state = order_pb2.ORDER_PAYMENT_STATE_PARTIALLY_REFUNDED
+    return order
 
 
 def advance_order(order: Order, request: order_pb2.AdvanceRequest) -> Order:
@@ -110,9 +185,13 @@ def advance_order(order: Order, request: order_pb2.AdvanceRequest) -> Order:
     after = Order()
     after.CopyFrom(order)
     after.state = _transition("order", ORDER, order.state, request.state)
-    after.payment_state = _transition(
-        "payment", PAYMENT, order.payment_state, request.payment_state
-    )
+    if request.HasField("refunded"):
+        is_whole = request.payment_state == order_pb2.ORDER_PAYMENT_STATE_REFUNDED
+        after = record_refund(after, request.refunded, is_whole)
+    else:
+        after.payment_state = _transition(
+            "payment", PAYMENT, order.payment_state, request.payment_state
+        )
     after.fulfilment_state = _transition(
         "fulfilment", FULFILMENT, order.fulfilment_state, request.fulfilment_state
     )
@@ -153,19 +232,27 @@ def _check_combination(order: Order) -> None:
         )
 
 
-def as_value(order: Order) -> list[Any]:
-    """Store the protobuf itself, so that fields can be added."""
-    return [_FORMAT, order.SerializeToString(deterministic=True)]
+def as_value(order: Order, published: int = 0) -> list[Any]:
+    """Store the protobuf itself, so that fields can be added, and its count of published events."""
+    return [_FORMAT, order.SerializeToString(deterministic=True), published]
 
 
 def from_value(value: Any) -> Order:
+    """Decode a stored order. Format 1 has no history, so it is derived from the states."""
     try:
-        format, data = value
+        format, data, *_ = value
         order = Order.FromString(data)
     except (TypeError, ValueError) as error:
         raise UnreadableValue(
             f"cannot decode the stored order: {error}; check what else writes to its table"
         ) from error
-    if format != _FORMAT:
+    if format == 1:
+        extend_history(Order(), order, order.placed_ms)
+    elif format != _FORMAT:
         raise UnreadableValue(f"unsupported order format {format!r}; upgrade the shop")
     return order
+
+
+def count_published(value: Any, order: Order) -> int:
+    """A derived history counts as published: its consumers did not exist."""
+    return int(value[2]) if value[0] == _FORMAT else len(order.history)

@@ -1,4 +1,4 @@
-"""Immutable payment events, each stored as one item.
+"""Immutable payment events. Those that are appended together share one item.
 
     AUTHORIZE_REQUESTED   written before the provider is called
     AUTHORIZE_SUCCEEDED   or _FAILED or _CHALLENGED: the provider's response
@@ -8,13 +8,14 @@ CONFIRM, CAPTURE, VOID and REFUND follow the same pattern. CREATED, EXPIRED, DIS
 before authorization need no provider request.
 """
 
+from collections.abc import Sequence
 from enum import StrEnum
 from typing import Any, NamedTuple
 
 from dynamo_shop.domain.errors import UnreadableValue
 from dynamo_shop.domain.money import Money
 
-_FORMAT = 1
+_FORMAT, _SEVERAL = 1, 2
 
 
 class PaymentStep(StrEnum):
@@ -48,6 +49,7 @@ class Intent(NamedTuple):
     order_id: str
     card_token: str
     last_four: str
+    require_challenge: bool = False
 
 
 NO_INTENT = Intent("", "", "")
@@ -76,7 +78,8 @@ class PaymentEvent(NamedTuple):
 def as_value(event: PaymentEvent) -> list[Any]:
     step, phase, *fields, amount, remark, intent = event
     encoded_amount = [amount.currency_code, str(amount.nanos)]  # nanos can exceed 64 bits
-    return [_FORMAT, str(step), str(phase), *fields, encoded_amount, remark, list(intent)]
+    card = intent if intent.require_challenge else intent[:3]
+    return [_FORMAT, str(step), str(phase), *fields, encoded_amount, remark, list(card)]
 
 
 def from_value(value: Any) -> PaymentEvent:
@@ -90,3 +93,14 @@ def from_value(value: Any) -> PaymentEvent:
         raise UnreadableValue(
             f"cannot decode the stored payment event: {error}; check what else writes to its table"
         ) from error
+
+
+def as_item(events: Sequence[PaymentEvent]) -> list[Any]:
+    return as_value(events[0]) if len(events) == 1 else [_SEVERAL, list(map(as_value, events))]
+
+
+def from_item(value: Any) -> list[PaymentEvent]:
+    match value:
+        case [format, [_, _, *_] as values] if format == _SEVERAL:
+            return [from_value(each) for each in values]
+    return [from_value(value)]

@@ -240,12 +240,12 @@ def _check_same(first_event: PaymentEvent, command: PaymentEvent) -> None:
 
 
 def _caller_fields(event: PaymentEvent) -> tuple[object, ...]:
-    """Return only the fields that the caller supplied."""
+    """Return only the fields that the caller supplied and must repeat."""
     has_amount = (
         event.step in (PaymentStep.CREATE, PaymentStep.CAPTURE, PaymentStep.REFUND)
         and event.remark != ALL
     )
-    return event.step, event.remark, event.intent, event.amount if has_amount else NO_MONEY
+    return event.step, event.remark, event.intent[:3], event.amount if has_amount else NO_MONEY
 
 
 def _check_done(existing: PaymentRequest) -> None:

@@ -14,6 +14,7 @@ from dynamo_shop.domain.errors import Indeterminate, PeerFailed, ShopError
 from dynamo_shop.payment.events import PaymentEvent, Phase
 from dynamo_shop.payment.logic import (
     AWAITING_CALLER,
+    NOTHING,
     RECOVERY_DELAY_MS,
     Payment,
     PaymentRequest,
@@ -55,16 +56,41 @@ class PaymentProcessor:
             payment = await self.streams.load(id, TIMER_TIMEOUT_MS)
         return next_recovery_ms(payment, self._wall_ms())
 
-    async def execute(self, id: str, command: PaymentEvent, deadline: Deadline) -> Payment:
+    async def create_and_authorize(
+        self, id: str, create: PaymentEvent, authorize: PaymentEvent, deadline: Deadline
+    ) -> Payment:
+        """Execute both commands. A new payment's first two events take one write."""
+        if self.streams.get_cached(id) is NOTHING:
+            plan_next_action(NOTHING, create)  # validates the amount
+            events = [create, authorize._replace(amount=create.amount)]
+            if payment := await self.streams.append(id, NOTHING, events, deadline.left_ms()):
+                return await self._complete(id, payment, True, authorize, deadline, False)
+        await self.execute(id, create, deadline)
+        return await self.execute(id, authorize, deadline)
+
+    async def execute(
+        self, id: str, command: PaymentEvent, deadline: Deadline, will_retry: bool = False
+    ) -> Payment:
         """Drive the command to completion. Raises ShopError or DynamoError.
 
         Once its request is stored, the next caller or the timer will complete it, so any later
-        failure has an unknown outcome.
+        failure has an unknown outcome. A caller that will durably retry needs no timer.
         """
-        payment, is_fresh = self.streams.get_cached(id), False
+        cached = self.streams.get_cached(id)
+        return await self._complete(id, cached, False, command, deadline, will_retry)
+
+    async def _complete(
+        self,
+        id: str,
+        payment: Payment,
+        is_fresh: bool,
+        command: PaymentEvent,
+        deadline: Deadline,
+        will_retry: bool,
+    ) -> Payment:
         while True:
             try:
-                after = await self._advance(id, payment, is_fresh, command, deadline)
+                after = await self._advance(id, payment, is_fresh, command, deadline, will_retry)
             except (Unavailable, PeerFailed) as error:
                 raise _classify_error(error, command.request_id in payment.requests) from None
             if after is None:
@@ -72,7 +98,13 @@ class PaymentProcessor:
             payment, is_fresh = after, True
 
     async def _advance(
-        self, id: str, payment: Payment, is_fresh: bool, command: PaymentEvent, deadline: Deadline
+        self,
+        id: str,
+        payment: Payment,
+        is_fresh: bool,
+        command: PaymentEvent,
+        deadline: Deadline,
+        will_retry: bool,
     ) -> Payment | None:
         """Take one step and return the new state, or None if the command is complete."""
         action: PaymentEvent | PaymentRequest | None = None
@@ -83,20 +115,15 @@ class PaymentProcessor:
                 raise
         after: Payment | None = None
         if isinstance(action, PaymentEvent):
-            after = await self._start_request(id, payment, action, deadline)
+            is_covered = will_retry or payment.state in AWAITING_CALLER  # by its first timer
+            if action.phase is Phase.REQUESTED and not is_covered:
+                await self.schedule_recovery(id, deadline)
+            after = await self.streams.append(id, payment, [action], deadline.left_ms())
         elif is_fresh:
             if action is None:
                 return None
             after = await self._resolve_request(id, payment, action, deadline)
         return after or await self.streams.load(id, deadline.left_ms())
-
-    async def _start_request(
-        self, id: str, payment: Payment, event: PaymentEvent, deadline: Deadline
-    ) -> Payment | None:
-        """Append a command's first event; return None on a conflict."""
-        if event.phase is Phase.REQUESTED and payment.state not in AWAITING_CALLER:
-            await self.schedule_recovery(id, deadline)  # other states still have their first timer
-        return await self.streams.append(id, payment, event, deadline.left_ms())
 
     async def _resolve_request(
         self, id: str, payment: Payment, request: PaymentRequest, deadline: Deadline
@@ -127,7 +154,7 @@ class PaymentProcessor:
         deadline: Deadline,
     ) -> Payment | None:
         event = request.first_event._replace(phase=phase, remark=remark, at_ms=self._wall_ms())
-        return await self.streams.append(id, payment, event, deadline.left_ms())
+        return await self.streams.append(id, payment, [event], deadline.left_ms())
 
 
 def _classify_error(error: Unavailable | PeerFailed, is_written: bool) -> DynamoError | ShopError:

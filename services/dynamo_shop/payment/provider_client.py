@@ -55,6 +55,7 @@ class GrpcProvider:
             card_token=payment.intent.card_token,
             last_four=payment.intent.last_four,
             answer=event.remark if event.step is PaymentStep.CONFIRM else "",
+            require_challenge=payment.intent.require_challenge,
         )
         try:
             answer = await call_peer(self._methods[event.step], message, timeout_ms)

@@ -11,6 +11,7 @@ from typing import NamedTuple
 
 from dynamo_protos.shop import order_pb2, provider_pb2
 from dynamo_shop.domain.money import Money, as_message, from_message
+from dynamo_shop.domain.orders import is_paid
 from dynamo_shop.payment.logic import Payment, PaymentState
 
 ORDER_STATES = {
@@ -106,11 +107,25 @@ def _compare_order(id: str, payment: Payment, order: order_pb2.Order) -> Iterato
         if payment.captured.nanos > payment.refunded.nanos:
             yield f"captured: {_format_money(payment.captured)}, and there is no order"
         return
-    if order.total != as_message(payment.amount):
-        total = from_message("total", order.total)
+    shares = {share.payment_id: share.amount for share in order.payments}
+    if shares.get(id, order.total) != as_message(payment.amount):
+        total = from_message("total", shares.get(id, order.total))
         yield f"{_format_money(payment.amount)} by its events, {_format_money(total)} by its order"
     expected = ORDER_STATES.get(payment.state)
-    is_due = order.payment_id == id and order.state != order_pb2.ORDER_STATE_CANCELLED
+    is_due = id in (order.payment_id, *shares) and order.state != order_pb2.ORDER_STATE_CANCELLED
+    if is_due and order.refunds:
+        amounts = (from_message("refunds", r.amount) for r in order.refunds if r.payment_id == id)
+        refunded = next(amounts, payment.refunded.times(0))
+        if refunded != payment.refunded:
+            yield (
+                f"refunded: {_format_money(payment.refunded)} by its events, "
+                f"{_format_money(refunded)} by its order"
+            )
+    if id in shares and is_paid(order):
+        # The order's state sums up several payments, so compare what each still holds.
+        kept = payment.captured - payment.refunded
+        if payment.captured == payment.amount if is_due else not (kept.nanos or payment.held.nanos):
+            return
     is_unpaid = is_due and expected is None and payment.state is not PaymentState.DISPUTED
     if is_unpaid or expected not in (None, order.payment_state):
         name = order_pb2.OrderPaymentState.Name(order.payment_state)

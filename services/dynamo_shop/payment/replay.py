@@ -7,11 +7,13 @@ import asyncio
 from collections import Counter
 from collections.abc import AsyncIterator
 from dataclasses import dataclass, field
+from functools import reduce
 
 from dynamo_client import StrongTable
 from dynamo_protos.shop import order_pb2, order_pb2_grpc, provider_pb2, provider_pb2_grpc
 from dynamo_shop.domain.errors import PeerFailed
-from dynamo_shop.payment.events import from_value
+from dynamo_shop.domain.orders import payments_of
+from dynamo_shop.payment.events import from_item
 from dynamo_shop.payment.logic import NOTHING, Payment, PaymentState, apply_event
 from dynamo_shop.payment.reconciliation import Difference, LedgerIndex, find_differences
 from dynamo_shop.payment.streams import EventStreams, sort_key
@@ -71,14 +73,14 @@ class PaymentReplay:
             latest = id, await self._streams.load(id, TIMEOUT_MS)
             report.differences += await self._compare([latest], ledger)
         async for order in all_orders:
-            if scanned.get(order.payment_id) != order.order_id:
-                report.differences += await self._check_unmatched_order(order)
+            for share in payments_of(order):
+                if scanned.get(share.payment_id) != order.order_id:
+                    report.differences += await self._check_unmatched(order, share.payment_id)
         report.entries, report.orders = ledger.entries, orders  # exclude rechecks
         return report
 
-    async def _check_unmatched_order(self, order: order_pb2.Order) -> list[Difference]:
+    async def _check_unmatched(self, order: order_pb2.Order, id: str) -> list[Difference]:
         """Check an order that no scanned payment names. Its payment may be newer than the scan."""
-        id = order.payment_id
         payment = await self._streams.load(id, TIMEOUT_MS)
         if payment.state is PaymentState.NONE:
             return [Difference(id, f"order {order.order_id} has no payment")]
@@ -103,7 +105,7 @@ class PaymentReplay:
             if (
                 entry.sort_key == sort_key(payment.sequence + 1).encode()
             ):  # skip past a racing append
-                payment = apply_event(payment, from_value(entry.value))
+                payment = reduce(apply_event, from_item(entry.value), payment)
         if id:
             yield id, payment
 

@@ -4,16 +4,18 @@ import asyncio
 from contextlib import suppress
 from typing import TypeAlias
 
-from dynamo_protos.shop import payment_pb2, payment_pb2_grpc, vault_pb2, vault_pb2_grpc
+from dynamo_protos.shop import order_pb2, payment_pb2, payment_pb2_grpc, vault_pb2, vault_pb2_grpc
 from dynamo_shop.domain.errors import NotFound, ShopError
 from dynamo_shop.domain.ids import check_answer, check_id
 from dynamo_shop.domain.money import Money, as_message, from_message
+from dynamo_shop.payment.capturing import Capturer
 from dynamo_shop.payment.events import NO_MONEY, OPEN, Intent, PaymentEvent, PaymentStep, Phase
 from dynamo_shop.payment.logic import ALL, Payment, PaymentState
 from dynamo_shop.payment.processor import PAYMENTS, TIMER_TIMEOUT_MS, PaymentProcessor
 from dynamo_shop.payment.provider_client import GrpcProvider
 from dynamo_shop.payment.reconciliation import ORDER_STATES
 from dynamo_shop.runtime.calls import TIMEOUT_MS_MAX, read_rpc, slow_write_rpc, write_rpc
+from dynamo_shop.runtime.concurrency import run_together
 from dynamo_shop.runtime.deadline import Deadline
 from dynamo_shop.runtime.order_updates import OrderUpdates
 from dynamo_shop.runtime.peers import call_peer
@@ -44,7 +46,7 @@ class PaymentService(payment_pb2_grpc.PaymentServiceServicer):
         self._provider = GrpcProvider(host.peers)
         self._payments = PaymentProcessor(host, self._provider)
         self._streams = self._payments.streams
-        self._orders = OrderUpdates(host.peers)
+        self._orders, self._capturer = OrderUpdates(host.peers), Capturer(host, self._payments)
 
     @write_rpc
     async def CreateIntent(
@@ -53,17 +55,30 @@ class PaymentService(payment_pb2_grpc.PaymentServiceServicer):
         check_id("payment_id", request.payment_id)
         if request.order_id:
             check_id("order_id", request.order_id)
+        if request.authorize_request_id:
+            check_id("authorize_request_id", request.authorize_request_id)
         amount, deadline = from_message("amount", request.amount), Deadline(timeout_ms)
+        id = request.payment_id
         describe = vault_pb2.DescribeRequest(card_token=request.card_token, user_id=request.user_id)
-        card, _ = await asyncio.gather(
-            call_peer(self._vault.Describe, describe, deadline.left_ms()),
-            self._payments.schedule_recovery(request.payment_id, deadline),
+        describing = call_peer(self._vault.Describe, describe, deadline.left_ms())
+        if request.will_retry:
+            card = await describing
+        else:
+            card, _ = await asyncio.gather(
+                describing, self._payments.schedule_recovery(id, deadline)
+            )
+        intent = Intent(
+            request.order_id, card.card_token, card.last_four, request.require_challenge
         )
-        intent = Intent(request.order_id, card.card_token, card.last_four)
-        command = PaymentEvent(
-            PaymentStep.CREATE, Phase.SUCCEEDED, "", self._wall_ms(), amount, "", intent
-        )
-        payment = await self._payments.execute(request.payment_id, command, deadline)
+        now_ms = self._wall_ms()
+        create = PaymentEvent(PaymentStep.CREATE, Phase.SUCCEEDED, "", now_ms, amount, "", intent)
+        if request_id := request.authorize_request_id:
+            authorize = PaymentEvent(
+                PaymentStep.AUTHORIZE, Phase.REQUESTED, request_id, now_ms, NO_MONEY, ALL
+            )
+            payment = await self._payments.create_and_authorize(id, create, authorize, deadline)
+        else:
+            payment = await self._payments.execute(id, create, deadline)
         return _to_proto(request.payment_id, payment)
 
     @slow_write_rpc
@@ -140,8 +155,9 @@ class PaymentService(payment_pb2_grpc.PaymentServiceServicer):
         return payment_pb2.NotifyResponse()
 
     async def work(self) -> None:
-        """Resolve abandoned requests and expire idle payments."""
-        await self._payments.timers.watch(self._on_timer, TIMER_POLL_S)
+        """Capture confirmed orders, resolve abandoned requests and expire idle payments."""
+        timers = self._payments.timers.watch(self._on_timer, TIMER_POLL_S)
+        await run_together(timers, self._capturer.run())
 
     async def _on_timer(self, id: str, since_ms: int) -> int | None:
         """Every refund sets this timer first, so its order is updated even after a crash."""
@@ -152,8 +168,9 @@ class PaymentService(payment_pb2_grpc.PaymentServiceServicer):
     async def _update_order(self, id: str, payment: Payment, timeout_ms: float) -> None:
         is_refunded = payment.state in (PaymentState.PARTIALLY_REFUNDED, PaymentState.REFUNDED)
         if is_refunded and payment.intent.order_id:
+            refunded = order_pb2.PaymentShare(payment_id=id, amount=as_message(payment.refunded))
             await self._orders.record_refund(
-                payment.intent.order_id, id, ORDER_STATES[payment.state], Deadline(timeout_ms)
+                payment.intent.order_id, refunded, ORDER_STATES[payment.state], Deadline(timeout_ms)
             )
 
     async def _verify_dispute(
@@ -227,6 +244,7 @@ SERVICE = Service(
     name="payment",
     grpc_names=("shop.v1.PaymentService",),
     needs=("provider", "vault"),
+    uses=("events", "order"),
     make=PaymentService,
     register=payment_pb2_grpc.add_PaymentServiceServicer_to_server,
     tables=(PAYMENTS, declare_timers("payment")),

@@ -1,13 +1,15 @@
-"""Payment event streams: consecutively numbered items under the payment id.
+"""Payment event streams: items under the payment id, numbered by their first event.
 
 An append is a put-if-absent of the next number, so success proves that the cached state was
 current. Events are immutable, so a load reads only those after the cached state.
 """
 
 from collections import OrderedDict
+from collections.abc import Sequence
+from functools import reduce
 
 from dynamo_client import Conflict, StrongTable
-from dynamo_shop.payment.events import PaymentEvent, as_value, from_value
+from dynamo_shop.payment.events import PaymentEvent, as_item, from_item
 from dynamo_shop.payment.logic import NOTHING, Payment, apply_event
 
 CACHE_ENTRIES_MAX = 4096
@@ -46,19 +48,19 @@ class EventStreams:
         async for entry in entries:
             if entry.sort_key != sort_key(after + len(events) + 1).encode():
                 break
-            events.append(from_value(entry.value))
+            events += from_item(entry.value)
         return events
 
     async def append(
-        self, payment_id: str, payment: Payment, event: PaymentEvent, timeout_ms: float
+        self, payment_id: str, payment: Payment, events: Sequence[PaymentEvent], timeout_ms: float
     ) -> Payment | None:
-        """Append the event and return the new state, or None if another writer came first."""
-        after = apply_event(payment, event)
-        position = sort_key(after.sequence)
+        """Append the events and return the new state, or None if another writer came first."""
+        after = reduce(apply_event, events, payment)
+        position = sort_key(payment.sequence + 1)
         try:
             await self._table.put(
                 payment_id,
-                as_value(event),
+                as_item(events),
                 if_absent=True,
                 sort_key=position,
                 timeout_ms=timeout_ms,

@@ -30,6 +30,8 @@ CLICKS = "clicks"
 
 PACE_S = 0.5
 """Default pause after a batch. Raising it makes batches larger and cheaper, but later."""
+PROMPT_PACE_S = 0.15
+"""For the steps between confirmation and shipment."""
 CATCH_UP_BATCHES = 32
 """A consumer that reads this many appends at once is behind, and does not pause."""
 WAIT_MS, TIMEOUT_MS = 10_000, 5_000

@@ -3,13 +3,9 @@
 Updates only move an order forward, so they may be repeated, reordered or race with the checkout.
 """
 
-from collections.abc import Iterator
-from contextlib import contextmanager
-
 from dynamo_protos.shop import order_pb2, order_pb2_grpc
-from dynamo_shop.domain.errors import PeerFailed
 from dynamo_shop.runtime.deadline import Deadline
-from dynamo_shop.runtime.peers import Peers, call_peer
+from dynamo_shop.runtime.peers import Peers, call_peer, ignore_reasons
 
 NO_ORDER = ("NOT_FOUND", "PEER_MISSING", "UNIMPLEMENTED")
 """Payments and shipments may exist without an order, or without an order service."""
@@ -24,34 +20,23 @@ class OrderUpdates:
     async def record_refund(
         self,
         order_id: str,
-        payment_id: str,
+        refunded: order_pb2.PaymentShare,
         state: order_pb2.OrderPaymentState.ValueType,
         deadline: Deadline,
     ) -> None:
-        with _ignore(*NO_ORDER):
-            get = order_pb2.GetOrderRequest(order_id=order_id)
-            order = await call_peer(self._orders.GetOrder, get, deadline.left_ms())
-            if order.payment_id != payment_id or order.payment_state == state:
-                return
-            for step in (order_pb2.ORDER_PAYMENT_STATE_CAPTURED, state):
-                request = order_pb2.AdvanceRequest(order_id=order_id, payment_state=step)
-                await self._advance(request, deadline)
+        """Report a payment's total refunds and its own state."""
+        request = order_pb2.AdvanceRequest(
+            order_id=order_id, refunded=refunded, payment_state=state
+        )
+        with ignore_reasons(*NO_ORDER):
+            await self._advance(request, deadline)
 
     async def record_delivery(self, order_id: str, deadline: Deadline) -> None:
-        with _ignore(*NO_ORDER):
+        with ignore_reasons(*NO_ORDER):
             for step in (order_pb2.FULFILMENT_STATE_SHIPPED, order_pb2.FULFILMENT_STATE_DELIVERED):
                 request = order_pb2.AdvanceRequest(order_id=order_id, fulfilment_state=step)
                 await self._advance(request, deadline)
 
     async def _advance(self, request: order_pb2.AdvanceRequest, deadline: Deadline) -> None:
-        with _ignore("ILLEGAL_TRANSITION"):  # the order is already past this state
+        with ignore_reasons("ILLEGAL_TRANSITION"):  # the order is already past this state
             await call_peer(self._orders.Advance, request, deadline.left_ms())
-
-
-@contextmanager
-def _ignore(*reasons: str) -> Iterator[None]:
-    try:
-        yield
-    except PeerFailed as error:
-        if error.reason not in reasons:
-            raise

@@ -5,7 +5,8 @@ Services never import each other; they share only the .proto files.
 
 import asyncio
 import copy
-from collections.abc import Awaitable, Callable, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
+from contextlib import contextmanager
 from types import TracebackType
 from typing import Any, Self, TypeVar, cast
 
@@ -127,6 +128,16 @@ async def call_peer(
         return await method(request, timeout=timeout_ms / 1000)
     except grpc.aio.AioRpcError as error:
         raise peer_error(error) from None
+
+
+@contextmanager
+def ignore_reasons(*reasons: str) -> Iterator[None]:
+    """Suppress a peer's errors that have one of these reasons."""
+    try:
+        yield
+    except PeerFailed as error:
+        if error.reason not in reasons:
+            raise
 
 
 async def call_with_retries(

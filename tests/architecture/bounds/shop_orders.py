@@ -51,10 +51,27 @@ SHOP_ORDERS: tuple[Bound, ...] = (
         "",
         f"{_EVENTS_TEST}::test_rule_copies_later_matching_events",
     ),
+    Bound(
+        "cards per purchase",
+        ("dynamo_shop.checkout.cards:CARDS_MAX",),
+        "INVALID_ARGUMENT",
+        "",
+        "unit/dynamo_shop/test_shop_purchase_options.py::test_invalid_split_buys_nothing",
+    ),
+    Bound(
+        "returns per order",
+        ("dynamo_shop.order.returns:RETURNS_MAX",),
+        "RESOURCE_EXHAUSTED",
+        "",
+        "unit/dynamo_shop/test_shop_order_lifecycle.py::test_return_limit",
+    ),
 )
 
 SHOP_ORDERS_OTHER_LIMITS: dict[str, str] = {
     f"{_EVENTS}.logic:TEXT_CHARS_MAX": "argument validation",
     f"{_EVENTS}.log:RECENT_IDS_MAX": "best-effort duplicate detection; the oldest is evicted",
+    "dynamo_shop.checkout.servicer:TEXT_CHARS_MAX": "argument validation",
+    "dynamo_shop.order.returns:REASON_CHARS_MAX": "argument validation",
+    "dynamo_shop.order.records:CACHED_ORDERS_MAX": "LRU cache that only saves reads",
     "dynamo_shop.runtime.long_poll:WAIT_MS_MAX": "range of an argument",
 }

@@ -11,6 +11,7 @@ import grpc
 import grpc.aio
 from aiosmtpd.smtp import SMTP
 from grpc_health.v1 import health_pb2_grpc
+from shop_catalog import background_work
 from shop_store import MemoryStore
 
 from dynamo_client import MSGPACK, Item
@@ -154,11 +155,14 @@ async def whole_shop(ledger_file: Path) -> AsyncIterator[Shop]:
     tables.known.clear()
     with Ledger(ledger_file) as ledger:
         provider = provider_service(ledger, ProviderFaults(), Random(1), True)
-        async with running_shop(
-            names=list(SERVICES),
-            others={"smtp": f"127.0.0.1:{port}"},
-            tables=tables,
-            more=[vault_service(bytes(KEY_BYTES)), provider],
-        ) as shop:
+        async with (
+            running_shop(
+                names=list(SERVICES),
+                others={"smtp": f"127.0.0.1:{port}"},
+                tables=tables,
+                more=[vault_service(bytes(KEY_BYTES)), provider],
+            ) as shop,
+            background_work(shop, "payment", "order", "checkout"),
+        ):
             yield shop
     mails.close()

@@ -1,10 +1,10 @@
-"""A purchase stays consistent when its order, payment or shipment is changed directly."""
+"""A purchase without events stays consistent when its order, payment or shipment is changed."""
 
 from typing import Any
 
 import pytest
 from shop_bank import Bank
-from shop_scenario import STOCK, ShopScenario, purchase
+from shop_scenario import RELEASED_PATH, STOCK, ShopScenario, purchase
 from virtual_loop import passing, run_virtually
 
 from dynamo_protos.shop import (
@@ -69,7 +69,7 @@ def test_cancellation_before_shipping_refunds_and_restocks(
     call: tuple[Any, ...], moves: list[str], paid: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def run() -> None:
-        scenario = ShopScenario(1, faults=0.0, bank=(bank := Bank()))
+        scenario = ShopScenario(1, 0.0, bank := Bank(), RELEASED_PATH)
         interfere(monkeypatch, scenario, *call)
         assert await buy_mug(scenario) == ("cancelled", STOCK)
         assert [entry.request.kind for entry in bank.entries] == ["authorize", *moves]
@@ -82,7 +82,7 @@ def test_cancellation_before_shipping_refunds_and_restocks(
 
 def test_externally_captured_order_is_shipped(monkeypatch: pytest.MonkeyPatch) -> None:
     async def run() -> None:
-        scenario = ShopScenario(1, faults=0.0, bank=Bank())
+        scenario = ShopScenario(1, 0.0, Bank(), RELEASED_PATH)
         interfere(monkeypatch, scenario, "payment", "Capture", CAPTURE)
         assert await buy_mug(scenario) == ("done", STOCK - 1)
 

@@ -20,6 +20,7 @@ from dynamo_protos.shop import (
 from dynamo_shop.checkout import orchestrator, servicer
 from dynamo_shop.domain.errors import PeerFailed
 from dynamo_shop.hipstershop.checkout import RETRY_WINDOW_MS
+from dynamo_shop.runtime.calls import Calls
 from dynamo_shop.runtime.service import ServiceHost
 
 CONFIRMED = checkout_pb2.CHECKOUT_STATE_CONFIRMED
@@ -255,7 +256,7 @@ def test_purchase_without_a_deliverable_address_buys_nothing() -> None:
             await scenario.ask("checkout", "PlaceOrder", partial),
         ]
         shop = scenario.shop
-        host = ServiceHost(None, shop.store, scenario.front, shop.wall_ms)  # type: ignore[arg-type]
+        host = ServiceHost(Calls(), shop.store, scenario.front, shop.wall_ms)  # type: ignore[arg-type]
         scenario.front.servicers["checkout"] = servicer.CheckoutService(host, require_address=True)
         refusals.append(await scenario.ask("checkout", "PlaceOrder", purchase("ann")))
         assert [(each.code, str(each).split()[0]) for each in refusals] == [

@@ -28,9 +28,10 @@ SUCCESS: SagaEvent = Succeeded()
 
 
 def called_steps(effects: list[saga.Effect]) -> list[SagaStep]:
-    """Return the steps called, asserting that a save comes first."""
+    """Return the steps called, asserting that a save precedes those that cannot be undone."""
     steps = [effect.step for effect in effects if isinstance(effect, Call)]
-    assert not steps or isinstance(effects[0], Save), "a call preceded the save"
+    if {SagaStep.TAKE, SagaStep.VOID, SagaStep.RECALL, SagaStep.RESTOCK} & set(steps):
+        assert isinstance(effects[0], Save), "a call preceded the save"
     return steps
 
 
@@ -39,7 +40,7 @@ def feed(machine: Saga, *events: SagaEvent, now_ms: int = 1) -> list[SagaStep]:
 
 
 def test_successful_saga_runs_every_step() -> None:
-    machine = Saga(start_log(0))
+    machine = Saga(start_log(0)._replace(has_promotions=True))
     steps = feed(machine, *[SUCCESS] * (len(BUYING) + len(FINISHING)))
     assert steps == [*BUYING[1:], *FINISHING]
     assert (machine.log.stage, machine.deadline()) == (Stage.DONE, None)
@@ -103,7 +104,16 @@ def test_unanswered_challenge_expires() -> None:
     assert machine.log.reason == "CHALLENGE_EXPIRED"
 
 
+def test_interrupted_saga_compensates_steps_that_its_log_does_not_show() -> None:
+    machine = Saga(start_log(0)._replace(has_promotions=True))
+    steps = feed(machine, TimePassed(), *[SUCCESS] * 4, now_ms=BUY_MS)
+    assert steps == [SagaStep.VOID, SagaStep.DISMISS, SagaStep.UNREDEEM, SagaStep.RELEASE]
+    assert (machine.log.stage, machine.log.reason) == (Stage.FAILED, "TIMED_OUT")
+
+
 EVENTS = st.one_of(
+    st.builds(saga.Waiting, st.just("later")),
+    st.builds(saga.Fulfilled, st.just("tracking")),
     st.just(SUCCESS),
     st.just(SUCCESS),
     st.builds(Refused, st.just("NO")),
@@ -114,13 +124,17 @@ EVENTS = st.one_of(
 )
 
 
-@given(st.lists(EVENTS, max_size=40), st.integers(1, BUY_MS))
-def test_saga_terminates_after_any_events(events: list[SagaEvent], tick_ms: int) -> None:
-    machine, now_ms = Saga(start_log(0)), 0
+@given(st.lists(EVENTS, max_size=40), st.integers(1, BUY_MS), st.integers(0, 8), st.booleans())
+def test_saga_terminates_after_any_events(
+    events: list[SagaEvent], tick_ms: int, successes: int, has_options: bool
+) -> None:
+    log = start_log(0)._replace(has_promotions=has_options, is_choreographed=has_options)
+    machine, now_ms = Saga(log), 0
+    events = [SUCCESS] * successes + events
     for event in events:
         now_ms += tick_ms
         is_calling = machine.log.entries[-1].state == "started"
-        if is_calling or isinstance(event, TimePassed | Answered):
+        if is_calling or isinstance(event, TimePassed | Answered | saga.Fulfilled):
             machine.handle(event, now_ms)
         machine.validate()
         assert saga.from_value(saga.as_value(machine.log)) == machine.log

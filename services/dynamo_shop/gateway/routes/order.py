@@ -1,6 +1,6 @@
 """A customer's orders."""
 
-from dynamo_shop.gateway.route import USER_ID, Owner, Route
+from dynamo_shop.gateway.route import REQUEST_ID, USER_ID, Owner, Route
 
 ORDER = Owner("order.GetOrder")
 
@@ -22,4 +22,30 @@ LIST_USER_ORDERS = Route(
     "List a user's orders, newest first.",
     accept=("limit", "page_token"),
 )
-ROUTES = (LIST_ORDERS, GET_ORDER, LIST_USER_ORDERS)
+CANCEL = Route(
+    "POST /api/orders/{order_id}/cancel",
+    "order.Cancel",
+    "change_own",
+    "Cancel an order that is not packed. The refund follows.",
+    owner=ORDER,
+    lane="checkout",
+)
+REQUEST_RETURN = Route(
+    "POST /api/orders/{order_id}/returns",
+    "order.RequestReturn",
+    "change_own",
+    "Announce a return of some lines, or without `lines` of everything.",
+    accept=("lines", "reason"),
+    bind={"request_id": REQUEST_ID},
+    owner=ORDER,
+    lane="checkout",
+)
+COMPLETE_RETURN = Route(
+    "POST /api/admin/orders/{order_id}/returns/{return_id}/complete",
+    "order.CompleteReturn",
+    "administer",
+    "Receive, restock and refund a return.",
+    accept=("damaged",),
+    lane="checkout",
+)
+ROUTES = (LIST_ORDERS, GET_ORDER, LIST_USER_ORDERS, CANCEL, REQUEST_RETURN, COMPLETE_RETURN)

@@ -83,9 +83,11 @@ class Ledger:
         self._thread.shutdown()
         self._connection.close()
 
-    async def record(self, request: Request, now_ms: int) -> NumberedEntry:
+    async def record(
+        self, request: Request, now_ms: int, require_challenge: bool = False
+    ) -> NumberedEntry:
         """Process a request once per key and return its entry."""
-        return await self._submit(partial(self._record, request, now_ms))
+        return await self._submit(partial(self._record, request, now_ms, require_challenge))
 
     async def list_entries(
         self, after: int, limit: int, until_ms: int = 1 << 62
@@ -148,11 +150,12 @@ class Ledger:
             return [Indeterminate(f"the ledger was not written: {error!r}") for _ in actions]
         return outcomes
 
-    def _record(self, request: Request, now_ms: int) -> NumberedEntry:
+    def _record(self, request: Request, now_ms: int, require_challenge: bool) -> NumberedEntry:
         existing = self._select("key = ?", (request.key,))
         if not existing:
             earlier = self._select("payment_id = ? ORDER BY entry", (request.payment_id,))
-            for entry in process_request([each.entry for each in earlier], request, now_ms):
+            entries = [each.entry for each in earlier]
+            for entry in process_request(entries, request, now_ms, require_challenge):
                 self._connection.execute(_INSERT, _to_row(entry))
             existing = self._select("key = ?", (request.key,))
         if existing[0].entry.request != request:

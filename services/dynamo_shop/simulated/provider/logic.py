@@ -65,13 +65,15 @@ class Account(NamedTuple):
     authorized_ms: int = 0
 
 
-def process_request(entries: Sequence[Entry], request: Request, now_ms: int) -> list[Entry]:
+def process_request(
+    entries: Sequence[Entry], request: Request, now_ms: int, require_challenge: bool = False
+) -> list[Entry]:
     """Return the entries to append to a payment's `entries`; the first is the response."""
     account = _build_account(entries)
     reason = _decline_reason(account, request, now_ms)
     if reason:
         return [Entry(request, DECLINED, reason, at_ms=now_ms)]
-    if request.kind == "authorize" and request.last_four == CHALLENGED:
+    if request.kind == "authorize" and (require_challenge or request.last_four == CHALLENGED):
         challenged = f"{request.amount.amount} {request.amount.currency_code}"
         challenge = f"Your bank asks you to confirm a payment of {challenged}. Answer {YES} or no."
         return [Entry(request, REQUIRES_ACTION, challenge=challenge, at_ms=now_ms)]

@@ -111,7 +111,9 @@ class ProviderService(provider_pb2_grpc.ProviderServiceServicer):
     ) -> provider_pb2.ProviderAnswer:
         parsed = _from_proto(kind, request)
         await asyncio.sleep(self._rng.uniform(0, 2 * self.behaviour.latency_ms) / 1000)
-        number, entry = await self._ledger.record(parsed, self._wall_ms())
+        number, entry = await self._ledger.record(
+            parsed, self._wall_ms(), request.require_challenge
+        )
         if self._rng.random() < self.behaviour.lost:
             raise Indeterminate("the response was lost")
         return provider_pb2.ProviderAnswer(

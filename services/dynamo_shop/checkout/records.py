@@ -1,0 +1,66 @@
+"""Stored purchases, and what this process knows about them beyond the store.
+
+shop_saga    order id -> purchase; expires a day after the saga ends
+"""
+
+from datetime import timedelta
+from typing import NamedTuple
+
+from dynamo_shop.checkout.purchase import Purchase, as_value, from_value, has_expiry
+from dynamo_shop.checkout.saga import FINAL_STAGES, has_stopped
+from dynamo_shop.runtime.cache import Cache
+from dynamo_shop.runtime.deadline import Deadline
+from dynamo_shop.runtime.service import ServiceHost
+from dynamo_shop.store.tables import TableSpec
+
+SAGAS = TableSpec("shop_saga", "strong")
+
+RETENTION_MS = 24 * 3600 * 1000
+"""How long a finished purchase, and so its idempotency key, is kept."""
+STOPPED_RETENTION_MS = 28 * RETENTION_MS
+"""The same for one that stopped for an operator."""
+CACHED_PURCHASES, CACHE_S = 4096, 60.0
+"""Lowering either adds reads and repeats the clearing of carts."""
+
+
+class Record(NamedTuple):
+    purchase: Purchase
+    version: int
+    expires: bool = True
+    """False if an earlier release wrote it. Its timer must then delete it."""
+
+
+class SagaRecords:
+    def __init__(self, host: ServiceHost) -> None:
+        self._table = host.tables.strong(SAGAS.name)
+        self.unsaved = Cache[str, Record](CACHED_PURCHASES, CACHE_S)
+        """Confirmed purchases whose logs are ahead of the stored version."""
+        self.ended = Cache[str, bool](CACHED_PURCHASES, CACHE_S)
+        """Purchases that this process has finished."""
+
+    async def load(self, order_id: str, deadline: Deadline) -> Record | None:
+        item = await self._table.get(order_id, timeout_ms=deadline.left_ms())
+        if not item.found:
+            return None
+        known = self.unsaved.peek(order_id)
+        if known is not None and known.version == item.version:
+            return known
+        return Record(from_value(item.value), item.version, has_expiry(item.value))
+
+    async def save(self, purchase: Purchase, version: int, timeout_ms: float) -> int:
+        """Replace `version`, or 0 for none, and return the new one. Raises Conflict."""
+        id, log = purchase.order.order_id, purchase.log
+        self.unsaved.invalidate(id)
+        self.ended.invalidate(id)
+        kept_ms = STOPPED_RETENTION_MS if has_stopped(log) else RETENTION_MS
+        ttl = timedelta(milliseconds=kept_ms) if log.stage in FINAL_STAGES else None
+        version = await self._table.put(
+            id, as_value(purchase), if_version=version, timeout_ms=timeout_ms, ttl=ttl
+        )
+        if log.stage in FINAL_STAGES and not has_stopped(log):
+            self.ended.put(id, True)
+        return version
+
+    async def delete(self, record: Record, deadline: Deadline) -> None:
+        id = record.purchase.order.order_id
+        await self._table.delete(id, if_version=record.version, timeout_ms=deadline.left_ms())

@@ -1,0 +1,40 @@
+"""Hand a paid order to the warehouse, if there is one, and then to the carrier."""
+
+from dynamo_protos.shop import shipping_pb2, shipping_pb2_grpc, warehouse_pb2, warehouse_pb2_grpc
+from dynamo_protos.shop.order_pb2 import Order
+from dynamo_shop.domain.errors import PeerFailed
+from dynamo_shop.domain.orders import lines_of
+from dynamo_shop.runtime.deadline import Deadline
+from dynamo_shop.runtime.peers import Peers, call_peer
+
+
+class Dispatcher:
+    """Every method is idempotent and may raise PeerFailed."""
+
+    def __init__(self, peers: Peers) -> None:
+        self._has_warehouse = not peers.missing("warehouse")
+        self._warehouse = peers.stub("warehouse", warehouse_pb2_grpc.WarehouseServiceStub)
+        self._shipping = peers.stub("shipping", shipping_pb2_grpc.ShippingServiceStub)
+
+    async def dispatch(self, order: Order, deadline: Deadline) -> str:
+        """Return the tracking id, or an empty string while the order is not packed."""
+        id, lines = order.order_id, lines_of(order)
+        if self._has_warehouse:
+            create = warehouse_pb2.CreateJobRequest(job_id=id, address=order.address, lines=lines)
+            job = await call_peer(self._warehouse.CreateJob, create, deadline.left_ms())
+            if job.state == warehouse_pb2.JOB_STATE_CANCELLED:
+                message = f"the pick job of order {id!r} is cancelled"
+                raise PeerFailed("FAILED_PRECONDITION", "JOB_CANCELLED", message, unknown=False)
+            if job.state != warehouse_pb2.JOB_STATE_PACKED:
+                return ""
+        request = shipping_pb2.CreateShipmentRequest(
+            shipment_id=id, address=order.address, lines=lines, option=order.shipping_option
+        )
+        shipment = await call_peer(self._shipping.CreateShipment, request, deadline.left_ms())
+        return str(shipment.tracking_id)
+
+    async def cancel_job(self, order_id: str, deadline: Deadline) -> None:
+        """Stop the order from being packed. The reason is ALREADY_PACKED if it is too late."""
+        if self._has_warehouse:
+            request = warehouse_pb2.CancelJobRequest(job_id=order_id)
+            await call_peer(self._warehouse.CancelJob, request, deadline.left_ms())

@@ -1,0 +1,247 @@
+"""Quotes, promotions, fraud decisions, split payment and saga administration, in virtual time."""
+
+from typing import Any
+
+import pytest
+from shop_journeys import (
+    ADDRESS,
+    BLOCKED_UNITS,
+    CODE,
+    REVIEWED_UNITS,
+    VERIFIED_UNITS,
+    JourneyScenario,
+    in_shop,
+)
+from shop_payment_stack import euros
+from shop_store import Fault
+from virtual_loop import passing
+
+from dynamo_protos.shop import cart_pb2, checkout_pb2, fraud_pb2, order_pb2, pricing_pb2
+from dynamo_protos.shop.checkout_pb2 import CHECKOUT_STATE_CONFIRMED as CONFIRMED
+from dynamo_protos.shop.checkout_pb2 import CHECKOUT_STATE_REQUIRES_ACTION as CHALLENGED
+from dynamo_shop.checkout import saga
+from dynamo_shop.checkout.cards import CARDS_MAX
+from dynamo_shop.checkout.records import RETENTION_MS
+from dynamo_shop.domain.errors import PeerFailed
+from dynamo_shop.email.logic import build_confirmation
+
+RELEASED_STEPS = "claim reserve fraud authorize take confirm clear capture ship record mail"
+
+
+@in_shop
+async def test_order_ships_by_events_with_few_writes(shop: JourneyScenario) -> None:
+    await shop.buy("warm")
+    await passing(30)
+    request, used = await shop.fill_cart("ann", 1), shop.shop.operations
+    used.clear()
+    id = (await shop.ask("checkout", "PlaceOrder", request)).order_id
+    await passing(1)
+    log = await shop.get_saga(id)
+    assert (log.stage, [step.name for step in log.steps]) == ("done", RELEASED_STEPS.split())
+    order = await shop.get_order(id)
+    assert (log.steps[-3].remark, shop.mailbox.mails[id]) == (order.tracking_id, 1)
+    await passing(120)
+    writes = [used[f"shop_{name}", True] for name in ("saga", "claim", "payment", "order")]
+    assert writes == [3, 1, 4, 2]
+    assert used["shop_saga", False] == 1, "only GetSaga reads it"
+    shop.check()
+
+
+@in_shop
+async def test_other_process_reports_a_confirmed_purchase(shop: JourneyScenario) -> None:
+    shop.shop.flags.apply({"warehouse.manual_picking": True})
+    request = await shop.fill_cart("ann", 1)
+    first = await shop.ask("checkout", "PlaceOrder", request)
+    shop.front.kill()
+    shop.shop.start()
+    status = checkout_pb2.GetStatusRequest(order_id=first.order_id)
+    assert await shop.ask("checkout", "GetStatus", status) == first
+    assert await shop.ask("checkout", "PlaceOrder", request) == first
+
+
+@in_shop
+async def test_deadline_watcher_ships_while_events_are_down(shop: JourneyScenario) -> None:
+    async def fail_events(table: str, writes: bool) -> Fault | None:
+        await passing(0.001)
+        return Fault.REFUSED if table == "shop_event" else None
+
+    working, shop.shop.store.fault_hook = shop.shop.store.fault_hook, fail_events
+    id = (await shop.buy("ann")).order_id
+    await passing(saga.WATCH_MS / 1000 + 5)
+    assert (await shop.get_saga(id)).stage == "done"
+    shop.shop.store.fault_hook = working
+    await passing(30)
+    assert len(shop.check()) == shop.mailbox.mails[id] == 1
+
+
+@in_shop
+async def test_finished_purchase_expires(shop: JourneyScenario) -> None:
+    await shop.buy("ann")
+    await shop.recover(closed_s=1)
+    shop.shop.processes[-1].kill()
+    await passing(RETENTION_MS / 1000)
+    assert not shop.shop.store.strong("shop_saga").dump()
+
+
+@in_shop
+async def test_quote_binds_discount_tax_and_shipping(shop: JourneyScenario) -> None:
+    terms = {"promotion_codes": [CODE], "shipping_option": "express"}
+    request = await shop.fill_cart("ann", 2, **terms)
+    asked = checkout_pb2.CreateQuoteRequest(
+        cart_id="ann", user_id="ann", address=ADDRESS, currency_code="EUR", **terms
+    )
+    quote = await shop.ask("checkout", "CreateQuote", asked)
+    request.quote_token, request.shipping_option = quote.quote_token, "standard"
+    assert (await shop.ask("checkout", "PlaceOrder", request)).reason == "PRICE_CHANGED"
+    request.shipping_option = "express"
+    order = (await shop.ask("checkout", "PlaceOrder", request)).order
+    assert (order.total, order.breakdown) == (quote.total, quote.breakdown)
+    mail = build_confirmation(order).get_content()
+    assert "discount  -" in mail
+    assert "tax  " in mail
+    await passing(2)
+    assert shop.bank.captured() == {order.order_id: quote.total}
+
+
+@in_shop
+async def test_declined_card_releases_the_promotion(shop: JourneyScenario) -> None:
+    failed = await shop.buy("ann", 1, "declined", promotion_codes=[CODE])
+    steps = [step.name for step in (await shop.get_saga(failed.order_id)).steps]
+    assert (failed.reason, steps[-2:]) == ("CARD_DECLINED", ["unredeem", "release"])
+    assert await shop.count_redemptions() == 0
+
+
+@in_shop
+async def test_free_order_charges_nothing(shop: JourneyScenario) -> None:
+    for kind, percent in (("PERCENTAGE", "100"), ("FREE_SHIPPING", "")):
+        free = pricing_pb2.Promotion(
+            promotion_id=kind, name=kind, kind=f"PROMOTION_KIND_{kind}", percent=percent
+        )
+        await shop.ask("pricing", "PutPromotion", free)
+    assert (await shop.buy("ann")).order.total == euros(0)
+    await passing(2)
+    assert (len(shop.check()), shop.bank.entries) == (1, [])
+
+
+@in_shop
+async def test_fraud_blocks_or_forces_a_challenge(shop: JourneyScenario) -> None:
+    assert (await shop.buy("eve", BLOCKED_UNITS)).reason == "FRAUD_BLOCKED"
+    assert not shop.bank.entries
+    request = await shop.fill_cart("ann", VERIFIED_UNITS, ip_address="192.0.2.1")
+    assert (await shop.ask("checkout", "PlaceOrder", request)).state == CHALLENGED
+    request.challenge_answer, request.ip_address = "yes", "192.0.2.2"
+    assert (await shop.ask("checkout", "PlaceOrder", request)).state == CONFIRMED
+    await passing(2)
+    shop.check()
+
+
+@pytest.mark.parametrize(
+    ("approve", "reason"), [(True, ""), (False, "FRAUD_BLOCKED"), (None, "REVIEW_EXPIRED")]
+)
+@in_shop
+async def test_review_holds_stock_until_it_ends(
+    shop: JourneyScenario, approve: bool | None, reason: str
+) -> None:
+    pending = await shop.buy("ann", REVIEWED_UNITS)
+    assert (pending.in_review, shop.bank.entries) == (True, [])
+    await shop.close_for(1200)
+    assert (await shop.buy("bob", 3)).reason == "OUT_OF_STOCK"
+    if approve is None:
+        await shop.close_for(saga.REVIEW_MS / 1000)
+    else:
+        decision = fraud_pb2.DecideRequest(
+            order_id=pending.order_id, approve=approve, decided_by="s"
+        )
+        await shop.ask("fraud", "Decide", decision)
+    await passing(3)
+    status = checkout_pb2.GetStatusRequest(order_id=pending.order_id)
+    assert (await shop.ask("checkout", "GetStatus", status)).reason == reason
+    assert not (await shop.ask("fraud", "ListReviews", fraud_pb2.ListReviewsRequest())).assessments
+    assert len(shop.check()) == bool(approve)
+
+
+@in_shop
+async def test_each_card_of_a_split_gets_its_own_answer(shop: JourneyScenario) -> None:
+    request = await shop.fill_cart("ann", 1, "asking", "good", "asking")
+    first = await shop.ask("checkout", "PlaceOrder", request)
+    request.challenge_id, request.challenge_answer = first.challenge_id, "yes"
+    second = await shop.ask("checkout", "PlaceOrder", request)
+    assert (second.state, second.challenge_id) == (CHALLENGED, f"{first.order_id}.3")
+    assert await shop.ask("checkout", "PlaceOrder", request) == second
+    request.challenge_id = second.challenge_id
+    order = (await shop.ask("checkout", "PlaceOrder", request)).order
+    await passing(2)
+    assert shop.bank.captured() == {each.payment_id: each.amount for each in order.payments}
+    assert [each.amount for each in order.payments][:2] == [euros(5), euros(5)]
+    shop.check()
+
+
+@in_shop
+async def test_declined_second_card_voids_the_first(shop: JourneyScenario) -> None:
+    assert (await shop.buy("ann", 1, "good", "declined")).reason == "CARD_DECLINED"
+    assert [entry.request.kind for entry in shop.bank.entries] == ["authorize", "authorize", "void"]
+    assert not shop.check()
+
+
+@in_shop
+async def test_invalid_split_buys_nothing(shop: JourneyScenario) -> None:
+    fraction, dollars = euros(1), euros(1)
+    fraction.nanos, dollars.currency_code = 1, "USD"
+    for amounts in (
+        [euros(1)],
+        [euros(1), euros(1)],
+        [euros(999), None],
+        [None, None],
+        [euros(-1), None],
+        [fraction, None],
+        [dollars, None],
+        [euros(1)] * CARDS_MAX + [None],
+    ):
+        request = await shop.fill_cart("ann", 1)
+        del request.cards[:]
+        request.cards.extend(checkout_pb2.CardShare(card_token="good", amount=a) for a in amounts)
+        assert (await shop.ask("checkout", "PlaceOrder", request)).code == "INVALID_ARGUMENT"
+    assert not shop.shop.store.strong("shop_saga").dump()
+    cart = await shop.ask("cart", "GetCart", cart_pb2.GetCartRequest(cart_id="ann"))
+    assert len(cart.lines) == 1
+
+
+async def list_stuck(shop: JourneyScenario) -> list[Any]:
+    listed = await shop.ask("checkout", "ListStuckSagas", checkout_pb2.ListStuckSagasRequest())
+    return list(listed.sagas)
+
+
+@in_shop
+async def test_failing_saga_is_listed_parked_and_retried(shop: JourneyScenario) -> None:
+    class Down:
+        async def SendOrderConfirmation(self, *_: Any) -> None:
+            raise PeerFailed("UNAVAILABLE", "MAIL_NOT_SENT", "no mail server", True)
+
+    shop.front.servicers["email"] = Down()
+    id = (await shop.buy("ann")).order_id
+    await passing(125)
+    assert shop.front.host.calls.metrics.registry.get_sample_value("shop_sagas_stuck") == 1
+    park = checkout_pb2.ParkSagaRequest(order_id=id, note="mail outage")
+    parked = await shop.ask("checkout", "ParkSaga", park)
+    shop.front.servicers["email"] = shop.mailbox
+    await passing(70)
+    assert (await list_stuck(shop), parked.parked) == ([parked], "mail outage")
+    retried = await shop.ask("checkout", "RetrySaga", checkout_pb2.RetrySagaRequest(order_id=id))
+    assert (retried.stage, await list_stuck(shop)) == ("done", [])
+    assert (await shop.ask("checkout", "ParkSaga", park)).reason == "SAGA_ENDED"
+
+
+@in_shop
+async def test_declined_refund_stops_for_an_operator(shop: JourneyScenario) -> None:
+    shop.shop.flags.apply({"warehouse.manual_picking": True})
+    shop.bank.declines_refunds = True
+    id = (await shop.buy("ann")).order_id
+    await passing(2)
+    await shop.cancel(id)
+    await passing(15)
+    (stopped,) = await list_stuck(shop)
+    assert (stopped.steps[-1].name, stopped.steps[-1].remark) == ("repay", "REFUND_FAILED")
+    shop.bank.declines_refunds = False
+    await shop.ask("checkout", "RetrySaga", checkout_pb2.RetrySagaRequest(order_id=id))
+    assert (await shop.get_order(id)).payment_state == order_pb2.ORDER_PAYMENT_STATE_REFUNDED
+    assert (shop.check(), await list_stuck(shop)) == ([], [])
