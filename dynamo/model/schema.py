@@ -12,7 +12,7 @@ cluster.yml defines the tables of the first epoch only; admin commands make all 
 """
 
 from collections.abc import Iterable, Mapping
-from dataclasses import asdict, dataclass, fields
+from dataclasses import dataclass, fields
 from functools import lru_cache
 from typing import Any, NamedTuple, TypeAlias
 
@@ -187,7 +187,7 @@ def stricter(before: TableConfig, after: TableConfig) -> TransitionalTable:
 
 
 def table_as_value(table: TableConfig) -> dict[str, Any]:
-    value = asdict(table)
+    value = {name: getattr(table, name) for name in _list_field_names(type(table))}
     if table.compression == "none":  # keeps an epoch's bytes equal to those of protocol 9
         del value["compression"]
     return value
@@ -198,11 +198,22 @@ def table_from(value: Any) -> TableConfig:
     if not isinstance(value, Mapping):
         raise InvalidRequest(f"a table must be a mapping, got {type(value).__name__}")
     kind = TransitionalTable if "extra" in value else TableConfig
-    known = {field.name for field in fields(kind)}
+    known = _list_field_names(kind)
     try:
-        return kind(**{name: each for name, each in value.items() if name in known})
+        return _intern_table(kind, **{name: each for name, each in value.items() if name in known})
     except (ConfigError, TypeError) as error:
         raise InvalidRequest(str(error)) from error
+
+
+@lru_cache(maxsize=2)
+def _list_field_names(kind: type[TableConfig]) -> tuple[str, ...]:
+    return tuple([field.name for field in fields(kind)])
+
+
+@lru_cache(maxsize=2 * TABLES_MAX, typed=True)
+def _intern_table(kind: type[TableConfig], /, **settings: Any) -> TableConfig:
+    """Validate each table once, although every epoch and every view repeats all tables."""
+    return kind(**settings)
 
 
 @lru_cache(maxsize=4)

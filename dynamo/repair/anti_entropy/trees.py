@@ -40,8 +40,9 @@ class _Scan:
 
     def __init__(self, partition: PartitionId, before: Layout, after: Layout) -> None:
         self.partition = partition
-        self.leaving = [table for table, n in before.items() if after.get(table) != n]
-        self.entering = [table for table, n in after.items() if before.get(table) != n]
+        changed = sorted(before.items() ^ after.items())
+        self.leaving = [table for table, n in changed if before.get(table) == n]
+        self.entering = [table for table, n in changed if after.get(table) == n]
         self._factors: dict[TableId, list[int]] = {table: [before[table]] for table in self.leaving}
         for table in self.entering:
             self._factors.setdefault(table, []).append(after[table])
@@ -251,6 +252,8 @@ class MerkleStore:
     def _drop_unneeded_trees(self, partition: PartitionId) -> None:
         """Remove the trees that keep none of their tables, which takes no scan."""
         before, after = self.forest.layout(partition), self._layouts.get(partition, {})
+        if before.items() <= after.items():
+            return
         kept = {n for table, n in before.items() if after.get(table) == n}
         for table, n in before.items():
             if n not in kept:

@@ -8,8 +8,10 @@ pass. The others do so less often, for the tombstones that only they have. Passe
 apart. The first also waits an interval, so that the peers' clocks are known.
 """
 
+from bisect import bisect_left
 from collections.abc import Callable
 from enum import Enum, auto
+from itertools import islice
 
 from dynamo.component import Component
 from dynamo.errors import CorruptData
@@ -103,9 +105,9 @@ class RegisterSweep(Component):
         """Move to the next owned range, and return False at the end of the pass."""
         state, first = self._state, self._position
         for partition in map(PartitionId, range(first[0], state.rings.ring.partitions)):
-            for table in self._tables:
-                owners = state.rings.owners(partition, state.tables[table].n)
-                if (partition, table) >= first and state.me in owners:
+            start = bisect_left(self._tables, first[1]) if partition == first[0] else 0
+            for table in islice(self._tables, start, None):
+                if state.me in state.rings.owners(partition, state.tables[table].n):
                     self._position = partition, table
                     return True
         return False

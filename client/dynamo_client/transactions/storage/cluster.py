@@ -59,6 +59,8 @@ class ClusterStore(Store):
         self.register_bytes = router.view.limits.value_bytes_max
         self.deletions_kept_ms = router.view.limits.retry_window_ms
         self._is_supported = False
+        self._refreshing = asyncio.Lock()
+        self._refreshes_started = self._refreshes_done = 0
 
     def now_ms(self) -> float:
         return self._router.calls.now_ms()
@@ -85,7 +87,7 @@ class ClusterStore(Store):
     async def find_table(self, name: str, *, refresh: bool = False) -> int | None:
         if refresh or name not in self._router.view.by_name:
             self._router.calls.require_usable()
-            await self._lookup.refresh()
+            await self._refresh_view()
         table = self._router.view.by_name.get(name)
         return None if table is None else table.id
 
@@ -197,6 +199,15 @@ class ClusterStore(Store):
             lambda: read(table, selection, cursor, limit, deadline_ms),  # type: ignore[arg-type]
             deadline_ms,
         )
+
+    async def _refresh_view(self) -> None:
+        """Wait for a refresh that starts after this call. Concurrent callers share it."""
+        started = self._refreshes_started
+        async with self._refreshing:
+            if self._refreshes_done <= started:
+                self._refreshes_started += 1
+                await self._lookup.refresh()
+                self._refreshes_done = self._refreshes_started
 
     async def _query(
         self, id: int, selection: SortRange, cursor: bytes | None, limit: int, deadline_ms: float

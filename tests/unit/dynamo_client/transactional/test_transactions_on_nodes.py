@@ -9,6 +9,7 @@ import pytest
 from cluster_thread import cluster_thread
 from fake_cluster import FakeCluster, fake_cluster, lost_answer
 
+from dynamo.messages.kv import CLUSTER_REQUEST
 from dynamo.messages.strong import STRONG_PUT
 from dynamo_client import (
     KEEP,
@@ -123,6 +124,15 @@ async def test_another_client_follows_a_recreated_table(cluster: FakeCluster, db
         assert await other.transactions.table("again").get("k") is None
         with pytest.raises(UnknownTable):
             await other.transactions.table(first).put("k", 2)
+
+
+async def test_opening_many_tables_shares_view_refreshes(
+    cluster: FakeCluster, db: Database
+) -> None:
+    names = [(await db.transactions.create_table(f"t{number}")).name for number in range(8)]
+    before = len(cluster.requests(CLUSTER_REQUEST))
+    await asyncio.gather(*(db.transactions.table(name).get("k") for name in names))
+    assert len(cluster.requests(CLUSTER_REQUEST)) - before < len(names) * len(cluster.nodes)
 
 
 async def test_a_users_own_table_is_not_adopted(db: Database) -> None:
