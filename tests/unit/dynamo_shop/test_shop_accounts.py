@@ -299,9 +299,11 @@ async def test_export_and_erasure_cover_other_services(web: Web) -> None:
     assert bob.email not in repr(records)
     assert (await ann.get("/api/me/export?page_token=vault/")).status_code == 422
 
-    assert (await ann.ok("POST", "/api/me/erase", password=PASSWORD))["pending"], "on its way"
-    await web.call("order.Cancel", order_id=order_id)
-    assert await find_servicer(web, "user").privacy.on_timer(ann.user_id, 0) is None
+    watch = {"order_id": order_id, "after_sequence": 0, "wait_ms": 20_000}
+    async with asyncio.timeout(60):  # an order keeps its address until it ships
+        while not (seen := await web.call("order.WatchOrder", **watch)).order.tracking_id:
+            watch["after_sequence"] = len(seen.order.history)
+    assert await ann.ok("POST", "/api/me/erase", password=PASSWORD) == {"pending": False}
     expiring = {"shop_saga", "shop_event"}
     for table, rows in web.shop.tables.dump().items():
         for secret in (ann.email, ADDRESS["street_address"], "+33123456789"):
