@@ -41,6 +41,11 @@ class TransitionalTable(TableConfig):
     w_least: int = 0
 
 
+_FIELD_NAMES = {
+    kind: [field.name for field in fields(kind)] for kind in (TableConfig, TransitionalTable)
+}
+
+
 class Schema(NamedTuple):
     """The table definitions and the ids of dropped tables."""
 
@@ -187,7 +192,7 @@ def stricter(before: TableConfig, after: TableConfig) -> TransitionalTable:
 
 
 def table_as_value(table: TableConfig) -> dict[str, Any]:
-    value = {name: getattr(table, name) for name in _list_field_names(type(table))}
+    value = {name: getattr(table, name) for name in _FIELD_NAMES[type(table)]}
     if table.compression == "none":  # keeps an epoch's bytes equal to those of protocol 9
         del value["compression"]
     return value
@@ -198,16 +203,11 @@ def table_from(value: Any) -> TableConfig:
     if not isinstance(value, Mapping):
         raise InvalidRequest(f"a table must be a mapping, got {type(value).__name__}")
     kind = TransitionalTable if "extra" in value else TableConfig
-    known = _list_field_names(kind)
+    known = _FIELD_NAMES[kind]
     try:
         return _intern_table(kind, **{name: each for name, each in value.items() if name in known})
     except (ConfigError, TypeError) as error:
         raise InvalidRequest(str(error)) from error
-
-
-@lru_cache(maxsize=2)
-def _list_field_names(kind: type[TableConfig]) -> tuple[str, ...]:
-    return tuple([field.name for field in fields(kind)])
 
 
 @lru_cache(maxsize=2 * TABLES_MAX, typed=True)

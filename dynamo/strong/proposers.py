@@ -40,7 +40,7 @@ from dynamo.strong.register import (
     mark_deleted,
     merge_absent,
 )
-from dynamo.strong.requests import CoordinatorView, RequestTracker, StrongRequest
+from dynamo.strong.requests import CoordinatorView, RequestTracker, StrongRequest, read
 from dynamo.util.timers import TimerWheel
 
 ROUND_MS = 1000.0
@@ -208,7 +208,7 @@ class Proposer:
         if request.change is None:
             if request.mark_ms:
                 register = mark_deleted(register, request.mark_ms)
-            return register, request.read(register)
+            return register, read(request, register)
         retried = request.change.retried or request.tried
         return decide(register, request.change._replace(retried=retried), self._window)
 

@@ -97,11 +97,6 @@ class StrongRequest:
         """If set, the wall-clock time with which to mark the item if it is deleted."""
         self.counts_deletes = False
 
-    def read(self, register: Register) -> ChangeOutcome:
-        """Return this read's outcome."""
-        version = register.changes if self.counts_deletes else register.version
-        return ChangeOutcome(Verdict.READ, version, register.payload)
-
 
 class RequestTracker:
     """Admits requests and responds to each exactly once."""
@@ -226,3 +221,8 @@ class RequestTracker:
                 Code.VALUE_TOO_LARGE, f"the value has {size} bytes; the limit is {limit}"
             )
         return validate_ttl(message.ttl_ms)
+
+
+def read(request: StrongRequest, register: Register) -> ChangeOutcome:
+    version = register.changes if request.counts_deletes else register.version
+    return ChangeOutcome(Verdict.READ, version, register.payload)

@@ -38,6 +38,7 @@ from dynamo.strong.requests import (
     RequestTracker,
     StrongMessage,
     StrongRequest,
+    read,
 )
 from dynamo.strong.versions import VersionReader
 from dynamo.util.timers import TimerWheel
@@ -242,7 +243,7 @@ class StrongCoordinator(Component):
             return self._requests.fail(pending.request, failure, now_ms)
         if apply_expiry(register, self._expiry_clock_ms) is not register:
             return self._proposer.add(pending.request, now_ms)  # decide the expiry first
-        outcome = pending.request.read(register)
+        outcome = read(pending.request, register)
         return self._requests.complete(pending.request, outcome, now_ms)
 
     def _on_ballot_rejected(

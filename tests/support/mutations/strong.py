@@ -15,7 +15,7 @@ from dynamo.strong.acceptor_store import AcceptorStore
 from dynamo.strong.ballot_round import ReadRound, VoterSet, WriteRound
 from dynamo.strong.chain import VersionChain
 from dynamo.strong.register import ChangeOutcome, Register, RegisterChange, apply_expiry, decide
-from dynamo.strong.requests import read
+from dynamo.strong.requests import StrongRequest, read
 from dynamo.testing.runner.scenario import ScenarioConfig
 from dynamo.testing.runner.strong_scenario import TABLES
 from dynamo.util.clock_skew import ClockSkew
@@ -93,8 +93,8 @@ def _expire_locally(register: Register, wall_ms: Callable[[], int]) -> Register:
     return register
 
 
-def _read_local_expiry(version: int, payload: bytes | None) -> ChangeOutcome:
-    return read(0, None) if _expired else read(version, payload)
+def _read_local_expiry(request: StrongRequest, register: Register) -> ChangeOutcome:
+    return read(request, Register() if _expired else register)
 
 
 _SMALL = ScenarioConfig(tables=TABLES, keys=4, nodes=3, spares=0, gap_ms=5.0, tracks=4)
