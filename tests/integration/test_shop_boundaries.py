@@ -25,12 +25,12 @@ from dynamo_bench.shop.stubs import Stubs
 from dynamo_bench.shop.verdicts import build_verdicts
 from dynamo_protos.shop import cart_pb2, checkout_pb2, provider_pb2_grpc, vault_pb2, vault_pb2_grpc
 from dynamo_shop.checkout.purchase import order_id_of
-from dynamo_shop.checkout.saga import BUYING, FINISHING
 from dynamo_shop.services import SERVICES
 
 pytestmark = [pytest.mark.integration, pytest.mark.slow, pytest.mark.long]
 
-SAVES = len(BUYING) + len(FINISHING) + 1
+SAVES = 4
+"""At creation, before the pivot, after confirmation and at the end."""
 BOUNDARIES = [(side, save + 1) for save in range(SAVES) for side in ("before", "after")]
 UNITS = len(BOUNDARIES) + 1
 RETRIER = Retrier(Random(1))
@@ -90,8 +90,12 @@ async def _check_idempotency(shop: ShopProcess, stubs: Stubs, request: Any) -> N
 async def _crash_orchestrator(
     shop: ShopProcess, boundary: tuple[str, int], request: Any, ready: Path
 ) -> None:
-    """Start the purchase in an orchestrator that crashes, leaving it to the shop's."""
-    peers = [f"--peer={name}={shop.facts['shop']}" for name in SERVICES if name != "checkout"]
+    """Start the purchase in an orchestrator that crashes, leaving it to the shop's.
+
+    It has no events, so that it makes every save itself.
+    """
+    names = [name for name in SERVICES if name not in ("checkout", "events")]
+    peers = [f"--peer={name}={shop.facts['shop']}" for name in names]
     process = await asyncio.create_subprocess_exec(
         sys.executable,
         "-P",

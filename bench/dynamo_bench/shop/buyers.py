@@ -1,7 +1,7 @@
 """Customers who compete for limited stock, each retrying until they buy one unit or it sells out.
 
 Some first use a declined card, which releases their stock to others. Some reserve stock and abandon
-it.
+it. Some use a capped promotion or two cards, and some cancel or return what they bought.
 """
 
 import asyncio
@@ -18,19 +18,28 @@ from dynamo_protos.shop import (
     cart_pb2,
     checkout_pb2,
     common_pb2,
+    config_pb2,
+    fraud_pb2,
     inventory_pb2,
+    order_pb2,
+    pricing_pb2,
     vault_pb2,
 )
 
 PRODUCT, ABANDONED_PRODUCT = "6E92ZMYYFZ", "L9ECAV7KIM"
 """Both are in a new shop's catalog."""
 VALID_CARD, DECLINED_CARD = "4242424242424242", "4000000000000002"
-DECLINED_EVERY = 5
+DECLINED_EVERY, CODE_EVERY, SPLIT_EVERY = 5, 2, 3
+CANCELS, RETURNS, HABITS = 1, 2, 7
+"""A customer's number modulo HABITS says whether it cancels or returns its order."""
+CODE, CODE_CAP = "CHAOS", 3
+PICK_DELAY_S = 1
+"""Lets cancellations race with packing."""
 RETRY_PAUSE_S = 1.0
 """Mean pause before another purchase attempt."""
 HOLD_MS = 10_000
 """TTL of an abandoned reservation."""
-DECLINES = ("CARD_DECLINED", "OUT_OF_STOCK", "TIMED_OUT")
+DECLINES = ("CARD_DECLINED", "OUT_OF_STOCK", "TIMED_OUT", "PROMOTION_EXHAUSTED", "FRAUD_BLOCKED")
 """Legitimate failure reasons. TIMED_OUT needs a saga participant to be down for a minute."""
 
 
@@ -52,7 +61,21 @@ class Buyers:
         self.unanswered = 0
         """Purchases without a final response by the deadline."""
         self.unexpected_errors: list[str] = []
-        """Unexpected errors."""
+        self.cancelled: set[str] = set()
+        """Orders whose cancellation was acknowledged."""
+
+    async def prepare_shop(self) -> None:
+        promotion = pricing_pb2.Promotion(
+            promotion_id=CODE,
+            name=CODE,
+            code=CODE,
+            kind=pricing_pb2.PROMOTION_KIND_PERCENTAGE,
+            percent="15",
+            max_redemptions=CODE_CAP,
+        )
+        await self._retrier.call(self._shop().pricing.PutPromotion, promotion)
+        delay = config_pb2.SetSettingRequest(name="warehouse.pick_delay_s", value=str(PICK_DELAY_S))
+        await self._retrier.call(self._shop().config.SetSetting, delay)
 
     async def buy(self, number: int) -> None:
         name = f"buyer-{number}"
@@ -60,7 +83,9 @@ class Buyers:
             await self._fill_cart(name)
             card = DECLINED_CARD if number % DECLINED_EVERY == 0 else VALID_CARD
             for attempt in count():
-                reason = await self._purchase(name, f"{name}-{attempt}", card)
+                checkout = await self._purchase(number, f"{name}-{attempt}", card)
+                if not (reason := checkout.reason):
+                    await self._follow_up(number, checkout.order_id)
                 if not reason or self.is_closing or not await self._any_left():
                     return
                 if reason not in DECLINES:
@@ -96,8 +121,9 @@ class Buyers:
         for _ in range(self._rng.randint(1, 2)):  # sometimes duplicate the request
             await self._retrier.call(self._shop().carts.AddItem, request)
 
-    async def _purchase(self, name: str, key: str, card: str) -> str:
-        """Return the failure reason, or an empty string on success."""
+    async def _purchase(self, number: int, key: str, card: str) -> checkout_pb2.Checkout:
+        """Return the final response, after passing any challenge or review."""
+        name = f"buyer-{number}"
         tokenize = vault_pb2.TokenizeRequest(
             number=card, security_code="123", expiration_year=2099, expiration_month=12
         )
@@ -108,13 +134,57 @@ class Buyers:
             cart_id=name,
             currency_code="USD",
             email=f"{name}@example.com",
-            card_token=token,
+            promotion_codes=[] if number % CODE_EVERY else [CODE],
         )
+        if number % SPLIT_EVERY == 0:
+            request.cards.add(
+                card_token=token, amount=common_pb2.Money(currency_code="USD", units=5)
+            )
+        request.cards.add(card_token=token)
         while True:
-            checkout = await self._retrier.call(self._shop().checkout.PlaceOrder, request)
-            if checkout.state != checkout_pb2.CHECKOUT_STATE_PENDING:
+            try:
+                checkout: checkout_pb2.Checkout = await self._retrier.call(
+                    self._shop().checkout.PlaceOrder, request
+                )
+            except grpc.aio.AioRpcError as error:
+                if not (request.promotion_codes and _is_refusal(error)):
+                    raise
+                del request.promotion_codes[:]  # the code is used up
+                request.idempotency_key += "-full"
+                continue
+            if checkout.in_review:
+                approval = fraud_pb2.DecideRequest(
+                    order_id=checkout.order_id, approve=True, decided_by="chaos"
+                )
+                await self._retrier.call(self._shop().fraud.Decide, approval)
+            elif checkout.state == checkout_pb2.CHECKOUT_STATE_REQUIRES_ACTION:
+                request.challenge_id, request.challenge_answer = checkout.challenge_id, "yes"
+            elif checkout.state != checkout_pb2.CHECKOUT_STATE_PENDING:
                 self.purchases.append(Purchase(request, checkout))
-                return str(checkout.reason)
+                return checkout
+
+    async def _follow_up(self, number: int, id: str) -> None:
+        """Cancel or return the order. One that is too late to cancel is returned."""
+        call, orders = self._retrier.call, self._shop().orders
+        if number % HABITS == CANCELS:
+            await asyncio.sleep(self._rng.uniform(0, 2 * PICK_DELAY_S))
+            try:
+                await call(orders.Cancel, order_pb2.CancelOrderRequest(order_id=id))
+                self.cancelled.add(id)
+                return
+            except grpc.aio.AioRpcError as error:
+                if not _is_refusal(error):
+                    raise
+        if number % HABITS in (CANCELS, RETURNS):
+            watch = order_pb2.WatchOrderRequest(order_id=id, wait_ms=2000)
+            while not (order := (await call(orders.WatchOrder, watch)).order).tracking_id:
+                watch.after_sequence = len(order.history)
+            await call(
+                orders.RequestReturn, order_pb2.RequestReturnRequest(order_id=id, request_id="r")
+            )
+            await call(
+                orders.CompleteReturn, order_pb2.CompleteReturnRequest(order_id=id, return_id="r")
+            )
 
     async def _any_left(self) -> bool:
         """Return whether any stock is on hand, reserved or not."""
@@ -124,3 +194,7 @@ class Buyers:
 
     def _shop(self) -> Stubs:
         return self._rng.choice(self._shops)
+
+
+def _is_refusal(error: grpc.aio.AioRpcError) -> bool:
+    return error.code() is grpc.StatusCode.FAILED_PRECONDITION

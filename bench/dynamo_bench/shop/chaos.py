@@ -74,6 +74,7 @@ async def sell_out(plan: ShopChaosPlan, shop: ShopProcess, log: Log) -> ShopChao
         second_checkout.checkout = Stubs(other).checkout
         cards = vault_pb2_grpc.VaultServiceStub(vault)
         buyers = Buyers([services, second_checkout], cards, retrier, plan.seed)
+        await buyers.prepare_shop()
         log(f"{plan.clients} customers for {plan.units} of one product")
         kills = await _sell(plan, shop, buyers, retrier, log)
         log("auditing orders, stock, payments and mail")

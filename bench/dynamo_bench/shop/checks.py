@@ -17,6 +17,7 @@ from dynamo_protos.shop import (
     checkout_pb2,
     inventory_pb2,
     order_pb2,
+    pricing_pb2,
     provider_pb2,
 )
 
@@ -40,6 +41,8 @@ class ShopState(NamedTuple):
     """Deliveries by order id."""
     changed: int
     """Purchases whose response changed when the request was repeated."""
+    redemptions: int = 0
+    """Of the capped promotion."""
 
 
 class Inspector:
@@ -57,6 +60,9 @@ class Inspector:
         orders = await asyncio.gather(*(self._orders(name) for name in names))
         captured, open_authorizations = await self._ledger()
         again = await asyncio.gather(*(self._is_idempotent(each) for each in purchases))
+        listed = await self._call(
+            self._shop.pricing.ListPromotions, pricing_pb2.ListPromotionsRequest()
+        )
         return ShopState(
             [order for each in orders for order in each],
             stock,
@@ -66,6 +72,7 @@ class Inspector:
             open_authorizations,
             count_mails(self._mails),
             again.count(False),
+            sum(each.redemptions for each in listed.promotions),
         )
 
     async def _stage(self, purchase: Purchase) -> str:
@@ -141,9 +148,9 @@ def _apply_entry(
 
 
 def count_mails(directory: Path) -> dict[str, int]:
-    """Count deliveries per order id, which is the prefix of each file name."""
+    """Count deliveries of confirmations, whose file names start with their order id."""
     deliveries = {}
-    for file in directory.glob("*.eml"):
+    for file in directory.glob(f"o{'[0-9a-f]' * 24}@*.eml"):
         with file.open("rb") as mail:
             deliveries[file.name.partition("@")[0]] = int(mail.readline().split()[1])
     return deliveries

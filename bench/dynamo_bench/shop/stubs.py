@@ -8,8 +8,11 @@ from dynamo_protos.shop import (
     cart_pb2_grpc,
     catalog_pb2_grpc,
     checkout_pb2_grpc,
+    config_pb2_grpc,
+    fraud_pb2_grpc,
     inventory_pb2_grpc,
     order_pb2_grpc,
+    pricing_pb2_grpc,
     recommendation_pb2_grpc,
 )
 
@@ -22,3 +25,6 @@ class Stubs:
         self.inventory: Any = inventory_pb2_grpc.InventoryServiceStub(channel)
         self.orders: Any = order_pb2_grpc.OrderServiceStub(channel)
         self.recommendations: Any = recommendation_pb2_grpc.RecommendationServiceStub(channel)
+        self.config: Any = config_pb2_grpc.ConfigServiceStub(channel)
+        self.fraud: Any = fraud_pb2_grpc.FraudServiceStub(channel)
+        self.pricing: Any = pricing_pb2_grpc.PricingServiceStub(channel)

@@ -4,9 +4,9 @@ from collections import Counter
 from collections.abc import Set
 
 from dynamo_bench.chaos.checks.verdicts import Verdict
-from dynamo_bench.shop.buyers import PRODUCT, Buyers
+from dynamo_bench.shop.buyers import CODE_CAP, PRODUCT, Buyers
 from dynamo_bench.shop.checks import FINAL, ShopState
-from dynamo_protos.shop import checkout_pb2, common_pb2
+from dynamo_protos.shop import checkout_pb2, common_pb2, order_pb2
 
 NANOS = 10**9
 
@@ -19,18 +19,22 @@ def build_verdicts(units: int, buyers: Buyers, state: ShopState) -> list[Verdict
         _check_completion(buyers, state),
         _check_orders(buyers, state),
         _check_mails(state),
+        _check_promotion(state),
     ]
 
 
 def _check_stock(units: int, state: ShopState) -> Verdict:
     sold = sum(
         line.quantity
-        for order in state.orders
+        for order in _list_uncancelled(state)
         for line in order.lines
         if line.product_id == PRODUCT
     )
-    detail = f"{sold} sold and {state.stock.on_hand} in stock, of {units}"
-    return Verdict("never sold twice", sold + state.stock.on_hand == units, detail)
+    returned = sum(
+        line.quantity for order in state.orders for each in order.returns for line in each.lines
+    )
+    detail = f"{sold} sold, {returned} returned and {state.stock.on_hand} in stock, of {units}"
+    return Verdict("never sold twice", sold - returned + state.stock.on_hand == units, detail)
 
 
 def _check_reservations(state: ShopState) -> Verdict:
@@ -40,7 +44,12 @@ def _check_reservations(state: ShopState) -> Verdict:
 
 
 def _check_payments(state: ShopState) -> Verdict:
-    owed = {order.payment_id: nanos_of(order.total) for order in state.orders}
+    balances = Counter[str]()
+    for order in _list_uncancelled(state):
+        shares = {each.payment_id: nanos_of(each.amount) for each in order.payments}
+        balances.update(shares or {order.payment_id: nanos_of(order.total)})
+        balances.subtract({each.payment_id: nanos_of(each.amount) for each in order.refunds})
+    owed = {id: nanos for id, nanos in balances.items() if nanos}
     taken = {id: nanos for id, nanos in state.captured.items() if nanos}
     detail = f"{sum(taken.values()) / NANOS:,.2f} captured, {sum(owed.values()) / NANOS:,.2f} owed"
     if state.open_authorizations:
@@ -77,15 +86,31 @@ def _check_orders(buyers: Buyers, state: ShopState) -> Verdict:
     detail = f"{len(confirmed_ids)} purchases confirmed, {len(ids)} orders stored; "
     detail += f"on repeat, {state.changed or 'no'} responses changed"
     holds = len(set(ids)) == len(ids) and set(ids) == confirmed_ids and not state.changed
+    if wrong := buyers.cancelled ^ (
+        set(ids) - {each.order_id for each in _list_uncancelled(state)}
+    ):
+        holds, detail = False, f"{detail}; wrongly cancelled or not: {_abbreviate(wrong)}"
     return Verdict("one order for each purchase", holds, detail)
 
 
 def _check_mails(state: ShopState) -> Verdict:
+    """A cancelled order may or may not have been confirmed by mail."""
     ids = {order.order_id for order in state.orders}
+    due = {order.order_id for order in _list_uncancelled(state)}
     detail = f"{len(state.mails)} mails, delivered {sum(state.mails.values())} times"
-    if wrong := ids ^ state.mails.keys():
+    if wrong := (due - state.mails.keys()) | (state.mails.keys() - ids):
         detail += f"; wrong: {_abbreviate(wrong)}"
-    return Verdict("one mail for each order", ids == state.mails.keys(), detail)
+    return Verdict("one mail for each order", not wrong, detail)
+
+
+def _check_promotion(state: ShopState) -> Verdict:
+    discounted = sum(bool(order.breakdown.promotions) for order in _list_uncancelled(state))
+    detail = f"{discounted} discounted orders, {state.redemptions} redemptions, cap {CODE_CAP}"
+    return Verdict("the promotion's cap holds", discounted == state.redemptions <= CODE_CAP, detail)
+
+
+def _list_uncancelled(state: ShopState) -> list[order_pb2.Order]:
+    return [order for order in state.orders if order.state != order_pb2.ORDER_STATE_CANCELLED]
 
 
 def nanos_of(money: common_pb2.Money) -> int:

@@ -19,7 +19,7 @@ from dynamo_shop.batch.invoices import DATE, QUANTITY, read_invoices, to_unix_ms
 from dynamo_shop.catalog.servicer import PRODUCTS
 from dynamo_shop.cli.options import Address, Seeds, derive_peer_addresses
 from dynamo_shop.domain.purchases import DAY_MS, Purchase
-from dynamo_shop.order.servicer import ORDERS
+from dynamo_shop.order.records import ORDERS
 from dynamo_shop.recommendation import models
 from dynamo_shop.replenishment.logic import FORECASTS_MAX
 from dynamo_shop.runtime.deadline import Deadline

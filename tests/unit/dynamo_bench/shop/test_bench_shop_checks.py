@@ -14,13 +14,13 @@ from dynamo_bench.shop.verdicts import build_verdicts
 from dynamo_protos.shop import checkout_pb2, common_pb2, inventory_pb2, order_pb2
 
 UNITS, PRICE = 3, 17_980_000_000
-GOODS, HOLDS, MONEY, ENDS, ORDERS, MAILS = range(6)
+GOODS, HOLDS, MONEY, ENDS, ORDERS, MAILS, CAP = range(7)
 
 
-def order(id: str) -> order_pb2.Order:
+def order(id: str, **fields: Any) -> order_pb2.Order:
     total = common_pb2.Money(currency_code="USD", units=17, nanos=980_000_000)
     lines = [order_pb2.OrderLine(product_id=PRODUCT, quantity=1)]
-    return order_pb2.Order(order_id=id, payment_id=id, total=total, lines=lines)
+    return order_pb2.Order(order_id=id, payment_id=id, total=total, lines=lines, **fields)
 
 
 def buyers() -> Buyers:
@@ -69,6 +69,20 @@ def test_consistent_shop_passes() -> None:
         ({"open_authorizations": {"o3"}}, [MONEY]),
         ({"stages": Counter(done=2, undoing=1)}, [ENDS]),
         ({"changed": 1}, [ORDERS]),
+        ({"redemptions": 1}, [CAP]),
+        (
+            {"orders": [order("o1"), order("o2", state="ORDER_STATE_CANCELLED")]},
+            [GOODS, MONEY, ORDERS],
+        ),
+        (
+            {
+                "orders": [
+                    order("o1"),
+                    order("o2", refunds=[{"payment_id": "o2", "amount": {"units": 1}}]),
+                ]
+            },
+            [MONEY],
+        ),
         ({"orders": [order("o1"), order("o2"), order("o4")]}, [GOODS, MONEY, ORDERS, MAILS]),
         ({"mails": {"o1": 1}}, [MAILS]),
         ({"mails": {"o1": 1, "o2": 1, "o3": 1}}, [MAILS]),
