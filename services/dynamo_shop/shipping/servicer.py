@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import Callable
 
+from dynamo_client import Conflict
 from dynamo_protos.shop import common_pb2, shipping_pb2, shipping_pb2_grpc
 from dynamo_shop.domain.errors import InvalidArgument, NotFound
 from dynamo_shop.domain.ids import check_id
@@ -81,11 +82,14 @@ class ShippingService(shipping_pb2_grpc.ShippingServiceServicer):
     ) -> shipping_pb2.Shipment:
         id, deadline = request.shipment_id, Deadline(timeout_ms)
         lines = [(each.product_id, each.quantity) for each in request.lines]
-        shipment = await self._update(
-            tracking_id_of(id),
-            lambda current: create_shipment(current, id, lines, request.option),
-            timeout_ms,
-        )
+        new = create_shipment(None, id, lines, request.option)
+        try:
+            await self._shipments.put(
+                tracking_id_of(id), as_value(new), if_absent=True, timeout_ms=timeout_ms
+            )
+        except Conflict as conflict:
+            new = create_shipment(from_value(conflict.item.value), id, lines, request.option)
+        shipment = _to_proto(new)
         is_waiting = shipment.state == shipping_pb2.SHIPMENT_STATE_CREATED
         if self._carrier is not None and shipment.option and is_waiting:
             with after_first_write():  # the caller's retry repeats the booking
