@@ -229,3 +229,20 @@ groups:
         annotations:
           summary: "{{ $labels.job }} keeps rejecting requests at a rate limit"
           runbook: docs/guide/runbook.md#dynamorequestsratelimited
+
+  - name: shop-orders
+    rules:
+      - alert: ShopSagasStuck
+        expr: max by (namespace, job) (shop_sagas_stuck) > 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "Purchases of {{ $labels.job }} cannot finish without an operator"
+          runbook: docs/guide/runbook.md#shopsagasstuck
+      - alert: ShopDeadLetters
+        expr: max by (namespace, job) (shop_dead_letters) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Event consumers of {{ $labels.job }} have given up on some events"
+          runbook: docs/guide/runbook.md#shopdeadletters

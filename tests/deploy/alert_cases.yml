@@ -133,3 +133,10 @@
     dynamo_requests_unauthenticated_total: 0+60x25
     dynamo_requests_rate_limited_total: 0+600x25
   firing: [DynamoRequestsDenied, DynamoRequestsRateLimited]
+
+- name: a stuck purchase and a dead letter
+  minutes: 10
+  series:
+    shop_sagas_stuck: 1x10
+    shop_dead_letters: 1x10
+  firing: [ShopSagasStuck, ShopDeadLetters]
