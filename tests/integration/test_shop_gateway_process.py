@@ -6,6 +6,7 @@ from typing import Any
 
 import httpx
 import pytest
+from shop_catalog import eventually
 from typer.testing import CliRunner
 
 from dynamo_bench.shop.process import ShopProcess
@@ -28,27 +29,37 @@ async def test_accounts_and_tokens_survive_a_restart(tmp_path: Path) -> None:
         tokens = await send("POST", "/api/auth/login", **credentials)
         http.headers["authorization"] = f"Bearer {tokens['access_token']}"
 
-    async with httpx.AsyncClient(timeout=60, trust_env=False) as http:
-        async with ShopProcess("--apart", "user", directory=tmp_path) as shop:
-            await send("POST", "/api/auth/register", **ANN)
-            await log_in(**ANN)
-            await send("PUT", "/api/me/addresses/home", address=ADDRESS)
-            await send("POST", "/api/me/cards", **CARD, expiration_month=1)
-            await send("PUT", "/api/wishlist/items/OLJCESPC7Z")
-            http.headers["idempotency-key"] = "click"
-            checkout = await send("POST", "/api/checkout/one-click", product_id="OLJCESPC7Z")
-            assert checkout["state"] == "confirmed"
-            assert CARD["number"] not in shop.log_tail()
+    async def is_serving() -> bool:
+        try:
+            return (await http.get(shop.facts["gateway"] + "/api/me")).status_code < 500
+        except httpx.TransportError:
+            return False
 
-        async with ShopProcess(directory=tmp_path) as shop:
-            assert (await send("GET", "/api/me"))["cards"][0]["last_four"] == "4242"
-            assert await send("GET", "/api/wishlist") == {"product_ids": ["OLJCESPC7Z"]}
-            words = ["roles", ANN["email"], "seller", "--address", shop.facts["shop"]]
-            result = await asyncio.to_thread(CliRunner().invoke, app, words)
-            assert result.stdout == "customer seller\n"
-            await send("POST", "/api/me/erase", password=ANN["password"])
+    async with (
+        httpx.AsyncClient(timeout=60, trust_env=False) as http,
+        ShopProcess("--apart", "user", directory=tmp_path) as shop,
+    ):
+        await send("POST", "/api/auth/register", **ANN)
+        await log_in(**ANN)
+        await send("PUT", "/api/me/addresses/home", address=ADDRESS)
+        await send("POST", "/api/me/cards", **CARD, expiration_month=1)
+        await send("PUT", "/api/wishlist/items/OLJCESPC7Z")
+        http.headers["idempotency-key"] = "click"
+        checkout = await send("POST", "/api/checkout/one-click", product_id="OLJCESPC7Z")
+        assert checkout["state"] == "confirmed"
+        assert CARD["number"] not in shop.log_tail()
 
-            password = await asyncio.to_thread(Path(shop.facts["staff_password_file"]).read_text)
-            await log_in(email=shop.facts["staff_email"], password=password.strip())
-            order = await send("GET", f"/api/orders/{checkout['order_id']}")
-            assert order["total"] == checkout["order"]["total"]
+        for name in ("gateway", "user", "vault"):
+            assert shop.kill(name)
+        await eventually(is_serving)
+        assert (await send("GET", "/api/me"))["cards"][0]["last_four"] == "4242"
+        assert await send("GET", "/api/wishlist") == {"product_ids": ["OLJCESPC7Z"]}
+        words = ["roles", ANN["email"], "seller", "--address", shop.facts["shop"]]
+        result = await asyncio.to_thread(CliRunner().invoke, app, words)
+        assert result.stdout == "customer seller\n"
+        await send("POST", "/api/me/erase", password=ANN["password"])
+
+        password = await asyncio.to_thread(Path(shop.facts["staff_password_file"]).read_text)
+        await log_in(email=shop.facts["staff_email"], password=password.strip())
+        order = await send("GET", f"/api/orders/{checkout['order_id']}")
+        assert order["total"] == checkout["order"]["total"]
