@@ -587,6 +587,26 @@ class CompleteReturnRequest(_message.Message):
 Global___CompleteReturnRequest: _TypeAlias = CompleteReturnRequest  # noqa: Y015
 
 @_typing.final
+class ListOpenReturnsRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    PAGE_TOKEN_FIELD_NUMBER: _builtins.int
+    page_token: _builtins.str
+    """The previous response's next_page_token. A page may be empty and still have a successor."""
+    def __init__(
+        self,
+        *,
+        page_token: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["page_token", b"page_token"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ListOpenReturnsRequest: _TypeAlias = ListOpenReturnsRequest  # noqa: Y015
+
+@_typing.final
 class WatchOrderRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 

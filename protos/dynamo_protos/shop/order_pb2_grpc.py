@@ -70,6 +70,11 @@ class OrderServiceStub(object):
                 request_serializer=dynamo__protos_dot_shop_dot_order__pb2.CompleteReturnRequest.SerializeToString,
                 response_deserializer=dynamo__protos_dot_shop_dot_order__pb2.Order.FromString,
                 _registered_method=True)
+        self.ListOpenReturns = channel.unary_unary(
+                '/shop.v1.OrderService/ListOpenReturns',
+                request_serializer=dynamo__protos_dot_shop_dot_order__pb2.ListOpenReturnsRequest.SerializeToString,
+                response_deserializer=dynamo__protos_dot_shop_dot_order__pb2.ListOrdersResponse.FromString,
+                _registered_method=True)
         self.WatchOrder = channel.unary_unary(
                 '/shop.v1.OrderService/WatchOrder',
                 request_serializer=dynamo__protos_dot_shop_dot_order__pb2.WatchOrderRequest.SerializeToString,
@@ -144,6 +149,13 @@ class OrderServiceServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def ListOpenReturns(self, request, context):
+        """Lists the orders with a return whose parcel has not arrived, oldest order first.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def WatchOrder(self, request, context):
         """Returns the order's events after `after_sequence`, waiting for one if there are none.
         """
@@ -201,6 +213,11 @@ def add_OrderServiceServicer_to_server(servicer, server):
                     servicer.CompleteReturn,
                     request_deserializer=dynamo__protos_dot_shop_dot_order__pb2.CompleteReturnRequest.FromString,
                     response_serializer=dynamo__protos_dot_shop_dot_order__pb2.Order.SerializeToString,
+            ),
+            'ListOpenReturns': grpc.unary_unary_rpc_method_handler(
+                    servicer.ListOpenReturns,
+                    request_deserializer=dynamo__protos_dot_shop_dot_order__pb2.ListOpenReturnsRequest.FromString,
+                    response_serializer=dynamo__protos_dot_shop_dot_order__pb2.ListOrdersResponse.SerializeToString,
             ),
             'WatchOrder': grpc.unary_unary_rpc_method_handler(
                     servicer.WatchOrder,
@@ -407,6 +424,33 @@ class OrderService(object):
             '/shop.v1.OrderService/CompleteReturn',
             dynamo__protos_dot_shop_dot_order__pb2.CompleteReturnRequest.SerializeToString,
             dynamo__protos_dot_shop_dot_order__pb2.Order.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ListOpenReturns(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/shop.v1.OrderService/ListOpenReturns',
+            dynamo__protos_dot_shop_dot_order__pb2.ListOpenReturnsRequest.SerializeToString,
+            dynamo__protos_dot_shop_dot_order__pb2.ListOrdersResponse.FromString,
             options,
             channel_credentials,
             insecure,

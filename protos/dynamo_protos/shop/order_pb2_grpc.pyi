@@ -56,6 +56,8 @@ class OrderServiceStub:
     """Records that a return has arrived, then restocks and refunds it. Idempotent. After a failure
     with an unknown outcome, the service finishes by itself.
     """
+    ListOpenReturns: _grpc.UnaryUnaryMultiCallable[_order_pb2.ListOpenReturnsRequest, _order_pb2.ListOrdersResponse]
+    """Lists the orders with a return whose parcel has not arrived, oldest order first."""
     WatchOrder: _grpc.UnaryUnaryMultiCallable[_order_pb2.WatchOrderRequest, _order_pb2.WatchOrderResponse]
     """Returns the order's events after `after_sequence`, waiting for one if there are none."""
     ExportUserData: _grpc.UnaryUnaryMultiCallable[_privacy_pb2.UserDataRequest, _privacy_pb2.UserData]
@@ -89,6 +91,8 @@ class OrderServiceAsyncStub(OrderServiceStub):
     """Records that a return has arrived, then restocks and refunds it. Idempotent. After a failure
     with an unknown outcome, the service finishes by itself.
     """
+    ListOpenReturns: _aio.UnaryUnaryMultiCallable[_order_pb2.ListOpenReturnsRequest, _order_pb2.ListOrdersResponse]  # type: ignore[assignment]
+    """Lists the orders with a return whose parcel has not arrived, oldest order first."""
     WatchOrder: _aio.UnaryUnaryMultiCallable[_order_pb2.WatchOrderRequest, _order_pb2.WatchOrderResponse]  # type: ignore[assignment]
     """Returns the order's events after `after_sequence`, waiting for one if there are none."""
     ExportUserData: _aio.UnaryUnaryMultiCallable[_privacy_pb2.UserDataRequest, _privacy_pb2.UserData]  # type: ignore[assignment]
@@ -161,6 +165,14 @@ class OrderServiceServicer(metaclass=_abc_1.ABCMeta):
         """Records that a return has arrived, then restocks and refunds it. Idempotent. After a failure
         with an unknown outcome, the service finishes by itself.
         """
+
+    @_abc_1.abstractmethod
+    def ListOpenReturns(
+        self,
+        request: _order_pb2.ListOpenReturnsRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_order_pb2.ListOrdersResponse, _abc.Awaitable[_order_pb2.ListOrdersResponse]]:
+        """Lists the orders with a return whose parcel has not arrived, oldest order first."""
 
     @_abc_1.abstractmethod
     def WatchOrder(

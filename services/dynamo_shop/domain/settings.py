@@ -124,3 +124,13 @@ LEAD_DAYS = declare(
 COVER_DAYS = declare(
     "replenishment.cover_days", 14, "Days of demand that a purchase order buys.", low=1, high=365
 )
+OPTIONAL_TIMEOUT_MS = declare(
+    "storefront.optional_timeout_ms",
+    500,
+    "How long a page waits for each optional part, such as reviews or recommendations.",
+    low=1,
+    high=5000,
+)
+SHOW_TEST_CARDS = declare(
+    "storefront.show_test_cards", True, "List the simulated provider's test cards at checkout."
+)

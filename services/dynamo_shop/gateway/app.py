@@ -4,7 +4,6 @@ from functools import cache
 from importlib import metadata
 from typing import Any
 
-import structlog
 from fastapi import FastAPI
 from starlette.exceptions import HTTPException
 from starlette.requests import ClientDisconnect, Request
@@ -14,12 +13,13 @@ from starlette.types import ASGIApp
 
 from dynamo_shop.domain.errors import ShopError
 from dynamo_shop.gateway import tracking
-from dynamo_shop.gateway.errors import HttpError, hide_card_numbers, not_found, translate_error
+from dynamo_shop.gateway.errors import HttpError, not_found, report_error, translate_error
 from dynamo_shop.gateway.graphql.endpoint import build_graphql_endpoint
 from dynamo_shop.gateway.guard import Guard
 from dynamo_shop.gateway.rest.endpoints import build_endpoint
 from dynamo_shop.gateway.rest.openapi import OpenApi
 from dynamo_shop.gateway.routes import load_routes
+from dynamo_shop.gateway.storefront.endpoints import Storefront, wants_page
 from dynamo_shop.gateway.visit import Gateway
 
 
@@ -33,6 +33,8 @@ def create_app(gateway: Gateway) -> ASGIApp:
     app.add_route("/healthz", _report_health)
     app.add_api_route("/graphql", build_graphql_endpoint(gateway), methods=["GET", "POST"])
     app.add_api_websocket_route(tracking.PATH, tracking.Tracking(gateway).serve)
+    app.state.storefront = Storefront(gateway)
+    app.state.storefront.add_routes(app)
     for route in load_routes():
         methods = ["GET", "HEAD"] if route.method == "GET" else [route.method]
         app.add_api_route(route.path, build_endpoint(gateway, route), methods=methods)
@@ -55,27 +57,31 @@ async def _report_health(request: Request) -> Response:
 
 async def _render_error(request: Request, error: Exception) -> Response:
     if isinstance(error, ShopError):
-        shown = translate_error(error)
+        shown = report_error(error)
         shown.unknown &= request.method not in ("GET", "HEAD")
-        if shown.status == 500:
-            cause = hide_card_numbers(str(shown.__cause__))
-            structlog.get_logger().error("request failed", reason=shown.reason, cause=cause)
-        return shown.to_response()
+        return _respond(request, shown)
     status = error.status_code if isinstance(error, HTTPException) else 400
     if status == 404:
-        return not_found().to_response()
+        return _respond(request, not_found())
     if status == 405:
         allowed = ", ".join(sorted(_find_methods(request)))
         refusal = HttpError(405, "METHOD_NOT_ALLOWED", f"this path accepts only {allowed}")
-        return refusal.to_response({"allow": allowed})
-    return HttpError(status, "MALFORMED", "the request cannot be parsed").to_response()
+        response = _respond(request, refusal)
+        response.headers["allow"] = allowed
+        return response
+    return _respond(request, HttpError(status, "MALFORMED", "the request cannot be parsed"))
 
 
 async def _render_bug(request: Request, error: Exception) -> Response:
     """Starlette raises the error again afterwards, and uvicorn logs it."""
     shown = translate_error(ShopError())
     shown.unknown = True
-    return shown.to_response()
+    return _respond(request, shown)
+
+
+def _respond(request: Request, error: HttpError) -> Response:
+    storefront: Storefront = request.app.state.storefront
+    return storefront.render_error(request, error) if wants_page(request) else error.to_response()
 
 
 def _find_methods(request: Request) -> set[str]:

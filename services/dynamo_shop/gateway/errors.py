@@ -4,6 +4,7 @@ import math
 import re
 from collections.abc import Mapping
 
+import structlog
 from starlette.responses import JSONResponse
 
 from dynamo_shop.domain.errors import ShopError
@@ -81,6 +82,15 @@ def translate_error(error: ShopError) -> HttpError:
     translated = HttpError(status, error.reason, message, fields, wait_s)
     translated.unknown, translated.__cause__ = error.unknown, error
     return translated
+
+
+def report_error(error: ShopError) -> HttpError:
+    """Like `translate_error`, and log the cause of an internal error."""
+    shown = translate_error(error)
+    if shown.status == 500:
+        cause = hide_card_numbers(str(shown.__cause__))
+        structlog.get_logger().error("request failed", reason=shown.reason, cause=cause)
+    return shown
 
 
 def hide_card_numbers(text: str) -> str:

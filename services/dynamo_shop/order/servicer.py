@@ -2,9 +2,10 @@
 
     shop_order           order id                  -> order (authoritative)
     shop_order_of_user   user id, time/order id    -> nothing (rebuildable index)
+    shop_open_return     open, time/order/return   -> nothing (rebuildable index)
 
-The index is written first, so a confirmed order is always listed. Readers check each index entry
-against the order itself.
+A user's index is written first, so a confirmed order is always listed. A return is indexed once it
+is accepted, before the call succeeds. Readers check each index entry against the order itself.
 """
 
 import asyncio
@@ -40,6 +41,7 @@ from dynamo_shop.store.tables import Tables, TableSpec
 from dynamo_shop.store.timers import declare_timers
 
 USER_INDEX = TableSpec("shop_order_of_user", "lww")
+RETURN_INDEX, OPEN = TableSpec("shop_open_return", "lww"), "open"
 
 PAGE_DEFAULT, PAGE_MAX = 20, 100
 TIMER_POLL_S, TIMER_TIMEOUT_MS = 5.0, 10_000
@@ -51,6 +53,7 @@ class OrderService(order_pb2_grpc.OrderServiceServicer):
         self.calls = host.calls
         self._orders, self._dispatcher = OrderRecords(host), Dispatcher(host.peers)
         self._user_index = host.tables.table(USER_INDEX.name)
+        self._return_index = host.tables.table(RETURN_INDEX.name)
         self._returns = ReturnSettlement(host.peers, self._orders)
         self._fulfilment = Fulfilment(host, self._orders, self._dispatcher)
 
@@ -128,8 +131,11 @@ class OrderService(order_pb2_grpc.OrderServiceServicer):
         self, request: order_pb2.RequestReturnRequest, timeout_ms: float
     ) -> order_pb2.Order:
         check_id("order_id", request.order_id)
-        add = partial(add_return, request=request)
-        return await self._orders.change(request.order_id, add, Deadline(timeout_ms))
+        add, deadline = partial(add_return, request=request), Deadline(timeout_ms)
+        order = await self._orders.change(request.order_id, add, deadline)
+        with after_first_write():
+            await self._index_return(order, request.request_id, deadline)
+        return order
 
     @slow_write_rpc
     async def CompleteReturn(
@@ -142,7 +148,26 @@ class OrderService(order_pb2_grpc.OrderServiceServicer):
         receive = partial(receive_return, request=request)
         order = await self._orders.change(id, receive, deadline, will_retry=True)
         with after_first_write():
+            await self._index_return(order, request.return_id, deadline)
             return await self._returns.settle(order, deadline)
+
+    @read_rpc
+    async def ListOpenReturns(
+        self, request: order_pb2.ListOpenReturnsRequest, timeout_ms: float
+    ) -> order_pb2.ListOrdersResponse:
+        deadline, after = Deadline(timeout_ms), _parse_page_token(request.page_token)
+        start = f"{after}/~" if after else ""
+        found = self._return_index.query(
+            OPEN, start=start, limit=PAGE_DEFAULT, timeout_ms=deadline.left_ms()
+        )
+        keys = [entry.sort_key.decode().rpartition("/")[0] async for entry in found]
+        orders = await asyncio.gather(
+            *(self._orders.find(key.partition("/")[2], deadline) for key in dict.fromkeys(keys))
+        )
+        return order_pb2.ListOrdersResponse(
+            orders=[order for order in orders if order and _list_open_returns(order)],
+            next_page_token=keys[-1] if len(keys) == PAGE_DEFAULT else "",
+        )
 
     @read_rpc
     async def ExportUserData(
@@ -182,6 +207,13 @@ class OrderService(order_pb2_grpc.OrderServiceServicer):
         if order := await self._orders.publish_rest(id, deadline):
             await self._returns.settle(order, deadline)
 
+    async def _index_return(self, order: order_pb2.Order, id: str, deadline: Deadline) -> None:
+        index, sort_key = self._return_index, f"{index_sort_key(order)}/{id}"
+        if id in _list_open_returns(order):
+            await index.put(OPEN, None, sort_key=sort_key, timeout_ms=deadline.left_ms())
+        else:
+            await index.delete(OPEN, sort_key=sort_key, timeout_ms=deadline.left_ms())
+
     async def _list(
         self, user_id: str, limit: int, page_token: str, deadline: Deadline
     ) -> order_pb2.ListOrdersResponse:
@@ -208,6 +240,11 @@ def index_sort_key(order: order_pb2.Order) -> str:
     return f"{order.placed_ms:015}/{order.order_id}"
 
 
+def _list_open_returns(order: order_pb2.Order) -> list[str]:
+    requested = order_pb2.RETURN_STATE_REQUESTED
+    return [each.return_id for each in order.returns if each.state == requested]
+
+
 def _parse_page_token(page_token: str) -> str | None:
     """Return the exclusive upper bound of the next page."""
     if not page_token:
@@ -229,13 +266,22 @@ async def _derive_index_rows(tables: Tables) -> AsyncIterator[Row]:
         yield Row(order.user_id.encode(), index_sort_key(order).encode(), None)
 
 
+async def _derive_return_rows(tables: Tables) -> AsyncIterator[Row]:
+    async for order in scan_orders(tables):
+        for id in _list_open_returns(order):
+            yield Row(OPEN.encode(), f"{index_sort_key(order)}/{id}".encode(), None)
+
+
 SERVICE = Service(
     name="order",
     grpc_names=("shop.v1.OrderService",),
     make=OrderService,
     register=order_pb2_grpc.add_OrderServiceServicer_to_server,
     uses=("events", "inventory", "payment", "shipping", "warehouse"),
-    tables=(ORDERS, USER_INDEX, declare_timers("order")),
+    tables=(ORDERS, USER_INDEX, RETURN_INDEX, declare_timers("order")),
     work=OrderService.work,
-    read_models=(ReadModel(USER_INDEX, _derive_index_rows),),
+    read_models=(
+        ReadModel(USER_INDEX, _derive_index_rows),
+        ReadModel(RETURN_INDEX, _derive_return_rows),
+    ),
 )

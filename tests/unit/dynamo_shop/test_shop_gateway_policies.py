@@ -10,6 +10,7 @@ from shop_gateway import ADDRESS, CARD, running_gateway
 from dynamo_shop.gateway.policy import is_allowed
 from dynamo_shop.gateway.route import ALL, USER_ID, Owner, Route
 from dynamo_shop.gateway.routes import load_routes
+from dynamo_shop.gateway.storefront.pages import PAGES
 
 pytestmark = pytest.mark.slow
 
@@ -67,6 +68,20 @@ async def test_every_route_admits_exactly_its_roles(tmp_path: Path) -> None:
                 denied = 401 if name == "guest" else 403
                 expected = 422 if name in MATRIX[route.action][0] else denied
                 assert status == expected, f"{name}: {route.line}"
+
+
+async def test_every_page_admits_exactly_its_roles(tmp_path: Path) -> None:
+    async with running_gateway(tmp_path) as web:
+        clients = {name: await web.sign_up(name, name) for name in USERS} | {"guest": web.guest()}
+        for page in sorted(PAGES, key=lambda page: page.path == "/logout"):
+            area = page.path.split("/")[1]
+            assert page.action == {"staff": "administer", "seller": "sell"}.get(area, page.action)
+            for name, client in clients.items():
+                response = await client.request(page.method, re.sub(r"{\w+}", "x", page.path))
+                asks_for_login = response.headers.get("location", "").startswith("/login?next=")
+                is_denied = asks_for_login if name == "guest" else response.status_code == 403
+                assert is_denied != (name in MATRIX[page.action][0]), f"{name}: {page.line}"
+                assert response.status_code != 500, f"{name}: {page.line}"
 
 
 async def test_customers_cannot_reach_each_others_records(tmp_path: Path) -> None:

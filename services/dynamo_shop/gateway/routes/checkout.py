@@ -60,6 +60,7 @@ async def _buy_now(visit: Visit, click: gateway_pb2.OneClickRequest) -> checkout
         cart_id=cart_id,
         address=addresses[user.default_address_id],
         card_token=user.default_card_token,
+        shipping_option="standard",  # without one, no carrier is booked
         expected_total=click.expected_total if click.HasField("expected_total") else None,
         challenge_answer=click.challenge_answer,
     )

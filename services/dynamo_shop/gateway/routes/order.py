@@ -48,4 +48,14 @@ COMPLETE_RETURN = Route(
     accept=("damaged",),
     lane="checkout",
 )
-ROUTES = (LIST_ORDERS, GET_ORDER, LIST_USER_ORDERS, CANCEL, REQUEST_RETURN, COMPLETE_RETURN)
+LIST_OPEN_RETURNS = Route(
+    "GET /api/admin/returns",
+    "order.ListOpenReturns",
+    "administer",
+    "List the orders whose returns have not arrived.",
+    accept=("page_token",),
+)
+ROUTES = (
+    *(LIST_ORDERS, GET_ORDER, LIST_USER_ORDERS, CANCEL),
+    *(REQUEST_RETURN, COMPLETE_RETURN, LIST_OPEN_RETURNS),
+)

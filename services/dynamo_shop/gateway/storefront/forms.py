@@ -1,0 +1,81 @@
+"""A submitted form: its texts, their conversion to JSON values, and its errors."""
+
+import re
+from collections.abc import Iterable
+from dataclasses import dataclass, field
+
+from dynamo_shop.domain.money import DECIMALS
+from dynamo_shop.gateway.errors import HttpError, invalid
+from dynamo_shop.gateway.storefront.wording import FIELD_OF_REASON, explain, rephrase
+
+_SECRET = re.compile("(number|security_code|password)$")
+_ADDRESS_FIELDS = ("street_address", "city", "state", "postal_code", "country")
+
+
+@dataclass
+class Form:
+    pairs: Iterable[tuple[str, str]] = ()
+    errors: dict[str, str] = field(default_factory=dict)
+    """Problems by field name."""
+    failure: HttpError | None = None
+
+    def __post_init__(self) -> None:
+        self._texts = dict(self.pairs)
+
+    def __getitem__(self, name: str) -> str:
+        """Return a field's text, or "". Only passwords keep surrounding spaces."""
+        text = self._texts.get(name, "")
+        return text if name.endswith("password") else text.strip().replace("\r\n", "\n")
+
+    def pick(self, *names: str) -> dict[str, str]:
+        return {name: self[name] for name in names}
+
+    def recall(self, name: str, default: str = "") -> str:
+        """Return the text to show in a field: what was typed, unless it is a secret."""
+        if _SECRET.search(name):
+            return ""
+        return self[name] if self._texts else default
+
+    def reject(self, error: HttpError) -> None:
+        self.failure = error
+        if error.reason in FIELD_OF_REASON:
+            self.errors = {FIELD_OF_REASON[error.reason]: explain(error)}
+        for path, problem in error.fields.items():
+            self.errors[path.rpartition(".")[2]] = rephrase(problem)
+
+    def parse_integer(self, name: str, default: int | None = None) -> int:
+        """Raises HttpError."""
+        if not self[name] and default is not None:
+            return default
+        if not re.fullmatch("[+-]?[0-9]{1,9}", self[name]):
+            raise invalid({name: "enter a whole number of up to 9 digits"})
+        return int(self[name])
+
+    def parse_money(self, name: str, currency_code: str) -> dict[str, str] | None:
+        """Return None for an empty field. Raises HttpError."""
+        if not self[name]:
+            return None
+        decimals = DECIMALS.get(currency_code, 2)
+        if not re.fullmatch(rf"[0-9]{{1,12}}(\.[0-9]{{0,{decimals}}})?", self[name]):
+            raise invalid({name: f"enter an amount such as {12.25:.{decimals}f}"})
+        return {"currency_code": currency_code, "amount": self[name].rstrip(".")}
+
+    def parse_address(self) -> dict[str, str]:
+        """Raises HttpError with every missing field."""
+        address = self.pick(*_ADDRESS_FIELDS)
+        required = ("street_address", "city", "country")
+        if missing := {name: f"enter the {name}" for name in required if not address[name]}:
+            raise invalid(missing)
+        return address
+
+    def parse_card(self, prefix: str = "") -> dict[str, object]:
+        """Read the fields whose names start with `prefix`. Raises HttpError."""
+        expiry = re.fullmatch(r"(0?[1-9]|1[0-2]) ?[/.-]? ?(?:20)?(\d\d)", self[f"{prefix}expiry"])
+        if not expiry:
+            raise invalid({f"{prefix}expiry": "enter the month and year as MM/YY"})
+        return {
+            "number": self[f"{prefix}number"],
+            "security_code": self[f"{prefix}security_code"],
+            "expiration_month": int(expiry[1]),
+            "expiration_year": 2000 + int(expiry[2]),
+        }

@@ -1,0 +1,18 @@
+"""The pages, by topic."""
+
+from dynamo_shop.gateway.storefront.pages import (
+    account,
+    browsing,
+    cart,
+    checkout,
+    login,
+    orders,
+    product,
+    seller,
+    wishlist,
+)
+from dynamo_shop.gateway.storefront.pages.staff import commerce, fulfilment, operations
+
+_CUSTOMER = (browsing, product, cart, login, checkout, orders, wishlist, account)
+_MODULES = (*_CUSTOMER, seller, commerce, fulfilment, operations)
+PAGES = tuple(page for module in _MODULES for page in module.PAGES)

@@ -1,0 +1,123 @@
+"""The home page, categories and search."""
+
+import asyncio
+from typing import Any, NamedTuple
+
+from starlette.responses import Response
+
+from dynamo_shop.gateway.errors import HttpError
+from dynamo_shop.gateway.routes.catalog import LIST_FEATURED
+from dynamo_shop.gateway.routes.recommendation import FOR_YOU
+from dynamo_shop.gateway.routes.search import SEARCH
+from dynamo_shop.gateway.storefront.forms import Form
+from dynamo_shop.gateway.storefront.page import Page, find_route
+from dynamo_shop.gateway.storefront.tiles import (
+    ROW_LENGTH,
+    Row,
+    build_hit_tiles,
+    build_row,
+    build_tiles,
+)
+from dynamo_shop.gateway.storefront.view import View
+from dynamo_shop.runtime.traffic import Traffic
+
+GET_RATINGS = find_route("GET /api/ratings")
+SORTS = {
+    "": "Best match",
+    "best_selling": "Best selling",
+    "price_ascending": "Lowest price",
+    "price_descending": "Highest price",
+}
+
+
+class Filter(NamedTuple):
+    label: str
+    count: int
+    is_active: bool
+    url: str
+    """Toggles the filter."""
+
+
+async def show_home(view: View) -> Response:
+    overview, featured, for_you = await asyncio.gather(
+        view.optional(view.load_overview()),
+        view.attempt(view.run(LIST_FEATURED)),
+        build_row(view, "Picked for you", view.run(FOR_YOU, limit=ROW_LENGTH)),
+    )
+    rows = []
+    if featured and featured.products:
+        rows.append(Row("Featured", await build_tiles(view, featured.products[: 2 * ROW_LENGTH])))
+    elif overview and overview.hits:
+        rows.append(Row("From our range", await build_hit_tiles(view, overview.hits)))
+    is_down = overview is None and featured is None
+    return await view.render("home.html", rows=[*rows, *filter(None, [for_you])], is_down=is_down)
+
+
+async def show_categories(view: View) -> Response:
+    await view.load_overview()
+    return await view.render("categories.html")
+
+
+async def show_results(view: View) -> Response:
+    form = Form(view.query.multi_items())
+    criteria: dict[str, Any] = {
+        "query": form["q"],
+        "categories": view.query.getlist("category"),
+        "brands": view.query.getlist("brand"),
+        "attributes": view.query.getlist("attribute"),
+        "sort": form["sort"] if form["sort"] and form["sort"] in SORTS else "unspecified",
+    }
+    prices = {}
+    for name in ("min_price", "max_price"):
+        try:
+            prices[name] = form.parse_money(name, view.currency)
+        except HttpError as error:
+            form.reject(error)
+    try:
+        found = await view.run(SEARCH, **criteria, **prices, page_token=view.page_token)
+    except HttpError as error:
+        if "page_token" in error.fields:  # as after a change of currency under a price filter
+            return view.redirect(view.link(page=""))
+        raise
+    tiles, ratings = await asyncio.gather(
+        build_hit_tiles(view, found.hits), view.optional(_fetch_ratings(view, found.hits))
+    )
+    return await view.render(
+        "results.html",
+        found=found,
+        tiles=tiles,
+        ratings=ratings or {},
+        facets=_build_facets(view, found),
+        criteria=form,
+        sorts=SORTS,
+    )
+
+
+async def _fetch_ratings(view: View, hits: Any) -> dict[str, Any]:
+    ids = [hit.product.product_id for hit in hits]
+    ratings = (await view.run(GET_RATINGS, product_ids=ids)).ratings if ids else ()
+    return {rating.product_id: rating for rating in ratings if rating.count}
+
+
+def _build_facets(view: View, found: Any) -> dict[str, list[Filter]]:
+    """Group the filters by heading. An active one is listed even without matches."""
+    facets: dict[str, list[Filter]] = {}
+    lists = {"category": found.categories, "brand": found.brands, "attribute": found.attributes}
+    for name, counted in lists.items():
+        active = view.query.getlist(name)
+        counts = {each.value: each.count for each in counted}
+        for value in dict.fromkeys([*counts, *active]):
+            heading, _, label = value.partition(":") if name == "attribute" else (name, "", value)
+            toggled = sorted(set(active) ^ {value})
+            choice = Filter(
+                label, counts.get(value, 0), value in active, view.link(**{name: toggled})
+            )
+            facets.setdefault(heading, []).append(choice)
+    return facets
+
+
+PAGES = (
+    Page("GET /", "browse", show_home),
+    Page("GET /categories", "browse", show_categories),
+    Page("GET /search", "browse", show_results, traffic=Traffic.SEARCH),
+)

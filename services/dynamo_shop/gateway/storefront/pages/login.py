@@ -1,0 +1,71 @@
+"""Registration, signing in and out, and the choice of currency."""
+
+from functools import partial
+
+from starlette.responses import Response
+
+from dynamo_shop.gateway.errors import invalid
+from dynamo_shop.gateway.routes.login import LOG_OUT, REGISTER, START_SESSION
+from dynamo_shop.gateway.routes.user import GET_ME, UPDATE_ME
+from dynamo_shop.gateway.storefront.page import Page
+from dynamo_shop.gateway.storefront.view import CURRENCY, View, choose_local_url
+from dynamo_shop.runtime.traffic import Traffic
+
+
+async def show_login(view: View) -> Response:
+    """Serves both forms."""
+    if view.visit.user_id and not view.is_submission:
+        return view.redirect(_find_destination(view))
+    is_new = view.path == "/register"
+    return await view.render("login.html", is_new=is_new, destination=_find_destination(view))
+
+
+async def register(view: View) -> Response:
+    await view.run(REGISTER, **view.form.pick("name", "email", "password"))
+    await _start_session(view)
+    return view.redirect(_find_destination(view), "registered")
+
+
+async def sign_in(view: View) -> Response:
+    await _start_session(view)
+    return view.redirect(_find_destination(view))
+
+
+async def sign_out(view: View) -> Response:
+    await view.run(LOG_OUT)
+    view.visit.cookies.set(CURRENCY, "")
+    return view.redirect("/", "signed_out")
+
+
+async def choose_currency(view: View) -> Response:
+    code = view.form["currency_code"]
+    if code not in view.shared.currencies:
+        raise invalid({"currency_code": "choose one of the listed currencies"})
+    if view.visit.user_id:
+        await view.run(UPDATE_ME, currency_code=code)
+    view.visit.cookies.set(CURRENCY, code)
+    return view.redirect(view.here)
+
+
+async def _start_session(view: View) -> None:
+    """A currency that the guest chose becomes the account's; otherwise the account's applies."""
+    await view.run(START_SESSION, **view.form.pick("email", "password"))
+    if view.visit.cookies.get(CURRENCY):
+        await view.attempt(view.run(UPDATE_ME, currency_code=view.currency))
+    elif user := await view.attempt(view.run(GET_ME)):
+        view.visit.cookies.set(CURRENCY, user.currency_code)
+
+
+def _find_destination(view: View) -> str:
+    return choose_local_url(view.form["next"] or view.query.get("next", ""))
+
+
+_LoginPage = partial(Page, traffic=Traffic.CHECKOUT)
+PAGES = (
+    _LoginPage("GET /login", "sign_in", show_login),
+    _LoginPage("POST /login", "sign_in", sign_in, show_login),
+    _LoginPage("GET /register", "sign_in", show_login),
+    _LoginPage("POST /register", "sign_in", register, show_login),
+    _LoginPage("POST /logout", "use_account", sign_out),
+    Page("POST /currency", "browse", choose_currency),
+)

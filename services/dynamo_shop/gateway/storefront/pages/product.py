@@ -1,0 +1,127 @@
+"""The product page and its reviews."""
+
+import asyncio
+from typing import Any, NamedTuple
+
+from starlette.responses import Response
+
+from dynamo_protos.shop import catalog_pb2, common_pb2
+from dynamo_shop.domain.offers import is_offer
+from dynamo_shop.domain.settings import Feature
+from dynamo_shop.gateway.errors import invalid
+from dynamo_shop.gateway.routes.catalog import GET_PRODUCT, LIST_VARIANTS
+from dynamo_shop.gateway.routes.recommendation import BOUGHT_TOGETHER, SIMILAR
+from dynamo_shop.gateway.routes.review import LIST_REVIEWS, PUT_REVIEW
+from dynamo_shop.gateway.storefront.page import Page, find_route
+from dynamo_shop.gateway.storefront.tiles import (
+    ROW_LENGTH,
+    Row,
+    build_row,
+    fetch_products,
+    find_prices,
+)
+from dynamo_shop.gateway.storefront.view import View
+
+LIST_OFFERS = find_route("GET /api/products/{product_id}/offers")
+REVIEWS_PER_PAGE = 10
+
+
+class Choice(NamedTuple):
+    """One way to buy the product: from the shop itself or from a seller."""
+
+    item_id: str
+    seller: str
+    price: common_pb2.Money
+    available: int | None
+    """None if the inventory did not answer."""
+
+
+async def show_product(view: View) -> Response:
+    id = view.params["product_id"]
+    product = await view.run(GET_PRODUCT, product_id=id)
+    reviews = view.run(
+        LIST_REVIEWS, product_id=id, limit=REVIEWS_PER_PAGE, page_token=view.page_token
+    )
+    choices, variants, reviews, rows, ad = await asyncio.gather(
+        _list_choices(view, product),
+        view.optional(_list_variants(view, product)),
+        view.optional(reviews),
+        _build_rows(view, id),
+        view.optional(_choose_ad(view, product)),
+    )
+    return await view.render(
+        "product.html",
+        product=product,
+        best=choices[0],
+        others=[choice for choice in choices[1:] if choice.available != 0],
+        variants=variants or {},
+        reviews=reviews,
+        rows=rows,
+        ad=ad,
+        is_offer=is_offer(id),
+        takes_reviews=view.visit.gateway.flags.is_enabled(Feature.REVIEW_SUBMISSION),
+    )
+
+
+async def write_review(view: View) -> Response:
+    if not view.form["stars"]:
+        raise invalid({"stars": "choose 1 to 5 stars"})
+    texts, stars = view.form.pick("title", "text", "author"), view.form.parse_integer("stars")
+    await view.run(PUT_REVIEW, **view.params, **texts, stars=stars)
+    return view.redirect(view.path.removesuffix("/review"), "reviewed")
+
+
+async def _list_choices(view: View, product: catalog_pb2.Product) -> list[Choice]:
+    """Return the buy box's choice first."""
+    id = product.product_id
+    stock, offered = await asyncio.gather(
+        view.optional(view.visit.call("inventory.GetAvailability", product_ids=[id])),
+        view.optional(view.run(LIST_OFFERS, product_id=id)),
+    )
+    choices = [Choice(id, "", product.price, stock.stocks[0].available if stock else None)]
+    if offered:
+        choices += [Choice(o.offer_id, o.seller_name, o.price, o.available) for o in offered.offers]
+        choices.sort(key=lambda choice: choice.item_id != offered.buy_box_id)
+    prices = await find_prices(view, [(choice.item_id, choice.price) for choice in choices])
+    return [choice._replace(price=price) for choice, price in zip(choices, prices, strict=True)]
+
+
+async def _list_variants(view: View, product: catalog_pb2.Product) -> dict[str, dict[str, str]]:
+    """For each attribute that varies, map its values to the variant most like this product."""
+    if not product.group_id:
+        return {}
+    group = (await view.run(LIST_VARIANTS, group_id=product.group_id)).products
+    own = set(product.attributes.items())
+    options: dict[str, dict[str, str]] = {}
+    for variant in sorted(group, key=lambda each: len(own & set(each.attributes.items()))):
+        for name, value in variant.attributes.items():
+            options.setdefault(name, {})[value] = variant.product_id
+    return {name: values for name, values in sorted(options.items()) if len(values) > 1}
+
+
+async def _build_rows(view: View, id: str) -> list[Row]:
+    rows = await asyncio.gather(
+        build_row(
+            view,
+            "Often bought together",
+            view.run(BOUGHT_TOGETHER, product_id=id, limit=ROW_LENGTH),
+        ),
+        build_row(view, "Similar products", view.run(SIMILAR, product_id=id, limit=ROW_LENGTH)),
+    )
+    return list({row.title: row for row in rows if row}.values())  # both may be the fallback
+
+
+async def _choose_ad(view: View, product: catalog_pb2.Product) -> tuple[str, Any] | None:
+    """Return an ad's text and product, if it is for another product that the shop sells."""
+    if not view.visit.gateway.flags.is_enabled(Feature.RECOMMENDATIONS):
+        return None
+    ads = (await view.visit.call("ads.GetAds", context_keys=product.categories)).ads
+    texts = {ad.redirect_url.removeprefix("/product/"): ad.text for ad in ads}
+    others = await fetch_products(view, [id for id in texts if id != product.product_id])
+    return (texts[others[0].product_id], others[0]) if others else None
+
+
+PAGES = (
+    Page("GET /product/{product_id}", "browse", show_product),
+    Page("POST /product/{product_id}/review", "use_account", write_review, show_product),
+)

@@ -1,0 +1,46 @@
+"""KPIs, stuck purchases, dead letters and run-time settings."""
+
+import asyncio
+from functools import partial
+
+from starlette.responses import Response
+
+from dynamo_shop.gateway.routes.analytics import GET_KPIS
+from dynamo_shop.gateway.routes.config import GET_CONFIG, SET_SETTING
+from dynamo_shop.gateway.routes.events import LIST_DEAD_LETTERS, REDRIVE
+from dynamo_shop.gateway.routes.sagas import LIST_STUCK, PARK, RETRY
+from dynamo_shop.gateway.storefront.page import build_action, declare_staff_page
+from dynamo_shop.gateway.storefront.view import View
+
+WINDOWS = {"15": "15 minutes", "60": "1 hour", "180": "3 hours"}
+
+
+async def show_kpis(view: View) -> Response:
+    minutes = view.query["minutes"] if view.query.get("minutes") in WINDOWS else "60"
+    kpis = await view.attempt(view.run(GET_KPIS, minutes=int(minutes)))
+    return await view.render("staff/kpis.html", kpis=kpis, minutes=minutes, windows=WINDOWS)
+
+
+async def show_stuck(view: View) -> Response:
+    sagas, letters = await asyncio.gather(
+        view.attempt(view.run(LIST_STUCK)), view.attempt(view.run(LIST_DEAD_LETTERS))
+    )
+    return await view.render("staff/stuck.html", sagas=sagas, letters=letters)
+
+
+async def show_settings(view: View) -> Response:
+    return await view.render("staff/settings.html", config=await view.run(GET_CONFIG))
+
+
+_Stuck = partial(declare_staff_page, form_page=show_stuck)
+PAGES = (
+    declare_staff_page("GET /staff", show_kpis),
+    declare_staff_page("GET /staff/stuck", show_stuck),
+    _Stuck("POST /staff/sagas/{order_id}/retry", build_action(RETRY, "done")),
+    _Stuck("POST /staff/sagas/{order_id}/park", build_action(PARK, "done", "note")),
+    _Stuck("POST /staff/dead-letters", build_action(REDRIVE, "done", "queue", "message_id")),
+    declare_staff_page("GET /staff/settings", show_settings),
+    declare_staff_page(
+        "POST /staff/settings/{name}", build_action(SET_SETTING, "saved", "value"), show_settings
+    ),
+)

@@ -1,0 +1,104 @@
+"""The templates, their filters and the static files."""
+
+import hashlib
+from datetime import UTC, date, datetime
+from functools import cache, lru_cache
+from importlib.resources import files
+from typing import Any, NamedTuple
+from urllib.parse import quote
+
+import jinja2
+from babel import Locale
+from babel.numbers import format_currency
+
+from dynamo_protos.shop import common_pb2
+from dynamo_shop.domain.json_messages import format_amount, get_enum_names
+from dynamo_shop.domain.money import NANOS, Money, as_message, from_message, total
+from dynamo_shop.gateway.storefront.artwork import choose_artwork, find_picture
+from dynamo_shop.gateway.storefront.wording import explain
+
+LOCALE = "en_US"
+
+_MEDIA_TYPES = {"css": "text/css", "js": "text/javascript", "svg": "image/svg+xml"}
+_NOT_COUNTRIES = ("EU", "EZ", "QO", "UN", "XA", "XB", "ZZ")
+
+
+class StaticFile(NamedTuple):
+    content: bytes
+    media_type: str
+    version: str
+
+
+@cache
+def load_static_files() -> dict[str, StaticFile]:
+    found = {}
+    for file in files(__package__).joinpath("static").iterdir():
+        if media_type := _MEDIA_TYPES.get(file.name.rpartition(".")[2]):
+            content = file.read_bytes()
+            version = hashlib.sha256(content).hexdigest()[:10]
+            found[file.name] = StaticFile(content, media_type, version)
+    return found
+
+
+@cache
+def load_templates() -> jinja2.Environment:
+    environment = jinja2.Environment(
+        loader=jinja2.PackageLoader(__package__),
+        autoescape=True,
+        undefined=jinja2.StrictUndefined,
+        auto_reload=False,
+        trim_blocks=True,
+        lstrip_blocks=True,
+    )
+    environment.filters |= {
+        "amount": format_amount,
+        "artwork": choose_artwork,
+        "day": lambda text: f"{date.fromisoformat(text):%a %-d %b}",
+        "enum": _get_enum_name,
+        "explain": explain,
+        "label": _format_label,
+        "money": format_money,
+        "number": "{:,}".format,
+        "picture": find_picture,
+        "segment": lambda text: quote(text, safe=""),
+        "subtotal": _add_lines,
+        "times": lambda money, count: as_message(from_message("price", money).times(count)),
+        "utc": lambda at_ms: datetime.fromtimestamp(at_ms // 1000, UTC),
+    }
+    territories = Locale.parse(LOCALE).territories.items()
+    environment.globals |= {
+        "countries": sorted(
+            name for code, name in territories if code.isalpha() and code not in _NOT_COUNTRIES
+        ),
+        "static": {
+            name: f"/static/{name}?v={file.version}" for name, file in load_static_files().items()
+        },
+    }
+    environment.tests["zero"] = lambda money: not (money.units or money.nanos)
+    return environment
+
+
+def format_money(money: common_pb2.Money) -> str:
+    """Format with the currency's symbol and decimals, and never round."""
+    return _format_nanos(money.currency_code, money.units * NANOS + money.nanos)
+
+
+@lru_cache(maxsize=4096)
+def _format_nanos(currency_code: str, nanos: int) -> str:
+    amount = Money(currency_code, nanos).amount
+    text = format_currency(amount, currency_code, locale=LOCALE, decimal_quantization=False)
+    return text.replace(currency_code, f"{currency_code}\N{NO-BREAK SPACE}")
+
+
+def _add_lines(priced: Any) -> common_pb2.Money:
+    amounts = (from_message("price", line.price).times(line.quantity) for line in priced.lines)
+    return as_message(total(priced.total.currency_code, amounts))
+
+
+def _format_label(name: str) -> str:
+    return name[:1].upper() + name[1:].replace("_", " ")
+
+
+def _get_enum_name(message: Any, field: str) -> str:
+    names = get_enum_names(message.DESCRIPTOR.fields_by_name[field].enum_type)
+    return names.get(getattr(message, field), names[0])

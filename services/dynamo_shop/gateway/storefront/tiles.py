@@ -1,0 +1,101 @@
+"""Products with the prices that the customer would pay."""
+
+import asyncio
+from collections.abc import Awaitable, Collection, Sequence
+from typing import Any, NamedTuple
+
+from dynamo_protos.shop import catalog_pb2, common_pb2, pricing_pb2, recommendation_pb2
+from dynamo_shop.gateway.routes.shipping import CATALOG_BATCH_SIZE
+from dynamo_shop.gateway.storefront.view import View
+
+ROW_LENGTH = 4
+
+
+class Tile(NamedTuple):
+    product: catalog_pb2.Product
+    price: common_pb2.Money
+    sold_out: bool = False
+
+
+class Row(NamedTuple):
+    title: str
+    tiles: list[Tile]
+
+
+async def fetch_products(view: View, ids: Sequence[str]) -> list[catalog_pb2.Product]:
+    """Return those that are sold, in order. Raises PeerFailed."""
+    products: list[catalog_pb2.Product] = []
+    for start in range(0, len(ids), CATALOG_BATCH_SIZE):
+        batch = ids[start : start + CATALOG_BATCH_SIZE]
+        products += (await view.visit.call("catalog.BatchGetProducts", product_ids=batch)).products
+    return products
+
+
+async def build_tiles(
+    view: View, products: Sequence[catalog_pb2.Product], sold_out: Collection[str] = ()
+) -> list[Tile]:
+    prices = await find_prices(view, [(each.product_id, each.price) for each in products])
+    return [
+        Tile(product, price, product.product_id in sold_out)
+        for product, price in zip(products, prices, strict=True)
+    ]
+
+
+async def build_hit_tiles(view: View, hits: Sequence[Any]) -> list[Tile]:
+    sold_out = {hit.product.product_id for hit in hits if hit.sold_out}
+    return await build_tiles(view, [hit.product for hit in hits], sold_out)
+
+
+async def build_row(view: View, title: str, recommendations: Awaitable[Any]) -> Row | None:
+    """Return a row of recommended products, or None if they are late or unavailable."""
+    found = await view.optional(recommendations)
+    if found is None or not found.products:
+        return None
+    is_fallback = found.method == recommendation_pb2.RECOMMENDATION_METHOD_TOP_SELLERS
+    return Row("Popular picks" if is_fallback else title, await build_tiles(view, found.products))
+
+
+async def find_prices(
+    view: View, listed: Sequence[tuple[str, common_pb2.Money]]
+) -> Sequence[common_pb2.Money]:
+    """Convert list prices and apply demand pricing, in the same order as a quote.
+
+    A step whose service is unavailable is skipped; the quote at checkout is binding.
+    """
+    prices = [price for _, price in listed]
+    if any(price.currency_code != view.currency for price in prices):
+        prices = await view.optional(_convert_all(view, prices)) or prices
+    lines = [
+        pricing_pb2.BasketLine(product_id=id, list_price=price)
+        for (id, _), price in zip(listed, prices, strict=True)
+    ]
+    if lines and (found := await view.optional(view.visit.call("pricing.GetPrices", lines=lines))):
+        return list(found.prices)
+    return prices
+
+
+async def convert(view: View, price: common_pb2.Money) -> common_pb2.Money:
+    """Convert to the customer's currency. Raises PeerFailed."""
+    if price.currency_code == view.currency:
+        return price
+    return await view.shared.conversions.get(
+        (price.SerializeToString(), view.currency),
+        lambda: view.visit.call("currency.Convert", amount=price, to_currency_code=view.currency),
+    )
+
+
+async def _convert_all(view: View, prices: list[common_pb2.Money]) -> list[common_pb2.Money]:
+    """Only uncached prices get a task, and only one batch of them at a time."""
+    cache, converted = view.shared.conversions, list(prices)
+    missing = []
+    for index, price in enumerate(prices):
+        if (known := cache.peek((price.SerializeToString(), view.currency))) is not None:
+            converted[index] = known
+        else:
+            missing.append(index)
+    for start in range(0, len(missing), CATALOG_BATCH_SIZE):
+        batch = missing[start : start + CATALOG_BATCH_SIZE]
+        results = await asyncio.gather(*(view.attempt(convert(view, prices[at])) for at in batch))
+        for index, result in zip(batch, results, strict=True):
+            converted[index] = result or prices[index]
+    return converted

@@ -1,0 +1,161 @@
+"""One page request: its input, its optional parts and its response."""
+
+import asyncio
+import re
+import secrets
+from collections.abc import Awaitable, Sequence
+from contextlib import suppress
+from functools import cached_property
+from typing import Any, TypeVar
+from urllib.parse import quote, urlencode
+
+from starlette.datastructures import QueryParams
+from starlette.responses import HTMLResponse, RedirectResponse, Response
+
+from dynamo_protos.shop import common_pb2
+from dynamo_shop.domain.errors import ShopError
+from dynamo_shop.domain.settings import OPTIONAL_TIMEOUT_MS
+from dynamo_shop.gateway.cookies import GUEST
+from dynamo_shop.gateway.routes.cart import GET_CART
+from dynamo_shop.gateway.routes.currency import LIST_CURRENCIES
+from dynamo_shop.gateway.storefront.forms import Form
+from dynamo_shop.gateway.storefront.rendering import load_templates
+from dynamo_shop.gateway.storefront.wording import NOTICES
+from dynamo_shop.gateway.visit import Visit
+from dynamo_shop.runtime.cache import Cache
+from dynamo_shop.runtime.traffic import TRAFFIC, Traffic
+
+T = TypeVar("T")
+
+CURRENCY, NOTICE = "shop_currency", "shop_notice"
+"""Cookie names."""
+DEFAULT_CURRENCY = "USD"
+OVERVIEW_TTL_S, CONVERSION_TTL_S = 10, 300
+CONVERSIONS_CACHED, TOKENS_KEPT = 20_000, 30
+
+_LOCAL_URL = re.compile(r"/(?!/)[!-\[\]-~]{0,4000}")
+"""Browsers read `//` and a backslash as the start of another host's name."""
+
+
+class SharedData:
+    """Public data that all pages of a process share."""
+
+    def __init__(self) -> None:
+        self.overview = Cache[None, Any](1, OVERVIEW_TTL_S)
+        self.conversions = Cache[tuple[bytes, str], common_pb2.Money](
+            CONVERSIONS_CACHED, CONVERSION_TTL_S
+        )
+        self.categories: Sequence[Any] = ()
+        """The last known ones, so that the menu outlasts an outage of search."""
+        self.currencies: Sequence[str] = ()
+
+
+class View:
+    def __init__(self, shared: SharedData, visit: Visit, form: Form) -> None:
+        self.shared, self.visit, self.form, self.run = shared, visit, form, visit.run
+        self.params: dict[str, str] = visit.connection.path_params
+        self.path = quote(visit.connection.scope["path"])
+        self.is_submission = visit.connection.scope["method"] == "POST"
+        self._page_path, self.query = self.path, visit.connection.query_params
+        if self.is_submission:  # links and parameters are those of the page that the form was on
+            self._page_path, _, query = choose_local_url(form["back"]).partition("?")
+            self.query = QueryParams(query)
+        self.cart_units: int | None = None
+        visit.idempotency_key = form["key"] or None
+
+    @cached_property
+    def here(self) -> str:
+        """The URL of this page, or of the page that a submitted form was on."""
+        return self.link()
+
+    @property
+    def currency(self) -> str:
+        chosen = self.visit.cookies.get(CURRENCY)
+        return chosen if chosen in self.shared.currencies else DEFAULT_CURRENCY
+
+    def get_form(self, *actions: str) -> Form:
+        """Return the submitted form if it has one of these actions, or else a blank one."""
+        return self.form if self.is_submission and self.path in actions else Form()
+
+    def choose_key(self, form: Form) -> str:
+        """Return a form's idempotency key: the same again if its outcome is in doubt."""
+        is_in_doubt = form.failure is not None and form.failure.status >= 500
+        return form["key"] if is_in_doubt else secrets.token_hex(16)
+
+    def link(self, **changes: str | Sequence[str]) -> str:
+        """Return this page's URL with some parameters replaced; a change resets the paging."""
+        dropped = {*changes, "page"} if changes else set()
+        kept = [(name, text) for name, text in self.query.multi_items() if name not in dropped]
+        query = urlencode([pair for pair in (*kept, *changes.items()) if pair[1]], doseq=True)
+        return f"{self._page_path}?{query}" if query else self._page_path
+
+    def link_pages(self, next_token: str) -> tuple[str, str]:
+        """Return the URLs of the previous and next page, or "". They keep the earlier tokens."""
+        tokens = self.query.getlist("page")
+        following = [*tokens[-TOKENS_KEPT:], next_token]
+        return (
+            self.link(page=tokens[:-1]) if tokens else "",
+            self.link(page=following) if next_token else "",
+        )
+
+    @property
+    def page_token(self) -> str:
+        return self.query.get("page", "")
+
+    async def attempt(self, work: Awaitable[T]) -> T | None:
+        """Return the result, or None if a service fails."""
+        with suppress(ShopError):
+            return await work
+        return None
+
+    async def optional(self, work: Awaitable[T]) -> T | None:
+        """Like `attempt`, with a short deadline."""
+        with suppress(TimeoutError):
+            async with asyncio.timeout(self.visit.gateway.flags.get(OPTIONAL_TIMEOUT_MS) / 1000):
+                return await self.attempt(work)
+        return None
+
+    async def load_currencies(self) -> None:
+        """Load them once per process, before anything reads `currency`."""
+        if not self.shared.currencies and (found := await self.optional(self.run(LIST_CURRENCIES))):
+            self.shared.currencies = list(found.currency_codes)
+
+    async def load_overview(self) -> Any:
+        """Return the first search results and the categories of the whole catalog."""
+        overview = await self.shared.overview.get(
+            None, lambda: self.visit.call("search.Search", limit=8)
+        )
+        self.shared.categories = overview.categories
+        return overview
+
+    async def render(self, template: str, /, **context: Any) -> Response:
+        """Load the header's data and respond with a page."""
+        parts = [] if self.cart_units is not None else [self.optional(self._count_cart())]
+        if TRAFFIC.get() is not Traffic.CHECKOUT and self.shared.overview.peek(None) is None:
+            parts.append(self.optional(self.load_overview()))
+        await asyncio.gather(*parts)
+        status = self.form.failure.status if self.form.failure else 200
+        return self.respond(template, 422 if status == 401 else status, **context)
+
+    def respond(self, template: str, status: int, /, **context: Any) -> Response:
+        """Respond with a page without calling any service."""
+        cookies = self.visit.cookies
+        notice = NOTICES.get(cookies.get(NOTICE), "")
+        cookies.set(NOTICE, "")
+        html = load_templates().get_template(template).render(context, view=self, notice=notice)
+        return HTMLResponse(html, status)
+
+    def redirect(self, url: str, notice: str = "") -> Response:
+        self.visit.cookies.set(NOTICE, notice)
+        return RedirectResponse(url, 303)
+
+    async def _count_cart(self) -> None:
+        """Also gives a new guest a cookie, so that later concurrent requests share one cart."""
+        is_known = self.visit.user_id or self.visit.cookies.get(GUEST)
+        if self.visit.visitor_id and is_known:
+            self.cart_units = sum(line.quantity for line in (await self.run(GET_CART)).lines)
+
+
+def choose_local_url(url: str, default: str = "/") -> str:
+    """Return `url` if it stays on this site."""
+    return url if _LOCAL_URL.fullmatch(url) else default

@@ -1,0 +1,79 @@
+"""What customers read in place of the API's reasons and messages."""
+
+import re
+
+from dynamo_shop.gateway.errors import HttpError
+
+NOTICES = {
+    "added": "Added to your cart.",
+    "saved": "Your changes are saved.",
+    "removed": "Removed.",
+    "registered": "Welcome! Your account is ready.",
+    "signed_out": "You are signed out.",
+    "password": "Your password is changed. Sign in with the new one.",
+    "erased": "Your account is erased. Data that an open order needs follows once it has shipped.",
+    "reviewed": "Thank you for your review.",
+    "wished": "Saved to your wishlist.",
+    "unshared": "The link to your wishlist has stopped working.",
+    "ordered": "Thank you! Your order is confirmed, and an email is on its way.",
+    "cancelled": "The order is cancelled. Any charge is refunded.",
+    "return": "The return is registered. The refund follows when the parcel arrives.",
+    "done": "Done.",
+}
+"""Shown once after a redirect. A cookie holds the key, so a link cannot put text on a page."""
+
+_DECLINED = "Your card was declined. Try another card."
+REASONS = {
+    "ALREADY_PACKED": "This order is already packed. You can return it once it has shipped.",
+    "BAD_CREDENTIALS": "The email address or password is wrong.",
+    "CARD_DECLINED": _DECLINED,
+    "CART_EMPTY": "Your cart is empty.",
+    "CART_SOLD": "Another checkout is already buying these items. Check your orders.",
+    "CHALLENGE_EXPIRED": "The payment was not confirmed in time. Try again.",
+    "AUTHENTICATION_FAILED": "The payment was not confirmed with your bank.",
+    "CSRF": "This form has expired. Go back, reload the page and try again.",
+    "DEGRADED": "This feature is paused for the moment. Try again later.",
+    "EMAIL_TAKEN": "This email address already has an account. Sign in instead.",
+    "EXPIRED_CARD": "Your card has expired. Try another card.",
+    "FORBIDDEN": "Your account does not have access to this page.",
+    "FRAUD_BLOCKED": "We cannot accept this order.",
+    "IDEMPOTENCY_MISMATCH": "This form was already sent with other details. Check the result.",
+    "INDEXING": "Search is starting up. Try again in a few seconds.",
+    "INSUFFICIENT_FUNDS": "Your card has insufficient funds. Try another card.",
+    "LOST_CARD": _DECLINED,
+    "METHOD_NOT_ALLOWED": "This address belongs to a form. Go back and send the form again.",
+    "NO_DEFAULTS": "One-click orders need a default address and card. Save them in your account.",
+    "OUT_OF_STOCK": "There is not enough in stock.",
+    "PRICE_CHANGED": "Your cart or its prices have changed. Check the new total.",
+    "PROCESSING_ERROR": "The payment could not be processed. Try again.",
+    "PRODUCT_GONE": "An item in your cart is unavailable, or not sold in that country.",
+    "PROMOTION_EXHAUSTED": "This promotion has been used up.",
+    "QUOTE_EXPIRED": "These prices were quoted too long ago. Check the total again.",
+    "SHIPPING_UNAVAILABLE": "This shipping option is not available for your address.",
+    "STOLEN_CARD": _DECLINED,
+    "THROTTLED": "Too many wrong passwords. Wait a minute and try again.",
+    "TIMED_OUT": "The order could not be completed in time. Try again.",
+    "UNKNOWN_CODE": "We do not know this code.",
+    "NOT_ACTIVE": "This code has expired or has not started.",
+    "CONDITIONS_NOT_MET": "This code does not apply to your cart.",
+    "NOT_COMBINABLE": "This code cannot be combined with another promotion.",
+}
+FIELD_OF_REASON = {"EMAIL_TAKEN": "email", "BAD_CREDENTIALS": "password", "THROTTLED": "password"}
+
+_FIELD_NAME = re.compile(r"""(['"]).*?\1|(?<![\w@.])(?:address\.|review\.)?([a-z]+(?:_[a-z]+)*)""")
+
+
+def explain(error: HttpError) -> str:
+    if error.reason in REASONS:
+        return REASONS[error.reason]
+    if error.status < 500:
+        return rephrase(str(error))
+    if error.unknown:
+        return "We could not confirm that this went through. It is safe to try again."
+    return "This part of the shop is unavailable at the moment. Try again shortly."
+
+
+def rephrase(message: str) -> str:
+    """Make a sentence of an API message, with `street address` for `address.street_address`."""
+    text = _FIELD_NAME.sub(lambda match: (match[2] or "").replace("_", " ") or match[0], message)
+    return f"{text[:1].upper()}{text[1:].rstrip('.')}."

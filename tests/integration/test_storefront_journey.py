@@ -1,0 +1,143 @@
+"""A customer's journey in Chromium, against `dynamo-shop up`, while a store node is killed."""
+
+import asyncio
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+import pytest
+from browser import open_browser
+from selenium.common.exceptions import WebDriverException
+from selenium.webdriver import Chrome, Keys
+from selenium.webdriver.common.by import By
+from selenium.webdriver.support.expected_conditions import staleness_of
+from selenium.webdriver.support.ui import Select, WebDriverWait
+
+from dynamo_bench.shop.process import ShopProcess
+
+pytestmark = [pytest.mark.integration, pytest.mark.slow, pytest.mark.long, pytest.mark.external]
+
+WAIT_S = 120
+CUSTOMER = {"email": "ann@example.com", "password": "correct horse battery"}
+
+
+class Tab:
+    def __init__(self, browser: Chrome, url: str) -> None:
+        self.browser, self.url = browser, url
+
+    @property
+    def text(self) -> str:
+        return self.find("main").text
+
+    def find(self, selector: str) -> Any:
+        return self.browser.find_element(By.CSS_SELECTOR, selector)
+
+    def wait(self, condition: Callable[[Any], object], what: str) -> None:
+        wait = WebDriverWait(self.browser, WAIT_S, 0.1, [WebDriverException])
+        try:
+            wait.until(condition)
+        except WebDriverException:
+            pytest.fail(f"waited in vain for {what}: {self.text}")
+
+    def expect(self, text: str) -> None:
+        """Wait for a text, and check that the page fits the window."""
+        self.wait(lambda _: text in self.text, text)
+        overflow = "return document.documentElement.scrollWidth - window.innerWidth"
+        assert self.browser.execute_script(overflow) <= 0, self.browser.current_url
+
+    def open(self, path: str, text: str) -> None:
+        """Reload until the page has a text."""
+        self.wait(lambda _: self.browser.get(self.url + path) or text in self.text, text)
+        self.expect(text)
+
+    def press(self, label: str, text: str, **typed: str) -> None:
+        """Fill in fields, press a button or link, and wait for the next page."""
+        for name, value in typed.items():
+            field = self.find(f"main [name={name}]")
+            field.clear()
+            field.send_keys(value)
+        kinds = "self::button or self::a or self::summary"
+        path = f"//main//*[{kinds}][starts-with(normalize-space(), '{label}')]"
+        control = self.browser.find_element(By.XPATH, path)
+        is_disclosure = control.tag_name == "summary"
+        control.click()
+        if not is_disclosure:
+            self.wait(staleness_of(control), f"the page after {label}")
+        self.expect(text)
+
+    def change_setting(self, name: str, value: str) -> None:
+        self.open("/staff/settings", name)
+        field = self.find(f"[action$='{name}'] [name=value]")
+        field.clear()
+        field.send_keys(value, Keys.ENTER)
+        self.expect("are saved")
+
+
+def make_journey(shop: ShopProcess, browser: Chrome) -> None:
+    """The customer and the staff use different host names, and so have separate cookies."""
+    url = shop.facts["gateway"]
+    staff, ann = Tab(browser, url), Tab(browser, url.replace("127.0.0.1", "shop.test"))
+    staff_window = browser.current_window_handle
+    password = Path(shop.facts["staff_password_file"]).read_text().strip()
+    staff.open("/staff", "Sign in")
+    staff.press("Sign in", "KPIs", email=shop.facts["staff_email"], password=password)
+    staff.change_setting("warehouse.pick_delay_s", "3600")
+    staff.change_setting("shipping.carrier_pace_s", "1")
+
+    browser.switch_to.new_window()
+    ann_window, phone = browser.current_window_handle, {"width": 390, "height": 844}
+    metrics = {"deviceScaleFactor": 1, "mobile": False}
+    browser.execute_cdp_cmd("Emulation.setDeviceMetricsOverride", phone | metrics)
+    ann.open("/", "Shop by category")
+    ann.press("Kitchen", "3 products")
+    search = ann.find(".search input")
+    search.send_keys("sungl")
+    ann.wait(lambda _: ann.find("#suggestions").text == "sunglasses", "a suggestion")
+    search.send_keys(Keys.ARROW_DOWN, Keys.ENTER)
+    ann.expect("Results for “sunglasses”")
+    ann.press("Sunglasses", "$19.99")
+    ann.press("Add to cart", "$39.98", quantity="2")
+
+    assert shop.kill("n2")
+    ann.press("Check out", "Your cart is saved")
+    ann.press("Create an account", "Already registered?")
+    ann.press("Create account", "Where should we send it?", **CUSTOMER)
+    Select(ann.find("[name=country]")).select_by_value("France")
+    ann.press("Continue to shipping", "Express", street_address="1 Rue Haute", city="Paris")
+    ann.press("Continue to payment", "Pay $48.97")
+    card = {"number": "4000 0025 0000 3155", "expiry": "01/39", "security_code": "123"}
+    ann.find("[name=save]").click()
+    ann.press("Pay", "Confirm with your bank", **card)
+    shop.kill("n2")  # again, unless it is still down
+    ann.press("Confirm payment", "Your order is confirmed", challenge_answer="yes")
+    ann.expect("Payment received")
+
+    browser.switch_to.window(staff_window)
+    staff.open("/staff/jobs", "2 × Sunglasses")
+    staff.press("Mark packed", "No open jobs")
+    browser.switch_to.window(ann_window)
+    ann.expect("Delivered")  # without a reload
+    ann.press("Return items", "Reason")
+    ann.press("Request return", "Refund: $19.99", reason="One is enough")
+    browser.switch_to.window(staff_window)
+    staff.open("/staff/orders", "Awaiting a returned parcel")
+    staff.press("Sunglasses", "One is enough")
+    staff.press("Receive and refund", "Refunded $19.99")
+    browser.switch_to.window(ann_window)
+    ann.expect("Refunded $19.99")
+
+    ann.open("/product/6E92ZMYYFZ", "Mug")
+    ann.press("Buy with one click", "Confirm with your bank")
+    ann.press("Confirm payment", "Payment received", challenge_answer="yes")
+    ann.press("Cancel this order", "You get the whole amount back")
+    ann.press("Yes, cancel", "Refunded $17.98")
+    ann.open("/orders", "Cancelled")
+    assert len(browser.find_elements(By.CSS_SELECTOR, ".orders li")) == 2
+    log = browser.get_log("browser")
+    assert [entry for entry in log if entry["source"] in ("security", "javascript")] == []
+
+
+async def test_journey_while_a_store_node_is_killed(tmp_path: Path) -> None:
+    with open_browser() as browser:
+        async with ShopProcess(directory=tmp_path) as shop:
+            await asyncio.to_thread(make_journey, shop, browser)

@@ -1,0 +1,219 @@
+"""Checkout, orders, and the pages of staff and sellers."""
+
+import asyncio
+import re
+from pathlib import Path
+from typing import Any
+
+import pytest
+from shop_catalog import background_work
+from shop_gateway import ADDRESS
+from shop_pages import Shopper, enter_card, running_storefront, without_services
+
+from dynamo_protos.shop import checkout_pb2, events_pb2, fraud_pb2
+
+pytestmark = pytest.mark.slow
+
+CHALLENGED = "4000 0025 0000 3155"
+
+
+async def list_orders(shopper: Shopper) -> Any:
+    return (await shopper.web.call("order.ListOrders", user_id=shopper.user_id)).orders
+
+
+async def test_listed_test_cards_do_what_the_page_says(tmp_path: Path) -> None:
+    async with running_storefront(tmp_path) as web:
+        ann = await Shopper(web).register("ann")
+        await ann.open("/checkout")
+        assert ann.url == "/cart"
+        await ann.add_to_cart("mug")
+        listed = re.findall("<code>([0-9 ]{19})</code>", (await ann.reach_payment()).html)
+        succeeds, challenged, declined, poor = listed
+        for typed, field in [
+            ({"number": "4242 4242 4242 4241"}, "number"),
+            ({"expiry": "13/39"}, "expiry"),
+            ({"expiry": "1/2020"}, "expiry"),
+            ({"security_code": "1"}, "security_code"),
+        ]:
+            page = await ann.submit("/payment", 422, **enter_card() | typed)
+            values = page.find_form("/payment")[1]
+            assert page.invalid_fields == [field]
+            assert (values["number"], values["security_code"]) == ("", "")
+            assert values["expiry"] == typed.get("expiry", "01/39")
+        assert "was declined" in (await ann.submit("/payment", 402, **enter_card(declined))).text
+        assert (
+            "insufficient funds. Try"
+            in (await ann.submit("/payment", 402, **enter_card(poor))).text
+        )
+
+        page = await ann.submit("/payment", **enter_card(challenged))
+        assert "The answer is yes" in page.text
+        assert "0025" not in page.text
+        assert "not confirmed" in (await ann.submit("/payment", 402, challenge_answer="no")).text
+        assert not await list_orders(ann)
+        assert "is confirmed" in (await ann.submit("/payment", **enter_card(succeeds))).text
+
+
+async def test_repeated_submissions_buy_once_at_the_quoted_total(tmp_path: Path) -> None:
+    async with running_storefront(tmp_path) as web:
+        ann = await Shopper(web).register("ann")
+        await ann.add_to_cart("mug")
+        assert "Pay $17.98" in (await ann.reach_payment()).text
+        await web.stock("mug", "9.99")
+        page = await ann.submit("/payment", 409, **enter_card())
+        assert "have changed" in page.text
+        assert "Pay $18.98" in page.text
+
+        action, values = page.find_form("/payment")
+        values |= enter_card()
+        async with without_services(web, "checkout") as down:
+            cut_off = Shopper(down)
+            cut_off.client.cookies = ann.client.cookies
+            _, retry = (await cut_off.post(action, values, 503)).find_form("/payment")
+        assert retry["key"] == values["key"]
+        assert "number" not in retry
+        await asyncio.gather(*(ann.post(action, each) for each in (values, values, retry)))
+        await ann.post(action, values)
+        (order,) = await list_orders(ann)
+        assert ann.url == f"/orders/{order.order_id}"
+        assert (order.total.units, order.total.nanos) == (18, 980_000_000)
+
+
+async def test_promotion_tax_express_and_split_payment(tmp_path: Path) -> None:
+    async with running_storefront(tmp_path) as web:
+        await web.call("pricing.PutTaxTable", rates=[{"country": "FR", "percent": "20"}])
+        sam, ann = await Shopper(web).register("sam", "staff"), await Shopper(web).register("ann")
+        await sam.open("/staff/promotions")
+        page = await sam.submit("/promotions", 422, name="Half price", code="HALF", percent="150")
+        assert page.invalid_fields == ["percent"]
+        assert "50% off" in (await sam.submit("/promotions", percent="50")).text
+
+        await ann.add_to_cart("mug", "2")
+        await ann.open("/checkout")
+        await ann.submit("/checkout", **ADDRESS)
+        page = await ann.submit("/shipping", 422, shipping="express", code="NONE")
+        assert page.invalid_fields == ["code"]
+        page = await ann.submit("/shipping", code="half")
+        assert "Half price −$8.99 Tax $1.80" in page.text
+        cards = enter_card() | enter_card(CHALLENGED, "second_")
+        for amount in ("", "0", "500", "1.234"):
+            page = await ann.submit("/payment", 422, **cards, second_amount=amount)
+            assert page.invalid_fields == ["second_amount"]
+        await ann.submit("/payment", **cards, second_amount="5")
+        assert "+ $5.00)" in (await ann.submit("/payment", challenge_answer="yes")).text
+        (order,) = await list_orders(ann)
+        assert (order.shipping_option, len(order.payments)) == ("express", 2)
+
+        await sam.submit("/delete")
+        assert not (await web.call("pricing.ListPromotions")).promotions
+
+
+async def test_one_click_order_and_a_return(tmp_path: Path) -> None:
+    async with running_storefront(tmp_path) as web:
+        sam, ann = await Shopper(web).register("sam", "staff"), await Shopper(web).register("ann")
+        values = (await ann.open("/product/mug")).find_form("/cart")[1] | {"quantity": "3"}
+        assert (
+            "default address and card. Save"
+            in (await ann.post("/product/mug/buy", values, 409)).text
+        )
+        await ann.open("/account/wallet")
+        await ann.submit("/addresses", **ADDRESS)
+        await ann.submit("/cards", **enter_card(CHALLENGED))
+        await ann.post("/product/mug/buy", values)
+        await ann.submit("/buy", challenge_answer="yes")
+        assert "3 × $8.99" in (await ann.post("/product/mug/buy", values)).text
+        (order,) = await list_orders(ann)
+        assert order.shipping_option == "standard"
+        await (await Shopper(web).register("bob")).open(ann.url, 404)
+
+        await ann.reload_until("Return items")
+        await ann.submit("/returns", 422, units_0="0")
+        assert (await ann.submit("/returns", 422, units_0="4")).invalid_fields == ["units_0"]
+        assert "Refund: $17.98" in (await ann.submit("/returns", units_0="2")).text
+        assert "Receive and refund" not in ann.page.text
+        assert (await ann.open("/orders")).find_links("/orders/") == [f"/orders/{order.order_id}"]
+
+        (url,) = (await sam.open("/staff/orders")).find_links("/orders/")
+        await sam.open(url)
+        await sam.post(*next(form for form in sam.page.forms if form[0].startswith("/staff/")))
+        await sam.reload_until("Refunded $17.98")
+        assert "No open returns" in (await sam.open("/staff/orders")).text
+        assert (await sam.open("/staff/orders?q=ann@example.com")).find_links("/orders/") == [url]
+        assert (await sam.open("/staff/orders?q=no@example.com")).invalid_fields == ["q"]
+
+
+async def test_manual_review_picking_and_cancellation(tmp_path: Path) -> None:
+    async with running_storefront(tmp_path) as web:
+        web.shop.flags.apply({"warehouse.manual_picking": True})
+        big = fraud_pb2.FraudRule(rule_id="big", description="Many units", points=75)
+        big.conditions.add(feature="units", at_least=5)
+        await web.call("fraud.PutRules", rules=[big])
+        sam, ann = await Shopper(web).register("sam", "staff"), await Shopper(web).register("ann")
+        page = await ann.buy("mug", "5")
+        assert "We are checking your order" in page.text
+        assert "Many units" not in page.text
+        assert "Many units" in (await sam.open("/staff/fraud")).text
+        action, values = sam.page.forms[1]
+        assert (
+            "Nothing to review" in (await sam.post(action, values | {"decision": "approve"})).text
+        )
+        assert "Cancel this order" in (await ann.submit("/payment")).text
+        assert "is cancelled" in (await ann.submit("/cancel")).text
+
+        await ann.buy("mug")
+        await sam.open("/staff/jobs")
+        await sam.reload_until("1 × Mug")
+        await sam.submit(ann.url.rpartition("/")[2], state="packed")
+        assert "already packed" in (await ann.submit("/cancel", 409)).text
+
+
+async def test_staff_operate_the_shop(tmp_path: Path) -> None:
+    async with running_storefront(tmp_path) as web, background_work(web.shop, "analytics"):
+        sam = await Shopper(web).register("sam", "staff")
+        await sam.open("/staff/stock")
+        await sam.submit("/mug", 409, difference="-101")
+        assert "Mug mug Low 5" in (await sam.submit("/mug", difference="-95")).text
+        await sam.buy("mug")
+        await sam.open("/staff")
+        await sam.reload_until("Revenue $17.98")
+
+        await sam.open("/staff/settings")
+        assert (await sam.submit("pace_s", 422, value="soon")).invalid_fields == ["value"]
+        await sam.submit("feature.suggestions", value="false")
+        settings = {each.name: each.value for each in (await web.call("config.GetConfig")).settings}
+        assert settings["feature.suggestions"] == "false"
+
+        await sam.add_to_cart("mug")
+        await sam.reach_payment()
+        await sam.submit("/payment", **enter_card(CHALLENGED))
+        order_id = re.search("o[0-9a-f]{24}", sam.page.find_form("/payment")[1]["challenge_id"])
+        assert order_id
+        await web.call("checkout.ParkSaga", order_id=order_id[0], note="Ask the bank")
+        await web.call("events.Enqueue", queue="q", events=[events_pb2.Event(kind="test.lost")])
+        while not (await web.call("events.ListDeadLetters")).messages:
+            await web.call("events.ReceiveMessages", queue="q", visibility_ms=1, receives_max=1)
+        page = await sam.open("/staff/stuck")
+        assert "Ask the bank" in page.text
+        assert "test.lost" in page.text
+        assert "no dead letters" in (await sam.submit("/dead-letters")).text
+        assert "Ask the bank" not in (await sam.submit("/retry")).text
+        status = await web.call("checkout.GetStatus", order_id=order_id[0])
+        assert status.state == checkout_pb2.CHECKOUT_STATE_REQUIRES_ACTION
+
+
+async def test_seller_offers_and_is_paid(tmp_path: Path) -> None:
+    async with running_storefront(tmp_path) as web, background_work(web.shop, "seller"):
+        bob, ann = await Shopper(web).register("bob", "seller"), await Shopper(web).register("ann")
+        await bob.open("/seller")
+        await bob.submit("/seller", name="Mug World")
+        page = await bob.submit("/offers", 422, product_id="none", price="6", difference="3")
+        assert page.invalid_fields == ["product_id"]
+        assert "Mug $6.00 3" in (await bob.submit("/offers", product_id="mug")).text
+
+        page = await ann.open("/product/mug")
+        assert "$6.00 Only 3 left Sold by Mug World" in page.text
+        assert "$8.99 from Dynamo Shop" in page.text
+        await ann.buy("mug")
+        await bob.reload_until("$5.10 Pay out")
+        assert "Payout" in (await bob.submit("/USD")).text
+        assert "Withdraw" not in (await bob.submit("/withdraw")).text
