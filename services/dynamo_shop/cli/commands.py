@@ -10,6 +10,7 @@ from typing import Annotated
 import typer
 
 from dynamo.terminal.help import group_commands
+from dynamo_shop.cli.analytics import analytics
 from dynamo_shop.cli.catalog import import_products, reindex
 from dynamo_shop.cli.credentials import credentials
 from dynamo_shop.cli.demo import demo
@@ -48,7 +49,7 @@ app = typer.Typer(
         {
             "Try the shop": ("up", "demo"),
             "Run services": ("serve", "gateway", "vault", "credentials"),
-            "Analyze sales": ("learn", "forecast"),
+            "Analyze sales": ("learn", "forecast", "analytics"),
             "Simulate external systems": ("provider", "sink"),
             "Maintain data": (
                 "import",
@@ -223,6 +224,7 @@ for command in (
     train_fraud,
 ):
     app.command()(command)
+app.add_typer(analytics)
 app.command("import")(import_products)
 app.command()(reindex)
 

@@ -1,14 +1,17 @@
 """Live KPIs."""
 
+from pathlib import Path
 from typing import Any
 
 import pytest
 from shop_backoffice import BackOffice, back_office, wait_until
+from shop_gateway import running_gateway
 
 from dynamo_protos.shop.common_pb2 import Money
 from dynamo_protos.shop.order_pb2 import Order, OrderChange, OrderEvent, OrderLine
 from dynamo_shop.analytics.logic import MINUTE_MS, WINDOW_MINUTES_MAX
 from dynamo_shop.runtime.events import ORDERS, build_event
+from dynamo_shop.runtime.serve import run_background_tasks
 
 pytestmark = pytest.mark.slow
 
@@ -63,3 +66,25 @@ async def test_kpi_limits(monkeypatch: pytest.MonkeyPatch, limit: str) -> None:
         kpis = await count(office, events, 2)
         assert (kpis.orders, kpis.oversold_units) == ((3, 6) if "HASHES" in limit else (2, 2))
         assert await office.refuse("analytics.GetKpis", minutes=WINDOW_MINUTES_MAX + 1) == "minutes"
+
+
+async def test_kpis_of_real_visits_and_orders(tmp_path: Path) -> None:
+    async with running_gateway(tmp_path) as web:
+        names = ("analytics", "checkout", "order", "payment")
+        work = {s.name: each.work for s, each in web.shop.server.running if s.name in names}
+        async with run_background_tasks(work):
+            await web.stock("mug", "10")
+            ann = await web.sign_up("ann", "staff")
+            visits = {ann: "cart_add", web.guest(): "cart_add", web.guest(): "click"}
+            for client, kind in (visits | {web.guest(): "page_view"}).items():
+                event = {"event_id": "e", "kind": kind, "product_id": "mug"}
+                await client.ok("POST", "/api/events", events=[event])
+            order = await ann.ok("GET", f"/api/orders/{await ann.buy('mug')}")
+
+            async def read() -> Any:
+                kpis = await ann.ok("GET", "/api/admin/kpis")
+                return kpis if kpis["revenue"] and kpis["visitors"] == 4 else None
+
+            kpis = await wait_until(read)
+    assert (kpis["orders"], kpis["revenue"], kpis["oversold_units"]) == (1, [order["total"]], 0)
+    assert (kpis["conversion"], kpis["cart_abandonment"]) == (0.25, 0.5)
