@@ -58,7 +58,9 @@ class Operator:
         assert exported == ledger != {}
 
 
-async def test_parquet_totals_equal_the_providers_ledger(tmp_path: Path) -> None:
+async def test_parquet_totals_equal_the_providers_ledger(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     directory = tmp_path / "parquet"
     async with (
         ShopProcess(directory=tmp_path) as shop,
@@ -77,6 +79,7 @@ async def test_parquet_totals_equal_the_providers_ledger(tmp_path: Path) -> None
                 "payment.Refund", payment_id=payment_id, request_id=request_id, amount=amount
             )
         await operator.buy()
+        monkeypatch.delattr("dynamo_client.StrongTable.scan")  # only the change stream remains
         for _ in range(2):
             await operator.export_until_equal_to_ledger()
             assert await operator.query("SELECT sum(refunded) FROM revenue") == [["0.20"]]
@@ -84,6 +87,7 @@ async def test_parquet_totals_equal_the_providers_ledger(tmp_path: Path) -> None
             for file, cursor in cursors.items():  # redeliver the changes
                 file.write_bytes(cursor)
 
+        monkeypatch.undo()
         assert (await operator.run("learn", *operator.seeds)).startswith("4 baskets")
         ((product_id,),) = await operator.query("SELECT min(product_id) FROM order_lines")
         sales = tmp_path / "sales.csv"

@@ -37,7 +37,7 @@ class ExperimentServiceStub:
     reason VARIANTS_FIXED. Other processes follow within five seconds.
     """
     DeleteExperiment: _grpc.UnaryUnaryMultiCallable[_experiment_pb2.ExperimentRequest, _experiment_pb2.Experiments]
-    """Deletes an experiment. A new one with the same id starts without exposures."""
+    """Deletes an experiment and its exposures. If it times out, repeat it to continue."""
     ListExperiments: _grpc.UnaryUnaryMultiCallable[_experiment_pb2.ListExperimentsRequest, _experiment_pb2.Experiments]
     Expose: _grpc.UnaryUnaryMultiCallable[_experiment_pb2.ExposeRequest, _experiment_pb2.Exposure]
     """Returns the visitor's variant and records the first exposure. The variant is empty if the
@@ -55,7 +55,7 @@ class ExperimentServiceAsyncStub(ExperimentServiceStub):
     reason VARIANTS_FIXED. Other processes follow within five seconds.
     """
     DeleteExperiment: _aio.UnaryUnaryMultiCallable[_experiment_pb2.ExperimentRequest, _experiment_pb2.Experiments]  # type: ignore[assignment]
-    """Deletes an experiment. A new one with the same id starts without exposures."""
+    """Deletes an experiment and its exposures. If it times out, repeat it to continue."""
     ListExperiments: _aio.UnaryUnaryMultiCallable[_experiment_pb2.ListExperimentsRequest, _experiment_pb2.Experiments]  # type: ignore[assignment]
     Expose: _aio.UnaryUnaryMultiCallable[_experiment_pb2.ExposeRequest, _experiment_pb2.Exposure]  # type: ignore[assignment]
     """Returns the visitor's variant and records the first exposure. The variant is empty if the
@@ -82,7 +82,7 @@ class ExperimentServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _experiment_pb2.ExperimentRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_experiment_pb2.Experiments, _abc.Awaitable[_experiment_pb2.Experiments]]:
-        """Deletes an experiment. A new one with the same id starts without exposures."""
+        """Deletes an experiment and its exposures. If it times out, repeat it to continue."""
 
     @_abc_1.abstractmethod
     def ListExperiments(

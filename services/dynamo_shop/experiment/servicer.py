@@ -3,8 +3,7 @@
     shop_experiment   "experiments"                           -> every experiment
     shop_exposure     experiment/created/shard; visitor id    -> first exposure and conversion
 
-An exposure's key has the experiment's creation time, so a reused id starts empty. Exposures of a
-deleted experiment are not exported or erased; they expire.
+An exposure's key has the experiment's creation time, so a reused id starts empty.
 """
 
 import asyncio
@@ -28,9 +27,11 @@ from dynamo_shop.experiment.logic import (
     summarize,
 )
 from dynamo_shop.runtime import events
-from dynamo_shop.runtime.calls import read_rpc, write_rpc
+from dynamo_shop.runtime.calls import read_rpc, slow_write_rpc, write_rpc
+from dynamo_shop.runtime.concurrency import for_each
 from dynamo_shop.runtime.consent import has_opted_out
 from dynamo_shop.runtime.deadline import Deadline
+from dynamo_shop.runtime.failures import after_first_write
 from dynamo_shop.runtime.service import Service, ServiceHost
 from dynamo_shop.store.messages import decode_message, encode_message
 from dynamo_shop.store.policies import Policy
@@ -60,15 +61,30 @@ class ExperimentService(experiment_pb2_grpc.ExperimentServiceServicer):
         stored = await self._experiments.edit(put, timeout_ms)
         return index_experiments(stored)[request.experiment_id]
 
-    @write_rpc
+    @slow_write_rpc
     async def DeleteExperiment(self, request: ExperimentRequest, timeout_ms: float) -> Experiments:
-        check_id("experiment_id", request.experiment_id)
+        """Delete the exposures first, because erasure finds only those of listed experiments."""
+        id, deadline = request.experiment_id, Deadline(timeout_ms)
+        check_id("experiment_id", id)
 
-        def delete(stored: Experiments) -> None:
-            if known := index_experiments(stored).get(request.experiment_id):
+        def stop(stored: Experiments) -> None:
+            if known := index_experiments(stored).get(id):
+                known.running = False
+
+        def remove(stored: Experiments) -> None:
+            if known := index_experiments(stored).get(id):
                 stored.experiments.remove(known)
 
-        return await self._experiments.edit(delete, timeout_ms)
+        async def empty(key: str) -> None:
+            async for entry in self._exposures.query(key, timeout_ms=deadline.left_ms()):
+                sort_key = entry.sort_key
+                await self._exposures.delete(key, sort_key=sort_key, timeout_ms=deadline.left_ms())
+
+        stopped = await self._experiments.edit(stop, timeout_ms)
+        with after_first_write():
+            if experiment := index_experiments(stopped).get(id):
+                await for_each([_build_key(experiment, n) for n in range(SHARDS)], empty, SHARDS)
+            return await self._experiments.edit(remove, deadline.left_ms())
 
     @read_rpc
     async def ListExperiments(

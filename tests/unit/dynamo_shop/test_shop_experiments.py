@@ -85,7 +85,7 @@ async def test_stopping_keeps_results_and_deleting_discards_them(office: BackOff
     assert await count(office, "visitors") == 1
     await office.call("experiment.DeleteExperiment", experiment_id="test")
     assert await office.refuse("experiment.GetResults", experiment_id="test") == "NOT_FOUND"
-    office.now_ms += 1
+    assert not office.store.dump()["shop_exposure"]
     await put(office)
     assert await count(office, "visitors") == 0
 
