@@ -18,7 +18,7 @@ from dynamo_shop.batch.parquet import DATASETS, ParquetWriter, Row
 from dynamo_shop.domain.money import from_message
 from dynamo_shop.domain.places import find_country
 from dynamo_shop.order.logic import from_value
-from dynamo_shop.order.servicer import ORDERS
+from dynamo_shop.order.records import ORDERS
 from dynamo_shop.payment.events import from_item
 from dynamo_shop.payment.processor import PAYMENTS
 from dynamo_shop.store.tables import PROBE_KEY, Tables

@@ -12,7 +12,7 @@ import typer
 
 from dynamo.terminal import escape_controls
 from dynamo_shop.cli.options import Seeds
-from dynamo_shop.order.servicer import ORDERS
+from dynamo_shop.order.records import ORDERS
 from dynamo_shop.payment.processor import PAYMENTS
 from dynamo_shop.security.credentials import connect_store
 from dynamo_shop.store.tables import open_tables
