@@ -1,5 +1,6 @@
 """TransactWriteItems and TransactGetItems, and the execution that ExecuteTransaction shares."""
 
+import asyncio
 from collections.abc import Callable, Sequence
 from functools import partial
 from hashlib import sha256
@@ -11,6 +12,7 @@ from dynamo_client import Action, DynamoError, TransactionCancelled, Transaction
 from dynamo_ddb.errors import DynamoDBError, TransactionCanceledException, ValidationException
 from dynamo_ddb.expressions import parse_expressions
 from dynamo_ddb.operations import writes
+from dynamo_ddb.operations.batches import CONCURRENT_GETS
 from dynamo_ddb.operations.capacity import Capacity
 from dynamo_ddb.operations.context import Context, Members
 from dynamo_ddb.operations.failures import describe_failure
@@ -89,8 +91,11 @@ async def write_atomically(context: Context, request: Members, planned: Sequence
 async def read_atomically(context: Context, request: Members, reads: Sequence[Read]) -> Members:
     """Read the items as of one moment. Raises TransactionCanceledException."""
     _check_actions(context, reads)
+    estimate = estimate_read_bytes(reads)
     try:
-        async with context.catalog.read_memory.reserve(estimate_read_bytes(reads)):
+        async with context.catalog.read_memory.reserve(estimate):
+            if estimate > 4 * TRANSACTION_BYTES_MAX:
+                await _check_size_first(reads)
             items = await context.catalog.transactions.read(
                 [(read.table.store, *read.stored_key) for read in reads]
             )
@@ -118,6 +123,15 @@ _BUILDERS: dict[str, Callable[[Table, Item, writes.Guard | None], Write]] = {
     "Delete": writes.build_delete,
     "ConditionCheck": writes.build_check,
 }
+
+
+async def _check_size_first(reads: Sequence[Read]) -> None:
+    """Refuse oversized items early; the atomic read would hold them all, twice."""
+    total = 0
+    for first in range(0, len(reads), CONCURRENT_GETS):
+        wave = reads[first : first + CONCURRENT_GETS]
+        total += sum(measure_items(wave, await asyncio.gather(*(read.run() for read in wave))))
+        check_transaction_size(total)
 
 
 def _build_read(table: Table, key: Item, select: Callable[[Item], Item] | None) -> Read:

@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 from ddb_clients import Client, build_index, create_table, placeholders, refused, wire
 
-from dynamo_ddb.operations import batches
+from dynamo_ddb.operations import batches, transactions
 
 pytestmark = pytest.mark.slow
 
@@ -169,6 +169,11 @@ def test_pages_and_batches_stop_at_their_size_limits(
     response = ddb.batch_get_item(RequestItems={table: entry})
     assert response["Responses"] == {table: [wire(sk=0), wire(sk=1)]}
     assert response["UnprocessedKeys"] == {table: entry | {"Keys": keys[2:]}}
+    monkeypatch.setattr(transactions, "TRANSACTION_BYTES_MAX", 1 << 19)
+    gets = [{"Get": {"TableName": table, "Key": key}} for key in keys]
+    for count in (2, 4):
+        with refused("ValidationException", "larger than"):
+            ddb.transact_get_items(TransactItems=gets[:count])
 
 
 def test_an_invalid_batch_writes_nothing(ddb: Client, plain: str) -> None:
