@@ -173,6 +173,10 @@ async def test_retention_never_breaks_a_chain(
     assert [len(find_expired(catalog, Retention(keep), now)) for keep in (2, 3, 6)] == [6, 3, 0]
     assert find_expired(catalog, Retention(1, "1h"), now) == []
     assert len(find_expired(catalog, Retention(None, "1h"), now + timedelta(days=1))) == 6
+    damaged = shutil.copytree(original, tmp_path / "damaged")
+    next(damaged.glob("000003-*/backup.json")).write_text("{")
+    prune(Catalog(open_location(str(damaged))), Retention(1))
+    assert numbers(damaged) == [1, 2, 3, 7, 8]
     delete = DirectoryLocation.delete
     for deletes_before_crash in range(18):
         copy, budget = (

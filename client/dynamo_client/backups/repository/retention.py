@@ -51,10 +51,12 @@ def find_expired(catalog: Catalog, retention: Retention, now: datetime) -> list[
         oldest = now - timedelta(milliseconds=duration_ms(retention.keep_for))
         kept += [backup for backup in intact if backup.taken >= oldest]
     needed = {*catalog.problems, *(backup.id for backup in kept)}
+    ids = list(catalog.files)
+    for unreadable in catalog.problems.keys() - catalog.backups.keys():
+        needed.update(ids[: ids.index(unreadable)])  # any older backup may be its parent
     for id, backup in reversed(catalog.backups.items()):
         if id in needed and backup.parent is not None:
             needed.add(backup.parent)
-    ids = list(catalog.files)
     # Unfinished backups after the newest intact one may still be in progress.
     return [id for id in reversed(ids[: ids.index(intact[-1].id)]) if id not in needed]
 
