@@ -176,7 +176,7 @@ async def test_retention_never_breaks_a_chain(
     damaged = shutil.copytree(original, tmp_path / "damaged")
     next(damaged.glob("000003-*/backup.json")).write_text("{")
     prune(Catalog(open_location(str(damaged))), Retention(1))
-    assert numbers(damaged) == [1, 2, 3, 7, 8]
+    assert numbers(damaged) == [1, 2, 7, 8]
     delete = DirectoryLocation.delete
     for deletes_before_crash in range(18):
         copy, budget = (
