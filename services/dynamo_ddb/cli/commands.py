@@ -15,8 +15,23 @@ import uvloop
 from dynamo.process.readiness import ReadinessSocket
 from dynamo.process.signals import stop_signal
 from dynamo.process.streams import protect_standard_streams
+from dynamo.terminal import escape_controls
 from dynamo_client import Database, Tls, connect
 from dynamo_ddb.gateway import TIMEOUT_MS, Listener, running_gateway
+from dynamo_ddb.migration.importer import import_items
+
+DEFAULT_SEEDS = "127.0.0.1:7400"
+
+Seeds = Annotated[
+    str, typer.Option(envvar="DYNAMO_SEEDS", help="Nodes to connect to, as HOST:PORT[,...].")
+]
+TlsCa = Annotated[
+    str | None, typer.Option(metavar="FILE", help="The cluster's CA. [env: DYNAMO_TLS_CA]")
+]
+TlsKey = Annotated[
+    str | None,
+    typer.Option(metavar="FILE", help="Its key, if not beside it. [env: DYNAMO_TLS_KEY]"),
+]
 
 _TRIM_THRESHOLD, _MMAP_THRESHOLD = -1, -3
 """Parameters of glibc's `mallopt`."""
@@ -37,9 +52,7 @@ def options() -> None:
 
 @app.command()
 def serve(
-    seeds: Annotated[
-        str, typer.Option(envvar="DYNAMO_SEEDS", help="Nodes to connect to, as HOST:PORT[,...].")
-    ] = "127.0.0.1:7400",
+    seeds: Seeds = DEFAULT_SEEDS,
     host: Annotated[
         str, typer.Option(help="Address to listen on. Beyond loopback it needs a secured cluster.")
     ] = "127.0.0.1",
@@ -56,9 +69,7 @@ def serve(
         bool,
         typer.Option("--allow-http", help="Serve plain HTTP beyond loopback, behind a TLS proxy."),
     ] = False,
-    tls_ca: Annotated[
-        str | None, typer.Option(metavar="FILE", help="The cluster's CA. [env: DYNAMO_TLS_CA]")
-    ] = None,
+    tls_ca: TlsCa = None,
     tls_cert: Annotated[
         str | None,
         typer.Option(
@@ -67,10 +78,7 @@ def serve(
             "[env: DYNAMO_TLS_CERT]",
         ),
     ] = None,
-    tls_key: Annotated[
-        str | None,
-        typer.Option(metavar="FILE", help="Its key, if not beside it. [env: DYNAMO_TLS_KEY]"),
-    ] = None,
+    tls_key: TlsKey = None,
     ignore_environment: Annotated[bool, typer.Option(hidden=True)] = False,
     lifeline_fd: Annotated[int | None, typer.Option(hidden=True)] = None,
 ) -> None:
@@ -85,17 +93,64 @@ def serve(
     supervisor = None if lifeline_fd is None else ReadinessSocket(lifeline_fd)
     _configure_logs()
     _return_large_buffers()
-    files = {"CA": tls_ca, "CERT": tls_cert, "KEY": tls_key}
+    database = _connect(seeds, tls_ca, tls_cert, tls_key, ignore_environment)
+    listener = Listener(host, port, https_cert, https_key, allow_http)
+    uvloop.run(_serve(database, listener, supervisor))
+
+
+@app.command("import")
+def import_(
+    table: Annotated[str, typer.Argument(help="The DynamoDB table to write to.")],
+    paths: Annotated[
+        list[Path],
+        typer.Argument(help="Export directories, data files, or `aws dynamodb scan` output."),
+    ],
+    definition: Annotated[
+        Path | None,
+        typer.Option(help="Create the table from this output of `aws dynamodb describe-table`."),
+    ] = None,
+    key: Annotated[
+        str | None, typer.Option(help="Or create it with this attribute as the partition key.")
+    ] = None,
+    sort_key: Annotated[str | None, typer.Option(help="And this one as the sort key.")] = None,
+    seeds: Seeds = DEFAULT_SEEDS,
+    tls_ca: TlsCa = None,
+    tls_cert: Annotated[
+        str | None, typer.Option(metavar="FILE", help="Client certificate. [env: DYNAMO_TLS_CERT]")
+    ] = None,
+    tls_key: TlsKey = None,
+) -> None:
+    """Import DynamoDB JSON, keeping every type and digit. It needs no gateway.
+
+    All input is checked before anything is written. Items replace those with the same key, so an
+    interrupted import can be run again.
+    """
+    if sort_key is not None and key is None:
+        raise typer.BadParameter("needs --key", param_hint="--sort-key")
+    if key is not None and definition is not None:
+        raise typer.BadParameter("cannot be combined with --definition", param_hint="--key")
+    key_names = [name for name in (key, sort_key) if name is not None]
+
+    async def run() -> int:
+        async with _connect(seeds, tls_ca, tls_cert, tls_key) as database:
+            return await import_items(database, table, paths, definition, key_names)
+
+    count = uvloop.run(run())
+    print(f"imported {count:,} item{'' if count == 1 else 's'} into {escape_controls(table)}")
+
+
+def _connect(
+    seeds: str, ca: str | None, cert: str | None, key: str | None, ignore_environment: bool = False
+) -> Database:
+    files = {"CA": ca, "CERT": cert, "KEY": key}
     if not ignore_environment:
         files = {name: file or os.getenv(f"DYNAMO_TLS_{name}") for name, file in files.items()}
-    database = connect(
+    return connect(
         seeds,
         timeout_ms=TIMEOUT_MS,
         tls=Tls.from_options(*files.values()) or False,
         access_key="" if ignore_environment else None,
     )
-    listener = Listener(host, port, https_cert, https_key, allow_http)
-    uvloop.run(_serve(database, listener, supervisor))
 
 
 async def _serve(

@@ -6,23 +6,18 @@ from decimal import Decimal
 from typing import Any
 
 from dynamo.errors import InvalidRequest
+from dynamo.inputs.dynamodb import extract_items
 from dynamo.inputs.records import Record
-
-_SCAN_FIELDS = {"Items", "Count", "ScannedCount", "ConsumedCapacity"}
-_CURSOR_FIELDS = {"LastEvaluatedKey", "NextToken"}
 
 
 def convert_items(record: Record) -> list[Record] | None:
     """Return the items in a record, or None if it is not DynamoDB JSON. Raises InvalidRequest."""
-    match record:
-        case {"Item": dict() as item} if len(record) == 1:
-            items = [item]
-        case {"Items": list()} if record.keys() <= _SCAN_FIELDS | _CURSOR_FIELDS:
-            items = record["Items"]
-        case {"Metadata": {"WriteTimestampMicros": _}, "Keys": _}:
-            raise InvalidRequest("incremental DynamoDB exports are not supported; use a full one")
-        case _:
-            return None
+    try:
+        items = extract_items(record)
+    except ValueError as error:
+        raise InvalidRequest(str(error)) from None
+    if items is None:
+        return None
     try:
         return [_convert({"M": each}) for each in items]
     except (ValueError, RecursionError) as error:

@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import IO
 
 from dynamo.errors import InvalidRequest
+from dynamo.inputs.dynamodb import list_data_files
 from dynamo.inputs.errors import InputError, warn
 from dynamo.inputs.records import Record, find_field, read_records, respell_fields
 from dynamo.inputs.source import Source, open_source
@@ -113,11 +114,8 @@ class RowReader:
 def _list_files(name: str) -> list[Path] | list[IO[bytes]]:
     if name == STDIO:
         return [sys.stdin.buffer]
-    path = Path(name)
-    if not path.is_dir():
-        return [path]
-    if files := sorted(path.glob("data/*.json.gz")) or sorted(path.glob("*.json.gz")):
-        return files
+    if files := list_data_files(Path(name)):
+        return [file.path for file in files]
     raise InvalidRequest(
         f"{name} is a directory without DynamoDB export files (data/*.json.gz); "
         "name a file, or use `dynamo restore` for a snapshot"

@@ -1,0 +1,119 @@
+"""Reads the items of export files, and finds those that a table cannot store."""
+
+from collections.abc import Callable, Iterator, Sequence
+from pathlib import Path
+from typing import NamedTuple
+
+from dynamo.inputs.dynamodb import CURSOR_FIELDS, DataFile, extract_items, list_data_files
+from dynamo.inputs.errors import InputError, warn
+from dynamo.inputs.json_files import read_objects
+from dynamo.inputs.source import open_source
+from dynamo_ddb.errors import DynamoDBError, SerializationException
+from dynamo_ddb.http.messages import encode_json
+from dynamo_ddb.operations.writes import parse_item
+from dynamo_ddb.tables.definition import TableDefinition, build_schema
+from dynamo_ddb.values import Item
+
+PROBLEMS_MAX = 20
+"""The check stops after this many."""
+TRACKED_KEYS_MAX = 2_000_000
+"""Keys remembered to find repeats, at about 110 bytes each. Repeats of later keys go unnoticed."""
+
+
+class Entry(NamedTuple):
+    """An unchecked item and its position. `number` counts within a scan's page."""
+
+    raw: object
+    file: str
+    line: int
+    number: int | None
+
+    def build_error(self, problem: str) -> InputError:
+        prefix = f"item {self.number}: " if self.number else ""
+        return InputError(self.file, self.line, prefix + problem)
+
+    def parse(self) -> Item:
+        """Return the normalized item. Raises InputError."""
+        try:
+            return parse_item(self.raw)
+        except DynamoDBError as error:
+            is_untyped = isinstance(error, SerializationException)
+            hint = '; DynamoDB JSON looks like {"Item": {"id": {"N": "1"}}}' if is_untyped else ""
+            raise self.build_error(error.message + hint) from None
+
+
+def find_files(paths: Sequence[Path]) -> list[DataFile]:
+    """Return the data files of export directories, and other files as they are."""
+    files = []
+    for path in paths:
+        if not path.is_dir() and not path.is_file():
+            problem = "not a regular file; save it first" if path.exists() else "no such file"
+            raise InputError(str(path), None, problem)
+        if not (found := list_data_files(path)):
+            problem = "no manifest-files.json or data/*.json.gz here; name an export or its files"
+            raise InputError(str(path), None, problem)
+        files += found
+    return files
+
+
+def read_entries(file: DataFile, *, warns: bool = False) -> Iterator[Entry]:
+    """Yield export lines, the items of scan pages, or bare items. Raises InputError."""
+    count, is_partial = 0, False
+    with open_source(file.path) as source:
+        for line, record in read_objects(source):
+            try:
+                items = extract_items(record)
+            except ValueError as error:
+                raise InputError(source.name, line, str(error)) from None
+            is_page = items is not None and "Items" in record
+            is_partial = is_page and any(record.get(field) for field in CURSOR_FIELDS)
+            for number, raw in enumerate([record] if items is None else items, 1):
+                count += 1
+                yield Entry(raw, source.name, line, number if is_page else None)
+    file.check_count(count)
+    if is_partial and warns:
+        warn(source.name, "the scan stops before the table's end; import its other pages too")
+
+
+def find_problems(files: Sequence[DataFile], table: TableDefinition) -> list[InputError]:
+    """Read everything, and return the first problems that would prevent an exact import."""
+    check = _build_check(table)
+    problems: list[InputError] = []
+    for file in files:
+        try:
+            for entry in read_entries(file, warns=True):
+                try:
+                    check(entry)
+                except InputError as error:
+                    problems.append(error)
+                if len(problems) >= PROBLEMS_MAX:
+                    return problems
+        except InputError as error:
+            problems.append(error)
+    return problems[:PROBLEMS_MAX]
+
+
+def _build_check(table: TableDefinition) -> Callable[[Entry], None]:
+    schema = build_schema(table.keys)
+    indexes = {index.name: build_schema(index.keys) for index in table.indexes}
+    digests: dict[int, int] = {}
+
+    def check(entry: Entry) -> None:
+        item = entry.parse()
+        try:
+            key = schema.extract_key(item)
+            for name, index in indexes.items():
+                index.extract_index_key(item, name)
+        except DynamoDBError as error:
+            raise entry.build_error(error.message) from None
+        key_hash = hash(schema.encode(key))
+        digest = hash(frozenset((name, encode_json(value)) for name, value in item.items()))
+        if digests.get(key_hash, digest) != digest:
+            raise entry.build_error(
+                f"an earlier, different item has the key {encode_json(key).decode()[:200]}; "
+                "check that the table has the source's partition key and sort key"
+            )
+        if len(digests) < TRACKED_KEYS_MAX:
+            digests[key_hash] = digest
+
+    return check
