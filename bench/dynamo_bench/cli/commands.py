@@ -39,6 +39,7 @@ from dynamo_bench.shop.year.command import shop_year
 from dynamo_bench.suites import batches as batches_suite
 from dynamo_bench.suites import catch_up, scale
 from dynamo_bench.suites import strong as strong_suite
+from dynamo_bench.suites.dynamodb.commands import dynamodb, dynamodb_retail
 from dynamo_bench.suites.growth.command import growth
 from dynamo_bench.suites.grpc.command import grpc
 from dynamo_bench.suites.large.command import cold, large
@@ -69,10 +70,10 @@ SECTIONS = {
         "paper",
     ),
     "Benchmark large data": ("cold", "large"),
-    "Compare performance": ("compare", "yardstick", "history", "peers", "grpc", "sync"),
+    "Compare performance": ("compare", "yardstick", "history", "peers", "grpc", "sync", "dynamodb"),
     "Benchmark the shop": ("shop", "shoppers", "boutique", "search"),
     "Inject faults": ("chaos", "chaos-shop"),
-    "Verify with real invoices": ("data", "replay", "retail", "shop-year"),
+    "Verify with real invoices": ("data", "replay", "retail", "dynamodb-retail", "shop-year"),
 }
 
 app = typer.Typer(
@@ -89,6 +90,8 @@ app.command()(chaos)
 app.command()(retail)
 app.command()(history)
 app.command()(grpc)
+app.command()(dynamodb)
+app.command()(dynamodb_retail)
 app.command()(cold)
 app.command()(large)
 app.command()(security)

@@ -37,9 +37,11 @@ class Cluster:
         *,
         authorizes: bool = False,
         nodes: int = NODES,
+        dynamodb_port: int | None = None,
     ) -> None:
         """With `authorizes`, the nodes require TLS and authorization."""
         self._parent, self._authorizes, self._nodes = directory, authorizes, nodes
+        self._dynamodb_port = dynamodb_port
         self._process: ChildProcess | None = None
         self._details: dict[str, Any] = {}
 
@@ -67,6 +69,11 @@ class Cluster:
         return [node["pid"] for node in self._details["nodes"]]
 
     @property
+    def gateway_pid(self) -> int:
+        """The process id of the gateway on `dynamodb_port`."""
+        return int(self._details["dynamodb"]["pid"])
+
+    @property
     def data(self) -> Path:
         """The directory that contains each node's directory."""
         return self._path / "data"
@@ -86,6 +93,8 @@ class Cluster:
         ready_file.unlink(missing_ok=True)
         options = [*self._cluster_options(), "--data", str(self.data)]
         options += ["--ready-file", str(ready_file), "--no-restart"]
+        if self._dynamodb_port is not None:
+            options += ["--dynamodb-port", str(self._dynamodb_port)]
         started_s = time.perf_counter()
         self._process = ChildProcess(tie_to_parent(python_command("dynamo_node", "up", *options)))
         self._details = await wait_until_ready(self._process, ready_file, START_TIMEOUT_S)
@@ -157,10 +166,15 @@ async def wait_until_ready(
 
 def read_anonymous_bytes(pid: int) -> int:
     """Return RssAnon. Raises CannotMeasure, OSError."""
+    return read_status_bytes(pid, "RssAnon")
+
+
+def read_status_bytes(pid: int, field: str) -> int:
+    """Return a memory figure of /proc/PID/status. Raises CannotMeasure, OSError."""
     for line in Path(f"/proc/{pid}/status").read_text().splitlines():
-        if line.startswith("RssAnon:"):
+        if line.startswith(f"{field}:"):
             return int(line.split()[1]) * 1024
-    raise CannotMeasure(f"/proc/{pid}/status has no RssAnon; the node may have exited")
+    raise CannotMeasure(f"/proc/{pid}/status has no {field}; the process may have exited")
 
 
 def free_base_port(groups: Sequence[int] = PORT_GROUPS, nodes: int = NODES) -> int:
