@@ -20,6 +20,7 @@ from typing import Any, NamedTuple
 import pytest
 from cluster_process import Program, until
 
+from dynamo_ddb.threaded import ThreadedGateway
 from dynamo_node import ThreadedCluster
 
 ROOT = Path(__file__).parents[2]
@@ -27,6 +28,7 @@ BLOCK = re.compile(
     r"^(?P<indent> *)```python\n(?P<body>.*?)^(?P=indent)```", re.MULTILINE | re.DOTALL
 )
 SEED, SHOP, VAULT = "127.0.0.1:7400", "127.0.0.1:7900", "127.0.0.1:7901"
+DYNAMODB = "http://127.0.0.1:8000"
 
 
 class Example(NamedTuple):
@@ -90,6 +92,12 @@ def shop(seed: str, tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[s
         yield {SHOP: rest, VAULT: vault}
 
 
+@pytest.fixture
+def gateway(seed: str) -> Iterator[str]:
+    with ThreadedGateway(seed) as running:
+        yield running.endpoint
+
+
 @contextmanager
 def _served(directory: Path, command: str, *options: str) -> Iterator[str]:
     """The address of a process of `dynamo-shop`."""
@@ -125,6 +133,8 @@ def test_an_example_runs(
     places = {SEED: seed}
     if SHOP in example.text:
         places |= request.getfixturevalue("shop")
+    if DYNAMODB in example.text:
+        places[DYNAMODB] = request.getfixturevalue("gateway")
     tree = ast.fix_missing_locations(_At(places).visit(example.tree()))
     space: dict[str, Any] = {"__name__": "__main__"}
     exec(compile(tree, example.path, "exec"), space)
