@@ -110,7 +110,8 @@ def decode_input(data: bytes) -> str:
 
 def _check_update(update: Update) -> None:
     before = repr(ITEM)
-    for result in (update.apply(ITEM), update.select_old(ITEM), update.select_new(ITEM)):
+    new = update.apply(ITEM)
+    for result in (new, update.select(ITEM), update.select(new)):
         try:
             assert normalize_item(result) == result
         except ValidationException as error:

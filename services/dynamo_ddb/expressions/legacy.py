@@ -60,12 +60,8 @@ def translate_key_conditions(raw: object) -> Condition:
 
 def translate_attribute_updates(raw: object) -> Update:
     """Translate AttributeUpdates."""
-    entries = list(_read_entries(raw))
-    return Update(
-        [_translate_action(*entry) for entry in entries],
-        creates_item=not entries or any(entry.get("Action") != "DELETE" for _, entry in entries),
-        type_error="Type mismatch for attribute to update",
-    )
+    actions = [_translate_action(*entry) for entry in _read_entries(raw)]
+    return Update(actions, type_error="Type mismatch for attribute to update")
 
 
 def translate_attributes_to_get(raw: object) -> Projection:

@@ -72,27 +72,18 @@ def build_path_tree(paths: Sequence[Path]) -> PathTree:
     return root
 
 
-def project_item(
-    tree: PathTree, item: Item, replacements: Sequence[Value | None] | None = None
-) -> Item:
-    """Return the parts of `item` at the tree's paths. List elements keep their order.
-
-    With `replacements`, the value of each path is taken from there by the path's number.
-    """
-    projected = _project(tree, {"M": item}, replacements)
+def project_item(tree: PathTree, item: Item) -> Item:
+    """Return the parts of `item` at the tree's paths. List elements keep their order."""
+    projected = _project(tree, {"M": item})
     return {} if projected is None else projected["M"]
 
 
-def _project(
-    tree: PathTree, parent: Value, replacements: Sequence[Value | None] | None
-) -> Value | None:
+def _project(tree: PathTree, parent: Value) -> Value | None:
     found = {}
     for at, branch in tree.items():
         value = get_child(parent, at)
         if isinstance(branch, dict):
-            value = value and _project(branch, value, replacements)
-        elif replacements is not None:
-            value = replacements[branch]
+            value = value and _project(branch, value)
         if value is not None:
             found[at] = value
     if not found:

@@ -54,7 +54,8 @@ def parse_expressions(operation: str, request: Mapping[str, object]) -> Expressi
     modern, older = _PARAMETERS[operation]
     texts = {name: text for name in modern if (text := request.get(name)) is not None}
     given = {name: raw for name in older if (raw := request.get(name)) is not None}
-    if texts and given:
+    # KeyConditions is the one legacy parameter that may accompany expressions.
+    if texts and given and (given.keys() != {"KeyConditions"} or _KEY_CONDITION in texts):
         raise ValidationException(
             "Can not use both expression and non-expression parameters in the same request: "
             f"Non-expression parameters: {{{', '.join(given)}}} "
@@ -73,7 +74,10 @@ def parse_expressions(operation: str, request: Mapping[str, object]) -> Expressi
             "the request."
         )
     if texts:
-        return _bind(texts, Placeholders(names, values))
+        bound = _bind(texts, Placeholders(names, values))
+        if not given:
+            return bound
+        return bound._replace(key_condition=legacy.translate_key_conditions(given["KeyConditions"]))
     return _translate(operation, given) if given else _NO_EXPRESSIONS
 
 

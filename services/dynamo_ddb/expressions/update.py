@@ -30,17 +30,15 @@ _DIFFERENCES = ("DELETE", "set_delete")
 class Update:
     """Bound actions whose paths do not overlap.
 
-    `creates_item` says whether the update creates an absent item. `type_error` is the message for
-    an attribute of the wrong type.
+    `type_error` is the message for an attribute of the wrong type.
     """
 
-    def __init__(
-        self, actions: Sequence[Action], *, creates_item: bool = True, type_error: str = _WRONG_TYPE
-    ) -> None:
+    def __init__(self, actions: Sequence[Action], *, type_error: str = _WRONG_TYPE) -> None:
         self._actions = actions
         self._tree = build_path_tree([action.path for action in actions])
         self._type_error = type_error
-        self.creates_item = creates_item
+        self.creates_item = not actions or not all(map(_only_removes, actions))
+        """Whether the update creates an absent item."""
 
     def check_keys(self, schema: KeySchema) -> None:
         """Raise ValidationException if the update changes a key attribute of the table."""
@@ -55,13 +53,9 @@ class Update:
         updated: Item = _rewrite(self._tree, {"M": item}, self._compute_values(item))["M"]
         return updated
 
-    def select_old(self, old: Item) -> Item:
-        """Return the attributes for UPDATED_OLD."""
-        return project_item(self._tree, old)
-
-    def select_new(self, old: Item) -> Item:
-        """Return the attributes for UPDATED_NEW, given the item before the update."""
-        return project_item(self._tree, old, self._compute_values(old))
+    def select(self, item: Item) -> Item:
+        """Return the updated paths: UPDATED_OLD of the old item, UPDATED_NEW of the new one."""
+        return project_item(self._tree, item)
 
     def _compute_values(self, item: Item) -> list[Value | None]:
         calculator = _Calculator(item, self._type_error)
@@ -129,6 +123,11 @@ class _Calculator:
             members = [member for member in first if member not in removed]
             return {kind: members} if members else None
         raise ValidationException(self._type_error)
+
+
+def _only_removes(action: Action) -> bool:
+    operand = action.operand
+    return operand is None or (isinstance(operand, Call) and operand.name == "DELETE")
 
 
 def _rewrite(tree: PathTree, parent: Value | None, values: Sequence[Value | None]) -> Value:

@@ -1,7 +1,8 @@
 """BatchGetItem and BatchWriteItem. Each item succeeds or fails by itself."""
 
 import asyncio
-from collections.abc import Awaitable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
+from functools import partial
 from typing import TypeVar
 
 from dynamo_client import DynamoError, OutcomeUnknown, TransactionConflict, Unavailable
@@ -81,7 +82,8 @@ async def batch_write_item(context: Context, request: Members) -> Members:
     sources = [(name, entry) for name, entries in tables.items() for entry in entries]
     if len(sources) > WRITES_MAX:
         raise ValidationException("Too many items requested for the BatchWriteItem call")
-    planned = [_plan(await context.open_table(name, "write"), entry) for name, entry in sources]
+    builders = [(name, _parse_write(entry)) for name, entry in sources]
+    planned = [build(await context.open_table(name, "write")) for name, build in builders]
     _check_actions(context, planned)
 
     results = await _run_all(write.run() for write in planned)
@@ -115,14 +117,14 @@ def _get_request_items(request: Members, operation: str) -> Members:
     return tables
 
 
-def _plan(table: Table, entry: Members) -> writes.Write:
+def _parse_write(entry: Members) -> Callable[[Table], writes.Write]:
     if len(entry) != 1:
         raise ValidationException(
             "A WriteRequest must contain exactly one of PutRequest and DeleteRequest"
         )
     if "PutRequest" in entry:
-        return writes.build_put(table, writes.parse_item(entry["PutRequest"]["Item"]))
-    return writes.build_delete(table, normalize_item(entry["DeleteRequest"]["Key"]))
+        return partial(writes.build_put, item=writes.parse_item(entry["PutRequest"]["Item"]))
+    return partial(writes.build_delete, key=normalize_item(entry["DeleteRequest"]["Key"]))
 
 
 def _check_actions(context: Context, actions: Sequence[Read | writes.Write]) -> None:

@@ -60,7 +60,7 @@ async def delete_table(context: Context, request: Members) -> Members:
         info = await context.catalog.transactions.drop_table(name, check=check)
     except UnknownTable:
         raise build_not_found(name) from None
-    return {"TableDescription": {**description.describe_table(info), "TableStatus": "DELETING"}}
+    return {"TableDescription": description.describe_deleted_table(info)}
 
 
 async def list_tables(context: Context, request: Members) -> Members:

@@ -115,7 +115,7 @@ async def read_atomically(context: Context, request: Members, reads: Sequence[Re
 
 def check_transaction_size(size: int) -> None:
     if size > TRANSACTION_BYTES_MAX:
-        raise ValidationException("Transaction request cannot be larger than 4 MB")
+        raise ValidationException("Transaction payload size cannot exceed 4MB")
 
 
 _BUILDERS: dict[str, Callable[[Table, Item, writes.Guard | None], Write]] = {
@@ -139,17 +139,14 @@ def _build_read(table: Table, key: Item, select: Callable[[Item], Item] | None) 
 
 
 def _build_all(builders: Sequence[Callable[[], ActionT]]) -> list[ActionT]:
-    """An action that does not fit its table's schema cancels the transaction."""
+    """The first action that does not fit its table's schema cancels the transaction."""
     actions: list[ActionT] = []
-    reasons: list[Exception | None] = []
-    for build in builders:
+    for position, build in enumerate(builders):
         try:
             actions.append(build())
-            reasons.append(None)
         except ValidationException as error:
-            reasons.append(error)
-    if any(reasons):
-        raise _build_cancellation(reasons)
+            reasons = [error if each == position else None for each in range(len(builders))]
+            raise _build_cancellation(reasons) from None
     return actions
 
 

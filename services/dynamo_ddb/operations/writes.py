@@ -38,14 +38,10 @@ class Write(NamedTuple):
         """Return what `ReturnValues` asks for."""
         if return_values == "NONE":
             return None
-        if return_values == "ALL_OLD" or return_values == "ALL_NEW":
-            item: Item | None = written.old if return_values == "ALL_OLD" else written.new
+        item: Item | None = written.old if return_values.endswith("OLD") else written.new
+        if item is None or return_values.startswith("ALL"):
             return item
-        if self.update is None:
-            return None
-        if return_values == "UPDATED_OLD":
-            return self.update.select_old(written.old or self.key)
-        return self.update.select_new(written.old or self.key)
+        return None if self.update is None else self.update.select(item)
 
 
 def parse_item(raw: object) -> Item:

@@ -42,6 +42,8 @@ class TableDefinition(msgspec.Struct, frozen=True, tag_field="api", tag="dynamod
     counted_ms: int = 0
     statistics: dict[str, Statistics] = {}
     """By index name; the empty name is the table."""
+    switched_ms: int = 0
+    """When UpdateTable last set billing per request, or 0."""
 
     @property
     def attribute_types(self) -> dict[str, str]:

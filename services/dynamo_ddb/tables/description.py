@@ -24,7 +24,7 @@ def describe_table(info: TableInfo) -> dict[str, Any]:
     description = {
         "TableName": info.name,
         "TableArn": build_arn(info.name),
-        "TableId": str(UUID(info.id)),
+        "TableId": str(UUID(info.id, version=4)),
         "TableStatus": "UPDATING" if is_updating and info.state == "active" else info.state.upper(),
         "CreationDateTime": info.created_ms / 1000,
         "KeySchema": describe_keys(table.keys),
@@ -34,9 +34,7 @@ def describe_table(info: TableInfo) -> dict[str, Any]:
         ],
         "ProvisionedThroughput": _describe_throughput(table.throughput),
         "WarmThroughput": _describe_warm_throughput(table.throughput),
-        "BillingModeSummary": {
-            "BillingMode": "PROVISIONED" if table.throughput else "PAY_PER_REQUEST"
-        },
+        "BillingModeSummary": _describe_billing(info, table),
         "ItemCount": statistics.items,
         "TableSizeBytes": statistics.bytes,
         "DeletionProtectionEnabled": table.is_protected,
@@ -53,6 +51,13 @@ def describe_table(info: TableInfo) -> dict[str, Any]:
         description["LatestStreamLabel"] = format_stream_label(info.logs[-1])
         description["LatestStreamArn"] = build_stream_arn(info.logs[-1])
     return description
+
+
+def describe_deleted_table(info: TableInfo) -> dict[str, Any]:
+    """Return the description in DeleteTable's response, which has no schema."""
+    omitted = "CreationDateTime", "KeySchema", "AttributeDefinitions", "SecondaryIndexes"
+    kept = {name: each for name, each in describe_table(info).items() if not name.endswith(omitted)}
+    return {**kept, "TableStatus": "DELETING"}
 
 
 def describe_keys(keys: Keys) -> list[dict[str, str]]:
@@ -93,6 +98,13 @@ def _describe_index(
         if index.name in info.building:
             description.update(IndexStatus="CREATING", Backfilling=True)
     return description
+
+
+def _describe_billing(info: TableInfo, table: TableDefinition) -> dict[str, Any]:
+    if table.throughput:
+        return {"BillingMode": "PROVISIONED"}
+    since_s = (table.switched_ms or info.created_ms) / 1000
+    return {"BillingMode": "PAY_PER_REQUEST", "LastUpdateToPayPerRequestDateTime": since_s}
 
 
 def _describe_throughput(throughput: Throughput | None) -> dict[str, int]:

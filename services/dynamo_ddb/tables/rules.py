@@ -1,5 +1,7 @@
 """Turns CreateTable and UpdateTable requests into definitions, by DynamoDB's rules."""
 
+import re
+import time
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from typing import Any
@@ -20,6 +22,8 @@ PROJECTED_ATTRIBUTES_MAX = 100
 TAGS_MAX = 50
 
 Members = Mapping[str, Any]
+
+_TAG = re.compile(r"[\w\s+=.:/@-]*")
 
 
 def define_table(request: Members) -> TableDefinition:
@@ -58,15 +62,18 @@ def define_table(request: Members) -> TableDefinition:
 
 def change_table(old: TableDefinition, request: Members) -> TableDefinition:
     """Return the table after an UpdateTable request. Raises DynamoDBError."""
-    if not request.keys() - {"TableName", "AttributeDefinitions"}:
+    given = {name for name, value in request.items() if value != []}
+    if not given - {"TableName", "AttributeDefinitions"}:
         raise ValidationException(
             "At least one of ProvisionedThroughput, BillingMode, UpdateStreamEnabled, "
-            "GlobalSecondaryIndexUpdates or SSESpecification or ReplicaUpdates is required"
+            "GlobalSecondaryIndexUpdates or SSESpecification or ReplicaUpdates is required "
+            "in UpdateTable"
         )
     mode = "PAY_PER_REQUEST" if old.throughput is None else "PROVISIONED"
     table = replace(old, throughput=_choose_throughput(request, old.throughput, mode))
-    if table.throughput is None:
-        table = replace(table, indexes=tuple(replace(i, throughput=None) for i in table.indexes))
+    if table.throughput is None and old.throughput is not None:
+        indexes = tuple(replace(index, throughput=None) for index in table.indexes)
+        table = replace(table, indexes=indexes, switched_ms=time.time_ns() // 1_000_000)
     if "StreamSpecification" in request:
         view = _parse_stream_view(request["StreamSpecification"])
         if (view is None) == (old.stream_view is None):
@@ -90,6 +97,11 @@ def add_tags(old: Mapping[str, str], added: Sequence[Members]) -> dict[str, str]
         raise ValidationException("Duplicate Tag Keys provided as input")
     if any(key.lower().startswith("aws:") for key in new):
         raise invalid_parameter("Tag keys must not start with the reserved prefix aws:")
+    for text in (*new, *new.values()):
+        if not _TAG.fullmatch(text):
+            raise invalid_parameter(
+                f"The tag text {text!r} may contain only letters, digits, spaces and +-=._:/@"
+            )
     if len(tags := {**old, **new}) > TAGS_MAX:
         raise invalid_parameter(f"Number of Tags exceed the limit of {TAGS_MAX}")
     return tags
@@ -139,10 +151,12 @@ def _parse_stream_view(specification: Members) -> str | None:
 
 def _parse_attribute_types(request: Members) -> dict[str, str]:
     definitions = request.get("AttributeDefinitions", ())
-    types = {each["AttributeName"]: each["AttributeType"] for each in definitions}
-    if len(types) < len(definitions):
-        raise invalid_parameter("Duplicate AttributeName in AttributeDefinitions")
-    return types
+    for name, count in Counter(each["AttributeName"] for each in definitions).items():
+        if count > 1:
+            raise invalid_parameter(
+                f"Cannot have two attributes with the same name; duplicate: {name}"
+            )
+    return {each["AttributeName"]: each["AttributeType"] for each in definitions}
 
 
 def _parse_keys(elements: Sequence[Members], types: Mapping[str, str]) -> Keys:
@@ -236,7 +250,9 @@ def _check_local_index(index: IndexDefinition, table_keys: Keys) -> None:
 def _change_indexes(table: TableDefinition, request: Members) -> TableDefinition:
     updates = request.get("GlobalSecondaryIndexUpdates", ())
     if any(len(update) != 1 for update in updates):
-        raise invalid_parameter("One of Create, Update or Delete is required per index update")
+        raise invalid_parameter(
+            "A GlobalSecondaryIndexUpdate needs one of Create, Update or Delete"
+        )
     actions = [action for update in updates for action in update.items()]
     if len({index["IndexName"] for _, index in actions}) < len(actions):
         raise invalid_parameter(
@@ -250,14 +266,16 @@ def _change_indexes(table: TableDefinition, request: Members) -> TableDefinition
     types = _parse_attribute_types(request)
     for name, existing in table.attribute_types.items():
         if types.get(name, existing) != existing:
-            raise invalid_parameter(f"Cannot change the type of attribute {name} from {existing}")
+            raise invalid_parameter(
+                f"Attribute {name} has the type {existing} and cannot be redefined"
+            )
     indexes = {index.name: index for index in table.indexes}
     for action, index in actions:
         name = index["IndexName"]
         if action == "Create":
             if name in indexes:
                 raise ValidationException("Attempting to create an index which already exists")
-            indexes[name] = _parse_index(index, {**table.attribute_types, **types}, True)
+            indexes[name] = _parse_index(index, types, True)
         elif name not in indexes or not indexes[name].is_global:
             raise ResourceNotFoundException(
                 f"Requested resource not found: Index: {name} not found"

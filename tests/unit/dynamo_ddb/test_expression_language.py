@@ -70,8 +70,8 @@ def test_an_update_reads_the_old_item_and_reports_its_paths() -> None:
     assert update
     changed = {"n": VALUES[":2"], "m": {"M": {"a": VALUES[":1"]}}, "z": VALUES[":2"]}
     assert update.apply(ITEM) == {"s": ITEM["s"], "l": ITEM["l"], **changed}
-    assert update.select_new(ITEM) == changed
-    assert update.select_old(ITEM) == {"n": ITEM["n"], "t": ITEM["t"]}
+    assert update.select(update.apply(ITEM)) == changed
+    assert update.select(ITEM) == {"n": ITEM["n"], "t": ITEM["t"]}
 
 
 @pytest.mark.parametrize(

@@ -238,3 +238,44 @@ def test_statements_fail_alone_in_a_batch_and_together_in_a_transaction(
         ddb.execute_transaction(TransactStatements=inserts("p3", "p2"))
     found = ddb.execute_statement(Statement=f"SELECT * FROM \"{plain}\" WHERE pk IN ['p2', 'p3']")
     assert found["Items"] == [wire(pk="p2")]
+
+
+def test_key_conditions_alone_may_accompany_expressions(ddb: Client, orders: str) -> None:
+    keys = {"pk": {"ComparisonOperator": "EQ", "AttributeValueList": [{"S": "a"}]}}
+    request = {"TableName": orders, "KeyConditions": keys, "ProjectionExpression": "sk"}
+    found = ddb.query(**request, FilterExpression="attribute_exists(product)")["Items"]
+    assert found == [wire(sk=sk) for sk in range(-2, 8, 2)]
+    for mixed in ({"QueryFilter": keys}, {"KeyConditionExpression": "pk = a"}):
+        with refused("ValidationException", "both expression and non-expression"):
+            ddb.query(**request, **mixed)
+
+
+def test_an_update_that_only_removes_creates_no_item(ddb: Client, plain: str) -> None:
+    target = {"TableName": plain, "Key": wire(pk="never")}
+    response = ddb.update_item(
+        **target,
+        UpdateExpression="REMOVE a, b.c DELETE d :d",
+        ExpressionAttributeValues={":d": {"NS": ["1"]}},
+        ReturnValues="ALL_NEW",
+    )
+    assert "Attributes" not in response
+    assert "Item" not in ddb.get_item(**target)
+
+
+def test_updated_new_reads_its_paths_in_the_new_item(ddb: Client, plain: str) -> None:
+    ddb.put_item(TableName=plain, Item={**wire(pk="list"), "l": {"L": [{"S": "a"}, {"S": "b"}]}})
+    response = ddb.update_item(
+        TableName=plain,
+        Key=wire(pk="list"),
+        UpdateExpression="REMOVE l[0] SET l[9] = pk",
+        ReturnValues="UPDATED_NEW",
+    )
+    assert response["Attributes"] == {"l": {"L": [{"S": "b"}]}}
+
+
+def test_the_first_invalid_part_of_a_request_is_reported(ddb: Client, plain: str) -> None:
+    puts = [{"Put": {"TableName": plain, "Item": wire(pk=key)}} for key in ("valid", 1, 2)]
+    with refused("TransactionCanceledException", "[None, ValidationError, None]"):
+        ddb.transact_write_items(TransactItems=puts)
+    with refused("ValidationException", "numeric value"):
+        ddb.batch_write_item(RequestItems={"absent": [{"PutRequest": {"Item": {"a": {"N": "x"}}}}]})

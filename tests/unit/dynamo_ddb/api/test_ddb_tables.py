@@ -218,3 +218,22 @@ def test_unsupported_features_are_off_or_refused_by_name(ddb: Client, endpoint: 
         ddb.create_backup(TableName=table, BackupName="backup")
     with refused("ValidationException", "ReplicaUpdates"):
         ddb.update_table(TableName=table, ReplicaUpdates=[{"Create": {"RegionName": "other"}}])
+
+
+def test_billing_has_a_time_and_a_deleted_table_no_schema(ddb: Client) -> None:
+    units = {"ReadCapacityUnits": 1, "WriteCapacityUnits": 1}
+    table = create_table(ddb, BillingMode="PROVISIONED", ProvisionedThroughput=units)
+    switched = ddb.update_table(TableName=table, BillingMode="PAY_PER_REQUEST")["TableDescription"]
+    billing = switched["BillingModeSummary"]
+    assert billing["LastUpdateToPayPerRequestDateTime"] > switched["CreationDateTime"]
+    deleted = ddb.delete_table(TableName=table)["TableDescription"]
+    assert (deleted["BillingModeSummary"], "KeySchema" in deleted) == (billing, False)
+
+
+def test_incomplete_index_updates_and_odd_tags_are_refused(ddb: Client) -> None:
+    table = create_table(ddb, Tags=[{"Key": "größe/x", "Value": "a@b.c +-=_:"}])
+    for updates in ([], [{"Create": build_index("undeclared", "pk")}]):
+        with refused("ValidationException"):
+            ddb.update_table(TableName=table, GlobalSecondaryIndexUpdates=updates)
+    with refused("ValidationException", "may contain only"):
+        create_table(ddb, Tags=[{"Key": "a", "Value": "100%"}])
