@@ -2,11 +2,13 @@
 
 import asyncio
 import json
+from functools import partial
 from pathlib import Path
 from random import SystemRandom
 from typing import Annotated
 
 import typer
+from rich.console import Console
 from rich.table import Table
 
 from dynamo_bench.chaos.report import MARKS
@@ -65,6 +67,14 @@ def shoppers(
         bool,
         typer.Option("--climb/--no-climb", help="Find the highest rate that meets the targets."),
     ] = True,
+    baseline: Annotated[
+        Path | None,
+        typer.Option(
+            exists=True,
+            dir_okay=False,
+            help="Then measure this dynamo-shop of another installation, and print the ratio.",
+        ),
+    ] = None,
     directory: Directory = None,
     as_json: AsJson = False,
 ) -> None:
@@ -74,11 +84,31 @@ def shoppers(
     """
     out, facts = terminal.create_console(stderr=as_json), machine_facts()
     plan = latency.LatencyPlan(rate, seconds, climb)
-    results = asyncio.run(
-        latency.measure(plan, directory, lambda text: out.print(text, style="dim"))
-    )
+
+    def measure(executable: Path | None) -> list[latency.RateResult]:
+        log = partial(out.print, style="dim")
+        return asyncio.run(latency.measure(plan, directory, log, executable))
+
+    results = measure(None)
     terminal.show_stats(out, results[0].stats)
     terminal.show_checks(out, results[0].checks())
+    best = _show_rates(out, results)
+    report: dict[str, object] = {"machine": facts, "cells": list(map(_result_json, results))}
+    if baseline is not None:
+        out.print(f"baseline: {baseline}", markup=False)
+        others = measure(baseline)
+        report["baseline_cells"] = list(map(_result_json, others))
+        if other_best := _show_rates(out, others):
+            out.print(f"{best / other_best:.2f} times the baseline's rate")
+    facts["load_average_after"] = load_average()
+    terminal.show_facts(out, facts)
+    if as_json:
+        typer.echo(json.dumps(report))
+    raise typer.Exit(0 if results[0].holds else 1)
+
+
+def _show_rates(out: Console, results: list[latency.RateResult]) -> float:
+    """Print a row per rate; return the highest that met the targets, or 0."""
     table = Table(
         *terminal.numeric_columns("actions/s", "checkout p99 ms", "add p99 ms", "failed"), "holds"
     )
@@ -86,15 +116,9 @@ def shoppers(
         p99s = [str(result.stats[action].p99_ms) for action in ("checkout", "add")]
         table.add_row(f"{result.rate:.0f}", *p99s, str(result.failed), MARKS[result.holds])
     out.print(table)
-    if best := max((result.rate for result in results if result.holds), default=None):
+    if best := max((result.rate for result in results if result.holds), default=0):
         out.print(f"targets met up to {best:.0f} actions per second, {best / 10:.0f} checkouts")
-    facts["load_average_after"] = load_average()
-    terminal.show_facts(out, facts)
-    if as_json:
-        typer.echo(
-            json.dumps({"machine": facts, "cells": [_result_json(result) for result in results]})
-        )
-    raise typer.Exit(0 if results[0].holds else 1)
+    return best
 
 
 def boutique(

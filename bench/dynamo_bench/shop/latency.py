@@ -59,12 +59,15 @@ class RateResult(NamedTuple):
 
 
 async def measure(
-    plan: LatencyPlan, directory: Path | None, log: Callable[[str], None]
+    plan: LatencyPlan,
+    directory: Path | None,
+    log: Callable[[str], None],
+    executable: Path | None = None,
 ) -> list[RateResult]:
     """Return results in measurement order, starting at `plan.rate`. Raises CannotMeasure."""
     log("starting the shop")
     async with (
-        ShopProcess(directory=directory) as shop,
+        ShopProcess(directory=directory, executable=executable) as shop,
         channel(shop.facts["shop"]) as services,
         channel(shop.facts["vault"]) as vault,
     ):

@@ -15,7 +15,7 @@ from dynamo_bench.harness.cluster import CannotMeasure, free_base_port, wait_unt
 NODES = ("n1", "n2", "n3")
 FIRST_NODE = -500
 """The first store node's port, relative to the services' port."""
-PORT_GROUPS, PORTS_EACH = (0, 100, 200, 400, 500), 10
+PORT_GROUPS, PORTS_EACH = (0, 100, 200, 400, 500), 11
 START_TIMEOUT_S = 120.0
 STOP_TIMEOUT_S = 60.0
 ATTEMPTS = 5
@@ -26,8 +26,14 @@ PORT_CONFLICT_MESSAGES = ("is in use", "cannot be used for")
 class ShopProcess:
     """A supervised shop. Leaving the context stops it and deletes its data."""
 
-    def __init__(self, *options: str, directory: Path | None = None) -> None:
-        """Pass `options` to `up`, and keep the temporary data under `directory`."""
+    def __init__(
+        self, *options: str, directory: Path | None = None, executable: Path | None = None
+    ) -> None:
+        """Pass `options` to `up`, and keep the temporary data under `directory`.
+
+        `executable` is the `dynamo-shop` of another installation.
+        """
+        self._command = [str(executable)] if executable else python_command("dynamo_shop")
         self._options, self._parent = options, directory
         self._process: ChildProcess | None = None
         self.facts: dict[str, Any] = {}
@@ -87,7 +93,7 @@ class ShopProcess:
         port = free_base_port(PORT_GROUPS, PORTS_EACH) - FIRST_NODE
         ready_file = self._path / "ready.json"
         options = ["--port", str(port), "--data", str(self._path / "data"), *self._options]
-        command = python_command("dynamo_shop", "up", "--ready-file", str(ready_file), *options)
+        command = [*self._command, "up", "--ready-file", str(ready_file), *options]
         self._process = ChildProcess(tie_to_parent(command))
         try:
             self.facts = await wait_until_ready(self._process, ready_file, START_TIMEOUT_S)
