@@ -48,9 +48,10 @@ class TableLookup:
             async with asyncio.timeout(LOOKUP_TIMEOUT_MS / 1000):
                 await asyncio.gather(*map(poll, self._responsive_links()))
 
-    async def refresh(self) -> None:
-        """Adopt the newest view that any responsive node has."""
-        await asyncio.gather(*map(self._fetch, self._responsive_links()))
+    async def refresh(self) -> bool:
+        """Adopt the newest view that any responsive node has; return whether any replied."""
+        views = await asyncio.gather(*map(self._fetch, self._responsive_links()))
+        return any(view is not None for view in views)
 
     def refresh_if_stale(self) -> None:
         """Refresh without `await`, if a new epoch is announced or unread data may announce one.

@@ -7,7 +7,7 @@ from datetime import timedelta
 from random import Random
 from typing import TYPE_CHECKING, TypeVar
 
-from dynamo.errors import DynamoError, Failure, InvalidRequest, Overloaded, Unavailable
+from dynamo.errors import Code, DynamoError, Failure, InvalidRequest, Overloaded, Unavailable
 from dynamo.messages.strong import STRONG_COUNT, STRONG_GET
 from dynamo.model.keys import item_key, partition_of_key, table_bounds
 from dynamo.model.ranges import decode_cursor, encode_cursor
@@ -61,6 +61,7 @@ class ClusterStore(Store):
         self._is_supported = False
         self._refreshing = asyncio.Lock()
         self._refreshes_started = self._refreshes_done = 0
+        self._had_reply = False
 
     def now_ms(self) -> float:
         return self._router.calls.now_ms()
@@ -87,7 +88,9 @@ class ClusterStore(Store):
     async def find_table(self, name: str, *, refresh: bool = False) -> int | None:
         if refresh or name not in self._router.view.by_name:
             self._router.calls.require_usable()
-            await self._refresh_view()
+            if not await self._refresh_view() and name not in self._router.view.by_name:
+                problem = f"no node replied when asked for the table {name}; retry"
+                raise Failure(Code.NOT_SERVING, problem).error()
         table = self._router.view.by_name.get(name)
         return None if table is None else table.id
 
@@ -200,14 +203,15 @@ class ClusterStore(Store):
             deadline_ms,
         )
 
-    async def _refresh_view(self) -> None:
-        """Wait for a refresh that starts after this call. Concurrent callers share it."""
+    async def _refresh_view(self) -> bool:
+        """Share a refresh that starts after this call; return whether any node replied."""
         started = self._refreshes_started
         async with self._refreshing:
             if self._refreshes_done <= started:
                 self._refreshes_started += 1
-                await self._lookup.refresh()
+                self._had_reply = await self._lookup.refresh()
                 self._refreshes_done = self._refreshes_started
+            return self._had_reply
 
     async def _query(
         self, id: int, selection: SortRange, cursor: bytes | None, limit: int, deadline_ms: float
