@@ -6,6 +6,7 @@ from rich.console import Console
 from rich.table import Table
 from rich.text import Text
 
+from dynamo_bench.chaos.checks.verdicts import Verdict
 from dynamo_bench.chaos.load.windows import ChangeStats, FaultStats, Window
 from dynamo_bench.chaos.plan import ChaosPlan, ChaosResult
 from dynamo_bench.reports.terminal import numeric_columns
@@ -25,8 +26,7 @@ def show(out: Console, outcome: ChaosResult) -> None:
     for message in _summarize(outcome):
         out.print(message, soft_wrap=True)
     out.print()
-    for verdict in outcome.verdicts:
-        out.print(MARKS[verdict.holds], f" {verdict.claim}: {verdict.because}", soft_wrap=True)
+    show_verdicts(out, outcome.verdicts)
     for message, count in outcome.totals.messages.most_common(SHOWN_MAX):
         out.print(Text("  failed", "bold red"), f"{count:,} × {message}", soft_wrap=True)
     violations = outcome.check_result.violations
@@ -34,6 +34,11 @@ def show(out: Console, outcome: ChaosResult) -> None:
         out.print(Text("  violation", "bold red"), violation, soft_wrap=True)
     if len(violations) > SHOWN_MAX:
         out.print(f"  and {len(violations) - SHOWN_MAX:,} more", soft_wrap=True)
+
+
+def show_verdicts(out: Console, verdicts: Sequence[Verdict]) -> None:
+    for claim, holds, because in verdicts:
+        out.print(MARKS[holds], Text(f" {claim}: {because}"), soft_wrap=True)
 
 
 def _summarize(outcome: ChaosResult) -> list[str]:

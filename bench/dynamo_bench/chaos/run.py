@@ -7,10 +7,10 @@ import asyncio
 import shutil
 import tempfile
 import time
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import AsyncExitStack
 from pathlib import Path
-from typing import Any
+from typing import Any, TypeVar
 
 from dynamo_bench.chaos.ballast import Ballast
 from dynamo_bench.chaos.checks.audit import Auditor, ReplicaRead
@@ -32,6 +32,8 @@ from dynamo_bench.chaos.security import ClusterSecrets, client_environment
 from dynamo_bench.harness.clients import ClientProcesses
 from dynamo_bench.harness.cluster import free_base_port
 
+T = TypeVar("T")
+
 LOAD = "dynamo_bench.chaos.load.process"
 LOAD_SHARE = 0.3
 """Default load as a fraction of the measured capacity."""
@@ -52,10 +54,19 @@ EXTENSION_S = 5.0
 
 async def run(plan: ChaosPlan, log: Log) -> ChaosResult:
     """Run the plan, reporting progress to `log`. Raises CannotMeasure."""
-    directory = Path(tempfile.mkdtemp(prefix="dynamo-chaos-", dir=plan.directory))
+    return await run_in_temporary_directory(
+        plan.directory, lambda directory, stack: ChaosRun(plan, log, directory).execute(stack)
+    )
+
+
+async def run_in_temporary_directory(
+    parent: Path | None, execute: Callable[[Path, AsyncExitStack], Awaitable[T]]
+) -> T:
+    """Run `execute`, unwind its stack and delete its directory. Raises its first error."""
+    directory = Path(tempfile.mkdtemp(prefix="dynamo-chaos-", dir=parent))
     try:
         async with AsyncExitStack() as stack:
-            return await ChaosRun(plan, log, directory).execute(stack)
+            return await execute(directory, stack)
     except BaseExceptionGroup as errors:
         raise _first_error(errors) from None
     finally:

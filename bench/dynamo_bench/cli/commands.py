@@ -18,6 +18,7 @@ from dynamo_bench.baseline.history import append_run
 from dynamo_bench.baseline.load import Load
 from dynamo_bench.baseline.targets import WORKLOADS, BenchCase
 from dynamo_bench.chaos.command import chaos
+from dynamo_bench.chaos.dynamodb.command import chaos_dynamodb
 from dynamo_bench.cli.options import Directory, Json, ValueBytes
 from dynamo_bench.harness.cluster import Cluster
 from dynamo_bench.harness.connection import open_loads
@@ -72,7 +73,7 @@ SECTIONS = {
     "Benchmark large data": ("cold", "large"),
     "Compare performance": ("compare", "yardstick", "history", "peers", "grpc", "sync", "dynamodb"),
     "Benchmark the shop": ("shop", "shoppers", "boutique", "search"),
-    "Inject faults": ("chaos", "chaos-shop"),
+    "Inject faults": ("chaos", "chaos-dynamodb", "chaos-shop"),
     "Verify with real invoices": ("data", "replay", "retail", "dynamodb-retail", "shop-year"),
 }
 
@@ -87,6 +88,7 @@ app = typer.Typer(
 )
 
 app.command()(chaos)
+app.command()(chaos_dynamodb)
 app.command()(retail)
 app.command()(history)
 app.command()(grpc)

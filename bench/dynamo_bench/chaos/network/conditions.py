@@ -1,4 +1,4 @@
-"""The injected state of every link. All clients count as one endpoint, `clients`."""
+"""The injected state of every link. By default, all clients count as one endpoint, `clients`."""
 
 from collections.abc import Callable, Iterable
 
@@ -14,6 +14,8 @@ class NetworkConditions:
         self._nodes = (*nodes, CLIENTS)
         self._links = {(a, b): LinkState() for a in self._nodes for b in self._nodes if a != b}
         self.changed: Callable[[], None] = lambda: None
+        self.endpoints: dict[str, str] = {}
+        """The endpoints of the clients that are exceptions, by the name in their handshake."""
 
     def link(self, sender: str, receiver: str) -> LinkState:
         """Return the state of one direction; links of unknown endpoints are always healthy."""

@@ -123,8 +123,8 @@ class ProxiedConnection:
         return self.far if secrets is None else secrets.dial_as(self.near.identity(), self.far)
 
     async def _dial(self, hello: Hello) -> None:
-        dialer = CLIENTS if hello.role == "client" else hello.name
-        conditions = self._proxy.conditions
+        conditions, is_client = self._proxy.conditions, hello.role == "client"
+        dialer = conditions.endpoints.get(hello.name, CLIENTS) if is_client else hello.name
         to, back = conditions.link(dialer, self._node), conditions.link(self._node, dialer)
         if to.cut or back.cut:
             self.abort()

@@ -1,0 +1,1 @@
+"""`dynamo-bench chaos-dynamodb`: the transaction workload through real gateways and nodes."""

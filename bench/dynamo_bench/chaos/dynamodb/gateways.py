@@ -1,0 +1,86 @@
+"""`dynamo-ddb serve` processes that can be killed, paused and cut off from the nodes."""
+
+import asyncio
+import os
+from collections.abc import Sequence
+from signal import SIGCONT, SIGKILL, SIGSTOP
+
+from dynamo.process.child import ChildProcess, python_command, tie_to_parent
+from dynamo_bench.chaos.network.conditions import NetworkConditions
+from dynamo_bench.chaos.nodes import START_TIMEOUT_S, NodeGroup
+from dynamo_bench.harness.cluster import CannotMeasure
+from dynamo_bench.harness.http import fetch_page
+
+DURATIONS_S = {
+    "kill": (0.0, 0.5),
+    "short pause": (0.05, 0.5),
+    "long pause": (2.5, 7.0),
+    "partition": (1.5, 4.0),
+}
+"""A long pause outlasts the catalog's lease, an intent's, and sometimes a request's deadline."""
+POLL_S = 0.1
+
+
+class GatewayProcess:
+    """One gateway across restarts; `name` is its endpoint in the network conditions."""
+
+    def __init__(
+        self, name: str, port: int, nodes: NodeGroup, conditions: NetworkConditions
+    ) -> None:
+        self.name, self.port, self._nodes, self._conditions = name, port, nodes, conditions
+        self._process: ChildProcess | None = None
+        self.errors: list[str] = []
+        """Output lines that report an exception."""
+
+    async def start(self) -> None:
+        """Start it, again while the nodes are unreachable. Raises CannotMeasure."""
+        try:
+            async with asyncio.timeout(START_TIMEOUT_S):
+                while await fetch_page("127.0.0.1", self.port, "/health", None) is None:
+                    if self._process is None or self._process.status is not None:
+                        self._spawn(self._nodes.seeds)
+                    await asyncio.sleep(POLL_S)
+        except TimeoutError:
+            output = self._process.output_tail() if self._process else ""
+            raise CannotMeasure(f"{self.name} failed to start:\n{output}") from None
+
+    async def kill(self) -> None:
+        if self._process is not None:
+            self._process.signal(SIGKILL)
+            await self._process.wait()
+
+    async def suffer(self, kind: str, seconds: float) -> None:
+        """Undergo one fault from its beginning to its end."""
+        assert self._process is not None, "the gateway was never started"
+        if self._process.status is not None:
+            raise CannotMeasure(f"{self.name} has exited:\n{self._process.output_tail()}")
+        if kind == "kill":
+            await self.kill()
+            await asyncio.sleep(seconds)
+            await self.start()
+        elif kind == "partition":
+            self._hold_links(is_held=True)
+            await asyncio.sleep(seconds)
+            self._hold_links(is_held=False)
+        else:
+            self._process.signal(SIGSTOP)
+            await asyncio.sleep(seconds)
+            self._process.signal(SIGCONT)
+
+    def _spawn(self, seeds: Sequence[str]) -> None:
+        options = ("--seeds", ",".join(seeds), "--port", str(self.port))
+        self._process = ChildProcess(
+            tie_to_parent(python_command("dynamo_ddb", "serve", *options)),
+            on_stderr=self._note_error,
+            env={name: text for name, text in os.environ.items() if not name.startswith("DYNAMO_")},
+        )
+        self._conditions.endpoints[f"python {self._process.pid}"] = self.name
+
+    def _note_error(self, line: str) -> None:
+        if "Traceback" in line:
+            self.errors.append(line)
+
+    def _hold_links(self, *, is_held: bool) -> None:
+        for link in self._conditions.between(self.name, self._nodes.by_name):
+            link.held = is_held
+        self._conditions.changed()

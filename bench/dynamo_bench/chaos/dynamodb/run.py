@@ -1,0 +1,152 @@
+"""Orchestrates a run. Node faults follow the schedule, and gateway faults overlap them.
+
+start ─▶ load and faults, with a new index and a new stream ─▶ heal ─▶ sweep ─▶ check
+"""
+
+import asyncio
+import time
+from collections import Counter
+from contextlib import AsyncExitStack
+from itertools import count
+from pathlib import Path
+from random import Random
+from typing import NamedTuple
+
+import aiohttp
+
+from dynamo_bench.chaos.ballast import Ballast
+from dynamo_bench.chaos.checks.audit import Auditor
+from dynamo_bench.chaos.checks.verdicts import Verdict
+from dynamo_bench.chaos.dynamodb.api import DynamoDbGateway
+from dynamo_bench.chaos.dynamodb.gateways import DURATIONS_S, GatewayProcess
+from dynamo_bench.chaos.faults import FaultInjector
+from dynamo_bench.chaos.network.addresses import LISTEN_OFFSET, PROXY_OFFSET, assign_addresses
+from dynamo_bench.chaos.network.conditions import CLIENTS, NetworkConditions
+from dynamo_bench.chaos.network.proxy import Proxy
+from dynamo_bench.chaos.nodes import GRPC, METRICS, NodeGroup
+from dynamo_bench.chaos.plan import Log
+from dynamo_bench.chaos.schedule import FaultSchedule, node_names
+from dynamo_bench.chaos.transactions.checks import check_history
+from dynamo_bench.chaos.transactions.history import TABLES, History
+from dynamo_bench.chaos.transactions.workload import Failed, Mix, Workload
+from dynamo_bench.harness.cluster import CannotMeasure, free_base_port
+from dynamo_client import TransactionConflict, Unavailable, connect
+
+NODES, GATEWAY_OFFSET = 3, 300
+GROUPS, CLIENTS_PER_ROUND, ROUND_S = 12, 4, 1.0
+"""Each round starts new clients on the next group, so a paused gateway cannot stall the load."""
+GATEWAY_GAP_S = 5.0
+"""The longest time between two faults of one gateway."""
+
+
+class Result(NamedTuple):
+    verdicts: list[Verdict]
+    faults: Counter[str]
+    requests: Counter[str]
+
+    @property
+    def holds(self) -> bool:
+        """Whether no check failed; inconclusive ones are accepted."""
+        return all(verdict.holds is not False for verdict in self.verdicts)
+
+
+class DynamoDbRun:
+    def __init__(self, schedule: FaultSchedule, gateways: int, directory: Path, log: Log) -> None:
+        self._schedule, self._log = schedule, log
+        joining = [name for fault in schedule.faults for name in fault.joining]
+        names = [*node_names(NODES), *joining]
+        offsets = (PROXY_OFFSET, LISTEN_OFFSET, GRPC, METRICS, GATEWAY_OFFSET)
+        base = free_base_port(offsets, max(len(names), gateways))
+        # A node that is cut off from CLIENTS is cut off from only the first gateway.
+        gateway_names = [CLIENTS, *(f"g{number}" for number in range(2, gateways + 1))]
+        conditions = NetworkConditions([*names, *gateway_names[1:]])
+        addresses = assign_addresses(names, base + PROXY_OFFSET, base + LISTEN_OFFSET)
+        ports = {name: (site.port, site.listen_port) for name, site in addresses.items()}
+        self._proxy, self._auditor = Proxy(conditions, ports), Auditor(addresses, [])
+        self._nodes = NodeGroup(directory, addresses, {}, joining=joining)
+        self._injector = FaultInjector(self._nodes, conditions, Ballast(directory), self._auditor)
+        self._gateways = [
+            GatewayProcess(name, port, self._nodes, conditions)
+            for port, name in enumerate(gateway_names, base + GATEWAY_OFFSET)
+        ]
+        self._faults, self._history = Counter[str](), History(GROUPS)
+        self._change_failures: list[str] = []
+        self._begin = 0.0
+
+    async def execute(self, stack: AsyncExitStack) -> Result:
+        """Raises CannotMeasure."""
+        for resource in (self._proxy, self._nodes, self._auditor):
+            await stack.enter_async_context(resource)
+        await self._auditor.refresh_ring()
+        for gateway in self._gateways:
+            stack.push_async_callback(gateway.kill)
+        await asyncio.gather(*(gateway.start() for gateway in self._gateways))
+        http = await stack.enter_async_context(
+            aiohttp.ClientSession(connector=aiohttp.TCPConnector(limit=0))
+        )
+        endpoints = [DynamoDbGateway(http, each.port, self._sweep) for each in self._gateways]
+        workload = Workload(endpoints, self._history, Random(self._schedule.seed), time.time)
+        try:
+            await workload.prepare()
+            await self._run_load_and_faults(workload)
+            self._log("reading the tables, indexes and streams")
+            final = await workload.read_final_state()
+        except* Failed as errors:
+            raise CannotMeasure(f"a request kept failing: {errors.exceptions[0]}") from None
+        self._log(f"checking {len(self._history.attempts):,} requests")
+        verdicts = await asyncio.to_thread(check_history, self._history, final)
+        return Result([*verdicts, self._check_health(workload)], self._faults, workload.counts)
+
+    def _check_health(self, workload: Workload) -> Verdict:
+        kinds = ("write", "write transaction", "read", "read transaction", "query")
+        problems = [f"no {kind} succeeded" for kind in kinds if not workload.counts[f"{kind} done"]]
+        problems += self._change_failures
+        problems += [line for gateway in self._gateways for line in gateway.errors]
+        claim = "requests succeed, ring changes finish, and no gateway logs an exception"
+        evidence = f"{self._faults['ring change']} ring changes"
+        return Verdict(claim, not problems, problems[0] if problems else evidence)
+
+    async def _run_load_and_faults(self, workload: Workload) -> None:
+        self._begin = time.monotonic()
+        async with asyncio.TaskGroup() as tasks:
+            node_faults = tasks.create_task(self._inject_node_faults())
+            for gateway in self._gateways:
+                tasks.create_task(self._inject_gateway_faults(gateway, workload))
+            tasks.create_task(workload.follow(0.2))
+            for round_ in count():
+                if node_faults.done():
+                    break
+                if round_ == int(self._schedule.seconds / ROUND_S / 6):
+                    tasks.create_task(workload.extend())
+                for _ in range(CLIENTS_PER_ROUND):
+                    tasks.create_task(workload.work(Mix(), round_ % GROUPS, ROUND_S))
+                await asyncio.sleep(ROUND_S)
+            workload.is_stopping = True
+
+    async def _inject_node_faults(self) -> None:
+        for fault in self._schedule.faults:
+            await asyncio.sleep(self._schedule.quiet_s)
+            self._log(f"{time.monotonic() - self._begin:6.1f} s  {fault.name}{fault.detail}")
+            injected = await self._injector.inject(fault)
+            self._faults[f"node {fault.kind}"] += 1
+            self._faults["ring change"] += len(injected.changes)
+            self._change_failures += [each.failure for each in injected.changes if each.failure]
+        await asyncio.sleep(self._schedule.quiet_s)
+
+    async def _inject_gateway_faults(self, gateway: GatewayProcess, workload: Workload) -> None:
+        rng, kinds = Random(f"{self._schedule.seed} {gateway.name}"), list[str]()
+        while True:
+            await asyncio.sleep(rng.uniform(0.2, 1.0) * GATEWAY_GAP_S)
+            if workload.is_stopping:
+                return
+            kinds = kinds or rng.sample([*DURATIONS_S], len(DURATIONS_S))
+            self._faults[f"gateway {(kind := kinds.pop())}"] += 1
+            await gateway.suffer(kind, rng.uniform(*DURATIONS_S[kind]))
+
+    async def _sweep(self) -> None:
+        try:
+            async with connect(*self._nodes.seeds, tls=False) as db:
+                for table in TABLES:
+                    await db.transactions.sweep(table)
+        except (Unavailable, TransactionConflict) as error:
+            raise Failed("unknown", str(error)) from None
