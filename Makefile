@@ -30,7 +30,7 @@ SECONDS_PER_CELL ?= 10
 # The tests start hundreds of processes, which start faster from bytecode.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: run wheel test test-all test-external test-fast test-upgrade test-lowest generate background check tidy types real virtual compiled compiled-if-possible test-compiled test-compiled-if-possible compiler javascript fuzz sim sim-shop chaos chaos-shop bench bench-shop bench-million paper peers kernel data protos clean
+.PHONY: run wheel test test-all test-external test-fast test-upgrade test-lowest generate background check tidy types real virtual compiled compiled-if-possible test-compiled test-compiled-if-possible compiler javascript fuzz sim sim-shop sim-transactions chaos chaos-dynamodb chaos-shop bench bench-shop bench-million paper peers kernel data protos clean
 
 run: $(RUNNABLE)
 	@$(BIN)/dynamo-node up --data data
@@ -112,6 +112,11 @@ sim-shop: $(INSTALLED)
 	SHOP_SEEDS=$(SEEDS) SHOP_SEED=$(SEED) $(BIN)/pytest -q $(if $(SEED),,-n 2) -k test_a_schedule \
 	    tests/simulation/test_shop_purchases.py tests/simulation/test_shop_stock.py
 
+# Transactional tables under client and node faults, 200 seeds. Fewer: SEEDS=20; one: SEED=42.
+sim-transactions: SEEDS = 200
+sim-transactions: $(INSTALLED)
+	PYTHONPATH=tests/support $(BIN)/python -m transaction_simulation $(if $(SEED),--first $(SEED) --seeds 1,--seeds $(SEEDS))
+
 # Benchmarks use the compiled core unless CORE=source.
 CORE ?= compiled
 MEASURED := $(if $(filter source,$(CORE)),$(INSTALLED),$(SHIPPED)/.built)
@@ -137,6 +142,10 @@ peers: $(MEASURED)
 # SECURE=1 turns on TLS, authorization and encryption at rest.
 chaos: $(INSTALLED)
 	$(BIN)/dynamo-bench chaos $(if $(SEED),--seed $(SEED)) $(if $(SECURE),--secure)
+
+# Transactions, indexes and streams through faulty DynamoDB gateways and nodes. Repeat with SEED=42.
+chaos-dynamodb: $(INSTALLED)
+	$(BIN)/dynamo-bench chaos-dynamodb $(if $(SEED),--seed $(SEED))
 
 # Buys the shop's whole stock while its processes are killed. Repeat with SEED=42.
 chaos-shop: $(INSTALLED)

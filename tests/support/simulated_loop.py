@@ -2,13 +2,17 @@
 
     dynamo_client ── socket pair ──▶ _Bridge ── simulated network ──▶ node
 
-The event loop uses simulated time, which advances only while every task is waiting.
+The event loop uses simulated time, which advances only while every task is waiting. Tasks and
+callbacks belong to the `ClientProcess` of their context, which can be paused or killed as a whole.
 """
 
 import asyncio
 import selectors
 import socket
+from collections import deque
 from collections.abc import Awaitable, Callable
+from contextvars import ContextVar, copy_context
+from types import SimpleNamespace
 from typing import Any, TypeVar
 
 import pytest
@@ -28,6 +32,29 @@ CLIENT = "c1"
 GRAIN_MS = 0.5
 AS_OVER_TCP = tuple(kind for kind in KINDS if kind not in ("duplication", "reordering"))
 """All fault kinds except those that TCP hides from a client."""
+
+
+class ClientProcess:
+    """A process on the client machine `name`. Code belongs to it by running in its `context`."""
+
+    def __init__(self, name: str) -> None:
+        self.name, self.is_dead, self.pauses = name, False, 0
+        self.held: list[asyncio.Handle] = []
+        self.context = copy_context()
+        self.context.run(_PROCESS.set, self)
+
+    def pause(self) -> None:
+        """SIGSTOP. Pauses may overlap."""
+        self.pauses += 1
+
+    def resume(self) -> None:
+        self.pauses -= 1
+        held, self.held = self.held, []
+        for handle in held:
+            asyncio.get_running_loop()._ready.append(handle)
+
+
+_PROCESS: ContextVar[ClientProcess | None] = ContextVar("process", default=None)
 
 
 class Simulation:
@@ -50,6 +77,9 @@ class Simulation:
         JITTER.seed(self.world.seed)
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr("os.urandom", self.world.rng("names of clients").randbytes)
+            clock = SimpleNamespace(monotonic=lambda: self.world.now / 1000)
+            for module in ("link", "sender"):
+                patch.setattr(f"dynamo.wire.{module}.time", clock)
             with asyncio.Runner(loop_factory=lambda: _Loop(self)) as runner:
                 return runner.run(self._connected(scenario))
 
@@ -92,9 +122,10 @@ class _Bridge:
         cluster = simulation.cluster
         (node,) = [each.name for each in cluster.config.nodes if each.port == port]
         process = cluster.accepting(node)
-        if process is None or not cluster.network.reaches(CLIENT, node):
+        client = _PROCESS.get() or ClientProcess(CLIENT)
+        if process is None or client.is_dead or not cluster.network.reaches(client.name, node):
             raise ConnectionRefusedError(f"{node} is not reached")
-        connection = cluster.network.connect((CLIENT, node), (self, process))
+        connection = cluster.network.connect((client.name, node), (self, process))
         process.links.accept_client(connection)
         callbacks = Callbacks(
             lambda _: Hello("node", node, cluster.config.fingerprint(), durability="fsync"),
@@ -103,14 +134,25 @@ class _Bridge:
             lambda *_: connection.close(DIALER, "the client has left"),
         )
         self.link = Link(callbacks, LinkLimits(), dialing=False, among=simulation.links)
-        self._loop = asyncio.get_running_loop()
+        self._loop, self._context = asyncio.get_running_loop(), copy_context()
 
     def received(self, connection: Connection, messages: Messages, sent_ms: float) -> None:
         for message in messages:
-            self._loop.call_soon(self.link.send, message)
+            self._loop.call_soon(self.link.send, message, context=self._context)
 
     def lost(self, connection: Connection, reason: str) -> None:
-        self._loop.call_soon(self.link.abort, reason)
+        self._loop.call_soon(self.link.abort, reason, context=self._context)
+
+
+class _ReadyQueue(deque[asyncio.Handle]):
+    """Holds back the callbacks of paused processes."""
+
+    def append(self, handle: asyncio.Handle) -> None:
+        process = handle._context.get(_PROCESS)
+        if process is not None and process.pauses:
+            process.held.append(handle)
+        else:
+            super().append(handle)
 
 
 class _Loop(asyncio.SelectorEventLoop):
@@ -118,7 +160,14 @@ class _Loop(asyncio.SelectorEventLoop):
 
     def __init__(self, simulation: Simulation) -> None:
         self._simulation = simulation
-        super().__init__(_Selector(simulation.world))
+        ready = _ReadyQueue()
+        super().__init__(_Selector(simulation.world, ready))
+        self._ready = ready
+
+    def _add_callback(self, handle: asyncio.Handle) -> None:
+        """Let even a paused process empty its sockets, which would otherwise stop the clock."""
+        if not handle.cancelled():
+            deque.append(self._ready, handle)
 
     def time(self) -> float:
         return self._simulation.world.now / 1000
@@ -142,12 +191,15 @@ class _Loop(asyncio.SelectorEventLoop):
 class _Selector(selectors.DefaultSelector):
     """Advances the simulation instead of blocking."""
 
-    def __init__(self, world: World) -> None:
+    def __init__(self, world: World, callbacks: _ReadyQueue) -> None:
         super().__init__()
-        self._world = world
+        self._world, self._callbacks = world, callbacks
 
     def select(self, timeout: float | None = None) -> list[tuple[selectors.SelectorKey, int]]:
         ready = super().select(0)
-        if not ready and timeout != 0:
+        until_ms = self._world.now + (GRAIN_MS if timeout is None else 1000 * timeout)
+        while not ready and not self._callbacks and timeout != 0:
             self._world.run_until(self._world.now + GRAIN_MS)
+            if self._world.now >= until_ms:
+                break
         return ready

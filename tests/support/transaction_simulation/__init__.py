@@ -1,0 +1,1 @@
+"""Runs the real transaction engine in several clients against simulated nodes, under faults."""
