@@ -10,7 +10,7 @@ from in_memory_api import InMemoryApi
 from dynamo.config import builtin
 from dynamo_node.api.grpc.server import start_grpc
 from dynamo_shop.runtime.calls import Calls
-from dynamo_shop.runtime.server import new_server
+from dynamo_shop.runtime.hosting.server import new_server
 
 PING_EVERY_SECOND = [
     ("grpc.keepalive_time_ms", 1000),

@@ -14,7 +14,7 @@ from dynamo_bench.shop.process import ShopProcess
 from dynamo_shop.cli.commands import app
 from dynamo_shop.domain.money import Money, as_message, from_message
 from dynamo_shop.runtime.peers import Peers, call_peer
-from dynamo_shop.runtime.rpcs import find_rpc
+from dynamo_shop.runtime.transport.rpcs import find_rpc
 
 pytestmark = [pytest.mark.integration, pytest.mark.slow, pytest.mark.long]
 

@@ -23,8 +23,8 @@ from dynamo_shop.order.records import ORDERS
 from dynamo_shop.order.servicer import scan_orders
 from dynamo_shop.payment.replay import PaymentReplay
 from dynamo_shop.runtime.calls import Calls
+from dynamo_shop.runtime.hosting.server import start_server
 from dynamo_shop.runtime.peers import Peers
-from dynamo_shop.runtime.server import start_server
 from dynamo_shop.runtime.service import ServiceHost
 from dynamo_shop.services import SERVICES
 from dynamo_shop.simulated.provider.ledger import Ledger

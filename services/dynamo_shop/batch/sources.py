@@ -8,7 +8,7 @@ from dynamo_shop.batch import invoices
 from dynamo_shop.catalog.merging import resolve_product
 from dynamo_shop.catalog.messages import to_proto
 from dynamo_shop.catalog.servicer import PRODUCTS
-from dynamo_shop.domain.offers import is_offer
+from dynamo_shop.domain.products.offers import is_offer
 from dynamo_shop.domain.purchases import Purchase
 from dynamo_shop.order.servicer import scan_orders
 from dynamo_shop.store.tables import Tables

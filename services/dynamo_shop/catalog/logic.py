@@ -7,8 +7,8 @@ from typing import Any, NamedTuple
 from dynamo_client import MSGPACK
 from dynamo_shop.domain.errors import InvalidArgument, LimitExceeded, UnreadableValue
 from dynamo_shop.domain.ids import check_id
-from dynamo_shop.domain.listings import check_market
 from dynamo_shop.domain.money import NANOS, Money
+from dynamo_shop.domain.products.listings import check_market
 
 PRODUCT_BYTES_MAX = 64 * 1024
 """Encoded size without timestamps. BATCH_MAX products must fit gRPC clients' 4 MiB limit."""

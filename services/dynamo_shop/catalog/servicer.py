@@ -23,7 +23,7 @@ from dynamo_shop.catalog.messages import from_proto, to_proto
 from dynamo_shop.catalog.reader import ProductReader, read_batch
 from dynamo_shop.domain.errors import InvalidArgument, LimitExceeded, NotFound
 from dynamo_shop.domain.ids import check_id
-from dynamo_shop.domain.listings import apply_listing, parse_market
+from dynamo_shop.domain.products.listings import apply_listing, parse_market
 from dynamo_shop.runtime.calls import poll_rpc, read_rpc, write_rpc
 from dynamo_shop.runtime.deadline import Deadline
 from dynamo_shop.runtime.failures import after_first_write

@@ -18,9 +18,9 @@ from dynamo_shop.checkout.paying import PaymentSteps
 from dynamo_shop.checkout.purchase import Purchase
 from dynamo_shop.checkout.saga import SagaEvent, Succeeded
 from dynamo_shop.domain.orders import payments_of
+from dynamo_shop.runtime.clients.dispatch import Dispatcher
 from dynamo_shop.runtime.concurrency import for_each
 from dynamo_shop.runtime.deadline import Deadline
-from dynamo_shop.runtime.dispatch import Dispatcher
 from dynamo_shop.runtime.peers import Peers, call_peer, ignore_reasons
 
 RESTOCK_CONCURRENCY = 16

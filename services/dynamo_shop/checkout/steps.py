@@ -27,8 +27,8 @@ from dynamo_shop.checkout.saga import Failed, Refused, SagaEvent, SagaStep, Succ
 from dynamo_shop.domain.errors import Indeterminate, PeerFailed, ShopError
 from dynamo_shop.domain.orders import is_cancelled, is_paid, is_shipped, lines_of
 from dynamo_shop.domain.recipients import check_email
+from dynamo_shop.runtime.clients.dispatch import Dispatcher
 from dynamo_shop.runtime.deadline import Deadline
-from dynamo_shop.runtime.dispatch import Dispatcher
 from dynamo_shop.runtime.failures import PERMANENT_CODES
 from dynamo_shop.runtime.peers import Peers, call_peer, ignore_reasons
 

@@ -33,8 +33,8 @@ from dynamo_shop.cli.up import sink, up
 from dynamo_shop.domain.errors import ShopError
 from dynamo_shop.email.settings import SENDER, MailSettings, SmtpTls
 from dynamo_shop.notification.webhooks import Webhooks
-from dynamo_shop.runtime.process import run_server
-from dynamo_shop.runtime.serve import ServeOptions, run_services
+from dynamo_shop.runtime.hosting.process import run_server
+from dynamo_shop.runtime.hosting.serve import ServeOptions, run_services
 from dynamo_shop.runtime.service import Service
 from dynamo_shop.security.credentials import VARIABLE
 from dynamo_shop.security.declarations import ALL_SERVICES

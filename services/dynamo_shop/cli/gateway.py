@@ -20,8 +20,8 @@ from dynamo_shop.cli.options import (
 )
 from dynamo_shop.domain.json_messages import to_json
 from dynamo_shop.gateway import RATE_LIMIT, SIGN_IN_LIMIT
+from dynamo_shop.runtime.hosting.process import run_server
 from dynamo_shop.runtime.peers import Peers, call_peer
-from dynamo_shop.runtime.process import run_server
 from dynamo_shop.security.credentials import GATEWAY
 from dynamo_shop.services import SHOP
 

@@ -26,9 +26,9 @@ from dynamo_shop.order.records import ORDERS
 from dynamo_shop.order.servicer import scan_orders
 from dynamo_shop.payment.processor import PAYMENTS
 from dynamo_shop.payment.replay import TIMEOUT_MS, PaymentReplay, ReplayReport
+from dynamo_shop.runtime.hosting.process import run_server
+from dynamo_shop.runtime.hosting.serve import ServeOptions, run_services
 from dynamo_shop.runtime.peers import Peers
-from dynamo_shop.runtime.process import run_server
-from dynamo_shop.runtime.serve import ServeOptions, run_services
 from dynamo_shop.security.credentials import connect_store
 from dynamo_shop.security.declarations import ALL_SERVICES
 from dynamo_shop.services import SHOP

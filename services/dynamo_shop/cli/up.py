@@ -16,7 +16,7 @@ from dynamo_shop.local.plan import (
 )
 from dynamo_shop.local.run import UpOptions
 from dynamo_shop.local.run import up as run_shop
-from dynamo_shop.runtime.process import run_server
+from dynamo_shop.runtime.hosting.process import run_server
 from dynamo_shop.services import SERVICES
 from dynamo_shop.simulated.sink.server import WebhookSink, serve_mailbox
 

@@ -15,7 +15,7 @@ from dynamo_shop.domain.ids import check_id
 from dynamo_shop.domain.json_messages import build_user_record, get_enum_names
 from dynamo_shop.domain.settings import Feature
 from dynamo_shop.runtime.calls import read_rpc, write_rpc
-from dynamo_shop.runtime.consent import has_opted_out
+from dynamo_shop.runtime.clients.consent import has_opted_out
 from dynamo_shop.runtime.deadline import Deadline
 from dynamo_shop.runtime.events import CLICKS, build_event, publish
 from dynamo_shop.runtime.service import Service, ServiceHost

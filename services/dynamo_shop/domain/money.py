@@ -4,7 +4,7 @@ Rounding is half to even, so repeated roundings do not drift.
 """
 
 import re
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from decimal import ROUND_HALF_EVEN, Decimal, localcontext
 from typing import NamedTuple, Self
 
@@ -61,6 +61,35 @@ def total(currency_code: str, amounts: Iterable[Money]) -> Money:
     return sum(amounts, Money(currency_code, 0))
 
 
+def allocate(amount: Money, weights: Sequence[int]) -> list[Money]:
+    """Split a rounded amount in proportion to `weights`, by largest remainder.
+
+    A weight of 0 gets nothing, so some weight must be positive unless the amount is 0.
+    """
+    if not amount.nanos:
+        return [amount] * len(weights)
+    step, whole = _minor_unit_nanos(amount), sum(weights)
+    units = amount.nanos // step
+    shares = [divmod(units * weight, whole) for weight in weights]
+    left = units - sum(share for share, _ in shares)
+    rounded_up = set(sorted(range(len(shares)), key=lambda at: -shares[at][1])[:left])
+    return [
+        Money(amount.currency_code, (share + (at in rounded_up)) * step)
+        for at, (share, _) in enumerate(shares)
+    ]
+
+
+def share_of_units(line_total: Money, quantity: int, already: int, count: int) -> Money:
+    """Return what `count` more units of a line cost, after `already` units were refunded.
+
+    However a line is divided, its shares add up to `line_total`.
+    """
+    step = _minor_unit_nanos(line_total)
+    units = line_total.nanos // step
+    share = units * (already + count) // quantity - units * already // quantity
+    return Money(line_total.currency_code, share * step)
+
+
 def from_message(field: str, proto: common_pb2.Money) -> Money:
     """Parse a protobuf amount. Raises InvalidArgument for `field`."""
     if not _CURRENCY.fullmatch(proto.currency_code):
@@ -83,3 +112,7 @@ def as_message(money: Money) -> common_pb2.Money:
     return common_pb2.Money(
         currency_code=money.currency_code, units=sign * units, nanos=sign * nanos
     )
+
+
+def _minor_unit_nanos(money: Money) -> int:
+    return NANOS // int(10 ** DECIMALS.get(money.currency_code, 2))

@@ -28,8 +28,8 @@ from dynamo_shop.experiment.logic import (
 )
 from dynamo_shop.runtime import events
 from dynamo_shop.runtime.calls import read_rpc, slow_write_rpc, write_rpc
+from dynamo_shop.runtime.clients.consent import has_opted_out
 from dynamo_shop.runtime.concurrency import for_each
-from dynamo_shop.runtime.consent import has_opted_out
 from dynamo_shop.runtime.deadline import Deadline
 from dynamo_shop.runtime.failures import after_first_write
 from dynamo_shop.runtime.service import Service, ServiceHost

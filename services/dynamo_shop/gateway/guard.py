@@ -17,7 +17,7 @@ from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from dynamo_shop.gateway.errors import HttpError
 from dynamo_shop.gateway.route import BODY_BYTES_MAX
-from dynamo_shop.runtime.metrics import Metrics
+from dynamo_shop.runtime.hosting.metrics import Metrics
 
 HEAD_BYTES_MAX = 16 << 10
 """The path, query and headers together."""

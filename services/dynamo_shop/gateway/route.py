@@ -14,8 +14,8 @@ from typing import TYPE_CHECKING, Any, NamedTuple, TypeAlias
 from google.protobuf.message import Message
 
 from dynamo_shop.gateway.policy import OWNED_ACTIONS
-from dynamo_shop.runtime.rpcs import find_rpc
 from dynamo_shop.runtime.traffic import Traffic
+from dynamo_shop.runtime.transport.rpcs import find_rpc
 
 if TYPE_CHECKING:
     from starlette.responses import Response
@@ -53,7 +53,7 @@ class Route:
     line: str
     """The method and path, such as `GET /api/orders/{order_id}`."""
     rpc: str
-    """`FILE.Method`, as in runtime/rpcs.py. Empty if `request` and `response` are given."""
+    """`FILE.Method`, as in `transport.rpcs`. Empty if `request` and `response` are given."""
     action: str
     """The action in policies.cedar."""
     summary: str

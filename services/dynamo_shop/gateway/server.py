@@ -18,7 +18,7 @@ from dynamo_shop.gateway.guard import HEAD_BYTES_MAX
 from dynamo_shop.gateway.visit import Gateway
 from dynamo_shop.runtime import tracing
 from dynamo_shop.runtime.flags import follow_config
-from dynamo_shop.runtime.process import ready_file
+from dynamo_shop.runtime.hosting.process import ready_file
 
 CONNECTIONS_MAX = 2048
 HEAD_TIMEOUT_S = 10.0

@@ -17,7 +17,7 @@ from google.protobuf.message import Message
 from starlette.requests import HTTPConnection, Request
 
 from dynamo_protos.shop import session_pb2, user_pb2
-from dynamo_shop.domain.access_tokens import Claims, TokenVerifier
+from dynamo_shop.domain.crypto.access_tokens import Claims, TokenVerifier
 from dynamo_shop.domain.errors import PeerFailed
 from dynamo_shop.gateway import RATE_LIMIT, SIGN_IN_LIMIT
 from dynamo_shop.gateway.cookies import (
@@ -43,12 +43,12 @@ from dynamo_shop.runtime import tracing
 from dynamo_shop.runtime.cache import Cache
 from dynamo_shop.runtime.failures import PERMANENT_CODES
 from dynamo_shop.runtime.flags import Flags
+from dynamo_shop.runtime.hosting.metrics import Metrics
 from dynamo_shop.runtime.load import LoadMonitor
-from dynamo_shop.runtime.metrics import Metrics
 from dynamo_shop.runtime.peers import Peers, call_peer
-from dynamo_shop.runtime.rpcs import find_rpc
 from dynamo_shop.runtime.service import WallClock, wall_ms
 from dynamo_shop.runtime.traffic import TRAFFIC, Bulkheads, Traffic
+from dynamo_shop.runtime.transport.rpcs import find_rpc
 
 TIMEOUT_MS = {Traffic.CHECKOUT: 10_000, Traffic.BROWSE: 5_000, Traffic.SEARCH: 5_000}
 KEY_PATTERN = "[!-~]{1,128}"

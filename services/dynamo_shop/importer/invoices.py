@@ -13,8 +13,8 @@ from string import capwords
 from dynamo.inputs.numbers import parse_decimal, parse_integer
 from dynamo.inputs.tables import InputTable
 from dynamo_protos.shop import catalog_pb2
-from dynamo_shop.domain.listings import NOT_FOR_SALE
 from dynamo_shop.domain.money import Money, as_message
+from dynamo_shop.domain.products.listings import NOT_FOR_SALE
 from dynamo_shop.importer.cells import parse_id
 from dynamo_shop.importer.columns import as_text
 from dynamo_shop.importer.contents import FileContents, StockedProduct

@@ -12,8 +12,8 @@ from pathlib import Path
 import httpx
 
 from dynamo_protos.shop.notification_pb2 import Notification
+from dynamo_shop.domain.crypto.webhook_keys import load_webhook_key
 from dynamo_shop.domain.errors import InvalidArgument, PeerFailed
-from dynamo_shop.domain.webhook_keys import load_webhook_key
 
 TIMEOUT_S = 5.0
 """For a whole request. Raising it lets a slow provider delay its channel for longer."""

@@ -11,8 +11,8 @@ from dynamo_protos.shop.order_pb2 import Order
 from dynamo_shop.domain.errors import PeerFailed
 from dynamo_shop.domain.orders import is_cancelled, is_paid
 from dynamo_shop.order.records import OrderRecords
+from dynamo_shop.runtime.clients.dispatch import Dispatcher
 from dynamo_shop.runtime.deadline import Deadline
-from dynamo_shop.runtime.dispatch import Dispatcher
 from dynamo_shop.runtime.events import ORDERS, PROMPT_PACE_S, consume, read_order_change
 from dynamo_shop.runtime.failures import PERMANENT_CODES
 from dynamo_shop.runtime.service import ServiceHost

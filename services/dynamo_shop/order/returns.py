@@ -11,10 +11,9 @@ from collections.abc import Iterable
 
 from dynamo_protos.shop import common_pb2, order_pb2
 from dynamo_protos.shop.order_pb2 import Order, OrderReturn
-from dynamo_shop.domain.allocation import share_of_units
 from dynamo_shop.domain.errors import FailedPrecondition, InvalidArgument, LimitExceeded, NotFound
 from dynamo_shop.domain.ids import check_id
-from dynamo_shop.domain.money import Money, as_message, from_message, total
+from dynamo_shop.domain.money import Money, as_message, from_message, share_of_units, total
 from dynamo_shop.domain.orders import is_shipped, lines_of, payments_of
 
 RETURNS_MAX = 20

@@ -30,9 +30,9 @@ from dynamo_shop.order.records import ORDERS, OrderRecords
 from dynamo_shop.order.returns import add_return, receive_return
 from dynamo_shop.order.settlement import ReturnSettlement
 from dynamo_shop.runtime.calls import poll_rpc, read_rpc, slow_write_rpc, write_rpc
+from dynamo_shop.runtime.clients.dispatch import Dispatcher
 from dynamo_shop.runtime.concurrency import for_each, run_together
 from dynamo_shop.runtime.deadline import Deadline
-from dynamo_shop.runtime.dispatch import Dispatcher
 from dynamo_shop.runtime.failures import after_first_write
 from dynamo_shop.runtime.long_poll import limit_wait_ms
 from dynamo_shop.runtime.service import Service, ServiceHost

@@ -15,9 +15,9 @@ from dynamo_shop.payment.processor import PAYMENTS, TIMER_TIMEOUT_MS, PaymentPro
 from dynamo_shop.payment.provider_client import GrpcProvider
 from dynamo_shop.payment.reconciliation import ORDER_STATES
 from dynamo_shop.runtime.calls import TIMEOUT_MS_MAX, read_rpc, slow_write_rpc, write_rpc
+from dynamo_shop.runtime.clients.order_updates import OrderUpdates
 from dynamo_shop.runtime.concurrency import run_together
 from dynamo_shop.runtime.deadline import Deadline
-from dynamo_shop.runtime.order_updates import OrderUpdates
 from dynamo_shop.runtime.peers import call_peer
 from dynamo_shop.runtime.service import Service, ServiceHost
 from dynamo_shop.store.timers import declare_timers

@@ -9,7 +9,7 @@ from dynamo_protos.shop import order_pb2, pricing_pb2
 from dynamo_shop.domain.errors import InvalidArgument, LimitExceeded
 from dynamo_shop.domain.ids import check_id
 from dynamo_shop.domain.money import Money
-from dynamo_shop.domain.offers import is_offer
+from dynamo_shop.domain.products.offers import is_offer
 from dynamo_shop.pricing.basket import parse_decimal, scale
 from dynamo_shop.store.tables import TableSpec
 

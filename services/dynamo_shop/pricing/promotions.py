@@ -9,10 +9,9 @@ from decimal import Decimal
 from typing import NamedTuple
 
 from dynamo_protos.shop import pricing_pb2
-from dynamo_shop.domain.allocation import allocate, share_of_units
 from dynamo_shop.domain.errors import InvalidArgument, LimitExceeded
 from dynamo_shop.domain.ids import check_id
-from dynamo_shop.domain.money import Money, total
+from dynamo_shop.domain.money import Money, allocate, share_of_units, total
 from dynamo_shop.domain.places import find_country, parse_country
 from dynamo_shop.pricing.basket import Item, parse_decimal, parse_price, scale
 

@@ -6,9 +6,8 @@ from decimal import Decimal
 from typing import NamedTuple, TypeAlias
 
 from dynamo_protos.shop import common_pb2, pricing_pb2
-from dynamo_shop.domain.allocation import allocate
 from dynamo_shop.domain.errors import InvalidArgument
-from dynamo_shop.domain.money import Money, total
+from dynamo_shop.domain.money import Money, allocate, total
 from dynamo_shop.domain.places import compact, parse_country
 from dynamo_shop.pricing.basket import Item, parse_decimal, scale
 

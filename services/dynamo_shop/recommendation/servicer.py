@@ -23,8 +23,8 @@ from dynamo_protos.shop.recommendation_pb2 import ModelVersions, Recommendations
 from dynamo_shop.domain.errors import Indeterminate, InvalidArgument, LimitExceeded, PeerFailed
 from dynamo_shop.domain.experiments import METHOD_EXPERIMENT, METHODS
 from dynamo_shop.domain.ids import check_id
-from dynamo_shop.domain.listings import NOT_FOR_SALE
-from dynamo_shop.domain.offers import is_offer
+from dynamo_shop.domain.products.listings import NOT_FOR_SALE
+from dynamo_shop.domain.products.offers import is_offer
 from dynamo_shop.domain.settings import Feature
 from dynamo_shop.recommendation.logic import (
     BLEND,
@@ -42,7 +42,7 @@ from dynamo_shop.recommendation.logic import (
 from dynamo_shop.recommendation.models import TABLES, ModelStore
 from dynamo_shop.runtime.cache import Cache
 from dynamo_shop.runtime.calls import read_rpc, write_rpc
-from dynamo_shop.runtime.consent import has_opted_out
+from dynamo_shop.runtime.clients.consent import has_opted_out
 from dynamo_shop.runtime.deadline import Deadline
 from dynamo_shop.runtime.peers import call_peer
 from dynamo_shop.runtime.service import Service, ServiceHost

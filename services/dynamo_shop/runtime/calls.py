@@ -14,10 +14,10 @@ from grpc.aio import ServicerContext
 from dynamo_client import DynamoError
 from dynamo_shop.domain.errors import Busy, DeadlineExpired, ShopError, Stopping
 from dynamo_shop.runtime.failures import build_status
+from dynamo_shop.runtime.hosting.metrics import Metrics
 from dynamo_shop.runtime.load import LoadMonitor
-from dynamo_shop.runtime.local_calls import LocalContext
-from dynamo_shop.runtime.metrics import Metrics
 from dynamo_shop.runtime.traffic import TRAFFIC, Traffic, check_priority
+from dynamo_shop.runtime.transport.local_calls import LocalContext
 
 TIMEOUT_MS_DEFAULT = 1000
 TIMEOUT_MS_MAX = 60_000

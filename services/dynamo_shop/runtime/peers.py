@@ -14,10 +14,10 @@ import grpc
 import grpc.aio
 
 from dynamo_shop.domain.errors import PeerFailed
-from dynamo_shop.runtime.channels import LocalChannel, RemoteChannel
 from dynamo_shop.runtime.deadline import Deadline
 from dynamo_shop.runtime.failures import peer_error
-from dynamo_shop.runtime.local_calls import LocalHandlers
+from dynamo_shop.runtime.transport.channels import LocalChannel, RemoteChannel
+from dynamo_shop.runtime.transport.local_calls import LocalHandlers
 from dynamo_shop.security.credentials import OPERATOR, Credentials, build_host_name
 
 Stub = TypeVar("Stub")

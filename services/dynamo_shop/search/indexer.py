@@ -14,7 +14,7 @@ import structlog
 from dynamo_protos.shop import catalog_pb2, catalog_pb2_grpc, search_pb2
 from dynamo_shop.domain.errors import PeerFailed
 from dynamo_shop.domain.money import from_message
-from dynamo_shop.domain.offers import is_offer
+from dynamo_shop.domain.products.offers import is_offer
 from dynamo_shop.runtime.deadline import Deadline
 from dynamo_shop.runtime.peers import Peers, call_peer
 from dynamo_shop.search.index import ProductIndex

@@ -21,8 +21,8 @@ from dynamo_client import DynamoError
 from dynamo_protos.shop import search_pb2, search_pb2_grpc
 from dynamo_shop.domain.errors import InvalidArgument, PeerFailed, ShopError
 from dynamo_shop.domain.ids import check_id
-from dynamo_shop.domain.listings import apply_listing, parse_market
 from dynamo_shop.domain.money import from_message
+from dynamo_shop.domain.products.listings import apply_listing, parse_market
 from dynamo_shop.domain.settings import Feature
 from dynamo_shop.runtime.cache import Cache
 from dynamo_shop.runtime.calls import read_rpc, write_rpc

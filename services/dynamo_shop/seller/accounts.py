@@ -4,7 +4,7 @@ from dynamo_client import StrongTable
 from dynamo_protos.shop.seller_pb2 import Seller
 from dynamo_shop.domain.errors import FailedPrecondition, InvalidArgument, NotFound
 from dynamo_shop.domain.ids import check_id
-from dynamo_shop.domain.offers import SELLER_ID_CHARS_MAX
+from dynamo_shop.domain.products.offers import SELLER_ID_CHARS_MAX
 from dynamo_shop.runtime.deadline import Deadline
 from dynamo_shop.store.messages import decode_message, encode_message
 from dynamo_shop.store.tables import TableSpec

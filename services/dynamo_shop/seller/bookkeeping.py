@@ -15,11 +15,10 @@ from typing import NamedTuple
 
 from dynamo_protos.shop import order_pb2
 from dynamo_protos.shop.order_pb2 import Order
-from dynamo_shop.domain.allocation import share_of_units
 from dynamo_shop.domain.errors import FailedPrecondition
-from dynamo_shop.domain.money import Money, from_message
-from dynamo_shop.domain.offers import seller_of
+from dynamo_shop.domain.money import Money, from_message, share_of_units
 from dynamo_shop.domain.orders import refunded_total
+from dynamo_shop.domain.products.offers import seller_of
 from dynamo_shop.seller.accounts import WHOLE_BP
 
 CUSTOMERS, COMMISSION, PAYABLE, PAID_OUT = "customers", "commission", "payable", "paid_out"

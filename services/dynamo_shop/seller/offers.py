@@ -17,7 +17,7 @@ from dynamo_protos.shop.common_pb2 import Money
 from dynamo_protos.shop.seller_pb2 import ListOffersResponse, Offer, Seller
 from dynamo_shop.domain.errors import InvalidArgument, LimitExceeded, NotFound, ShopError
 from dynamo_shop.domain.money import from_message
-from dynamo_shop.domain.offers import build_offer_id, is_offer
+from dynamo_shop.domain.products.offers import build_offer_id, is_offer
 from dynamo_shop.runtime.cache import Cache
 from dynamo_shop.runtime.concurrency import for_each
 from dynamo_shop.runtime.deadline import Deadline

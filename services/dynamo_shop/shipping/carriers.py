@@ -8,10 +8,10 @@ from typing import Protocol
 from urllib.parse import urlsplit
 
 from dynamo_protos.shop import common_pb2, shipping_pb2
+from dynamo_shop.domain.crypto.webhooks import sign_webhook, verify_webhook
 from dynamo_shop.domain.errors import CannotServe, FailedPrecondition, InvalidArgument, PeerFailed
 from dynamo_shop.domain.json_messages import to_json
 from dynamo_shop.domain.settings import CARRIER_PACE_S
-from dynamo_shop.domain.webhooks import sign_webhook, verify_webhook
 from dynamo_shop.runtime.service import ServiceHost, WallClock
 from dynamo_shop.store.timers import TIMERS, DurableTimers
 

@@ -8,10 +8,10 @@ from dynamo_protos.shop import common_pb2, shipping_pb2, shipping_pb2_grpc
 from dynamo_shop.domain.errors import InvalidArgument, NotFound
 from dynamo_shop.domain.ids import check_id
 from dynamo_shop.runtime.calls import read_rpc, write_rpc
+from dynamo_shop.runtime.clients.order_updates import OrderUpdates
 from dynamo_shop.runtime.deadline import Deadline
 from dynamo_shop.runtime.events import ORDERS, build_event, publish
 from dynamo_shop.runtime.failures import after_first_write
-from dynamo_shop.runtime.order_updates import OrderUpdates
 from dynamo_shop.runtime.service import Service, ServiceHost
 from dynamo_shop.shipping.carriers import (
     CarrierSettings,

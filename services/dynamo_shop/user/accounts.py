@@ -13,7 +13,7 @@ from contextlib import suppress
 
 from dynamo_client import Conflict
 from dynamo_protos.shop import user_pb2, vault_pb2, vault_pb2_grpc
-from dynamo_shop.domain.ciphers import decrypt, encrypt
+from dynamo_shop.domain.crypto.ciphers import decrypt, encrypt
 from dynamo_shop.domain.errors import FailedPrecondition, NotFound
 from dynamo_shop.domain.ids import check_id
 from dynamo_shop.runtime.deadline import Deadline

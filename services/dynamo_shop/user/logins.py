@@ -14,7 +14,7 @@ from typing import NamedTuple
 
 from dynamo_client import Conflict
 from dynamo_protos.shop import session_pb2, session_pb2_grpc, user_pb2
-from dynamo_shop.domain.access_tokens import LIFETIME_S, TokenSigner
+from dynamo_shop.domain.crypto.access_tokens import LIFETIME_S, TokenSigner
 from dynamo_shop.domain.errors import FailedPrecondition, PeerFailed
 from dynamo_shop.domain.json_messages import get_enum_names
 from dynamo_shop.runtime.deadline import Deadline

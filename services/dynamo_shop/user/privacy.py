@@ -13,8 +13,8 @@ from dynamo_shop.domain.json_messages import build_user_record
 from dynamo_shop.runtime.deadline import Deadline
 from dynamo_shop.runtime.failures import after_first_write
 from dynamo_shop.runtime.peers import call_peer
-from dynamo_shop.runtime.rpcs import find_peers_with, find_rpc
 from dynamo_shop.runtime.service import ServiceHost
+from dynamo_shop.runtime.transport.rpcs import find_peers_with, find_rpc
 from dynamo_shop.store.timers import TIMERS, DurableTimers
 from dynamo_shop.user.accounts import Accounts
 from dynamo_shop.user.logic import Account

@@ -9,7 +9,7 @@ import hmac
 import os
 
 from dynamo_client import Conflict, StrongTable
-from dynamo_shop.domain.ciphers import decrypt, encrypt
+from dynamo_shop.domain.crypto.ciphers import decrypt, encrypt
 from dynamo_shop.domain.errors import NotFound, UnreadableValue
 from dynamo_shop.runtime.deadline import Deadline
 from dynamo_shop.store.tables import TableSpec

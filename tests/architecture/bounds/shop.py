@@ -203,8 +203,8 @@ SHOP: tuple[Bound, ...] = (
         "concurrent calls per shop process and per connection",
         (
             "dynamo_shop.runtime.calls:CALLS_MAX",
-            "dynamo_shop.runtime.server:OTHER_CALLS_MAX",
-            "dynamo_shop.runtime.server:CALLS_PER_CONNECTION_MAX",
+            "dynamo_shop.runtime.hosting.server:OTHER_CALLS_MAX",
+            "dynamo_shop.runtime.hosting.server:CALLS_PER_CONNECTION_MAX",
         ),
         "RESOURCE_EXHAUSTED; calls above the connection's limit queue in the client",
         "",
@@ -213,8 +213,8 @@ SHOP: tuple[Bound, ...] = (
     Bound(
         "connections to a shop process, and message size",
         (
-            "dynamo_shop.runtime.server:CONNECTIONS_MAX",
-            "dynamo_shop.runtime.server:MESSAGE_BYTES_MAX",
+            "dynamo_shop.runtime.hosting.server:CONNECTIONS_MAX",
+            "dynamo_shop.runtime.hosting.server:MESSAGE_BYTES_MAX",
         ),
         "extra connections are closed; RESOURCE_EXHAUSTED for a larger message",
         "",

@@ -45,7 +45,7 @@ SHOP_FULFILMENT: tuple[Bound, ...] = (
 
 SHOP_FULFILMENT_OTHER_LIMITS: dict[str, str] = dict.fromkeys(
     (
-        "dynamo_shop.domain.offers:SELLER_ID_CHARS_MAX",
+        "dynamo_shop.domain.products.offers:SELLER_ID_CHARS_MAX",
         "dynamo_shop.email.logic:SUBJECT_CHARS_MAX",
         "dynamo_shop.inventory.servicer:PAGE_MAX",
         "dynamo_shop.notification.servicer:PAGE_MAX",

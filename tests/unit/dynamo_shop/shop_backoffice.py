@@ -13,8 +13,8 @@ from shop_store import MemoryStore
 from dynamo_protos.shop import common_pb2
 from dynamo_shop.domain.errors import PeerFailed
 from dynamo_shop.runtime.calls import Calls
+from dynamo_shop.runtime.hosting.server import start_server
 from dynamo_shop.runtime.peers import Peers, call_peer
-from dynamo_shop.runtime.server import start_server
 from dynamo_shop.runtime.service import Service, ServiceHost
 from dynamo_shop.services import SERVICES
 

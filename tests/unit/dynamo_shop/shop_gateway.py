@@ -13,7 +13,7 @@ from dynamo_shop.domain.money import Money, as_message
 from dynamo_shop.gateway.app import create_app
 from dynamo_shop.gateway.visit import Gateway
 from dynamo_shop.runtime.peers import Peers, call_peer
-from dynamo_shop.runtime.rpcs import find_rpc
+from dynamo_shop.runtime.transport.rpcs import find_rpc
 
 PASSWORD = "correct horse battery"
 ADDRESS = {"street_address": "1 Rue Haute", "city": "Paris", "country": "France"}

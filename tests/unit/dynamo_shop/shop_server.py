@@ -17,8 +17,8 @@ from shop_store import MemoryStore
 from dynamo_client import MSGPACK, Item
 from dynamo_protos.shop import cart_pb2_grpc, catalog_pb2_grpc, session_pb2_grpc
 from dynamo_shop.runtime.calls import Calls
+from dynamo_shop.runtime.hosting.server import ShopServer, start_server
 from dynamo_shop.runtime.peers import Peers
-from dynamo_shop.runtime.server import ShopServer, start_server
 from dynamo_shop.runtime.service import Service, ServiceHost
 from dynamo_shop.services import SERVICES
 from dynamo_shop.simulated.provider.ledger import Ledger

@@ -11,7 +11,7 @@ from dynamo_protos.shop.common_pb2 import Money
 from dynamo_protos.shop.order_pb2 import Order, OrderChange, OrderEvent, OrderLine
 from dynamo_shop.analytics.logic import MINUTE_MS, WINDOW_MINUTES_MAX
 from dynamo_shop.runtime.events import ORDERS, build_event
-from dynamo_shop.runtime.serve import run_background_tasks
+from dynamo_shop.runtime.hosting.serve import run_background_tasks
 
 pytestmark = pytest.mark.slow
 

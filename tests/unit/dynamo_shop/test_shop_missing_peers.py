@@ -11,8 +11,8 @@ from structlog.testing import capture_logs
 import dynamo_shop
 from dynamo_protos.shop import checkout_pb2, checkout_pb2_grpc
 from dynamo_shop.domain.errors import PeerFailed
+from dynamo_shop.runtime.hosting.serve import _select_work
 from dynamo_shop.runtime.peers import Peers, call_peer
-from dynamo_shop.runtime.serve import _select_work
 from dynamo_shop.runtime.service import RunningService
 from dynamo_shop.services import DEFAULT_PEERS, SERVICES
 

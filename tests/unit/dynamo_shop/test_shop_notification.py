@@ -16,8 +16,8 @@ from shop_backoffice import BackOffice, back_office, wait_until
 from standardwebhooks import Webhook
 
 from dynamo_protos.shop.order_pb2 import OrderChange
+from dynamo_shop.domain.crypto.webhook_keys import create_webhook_key, load_webhook_key
 from dynamo_shop.domain.errors import InvalidArgument, PeerFailed
-from dynamo_shop.domain.webhook_keys import create_webhook_key, load_webhook_key
 from dynamo_shop.notification.logic import KINDS, build_notification
 from dynamo_shop.notification.webhooks import Webhooks
 from dynamo_shop.runtime.events import build_event

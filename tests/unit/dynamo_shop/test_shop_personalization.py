@@ -14,7 +14,7 @@ from shop_store import Fault
 from dynamo_protos.shop import catalog_pb2, common_pb2
 from dynamo_shop.cli.learn import store_model
 from dynamo_shop.clickstream.logic import BATCH_MAX, HISTORY_MAX, QUERY_CHARS_MAX
-from dynamo_shop.domain.listings import NOT_FOR_SALE
+from dynamo_shop.domain.products.listings import NOT_FOR_SALE
 from dynamo_shop.domain.purchases import Purchase
 from dynamo_shop.gateway.visit import Gateway
 from dynamo_shop.runtime.peers import Peers

@@ -13,9 +13,8 @@ from shop_store import Fault, MemoryStore
 
 from dynamo_protos.shop import catalog_pb2, common_pb2, pricing_pb2, pricing_pb2_grpc
 from dynamo_protos.shop.pricing_pb2 import Promotion, TaxRate, TaxTable
-from dynamo_shop.domain.allocation import share_of_units
 from dynamo_shop.domain.errors import LimitExceeded, PeerFailed
-from dynamo_shop.domain.money import Money, as_message, from_message, total
+from dynamo_shop.domain.money import Money, as_message, from_message, share_of_units, total
 from dynamo_shop.pricing import basket, demand, history, promotions, redemptions, tax
 from dynamo_shop.runtime.peers import call_peer
 from dynamo_shop.store import policies

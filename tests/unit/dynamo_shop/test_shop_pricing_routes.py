@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 from shop_gateway import ADDRESS, running_gateway
 
-from dynamo_shop.domain.webhooks import sign_webhook
+from dynamo_shop.domain.crypto.webhooks import sign_webhook
 from dynamo_shop.runtime.service import wall_ms
 from dynamo_shop.services import SERVICES
 from dynamo_shop.shipping.carriers import CarrierSettings

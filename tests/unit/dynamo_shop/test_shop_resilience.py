@@ -10,12 +10,12 @@ from shop_server import running_shop
 from dynamo_protos.shop import cart_pb2, catalog_pb2, catalog_pb2_grpc
 from dynamo_shop.domain.errors import Busy, PeerFailed
 from dynamo_shop.domain.settings import Feature
-from dynamo_shop.runtime.breaker import OPEN_S_MAX, Breaker
 from dynamo_shop.runtime.cache import Cache
 from dynamo_shop.runtime.flags import Flags
 from dynamo_shop.runtime.load import RATE_MIN, TICK_S, LoadMonitor
 from dynamo_shop.runtime.peers import Peers, call_peer
 from dynamo_shop.runtime.traffic import SLOTS, WAITING_MAX, Bulkheads, Traffic
+from dynamo_shop.runtime.transport.breaker import OPEN_S_MAX, Breaker
 
 
 def test_successes_do_not_reset_the_breaker_window():

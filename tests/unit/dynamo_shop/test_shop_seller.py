@@ -19,7 +19,7 @@ from dynamo_protos.shop import order_pb2
 from dynamo_protos.shop.order_pb2 import Order, OrderChange
 from dynamo_shop.domain.errors import FailedPrecondition
 from dynamo_shop.domain.money import NANOS, Money, as_message, from_message
-from dynamo_shop.domain.offers import build_offer_id
+from dynamo_shop.domain.products.offers import build_offer_id
 from dynamo_shop.runtime.deadline import Deadline
 from dynamo_shop.runtime.events import build_event
 from dynamo_shop.seller import offers

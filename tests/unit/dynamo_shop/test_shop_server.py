@@ -18,8 +18,8 @@ from dynamo_client import QuorumNotReached
 from dynamo_protos.shop import cart_pb2, catalog_pb2, common_pb2, session_pb2
 from dynamo_shop.domain.errors import CannotServe
 from dynamo_shop.runtime.calls import Calls
+from dynamo_shop.runtime.hosting.server import MESSAGE_BYTES_MAX, start_server
 from dynamo_shop.runtime.peers import Peers
-from dynamo_shop.runtime.server import MESSAGE_BYTES_MAX, start_server
 from dynamo_shop.runtime.service import ServiceHost
 from dynamo_shop.session.logic import store_key
 

@@ -20,10 +20,10 @@ from dynamo_protos.shop import (
     shipping_pb2,
     shipping_pb2_grpc,
 )
+from dynamo_shop.domain.crypto.webhooks import sign_webhook, verify_webhook
 from dynamo_shop.domain.errors import CannotServe, PeerFailed, ShopError
 from dynamo_shop.domain.money import from_message
 from dynamo_shop.domain.settings import CARRIER_PACE_S
-from dynamo_shop.domain.webhooks import sign_webhook, verify_webhook
 from dynamo_shop.runtime.peers import call_peer
 from dynamo_shop.runtime.service import ServiceHost, wall_ms
 from dynamo_shop.shipping import servicer

@@ -3,8 +3,8 @@
 from starlette.requests import Request
 
 from dynamo_protos.shop import shipping_pb2
+from dynamo_shop.domain.crypto.webhooks import HEADERS
 from dynamo_shop.domain.errors import PeerFailed
-from dynamo_shop.domain.webhooks import HEADERS
 from dynamo_shop.gateway.errors import HttpError
 from dynamo_shop.gateway.route import ALL, Route
 from dynamo_shop.gateway.visit import Visit

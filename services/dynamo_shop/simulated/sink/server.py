@@ -8,9 +8,9 @@ from typing import NamedTuple
 from aiosmtpd.smtp import SMTP, Envelope, Session
 
 from dynamo.process.signals import stop_signal
+from dynamo_shop.domain.crypto.webhook_keys import create_webhook_key, load_webhook_key
 from dynamo_shop.domain.errors import CannotServe, LimitExceeded
-from dynamo_shop.domain.webhook_keys import create_webhook_key, load_webhook_key
-from dynamo_shop.runtime.process import ready_file
+from dynamo_shop.runtime.hosting.process import ready_file
 from dynamo_shop.simulated.sink.mailbox import Mailbox
 from dynamo_shop.simulated.sink.webhooks import receive_webhooks
 

@@ -6,7 +6,7 @@ from typing import Any, NamedTuple
 from starlette.responses import Response
 
 from dynamo_protos.shop import catalog_pb2, common_pb2
-from dynamo_shop.domain.offers import is_offer
+from dynamo_shop.domain.products.offers import is_offer
 from dynamo_shop.domain.settings import Feature
 from dynamo_shop.gateway.errors import invalid
 from dynamo_shop.gateway.routes.catalog import GET_PRODUCT, LIST_VARIANTS

@@ -16,9 +16,9 @@ from google.protobuf.message import DecodeError
 from dynamo_shop.domain.errors import CallerDenied, InvalidArgument
 from dynamo_shop.runtime import tracing
 from dynamo_shop.runtime.failures import build_status
-from dynamo_shop.runtime.local_calls import CheckAccess
-from dynamo_shop.runtime.metrics import Metrics
+from dynamo_shop.runtime.hosting.metrics import Metrics
 from dynamo_shop.runtime.traffic import TRAFFIC, TRAFFIC_HEADER, Traffic
+from dynamo_shop.runtime.transport.local_calls import CheckAccess
 
 Handler: TypeAlias = "grpc.RpcMethodHandler[Any, Any] | None"
 

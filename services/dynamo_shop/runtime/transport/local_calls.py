@@ -16,7 +16,7 @@ import structlog
 from dynamo_shop.domain.errors import CallerDenied
 from dynamo_shop.runtime import tracing
 from dynamo_shop.runtime.failures import build_status
-from dynamo_shop.runtime.metrics import Metrics
+from dynamo_shop.runtime.hosting.metrics import Metrics
 
 CheckAccess: TypeAlias = Callable[[str, str], None]
 """(caller, RPC path). Raises CallerDenied."""

@@ -17,9 +17,9 @@ from grpc_reflection.v1alpha import reflection
 
 from dynamo_shop.domain.errors import CannotServe
 from dynamo_shop.runtime.calls import Calls
-from dynamo_shop.runtime.local_calls import CheckAccess, LocalHandlers
-from dynamo_shop.runtime.parsing import ParsingInterceptor
+from dynamo_shop.runtime.hosting.interceptor import ParsingInterceptor
 from dynamo_shop.runtime.service import RunningService, Service, ServiceHost
+from dynamo_shop.runtime.transport.local_calls import CheckAccess, LocalHandlers
 from dynamo_shop.store.tables import Tables
 
 OVERALL = ""

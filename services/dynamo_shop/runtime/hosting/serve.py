@@ -17,9 +17,9 @@ from dynamo.process.signals import stop_signal
 from dynamo_shop.runtime import tracing
 from dynamo_shop.runtime.calls import Calls
 from dynamo_shop.runtime.flags import Flags, follow_config, refresh_config
+from dynamo_shop.runtime.hosting.process import ready_file
+from dynamo_shop.runtime.hosting.server import Security, ShopServer, start_server
 from dynamo_shop.runtime.peers import Peers, missing_peers_error
-from dynamo_shop.runtime.process import ready_file
-from dynamo_shop.runtime.server import Security, ShopServer, start_server
 from dynamo_shop.runtime.service import RunningService, Service, ServiceHost
 from dynamo_shop.security.access import AccessPolicy
 from dynamo_shop.security.credentials import Credentials, connect_store

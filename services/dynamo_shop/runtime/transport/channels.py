@@ -10,10 +10,10 @@ import grpc.aio
 
 from dynamo_shop.domain.errors import CircuitOpen
 from dynamo_shop.runtime import tracing
-from dynamo_shop.runtime.breaker import Breaker
 from dynamo_shop.runtime.failures import build_status
-from dynamo_shop.runtime.local_calls import LocalHandlers, build_rpc_error
 from dynamo_shop.runtime.traffic import TRAFFIC, TRAFFIC_HEADER, Traffic
+from dynamo_shop.runtime.transport.breaker import Breaker
+from dynamo_shop.runtime.transport.local_calls import LocalHandlers, build_rpc_error
 
 Method: TypeAlias = Callable[..., Awaitable[Any]]
 

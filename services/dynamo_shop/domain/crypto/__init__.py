@@ -1,0 +1,1 @@
+"""Signatures and encryption that more than one process must agree on."""

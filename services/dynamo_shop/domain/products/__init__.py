@@ -1,0 +1,1 @@
+"""Product rules that several services apply."""

@@ -1,0 +1,1 @@
+"""Sequences of peer calls that several services make."""

@@ -1,0 +1,1 @@
+"""How a call reaches a peer: in process, or over gRPC behind a circuit breaker."""
