@@ -14,7 +14,7 @@ import msgspec
 from dynamo_protos.shop import analytics_pb2
 from dynamo_protos.shop.inventory_pb2 import Stock
 from dynamo_protos.shop.order_pb2 import OrderChange
-from dynamo_shop.domain.errors import UnreadableValue
+from dynamo_shop.domain.errors import MalformedRecord
 from dynamo_shop.domain.money import Money, as_message, from_message
 
 MINUTE_MS = 60_000
@@ -46,7 +46,7 @@ def from_value(value: Any) -> Tally:
     try:
         return msgspec.convert(value or {}, Tally)
     except msgspec.ValidationError as error:
-        raise UnreadableValue(f"cannot decode the stored KPIs: {error}") from error
+        raise MalformedRecord("KPIs", error) from error
 
 
 def count_order_event(tally: Tally, change: OrderChange) -> None:

@@ -15,7 +15,7 @@ from dynamo_shop.analytics import logic
 from dynamo_shop.analytics.logic import MINUTE_MS, WINDOW_MINUTES, WINDOW_MINUTES_MAX, Tally
 from dynamo_shop.domain.errors import InvalidArgument, PeerFailed
 from dynamo_shop.runtime.calls import read_rpc
-from dynamo_shop.runtime.concurrency import run_together
+from dynamo_shop.runtime.concurrency import run_together, split_batches
 from dynamo_shop.runtime.deadline import Deadline
 from dynamo_shop.runtime.events import (
     CLICKS,
@@ -100,10 +100,8 @@ class AnalyticsService(analytics_pb2_grpc.AnalyticsServiceServicer):
 
     async def _count_oversold(self, units: Counter[str], deadline: Deadline) -> int:
         ids, oversold = [id for id, _ in units.most_common(CHECKED_PRODUCTS_MAX)], 0
-        for start in range(0, len(ids), STOCK_BATCH):
-            batch = inventory_pb2.GetAvailabilityRequest(
-                product_ids=ids[start : start + STOCK_BATCH]
-            )
+        for part in split_batches(ids, STOCK_BATCH):
+            batch = inventory_pb2.GetAvailabilityRequest(product_ids=part)
             found = await call_peer(self._inventory.GetAvailability, batch, deadline.left_ms())
             oversold += logic.count_oversold(units, found.stocks)
         return oversold

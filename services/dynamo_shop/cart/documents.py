@@ -25,7 +25,7 @@ from dynamo_shop.cart.logic import (
     merge_parts,
     prune_tombstones,
 )
-from dynamo_shop.domain.errors import ShopError, UnreadableValue
+from dynamo_shop.domain.errors import MalformedRecord, ShopError, UnreadableValue
 from dynamo_shop.runtime.deadline import Deadline
 from dynamo_shop.runtime.service import WallClock
 
@@ -149,9 +149,7 @@ def decode_parts(document: Mapping[str, Any]) -> list[Cart]:
             {str(id): int(when_ms) for id, when_ms in part} for part in document.get(_REMOVED, ())
         ]
     except (TypeError, ValueError, AttributeError) as error:
-        raise UnreadableValue(
-            f"cannot decode the stored cart: {error}; check what else writes to its table"
-        ) from error
+        raise MalformedRecord("cart", error) from error
     return [*(Cart(part, {}) for part in edits), *(Cart({}, part) for part in removed)]
 
 

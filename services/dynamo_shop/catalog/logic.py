@@ -5,7 +5,12 @@ from collections.abc import Sequence
 from typing import Any, NamedTuple
 
 from dynamo_client import MSGPACK
-from dynamo_shop.domain.errors import InvalidArgument, LimitExceeded, UnreadableValue
+from dynamo_shop.domain.errors import (
+    InvalidArgument,
+    LimitExceeded,
+    MalformedRecord,
+    UnsupportedFormat,
+)
 from dynamo_shop.domain.ids import check_id
 from dynamo_shop.domain.money import NANOS, Money
 from dynamo_shop.domain.products.listings import check_market
@@ -189,10 +194,8 @@ def from_value(value: Any) -> Product:
         money = Money(str(currency_code), int(units) * NANOS + int(nanos))
         texts = tuple(str(category) for category in categories)
     except (TypeError, ValueError) as error:
-        raise UnreadableValue(
-            f"cannot decode the stored product: {error}; check what else writes to its table"
-        ) from error
+        raise MalformedRecord("product", error) from error
     if format != _FORMAT:
-        raise UnreadableValue(f"unsupported product format {format!r}; upgrade the shop")
+        raise UnsupportedFormat("product", format)
     fields = (str(product_id), str(name), str(description), str(picture))
     return Product(*fields, money, texts, is_featured, is_removed, *details)

@@ -14,7 +14,7 @@ from collections.abc import AsyncIterator, Callable, Iterable, Sequence
 from functools import partial
 from typing import Any, TypeAlias
 
-from dynamo_client import DynamoError, InvalidRequest, Write
+from dynamo_client import DynamoError, Write
 from dynamo_protos.shop import catalog_pb2, catalog_pb2_grpc
 from dynamo_shop.catalog.feed import read_changes
 from dynamo_shop.catalog.logic import Product, check_batch, check_product, parse_field_mask
@@ -29,6 +29,7 @@ from dynamo_shop.runtime.deadline import Deadline
 from dynamo_shop.runtime.failures import after_first_write
 from dynamo_shop.runtime.service import Service, ServiceHost
 from dynamo_shop.store.idempotency import choose_once
+from dynamo_shop.store.paging import scan_page
 from dynamo_shop.store.read_models import ReadModel, Row
 from dynamo_shop.store.tables import KEYS, Tables, TableSpec
 
@@ -120,19 +121,10 @@ class CatalogService(catalog_pb2_grpc.CatalogServiceServicer):
         limit = request.limit or PAGE_DEFAULT
         if not 1 <= limit <= PAGE_MAX:
             raise LimitExceeded(f"limit {limit} is not within 1 to {PAGE_MAX}")
-        try:
-            entries = self._table.scan(
-                limit=limit, after=request.page_token or None, timeout_ms=timeout_ms
-            )
-            products = [resolve_product(entry.values) async for entry in entries]
-        except InvalidRequest:
-            if not request.page_token:
-                raise
-            raise InvalidArgument(
-                "page_token", "invalid page_token; use the last next_page_token"
-            ) from None
+        entries, next_token = await scan_page(self._table, limit, request.page_token, timeout_ms)
+        products = [resolve_product(entry.values) for entry in entries]
         return catalog_pb2.ListProductsResponse(
-            products=_render_on_sale(products), next_page_token=entries.cursor or b""
+            products=_render_on_sale(products), next_page_token=next_token
         )
 
     @write_rpc

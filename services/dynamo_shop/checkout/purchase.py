@@ -5,7 +5,7 @@ from typing import Any, NamedTuple
 
 from dynamo_protos.shop import checkout_pb2, fraud_pb2, order_pb2
 from dynamo_shop.checkout import saga
-from dynamo_shop.domain.errors import UnreadableValue
+from dynamo_shop.domain.errors import MalformedRecord, UnsupportedFormat
 
 ID_HEX = 24
 """Hex digits of the hash in an order id (96 bits)."""
@@ -102,7 +102,7 @@ def from_value(value: Any) -> Purchase:
     try:
         format, digest, data, cards, cart_id, context, log, lease, *rest = value
         if format not in (1, _FORMAT):
-            raise UnreadableValue(f"unsupported purchase format {format!r}; upgrade the shop")
+            raise UnsupportedFormat("purchase", format)
         holder, epoch, until_ms = lease
         signals, trace_parent = rest or (b"", "")
         return Purchase(
@@ -117,9 +117,7 @@ def from_value(value: Any) -> Purchase:
             Lease(str(holder), int(epoch), int(until_ms)),
         )
     except (TypeError, ValueError) as error:
-        raise UnreadableValue(
-            f"cannot decode the stored purchase: {error}; check what else writes to its table"
-        ) from error
+        raise MalformedRecord("purchase", error) from error
 
 
 def has_expiry(value: Any) -> bool:

@@ -32,7 +32,7 @@ from dynamo_protos.shop import (
 from dynamo_shop.domain.errors import FailedPrecondition, InvalidArgument, PeerFailed
 from dynamo_shop.domain.money import Money, as_message, from_message, total
 from dynamo_shop.domain.places import find_country
-from dynamo_shop.runtime.concurrency import for_each
+from dynamo_shop.runtime.concurrency import for_each, split_batches
 from dynamo_shop.runtime.deadline import Deadline
 from dynamo_shop.runtime.peers import Peers, call_peer, missing_peers_error
 
@@ -195,7 +195,7 @@ class QuoteBuilder:
         inventory = self._peers.stub("inventory", inventory_pb2_grpc.InventoryServiceStub)
         wanted = {line.product_id: line.quantity for line in quote.lines}
         short: list[str] = []
-        for part in _split(list(wanted)):
+        for part in split_batches(list(wanted), CATALOG_BATCH_SIZE):
             request = inventory_pb2.GetAvailabilityRequest(product_ids=part)
             timeout_ms = min(STOCK_TIMEOUT_MS, deadline.left_ms() / 2)
             try:
@@ -244,7 +244,7 @@ class QuoteBuilder:
         catalog = self._peers.stub("catalog", catalog_pb2_grpc.CatalogServiceStub)
         parts = [
             catalog_pb2.BatchGetProductsRequest(product_ids=ids, market=market)
-            for ids in _split(product_ids)
+            for ids in split_batches(product_ids, CATALOG_BATCH_SIZE)
         ]
         responses = await asyncio.gather(
             *(call_peer(catalog.BatchGetProducts, part, deadline.left_ms()) for part in parts)
@@ -265,7 +265,3 @@ class QuoteBuilder:
             request = currency_pb2.ConvertRequest(amount=amount, to_currency_code=currency_code)
             amount = await call_peer(currencies.Convert, request, deadline.left_ms())
         return from_message("price", amount).rounded()
-
-
-def _split(ids: Sequence[str]) -> list[Sequence[str]]:
-    return [ids[at : at + CATALOG_BATCH_SIZE] for at in range(0, len(ids), CATALOG_BATCH_SIZE)]

@@ -22,6 +22,7 @@ from dynamo_shop.domain.purchases import DAY_MS, Purchase
 from dynamo_shop.order.records import ORDERS
 from dynamo_shop.recommendation import models
 from dynamo_shop.replenishment.logic import FORECASTS_MAX
+from dynamo_shop.runtime.concurrency import split_batches
 from dynamo_shop.runtime.deadline import Deadline
 from dynamo_shop.runtime.peers import Peers, call_with_retries
 from dynamo_shop.runtime.service import wall_ms
@@ -144,8 +145,8 @@ async def _store_forecasts(peers: Peers, ids: list[str], build: Callable[[str], 
     stored = 0
     async with peers:
         stub = peers.stub("replenishment", replenishment_pb2_grpc.ReplenishmentServiceStub)
-        for start in range(0, len(ids), FORECASTS_MAX):
-            batch = Forecasts(forecasts=map(build, ids[start : start + FORECASTS_MAX]))
+        for part in split_batches(ids, FORECASTS_MAX):
+            batch = Forecasts(forecasts=map(build, part))
             response = await call_with_retries(stub.PutForecasts, batch, Deadline(TIMEOUT_MS))
             stored += len(response.forecasts)
     return stored

@@ -21,6 +21,11 @@ class InvalidArgument(ShopError):
         self.field = field
 
 
+class InvalidPageToken(InvalidArgument):
+    def __init__(self) -> None:
+        super().__init__("page_token", "invalid page_token; use the last next_page_token")
+
+
 class NotFound(ShopError):
     """The requested resource does not exist."""
 
@@ -105,6 +110,23 @@ class UnreadableValue(ShopError):
     """A stored value cannot be decoded."""
 
     reason = "UNREADABLE"
+
+
+class MalformedRecord(UnreadableValue):
+    """A stored value does not have the shape of a `kind`, such as "order"."""
+
+    def __init__(self, kind: str, cause: Exception | None = None) -> None:
+        detail = "" if cause is None else f": {cause}"
+        super().__init__(
+            f"cannot decode the stored {kind}{detail}; check what else writes to its table"
+        )
+
+
+class UnsupportedFormat(UnreadableValue):
+    """A newer version of the shop wrote the value."""
+
+    def __init__(self, kind: str, format: object) -> None:
+        super().__init__(f"unsupported {kind} format {format!r}; upgrade the shop")
 
 
 class CannotServe(ShopError):

@@ -16,7 +16,7 @@ from cachetools import LRUCache
 
 from dynamo_client import Conflict
 from dynamo_protos.shop.events_pb2 import Event, ReadGroupRequest, ReadGroupResponse
-from dynamo_shop.domain.errors import UnreadableValue
+from dynamo_shop.domain.errors import MalformedRecord
 from dynamo_shop.events.log import TopicLog
 from dynamo_shop.events.logic import EVENTS_MAX, matches_any
 from dynamo_shop.events.queues import (
@@ -184,4 +184,4 @@ def _decode(value: Any, version: int) -> Group:
             return Group()
         case [format, int(position), str(member), int(until_ms)] if format == _FORMAT:
             return Group(position, member, until_ms, version)
-    raise UnreadableValue("cannot decode the consumer group; check what else writes to its table")
+    raise MalformedRecord("consumer group")

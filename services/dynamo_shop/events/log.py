@@ -18,7 +18,7 @@ from dynamo_client import Conflict, StrongTable
 from dynamo_protos.shop.events_pb2 import Event, PublishRequest
 from dynamo_shop.domain.errors import Indeterminate
 from dynamo_shop.events.logic import EVENTS_MAX, OFFSETS_PER_BATCH, as_value, from_value
-from dynamo_shop.runtime.deadline import Deadline
+from dynamo_shop.runtime.deadline import Deadline, loop_time_s
 from dynamo_shop.runtime.long_poll import Waiters
 from dynamo_shop.store.tables import TableSpec
 
@@ -69,7 +69,7 @@ class TopicLog:
         try:
             async with asyncio.timeout(deadline.left_ms() / 1000), self._lock:
                 while mine:
-                    await asyncio.sleep(max(0, self._next_append_s - _now_s()))
+                    await asyncio.sleep(max(0, self._next_append_s - loop_time_s()))
                     await self._append_pending(deadline)
         except TimeoutError:
             raise Indeterminate("timed out while appending the events; retry") from None
@@ -78,7 +78,7 @@ class TopicLog:
 
     async def find_head(self, deadline: Deadline) -> int:
         """Return the number of the last batch, or 0."""
-        started_s = _now_s()
+        started_s = loop_time_s()
         last = self._table.query(self._topic, reverse=True, limit=1, timeout_ms=deadline.left_ms())
         async for entry in last:
             self._remember(_decode(int(entry.sort_key), entry.value))
@@ -90,14 +90,14 @@ class TopicLog:
 
     async def wait_beyond(self, position: int, wait_ms: float, deadline: Deadline) -> bool:
         """Return whether there is a batch after `position`, waiting for one."""
-        interval_s = BUSY_POLL_S if _now_s() < self._foreign_s + STALE_S else IDLE_POLL_S
+        interval_s = BUSY_POLL_S if loop_time_s() < self._foreign_s + STALE_S else IDLE_POLL_S
 
         async def has_more() -> bool:
             known = self._head.number
-            if known <= position and _now_s() >= self._polled_s + interval_s * 0.9:
-                self._polled_s = _now_s()  # one waiter polls for all
+            if known <= position and loop_time_s() >= self._polled_s + interval_s * 0.9:
+                self._polled_s = loop_time_s()  # one waiter polls for all
                 if await self.find_head(deadline) > known > 0:
-                    self._foreign_s = _now_s()
+                    self._foreign_s = loop_time_s()
             return self._head.number > position
 
         return await self._waiters.poll("", has_more, bool, wait_ms, interval_s)
@@ -139,7 +139,7 @@ class TopicLog:
 
     async def _append_pending(self, deadline: Deadline) -> None:
         """Try to write one batch. Events stay pending until the log is known to have their ids."""
-        if _now_s() > self._checked_s + STALE_S:
+        if loop_time_s() > self._checked_s + STALE_S:
             await self.find_head(deadline)
         events: dict[str, Event] = {}
         size = 0
@@ -158,7 +158,7 @@ class TopicLog:
     async def _put(self, events: list[Event], deadline: Deadline) -> bool:
         """Return whether the batch was written; otherwise another one has its number."""
         number, at_ms = self._head.number + 1, max(self._head.at_ms, self._wall_ms())
-        value, started_s = as_value(PublishRequest(events=events), at_ms), _now_s()
+        value, started_s = as_value(PublishRequest(events=events), at_ms), loop_time_s()
         try:
             await self._table.put(
                 self._topic,
@@ -194,7 +194,3 @@ def _decode(number: int, value: Any) -> Batch:
 
 def _sort_key(number: int) -> str:
     return f"{number:012}"
-
-
-def _now_s() -> float:
-    return asyncio.get_running_loop().time()

@@ -7,7 +7,12 @@ from typing import Any, TypeVar
 from google.protobuf.message import DecodeError, Message
 
 from dynamo_protos.shop.events_pb2 import Event, EventRule
-from dynamo_shop.domain.errors import InvalidArgument, LimitExceeded, UnreadableValue
+from dynamo_shop.domain.errors import (
+    InvalidArgument,
+    LimitExceeded,
+    MalformedRecord,
+    UnsupportedFormat,
+)
 from dynamo_shop.domain.ids import check_id
 
 EVENTS_MAX = 500
@@ -96,7 +101,5 @@ def from_value(kind: type[M], value: Any) -> M:
         if value[0] == _FORMAT:
             return kind.FromString(value[1])
     except (TypeError, LookupError, DecodeError) as error:
-        raise UnreadableValue(
-            f"cannot decode a stored event: {error}; check what else writes to its table"
-        ) from error
-    raise UnreadableValue(f"unsupported event format {value[0]!r}; upgrade the shop")
+        raise MalformedRecord("event", error) from error
+    raise UnsupportedFormat("event", value[0])

@@ -7,13 +7,12 @@ The case is the truth; readers of the queue skip and remove entries of decided c
 
 from typing import Any
 
-from google.protobuf.message import DecodeError
-
 from dynamo_client import Conflict, StrongTable
 from dynamo_protos.shop import fraud_pb2
-from dynamo_shop.domain.errors import FailedPrecondition, NotFound, UnreadableValue
+from dynamo_shop.domain.errors import FailedPrecondition, NotFound
 from dynamo_shop.runtime.concurrency import for_each
 from dynamo_shop.runtime.deadline import Deadline
+from dynamo_shop.store.messages import decode_message, encode_message
 from dynamo_shop.store.tables import TableSpec
 
 CASES = TableSpec("shop_fraud_case", "strong", {"ttl": "30d"})
@@ -22,7 +21,6 @@ READ_CONCURRENCY = 16
 
 _QUEUE = "review queue"
 """Cannot collide with an order: ids contain no spaces."""
-_FORMAT = 1
 
 
 class ReviewQueue:
@@ -31,7 +29,7 @@ class ReviewQueue:
 
     async def find(self, order_id: str, deadline: Deadline) -> fraud_pb2.Assessment | None:
         item = await self._table.get(order_id, timeout_ms=deadline.left_ms())
-        return decode_assessment(item.value) if item.found else None
+        return decode_message(fraud_pb2.Assessment, item.value) if item.found else None
 
     async def open(self, new: fraud_pb2.Assessment, deadline: Deadline) -> fraud_pb2.Assessment:
         """Queue an order unless it has a case, and return the case."""
@@ -42,7 +40,7 @@ class ReviewQueue:
             try:
                 await self._table.put(
                     new.order_id,
-                    encode_assessment(new),
+                    encode_message(new),
                     if_absent=True,
                     timeout_ms=deadline.left_ms(),
                 )
@@ -59,7 +57,7 @@ class ReviewQueue:
         def apply(value: Any) -> list[Any]:
             if value is None:
                 raise NotFound(f"order {request.order_id!r} was not sent to review")
-            case = decode_assessment(value)
+            case = decode_message(fraud_pb2.Assessment, value)
             if case.action == fraud_pb2.FRAUD_ACTION_REVIEW:
                 case.action, case.decided_by, case.note = action, request.decided_by, request.note
             elif case.action != action:
@@ -67,10 +65,10 @@ class ReviewQueue:
                     "ALREADY_DECIDED",
                     f"{case.decided_by!r} has already decided otherwise on {case.order_id!r}",
                 )
-            return encode_assessment(case)
+            return encode_message(case)
 
         item = await self._table.update(request.order_id, apply, timeout_ms=deadline.left_ms())
-        return decode_assessment(item.value)
+        return decode_message(fraud_pb2.Assessment, item.value)
 
     async def dequeue(self, case: fraud_pb2.Assessment, deadline: Deadline) -> None:
         await self._table.delete(_QUEUE, sort_key=_sort_key(case), timeout_ms=deadline.left_ms())
@@ -90,21 +88,6 @@ class ReviewQueue:
 
         await for_each([(e.sort_key, e.value) async for e in entries], load, READ_CONCURRENCY)
         return sorted(cases.values(), key=_sort_key)
-
-
-def encode_assessment(assessment: fraud_pb2.Assessment) -> list[Any]:
-    return [_FORMAT, assessment.SerializeToString(deterministic=True)]
-
-
-def decode_assessment(value: Any) -> fraud_pb2.Assessment:
-    error = UnreadableValue("cannot decode the stored assessment; check what else writes there")
-    match value:
-        case [format, bytes(data)] if format == _FORMAT:
-            try:
-                return fraud_pb2.Assessment.FromString(data)
-            except DecodeError as cause:
-                raise error from cause
-    raise error
 
 
 def _sort_key(assessment: fraud_pb2.Assessment) -> str:

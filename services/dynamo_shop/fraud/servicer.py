@@ -17,7 +17,7 @@ from dynamo_shop.domain.errors import InvalidArgument, NotFound, UnreadableValue
 from dynamo_shop.domain.ids import check_id
 from dynamo_shop.domain.money import from_message
 from dynamo_shop.fraud.model import Models, parse_models
-from dynamo_shop.fraud.reviews import CASES, ReviewQueue, decode_assessment, encode_assessment
+from dynamo_shop.fraud.reviews import CASES, ReviewQueue
 from dynamo_shop.fraud.rules import RuleSet, describe_order, parse_rules
 from dynamo_shop.fraud.scoring import assess
 from dynamo_shop.fraud.velocity import (
@@ -35,6 +35,7 @@ from dynamo_shop.runtime.events import ORDERS, build_event, publish
 from dynamo_shop.runtime.failures import after_first_write
 from dynamo_shop.runtime.peers import call_peer
 from dynamo_shop.runtime.service import Service, ServiceHost
+from dynamo_shop.store.messages import decode_message, encode_message
 from dynamo_shop.store.policies import Policy
 from dynamo_shop.store.tables import TableSpec
 
@@ -176,7 +177,7 @@ class FraudService(fraud_pb2_grpc.FraudServiceServicer):
         assessment.order_id, assessment.user_id = request.order_id, request.user_id
         assessment.assessed_ms = now_ms
         assessment.total.CopyFrom(request.total)
-        record = Write(_order_key(request.order_id), encode_assessment(assessment))
+        record = Write(_order_key(request.order_id), encode_message(assessment))
         result, *_ = await self._signals.batch_put([record, *writes], timeout_ms=deadline.left_ms())
         if isinstance(result, DynamoError):
             raise result
@@ -240,7 +241,7 @@ def _plan_write(key: str, item: Item, window: list[Sighting], new: Sighting) -> 
 
 def _choose_first(item: Item) -> fraud_pb2.Assessment | None:
     """Concurrent evaluations leave siblings; every reader picks the same one."""
-    assessments = [decode_assessment(value) for value in item.values]
+    assessments = [decode_message(fraud_pb2.Assessment, value) for value in item.values]
     return min(assessments, key=lambda each: (each.assessed_ms, -each.score), default=None)
 
 

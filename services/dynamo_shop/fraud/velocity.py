@@ -9,7 +9,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, NamedTuple
 
 from dynamo_protos.shop import fraud_pb2
-from dynamo_shop.domain.errors import UnreadableValue
+from dynamo_shop.domain.errors import MalformedRecord
 from dynamo_shop.domain.places import compact, find_country
 
 MINUTE_MS = 60_000
@@ -59,9 +59,7 @@ def merge_window(values: Iterable[Any], now_ms: int) -> list[Sighting]:
         rows = {tuple(row) for value in values for row in value if row[0] > now_ms - LONG_MS}
         unique = {(row[1], row[4]): Sighting(*row) for row in sorted(rows, reverse=True)}
     except (TypeError, LookupError) as error:
-        raise UnreadableValue(
-            "cannot decode a stored velocity window; check what else writes to its table"
-        ) from error
+        raise MalformedRecord("velocity window") from error
     return sorted(unique.values(), reverse=True)
 
 

@@ -10,7 +10,7 @@ from collections.abc import Sequence
 
 from dynamo_protos.shop import catalog_pb2, catalog_pb2_grpc, inventory_pb2, inventory_pb2_grpc
 from dynamo_shop.importer.contents import FileContents, StockedProduct
-from dynamo_shop.runtime.concurrency import for_each
+from dynamo_shop.runtime.concurrency import for_each, split_batches
 from dynamo_shop.runtime.deadline import Deadline
 from dynamo_shop.runtime.peers import Peers, call_with_retries
 
@@ -32,8 +32,8 @@ class Loader:
     async def load(self, contents: FileContents) -> None:
         """Raises PeerFailed or Indeterminate."""
 
-        async def load_batch(start: int) -> None:
-            batch, deadline = contents.products[start : start + BATCH], Deadline(TIMEOUT_MS)
+        async def load_batch(batch: Sequence[StockedProduct]) -> None:
+            deadline = Deadline(TIMEOUT_MS)
             await self._set_stock(batch, deadline)
             request = catalog_pb2.BatchPutProductsRequest(
                 products=[each.product for each in batch], only=contents.fields
@@ -41,7 +41,7 @@ class Loader:
             done = await call_with_retries(self._catalog.BatchPutProducts, request, deadline)
             self.counts.update(created=done.created, updated=done.updated, unchanged=done.unchanged)
 
-        await for_each(range(0, len(contents.products), BATCH), load_batch, CONCURRENT_BATCHES)
+        await for_each(split_batches(contents.products, BATCH), load_batch, CONCURRENT_BATCHES)
 
     async def _set_stock(self, batch: Sequence[StockedProduct], deadline: Deadline) -> None:
         targets = {

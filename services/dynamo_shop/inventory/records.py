@@ -5,7 +5,7 @@ Format 2 appends warehouses, quotas and channels. A record that uses none of the
 
 from typing import Any
 
-from dynamo_shop.domain.errors import UnreadableValue
+from dynamo_shop.domain.errors import MalformedRecord, UnsupportedFormat
 from dynamo_shop.inventory.logic import (
     REORDER_POINT,
     Hold,
@@ -45,9 +45,7 @@ def stock_from_value(value: Any) -> Stock:
             int(reorder_point),
         )
     except (TypeError, ValueError, AttributeError) as error:
-        raise UnreadableValue(
-            f"cannot decode the stored stock: {error}; check what else writes to its table"
-        ) from error
+        raise MalformedRecord("stock", error) from error
 
 
 def as_value(reservation: Reservation) -> list[Any]:
@@ -70,9 +68,7 @@ def from_value(value: Any) -> Reservation:
             {str(product_id): _counts(taken) for product_id, taken in allocation.items()},
         )
     except (TypeError, ValueError, AttributeError) as error:
-        raise UnreadableValue(
-            f"cannot decode the stored reservation: {error}; check what else writes to its table"
-        ) from error
+        raise MalformedRecord("reservation", error) from error
 
 
 def _counts(value: Any) -> dict[str, int]:
@@ -81,4 +77,4 @@ def _counts(value: Any) -> dict[str, int]:
 
 def _check_format(format: Any) -> None:
     if format not in (1, 2):
-        raise UnreadableValue(f"unsupported record format {format!r}; upgrade the shop")
+        raise UnsupportedFormat("record", format)

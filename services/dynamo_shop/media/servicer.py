@@ -11,7 +11,7 @@ from functools import partial
 from typing import NamedTuple
 
 from dynamo_protos.shop import media_pb2, media_pb2_grpc
-from dynamo_shop.domain.errors import InvalidArgument, NotFound, UnreadableValue
+from dynamo_shop.domain.errors import InvalidArgument, MalformedRecord, NotFound, UnreadableValue
 from dynamo_shop.media.logic import HEAD_BYTES, check_digest, detect_content_type
 from dynamo_shop.runtime.cache import Cache
 from dynamo_shop.runtime.calls import read_rpc, write_rpc
@@ -106,7 +106,7 @@ class MediaService(media_pb2_grpc.MediaServiceServicer):
                 raise NotFound(f"there is no media file {media_id}")
             case [[format, content_type, chunks], *_] if format == _FORMAT:
                 return _File(content_type, [(id, size) for id, size in chunks])
-        raise UnreadableValue("cannot decode the stored file; check what else writes to its table")
+        raise MalformedRecord("file")
 
     async def _read_chunk(self, chunk_id: str, deadline: Deadline) -> bytes | None:
         """Return None if the chunk is missing or does not match its id."""

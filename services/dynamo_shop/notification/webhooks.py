@@ -6,14 +6,15 @@ The URLs come only from the command line. Redirects and response bodies are igno
 import asyncio
 import json
 from collections.abc import Mapping
-from datetime import UTC, datetime
 from pathlib import Path
 
 import httpx
 
 from dynamo_protos.shop.notification_pb2 import Notification
 from dynamo_shop.domain.crypto.webhook_keys import load_webhook_key
+from dynamo_shop.domain.crypto.webhooks import sign_webhook
 from dynamo_shop.domain.errors import InvalidArgument, PeerFailed
+from dynamo_shop.runtime.service import wall_ms
 
 TIMEOUT_S = 5.0
 """For a whole request. Raising it lets a slow provider delay its channel for longer."""
@@ -35,15 +36,11 @@ class Webhooks:
     async def send(self, notification: Notification, to: str) -> None:
         """Raises PeerFailed unless the provider answers with a 2xx status."""
         assert self._key is not None, "a configured channel has a key"
-        id, channel, now = notification.notification_id, notification.channel, datetime.now(UTC)
+        id, channel = notification.notification_id, notification.channel
         fields = {"to": to, "text": notification.text, "order_id": notification.order_id}
         body = json.dumps({"type": f"order.{notification.kind}", "channel": channel, **fields})
-        headers = {
-            "content-type": "application/json",
-            "webhook-id": id,
-            "webhook-timestamp": str(int(now.timestamp())),
-            "webhook-signature": self._key.sign(id, now, body),
-        }
+        signature = sign_webhook(self._key, id, wall_ms(), body.encode())
+        headers = {"content-type": "application/json", **signature}
         self._client = self._client or httpx.AsyncClient(timeout=None, trust_env=False)
         request = self._client.stream("POST", self._urls[channel], content=body, headers=headers)
         try:

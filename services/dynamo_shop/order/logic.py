@@ -17,7 +17,8 @@ from dynamo_shop.domain.errors import (
     FailedPrecondition,
     InvalidArgument,
     LimitExceeded,
-    UnreadableValue,
+    MalformedRecord,
+    UnsupportedFormat,
 )
 from dynamo_shop.domain.ids import check_id
 from dynamo_shop.domain.money import from_message, total
@@ -243,13 +244,11 @@ def from_value(value: Any) -> Order:
         format, data, *_ = value
         order = Order.FromString(data)
     except (TypeError, ValueError) as error:
-        raise UnreadableValue(
-            f"cannot decode the stored order: {error}; check what else writes to its table"
-        ) from error
+        raise MalformedRecord("order", error) from error
     if format == 1:
         extend_history(Order(), order, order.placed_ms)
     elif format != _FORMAT:
-        raise UnreadableValue(f"unsupported order format {format!r}; upgrade the shop")
+        raise UnsupportedFormat("order", format)
     return order
 
 

@@ -13,7 +13,12 @@ from collections.abc import AsyncIterator
 from functools import partial
 
 from dynamo_protos.shop import order_pb2, order_pb2_grpc, privacy_pb2
-from dynamo_shop.domain.errors import FailedPrecondition, InvalidArgument, LimitExceeded
+from dynamo_shop.domain.errors import (
+    FailedPrecondition,
+    InvalidArgument,
+    InvalidPageToken,
+    LimitExceeded,
+)
 from dynamo_shop.domain.ids import check_id
 from dynamo_shop.domain.json_messages import build_user_record
 from dynamo_shop.domain.orders import is_cancelled, is_shipped
@@ -250,7 +255,7 @@ def _parse_page_token(page_token: str) -> str | None:
     if not page_token:
         return None
     if not page_token[:15].isdigit() or page_token[15:16] != "/":
-        raise InvalidArgument("page_token", "invalid page_token; use the last next_page_token")
+        raise InvalidPageToken()
     return page_token
 
 

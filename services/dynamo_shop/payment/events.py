@@ -12,7 +12,7 @@ from collections.abc import Sequence
 from enum import StrEnum
 from typing import Any, NamedTuple
 
-from dynamo_shop.domain.errors import UnreadableValue
+from dynamo_shop.domain.errors import MalformedRecord, UnsupportedFormat
 from dynamo_shop.domain.money import Money
 
 _FORMAT, _SEVERAL = 1, 2
@@ -86,13 +86,11 @@ def from_value(value: Any) -> PaymentEvent:
     try:
         format, step, phase, request_id, at_ms, (currency, nanos), remark, intent = value
         if format != _FORMAT:
-            raise UnreadableValue(f"unsupported event format {format!r}; upgrade the shop")
+            raise UnsupportedFormat("event", format)
         fields = (str(request_id), int(at_ms), Money(str(currency), int(nanos)), str(remark))
         return PaymentEvent(PaymentStep(step), Phase(phase), *fields, Intent(*intent))
     except (TypeError, ValueError) as error:
-        raise UnreadableValue(
-            f"cannot decode the stored payment event: {error}; check what else writes to its table"
-        ) from error
+        raise MalformedRecord("payment event", error) from error
 
 
 def as_item(events: Sequence[PaymentEvent]) -> list[Any]:

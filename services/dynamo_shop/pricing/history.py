@@ -10,6 +10,7 @@ from dynamo_client import DynamoError, Item, Table
 from dynamo_protos.shop import catalog_pb2, pricing_pb2
 from dynamo_shop.domain.money import as_message, from_message
 from dynamo_shop.pricing.demand import Demands, apply_demand
+from dynamo_shop.runtime.concurrency import split_batches
 from dynamo_shop.store.tables import TableSpec
 
 HISTORY = TableSpec("shop_price_history", "lww")
@@ -34,8 +35,8 @@ class PriceHistories:
     ) -> None:
         """Append the prices that differ from the last recorded ones. Raises DynamoError."""
         priced = list({each.product_id: each for each in products if not each.removed}.values())
-        for start in range(0, len(priced), BATCH_SIZE):
-            batch, writes = priced[start : start + BATCH_SIZE], []
+        for batch in split_batches(priced, BATCH_SIZE):
+            writes = []
             ids = [product.product_id for product in batch]
             items = await self._table.batch_get(ids, timeout_ms=TIMEOUT_MS)
             for product, item in zip(batch, items, strict=True):

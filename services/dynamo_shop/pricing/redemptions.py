@@ -10,7 +10,7 @@ from typing import Any, NamedTuple, cast
 
 from dynamo_client import StrongTable
 from dynamo_protos.shop import pricing_pb2
-from dynamo_shop.domain.errors import FailedPrecondition, UnreadableValue
+from dynamo_shop.domain.errors import FailedPrecondition, MalformedRecord
 from dynamo_shop.runtime.deadline import Deadline
 from dynamo_shop.store.coalescer import SiblingTable, WriteCoalescer
 from dynamo_shop.store.tables import TableSpec
@@ -119,6 +119,4 @@ def _from_value(value: Any) -> Ledger:
             return Ledger()
         case [format, list(redeemed), list(released)] if format == _FORMAT:
             return Ledger(tuple(redeemed), tuple(released))
-    raise UnreadableValue(
-        "cannot decode the stored redemptions; check what else writes to their table"
-    )
+    raise MalformedRecord("redemptions")

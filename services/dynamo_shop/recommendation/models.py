@@ -19,7 +19,7 @@ from dynamo_protos.shop.recommendation_pb2 import ModelVersion, ModelVersions
 from dynamo_shop.domain.errors import NotFound
 from dynamo_shop.recommendation.logic import Neighbors
 from dynamo_shop.runtime.cache import Cache
-from dynamo_shop.runtime.concurrency import for_each
+from dynamo_shop.runtime.concurrency import for_each, split_batches
 from dynamo_shop.runtime.deadline import Deadline
 from dynamo_shop.store.messages import decode_message, encode_message
 from dynamo_shop.store.tables import Tables, TableSpec
@@ -159,8 +159,7 @@ class ModelStore:
 
 async def _write(table: Table, writes: Sequence[Write]) -> None:
     """Write in batches, retrying the failed items."""
-    for start in range(0, len(writes), BATCH):
-        batch = writes[start : start + BATCH]
+    for batch in split_batches(writes, BATCH):
         for attempts_left in reversed(range(ATTEMPTS)):
             results = zip(batch, await table.batch_put(batch, timeout_ms=TIMEOUT_MS), strict=True)
             failed = [(write, error) for write, error in results if isinstance(error, DynamoError)]

@@ -46,6 +46,7 @@ from dynamo_shop.runtime.clients.consent import has_opted_out
 from dynamo_shop.runtime.deadline import Deadline
 from dynamo_shop.runtime.peers import call_peer
 from dynamo_shop.runtime.service import Service, ServiceHost
+from dynamo_shop.store.paging import parse_limit
 
 TOP_SELLERS_TTL_S = 5.0
 """Raising it shows a removed product for longer; lowering it adds catalog calls under overload."""
@@ -81,9 +82,8 @@ class RecommendationService(recommendation_pb2_grpc.RecommendationServiceService
 
     @read_rpc
     async def Recommend(self, request: RecommendRequest, timeout_ms: float) -> Recommendations:
-        limit, inputs = request.limit or LIMIT_DEFAULT, _parse_inputs(request.product_ids)
-        if not 1 <= limit <= LIMIT_MAX:
-            raise InvalidArgument("limit", f"limit must be 1 to {LIMIT_MAX}, got {limit}")
+        inputs = _parse_inputs(request.product_ids)
+        limit = parse_limit(request.limit, LIMIT_DEFAULT, LIMIT_MAX)
         if request.method and request.method not in METHODS.values():
             raise InvalidArgument("method", f"unknown method; choose from {', '.join(METHODS)}")
         if request.visitor_id:

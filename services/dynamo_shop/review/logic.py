@@ -5,7 +5,7 @@ from collections.abc import Iterable
 from typing import Any, NamedTuple
 
 from dynamo_protos.shop import review_pb2
-from dynamo_shop.domain.errors import InvalidArgument, UnreadableValue
+from dynamo_shop.domain.errors import InvalidArgument, MalformedRecord
 from dynamo_shop.domain.ids import check_id
 
 STARS = range(1, 6)
@@ -83,4 +83,4 @@ def from_value(value: Any) -> Review:
     match value:
         case [format, *fields] if format == _FORMAT and len(fields) == len(Review._fields):
             return Review(*fields)
-    raise UnreadableValue("cannot decode the stored review; check what else writes to its table")
+    raise MalformedRecord("review")

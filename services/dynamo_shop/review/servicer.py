@@ -22,7 +22,7 @@ from dynamo_protos.shop import (
     review_pb2,
     review_pb2_grpc,
 )
-from dynamo_shop.domain.errors import InvalidArgument, LimitExceeded, NotFound
+from dynamo_shop.domain.errors import InvalidArgument, InvalidPageToken, LimitExceeded, NotFound
 from dynamo_shop.domain.ids import check_id
 from dynamo_shop.domain.json_messages import build_user_record
 from dynamo_shop.domain.settings import Feature
@@ -34,6 +34,7 @@ from dynamo_shop.runtime.failures import after_first_write
 from dynamo_shop.runtime.peers import call_peer
 from dynamo_shop.runtime.service import Service, ServiceHost
 from dynamo_shop.runtime.traffic import Traffic
+from dynamo_shop.store.paging import parse_limit
 from dynamo_shop.store.tables import TableSpec
 
 REVIEWS = TableSpec("shop_review", "strong")
@@ -109,9 +110,7 @@ class ReviewService(review_pb2_grpc.ReviewServiceServicer):
         self, request: review_pb2.ListProductReviewsRequest, timeout_ms: float
     ) -> review_pb2.ListProductReviewsResponse:
         check_id("product_id", request.product_id)
-        limit = request.limit or PAGE_DEFAULT
-        if not 1 <= limit <= PAGE_MAX:
-            raise InvalidArgument("limit", f"limit {limit} is not within 1 to {PAGE_MAX}")
+        limit = parse_limit(request.limit, PAGE_DEFAULT, PAGE_MAX)
         after = _parse_token(request.page_token)
         reviews = await self._list(request.product_id, Deadline(timeout_ms))
         rest = [
@@ -213,7 +212,7 @@ def _parse_token(token: str) -> tuple[int, str] | None:
     if match := re.fullmatch("([0-9]{1,15})-(.+)", token):
         return int(match[1]), match[2]
     if token:
-        raise InvalidArgument("page_token", "invalid page_token; use the last next_page_token")
+        raise InvalidPageToken()
     return None
 
 

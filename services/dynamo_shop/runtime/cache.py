@@ -6,6 +6,8 @@ from typing import Generic, TypeVar
 
 from cachetools import TTLCache
 
+from dynamo_shop.runtime.deadline import loop_time_s
+
 K = TypeVar("K", bound=Hashable)
 V = TypeVar("V")
 
@@ -14,7 +16,7 @@ class Cache(Generic[K, V]):
     """Holds up to `size` values for `ttl_s` each; the least recently used one is evicted."""
 
     def __init__(self, size: int, ttl_s: float) -> None:
-        self._values: TTLCache[K, V] = TTLCache(size, ttl_s, timer=_now_s)
+        self._values: TTLCache[K, V] = TTLCache(size, ttl_s, timer=loop_time_s)
         self._loads: dict[K, asyncio.Event] = {}
 
     async def get(self, key: K, load: Callable[[], Awaitable[V]]) -> V:
@@ -52,7 +54,3 @@ class Cache(Generic[K, V]):
     def clear(self) -> None:
         self._loads.clear()
         self._values.clear()
-
-
-def _now_s() -> float:
-    return asyncio.get_running_loop().time()

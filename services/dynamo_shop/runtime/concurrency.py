@@ -1,10 +1,15 @@
-"""Bounded concurrency. Concurrent store requests share packets and disk syncs."""
+"""Batches and bounded concurrency. Concurrent store requests share packets and disk syncs."""
 
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from typing import Any, TypeVar
 
 T = TypeVar("T")
+
+
+def split_batches(items: Sequence[T], size: int) -> list[Sequence[T]]:
+    """Return consecutive slices of at most `size` items; none for no items."""
+    return [items[start : start + size] for start in range(0, len(items), size)]
 
 
 async def for_each(

@@ -5,6 +5,11 @@ import asyncio
 from dynamo_shop.domain.errors import Indeterminate
 
 
+def loop_time_s() -> float:
+    """Return the event loop's clock, which is virtual in the simulator."""
+    return asyncio.get_running_loop().time()
+
+
 class Deadline:
     """Expires `timeout_ms` from now on the event loop's clock."""
 

@@ -35,6 +35,7 @@ from dynamo_shop.search.queries import RESULTS_MAX, Criteria, IndexReader, Match
 from dynamo_shop.search.ranking import Ranked, rank
 from dynamo_shop.search.schema import FACETS, split_words
 from dynamo_shop.search.signals import SIGNALS, SignalStore
+from dynamo_shop.store.paging import parse_limit
 
 QUERY_CHARS_MAX = 200
 QUERY_WORDS_MAX = 12
@@ -82,9 +83,7 @@ class SearchService(search_pb2_grpc.SearchServiceServicer):
     async def Search(
         self, request: search_pb2.SearchRequest, timeout_ms: float
     ) -> search_pb2.SearchResponse:
-        limit = request.limit or PAGE_DEFAULT
-        if not 1 <= limit <= PAGE_MAX:
-            raise InvalidArgument("limit", f"limit {limit} is not within 1 to {PAGE_MAX}")
+        limit = parse_limit(request.limit, PAGE_DEFAULT, PAGE_MAX)
         if request.user_id:
             check_id("user_id", request.user_id)
         criteria = await self._parse_criteria(request, timeout_ms)

@@ -24,6 +24,7 @@ from dynamo_protos.shop import (
 from dynamo_shop.domain.errors import PeerFailed, ShopError
 from dynamo_shop.domain.settings import Feature
 from dynamo_shop.runtime.cache import Cache
+from dynamo_shop.runtime.concurrency import split_batches
 from dynamo_shop.runtime.events import ORDERS, consume_batches, read_order_change
 from dynamo_shop.runtime.peers import call_peer
 from dynamo_shop.runtime.service import ServiceHost
@@ -116,8 +117,7 @@ class SignalStore:
         await self._write("stock", [_read_stock_event(event) for event in events])
 
     async def _write(self, kind: str, updates: Sequence[_Update]) -> None:
-        for start in range(0, len(updates), _BATCH_ITEMS):
-            batch = updates[start : start + _BATCH_ITEMS]
+        for batch in split_batches(updates, _BATCH_ITEMS):
             ids = list(dict.fromkeys(each.product_id for each in batch))
             items = await self._table.batch_get([(id, kind) for id in ids], timeout_ms=TIMEOUT_MS)
             values, contexts = {}, {}

@@ -11,7 +11,7 @@ from collections.abc import Callable, Mapping
 from typing import Any, NamedTuple
 
 from dynamo_client import Conflict, StrongTable
-from dynamo_shop.domain.errors import UnreadableValue
+from dynamo_shop.domain.errors import MalformedRecord, UnsupportedFormat
 from dynamo_shop.runtime.deadline import Deadline
 from dynamo_shop.runtime.service import WallClock
 from dynamo_shop.seller.bookkeeping import PAYOUT, Booking
@@ -138,11 +138,9 @@ def _decode(value: Any) -> JournalEntry:
         booking = Booking(kind, reference, currency, _convert(int, postings), bp, int(reversed))
         balances = {code: _convert(int, accounts) for code, accounts in balances.items()}
     except (TypeError, ValueError, AttributeError) as error:
-        raise UnreadableValue(
-            f"cannot decode the stored ledger entry: {error}; check what else writes to its table"
-        ) from error
+        raise MalformedRecord("ledger entry", error) from error
     if format != _FORMAT:
-        raise UnreadableValue(f"unsupported ledger format {format!r}; upgrade the shop")
+        raise UnsupportedFormat("ledger", format)
     return JournalEntry(sequence, at_ms, balances, booking)
 
 

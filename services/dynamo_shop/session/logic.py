@@ -14,7 +14,13 @@ from enum import Enum
 from functools import reduce
 from typing import Any, NamedTuple
 
-from dynamo_shop.domain.errors import FailedPrecondition, InvalidArgument, NotFound, UnreadableValue
+from dynamo_shop.domain.errors import (
+    FailedPrecondition,
+    InvalidArgument,
+    MalformedRecord,
+    NotFound,
+    UnsupportedFormat,
+)
 
 TTL_MS_DEFAULT = 24 * 3600 * 1000
 TTL_MS_MIN, TTL_MS_MAX = 1_000, 30 * 24 * 3600 * 1000
@@ -111,11 +117,9 @@ def from_value(value: Any) -> Session:
         numbers = (int(created_ms), int(ttl_ms), int(expires_ms))
         generation = int(later[0]) if later else 0
     except (TypeError, ValueError) as error:
-        raise UnreadableValue(
-            f"cannot decode the stored session: {error}; check what else writes to its table"
-        ) from error
+        raise MalformedRecord("session", error) from error
     if format != _FORMAT:
-        raise UnreadableValue(f"unsupported session format {format!r}; upgrade the shop")
+        raise UnsupportedFormat("session", format)
     return Session(str(user_id), *numbers, bool(is_revoked), generation)
 
 

@@ -14,7 +14,8 @@ from dynamo_shop.domain.errors import (
     FailedPrecondition,
     InvalidArgument,
     LimitExceeded,
-    UnreadableValue,
+    MalformedRecord,
+    UnsupportedFormat,
 )
 from dynamo_shop.domain.ids import check_id
 
@@ -104,9 +105,7 @@ def from_value(value: Any) -> Shipment:
         pairs = tuple((str(product_id), int(quantity)) for product_id, quantity in lines)
         shipment = Shipment(str(shipment_id), ShipmentState(state), pairs, *map(str, option))
     except (TypeError, ValueError) as error:
-        raise UnreadableValue(
-            f"cannot decode the stored shipment: {error}; check what else writes to its table"
-        ) from error
+        raise MalformedRecord("shipment", error) from error
     if format != _FORMAT:
-        raise UnreadableValue(f"unsupported shipment format {format!r}; upgrade the shop")
+        raise UnsupportedFormat("shipment", format)
     return shipment

@@ -14,6 +14,7 @@ from typing import Any, Generic, Protocol, TypeVar
 
 from dynamo_client import Item, OutcomeUnknown, Unavailable
 from dynamo_shop.domain.errors import DeadlineExpired, Indeterminate, ShopError
+from dynamo_shop.runtime.deadline import loop_time_s
 
 CHANGES_PER_WRITE_MAX = 64
 """Raising it means fewer writes to a hot item but blocks the event loop for longer (about 0.3 ms
@@ -55,7 +56,7 @@ class ChangeBatcher(Generic[State]):
 
         Writes even if the read already shows the change, since only one replica may have it.
         """
-        deadline_s = _now_s() + timeout_ms / 1000
+        deadline_s = loop_time_s() + timeout_ms / 1000
         pending = _PendingChange(change)
         queue = self._queues.setdefault(key, _ItemQueue())
         queue.add(pending)
@@ -95,7 +96,7 @@ class ChangeBatcher(Generic[State]):
                 raise _AllRefused
             return self._as_value(state)
 
-        left_ms = max(1.0, (deadline_s - _now_s()) * 1000)
+        left_ms = max(1.0, (deadline_s - loop_time_s()) * 1000)
         try:
             await self._table.update(key, apply_batch, timeout_ms=left_ms)
         except _AllRefused:
@@ -213,7 +214,3 @@ class _ItemQueue(Generic[State]):
 
 class _AllRefused(Exception):
     """Every change in the batch was rejected, so there is nothing to write."""
-
-
-def _now_s() -> float:
-    return asyncio.get_running_loop().time()

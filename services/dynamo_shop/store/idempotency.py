@@ -11,7 +11,11 @@ from collections.abc import Awaitable, Callable
 from typing import Any, TypeVar, cast
 
 from dynamo_client import Conflict, StrongTable
-from dynamo_shop.domain.errors import FailedPrecondition, InvalidArgument, UnreadableValue
+from dynamo_shop.domain.errors import (
+    FailedPrecondition,
+    InvalidArgument,
+    MalformedRecord,
+)
 from dynamo_shop.domain.ids import ID_CHARS_MAX
 from dynamo_shop.runtime.deadline import Deadline
 
@@ -58,9 +62,7 @@ async def choose_once(
                     "the idempotency key was used for another request; use a new key",
                 )
             return cast(Choice, chosen)
-    raise UnreadableValue(
-        "cannot decode the stored idempotency record; check what else writes to its table"
-    )
+    raise MalformedRecord("idempotency record")
 
 
 async def get_first_call_ms(

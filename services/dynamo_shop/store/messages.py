@@ -5,7 +5,7 @@ from typing import Any, TypeVar
 
 from google.protobuf.message import DecodeError, Message
 
-from dynamo_shop.domain.errors import UnreadableValue
+from dynamo_shop.domain.errors import MalformedRecord
 
 _FORMAT = 1
 
@@ -24,6 +24,4 @@ def decode_message(kind: type[Stored], value: Any) -> Stored:
         case [format, bytes(data)] if format == _FORMAT:
             with suppress(DecodeError):
                 return kind.FromString(data)
-    raise UnreadableValue(
-        f"cannot decode the stored {kind.__name__}; check what else writes to its table"
-    )
+    raise MalformedRecord(kind.__name__)

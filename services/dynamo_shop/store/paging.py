@@ -2,10 +2,9 @@
 
 from collections.abc import Sequence
 
-from dynamo_client import Entry, InvalidRequest, StrongTable
-from dynamo_shop.domain.errors import InvalidArgument
+from dynamo_client import Entry, InvalidRequest, StrongTable, Table
+from dynamo_shop.domain.errors import InvalidArgument, InvalidPageToken
 
-_BAD_TOKEN = "invalid page_token; use the last next_page_token"
 _TOKEN_CHARS = 200
 
 
@@ -19,7 +18,7 @@ def parse_limit(limit: int, default: int, most: int) -> int:
 def parse_sort_key(page_token: str) -> str:
     """Check a token that is the previous page's last sort key. Raises InvalidArgument."""
     if len(page_token) > _TOKEN_CHARS or not (page_token.isascii() and page_token.isprintable()):
-        raise InvalidArgument("page_token", _BAD_TOKEN)
+        raise InvalidPageToken()
     return page_token
 
 
@@ -29,7 +28,7 @@ def build_page_token(entries: Sequence[Entry], limit: int) -> str:
 
 
 async def scan_page(
-    table: StrongTable, limit: int, page_token: bytes, timeout_ms: float
+    table: Table | StrongTable, limit: int, page_token: bytes, timeout_ms: float
 ) -> tuple[list[Entry], bytes]:
     """Return a page of a table and the next token. Raises InvalidArgument or DynamoError."""
     try:
@@ -38,4 +37,4 @@ async def scan_page(
     except InvalidRequest:
         if not page_token:
             raise
-        raise InvalidArgument("page_token", _BAD_TOKEN) from None
+        raise InvalidPageToken() from None

@@ -11,7 +11,12 @@ from collections.abc import Iterable
 from typing import Any, NamedTuple
 
 from dynamo_protos.shop import user_pb2, vault_pb2
-from dynamo_shop.domain.errors import InvalidArgument, LimitExceeded, NotFound, UnreadableValue
+from dynamo_shop.domain.errors import (
+    InvalidArgument,
+    LimitExceeded,
+    MalformedRecord,
+    NotFound,
+)
 from dynamo_shop.domain.ids import check_id
 from dynamo_shop.domain.recipients import check_address_lengths, check_deliverable
 
@@ -127,4 +132,4 @@ def from_value(value: Any) -> Account | None:
             return None
         case [format, email_hash, password_hash, profile, roles, do_not_sell] if format == _FORMAT:
             return Account(email_hash, password_hash, profile, tuple(roles), do_not_sell)
-    raise UnreadableValue("cannot decode the stored account; check what else writes to its table")
+    raise MalformedRecord("account")

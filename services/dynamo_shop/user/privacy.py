@@ -8,7 +8,7 @@ import asyncio
 from typing import Any
 
 from dynamo_protos.shop import privacy_pb2
-from dynamo_shop.domain.errors import InvalidArgument, PeerFailed
+from dynamo_shop.domain.errors import InvalidPageToken, PeerFailed
 from dynamo_shop.domain.json_messages import build_user_record
 from dynamo_shop.runtime.deadline import Deadline
 from dynamo_shop.runtime.failures import after_first_write
@@ -46,7 +46,7 @@ class Privacy:
             request = privacy_pb2.UserDataRequest(user_id=user_id, page_token=token)
             page = await self._call(holder, "ExportUserData", request, deadline)
         else:
-            raise InvalidArgument("page_token", "invalid page_token; use the last next_page_token")
+            raise InvalidPageToken()
         if page.next_page_token:
             page.next_page_token = f"{holder}/{page.next_page_token}"
         else:

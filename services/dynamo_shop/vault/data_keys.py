@@ -10,7 +10,7 @@ import os
 
 from dynamo_client import Conflict, StrongTable
 from dynamo_shop.domain.crypto.ciphers import decrypt, encrypt
-from dynamo_shop.domain.errors import NotFound, UnreadableValue
+from dynamo_shop.domain.errors import MalformedRecord, NotFound
 from dynamo_shop.runtime.deadline import Deadline
 from dynamo_shop.store.tables import TableSpec
 from dynamo_shop.vault.encryption import KEY_BYTES
@@ -49,4 +49,4 @@ class DataKeys:
                 raise NotFound(f"the data of {name!r} was erased")
             case [format, bytes(wrapped)] if format == _FORMAT:
                 return decrypt(self._wrapping_key, name, wrapped)
-        raise UnreadableValue("cannot decode the stored key; check what else writes to its table")
+        raise MalformedRecord("key")

@@ -18,7 +18,12 @@ from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
 from dynamo.process.files import create_private_file
-from dynamo_shop.domain.errors import CannotServe, UnreadableValue
+from dynamo_shop.domain.errors import (
+    CannotServe,
+    MalformedRecord,
+    UnreadableValue,
+    UnsupportedFormat,
+)
 from dynamo_shop.vault.logic import Card, Redacted
 
 KEY_BYTES, NONCE_BYTES, KEY_ID_BYTES, TOKEN_BYTES = 32, 12, 4, 16
@@ -54,11 +59,9 @@ class CardCipher:
         try:
             format, key_id, nonce, ciphertext = value
         except (TypeError, ValueError) as error:
-            raise UnreadableValue(
-                "cannot decode the stored card; check what else writes to its table"
-            ) from error
+            raise MalformedRecord("card") from error
         if format != _FORMAT:
-            raise UnreadableValue(f"unsupported card format {format!r}; upgrade the shop")
+            raise UnsupportedFormat("card", format)
         if key_id != self._key_id:
             raise UnreadableValue("the card was encrypted with another key file; check --key-file")
         try:

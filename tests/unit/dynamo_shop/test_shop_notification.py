@@ -4,7 +4,6 @@ import base64
 import json
 from collections.abc import AsyncIterator
 from dataclasses import replace
-from datetime import UTC, datetime
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -13,7 +12,6 @@ import httpx
 import pytest
 import pytest_asyncio
 from shop_backoffice import BackOffice, back_office, wait_until
-from standardwebhooks import Webhook
 
 from dynamo_protos.shop.order_pb2 import OrderChange
 from dynamo_shop.domain.crypto.webhook_keys import create_webhook_key, load_webhook_key
@@ -181,8 +179,7 @@ def test_invalid_webhook_options_are_rejected(tmp_path: Path) -> None:
 
 
 def test_key_file_may_be_wrapped_and_saved_on_windows(tmp_path: Path) -> None:
-    key, now = bytes(range(64)), datetime.now(UTC)
+    key = bytes(range(64))
     wrapped = base64.encodebytes(key).replace(b"\n", b"\r\n")
     (tmp_path / "key").write_bytes(b"\xef\xbb\xbf" + wrapped)
-    signature = load_webhook_key(tmp_path / "key").sign("id", now, "{}")
-    assert signature == Webhook(key).sign("id", now, "{}")
+    assert load_webhook_key(tmp_path / "key") == key

@@ -161,7 +161,8 @@ def test_signatures_cover_the_body_and_need_a_secret() -> None:
     assert verify_webhook(b"key", headers, 5_000, b"body")
     assert not verify_webhook(b"key", headers, 5_000, b"body ")
     assert not verify_webhook(b"key", headers | {"webhook-signature": "é"}, 5_000, b"body")
-    assert not verify_webhook(b"", sign_webhook(b"", "id", 5_000, b""), 5_000, b"")
+    forged = sign_webhook(b"\0", "id", 5_000, b"")  # HMAC pads keys, so this is the empty key
+    assert not verify_webhook(b"", forged, 5_000, b"")
     for url, secret in (
         ("http://127.0.0.1", ""),
         ("ftp://127.0.0.1", SECRET),

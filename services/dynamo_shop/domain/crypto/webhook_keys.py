@@ -6,8 +6,6 @@ import secrets
 from contextlib import suppress
 from pathlib import Path
 
-from standardwebhooks import Webhook
-
 from dynamo_shop.domain.errors import InvalidArgument
 
 KEY_BYTES, KEY_BYTES_MIN = 32, 24
@@ -22,7 +20,7 @@ def create_webhook_key(file: Path) -> None:
             output.write(_PREFIX + base64.b64encode(secrets.token_bytes(KEY_BYTES)) + b"\n")
 
 
-def load_webhook_key(file: Path) -> Webhook:
+def load_webhook_key(file: Path) -> bytes:
     """Read a base64 key, with or without `whsec_`. Raises InvalidArgument."""
     remedy = f"write one with `openssl rand -base64 {KEY_BYTES}`"
     try:
@@ -35,4 +33,4 @@ def load_webhook_key(file: Path) -> Webhook:
     if len(key) < KEY_BYTES_MIN:
         message = f"the key in {file} has {len(key)} bytes, fewer than {KEY_BYTES_MIN}; {remedy}"
         raise InvalidArgument("--webhook-key", message)
-    return Webhook(key)
+    return key

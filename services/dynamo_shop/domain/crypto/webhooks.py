@@ -1,9 +1,11 @@
 """Webhook signatures in the Standard Webhooks format: HMAC-SHA256 of `ID.TIMESTAMP.BODY`."""
 
-import base64
 import hmac
 import re
 from collections.abc import Mapping
+from datetime import UTC, datetime
+
+from standardwebhooks import Webhook
 
 HEADERS = ("webhook-id", "webhook-timestamp", "webhook-signature")
 TOLERANCE_S = 300
@@ -21,11 +23,11 @@ def verify_webhook(secret: bytes, headers: Mapping[str, str], now_ms: int, body:
     id, timestamp, signatures = (headers.get(name, "") for name in HEADERS)
     if not secret or not re.fullmatch("[0-9]{1,12}", timestamp):
         return False
+    if abs(int(timestamp) - now_ms / 1000) > TOLERANCE_S:
+        return False
     expected = _sign(secret, id, timestamp, body).encode()
-    is_signed = any(hmac.compare_digest(each.encode(), expected) for each in signatures.split())
-    return is_signed and abs(int(timestamp) - now_ms / 1000) <= TOLERANCE_S
+    return any(hmac.compare_digest(each.encode(), expected) for each in signatures.split())
 
 
 def _sign(secret: bytes, id: str, timestamp: str, body: bytes) -> str:
-    digest = hmac.digest(secret, f"{id}.{timestamp}.".encode() + body, "sha256")
-    return f"v1,{base64.b64encode(digest).decode()}"
+    return Webhook(secret).sign(id, datetime.fromtimestamp(int(timestamp), UTC), body)

@@ -8,6 +8,7 @@ from dynamo_shop.domain.errors import PeerFailed
 from dynamo_shop.gateway.errors import HttpError
 from dynamo_shop.gateway.route import ALL, Route
 from dynamo_shop.gateway.visit import Visit
+from dynamo_shop.runtime.concurrency import split_batches
 
 CATALOG_BATCH_SIZE = 50
 _PRIVATE = ("shipment_id", "lines")
@@ -20,10 +21,8 @@ async def _list_options(
     cart = await visit.call("cart.GetCart", cart_id=visit.visitor_id)
     quantities = {line.product_id: line.quantity for line in cart.lines}
     ids, grams = list(quantities), 0
-    for at in range(0, len(ids), CATALOG_BATCH_SIZE):
-        found = await visit.call(
-            "catalog.BatchGetProducts", product_ids=ids[at : at + CATALOG_BATCH_SIZE]
-        )
+    for batch in split_batches(ids, CATALOG_BATCH_SIZE):
+        found = await visit.call("catalog.BatchGetProducts", product_ids=batch)
         grams += sum(each.weight_grams * quantities[each.product_id] for each in found.products)
     parcel.lines.extend(cart.lines)
     parcel.weight_grams, parcel.member = min(grams, 2**63 - 1), "member" in visit.claims.roles

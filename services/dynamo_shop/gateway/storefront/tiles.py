@@ -7,6 +7,7 @@ from typing import Any, NamedTuple
 from dynamo_protos.shop import catalog_pb2, common_pb2, pricing_pb2, recommendation_pb2
 from dynamo_shop.gateway.routes.shipping import CATALOG_BATCH_SIZE
 from dynamo_shop.gateway.storefront.view import View
+from dynamo_shop.runtime.concurrency import split_batches
 
 ROW_LENGTH = 4
 
@@ -25,8 +26,7 @@ class Row(NamedTuple):
 async def fetch_products(view: View, ids: Sequence[str]) -> list[catalog_pb2.Product]:
     """Return those that are sold, in order. Raises PeerFailed."""
     products: list[catalog_pb2.Product] = []
-    for start in range(0, len(ids), CATALOG_BATCH_SIZE):
-        batch = ids[start : start + CATALOG_BATCH_SIZE]
+    for batch in split_batches(ids, CATALOG_BATCH_SIZE):
         products += (await view.visit.call("catalog.BatchGetProducts", product_ids=batch)).products
     return products
 
@@ -93,8 +93,7 @@ async def _convert_all(view: View, prices: list[common_pb2.Money]) -> list[commo
             converted[index] = known
         else:
             missing.append(index)
-    for start in range(0, len(missing), CATALOG_BATCH_SIZE):
-        batch = missing[start : start + CATALOG_BATCH_SIZE]
+    for batch in split_batches(missing, CATALOG_BATCH_SIZE):
         results = await asyncio.gather(*(view.attempt(convert(view, prices[at])) for at in batch))
         for index, result in zip(batch, results, strict=True):
             converted[index] = result or prices[index]

@@ -17,7 +17,7 @@ READ_TIMEOUT_S, STOP_POLL_S = 2, 0.2
 
 
 @contextmanager
-def receive_webhooks(mailbox: Mailbox, key: Webhook, host: str, port: int) -> Iterator[int]:
+def receive_webhooks(mailbox: Mailbox, key: bytes, host: str, port: int) -> Iterator[int]:
     """Serve on a thread, one request at a time; yield the port. Raises CannotServe."""
 
     class Handler(BaseHTTPRequestHandler):
@@ -44,13 +44,13 @@ def receive_webhooks(mailbox: Mailbox, key: Webhook, host: str, port: int) -> It
             server.shutdown()
 
 
-def _save(request: BaseHTTPRequestHandler, mailbox: Mailbox, key: Webhook) -> HTTPStatus:
+def _save(request: BaseHTTPRequestHandler, mailbox: Mailbox, key: bytes) -> HTTPStatus:
     length, id = request.headers.get("content-length", ""), request.headers.get("webhook-id", "")
     try:
         if not 0 <= int(length) <= BODY_BYTES_MAX:
             return HTTPStatus.REQUEST_ENTITY_TOO_LARGE
         body = request.rfile.read(int(length))
-        key.verify(body, dict(request.headers))
+        Webhook(key).verify(body, dict(request.headers))
         check_id("webhook-id", id)
         mailbox.save(f"Message-ID: <{id}>\r\n\r\n".encode() + body + b"\r\n")
     except WebhookVerificationError:
