@@ -1,16 +1,21 @@
 """`dynamo-shop` usage errors, startup checks and table creation."""
 
 import socket
+import tomllib
 from collections.abc import Callable, Iterator
 from contextlib import nullcontext
+from importlib.metadata import packages_distributions
 from pathlib import Path
 from typing import Any
 
 import pytest
 import structlog
+from packaging.requirements import Requirement
+from packaging.utils import canonicalize_name
 from shop_store import MemoryStore
 
 from dynamo_client import InvalidRequest
+from dynamo_shop import cli
 from dynamo_shop.cli import main, payment
 from dynamo_shop.cli.options import derive_peer_addresses
 from dynamo_shop.domain.errors import CannotServe
@@ -34,6 +39,21 @@ def command(capsys: pytest.CaptureFixture[str]) -> Iterator[Callable[..., Comman
 
     yield run
     structlog.reset_defaults()
+
+
+@pytest.mark.slow
+def test_every_missing_library_of_the_extra_is_named(
+    command: Callable[..., CommandResult], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    project = tomllib.loads((Path(__file__).parents[3] / "pyproject.toml").read_text())["project"]
+    declared = {Requirement(text).name for text in project["optional-dependencies"]["shop"]}
+    monkeypatch.setattr(cli, "find_spec", lambda name: None)
+    status, _, errors = command("serve")
+    modules, _, remedy = errors.removeprefix("dynamo-shop: ").partition(" not installed; ")
+    assert (status, remedy) == (1, "pip install 'dynamo-kv[shop]'\n")
+    providers = packages_distributions()
+    named = {canonicalize_name(name) for each in modules.split(", ") for name in providers[each]}
+    assert declared - named == {"dynamo-kv"}
 
 
 def test_help_everywhere(command: Callable[..., CommandResult]) -> None:
