@@ -33,7 +33,21 @@ def test_references_resolve(page, source_paths):
     assert not broken
 
 
+def test_the_shop_guide_links_every_page():
+    entry = (ROOT / "docs/guide/shop.md").read_text()
+    pages = [page.name for page in (ROOT / "docs/guide/shop").glob("*.md")]
+    assert pages
+    assert not [name for name in pages if f"(shop/{name})" not in entry]
+
+
+def test_the_shop_guide_lists_every_table():
+    code = "".join(path.read_text() for path in (ROOT / "services/dynamo_shop").rglob("*.py"))
+    rows = re.findall(r"(?m)^\|[^|]*", (ROOT / "docs/guide/shop/tables.md").read_text())
+    listed = re.findall(r"`(shop_\w+)`", "".join(rows))
+    assert sorted(listed) == sorted(re.findall(r'TableSpec\(\s*"(\w+)"', code))
+
+
 def test_every_decision_is_in_the_index():
     folder = ROOT / "docs/internals/decisions"
     index = (folder / "README.md").read_text()
-    assert not [record.name for record in folder.glob("0*.md") if record.name not in index]
+    assert not [record.name for record in folder.glob("[0-9]*.md") if record.name not in index]
