@@ -88,6 +88,10 @@ class Orchestrator:
         order_id = purchase.order.order_id
         if len(self._running) >= RUNNING_MAX:
             raise Busy(f"{RUNNING_MAX} purchases are in progress; retry later")
+        # An expired key's purchase would fail, and its compensation release the order's promotions.
+        if purchase.log.has_promotions and await self._steps.find_order(purchase, deadline):
+            message = "idempotency_key was used for an earlier order; use a new key"
+            raise FailedPrecondition("IDEMPOTENCY_MISMATCH", message)
         await self._set_timer(order_id, deadline)
         purchase = purchase._replace(lease=self._lease(1))
         try:

@@ -18,7 +18,7 @@ from starlette.requests import HTTPConnection, Request
 
 from dynamo_protos.shop import session_pb2, user_pb2
 from dynamo_shop.domain.crypto.access_tokens import Claims, TokenVerifier
-from dynamo_shop.domain.errors import PeerFailed
+from dynamo_shop.domain.errors import InvalidArgument, PeerFailed
 from dynamo_shop.gateway import RATE_LIMIT, SIGN_IN_LIMIT
 from dynamo_shop.gateway.cookies import (
     ACCESS,
@@ -156,7 +156,7 @@ class Visit:
             )
         try:
             response = await self._dispatch(route, request, values)
-        except PeerFailed as failure:
+        except (PeerFailed, InvalidArgument) as failure:
             raise _rename_fields(route, translate_error(failure)) from failure
         for path in route.hide:
             _clear(response, path.split("."))

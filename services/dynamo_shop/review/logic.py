@@ -34,6 +34,14 @@ class Review(NamedTuple):
         so it must not reveal the user id."""
         return self.written_ms, hashlib.sha256(self.user_id.encode()).hexdigest()[:12]
 
+    @property
+    def is_withdrawn(self) -> bool:
+        return not self.stars
+
+    def withdraw(self) -> "Review":
+        """Return what remains of a hidden review after its author deletes it."""
+        return Review(self.product_id, self.user_id, 0, "", "", "", hidden=True)
+
     def revise(self, stored: "Review | None") -> "Review":
         """Return what replaces `stored`. An edit undoes neither moderation nor verification."""
         if stored is None:

@@ -89,7 +89,7 @@ class ReviewService(review_pb2_grpc.ReviewServiceServicer):
         check_id("user_id", request.user_id)
 
         def moderate(value: Any) -> list[Any]:
-            if not value:
+            if not value or from_value(value).is_withdrawn:
                 raise NotFound(f"{request.user_id} has not reviewed {request.product_id}")
             return as_value(from_value(value)._replace(hidden=request.hidden))
 
@@ -102,7 +102,13 @@ class ReviewService(review_pb2_grpc.ReviewServiceServicer):
     ) -> review_pb2.DeleteReviewResponse:
         check_id("product_id", request.product_id)
         check_id("user_id", request.user_id)
-        await self._delete(request.product_id, request.user_id, Deadline(timeout_ms))
+        product_id, user_id, deadline = request.product_id, request.user_id, Deadline(timeout_ms)
+        item = await self._reviews.get(product_id, sort_key=user_id, timeout_ms=timeout_ms)
+        if item.found and (stored := from_value(item.value)).hidden:
+            # The mark stays, or deleting and writing again would undo the moderation.
+            await self._update(product_id, user_id, lambda _: as_value(stored.withdraw()), deadline)
+        else:
+            await self._delete(product_id, user_id, deadline)
         return review_pb2.DeleteReviewResponse()
 
     @read_rpc
@@ -167,6 +173,7 @@ class ReviewService(review_pb2_grpc.ReviewServiceServicer):
     async def _load(self, product_id: str, deadline: Deadline) -> list[Review]:
         entries = self._reviews.query(product_id, timeout_ms=deadline.left_ms())
         reviews = [from_value(entry.value) async for entry in entries]
+        reviews = [review for review in reviews if not review.is_withdrawn]
         return sorted(reviews, key=lambda review: review.position, reverse=True)
 
     async def _list_reviewed(self, user_id: str, after: str, deadline: Deadline) -> list[str]:

@@ -13,18 +13,13 @@ from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple
 
 from dynamo_client import DynamoError, Write
-from dynamo_protos.shop import (
-    events_pb2,
-    inventory_pb2,
-    order_pb2,
-    order_pb2_grpc,
-    user_pb2,
-    user_pb2_grpc,
-)
-from dynamo_shop.domain.errors import PeerFailed, ShopError
+from dynamo_protos.shop import events_pb2, inventory_pb2, order_pb2, order_pb2_grpc
+from dynamo_shop.domain.errors import ShopError
 from dynamo_shop.domain.settings import Feature
 from dynamo_shop.runtime.cache import Cache
+from dynamo_shop.runtime.clients.consent import has_opted_out
 from dynamo_shop.runtime.concurrency import split_batches
+from dynamo_shop.runtime.deadline import Deadline
 from dynamo_shop.runtime.events import ORDERS, consume_batches, read_order_change
 from dynamo_shop.runtime.peers import call_peer
 from dynamo_shop.runtime.service import ServiceHost
@@ -57,7 +52,6 @@ class SignalStore:
     def __init__(self, host: ServiceHost) -> None:
         self._host, self._table = host, host.tables.table(SIGNALS.name)
         self._orders = host.peers.stub("order", order_pb2_grpc.OrderServiceStub)
-        self._users = host.peers.stub("user", user_pb2_grpc.UserServiceStub)
         self._histories = Cache[str, History](HISTORIES_MAX, HISTORY_TTL_S)
         self._sales: dict[int, Sales] = {}
         self._best_sellers: list[int] | None = None
@@ -140,7 +134,10 @@ class SignalStore:
             return None
 
     async def _load_history(self, user_id: str, reader: IndexReader) -> History:
-        if self._host.peers.missing("order") or await self._has_opted_out(user_id):
+        peers = self._host.peers
+        if peers.missing("order", "user"):  # without the user service, consent is unknown
+            return History()
+        if await has_opted_out(peers, user_id, Deadline(TIMEOUT_MS)):
             return History()
         request = order_pb2.ListOrdersRequest(user_id=user_id, limit=HISTORY_ORDERS)
         orders = (await call_peer(self._orders.ListOrders, request, TIMEOUT_MS)).orders
@@ -148,15 +145,6 @@ class SignalStore:
         products = (reader.find_product(hash_key(id)) for id in ids[:HISTORY_PRODUCTS])
         keys = [derive_keys(product)[1:] for product in products if product]
         return History(*(set(column) - {0} for column in zip(*keys, strict=True)))
-
-    async def _has_opted_out(self, user_id: str) -> bool:
-        request = user_pb2.GetUserRequest(user_id=user_id)
-        try:
-            return bool((await call_peer(self._users.GetConsent, request, TIMEOUT_MS)).do_not_sell)
-        except PeerFailed as error:
-            if error.code != "NOT_FOUND" and error.reason != "PEER_MISSING":
-                raise
-            return False
 
 
 def _count_order(placed_ms: int) -> Callable[[list[Any]], list[Any]]:

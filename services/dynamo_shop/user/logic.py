@@ -18,6 +18,7 @@ from dynamo_shop.domain.errors import (
     NotFound,
 )
 from dynamo_shop.domain.ids import check_id
+from dynamo_shop.domain.places import parse_country
 from dynamo_shop.domain.recipients import check_address_lengths, check_deliverable
 
 NAME_CHARS_MAX = 100
@@ -77,6 +78,7 @@ def put_address(user: user_pb2.User, request: user_pb2.PutAddressRequest) -> Non
     check_id("address_id", request.address_id)
     check_address_lengths("", request.address)
     check_deliverable(request.address)
+    parse_country("address.country", request.address.country)
     saved = user_pb2.SavedAddress(address_id=request.address_id, address=request.address)
     _put(user.addresses, "address_id", saved)
     user.default_address_id = user.default_address_id or request.address_id

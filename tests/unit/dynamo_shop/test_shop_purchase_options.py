@@ -112,6 +112,31 @@ async def test_declined_card_releases_the_promotion(shop: JourneyScenario) -> No
 
 
 @in_shop
+async def test_reusing_an_expired_key_keeps_the_redemption(shop: JourneyScenario) -> None:
+    twice = pricing_pb2.Promotion(
+        promotion_id="two", code="TWO", kind="PROMOTION_KIND_FREE_SHIPPING", max_per_user=2
+    )
+    await shop.ask("pricing", "PutPromotion", twice)
+    request = await shop.fill_cart("ann", 1, promotion_codes=["TWO"])
+    id = (await shop.ask("checkout", "PlaceOrder", request)).order_id
+    await passing(2)
+    await shop.shop.store.strong("shop_saga").delete(id)  # as its expiry does
+    await passing(120)
+
+    async def buy_again(key: str) -> Any:
+        add = cart_pb2.AddItemRequest(cart_id="ann", product_id="mug", quantity=1, request_id=key)
+        await shop.ask("cart", "AddItem", add)
+        request.idempotency_key = key
+        return await shop.ask("checkout", "PlaceOrder", request)
+
+    reused = await buy_again(request.idempotency_key)
+    await passing(5)
+    assert (await buy_again("second")).state == CONFIRMED
+    assert (await buy_again("third")).reason == "PROMOTION_REJECTED"
+    assert reused.reason == "IDEMPOTENCY_MISMATCH"
+
+
+@in_shop
 async def test_free_order_charges_nothing(shop: JourneyScenario) -> None:
     for kind, percent in (("PERCENTAGE", "100"), ("FREE_SHIPPING", "")):
         free = pricing_pb2.Promotion(

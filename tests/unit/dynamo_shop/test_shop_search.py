@@ -22,7 +22,7 @@ from shop_catalog import (
 )
 from shop_server import FakeTables, running_shop
 
-from dynamo_protos.shop import catalog_pb2, inventory_pb2, order_pb2, search_pb2_grpc, user_pb2
+from dynamo_protos.shop import catalog_pb2, inventory_pb2, order_pb2, search_pb2_grpc
 from dynamo_protos.shop import search_pb2 as pb
 from dynamo_shop.domain.settings import Feature
 from dynamo_shop.runtime.events import build_event, publish
@@ -61,7 +61,7 @@ async def searching_shop(
 
     service, is_new, tables = SERVICES["search"], tables is None, tables or FakeTables()
     service = replace(service, make=partial(service.make, index_directory=directory))
-    names = ["catalog", "currency", "order", "events"]
+    names = ["catalog", "currency", "order", "events", "user"]
     tables.known.clear()
     shop: Any
     async with running_shop(names=names, tables=tables, more=[service]) as shop:
@@ -262,16 +262,18 @@ async def test_a_best_seller_beyond_the_result_limit_is_ranked(
     assert response.hits[0].product.product_id == "pot"
 
 
-async def test_history_affects_only_its_own_user(shop: Any) -> None:
+async def test_history_affects_only_its_own_user(
+    shop: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
     for user_id in ("ann", "private"):
         await confirm_order(shop, user_id, user_id, "lamp")
     hits = (await search(shop, "mug", user_id="ann")).hits
     assert (hits[0].product.brand, hits[0].factors["history"]) == ("Bolt", pytest.approx(0.06))
 
-    async def opt_out(request: Any, timeout: float) -> user_pb2.Consent:
-        return user_pb2.Consent(do_not_sell=request.user_id == "private")
+    async def has_opted_out(peers: Peers, user_id: str, deadline: object) -> bool:
+        return user_id == "private"
 
-    shop.server.running[-1].servicer._signals._users.GetConsent = opt_out
+    monkeypatch.setattr(signals, "has_opted_out", has_opted_out)
     for user_id in ("", "bob", "private"):
         hits = (await search(shop, "mug", user_id=user_id)).hits
         assert [hit.factors["history"] for hit in hits] == [0, 0, 0]

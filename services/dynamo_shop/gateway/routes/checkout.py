@@ -2,18 +2,47 @@
 
 import hashlib
 
-from dynamo_protos.shop import checkout_pb2, gateway_pb2, user_pb2
+from dynamo_protos.shop import checkout_pb2, common_pb2, gateway_pb2, user_pb2, vault_pb2
 from dynamo_shop.domain.errors import PeerFailed
+from dynamo_shop.domain.places import parse_country
 from dynamo_shop.gateway.errors import HttpError, invalid
 from dynamo_shop.gateway.route import CART_ID, IDEMPOTENCY_KEY, USER_ID, Route
 from dynamo_shop.gateway.routes.cart import require_product
 from dynamo_shop.gateway.visit import Visit
 
 _TERMS = ("address", "currency_code", "promotion_codes", "shipping_option")
+CARDS_CHECKED = 5
+"""Checkout refuses a purchase with more cards."""
 
 
 def _is_member(visit: Visit) -> bool:
     return "member" in visit.claims.roles
+
+
+def _check_country(address: common_pb2.Address) -> None:
+    """Checkout accepts any text, which would avoid market listings and shipping zones."""
+    if address.country:
+        parse_country("address.country", address.country)
+
+
+async def _create_quote(
+    visit: Visit, request: checkout_pb2.CreateQuoteRequest
+) -> checkout_pb2.Quote:
+    _check_country(request.address)
+    quote: checkout_pb2.Quote = await visit.call("checkout.CreateQuote", request)
+    return quote
+
+
+async def _describe_card(visit: Visit, field: str, token: str) -> vault_pb2.Card:
+    try:
+        card: vault_pb2.Card = await visit.call(
+            "vault.Describe", card_token=token, user_id=visit.user_id
+        )
+    except PeerFailed as error:
+        if error.code != "NOT_FOUND":
+            raise
+        raise invalid({field: "card_token is not one of your cards"}) from None
+    return card
 
 
 async def _place_order(
@@ -26,14 +55,12 @@ async def _place_order(
     request.ip_address, request.account_created_ms = visit.client_ip, user.created_ms
     request.currency_code = request.currency_code or user.currency_code
     request.address.SetInParent()  # checkout validates only an address that is present
-    token = request.cards[0].card_token if request.cards else request.card_token
-    try:
-        card = await visit.call("vault.Describe", card_token=token, user_id=user.user_id)
-    except PeerFailed as error:
-        if error.code != "NOT_FOUND":
-            raise
-        raise invalid({"card_token": "card_token is not one of your cards"}) from None
-    request.card_fingerprint = card.fingerprint
+    _check_country(request.address)
+    request.shipping_option = request.shipping_option or "standard"  # or no carrier is booked
+    field = "cards" if request.cards else "card_token"
+    tokens = [card.card_token for card in request.cards[:CARDS_CHECKED]] or [request.card_token]
+    cards = [await _describe_card(visit, field, token) for token in tokens]
+    request.card_fingerprint = cards[0].fingerprint
     checkout: checkout_pb2.Checkout = await visit.call("checkout.PlaceOrder", request)
     return checkout
 
@@ -60,7 +87,6 @@ async def _buy_now(visit: Visit, click: gateway_pb2.OneClickRequest) -> checkout
         cart_id=cart_id,
         address=addresses[user.default_address_id],
         card_token=user.default_card_token,
-        shipping_option="standard",  # without one, no carrier is booked
         expected_total=click.expected_total if click.HasField("expected_total") else None,
         challenge_answer=click.challenge_answer,
     )
@@ -74,6 +100,7 @@ CREATE_QUOTE = Route(
     "Price the cart.",
     accept=_TERMS,
     bind={"cart_id": CART_ID, "user_id": USER_ID, "member": _is_member},
+    handler=_create_quote,
     lane="checkout",
 )
 PLACE_ORDER = Route(

@@ -1,6 +1,7 @@
 """Search, browsing and autocomplete."""
 
-from dynamo_shop.gateway.route import ALL, USER_ID, Route
+from dynamo_shop.gateway.route import ALL, Route
+from dynamo_shop.gateway.routes.clickstream import refuses_tracking
 
 SEARCH = Route(
     "GET /api/search",
@@ -8,7 +9,7 @@ SEARCH = Route(
     "browse",
     "Search the products, or browse them with an empty query.",
     accept=ALL,
-    bind={"user_id": USER_ID},
+    bind={"user_id": lambda visit: "" if refuses_tracking(visit) else visit.user_id},
     lane="search",
 )
 SUGGEST = Route(
