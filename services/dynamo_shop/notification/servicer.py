@@ -44,7 +44,9 @@ from dynamo_shop.store.paging import build_page_token, parse_limit, parse_sort_k
 from dynamo_shop.store.tables import TableSpec
 
 PREFERENCES = TableSpec("shop_notification_preference", "lww")
-SENT = TableSpec("shop_notification", "lww", {"ttl": "30d"})
+SENT_DAYS = 30
+"""How long a sent notification is remembered. Older events are ignored: they may be repeats."""
+SENT = TableSpec("shop_notification", "lww", {"ttl": f"{SENT_DAYS}d"})
 
 PAGE_DEFAULT, PAGE_MAX = 20, 100
 CACHE_SIZE, CACHE_TTL_S = 4_096, 3.0
@@ -139,6 +141,8 @@ class NotificationService(notification_pb2_grpc.NotificationServiceServicer):
         if channel != MAIL and not self._webhooks.has(channel):
             return
         change = read_order_change(event)
+        if change.event.at_ms <= self._host.wall_ms() - SENT_DAYS * 24 * 3600 * 1000:
+            return
         if not (to := await self._find_recipient(change, channel)):
             return
         user_id = change.order.user_id

@@ -20,10 +20,12 @@ from dynamo_shop.services import SERVICES
 
 TIMEOUT_S = 30
 
+START_MS = 10**12
+
 
 class BackOffice:
     def __init__(self, peers: Peers) -> None:
-        self.store, self.now_ms = MemoryStore(), 10**12
+        self.store, self.now_ms = MemoryStore(), START_MS
         self.host = ServiceHost(Calls(), self.store, peers, lambda: self.now_ms)  # type: ignore[arg-type]
         self.servicers: dict[str, Any] = {}
         self.tasks: list[asyncio.Task[Any]] = []

@@ -11,7 +11,7 @@ from typing import Any
 import httpx
 import pytest
 import pytest_asyncio
-from shop_backoffice import BackOffice, back_office, wait_until
+from shop_backoffice import START_MS, BackOffice, back_office, wait_until
 
 from dynamo_protos.shop.order_pb2 import OrderChange
 from dynamo_shop.domain.crypto.webhook_keys import create_webhook_key, load_webhook_key
@@ -55,6 +55,7 @@ def build_change(kind: str) -> OrderChange:
     money = {"currency_code": "EUR", "units": 1234, "nanos": 500_000_000}
     order = {"order_id": "o", "user_id": "ann", "email": "ann@example.com", "tracking_id": "T1"}
     event = {"sequence": KINDS.index(kind) + 1, "kind": f"order.{kind}", "amount": money}
+    event["at_ms"] = START_MS
     lines = [{"product_id": "mug", "quantity": 2, "name": "{{ Mug }}\nBcc: x"}]
     fields: Any = {"order": {**order, "total": money, "lines": lines}, "event": event}
     return OrderChange(**fields)
@@ -141,6 +142,14 @@ async def test_preferences_decide_and_erasure_forgets(office: BackOffice) -> Non
     await office.call("notification.EraseUserData", user_id="ann")
     await notify("refunded")
     assert not (await office.call("notification.ExportUserData", user_id="ann")).records
+
+
+async def test_event_repeated_after_its_record_has_expired_is_not_sent(office: BackOffice) -> None:
+    """A return republishes the order's previous event, however long ago that was."""
+    await office.call("notification.PutPreferences", preferences=EVERYTHING)
+    office.now_ms += 31 * 24 * 3600 * 1000
+    await office.servicers["notification"].on_event("mail", build_order_event("delivered"))
+    assert not await list_sent(office)
 
 
 async def test_invalid_preferences_and_mails_are_rejected(office: BackOffice) -> None:
