@@ -4,6 +4,8 @@ When the order, payment or shipment is cancelled, these steps cancel the rest. E
 idempotent and makes late requests from a superseded orchestrator fail.
 """
 
+from functools import partial
+
 from dynamo_protos.shop import (
     inventory_pb2,
     inventory_pb2_grpc,
@@ -14,10 +16,12 @@ from dynamo_protos.shop import (
     shipping_pb2,
     shipping_pb2_grpc,
 )
+from dynamo_protos.shop.common_pb2 import Line
 from dynamo_shop.checkout.paying import PaymentSteps
 from dynamo_shop.checkout.purchase import Purchase
 from dynamo_shop.checkout.saga import SagaEvent, Succeeded
-from dynamo_shop.domain.orders import payments_of
+from dynamo_shop.domain.ids import DEFAULT_WAREHOUSE
+from dynamo_shop.domain.orders import lines_of, payments_of
 from dynamo_shop.runtime.clients.dispatch import Dispatcher
 from dynamo_shop.runtime.concurrency import for_each
 from dynamo_shop.runtime.deadline import Deadline
@@ -47,19 +51,24 @@ class CancellationSteps:
         return Succeeded()
 
     async def restock(self, purchase: Purchase, deadline: Deadline) -> SagaEvent:
-        """Return the sold items to stock."""
-        id, timeout_ms = purchase.order.order_id, deadline.left_ms()
+        """Return the sold items to the warehouses that they came from.
 
-        async def receive(line: order_pb2.OrderLine) -> None:
-            request = inventory_pb2.ReceiveRequest(
-                product_id=line.product_id,
-                quantity=line.quantity,
-                request_id=f"{id}:restock",
-                reservation_id=id,
-            )
-            await call_peer(self._stock.Receive, request, timeout_ms)
-
-        await for_each(purchase.order.lines, receive, RESTOCK_CONCURRENCY)
+        A reservation remembers those for a day. A pick job may wait longer, and RECALL has made
+        its picks final, so they decide if the order was routed.
+        """
+        id = purchase.order.order_id
+        picks = await self._dispatcher.find_picks(id, deadline)
+        if any(pick.warehouse_id != DEFAULT_WAREHOUSE for pick in picks):
+            requests = [
+                _build_receipt(line, f"{id}:restock:{number}", warehouse_id=pick.warehouse_id)
+                for number, pick in enumerate(picks)
+                for line in pick.lines
+            ]
+        else:
+            lines = lines_of(purchase.order)
+            requests = [_build_receipt(line, f"{id}:restock", reservation_id=id) for line in lines]
+        receive = partial(call_peer, self._stock.Receive, timeout_ms=deadline.left_ms())
+        await for_each(requests, receive, RESTOCK_CONCURRENCY)
         return Succeeded()
 
     async def cancel(self, purchase: Purchase, deadline: Deadline) -> SagaEvent:
@@ -98,3 +107,9 @@ class CancellationSteps:
             with ignore_reasons("ILLEGAL_TRANSITION"):  # another caller has advanced the order
                 await call_peer(self._orders.Advance, request, deadline.left_ms())
         return Succeeded()
+
+
+def _build_receipt(line: Line, request_id: str, **origin: str) -> inventory_pb2.ReceiveRequest:
+    return inventory_pb2.ReceiveRequest(
+        product_id=line.product_id, quantity=line.quantity, request_id=request_id, **origin
+    )

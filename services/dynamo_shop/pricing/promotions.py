@@ -168,19 +168,20 @@ def _compute_discounts(
     promotion: Promotion, items: Sequence[Item], net: Sequence[Money]
 ) -> list[Money]:
     currency, definition = net[0].currency_code, promotion.definition
-    discounts = [Money(currency, 0)] * len(items)
+    discount = Money(currency, 0)
     if definition.kind == pricing_pb2.PROMOTION_KIND_FREE_SHIPPING:
-        return [*discounts[:-1], net[-1]]
+        return [*[discount] * (len(items) - 1), net[-1]]
+    weights = [net[at].nanos if promotion.covers(item) else 0 for at, item in enumerate(items)]
     if definition.kind == pricing_pb2.PROMOTION_KIND_BUY_X_GET_Y:
         eligible = [at for at, item in enumerate(items) if promotion.covers(item)]
         group = definition.buy_quantity + definition.free_quantity
         free = sum(items[at].quantity for at in eligible) // group * definition.free_quantity
         for at in sorted(eligible, key=lambda at: items[at].unit_price):
             count = min(free, items[at].quantity)
-            discounts[at] = share_of_units(net[at], items[at].quantity, 0, count)
+            discount += share_of_units(net[at], items[at].quantity, 0, count)
             free -= count
-        return discounts
-    weights = [net[at].nanos if promotion.covers(item) else 0 for at, item in enumerate(items)]
+        # All eligible lines share it, or returning the paid units would leave the others free.
+        return allocate(discount, weights)
     base = Money(currency, sum(weights))
     if promotion.amount is not None:
         return allocate(min(base, promotion.amount), weights)

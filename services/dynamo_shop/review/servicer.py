@@ -25,6 +25,7 @@ from dynamo_protos.shop import (
 from dynamo_shop.domain.errors import InvalidArgument, InvalidPageToken, LimitExceeded, NotFound
 from dynamo_shop.domain.ids import check_id
 from dynamo_shop.domain.json_messages import build_user_record
+from dynamo_shop.domain.products.offers import is_product_or_its_offer
 from dynamo_shop.domain.settings import Feature
 from dynamo_shop.review.logic import Review, aggregate, as_value, from_value, parse_review, to_proto
 from dynamo_shop.runtime.cache import Cache
@@ -207,7 +208,8 @@ class ReviewService(review_pb2_grpc.ReviewServiceServicer):
         for _ in range(0 if self._host.peers.missing("order") else VERIFIED_PAGES):
             page = await call_peer(self._orders.ListOrders, request, deadline.left_ms())
             kept = [each for each in page.orders if each.state != order_pb2.ORDER_STATE_CANCELLED]
-            if any(line.product_id == product_id for order in kept for line in order.lines):
+            ids = {line.product_id for order in kept for line in order.lines}
+            if any(is_product_or_its_offer(id, product_id) for id in ids):
                 return True
             if not page.next_page_token:
                 break

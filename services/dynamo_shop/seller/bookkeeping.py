@@ -70,11 +70,8 @@ def compute_share(order: Order, seller_id: str) -> Share | None:
     is_refunded = order.payment_state == order_pb2.ORDER_PAYMENT_STATE_REFUNDED
     if is_refunded or order.state == order_pb2.ORDER_STATE_CANCELLED:
         return Share(sold, sold)
-    for_returns = sum(
-        from_message("refund", each.refund).nanos
-        for each in received
-        if each.state != order_pb2.RETURN_STATE_REFUND_FAILED
-    )
+    # A declined refund counts too: staff make it by hand, and its units are already reversed.
+    for_returns = sum(from_message("refund", each.refund).nanos for each in received)
     other, left = refunded_total(order).nanos - for_returns, total.nanos - for_returns
     if other > 0:
         returned += _scale(sold - returned, other, max(left, other))

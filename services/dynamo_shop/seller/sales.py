@@ -48,20 +48,26 @@ class SalesRecorder:
 
     async def on_event(self, event: events_pb2.Event) -> None:
         order = read_order_change(event).order
+        sellers = find_sellers(order)
+        if sellers and not all(each.lines for each in order.returns):  # a large order omits them
+            order = await self._get_order(order.order_id)
 
         async def record(seller_id: str) -> None:
             if not await self._try_record(order, seller_id):
                 await self.timers.set(f"{seller_id}/{order.order_id}", self._retry_ms())
 
-        await for_each(find_sellers(order), record, SELLER_CONCURRENCY)
+        await for_each(sellers, record, SELLER_CONCURRENCY)
 
     async def on_timer(self, id: str, since_ms: int) -> int | None:
         seller_id, _, order_id = id.partition("/")
         if self._paused.peek(seller_id):
             return self._retry_ms()
-        request = order_pb2.GetOrderRequest(order_id=order_id)
-        order = await call_peer(self._orders.GetOrder, request, TIMEOUT_MS)
+        order = await self._get_order(order_id)
         return None if await self._try_record(order, seller_id) else self._retry_ms()
+
+    async def _get_order(self, id: str) -> order_pb2.Order:
+        request = order_pb2.GetOrderRequest(order_id=id)
+        return await call_peer(self._orders.GetOrder, request, TIMEOUT_MS)
 
     async def _try_record(self, order: order_pb2.Order, seller_id: str) -> bool:
         """Appends to one journal would conflict, so a process makes one at a time."""

@@ -23,3 +23,7 @@ def is_offer(product_id: str) -> bool:
 def seller_of(product_id: str) -> str:
     """Return an offer's seller id, or "" for one of the shop's own products."""
     return product_id.split(":")[1] if is_offer(product_id) else ""
+
+
+def is_product_or_its_offer(id: str, product_id: str) -> bool:
+    return id in (product_id, build_offer_id(seller_of(id), product_id))

@@ -5,7 +5,7 @@ from dynamo_protos.shop.order_pb2 import Order
 from dynamo_shop.domain.errors import PeerFailed
 from dynamo_shop.domain.orders import lines_of
 from dynamo_shop.runtime.deadline import Deadline
-from dynamo_shop.runtime.peers import Peers, call_peer
+from dynamo_shop.runtime.peers import Peers, call_peer, ignore_reasons
 
 
 class Dispatcher:
@@ -38,3 +38,12 @@ class Dispatcher:
         if self._has_warehouse:
             request = warehouse_pb2.CancelJobRequest(job_id=order_id)
             await call_peer(self._warehouse.CancelJob, request, deadline.left_ms())
+
+    async def find_picks(self, order_id: str, deadline: Deadline) -> list[warehouse_pb2.Pick]:
+        """Return the order's lines by warehouse, or nothing if it was never routed."""
+        if self._has_warehouse:
+            with ignore_reasons("NOT_FOUND"):
+                request = warehouse_pb2.GetJobRequest(job_id=order_id)
+                job = await call_peer(self._warehouse.GetJob, request, deadline.left_ms())
+                return list(job.picks)
+        return []
