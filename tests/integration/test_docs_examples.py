@@ -93,7 +93,8 @@ def shop(seed: str, tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[s
 
 
 @pytest.fixture
-def gateway(seed: str) -> Iterator[str]:
+def gateway(seed: str, monkeypatch: pytest.MonkeyPatch) -> Iterator[str]:
+    monkeypatch.setenv("AWS_EC2_METADATA_DISABLED", "true")
     with ThreadedGateway(seed) as running:
         yield running.endpoint
 
