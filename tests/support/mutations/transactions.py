@@ -4,7 +4,7 @@ from contextlib import suppress
 from typing import Any, NamedTuple
 
 from msgspec.structs import replace
-from transaction_simulation.scenario import CLUSTER, RESTORED, Plan
+from transaction_simulation.scenario import CLUSTER, EAGER_CLEANUP, IMPATIENT, RESTORED, Plan
 
 from dynamo.repair.backup.snapshot import SnapshotService
 from dynamo_bench.chaos.transactions.checks import (
@@ -36,7 +36,7 @@ SHORT = Plan(bursts=4, rest_s=0.3, client_faults=(1, 6, 0, 0, 0, 0), stale_gatew
 TRANSFERS = SHORT._replace(mix=Mix(4, 0, 0, 2, 1, 0))
 FLAGS = SHORT._replace(mix=Mix(0, 4, 1, 1, 0, 1))
 KILLS, PAUSES = (1, 0, 0, 0, 0, 0), (0, 1, 0, 0, 0, 0)
-LONG_PAUSES, ISOLATION = (0, 0, 1, 0, 0, 0), (0, 0, 0, 0, 0, 1)
+ISOLATION = (0, 0, 0, 0, 0, 1)
 DELAYED = CLUSTER._replace(kinds=("delay",), tracks=2)
 STALE = FLAGS._replace(bursts=6, rest_s=0.8, stale_gateways=2, client_faults=PAUSES)
 
@@ -146,7 +146,7 @@ CASES = {
         CONSERVED,
         "An overdue transaction's intents are removed, but it can still commit.",
         (Recovery, "abort", abort_without_fence),
-        plan=TRANSFERS._replace(client_faults=LONG_PAUSES, rest_s=1.2, bursts=6),
+        plan=TRANSFERS._replace(settings=(IMPATIENT,), slow_share=0.1),
     ),
     "one-pass read transaction": build_case(
         SERIALIZABLE,
@@ -170,7 +170,9 @@ CASES = {
         ONCE,
         "A swap is repeated without asking for its outcome.",
         (ClusterStore, "_was_applied", return_nothing),
-        plan=TRANSFERS._replace(client_faults=ISOLATION, rest_s=1.5),
+        plan=TRANSFERS._replace(
+            mix=Mix(0, 1, 0, 0, 0, 0), clients=12, client_faults=ISOLATION, rest_s=1.5
+        ),
     ),
     "reads ignore intents": build_case(
         LINEARIZABLE,
@@ -182,7 +184,10 @@ CASES = {
         LINEARIZABLE,
         "A slow reader returns the old value after the commit mark was removed.",
         (Items, "trace_image", trust_status),
-        plan=TRANSFERS._replace(mix=Mix(2, 0, 0, 8, 0, 0), client_faults=PAUSES, slow_share=0.15),
+        plan=TRANSFERS._replace(
+            mix=Mix(2, 0, 0, 8, 0, 0), slow_share=0.15, settings=(EAGER_CLEANUP,)
+        ),
+        seed=4,
     ),
     "late inserts are not logged": build_case(
         LOGGED,
@@ -231,5 +236,6 @@ CASES = {
         "Transactions continue while the nodes pin their data.",
         (SnapshotService, "holds", lambda *_: ""),
         plan=TRANSFERS._replace(cluster=DELAYED._replace(nodes=6), has_snapshot=True),
+        seed=2,
     ),
 }

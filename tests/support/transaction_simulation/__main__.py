@@ -29,6 +29,8 @@ def simulate(
         for result in pool.imap_unordered(run_to_result, range(first, first + seeds)):
             counts.update(result.counts)
             failed += bool(result.violations)
+            if not result.violations:
+                print(f"seed {result.seed} passed", flush=True)
             for claim, problem in result.violations.items():
                 print(f"FAILED seed {result.seed}: {claim}: {problem}", flush=True)
     for name, count in sorted(counts.items()):

@@ -17,6 +17,7 @@ from tempfile import TemporaryDirectory
 from typing import Any, NamedTuple
 
 import pytest
+from mutations.mutation import Mutation, Patch, apply_mutation
 from simulated_loop import AS_OVER_TCP, CLIENT, Simulation
 
 from dynamo.config import Limits
@@ -28,6 +29,7 @@ from dynamo_bench.chaos.transactions.checks import check_history
 from dynamo_bench.chaos.transactions.history import History
 from dynamo_bench.chaos.transactions.workload import Mix, Workload
 from dynamo_client import Database, Unavailable, backups
+from dynamo_client.transactions.engine import change_log, commit, edits, recovery, registers
 from dynamo_client.transactions.engine.recovery import Recovery
 from dynamo_client.transactions.storage.cluster import ClusterStore
 from transaction_simulation.gateways import DURATIONS_MS, SimulatedGateway
@@ -47,6 +49,19 @@ GROUPS = 2
 """The groups under load. One more is for the inserts of stale gateways."""
 CLIENT_FAULT_WEIGHTS = (8, 24, 2, 0.5, 2, 1)
 """In the order of `DURATIONS_MS`."""
+IMPATIENT = (recovery, "OVERDUE_MS", 5)
+EAGER_CLEANUP = (commit, "SECONDARIES_KEPT", 0)
+SETTINGS = (
+    IMPATIENT,
+    EAGER_CLEANUP,
+    (recovery, "MARKS_TOLERATED", 1),
+    (registers, "OUTBOX_MAX", 2),
+    (registers, "MARKS_MAX", 2),
+    (registers, "REMEMBERED_BYTES_MAX", 2000),
+    (edits, "RETIRED_TOKENS", 1),
+    (change_log, "BATCH_RECORDS", 2),
+)
+"""Safety must not depend on these constants, and these values make rare paths common."""
 
 
 class Plan(NamedTuple):
@@ -63,6 +78,7 @@ class Plan(NamedTuple):
     """Gateways that stall just before the index and the log are added."""
     has_snapshot: bool = False
     slow_share: float = 0.0
+    settings: tuple[Patch, ...] = ()
 
 
 class Result(NamedTuple):
@@ -97,13 +113,15 @@ def draw_plan(seed: int) -> Plan:
         stale_gateways=rng.choice((0, 1, 2)),
         has_snapshot=seed % 2 == 0,
         slow_share=rng.choice((0.0, 0.02, 0.1)),
+        settings=tuple(each for each in SETTINGS if rng.random() < 0.35),
     )
 
 
 def run_seed(seed: int, plan: Plan | None = None) -> Result:
     plan, counts = plan or draw_plan(seed), Counter[str]()
     simulation = Simulation(seed, plan.cluster)
-    with TemporaryDirectory() as directory, _observe_engine(counts):
+    settings = apply_mutation(Mutation("Other constants.", plan.settings))
+    with TemporaryDirectory() as directory, _observe_engine(counts), settings:
         run = _Run(simulation, plan, counts, Path(directory) / "snapshot")
         verdicts = simulation.run(run.load)
         if run.snapshot_history is not None:
