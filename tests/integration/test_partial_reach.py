@@ -146,3 +146,14 @@ async def test_connections_that_a_nat_forgets_are_replaced() -> None:
 
 def count_clients(cluster: LocalCluster, name: str) -> int:
     return sum(link.is_client for link in cluster.node(name).links().values())
+
+
+async def test_transactional_tables_work_through_one_port_forward() -> None:
+    async with (
+        firewalled(3, "refuse") as (cluster, _),
+        connect_to(f"127.0.0.1:{cluster.config.nodes[0].listen_port}") as db,
+    ):
+        assert await db.transactions.list_tables() == []
+        table = db.transactions.table(await db.transactions.create_table("far"))
+        await table.put("k", 1)
+        assert await table.get("k") == 1

@@ -2,6 +2,7 @@
 
 import asyncio
 from collections import Counter
+from itertools import product
 
 import pytest
 from mutations.mutation import apply_mutation
@@ -10,7 +11,7 @@ from simulated_loop import CLIENT, ClientProcess, Simulation
 from transaction_simulation.scenario import CLUSTER, RESTORED, draw_plan, run_seed
 
 from dynamo_bench.chaos.transactions import checks
-from dynamo_client import Database, Unavailable, UnknownTable
+from dynamo_client import Database, Unavailable, UnknownTable, connect
 
 pytestmark = pytest.mark.slow
 
@@ -73,16 +74,18 @@ def test_every_claim_has_a_mutation() -> None:
     assert {case.claim for case in CASES.values()} == {*checks.CLAIMS, RESTORED}
 
 
-def test_an_isolated_client_does_not_call_a_new_table_unknown() -> None:
+@pytest.mark.parametrize("minority", [(), ("n1",)], ids=["alone", "with one node"])
+def test_an_isolated_client_does_not_call_a_new_table_unknown(minority: tuple[str, ...]) -> None:
     async def scenario(simulation: Simulation, db: Database) -> None:
         network, nodes = simulation.cluster.network, simulation.cluster.machines
         with pytest.raises(UnknownTable):
             await db.transactions.table("new").get("k")
-        for node in nodes:
-            network.silence(node, CLIENT)
+        majority = [node for node in nodes if node not in minority]
+        for one, other in product((CLIENT, *minority), (*majority, "c2")):
+            network.silence(other, one)
 
         async def create() -> None:
-            async with db.clone() as other:
+            async with connect(simulation.cluster.config.nodes[1].seed) as other:
                 await other.transactions.create_table("new")
 
         await asyncio.create_task(create(), context=ClientProcess("c2").context)

@@ -49,9 +49,17 @@ class TableLookup:
                 await asyncio.gather(*map(poll, self._responsive_links()))
 
     async def refresh(self) -> bool:
-        """Adopt the newest view that any responsive node has; return whether any replied."""
-        views = await asyncio.gather(*map(self._fetch, self._responsive_links()))
-        return any(view is not None for view in views)
+        """Adopt the newest view that any responsive node has; return whether a majority replied."""
+        return await self._ask([*self._responsive_links()])
+
+    async def refresh_through_relays(self) -> bool:
+        """Like `refresh`, but also ask the members that only other nodes can reach."""
+        router = self._router
+        members = filter(None, map(router.peer, router.view.rings.members))
+        reached = await asyncio.gather(
+            *(router.relays.reach(peer, LOOKUP_TIMEOUT_MS) for peer in members)
+        )
+        return await self._ask([peer for peer in reached if peer.link is not None])
 
     def refresh_if_stale(self) -> None:
         """Refresh without `await`, if a new epoch is announced or unread data may announce one.
@@ -84,6 +92,12 @@ class TableLookup:
             for peer in peers
             if peer.link is not None and not peer.is_suspect(now_ms)
         }
+
+    async def _ask(self, peers: list[Peer]) -> bool:
+        views = await asyncio.gather(*map(self._fetch, peers))
+        replied = {peer.node for peer, view in zip(peers, views, strict=True) if view is not None}
+        members = self._router.view.rings.members
+        return 2 * len(replied.intersection(members)) > len(members)
 
     async def _fetch(self, peer: Peer) -> View | None:
         router = self._router

@@ -61,7 +61,7 @@ class ClusterStore(Store):
         self._is_supported = False
         self._refreshing = asyncio.Lock()
         self._refreshes_started = self._refreshes_done = 0
-        self._had_reply = False
+        self._had_majority = False
 
     def now_ms(self) -> float:
         return self._router.calls.now_ms()
@@ -88,8 +88,11 @@ class ClusterStore(Store):
     async def find_table(self, name: str, *, refresh: bool = False) -> int | None:
         if refresh or name not in self._router.view.by_name:
             self._router.calls.require_usable()
-            if not await self._refresh_view() and name not in self._router.view.by_name:
-                problem = f"no node replied when asked for the table {name}; retry"
+            # A minority may be partitioned, or have lost its disks, and know of no such table.
+            is_certain = await self._refresh_view() or name in self._router.view.by_name
+            is_certain = is_certain or await self._lookup.refresh_through_relays()
+            if not is_certain and name not in self._router.view.by_name:
+                problem = f"too few nodes replied to tell whether the table {name} exists; retry"
                 raise Failure(Code.NOT_SERVING, problem).error()
         table = self._router.view.by_name.get(name)
         return None if table is None else table.id
@@ -204,14 +207,14 @@ class ClusterStore(Store):
         )
 
     async def _refresh_view(self) -> bool:
-        """Share a refresh that starts after this call; return whether any node replied."""
+        """Share a refresh that starts after this call; return whether a majority replied."""
         started = self._refreshes_started
         async with self._refreshing:
             if self._refreshes_done <= started:
                 self._refreshes_started += 1
-                self._had_reply = await self._lookup.refresh()
+                self._had_majority = await self._lookup.refresh()
                 self._refreshes_done = self._refreshes_started
-            return self._had_reply
+            return self._had_majority
 
     async def _query(
         self, id: int, selection: SortRange, cursor: bytes | None, limit: int, deadline_ms: float
