@@ -200,6 +200,6 @@ class _Selector(selectors.DefaultSelector):
         until_ms = self._world.now + (GRAIN_MS if timeout is None else 1000 * timeout)
         while not ready and not self._callbacks and timeout != 0:
             self._world.run_until(self._world.now + GRAIN_MS)
-            if self._world.now >= until_ms:
+            if self._world.now + GRAIN_MS > until_ms:  # the loop decides whether its timer is due
                 break
         return ready
