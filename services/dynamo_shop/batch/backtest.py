@@ -27,7 +27,7 @@ METHODS: dict[str, forecasting.Method] = {
 }
 
 
-class Score(NamedTuple):
+class ForecastScore(NamedTuple):
     daily_wape: float
     """The sum of absolute errors over the sum of demand."""
     weekly_wape: float
@@ -41,7 +41,7 @@ class Score(NamedTuple):
 
 class Backtest(NamedTuple):
     products: int
-    scores: dict[str, Score]
+    scores: dict[str, ForecastScore]
 
 
 def run_backtest(purchases: Sequence[Purchase], products: int) -> Backtest:
@@ -84,12 +84,12 @@ def simulate(forecasts: Sequence[Forecast], demand: Series) -> tuple[float, floa
     return sold, held
 
 
-def _score(forecasts: list[list[Forecast]], actual: Series) -> Score:
+def _score(forecasts: list[list[Forecast]], actual: Series) -> ForecastScore:
     predicted = [[units for each in folds for units in each.daily_units] for folds in forecasts]
     errors = np.array(predicted) - actual
     weeks, weekly_errors = (each.reshape(-1, WEEK).sum(axis=1) for each in (actual, errors))
     sold, held = np.sum(list(map(simulate, forecasts, actual)), axis=0)
-    return Score(
+    return ForecastScore(
         daily_wape=abs(errors).sum() / actual.sum(),
         weekly_wape=abs(weekly_errors).sum() / actual.sum(),
         weekly_mape=(abs(weekly_errors[weeks > 0]) / weeks[weeks > 0]).mean(),

@@ -16,7 +16,7 @@ import structlog
 from dynamo_client import Conflict, DynamoError
 from dynamo_shop.checkout.claims import CartClaims
 from dynamo_shop.checkout.purchase import Lease, Purchase, from_value, is_in_review, is_settled
-from dynamo_shop.checkout.records import RETENTION_MS, Record, SagaRecords
+from dynamo_shop.checkout.records import RETENTION_MS, SagaRecord, SagaRecords
 from dynamo_shop.checkout.saga import (
     FINAL_STAGES,
     SLOWEST_RECHECK_MS,
@@ -99,7 +99,7 @@ class Orchestrator:
         except Conflict as conflict:
             return from_value(conflict.item.value)
         if order_id not in self._running:  # a concurrent call may have resumed it already
-            self._start(_Run(Record(purchase, version)), [Call(purchase.log.entries[-1].step)])
+            self._start(_Run(SagaRecord(purchase, version)), [Call(purchase.log.entries[-1].step)])
         return purchase
 
     async def answer_challenge(
@@ -158,7 +158,7 @@ class Orchestrator:
             with suppress(Conflict):
                 version = await self._records.save(purchase, version, deadline.left_ms())
                 break
-        self._resume(Record(purchase, version), TimePassed())
+        self._resume(SagaRecord(purchase, version), TimePassed())
         await self._wait_for_run(order_id, deadline)
 
     async def park(self, order_id: str, note: str, deadline: Deadline) -> None:
@@ -204,13 +204,13 @@ class Orchestrator:
         if tasks:
             await asyncio.wait(tasks)
 
-    async def _load(self, order_id: str, deadline: Deadline) -> Record:
+    async def _load(self, order_id: str, deadline: Deadline) -> SagaRecord:
         record = await self._records.load(order_id, deadline)
         if record is None:
             raise NotFound(f"there is no purchase {order_id!r}")
         return record
 
-    async def _load_progress(self, order_id: str, deadline: Deadline) -> Record:
+    async def _load_progress(self, order_id: str, deadline: Deadline) -> SagaRecord:
         """A confirmed purchase saves nothing until it ends, so ask whether its order exists."""
         record = await self._load(order_id, deadline)
         purchase = record.purchase
@@ -222,7 +222,7 @@ class Orchestrator:
                     return record._replace(purchase=purchase._replace(log=log))
         return record
 
-    async def _delete_if_old(self, record: Record, deadline: Deadline) -> int | None:
+    async def _delete_if_old(self, record: SagaRecord, deadline: Deadline) -> int | None:
         forget_ms = record.purchase.log.entries[-1].at_ms + RETENTION_MS
         if self._wall_ms() < forget_ms:
             return forget_ms
@@ -239,11 +239,11 @@ class Orchestrator:
         if run is not None and run.task is not None:
             await asyncio.wait([run.task], timeout=deadline.left_ms() / 2000)
 
-    def _is_due(self, record: Record) -> bool:
+    def _is_due(self, record: SagaRecord) -> bool:
         due_ms = Saga(record.purchase.log).deadline()
         return due_ms is not None and due_ms <= self._wall_ms()
 
-    def _resume(self, record: Record, event: SagaEvent) -> bool:
+    def _resume(self, record: SagaRecord, event: SagaEvent) -> bool:
         """Take over a purchase unless it is running here or leased; return whether it was."""
         purchase = record.purchase
         if purchase.order.order_id in self._running or len(self._running) >= RUNNING_MAX:
@@ -301,7 +301,7 @@ class Orchestrator:
     async def _save(self, run: "_Run", log: SagaLog) -> None:
         purchase = run.record.purchase._replace(log=log, lease=self._lease(run.epoch))
         version = await self._records.save(purchase, run.record.version, STEP_TIMEOUT_MS)
-        run.record = Record(purchase, version)
+        run.record = SagaRecord(purchase, version)
         run.show_progress()
 
     async def _back_off(self, run: "_Run") -> SagaEvent | None:
@@ -319,7 +319,7 @@ class Orchestrator:
 class _Run:
     """A purchase running in this process."""
 
-    def __init__(self, record: Record) -> None:
+    def __init__(self, record: SagaRecord) -> None:
         self.record, self.saga = record, Saga(record.purchase.log)
         self.epoch = record.purchase.lease.epoch
         self.settled = asyncio.Event()

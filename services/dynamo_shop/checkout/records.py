@@ -23,7 +23,7 @@ CACHED_PURCHASES, CACHE_S = 4096, 60.0
 """Lowering either adds reads and repeats the clearing of carts."""
 
 
-class Record(NamedTuple):
+class SagaRecord(NamedTuple):
     purchase: Purchase
     version: int
     expires: bool = True
@@ -33,19 +33,19 @@ class Record(NamedTuple):
 class SagaRecords:
     def __init__(self, host: ServiceHost) -> None:
         self._table = host.tables.strong(SAGAS.name)
-        self.unsaved = Cache[str, Record](CACHED_PURCHASES, CACHE_S)
+        self.unsaved = Cache[str, SagaRecord](CACHED_PURCHASES, CACHE_S)
         """Confirmed purchases whose logs are ahead of the stored version."""
         self.ended = Cache[str, bool](CACHED_PURCHASES, CACHE_S)
         """Purchases that this process has finished."""
 
-    async def load(self, order_id: str, deadline: Deadline) -> Record | None:
+    async def load(self, order_id: str, deadline: Deadline) -> SagaRecord | None:
         item = await self._table.get(order_id, timeout_ms=deadline.left_ms())
         if not item.found:
             return None
         known = self.unsaved.peek(order_id)
         if known is not None and known.version == item.version:
             return known
-        return Record(from_value(item.value), item.version, has_expiry(item.value))
+        return SagaRecord(from_value(item.value), item.version, has_expiry(item.value))
 
     async def save(self, purchase: Purchase, version: int, timeout_ms: float) -> int:
         """Replace `version`, or 0 for none, and return the new one. Raises Conflict."""
@@ -61,6 +61,6 @@ class SagaRecords:
             self.ended.put(id, True)
         return version
 
-    async def delete(self, record: Record, deadline: Deadline) -> None:
+    async def delete(self, record: SagaRecord, deadline: Deadline) -> None:
         id = record.purchase.order.order_id
         await self._table.delete(id, if_version=record.version, timeout_ms=deadline.left_ms())

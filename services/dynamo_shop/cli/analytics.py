@@ -11,7 +11,7 @@ from typing import Annotated, TypeAlias
 import typer
 
 from dynamo.terminal import escape_controls
-from dynamo_shop.cli.options import Seeds
+from dynamo_shop.cli.options import DEFAULT_SEEDS, Seeds
 from dynamo_shop.order.records import ORDERS
 from dynamo_shop.payment.processor import PAYMENTS
 from dynamo_shop.security.credentials import connect_store
@@ -35,7 +35,7 @@ def export_changes(
     full: Annotated[
         bool, typer.Option("--full", help="Reread the tables, adding any missing rows.")
     ] = False,
-    seeds: Seeds = "127.0.0.1:7400",
+    seeds: Seeds = DEFAULT_SEEDS,
 ) -> None:
     """Append what is new since the last export. Safe to interrupt and repeat."""
     from dynamo_shop.batch.export import export

@@ -10,13 +10,13 @@ import typer
 
 from dynamo.terminal import escape_controls
 from dynamo_protos.shop import currency_pb2, currency_pb2_grpc, search_pb2, search_pb2_grpc
-from dynamo_shop.cli.options import Address, derive_peer_addresses
+from dynamo_shop.cli.options import Address, check_address
 from dynamo_shop.domain.errors import InvalidArgument, PeerFailed
 from dynamo_shop.domain.json_messages import to_json
 from dynamo_shop.importer.cells import parse_currency
 from dynamo_shop.importer.contents import FileContents
 from dynamo_shop.importer.files import read_product_file
-from dynamo_shop.importer.loading import TIMEOUT_MS, Loader
+from dynamo_shop.importer.loading import TIMEOUT_MS, ProductLoader
 from dynamo_shop.runtime.peers import Peers, call_peer
 from dynamo_shop.services import SHOP
 
@@ -51,7 +51,7 @@ def import_products(
 
     Needs the columns name and price, and reads Shopify and WooCommerce exports. Safe to repeat.
     """
-    derive_peer_addresses(address)
+    check_address(address)
     try:
         currency = parse_currency(currency) if currency else None
     except ValueError as error:
@@ -88,7 +88,7 @@ def reindex(
 
     Exits with status 1 if it differs from the catalog, as it may while products change.
     """
-    derive_peer_addresses(address)
+    check_address(address)
     status = asyncio.run(_reindex(address, verify))
     typer.echo(f"{status.products:,} products\n  {status.index_digest} index")
     typer.echo(f"  {status.catalog_digest} catalog")
@@ -101,7 +101,7 @@ async def _load(
 ) -> Counter[str]:
     async with Peers(address) as peers:
         await _check_currencies(peers, contents)
-        loader = Loader(peers, default_stock=stock, reset_stock=reset_stock)
+        loader = ProductLoader(peers, default_stock=stock, reset_stock=reset_stock)
         await loader.load(contents)
         return loader.counts
 

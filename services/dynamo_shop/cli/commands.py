@@ -18,12 +18,14 @@ from dynamo_shop.cli.fraud import train_fraud
 from dynamo_shop.cli.gateway import gateway, roles
 from dynamo_shop.cli.learn import forecast, learn
 from dynamo_shop.cli.options import (
+    DEFAULT_SEEDS,
     Listen,
     MetricsPort,
     PeerOptions,
     Port,
     ReadyFile,
     Seeds,
+    find_service,
     log_as_json,
     parse_peers,
 )
@@ -35,7 +37,6 @@ from dynamo_shop.email.settings import SENDER, MailSettings, SmtpTls
 from dynamo_shop.notification.webhooks import Webhooks
 from dynamo_shop.runtime.hosting.process import run_server
 from dynamo_shop.runtime.hosting.serve import ServeOptions, run_services
-from dynamo_shop.runtime.service import Service
 from dynamo_shop.security.credentials import VARIABLE
 from dynamo_shop.security.declarations import ALL_SERVICES
 from dynamo_shop.services import DEFAULT_PEERS, SERVICES
@@ -107,7 +108,7 @@ def serve(
         ),
     ] = None,
     peer: PeerOptions = None,
-    seeds: Seeds = "127.0.0.1:7400",
+    seeds: Seeds = DEFAULT_SEEDS,
     host: Listen = "127.0.0.1",
     port: Port = 7900,
     ready_file: ReadyFile = None,
@@ -179,7 +180,7 @@ def serve(
     Creates missing tables, then serves until Ctrl-C or SIGTERM.
     """
     log_as_json()
-    services = [_find_service(name) for name in names or SERVICES]
+    services = [find_service(name) for name in names or SERVICES]
     try:
         password = os.environ.get("DYNAMO_SMTP_PASSWORD")
         mail = MailSettings(mail_from, smtp_user, password, smtp_tls, smtp_ca)
@@ -227,9 +228,3 @@ for command in (
 app.add_typer(analytics)
 app.command("import")(import_products)
 app.command()(reindex)
-
-
-def _find_service(name: str) -> Service:
-    if name not in SERVICES:
-        raise typer.BadParameter(f"unknown service {name!r}; choose from {', '.join(SERVICES)}")
-    return SERVICES[name]

@@ -7,14 +7,14 @@ from typing import Annotated
 import typer
 
 from dynamo_client import Tls
-from dynamo_shop.cli.options import Seeds
+from dynamo_shop.cli.options import DEFAULT_SEEDS, Seeds
 from dynamo_shop.security.credentials import Credentials
 from dynamo_shop.security.provisioning import create_store_users, issue_certificates
 
 
 def credentials(
     directory: Annotated[Path, typer.Argument(help="Directory for the files; created if missing.")],
-    seeds: Seeds = "127.0.0.1:7400",
+    seeds: Seeds = DEFAULT_SEEDS,
 ) -> None:
     """Create each service's certificate, tables and store user.
 

@@ -17,7 +17,7 @@ from dynamo_protos.shop.replenishment_pb2 import Forecast, Forecasts
 from dynamo_shop.batch import sources
 from dynamo_shop.batch.invoices import DATE, QUANTITY, read_invoices, to_unix_ms
 from dynamo_shop.catalog.servicer import PRODUCTS
-from dynamo_shop.cli.options import Address, Seeds, derive_peer_addresses
+from dynamo_shop.cli.options import DEFAULT_SEEDS, Address, Seeds, derive_peer_addresses
 from dynamo_shop.domain.purchases import DAY_MS, Purchase
 from dynamo_shop.order.records import ORDERS
 from dynamo_shop.recommendation import models
@@ -55,7 +55,7 @@ def learn(
             "--until, or on the last fifth.",
         ),
     ] = False,
-    seeds: Seeds = "127.0.0.1:7400",
+    seeds: Seeds = DEFAULT_SEEDS,
 ) -> None:
     """Train and activate a recommendation model from orders or a CSV file."""
     until_ms = to_unix_ms(until) if until else 0
@@ -112,7 +112,7 @@ def forecast(
         ),
     ] = False,
     address: Address = SHOP,
-    seeds: Seeds = "127.0.0.1:7400",
+    seeds: Seeds = DEFAULT_SEEDS,
 ) -> None:
     """Forecast demand from full days of sales, and set reorder points."""
     if backtest:

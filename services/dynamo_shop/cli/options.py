@@ -8,8 +8,10 @@ from typing import Annotated, TypeAlias
 import structlog
 import typer
 
+from dynamo_shop.runtime.service import Service
 from dynamo_shop.services import DEFAULT_PEERS, SERVICES
 
+DEFAULT_SEEDS = "127.0.0.1:7400"
 PEERS = (*SERVICES, *DEFAULT_PEERS, "smtp")
 """The names that `--peer` accepts."""
 
@@ -38,10 +40,20 @@ def parse_peers(options: Iterable[str] | None) -> dict[str, str]:
     return dict(_parse_peer(each) for each in options or ())
 
 
-def derive_peer_addresses(shop: str) -> dict[str, str]:
-    """Return the vault and provider addresses that `up` uses with this shop address."""
+def find_service(name: str) -> Service:
+    if name not in SERVICES:
+        raise typer.BadParameter(f"unknown service {name!r}; choose from {', '.join(SERVICES)}")
+    return SERVICES[name]
+
+
+def check_address(shop: str) -> None:
     if not _is_address(shop):
         raise typer.BadParameter(f"--address {shop!r} is not HOST:PORT")
+
+
+def derive_peer_addresses(shop: str) -> dict[str, str]:
+    """Return the vault and provider addresses that `up` uses with this shop address."""
+    check_address(shop)
     host, _, port = shop.rpartition(":")
     return {"vault": f"{host}:{int(port) + 1}", "provider": f"{host}:{int(port) + 2}"}
 

@@ -10,6 +10,7 @@ import typer
 
 from dynamo.terminal import escape_controls
 from dynamo_shop.cli.options import (
+    DEFAULT_SEEDS,
     Address,
     Listen,
     MetricsPort,
@@ -50,7 +51,7 @@ def vault(
     key_file: Annotated[
         Path, typer.Option(help="Encryption key file, created on first start. Back it up.")
     ],
-    seeds: Seeds = "127.0.0.1:7400",
+    seeds: Seeds = DEFAULT_SEEDS,
     host: Listen = "127.0.0.1",
     port: Port = 7901,
     ready_file: ReadyFile = None,
@@ -103,7 +104,7 @@ def replay(
         bool, typer.Option("--verify", help="Compare with the provider's ledger and the orders.")
     ] = False,
     as_json: Annotated[bool, typer.Option("--json", help="Print one JSON object.")] = False,
-    seeds: Seeds = "127.0.0.1:7400",
+    seeds: Seeds = DEFAULT_SEEDS,
     address: Address = SHOP,
     peer: PeerOptions = None,
 ) -> None:

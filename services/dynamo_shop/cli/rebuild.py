@@ -5,7 +5,7 @@ from typing import Annotated
 
 import typer
 
-from dynamo_shop.cli.options import Seeds
+from dynamo_shop.cli.options import DEFAULT_SEEDS, Seeds
 from dynamo_shop.security.credentials import connect_store
 from dynamo_shop.services import SERVICES
 from dynamo_shop.store.read_models import digest, digest_source, rebuild_model
@@ -18,7 +18,7 @@ def rebuild(
     verify: Annotated[
         bool, typer.Option("--verify", help="Only compare them with their source tables.")
     ] = False,
-    seeds: Seeds = "127.0.0.1:7400",
+    seeds: Seeds = DEFAULT_SEEDS,
 ) -> None:
     """Rebuild the read models online and print counts and digests.
 

@@ -5,7 +5,7 @@ from typing import Annotated
 
 import typer
 
-from dynamo_shop.cli.options import Listen, Port, ReadyFile
+from dynamo_shop.cli.options import Listen, Port, ReadyFile, find_service
 from dynamo_shop.local.plan import (
     APART_MAX,
     DEFAULT_DIRECTORY,
@@ -17,7 +17,6 @@ from dynamo_shop.local.plan import (
 from dynamo_shop.local.run import UpOptions
 from dynamo_shop.local.run import up as run_shop
 from dynamo_shop.runtime.hosting.process import run_server
-from dynamo_shop.services import SERVICES
 from dynamo_shop.simulated.sink.server import WebhookSink, serve_mailbox
 
 STOCK_MAX = 1_000_000_000
@@ -65,11 +64,7 @@ def up(
     Starts the store, services, gateway, vault, payment provider and mail sink, and restarts any
     that exit. Ctrl-C stops them all; the data is kept.
     """
-    names = tuple(dict.fromkeys(apart or ()))
-    if unknown := [name for name in names if name not in SERVICES]:
-        raise typer.BadParameter(
-            f"unknown service {unknown[0]!r}; choose from {', '.join(SERVICES)}"
-        )
+    names = tuple(find_service(name).name for name in dict.fromkeys(apart or ()))
     if len(names) > APART_MAX:
         raise typer.BadParameter(f"--apart accepts at most {APART_MAX} services, got {len(names)}")
     plan = ShopLayout(port, data.absolute(), names)

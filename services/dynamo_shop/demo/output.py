@@ -14,13 +14,12 @@ from dynamo_protos.shop import (
     cart_pb2,
     catalog_pb2,
     checkout_pb2,
-    common_pb2,
     inventory_pb2,
     order_pb2,
     payment_pb2,
 )
 from dynamo_shop.demo.story import Scene
-from dynamo_shop.domain.money import DECIMALS, from_message
+from dynamo_shop.domain.money import format_money
 
 Row = Sequence[str]
 
@@ -46,11 +45,6 @@ def as_json(scene: Scene) -> dict[str, Any]:
     """Return the stable `--json` form, using the protobuf JSON mapping."""
     facts = [MessageToDict(fact, preserving_proto_field_name=True) for fact in scene.facts]
     return {"what": scene.title, "facts": facts, **({"text": scene.text} if scene.text else {})}
-
-
-def format_money(proto: common_pb2.Money) -> str:
-    parsed = from_message("money", proto)
-    return f"{parsed.amount:,.{DECIMALS.get(parsed.currency_code, 2)}f} {parsed.currency_code}"
 
 
 def _product(product: catalog_pb2.Product) -> Iterable[Row]:

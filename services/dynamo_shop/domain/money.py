@@ -114,5 +114,11 @@ def as_message(money: Money) -> common_pb2.Money:
     )
 
 
+def format_money(proto: common_pb2.Money) -> str:
+    """Format as `1,200.00 USD`. Raises InvalidArgument."""
+    money = from_message("money", proto)
+    return f"{money.amount:,.{DECIMALS.get(money.currency_code, 2)}f} {money.currency_code}"
+
+
 def _minor_unit_nanos(money: Money) -> int:
     return NANOS // int(10 ** DECIMALS.get(money.currency_code, 2))

@@ -1,5 +1,8 @@
 """Facts that several services derive from an order."""
 
+from collections import Counter
+from collections.abc import Iterable
+
 from dynamo_protos.shop import common_pb2, order_pb2
 from dynamo_protos.shop.order_pb2 import Order, PaymentShare
 from dynamo_shop.domain.money import Money, from_message, total
@@ -46,3 +49,11 @@ def is_cancelled(order: Order) -> bool:
         return order.fulfilment_state == order_pb2.FULFILMENT_STATE_CANCELLED
     is_void = order.payment_state == order_pb2.ORDER_PAYMENT_STATE_VOIDED
     return is_void or order.state == order_pb2.ORDER_STATE_CANCELLED
+
+
+def count_units(lines: Iterable[common_pb2.Line]) -> Counter[str]:
+    """Return the total quantity of each product."""
+    units = Counter[str]()
+    for line in lines:
+        units[line.product_id] += line.quantity
+    return units

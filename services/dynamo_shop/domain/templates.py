@@ -2,8 +2,7 @@
 
 from jinja2 import Environment, PackageLoader, StrictUndefined
 
-from dynamo_protos.shop import common_pb2
-from dynamo_shop.domain.money import DECIMALS, from_message
+from dynamo_shop.domain.money import format_money
 
 
 def load_text_templates(folder: str) -> Environment:
@@ -14,10 +13,5 @@ def load_text_templates(folder: str) -> Environment:
         autoescape=False,  # plain text
         auto_reload=False,
     )
-    templates.filters["money"] = _format_money
+    templates.filters["money"] = format_money
     return templates
-
-
-def _format_money(proto: common_pb2.Money) -> str:
-    money = from_message("money", proto)
-    return f"{money.amount:,.{DECIMALS.get(money.currency_code, 2)}f} {money.currency_code}"

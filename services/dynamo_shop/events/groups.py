@@ -21,8 +21,8 @@ from dynamo_shop.events.log import TopicLog
 from dynamo_shop.events.logic import EVENTS_MAX, matches_any
 from dynamo_shop.events.queues import (
     RESPONSE_BYTES_MAX,
-    Queues,
-    Stored,
+    MessageQueues,
+    StoredMessage,
     message_id_of,
     select_heads,
 )
@@ -43,18 +43,18 @@ CACHED_GROUPS_MAX = 1024
 _FORMAT = 1
 
 
-class Group(NamedTuple):
+class GroupState(NamedTuple):
     position: int = 0
     member: str = ""
     until_ms: int = 0
     version: int = 0
 
 
-class Groups:
-    def __init__(self, host: ServiceHost, queues: Queues) -> None:
+class ConsumerGroups:
+    def __init__(self, host: ServiceHost, queues: MessageQueues) -> None:
         self._table, self._queues = host.tables.strong(GROUPS.name), queues
         self._wall_ms = host.wall_ms
-        self._cache: LRUCache[tuple[str, str], Group] = LRUCache(CACHED_GROUPS_MAX)
+        self._cache: LRUCache[tuple[str, str], GroupState] = LRUCache(CACHED_GROUPS_MAX)
 
     async def read(
         self, log: TopicLog, request: ReadGroupRequest, wait_ms: float, deadline: Deadline
@@ -106,7 +106,7 @@ class Groups:
         self,
         log: TopicLog,
         position: int,
-        window: Sequence[Stored],
+        window: Sequence[StoredMessage],
         wait_ms: float,
         deadline: Deadline,
     ) -> bool:
@@ -121,8 +121,8 @@ class Groups:
         return due_ms is not None and due_ms <= self._wall_ms()
 
     async def _hold(
-        self, request: ReadGroupRequest, group: Group, position: int, deadline: Deadline
-    ) -> Group:
+        self, request: ReadGroupRequest, group: GroupState, position: int, deadline: Deadline
+    ) -> GroupState:
         """Take or renew the lease and save the position, if that is due. Return the group."""
         now_ms = self._wall_ms()
         is_mine = group.member == request.member
@@ -146,7 +146,7 @@ class Groups:
         self,
         log: TopicLog,
         request: ReadGroupRequest,
-        window: Sequence[Stored],
+        window: Sequence[StoredMessage],
         response: ReadGroupResponse,
         deadline: Deadline,
     ) -> None:
@@ -170,7 +170,7 @@ class Groups:
             by_id = {message_id_of(request.topic, event): event for event in events}
             await self._queues.add(f"{request.topic}.{request.group}", by_id, deadline)
 
-    async def _load(self, request: ReadGroupRequest, deadline: Deadline) -> Group:
+    async def _load(self, request: ReadGroupRequest, deadline: Deadline) -> GroupState:
         item = await self._table.get(
             request.topic, sort_key=request.group, timeout_ms=deadline.left_ms()
         )
@@ -178,10 +178,10 @@ class Groups:
         return group
 
 
-def _decode(value: Any, version: int) -> Group:
+def _decode(value: Any, version: int) -> GroupState:
     match value:
         case None:
-            return Group()
+            return GroupState()
         case [format, int(position), str(member), int(until_ms)] if format == _FORMAT:
-            return Group(position, member, until_ms, version)
+            return GroupState(position, member, until_ms, version)
     raise MalformedRecord("consumer group")

@@ -42,7 +42,7 @@ LAGGING_RETENTION_MS = 4 * RETENTION_MS
 TIMEOUT_MS = 5_000
 
 
-class Batch(NamedTuple):
+class EventBatch(NamedTuple):
     number: int
     at_ms: int
     events: Sequence[Event]
@@ -52,11 +52,11 @@ class Batch(NamedTuple):
 class TopicLog:
     def __init__(self, table: StrongTable, topic: str, wall_ms: Callable[[], int]) -> None:
         self._table, self._topic, self._wall_ms = table, topic, wall_ms
-        self._head = Batch(0, 0, (), 0)
+        self._head = EventBatch(0, 0, (), 0)
         self._checked_s = self._polled_s = self._foreign_s = -float("inf")
         """When the head was last known to be current, polled, and written by another process."""
         self._next_append_s = 0.0
-        self._tail: FIFOCache[int, Batch] = FIFOCache(TAIL_BYTES_MAX, lambda batch: batch.size)
+        self._tail: FIFOCache[int, EventBatch] = FIFOCache(TAIL_BYTES_MAX, lambda batch: batch.size)
         self._ids: FIFOCache[str, None] = FIFOCache(RECENT_IDS_MAX)
         self._pending: list[deque[Event]] = []
         """The unwritten events of each waiting call."""
@@ -102,9 +102,9 @@ class TopicLog:
 
         return await self._waiters.poll("", has_more, bool, wait_ms, interval_s)
 
-    async def read(self, position: int, deadline: Deadline) -> list[Batch]:
+    async def read(self, position: int, deadline: Deadline) -> list[EventBatch]:
         """Return consecutive batches after `position`, skipping only deleted ones."""
-        batches: list[Batch] = []
+        batches: list[EventBatch] = []
         while len(batches) < READ_BATCHES and (batch := self._tail.get(position + 1)):
             batches.append(batch)
             position += 1
@@ -176,7 +176,7 @@ class TopicLog:
         self._remember(_decode(number, value))
         return True
 
-    def _remember(self, batch: Batch) -> None:
+    def _remember(self, batch: EventBatch) -> None:
         self._tail[batch.number] = batch
         for event in batch.events:
             self._ids[event.event_id] = None
@@ -185,11 +185,11 @@ class TopicLog:
             self._waiters.notify("")
 
 
-def _decode(number: int, value: Any) -> Batch:
+def _decode(number: int, value: Any) -> EventBatch:
     events, at_ms = list(from_value(PublishRequest, value).events), int(value[2])
     for index, event in enumerate(events):
         event.at_ms, event.offset = at_ms, number * OFFSETS_PER_BATCH + index
-    return Batch(number, at_ms, events, len(value[1]) + 1000)  # and the objects' overhead
+    return EventBatch(number, at_ms, events, len(value[1]) + 1000)  # and the objects' overhead
 
 
 def _sort_key(number: int) -> str:

@@ -38,7 +38,7 @@ WRITE_CONCURRENCY = 16
 _DEAD = "dead"
 
 
-class Stored(NamedTuple):
+class StoredMessage(NamedTuple):
     message: QueueMessage
     version: int
 
@@ -48,15 +48,15 @@ def message_id_of(topic: str, event: Event) -> str:
     return f"{event.at_ms:015}-{event.offset:015}-{topic}"
 
 
-def select_heads(window: Sequence[Stored]) -> list[Stored]:
+def select_heads(window: Sequence[StoredMessage]) -> list[StoredMessage]:
     """Return the oldest message of each key, and all that have no key."""
-    heads: dict[object, Stored] = {}
+    heads: dict[object, StoredMessage] = {}
     for index, stored in enumerate(window):
         heads.setdefault(stored.message.event.key or index, stored)
     return list(heads.values())
 
 
-class Queues:
+class MessageQueues:
     def __init__(self, host: ServiceHost) -> None:
         self._queues = host.tables.strong(QUEUES.name)
         self._dead = host.tables.strong(DEAD_LETTERS.name)
@@ -76,13 +76,13 @@ class Queues:
         await for_each(list(by_key.values()), add_in_order, WRITE_CONCURRENCY)
         self.waiters.notify(queue)
 
-    async def peek(self, queue: str, deadline: Deadline) -> list[Stored]:
+    async def peek(self, queue: str, deadline: Deadline) -> list[StoredMessage]:
         entries = self._queues.query(queue, limit=WINDOW_MAX, timeout_ms=deadline.left_ms())
-        return [Stored(from_value(QueueMessage, e.value), e.version) async for e in entries]
+        return [StoredMessage(from_value(QueueMessage, e.value), e.version) async for e in entries]
 
     async def receive(
         self,
-        window: Sequence[Stored],
+        window: Sequence[StoredMessage],
         deadline: Deadline,
         limit: int = MESSAGES_MAX,
         visibility_ms: int = VISIBILITY_MS,
@@ -91,7 +91,7 @@ class Queues:
         """Take visible messages of a `peek`, except those that another caller takes first."""
         now_ms, received = self._wall_ms(), list[QueueMessage]()
 
-        async def take(stored: Stored) -> None:
+        async def take(stored: StoredMessage) -> None:
             message = stored.message
             if message.receive_count >= receives:
                 await self._move_to_dead_letters(stored, deadline)
@@ -128,12 +128,12 @@ class Queues:
                 break
         self.waiters.notify(queue)
 
-    async def list_dead(self, prefix: str, deadline: Deadline) -> list[Stored]:
+    async def list_dead(self, prefix: str, deadline: Deadline) -> list[StoredMessage]:
         """List the dead letters whose `queue/message id` starts with `prefix`."""
         entries = self._dead.query(
             _DEAD, prefix=prefix, limit=MESSAGES_MAX, timeout_ms=deadline.left_ms()
         )
-        found = [Stored(from_value(QueueMessage, e.value), e.version) async for e in entries]
+        found = [StoredMessage(from_value(QueueMessage, e.value), e.version) async for e in entries]
         return found[: _count_fitting([each.message for each in found])]
 
     async def redrive(self, queue: str, message_id: str, deadline: Deadline) -> int:
@@ -144,7 +144,7 @@ class Queues:
             await _delete(self._dead, _DEAD, f"{queue}/{message.message_id}", version, deadline)
         return len(dead)
 
-    async def _move_to_dead_letters(self, stored: Stored, deadline: Deadline) -> None:
+    async def _move_to_dead_letters(self, stored: StoredMessage, deadline: Deadline) -> None:
         queue, id = stored.message.queue, stored.message.message_id
         await self._dead.put(
             _DEAD, as_value(stored.message), sort_key=f"{queue}/{id}", timeout_ms=deadline.left_ms()

@@ -9,7 +9,7 @@ from dynamo_client import DynamoError
 from dynamo_protos.shop.events_pb2 import Event, EventRule, ListRulesResponse
 from dynamo_shop.domain.errors import LimitExceeded
 from dynamo_shop.events.logic import as_value, from_value, matches_rule
-from dynamo_shop.events.queues import Queues, message_id_of
+from dynamo_shop.events.queues import MessageQueues, message_id_of
 from dynamo_shop.runtime.deadline import Deadline
 from dynamo_shop.runtime.events import consume_batches
 from dynamo_shop.runtime.service import ServiceHost
@@ -25,8 +25,8 @@ TIMEOUT_MS = 10_000
 _KEY = "rules"
 
 
-class Rules:
-    def __init__(self, host: ServiceHost, queues: Queues) -> None:
+class RoutingRules:
+    def __init__(self, host: ServiceHost, queues: MessageQueues) -> None:
         self._host, self._queues = host, queues
         self._table, self._changed = host.tables.strong(RULES.name), asyncio.Event()
 

@@ -13,7 +13,7 @@ from dynamo_protos.shop import events_pb2, events_pb2_grpc
 from dynamo_shop.domain.errors import InvalidArgument, ShopError
 from dynamo_shop.domain.ids import check_id
 from dynamo_shop.events import rules
-from dynamo_shop.events.groups import GROUPS, Groups
+from dynamo_shop.events.groups import GROUPS, ConsumerGroups
 from dynamo_shop.events.log import EVENTS, TIMEOUT_MS, TopicLog
 from dynamo_shop.events.logic import (
     EVENTS_MAX,
@@ -30,7 +30,7 @@ from dynamo_shop.events.queues import (
     QUEUES,
     RECEIVES,
     VISIBILITY_MS,
-    Queues,
+    MessageQueues,
 )
 from dynamo_shop.runtime.calls import poll_rpc, read_rpc, write_rpc
 from dynamo_shop.runtime.concurrency import run_together
@@ -50,8 +50,11 @@ class EventsService(events_pb2_grpc.EventsServiceServicer):
         self.calls, self._wall_ms = host.calls, host.wall_ms
         self._events = host.tables.strong(EVENTS.name)
         self._logs: LRUCache[str, TopicLog] = LRUCache(CACHED_TOPICS_MAX)
-        self._queues = Queues(host)
-        self._groups, self._rules = Groups(host, self._queues), rules.Rules(host, self._queues)
+        self._queues = MessageQueues(host)
+        self._groups, self._rules = (
+            ConsumerGroups(host, self._queues),
+            rules.RoutingRules(host, self._queues),
+        )
         self._name, self._numbers = secrets.token_hex(8), count()
         self._dead_letters = Gauge(
             "shop_dead_letters",

@@ -13,7 +13,7 @@ _WEIGHT_LIMIT = 1e6
 """Keeps every sum finite."""
 
 
-class Model(NamedTuple):
+class ScoringModel(NamedTuple):
     version: str
     trained_on: str
     intercept: float
@@ -27,19 +27,19 @@ class Model(NamedTuple):
         return (1 + math.tanh(logit / 2)) / 2
 
 
-class Models(NamedTuple):
-    active: Model | None = None
-    shadow: Model | None = None
+class ScoringModels(NamedTuple):
+    active: ScoringModel | None = None
+    shadow: ScoringModel | None = None
 
 
-def parse_models(given: fraud_pb2.FraudModels) -> Models:
-    return Models(
+def parse_models(given: fraud_pb2.FraudModels) -> ScoringModels:
+    return ScoringModels(
         parse_model("active", given.active) if given.HasField("active") else None,
         parse_model("shadow", given.shadow) if given.HasField("shadow") else None,
     )
 
 
-def parse_model(field: str, given: fraud_pb2.FraudModel) -> Model:
+def parse_model(field: str, given: fraud_pb2.FraudModel) -> ScoringModel:
     check_id(f"{field}.version", given.version)
     if not 1 <= len(given.trained_on) <= 200:
         raise InvalidArgument(
@@ -52,6 +52,6 @@ def parse_model(field: str, given: fraud_pb2.FraudModel) -> Model:
         raise InvalidArgument(
             f"{field}.coefficients", f"a model's numbers must be within ±{_WEIGHT_LIMIT:,.0f}"
         )
-    return Model(
+    return ScoringModel(
         given.version, given.trained_on, given.intercept, dict(sorted(given.coefficients.items()))
     )

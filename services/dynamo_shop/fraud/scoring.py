@@ -3,12 +3,12 @@
 from collections.abc import Sequence
 
 from dynamo_protos.shop import fraud_pb2
-from dynamo_shop.fraud.model import Models
+from dynamo_shop.fraud.model import ScoringModels
 from dynamo_shop.fraud.rules import Features, RuleSet, choose_action
 
 
 def assess(
-    features: Features, rules: RuleSet, models: Models, failed_engines: Sequence[str] = ()
+    features: Features, rules: RuleSet, models: ScoringModels, failed_engines: Sequence[str] = ()
 ) -> fraud_pb2.Assessment:
     """Score the features. Each failed engine adds `failure_points` instead of failing the order."""
     assessment = fraud_pb2.Assessment(reasons=rules.match(features), failed_engines=failed_engines)

@@ -16,7 +16,7 @@ from dynamo_protos.shop import currency_pb2, currency_pb2_grpc, fraud_pb2, fraud
 from dynamo_shop.domain.errors import InvalidArgument, NotFound, UnreadableValue
 from dynamo_shop.domain.ids import check_id
 from dynamo_shop.domain.money import from_message
-from dynamo_shop.fraud.model import Models, parse_models
+from dynamo_shop.fraud.model import ScoringModels, parse_models
 from dynamo_shop.fraud.reviews import CASES, ReviewQueue
 from dynamo_shop.fraud.rules import RuleSet, describe_order, parse_rules
 from dynamo_shop.fraud.scoring import assess
@@ -183,7 +183,7 @@ class FraudService(fraud_pb2_grpc.FraudServiceServicer):
             raise result
         return assessment
 
-    async def _load_engines(self, deadline: Deadline) -> tuple[RuleSet, Models, list[str]]:
+    async def _load_engines(self, deadline: Deadline) -> tuple[RuleSet, ScoringModels, list[str]]:
         """Fall back to the default rules, or to no model, and name the engines that failed."""
         failed = []
         try:
@@ -194,7 +194,7 @@ class FraudService(fraud_pb2_grpc.FraudServiceServicer):
         try:
             models = await self._models.get(deadline.left_ms() / 3)
         except (DynamoError, UnreadableValue):
-            models = Models()
+            models = ScoringModels()
             failed.append("model")
         return rules, models, failed
 

@@ -32,7 +32,7 @@ def create_app(gateway: Gateway) -> ASGIApp:
     app.add_exception_handler(Exception, _render_bug)
     app.add_route("/healthz", _report_health)
     app.add_api_route("/graphql", build_graphql_endpoint(gateway), methods=["GET", "POST"])
-    app.add_api_websocket_route(tracking.PATH, tracking.Tracking(gateway).serve)
+    app.add_api_websocket_route(tracking.PATH, tracking.OrderTracking(gateway).serve)
     app.state.storefront = Storefront(gateway)
     app.state.storefront.add_routes(app)
     for route in load_routes():

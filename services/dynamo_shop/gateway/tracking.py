@@ -28,7 +28,7 @@ purchases."""
 SOCKETS_PER_USER_MAX = 16
 
 
-class Tracking:
+class OrderTracking:
     def __init__(self, gateway: Gateway) -> None:
         self._gateway = gateway
         self._sockets: Counter[str] = Counter()

@@ -20,7 +20,7 @@ CONCURRENT_BATCHES = 2
 TIMEOUT_MS = 60_000
 
 
-class Loader:
+class ProductLoader:
     def __init__(self, peers: Peers, *, default_stock: int | None, reset_stock: bool) -> None:
         self._catalog = peers.stub("catalog", catalog_pb2_grpc.CatalogServiceStub)
         self._inventory = peers.stub("inventory", inventory_pb2_grpc.InventoryServiceStub)

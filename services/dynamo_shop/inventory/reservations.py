@@ -30,8 +30,8 @@ from dynamo_shop.inventory.logic import (
 from dynamo_shop.inventory.records import as_value, from_value
 from dynamo_shop.inventory.stocks import (
     STOCK_CONCURRENCY,
-    Attempt,
     LevelObserver,
+    ReserveAttempt,
     StockTable,
     VersionedStock,
 )
@@ -68,7 +68,7 @@ class Reservations:
             return await self._reserve(attempt, requested, deadline)
 
     async def _reserve(
-        self, attempt: Attempt, requested: Reservation, deadline: Deadline
+        self, attempt: ReserveAttempt, requested: Reservation, deadline: Deadline
     ) -> Reservation:
         id = attempt.reservation_id
         await self.timers.set(id, requested.expires_ms, deadline.left_ms())
@@ -195,7 +195,7 @@ class Reservations:
 
     async def _hold(
         self,
-        attempt: Attempt,
+        attempt: ReserveAttempt,
         requested: Reservation,
         seen: Mapping[str, VersionedStock],
         deadline: Deadline,
@@ -218,7 +218,7 @@ class Reservations:
 
     async def _hold_one(
         self,
-        attempt: Attempt,
+        attempt: ReserveAttempt,
         product_id: str,
         hold: Hold,
         seen: VersionedStock,

@@ -37,7 +37,7 @@ class VersionedStock(NamedTuple):
 
 
 @dataclass(eq=False)
-class Attempt:
+class ReserveAttempt:
     """A Reserve call in progress."""
 
     reservation_id: str
@@ -65,15 +65,18 @@ class StockTable:
     def __init__(self, table: StrongTable, observer: LevelObserver | None = None) -> None:
         self._table, self._observer = table, observer
         self._cache: OrderedDict[str, VersionedStock] = OrderedDict()
-        self._attempts: dict[str, list[Attempt]] = {}
+        self._attempts: dict[str, list[ReserveAttempt]] = {}
         self._writes = ChangeBatcher[VersionedStock](
             self, lambda values: values[0], lambda seen: seen.stock
         )
 
     @contextmanager
-    def attempt(self, reservation_id: str) -> Iterator[Attempt]:
+    def attempt(self, reservation_id: str) -> Iterator[ReserveAttempt]:
         """Register a Reserve call, before it looks at its reservation."""
-        attempt, attempts = Attempt(reservation_id), self._attempts.setdefault(reservation_id, [])
+        attempt, attempts = (
+            ReserveAttempt(reservation_id),
+            self._attempts.setdefault(reservation_id, []),
+        )
         attempts.append(attempt)
         try:
             yield attempt
@@ -106,7 +109,7 @@ class StockTable:
         self,
         product_id: str,
         seen: VersionedStock,
-        attempt: Attempt,
+        attempt: ReserveAttempt,
         hold: Hold,
         deadline: Deadline,
     ) -> bool:

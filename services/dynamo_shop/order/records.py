@@ -40,7 +40,7 @@ LARGE_ORDER_BYTES = 300_000
 """The events of a larger order omit product names and the lines of other returns."""
 
 
-class Stored(NamedTuple):
+class StoredOrder(NamedTuple):
     order: Order
     published: int
     version: int = 0
@@ -51,7 +51,7 @@ class OrderRecords:
         self._table, self._peers = host.tables.strong(ORDERS.name), host.peers
         self.timers = DurableTimers(host.tables.table(TIMERS.name), "order", host.wall_ms)
         self._wall_ms, self.waiters = host.wall_ms, Waiters()
-        self._cache: LRUCache[str, Stored] = LRUCache(CACHED_ORDERS_MAX)
+        self._cache: LRUCache[str, StoredOrder] = LRUCache(CACHED_ORDERS_MAX)
 
     def get_cached(self, id: str) -> Order | None:
         """Return the order as this process last wrote it. It may be stale."""
@@ -71,7 +71,7 @@ class OrderRecords:
         if not will_retry:
             await self._protect_events(order.order_id, deadline)
         try:
-            stored = await self._put(Stored(order, 0), deadline)
+            stored = await self._put(StoredOrder(order, 0), deadline)
         except Conflict as conflict:
             stored = self._decode(conflict.item.value, conflict.item.version)
         await self._publish_or_defer(stored, deadline, will_retry)
@@ -131,7 +131,9 @@ class OrderRecords:
         if not self._peers.missing(events.PEER):
             await self.schedule_recovery(id, deadline)
 
-    async def _publish_or_defer(self, stored: Stored, deadline: Deadline, will_retry: bool) -> None:
+    async def _publish_or_defer(
+        self, stored: StoredOrder, deadline: Deadline, will_retry: bool
+    ) -> None:
         """An outage of the events service must not fail the call."""
         with after_first_write():
             try:
@@ -140,7 +142,7 @@ class OrderRecords:
                 if will_retry:  # otherwise the writer has set the timer
                     await self.schedule_recovery(stored.order.order_id, deadline)
 
-    async def _publish(self, stored: Stored, timeout_ms: float) -> None:
+    async def _publish(self, stored: StoredOrder, timeout_ms: float) -> None:
         order, id = stored.order, stored.order.order_id
         if self._peers.missing(events.PEER):
             return
@@ -149,13 +151,13 @@ class OrderRecords:
         latest = max(self._cache.get(id, stored), stored, key=lambda each: each.version)
         self._cache[id] = latest._replace(published=max(latest.published, len(order.history)))
 
-    async def _load(self, id: str, deadline: Deadline) -> Stored:
+    async def _load(self, id: str, deadline: Deadline) -> StoredOrder:
         item = await self._table.get(id, timeout_ms=deadline.left_ms())
         if not item.found:
             raise NotFound(f"there is no order {id!r}")
         return self._decode(item.value, item.version)
 
-    async def _put(self, stored: Stored, deadline: Deadline) -> Stored:
+    async def _put(self, stored: StoredOrder, deadline: Deadline) -> StoredOrder:
         id = stored.order.order_id
         version = await self._table.put(
             id,
@@ -167,11 +169,11 @@ class OrderRecords:
         self.waiters.notify(id)
         return stored
 
-    def _decode(self, value: Any, version: int) -> Stored:
+    def _decode(self, value: Any, version: int) -> StoredOrder:
         order = from_value(value)
         published = count_published(value, order)
         cached = self._cache.get(order.order_id)
-        return Stored(order, max(published, cached.published if cached else 0), version)
+        return StoredOrder(order, max(published, cached.published if cached else 0), version)
 
 
 def _build_event(order: Order, event: OrderEvent) -> Event:

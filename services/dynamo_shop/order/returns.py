@@ -14,7 +14,7 @@ from dynamo_protos.shop.order_pb2 import Order, OrderReturn
 from dynamo_shop.domain.errors import FailedPrecondition, InvalidArgument, LimitExceeded, NotFound
 from dynamo_shop.domain.ids import check_id
 from dynamo_shop.domain.money import Money, as_message, from_message, share_of_units, total
-from dynamo_shop.domain.orders import is_shipped, lines_of, payments_of
+from dynamo_shop.domain.orders import count_units, is_shipped, lines_of, payments_of
 
 RETURNS_MAX = 20
 """Returns per order. A payment has room for about 50 refunds."""
@@ -26,14 +26,14 @@ def add_return(order: Order, request: order_pb2.RequestReturnRequest) -> Order:
     wanted = _check_request(request)
     for each in order.returns:
         if each.return_id == request.request_id:
-            if wanted and wanted != _count_units(each.lines):
+            if wanted and wanted != count_units(each.lines):
                 message = f"return {each.return_id!r} has other lines; use a new request_id"
                 raise FailedPrecondition("IDEMPOTENCY_MISMATCH", message)
             return order
     if not is_shipped(order):
         raise FailedPrecondition("NOT_SHIPPED", "the order has not shipped; cancel it instead")
-    returned = _count_units(line for each in order.returns for line in each.lines)
-    left = _count_units(lines_of(order)) - returned
+    returned = count_units(line for each in order.returns for line in each.lines)
+    left = count_units(lines_of(order)) - returned
     if not left or order.fulfilment_state == order_pb2.FULFILMENT_STATE_RETURNED:
         raise FailedPrecondition("QUANTITY_EXCEEDED", "every unit is already being returned")
     wanted = wanted or left
@@ -62,7 +62,7 @@ def receive_return(order: Order, request: order_pb2.CompleteReturnRequest) -> Or
     if found.state == order_pb2.RETURN_STATE_REQUESTED:
         found.state, found.damaged = order_pb2.RETURN_STATE_RECEIVED, request.damaged
     back = (each for each in order.returns if each.state != order_pb2.RETURN_STATE_REQUESTED)
-    if _count_units(line for each in back for line in each.lines) == _count_units(lines_of(order)):
+    if count_units(line for each in back for line in each.lines) == count_units(lines_of(order)):
         order.fulfilment_state = order_pb2.FULFILMENT_STATE_RETURNED
     return order
 
@@ -96,7 +96,7 @@ def _check_request(request: order_pb2.RequestReturnRequest) -> Counter[str]:
         if line.quantity < 1:
             message = f"quantity of {line.product_id!r} must be positive, got {line.quantity}"
             raise InvalidArgument("lines.quantity", message)
-    wanted = _count_units(request.lines)
+    wanted = count_units(request.lines)
     if len(wanted) < len(request.lines):
         raise InvalidArgument("lines", "lines has a duplicate product; list each once")
     return wanted
@@ -110,7 +110,7 @@ def _price_units(order: Order, wanted: Counter[str], returned: Counter[str]) -> 
             paid[line.product_id] += from_message("total", order.breakdown.lines[index].total).nanos
         else:
             paid[line.product_id] += from_message("price", line.price).nanos * line.quantity
-    currency, bought = order.total.currency_code, _count_units(lines_of(order))
+    currency, bought = order.total.currency_code, count_units(lines_of(order))
     shares = (
         share_of_units(Money(currency, paid[id]), bought[id], returned[id], count)
         for id, count in wanted.items()
@@ -120,10 +120,3 @@ def _price_units(order: Order, wanted: Counter[str], returned: Counter[str]) -> 
 
 def _sum_refunds(order: Order, returns: Iterable[OrderReturn]) -> Money:
     return total(order.total.currency_code, (from_message("refund", r.refund) for r in returns))
-
-
-def _count_units(lines: Iterable[common_pb2.Line]) -> Counter[str]:
-    units: Counter[str] = Counter()
-    for line in lines:
-        units[line.product_id] += line.quantity
-    return units

@@ -16,7 +16,7 @@ LINES_MAX = 500
 _DECIMAL = re.compile(r"[0-9]{1,6}(\.[0-9]{1,6})?")
 
 
-class Item(NamedTuple):
+class BasketItem(NamedTuple):
     """A line of the basket. Shipping is the last item, and has no product id."""
 
     product_id: str
@@ -55,7 +55,7 @@ def check_line_count(lines: Sequence[object]) -> None:
         raise LimitExceeded(f"a request may have {LINES_MAX} lines, got {len(lines):,}")
 
 
-def parse_items(request: pricing_pb2.PriceBasketRequest) -> list[Item]:
+def parse_items(request: pricing_pb2.PriceBasketRequest) -> list[BasketItem]:
     """Return the lines at list prices, then shipping."""
     check_line_count(request.lines)
     if not request.lines:
@@ -75,12 +75,12 @@ def parse_items(request: pricing_pb2.PriceBasketRequest) -> list[Item]:
                 "lines.quantity", f"quantity must be positive, got {line.quantity}"
             )
         categories = frozenset(each.casefold() for each in line.categories)
-        items.append(Item(line.product_id, line.quantity, price, categories))
-    return [*items, Item("", 1, shipping)]
+        items.append(BasketItem(line.product_id, line.quantity, price, categories))
+    return [*items, BasketItem("", 1, shipping)]
 
 
 def build_breakdown(
-    items: Sequence[Item], net: Sequence[Money], taxes: Sequence[Money], tax_included: bool
+    items: Sequence[BasketItem], net: Sequence[Money], taxes: Sequence[Money], tax_included: bool
 ) -> pricing_pb2.Breakdown:
     """`net` holds each item's amount after discounts."""
     currency = net[0].currency_code

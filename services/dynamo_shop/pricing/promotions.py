@@ -13,7 +13,7 @@ from dynamo_shop.domain.errors import InvalidArgument, LimitExceeded
 from dynamo_shop.domain.ids import check_id
 from dynamo_shop.domain.money import Money, allocate, share_of_units, total
 from dynamo_shop.domain.places import find_country, parse_country
-from dynamo_shop.pricing.basket import Item, parse_decimal, parse_price, scale
+from dynamo_shop.pricing.basket import BasketItem, parse_decimal, parse_price, scale
 
 PROMOTIONS_MAX = 500
 """Every quote checks the automatic ones, so raising it slows checkout."""
@@ -47,7 +47,7 @@ class Promotion(NamedTuple):
     def is_capped(self) -> bool:
         return bool(self.definition.max_redemptions or self.definition.max_per_user)
 
-    def covers(self, item: Item) -> bool:
+    def covers(self, item: BasketItem) -> bool:
         if not self.product_ids and not self.categories:
             return bool(item.product_id)
         return item.product_id in self.product_ids or bool(item.categories & self.categories)
@@ -122,7 +122,7 @@ def _check_kind(given: pricing_pb2.Promotion) -> None:
 
 
 def find_obstacle(
-    promotion: Promotion, items: Sequence[Item], country: str, user_id: str, now_ms: int
+    promotion: Promotion, items: Sequence[BasketItem], country: str, user_id: str, now_ms: int
 ) -> str | None:
     """Return why a promotion does not apply. Its amounts must be in the basket's currency."""
     definition = promotion.definition
@@ -139,7 +139,7 @@ def find_obstacle(
     return None
 
 
-class Stacked(NamedTuple):
+class StackedDiscounts(NamedTuple):
     net: list[Money]
     """Each item's amount after the discounts."""
     applied: list[tuple[Promotion, Money]]
@@ -147,9 +147,11 @@ class Stacked(NamedTuple):
     """Reasons by code."""
 
 
-def stack_promotions(promotions: Sequence[Promotion], items: Sequence[Item]) -> Stacked:
+def stack_promotions(
+    promotions: Sequence[Promotion], items: Sequence[BasketItem]
+) -> StackedDiscounts:
     """Apply promotions that have no obstacle, in the given order."""
-    net, applied, skipped = stacked = Stacked([item.amount for item in items], [], {})
+    net, applied, skipped = stacked = StackedDiscounts([item.amount for item in items], [], {})
     for promotion in promotions:
         if applied and (promotion.definition.exclusive or applied[0][0].definition.exclusive):
             skipped[promotion.code] = "NOT_COMBINABLE"
@@ -165,7 +167,7 @@ def stack_promotions(promotions: Sequence[Promotion], items: Sequence[Item]) -> 
 
 
 def _compute_discounts(
-    promotion: Promotion, items: Sequence[Item], net: Sequence[Money]
+    promotion: Promotion, items: Sequence[BasketItem], net: Sequence[Money]
 ) -> list[Money]:
     currency, definition = net[0].currency_code, promotion.definition
     discount = Money(currency, 0)

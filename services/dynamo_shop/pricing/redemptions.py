@@ -23,14 +23,14 @@ TOMBSTONES_MAX = 1_000
 _FORMAT = 1
 
 
-class Ledger(NamedTuple):
+class RedemptionLedger(NamedTuple):
     """Hashes of order ids."""
 
     redeemed: tuple[bytes, ...] = ()
     released: tuple[bytes, ...] = ()
 
 
-def redeem(ledger: Ledger, order: bytes, cap: int, promotion_id: str) -> Ledger:
+def redeem(ledger: RedemptionLedger, order: bytes, cap: int, promotion_id: str) -> RedemptionLedger:
     if order in ledger.redeemed:
         return ledger
     if order in ledger.released:
@@ -42,11 +42,11 @@ def redeem(ledger: Ledger, order: bytes, cap: int, promotion_id: str) -> Ledger:
     return ledger._replace(redeemed=(*ledger.redeemed, order))
 
 
-def release(ledger: Ledger, order: bytes) -> Ledger:
+def release(ledger: RedemptionLedger, order: bytes) -> RedemptionLedger:
     if order in ledger.released:
         return ledger
     redeemed = tuple(each for each in ledger.redeemed if each != order)
-    return Ledger(redeemed, (*ledger.released, order)[-TOMBSTONES_MAX:])
+    return RedemptionLedger(redeemed, (*ledger.released, order)[-TOMBSTONES_MAX:])
 
 
 def exhausted_error(promotion_id: str) -> FailedPrecondition:
@@ -109,14 +109,14 @@ def _hash(id: str) -> bytes:
     return hashlib.sha256(id.encode()).digest()[:8]
 
 
-def _as_value(ledger: Ledger) -> list[Any]:
+def _as_value(ledger: RedemptionLedger) -> list[Any]:
     return [_FORMAT, list(ledger.redeemed), list(ledger.released)]
 
 
-def _from_value(value: Any) -> Ledger:
+def _from_value(value: Any) -> RedemptionLedger:
     match value:
         case None:
-            return Ledger()
+            return RedemptionLedger()
         case [format, list(redeemed), list(released)] if format == _FORMAT:
-            return Ledger(tuple(redeemed), tuple(released))
+            return RedemptionLedger(tuple(redeemed), tuple(released))
     raise MalformedRecord("redemptions")

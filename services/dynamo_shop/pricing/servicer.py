@@ -7,7 +7,7 @@ from dynamo_shop.domain.errors import InvalidArgument
 from dynamo_shop.domain.ids import check_id
 from dynamo_shop.domain.money import Money, as_message, from_message
 from dynamo_shop.pricing.basket import (
-    Item,
+    BasketItem,
     build_breakdown,
     check_line_count,
     parse_items,
@@ -219,7 +219,7 @@ class PricingService(pricing_pb2_grpc.PricingServiceServicer):
     async def _select_promotions(
         self,
         request: pricing_pb2.PriceBasketRequest,
-        items: Sequence[Item],
+        items: Sequence[BasketItem],
         codes: Sequence[str],
         deadline: Deadline,
     ) -> tuple[list[Promotion], dict[str, str | None]]:

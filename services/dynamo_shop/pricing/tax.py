@@ -9,7 +9,7 @@ from dynamo_protos.shop import common_pb2, pricing_pb2
 from dynamo_shop.domain.errors import InvalidArgument
 from dynamo_shop.domain.money import Money, allocate, total
 from dynamo_shop.domain.places import compact, parse_country
-from dynamo_shop.pricing.basket import Item, parse_decimal, scale
+from dynamo_shop.pricing.basket import BasketItem, parse_decimal, scale
 
 
 class Rate(NamedTuple):
@@ -51,7 +51,7 @@ def parse_tax_table(table: pricing_pb2.TaxTable) -> TaxRates:
 
 
 def compute_tax(
-    table: TaxRates, address: common_pb2.Address, items: Sequence[Item], net: Sequence[Money]
+    table: TaxRates, address: common_pb2.Address, items: Sequence[BasketItem], net: Sequence[Money]
 ) -> tuple[list[Money], bool]:
     """Return each item's tax on its `net` amount, and whether those amounts contain it.
 

@@ -19,7 +19,7 @@ from sklearn.feature_extraction.text import TfidfTransformer, TfidfVectorizer
 
 from dynamo_shop.domain.purchases import DAY_MS, Purchase
 from dynamo_shop.recommendation.logic import Neighbors
-from dynamo_shop.recommendation.models import Model
+from dynamo_shop.recommendation.models import TrainedModel
 
 SUPPORT_MIN = 2
 """Baskets that a pair must share. Raising it gives less noise and fewer recommendations."""
@@ -33,7 +33,9 @@ CHUNK_ROWS = 256
 """Rows of a similarity matrix that are computed at once, which bounds the memory."""
 
 
-def train(purchases: Iterable[Purchase], texts: Mapping[str, str], until_ms: int = 0) -> Model:
+def train(
+    purchases: Iterable[Purchase], texts: Mapping[str, str], until_ms: int = 0
+) -> TrainedModel:
     """Train on the purchases before `until_ms` (0: all) and the text of each product."""
     known = [each for each in purchases if not until_ms or each.at_ms < until_ms]
     related = dict(related_products(each.units.keys() for each in known))
@@ -42,7 +44,7 @@ def train(purchases: Iterable[Purchase], texts: Mapping[str, str], until_ms: int
         id: Neighbors(related.get(id, ()), similar.get(id, ())) for id in related | similar
     }
     personal = dict(personal_products(known))
-    return Model(neighbors, personal, find_top_sellers(known), len(known), until_ms)
+    return TrainedModel(neighbors, personal, find_top_sellers(known), len(known), until_ms)
 
 
 def related_products(baskets: Iterable[Collection[str]]) -> Iterator[tuple[str, list[str]]]:

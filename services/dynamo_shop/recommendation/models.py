@@ -39,7 +39,7 @@ BATCH, ATTEMPTS, TIMEOUT_MS, DELETE_CONCURRENCY = 500, 5, 10_000, 32
 _KEY = "models"
 
 
-class Model(NamedTuple):
+class TrainedModel(NamedTuple):
     neighbors: Mapping[str, Neighbors]
     personal: Mapping[str, Sequence[str]]
     """By user id."""
@@ -119,7 +119,7 @@ class ModelStore:
 
         await for_each(entries, delete, DELETE_CONCURRENCY)
 
-    async def publish(self, model: Model, now_ms: int) -> ModelVersion:
+    async def publish(self, model: TrainedModel, now_ms: int) -> ModelVersion:
         """Store and activate a model, then delete old versions. Raises DynamoError."""
         moment = datetime.fromtimestamp(now_ms / 1000, UTC)
         version = f"{moment:%Y%m%dT%H%M%S}.{now_ms % 1000:03}-{secrets.token_hex(3)}"

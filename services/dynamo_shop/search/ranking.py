@@ -73,7 +73,7 @@ class Signals(NamedTuple):
     now_ms: int
 
 
-class Ranked(NamedTuple):
+class RankedMatch(NamedTuple):
     key: int
     factors: Factors
     """Already weighted."""
@@ -81,7 +81,7 @@ class Ranked(NamedTuple):
 
 def rank(
     candidates: Sequence[Candidate], signals: Signals | None, sort: search_pb2.SearchSort.ValueType
-) -> list[Ranked]:
+) -> list[RankedMatch]:
     """Order the matches and keep the first of each variant group. No signals means BM25 alone."""
     best = max((each.bm25 for each in candidates), default=0.0) or 1.0
     rows = []
@@ -98,10 +98,10 @@ def rank(
             case _:
                 first = 0.0
         rows.append((first, -sum(factors), each.key, each.group_key, factors))
-    groups: dict[int, Ranked] = {}
+    groups: dict[int, RankedMatch] = {}
     for _, _, key, group_key, factors in sorted(rows):
         if group_key not in groups:
-            groups[group_key] = Ranked(key, factors)
+            groups[group_key] = RankedMatch(key, factors)
     return list(groups.values())
 
 

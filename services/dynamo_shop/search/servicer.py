@@ -32,7 +32,7 @@ from dynamo_shop.runtime.traffic import Traffic
 from dynamo_shop.search.indexer import RETRY_DELAY_S, Indexer
 from dynamo_shop.search.prices import PriceScale
 from dynamo_shop.search.queries import RESULTS_MAX, Criteria, IndexReader, Matches
-from dynamo_shop.search.ranking import Ranked, rank
+from dynamo_shop.search.ranking import RankedMatch, rank
 from dynamo_shop.search.schema import FACETS, split_words
 from dynamo_shop.search.signals import SIGNALS, SignalStore
 from dynamo_shop.store.paging import parse_limit
@@ -49,7 +49,7 @@ _TOKEN = re.compile(r"([0-9a-f]{8})-([0-9a-f]{16})-([0-9]{1,4})-([0-9a-f]{1,16})
 
 
 class _Ranking(NamedTuple):
-    hits: list[Ranked]
+    hits: list[RankedMatch]
     is_degraded: bool
 
 
@@ -58,7 +58,7 @@ class _Position(NamedTuple):
     offset: int = 0
     last_key: int = 0
 
-    def find_start(self, hits: list[Ranked]) -> int:
+    def find_start(self, hits: list[RankedMatch]) -> int:
         found = (at + 1 for at, hit in enumerate(hits) if hit.key == self.last_key)
         return next(found, self.offset) if self.offset else 0
 
@@ -170,7 +170,7 @@ class SearchService(search_pb2_grpc.SearchServiceServicer):
         return Criteria(None if is_browsing else words, filters, low, high, market, request.sort)
 
     def _render(
-        self, reader: IndexReader, hit: Ranked, criteria: Criteria
+        self, reader: IndexReader, hit: RankedMatch, criteria: Criteria
     ) -> search_pb2.SearchHit | None:
         """Return None for a product that was removed after the first page."""
         product = reader.find_product(hit.key)

@@ -15,7 +15,7 @@ COMMISSION_BP, WHOLE_BP = 1_500, 10_000
 NAME_CHARS_MAX = 80
 
 
-class Accounts:
+class SellerAccounts:
     """Every method may raise DynamoError."""
 
     def __init__(self, table: StrongTable) -> None:

@@ -23,7 +23,7 @@ from dynamo_shop.runtime.concurrency import for_each
 from dynamo_shop.runtime.deadline import Deadline
 from dynamo_shop.runtime.peers import call_peer
 from dynamo_shop.runtime.service import ServiceHost
-from dynamo_shop.seller.accounts import Accounts
+from dynamo_shop.seller.accounts import SellerAccounts
 from dynamo_shop.store.paging import build_page_token
 from dynamo_shop.store.tables import TableSpec
 
@@ -39,7 +39,7 @@ WITHDRAW_CONCURRENCY = 16
 class OfferBook:
     """Every method may raise DynamoError or ShopError."""
 
-    def __init__(self, host: ServiceHost, accounts: Accounts) -> None:
+    def __init__(self, host: ServiceHost, accounts: SellerAccounts) -> None:
         self._index, self._accounts = host.tables.table(OFFERS.name), accounts
         self._catalog = host.peers.stub("catalog", catalog_pb2_grpc.CatalogServiceStub)
         self._stock = host.peers.stub("inventory", inventory_pb2_grpc.InventoryServiceStub)

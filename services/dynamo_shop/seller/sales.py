@@ -18,7 +18,7 @@ from dynamo_shop.runtime.deadline import Deadline
 from dynamo_shop.runtime.events import ORDERS, consume, read_order_change
 from dynamo_shop.runtime.peers import call_peer
 from dynamo_shop.runtime.service import ServiceHost
-from dynamo_shop.seller.accounts import Accounts
+from dynamo_shop.seller.accounts import SellerAccounts
 from dynamo_shop.seller.bookkeeping import book_order, compute_share, find_sellers
 from dynamo_shop.seller.journal import LEDGERS, Journal
 from dynamo_shop.store.timers import TIMERS, DurableTimers
@@ -32,7 +32,7 @@ TIMER_POLL_S, SELLER_CONCURRENCY = 10.0, 16
 
 
 class SalesRecorder:
-    def __init__(self, host: ServiceHost, accounts: Accounts) -> None:
+    def __init__(self, host: ServiceHost, accounts: SellerAccounts) -> None:
         self._host, self._accounts = host, accounts
         self._ledgers = host.tables.strong(LEDGERS.name)
         self._orders = host.peers.stub("order", order_pb2_grpc.OrderServiceStub)

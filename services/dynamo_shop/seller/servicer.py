@@ -12,7 +12,7 @@ from dynamo_shop.runtime.calls import read_rpc, slow_write_rpc, write_rpc
 from dynamo_shop.runtime.deadline import Deadline
 from dynamo_shop.runtime.failures import after_first_write
 from dynamo_shop.runtime.service import Service, ServiceHost
-from dynamo_shop.seller.accounts import SELLERS, Accounts, require_active
+from dynamo_shop.seller.accounts import SELLERS, SellerAccounts, require_active
 from dynamo_shop.seller.bookkeeping import PAYABLE, Booking, book_payout
 from dynamo_shop.seller.journal import LEDGERS, Balances, Journal, JournalEntry
 from dynamo_shop.seller.offers import OFFERS, OfferBook
@@ -29,7 +29,7 @@ class SellerService(seller_pb2_grpc.SellerServiceServicer):
     def __init__(self, host: ServiceHost) -> None:
         self.calls, self._wall_ms = host.calls, host.wall_ms
         self._ledgers = host.tables.strong(LEDGERS.name)
-        self._accounts = Accounts(host.tables.strong(SELLERS.name))
+        self._accounts = SellerAccounts(host.tables.strong(SELLERS.name))
         self._offers = OfferBook(host, self._accounts)
         self.sales = SalesRecorder(host, self._accounts)
 

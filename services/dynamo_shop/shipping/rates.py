@@ -23,7 +23,7 @@ class Zone(NamedTuple):
     postal_prefixes: tuple[str, ...]
 
 
-class Rate(NamedTuple):
+class ZoneRate(NamedTuple):
     row: shipping_pb2.ShippingRate
     cost: Money
     cost_per_kg: Money
@@ -32,7 +32,7 @@ class Rate(NamedTuple):
 
 class RateTable(NamedTuple):
     zones: tuple[Zone, ...]
-    rates: tuple[Rate, ...]
+    rates: tuple[ZoneRate, ...]
     time_zone: tzinfo
 
     def quote(
@@ -118,7 +118,7 @@ def parse_rates(table: shipping_pb2.ShippingRates) -> RateTable:
     return RateTable(tuple(zones), rates, time_zone)
 
 
-def _parse_rate(row: shipping_pb2.ShippingRate, zones: set[str]) -> Rate:
+def _parse_rate(row: shipping_pb2.ShippingRate, zones: set[str]) -> ZoneRate:
     check_id("rates.option", row.option)
     if row.zone not in zones:
         raise InvalidArgument("rates.zone", f"unknown zone {row.zone[:64]!r}; add it to zones")
@@ -132,7 +132,7 @@ def _parse_rate(row: shipping_pb2.ShippingRate, zones: set[str]) -> Rate:
     if not _CUTOFF.fullmatch(row.cutoff):
         raise InvalidArgument("rates.cutoff", f"cutoff must be HH:MM, got {row.cutoff[:16]!r}")
     per_kg = row.cost_per_kg if row.HasField("cost_per_kg") else as_message(Money("USD", 0))
-    return Rate(
+    return ZoneRate(
         row,
         _parse_cost("rates.cost", row.cost),
         _parse_cost("rates.cost_per_kg", per_kg),

@@ -28,7 +28,7 @@ PENDING_MS = 3_600_000
 ERASE_TIMEOUT_MS = 60_000
 
 
-class Privacy:
+class PrivacyRequests:
     def __init__(self, host: ServiceHost, accounts: Accounts, logins: Logins) -> None:
         self._accounts, self._logins = accounts, logins
         self._peers, self._wall_ms = host.peers, host.wall_ms

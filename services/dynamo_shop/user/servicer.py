@@ -25,7 +25,7 @@ from dynamo_shop.user.accounts import ACCOUNTS, CLAIMS, Accounts
 from dynamo_shop.user.logic import Account, require_live
 from dynamo_shop.user.logins import FAMILIES, Logins
 from dynamo_shop.user.passwords import ATTEMPTS, Passwords
-from dynamo_shop.user.privacy import HOLDERS, Privacy
+from dynamo_shop.user.privacy import HOLDERS, PrivacyRequests
 
 TIMER_POLL_S = 30.0
 
@@ -35,7 +35,7 @@ class UserService(user_pb2_grpc.UserServiceServicer):
         self.calls, self._wall_ms = host.calls, host.wall_ms
         self._accounts, self._passwords = Accounts(host), Passwords(host)
         self._logins = Logins(host, self._accounts)
-        self.privacy = Privacy(host, self._accounts, self._logins)
+        self.privacy = PrivacyRequests(host, self._accounts, self._logins)
         self._vault = host.peers.stub("vault", vault_pb2_grpc.VaultServiceStub)
         self._currencies = host.peers.stub("currency", currency_pb2_grpc.CurrencyServiceStub)
 

@@ -6,7 +6,7 @@ competing writes to it and exactly one wins.
 """
 
 from collections import Counter
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from copy import deepcopy
 
 from dynamo_protos.shop.common_pb2 import Line
@@ -21,6 +21,7 @@ from dynamo_protos.shop.warehouse_pb2 import (
 )
 from dynamo_shop.domain.errors import FailedPrecondition, InvalidArgument, LimitExceeded, NotFound
 from dynamo_shop.domain.ids import DEFAULT_WAREHOUSE, check_id
+from dynamo_shop.domain.orders import count_units
 
 LINES_MAX, QUANTITY_MAX = 500, 1_000_000_000
 RETURNS_MAX = 20
@@ -37,13 +38,6 @@ def check_lines(lines: Sequence[Line]) -> None:
             raise InvalidArgument("lines.quantity", message)
     if len(count_units(lines)) < len(lines):
         raise InvalidArgument("lines", "lines has a duplicate product; list each once")
-
-
-def count_units(lines: Iterable[Line]) -> Counter[str]:
-    units = Counter[str]()
-    for line in lines:
-        units[line.product_id] += line.quantity
-    return units
 
 
 def count_picked(job: PickJob) -> Counter[str]:

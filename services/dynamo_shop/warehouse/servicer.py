@@ -13,6 +13,7 @@ from dynamo_protos.shop import (
 from dynamo_protos.shop.warehouse_pb2 import Pick, PickJob, ReturnReceipt, Warehouse
 from dynamo_shop.domain.errors import FailedPrecondition, InvalidArgument, LimitExceeded, PeerFailed
 from dynamo_shop.domain.ids import DEFAULT_WAREHOUSE, check_id
+from dynamo_shop.domain.orders import count_units
 from dynamo_shop.runtime.cache import Cache
 from dynamo_shop.runtime.calls import read_rpc, write_rpc
 from dynamo_shop.runtime.concurrency import for_each
@@ -73,7 +74,7 @@ class WarehouseService(warehouse_pb2_grpc.WarehouseServiceServicer):
     ) -> PickJob:
         check_id("job_id", request.job_id)
         jobs.check_lines(request.lines)
-        deadline, units = Deadline(timeout_ms), jobs.count_units(request.lines)
+        deadline, units = Deadline(timeout_ms), count_units(request.lines)
         picks = await self._route(request, deadline)
         job = PickJob(job_id=request.job_id, picks=picks, created_ms=self._wall_ms())
         if jobs.count_picked(job) == units:

@@ -16,7 +16,7 @@ from dynamo_shop.domain.money import Money
 from dynamo_shop.importer.cells import parse_id, parse_price, parse_weight
 from dynamo_shop.importer.contents import FileContents
 from dynamo_shop.importer.files import read_product_file
-from dynamo_shop.importer.loading import Loader
+from dynamo_shop.importer.loading import ProductLoader
 from dynamo_shop.runtime.peers import Peers
 
 
@@ -132,7 +132,7 @@ def test_bad_rows_are_reported_by_line_and_column(tmp_path: Path) -> None:
 
 async def test_a_repeated_import_changes_nothing(tmp_path: Path) -> None:
     async def load(text: str, reset: bool = False) -> dict[str, int]:
-        loader = Loader(peers, default_stock=None, reset_stock=reset)
+        loader = ProductLoader(peers, default_stock=None, reset_stock=reset)
         await loader.load(read(tmp_path, text))
         return +loader.counts
 

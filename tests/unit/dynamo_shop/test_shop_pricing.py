@@ -8,13 +8,14 @@ from typing import Any
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from shop_catalog import money
 from shop_server import Shop, running_shop
 from shop_store import Fault, MemoryStore
 
 from dynamo_protos.shop import catalog_pb2, common_pb2, pricing_pb2, pricing_pb2_grpc
 from dynamo_protos.shop.pricing_pb2 import Promotion, TaxRate, TaxTable
 from dynamo_shop.domain.errors import LimitExceeded, PeerFailed
-from dynamo_shop.domain.money import Money, as_message, from_message, share_of_units, total
+from dynamo_shop.domain.money import Money, from_message, share_of_units, total
 from dynamo_shop.pricing import basket, demand, history, promotions, redemptions, tax
 from dynamo_shop.runtime.peers import call_peer
 from dynamo_shop.store import policies
@@ -22,10 +23,6 @@ from dynamo_shop.store import policies
 PERCENTAGE, AMOUNT = pricing_pb2.PROMOTION_KIND_PERCENTAGE, pricing_pb2.PROMOTION_KIND_AMOUNT
 FREE_SHIPPING = pricing_pb2.PROMOTION_KIND_FREE_SHIPPING
 BUY_X_GET_Y = pricing_pb2.PROMOTION_KIND_BUY_X_GET_Y
-
-
-def money(amount: str, currency: str = "USD") -> common_pb2.Money:
-    return as_message(Money.of(currency, amount))
 
 
 def percent_off(id: str, percent: str = "10", **fields: Any) -> Promotion:
@@ -198,10 +195,10 @@ def test_lines_and_refunds_add_up_exactly(
     currency: str, lines: list[tuple[Decimal, int]], percent: Decimal, included: bool
 ) -> None:
     items = [
-        basket.Item(f"p{at}", count, Money.of(currency, price).rounded())
+        basket.BasketItem(f"p{at}", count, Money.of(currency, price).rounded())
         for at, (price, count) in enumerate(lines)
     ]
-    items.append(basket.Item("", 1, Money.of(currency, 9)))
+    items.append(basket.BasketItem("", 1, Money.of(currency, 9)))
     offered = [
         percent_off("a", str(percent)),
         Promotion(promotion_id="b", kind=BUY_X_GET_Y, buy_quantity=2, free_quantity=1),
@@ -264,7 +261,7 @@ async def test_pricing_size_limits(pricing: Pricing) -> None:
         with pytest.raises(PeerFailed) as caught:
             await call_peer(method, request, 30_000)
         assert caught.value.code == "RESOURCE_EXHAUSTED"
-    full = redemptions.Ledger((), (b"old",) * redemptions.TOMBSTONES_MAX)
+    full = redemptions.RedemptionLedger((), (b"old",) * redemptions.TOMBSTONES_MAX)
     assert redemptions.release(full, b"new").released == (*full.released[1:], b"new")
 
 

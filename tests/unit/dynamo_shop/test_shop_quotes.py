@@ -5,6 +5,7 @@ from contextlib import asynccontextmanager
 from typing import Any
 
 import pytest
+from shop_catalog import money
 from shop_server import FakeTables, Shop, running_shop
 
 from dynamo_protos.shop import (
@@ -17,19 +18,14 @@ from dynamo_protos.shop import (
 )
 from dynamo_shop.checkout.quote import Quote, QuoteBuilder, Terms, check_quote, issue_token
 from dynamo_shop.domain.errors import PeerFailed, ShopError
-from dynamo_shop.domain.money import Money, as_message
 from dynamo_shop.runtime.deadline import Deadline
 from dynamo_shop.runtime.peers import Peers
 
 RELEASED = ("catalog", "currency", "shipping", "inventory")
 
 
-def usd(amount: str) -> common_pb2.Money:
-    return as_message(Money.of("USD", amount))
-
-
 async def set_price(shop: Shop, amount: str) -> None:
-    product = catalog_pb2.Product(product_id="mug", name="Mug", price=usd(amount))
+    product = catalog_pb2.Product(product_id="mug", name="Mug", price=money(amount))
     await shop.catalog.PutProduct(catalog_pb2.PutProductRequest(product=product))
 
 
@@ -57,7 +53,7 @@ def refusal(quote: Quote, token: str, now_ms: int) -> str:
 async def test_a_quote_binds_until_it_expires_or_a_price_changes() -> None:
     async with quoting(*RELEASED, "pricing") as (shop, builder):
         quote = await price(builder)
-        assert (quote.total, quote.breakdown) == (usd("28.99"), None)
+        assert (quote.total, quote.breakdown) == (money("28.99"), None)
         token, expires_ms = issue_token(quote, 1_000)
         check_quote(await price(builder), token, expires_ms - 1)
         assert refusal(quote, token, expires_ms) == "QUOTE_EXPIRED"
@@ -76,9 +72,9 @@ async def test_a_code_is_never_dropped_silently() -> None:
             pricing_pb2.Promotion(promotion_id="p", code="FREE", kind=kind, max_per_user=1)
         )
         quote = await price(builder, "free")
-        assert (quote.total, quote.capped_promotion_ids) == (usd("20"), ["p"])
+        assert (quote.total, quote.capped_promotion_ids) == (money("20"), ["p"])
     async with quoting(*RELEASED) as (shop, builder):
-        assert (await price(builder)).total == usd("28.99")
+        assert (await price(builder)).total == money("28.99")
         with pytest.raises(PeerFailed, match="pricing"):
             await price(builder, "free")
 

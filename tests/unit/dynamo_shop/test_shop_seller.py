@@ -23,7 +23,7 @@ from dynamo_shop.domain.products.offers import build_offer_id
 from dynamo_shop.runtime.deadline import Deadline
 from dynamo_shop.runtime.events import build_event
 from dynamo_shop.seller import offers
-from dynamo_shop.seller.accounts import Accounts
+from dynamo_shop.seller.accounts import SellerAccounts
 from dynamo_shop.seller.bookkeeping import Share, book_order, book_payout, compute_share
 from dynamo_shop.seller.journal import Journal
 from dynamo_shop.seller.sales import PAUSE_S, SalesRecorder
@@ -200,7 +200,7 @@ async def test_failing_seller_holds_up_no_other_and_catches_up(office: BackOffic
     await sellers.put("ann", healthy)
     assert await read_balances(office, "ann") == {}
     office.now_ms += PAUSE_S * 1000
-    successor = SalesRecorder(office.host, Accounts(sellers))  # type: ignore[arg-type]
+    successor = SalesRecorder(office.host, SellerAccounts(sellers))  # type: ignore[arg-type]
     await successor.timers.fire_due(successor.on_timer)
     assert (await read_balances(office, "ann"))["customers"] == Decimal("-29.97")
 

@@ -18,6 +18,7 @@ from dynamo_protos.shop.warehouse_pb2 import (
     Warehouse,
 )
 from dynamo_shop.domain.errors import PeerFailed
+from dynamo_shop.domain.orders import count_units
 from dynamo_shop.warehouse import jobs, servicer
 from dynamo_shop.warehouse.locations import measure_distance_km, rank_warehouses
 
@@ -65,7 +66,7 @@ async def pass_time(office: BackOffice, seconds: int) -> None:
 
 
 def summarize(job: Any) -> dict[str, dict[str, int]]:
-    return {pick.warehouse_id: jobs.count_units(pick.lines) for pick in job.picks}
+    return {pick.warehouse_id: count_units(pick.lines) for pick in job.picks}
 
 
 @pytest.mark.parametrize(

@@ -18,7 +18,7 @@ from dynamo_shop.runtime import tracing
 from dynamo_shop.runtime.calls import Calls
 from dynamo_shop.runtime.flags import Flags, follow_config, refresh_config
 from dynamo_shop.runtime.hosting.process import ready_file
-from dynamo_shop.runtime.hosting.server import Security, ShopServer, start_server
+from dynamo_shop.runtime.hosting.server import ServerSecurity, ShopServer, start_server
 from dynamo_shop.runtime.peers import Peers, missing_peers_error
 from dynamo_shop.runtime.service import RunningService, Service, ServiceHost
 from dynamo_shop.security.access import AccessPolicy
@@ -92,7 +92,7 @@ async def _connect_tables(
 
 async def _open_store(
     options: ServeOptions, stack: AsyncExitStack
-) -> tuple[Tables, Security | None]:
+) -> tuple[Tables, ServerSecurity | None]:
     """Return the tables to probe for health and, in a secured shop, each service's own."""
     services, credentials = options.services, Credentials.from_environment()
     if credentials is None:
@@ -106,7 +106,7 @@ async def _open_store(
     }
     strictest = max(services, key=_rank_consistency)
     policy = AccessPolicy([*options.callers, *services])
-    return tables[strictest.name], Security(server_credentials, policy.check, tables)
+    return tables[strictest.name], ServerSecurity(server_credentials, policy.check, tables)
 
 
 def _rank_consistency(service: Service) -> int:

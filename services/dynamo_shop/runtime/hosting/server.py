@@ -53,7 +53,7 @@ _SERVER_OPTIONS = [
 ]
 
 
-class Security(NamedTuple):
+class ServerSecurity(NamedTuple):
     """What a server of a secured shop needs."""
 
     credentials: grpc.ServerCredentials
@@ -111,7 +111,7 @@ async def start_server(
     service_host: ServiceHost,
     host: str,
     port: int,
-    security: Security | None = None,
+    security: ServerSecurity | None = None,
 ) -> ShopServer:
     """Start listening; health is NOT_SERVING until `set_serving(True)`. Raises CannotServe."""
     check_access = security.check_access if security else None
@@ -151,7 +151,7 @@ async def start_server(
     return shop
 
 
-def _restrict(host: ServiceHost, name: str, security: Security | None) -> ServiceHost:
+def _restrict(host: ServiceHost, name: str, security: ServerSecurity | None) -> ServiceHost:
     """In a secured shop, give a service its own identity towards its peers and the store."""
     if security is None:
         return host
