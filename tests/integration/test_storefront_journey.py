@@ -50,7 +50,7 @@ class Tab:
         self.wait(lambda _: self.browser.get(self.url + path) or text in self.text, text)
         self.expect(text)
 
-    def press(self, label: str, text: str, **typed: str) -> None:
+    def press(self, label: str, text: str, /, **typed: str) -> None:
         """Fill in fields, press a button or link, and wait for the next page."""
         for name, value in typed.items():
             field = self.find(f"main [name={name}]")

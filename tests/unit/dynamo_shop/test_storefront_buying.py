@@ -15,6 +15,7 @@ from dynamo_protos.shop import checkout_pb2, events_pb2, fraud_pb2
 pytestmark = pytest.mark.slow
 
 CHALLENGED = "4000 0025 0000 3155"
+ONE_MUG = {"product_id": "mug", "quantity": 1}
 
 
 async def list_orders(shopper: Shopper) -> Any:
@@ -140,6 +141,21 @@ async def test_one_click_order_and_a_return(tmp_path: Path) -> None:
         assert "No open returns" in (await sam.open("/staff/orders")).text
         assert (await sam.open("/staff/orders?q=ann@example.com")).find_links("/orders/") == [url]
         assert (await sam.open("/staff/orders?q=no@example.com")).invalid_fields == ["q"]
+
+
+async def test_open_returns_are_paged_without_gaps_or_repeats(tmp_path: Path) -> None:
+    async with running_storefront(tmp_path) as web:
+        sam, urls = await Shopper(web).register("sam", "staff"), []
+        for count in (1, 20, 1):
+            await sam.buy("mug", str(count))
+            await sam.reload_until("Return items")
+            urls.append(sam.url)
+            request = {"order_id": sam.url.rpartition("/")[2], "lines": [ONE_MUG]}
+            for n in range(count):
+                await web.call("order.RequestReturn", **request, request_id=f"r{n}")
+        first = await sam.open("/staff/orders")
+        second = await sam.open(first.find_links("/staff/orders?page=")[0])
+        assert (first.find_links("/orders/"), second.find_links("/orders/")) == (urls[:2], urls[2:])
 
 
 async def test_manual_review_picking_and_cancellation(tmp_path: Path) -> None:

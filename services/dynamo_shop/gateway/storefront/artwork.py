@@ -91,8 +91,8 @@ def _choose(name: str, categories: str) -> Artwork:
     named.sort(key=_VAGUE.__contains__)
     named += [_DRAWING_OF[word] for word in _split(categories) if word in _DRAWING_OF]
     tones = [_TONE_OF[word] for word in words if word in _TONE_OF]
-    tone = tones[0] if tones else list(TONES)[checksum % len(TONES)]
-    return Artwork(named[0] if named else "gift", tone, _SHAPES[checksum // 8 % len(_SHAPES)])
+    tone = tones[0] if tones else list(TONES)[(checksum >> 12) % len(TONES)]
+    return Artwork(named[0] if named else "gift", tone, _SHAPES[checksum % len(_SHAPES)])
 
 
 def _split(text: str) -> list[str]:

@@ -1,6 +1,7 @@
 """The templates, their filters and the static files."""
 
 import hashlib
+from collections.abc import Iterable, Mapping
 from datetime import UTC, date, datetime
 from functools import cache, lru_cache
 from importlib.resources import files
@@ -10,11 +11,12 @@ from urllib.parse import quote
 import jinja2
 from babel import Locale
 from babel.numbers import format_currency
+from markupsafe import Markup
 
 from dynamo_protos.shop import common_pb2
 from dynamo_shop.domain.json_messages import format_amount, get_enum_names
 from dynamo_shop.domain.money import NANOS, Money, as_message, from_message, total
-from dynamo_shop.gateway.storefront.artwork import choose_artwork, find_picture
+from dynamo_shop.gateway.storefront.artwork import Artwork, choose_artwork, find_picture
 from dynamo_shop.gateway.storefront.wording import explain
 
 LOCALE = "en_US"
@@ -52,13 +54,14 @@ def load_templates() -> jinja2.Environment:
     )
     environment.filters |= {
         "amount": format_amount,
-        "artwork": choose_artwork,
         "day": lambda text: f"{date.fromisoformat(text):%a %-d %b}",
+        "drawing": lambda name, categories: _render_drawing(choose_artwork(name, categories)),
         "enum": _get_enum_name,
         "explain": explain,
         "label": _format_label,
         "money": format_money,
         "number": "{:,}".format,
+        "options": _render_options,
         "picture": find_picture,
         "segment": lambda text: quote(text, safe=""),
         "subtotal": _add_lines,
@@ -88,6 +91,29 @@ def _format_nanos(currency_code: str, nanos: int) -> str:
     amount = Money(currency_code, nanos).amount
     text = format_currency(amount, currency_code, locale=LOCALE, decimal_quantization=False)
     return text.replace(currency_code, f"{currency_code}\N{NO-BREAK SPACE}")
+
+
+@cache
+def _render_drawing(artwork: Artwork) -> Markup:
+    """Not a macro, because a page has dozens and there are only a few hundred combinations."""
+    return Markup(
+        '<span class="art {0.tone} {0.shape}"><svg viewBox="0 0 64 64" aria-hidden="true">'
+        '<use href="/static/drawings.svg?v={1.version}#{0.drawing}"/></svg></span>'
+    ).format(artwork, load_static_files()["drawings.svg"])
+
+
+def _render_options(options: Mapping[str, str] | Iterable[str], chosen: str) -> Markup:
+    labels = options if isinstance(options, Mapping) else {each: each for each in options}
+    return _render_option_pairs(tuple(labels.items()), chosen if chosen in labels else "")
+
+
+@lru_cache(maxsize=256)
+def _render_option_pairs(pairs: tuple[tuple[str, str], ...], chosen: str) -> Markup:
+    option = Markup('<option value="{}"{}>{}</option>')
+    return Markup().join(
+        option.format(value, " selected" if value == chosen else "", label)
+        for value, label in pairs
+    )
 
 
 def _add_lines(priced: Any) -> common_pb2.Money:

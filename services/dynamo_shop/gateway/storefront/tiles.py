@@ -10,6 +10,7 @@ from dynamo_shop.gateway.storefront.view import View
 from dynamo_shop.runtime.concurrency import split_batches
 
 ROW_LENGTH = 4
+FALLBACK_TITLE = "Popular picks"
 
 
 class Tile(NamedTuple):
@@ -52,7 +53,7 @@ async def build_row(view: View, title: str, recommendations: Awaitable[Any]) -> 
     if found is None or not found.products:
         return None
     is_fallback = found.method == recommendation_pb2.RECOMMENDATION_METHOD_TOP_SELLERS
-    return Row("Popular picks" if is_fallback else title, await build_tiles(view, found.products))
+    return Row(FALLBACK_TITLE if is_fallback else title, await build_tiles(view, found.products))
 
 
 async def find_prices(

@@ -30,7 +30,7 @@ T = TypeVar("T")
 CURRENCY, NOTICE = "shop_currency", "shop_notice"
 """Cookie names."""
 DEFAULT_CURRENCY = "USD"
-OVERVIEW_TTL_S, CONVERSION_TTL_S = 10, 300
+OVERVIEW_TTL_S, CONVERSION_TTL_S = 3, 300
 CONVERSIONS_CACHED, TOKENS_KEPT = 20_000, 30
 
 _LOCAL_URL = re.compile(r"/(?!/)[!-\[\]-~]{0,4000}")
@@ -123,7 +123,7 @@ class View:
     async def load_overview(self) -> Any:
         """Return the first search results and the categories of the whole catalog."""
         overview = await self.shared.overview.get(
-            None, lambda: self.visit.call("search.Search", limit=8)
+            None, lambda: self.visit.call("search.Search", limit=16)
         )
         self.shared.categories = overview.categories
         return overview

@@ -12,6 +12,7 @@ from dynamo_shop.gateway.routes.search import SEARCH
 from dynamo_shop.gateway.storefront.forms import Form
 from dynamo_shop.gateway.storefront.page import Page, find_route
 from dynamo_shop.gateway.storefront.tiles import (
+    FALLBACK_TITLE,
     ROW_LENGTH,
     Row,
     build_hit_tiles,
@@ -32,7 +33,7 @@ SORTS = {
 
 class Filter(NamedTuple):
     label: str
-    count: int
+    matches: int
     is_active: bool
     url: str
     """Toggles the filter."""
@@ -47,10 +48,17 @@ async def show_home(view: View) -> Response:
     rows = []
     if featured and featured.products:
         rows.append(Row("Featured", await build_tiles(view, featured.products[: 2 * ROW_LENGTH])))
-    elif overview and overview.hits:
-        rows.append(Row("From our range", await build_hit_tiles(view, overview.hits)))
-    is_down = overview is None and featured is None
-    return await view.render("home.html", rows=[*rows, *filter(None, [for_you])], is_down=is_down)
+    # A fallback row that only repeats what is on the page is left out.
+    shown = {tile.product.product_id for row in rows for tile in row.tiles}
+    if for_you:
+        ids = {tile.product.product_id for tile in for_you.tiles}
+        if for_you.title != FALLBACK_TITLE or ids - shown:
+            rows.append(for_you)
+            shown |= ids
+    hits = [hit for hit in overview.hits if hit.product.product_id not in shown] if overview else []
+    if len(hits) >= (ROW_LENGTH if rows else 1):
+        rows.append(Row("From our range", await build_hit_tiles(view, hits[:ROW_LENGTH])))
+    return await view.render("home.html", rows=rows, is_down=overview is None and featured is None)
 
 
 async def show_categories(view: View) -> Response:

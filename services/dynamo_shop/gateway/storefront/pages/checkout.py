@@ -114,13 +114,7 @@ async def pay(view: View) -> Response:
         payment = {"cards": [payment, second]}
     if not form["quote_token"]:
         raise HttpError(409, "QUOTE_EXPIRED", "the form has no quote")
-    placing = view.run(
-        PLACE_ORDER,
-        **_read_terms(view).to_values(await view.run(GET_ME)),
-        **form.pick("currency_code", "quote_token", "challenge_id", "challenge_answer"),
-        **payment,
-    )
-    return await _follow_purchase(view, placing, cards)
+    return await _follow_purchase(view, _place_order(view, payment), cards)
 
 
 async def buy_now(view: View) -> Response:
@@ -131,6 +125,12 @@ async def buy_now(view: View) -> Response:
         challenge_answer=view.form["challenge_answer"],
     )
     return await _follow_purchase(view, placing, {})
+
+
+async def _place_order(view: View, payment: dict[str, Any]) -> Any:
+    terms = _read_terms(view).to_values(await view.run(GET_ME))
+    texts = view.form.pick("currency_code", "quote_token", "challenge_id", "challenge_answer")
+    return await view.run(PLACE_ORDER, **terms, **texts, **payment)
 
 
 async def _follow_purchase(view: View, placing: Awaitable[Any], cards: dict[str, str]) -> Response:

@@ -1,7 +1,7 @@
 """The product page and its reviews."""
 
 import asyncio
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from starlette.responses import Response
 
@@ -111,14 +111,14 @@ async def _build_rows(view: View, id: str) -> list[Row]:
     return list({row.title: row for row in rows if row}.values())  # both may be the fallback
 
 
-async def _choose_ad(view: View, product: catalog_pb2.Product) -> tuple[str, Any] | None:
-    """Return an ad's text and product, if it is for another product that the shop sells."""
+async def _choose_ad(view: View, product: catalog_pb2.Product) -> catalog_pb2.Product | None:
+    """Return another product to advertise. The ads' texts promise discounts that may not exist."""
     if not view.visit.gateway.flags.is_enabled(Feature.RECOMMENDATIONS):
         return None
     ads = (await view.visit.call("ads.GetAds", context_keys=product.categories)).ads
-    texts = {ad.redirect_url.removeprefix("/product/"): ad.text for ad in ads}
-    others = await fetch_products(view, [id for id in texts if id != product.product_id])
-    return (texts[others[0].product_id], others[0]) if others else None
+    ids = [ad.redirect_url.removeprefix("/product/") for ad in ads]
+    others = await fetch_products(view, [id for id in ids if id != product.product_id])
+    return others[0] if others else None
 
 
 PAGES = (
