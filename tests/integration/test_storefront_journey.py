@@ -88,7 +88,8 @@ def make_journey(shop: ShopProcess, browser: Chrome) -> None:
     ann_window, phone = browser.current_window_handle, {"width": 390, "height": 844}
     metrics = {"deviceScaleFactor": 1, "mobile": False}
     browser.execute_cdp_cmd("Emulation.setDeviceMetricsOverride", phone | metrics)
-    ann.open("/", "Shop by category")
+    ann.open("/search", "9 products")
+    ann.open("/", "Kitchen")
     ann.press("Kitchen", "3 products")
     search = ann.find(".search input")
     search.send_keys("sungl")
