@@ -50,6 +50,7 @@ LAST_WINS = (
     "shop_notification_preference",
     "shop_offer",
     "shop_open_job",
+    "shop_open_return",
     "shop_warehouse",
     "shop_order_of_user",
     "shop_variant",

@@ -27,6 +27,11 @@ async def build_store() -> Any:
         order = order_pb2.Order(
             order_id=f"o{number}", user_id=f"u{number % 3}", placed_ms=10**12 + number
         )
+        order.returns.add(return_id="closed", state=order_pb2.RETURN_STATE_REFUNDED)
+        order.returns.add(return_id="r", state=order_pb2.RETURN_STATE_REQUESTED)
+        await store.table("shop_open_return").put(
+            "open", None, sort_key=f"{index_sort_key(order)}/r"
+        )
         await store.strong("shop_order").put(order.order_id, order_value(order))
         await store.table("shop_order_of_user").put(
             order.user_id, None, sort_key=index_sort_key(order)
