@@ -35,6 +35,7 @@ from dynamo_bench.retail.command import retail
 from dynamo_bench.retail.replay import CartComparison, Replayer
 from dynamo_bench.shop.carts import CartWorkload, open_cart_load
 from dynamo_bench.shop.command import boutique, chaos_shop, shoppers
+from dynamo_bench.shop.gameday.command import gameday
 from dynamo_bench.shop.search import search
 from dynamo_bench.shop.year.command import shop_year
 from dynamo_bench.suites import batches as batches_suite
@@ -73,7 +74,7 @@ SECTIONS = {
     "Benchmark large data": ("cold", "large"),
     "Compare performance": ("compare", "yardstick", "history", "peers", "grpc", "sync", "dynamodb"),
     "Benchmark the shop": ("shop", "shoppers", "boutique", "search"),
-    "Inject faults": ("chaos", "chaos-dynamodb", "chaos-shop"),
+    "Inject faults": ("chaos", "chaos-dynamodb", "chaos-shop", "gameday"),
     "Verify with real invoices": ("data", "replay", "retail", "dynamodb-retail", "shop-year"),
 }
 
@@ -109,6 +110,7 @@ app.command()(peers)
 app.command()(predict)
 app.command("shop-year")(shop_year)
 app.command()(chaos_shop)
+app.command()(gameday)
 app.command()(shoppers)
 app.command()(search)
 app.command()(boutique)

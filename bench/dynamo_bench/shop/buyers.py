@@ -50,19 +50,26 @@ class Purchase(NamedTuple):
     checkout: checkout_pb2.Checkout
 
 
-class Buyers:
-    def __init__(self, shops: Sequence[Stubs], vault: Any, retrier: Retrier, seed: int) -> None:
-        """`shops` are equivalent endpoints; each call picks one at random."""
-        self._shops, self._vault, self._retrier = shops, vault, retrier
-        self._rng = Random(seed)
-        self.is_closing = False
-        """Set to stop new purchase attempts."""
+class Sales:
+    """What the customers were told."""
+
+    def __init__(self) -> None:
         self.purchases: list[Purchase] = []
         self.unanswered = 0
         """Purchases without a final response by the deadline."""
         self.unexpected_errors: list[str] = []
         self.cancelled: set[str] = set()
         """Orders whose cancellation was acknowledged."""
+
+
+class Buyers(Sales):
+    def __init__(self, shops: Sequence[Stubs], vault: Any, retrier: Retrier, seed: int) -> None:
+        """`shops` are equivalent endpoints; each call picks one at random."""
+        super().__init__()
+        self._shops, self._vault, self._retrier = shops, vault, retrier
+        self._rng = Random(seed)
+        self.is_closing = False
+        """Set to stop new purchase attempts."""
 
     async def prepare_shop(self) -> None:
         promotion = pricing_pb2.Promotion(

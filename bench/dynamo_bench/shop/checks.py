@@ -3,14 +3,14 @@
 import asyncio
 import secrets
 from collections import Counter
-from collections.abc import Iterable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from pathlib import Path
 from typing import Any, NamedTuple
 
 import grpc
 import grpc.aio
 
-from dynamo_bench.shop.buyers import ABANDONED_PRODUCT, PRODUCT, Buyers, Purchase
+from dynamo_bench.shop.buyers import ABANDONED_PRODUCT, PRODUCT, Purchase, Sales
 from dynamo_bench.shop.calls import Retrier
 from dynamo_bench.shop.stubs import Stubs
 from dynamo_protos.shop import (
@@ -50,16 +50,24 @@ class Inspector:
         self._shop, self._provider, self._mails = shop, provider, mails
         self._retrier, self._slots = retrier, asyncio.Semaphore(CONCURRENCY)
 
-    async def seen(self, buyers: Buyers, names: Iterable[str]) -> ShopState:
-        """Wait for all sagas to finish and return the shop's state. Raises RetryTimeout."""
-        purchases = buyers.purchases
+    async def seen(
+        self,
+        sales: Sales,
+        names: Iterable[str],
+        is_idempotent: Callable[[Purchase], Awaitable[bool]] | None = None,
+    ) -> ShopState:
+        """Wait for all sagas to finish and return the shop's state. Raises RetryTimeout.
+
+        `is_idempotent` repeats a purchase; the default does so over gRPC.
+        """
+        purchases = sales.purchases
         stages = Counter(await asyncio.gather(*(self._stage(each) for each in purchases)))
         abandoned_released = await self._is_free(ABANDONED_PRODUCT)
         request = inventory_pb2.GetAvailabilityRequest(product_ids=[PRODUCT])
         stock = (await self._call(self._shop.inventory.GetAvailability, request)).stocks[0]
         orders = await asyncio.gather(*(self._orders(name) for name in names))
         captured, open_authorizations = await self._ledger()
-        again = await asyncio.gather(*(self._is_idempotent(each) for each in purchases))
+        again = await asyncio.gather(*map(is_idempotent or self._is_idempotent, purchases))
         listed = await self._call(
             self._shop.pricing.ListPromotions, pricing_pb2.ListPromotionsRequest()
         )
@@ -105,10 +113,13 @@ class Inspector:
 
     async def _orders(self, user_id: str) -> Sequence[order_pb2.Order]:
         request = order_pb2.ListOrdersRequest(user_id=user_id, limit=100)
-        response: order_pb2.ListOrdersResponse = await self._call(
-            self._shop.orders.ListOrders, request
-        )
-        return response.orders
+        orders: list[order_pb2.Order] = []
+        while True:
+            response = await self._call(self._shop.orders.ListOrders, request)
+            orders += response.orders
+            if not response.next_page_token:
+                return orders
+            request.page_token = response.next_page_token
 
     async def _is_idempotent(self, purchase: Purchase) -> bool:
         again = await self._call(self._shop.checkout.PlaceOrder, purchase.request)

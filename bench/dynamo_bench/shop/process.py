@@ -66,15 +66,15 @@ class ShopProcess:
         """The process names that `kill` accepts."""
         return ["shop", *self.facts["apart"], "vault", "provider", "sink", *NODES]
 
-    def kill(self, name: str) -> bool:
-        """Send SIGKILL to a service or node. Return False if it is not running."""
+    def kill(self, name: str, signal_number: int = signal.SIGKILL) -> bool:
+        """Send a signal to a service or node. Return False if it is not running."""
         run, store = Path(self.facts["run"]), self._path / "data" / "store"
         try:
             if name in NODES:
                 pid = int((store / name / "node.pid").read_text())
             else:
                 pid = int(json.loads((run / f"{name}.json").read_text())["pid"])
-            os.kill(pid, signal.SIGKILL)
+            os.kill(pid, signal_number)
         except (FileNotFoundError, ProcessLookupError):
             return False
         return True

@@ -4,22 +4,25 @@ from collections import Counter
 from collections.abc import Set
 
 from dynamo_bench.chaos.checks.verdicts import Verdict
-from dynamo_bench.shop.buyers import CODE_CAP, PRODUCT, Buyers
+from dynamo_bench.shop.buyers import CODE_CAP, PRODUCT, Sales
 from dynamo_bench.shop.checks import FINAL, ShopState
 from dynamo_protos.shop import checkout_pb2, common_pb2, order_pb2
 
 NANOS = 10**9
 
 
-def build_verdicts(units: int, buyers: Buyers, state: ShopState) -> list[Verdict]:
+def build_verdicts(units: int, sales: Sales, state: ShopState) -> list[Verdict]:
+    return [*check_sales(units, sales, state), _check_promotion(state)]
+
+
+def check_sales(units: int, sales: Sales, state: ShopState) -> list[Verdict]:
     return [
         _check_stock(units, state),
         _check_reservations(state),
         _check_payments(state),
-        _check_completion(buyers, state),
-        _check_orders(buyers, state),
+        _check_completion(sales, state),
+        _check_orders(sales, state),
         _check_mails(state),
-        _check_promotion(state),
     ]
 
 
@@ -61,34 +64,28 @@ def _check_payments(state: ShopState) -> Verdict:
     )
 
 
-def _check_completion(buyers: Buyers, state: ShopState) -> Verdict:
+def _check_completion(sales: Sales, state: ShopState) -> Verdict:
     detail = ", ".join(f"{count} {stage}" for stage, count in sorted(state.stages.items()))
-    if reasons := Counter(
-        each.checkout.reason for each in buyers.purchases if each.checkout.reason
-    ):
+    if reasons := Counter(each.checkout.reason for each in sales.purchases if each.checkout.reason):
         detail += f" ({', '.join(f'{count} {reason}' for reason, count in reasons.most_common())})"
-    holds = (
-        set(state.stages) <= set(FINAL) and not buyers.unanswered and not buyers.unexpected_errors
-    )
-    if buyers.unanswered:
-        detail += f"; {buyers.unanswered} customers had no answer"
-    if errors := buyers.unexpected_errors:
+    holds = set(state.stages) <= set(FINAL) and not sales.unanswered and not sales.unexpected_errors
+    if sales.unanswered:
+        detail += f"; {sales.unanswered} customers had no answer"
+    if errors := sales.unexpected_errors:
         detail += f"; {len(errors)} unexpected errors, such as {errors[0]!r}"
     return Verdict("every purchase has ended", holds, detail)
 
 
-def _check_orders(buyers: Buyers, state: ShopState) -> Verdict:
+def _check_orders(sales: Sales, state: ShopState) -> Verdict:
     confirmed = checkout_pb2.CHECKOUT_STATE_CONFIRMED
     confirmed_ids = {
-        each.checkout.order_id for each in buyers.purchases if each.checkout.state == confirmed
+        each.checkout.order_id for each in sales.purchases if each.checkout.state == confirmed
     }
     ids = [order.order_id for order in state.orders]
     detail = f"{len(confirmed_ids)} purchases confirmed, {len(ids)} orders stored; "
     detail += f"on repeat, {state.changed or 'no'} responses changed"
     holds = len(set(ids)) == len(ids) and set(ids) == confirmed_ids and not state.changed
-    if wrong := buyers.cancelled ^ (
-        set(ids) - {each.order_id for each in _list_uncancelled(state)}
-    ):
+    if wrong := sales.cancelled ^ (set(ids) - {each.order_id for each in _list_uncancelled(state)}):
         holds, detail = False, f"{detail}; wrongly cancelled or not: {_abbreviate(wrong)}"
     return Verdict("one order for each purchase", holds, detail)
 

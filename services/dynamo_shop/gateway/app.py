@@ -19,7 +19,9 @@ from dynamo_shop.gateway.guard import Guard
 from dynamo_shop.gateway.rest.endpoints import build_endpoint
 from dynamo_shop.gateway.rest.openapi import OpenApi
 from dynamo_shop.gateway.routes import load_routes
+from dynamo_shop.gateway.shedding import Shedder
 from dynamo_shop.gateway.storefront.endpoints import Storefront, wants_page
+from dynamo_shop.gateway.storefront.pages import PAGES
 from dynamo_shop.gateway.visit import Gateway
 
 
@@ -38,7 +40,9 @@ def create_app(gateway: Gateway) -> ASGIApp:
     for route in load_routes():
         methods = ["GET", "HEAD"] if route.method == "GET" else [route.method]
         app.add_api_route(route.path, build_endpoint(gateway, route), methods=methods)
-    return Guard(app, gateway.rate_limit, gateway.metrics)
+    return Guard(
+        Shedder(app, gateway.load, [*PAGES, *load_routes()]), gateway.rate_limit, gateway.metrics
+    )
 
 
 @cache

@@ -24,6 +24,8 @@ HEAD_BYTES_MAX = 16 << 10
 BODY_TIMEOUT_S = 30.0
 BODY_LIMIT, COOKIES = "shop.body_limit", "shop.cookies"
 """Keys in the ASGI scope: a route's own body limit, and Set-Cookie values for the response."""
+SHED = "shop.shed"
+"""Present in the scope of a request that was refused before routing."""
 
 _HEADERS = {
     "cache-control": "no-store",
@@ -89,6 +91,8 @@ def get_client_ip(scope: Scope) -> str:
 
 def name_route(scope: Scope) -> str:
     """Return a name for metrics and spans that contains no client input."""
+    if SHED in scope:
+        return "shed"
     route, method = scope.get("route"), scope.get("method", "WebSocket")
     if route is None or method not in (getattr(route, "methods", None) or ("WebSocket",)):
         return "other"

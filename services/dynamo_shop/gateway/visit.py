@@ -18,7 +18,7 @@ from starlette.requests import HTTPConnection, Request
 
 from dynamo_protos.shop import session_pb2, user_pb2
 from dynamo_shop.domain.crypto.access_tokens import Claims, TokenVerifier
-from dynamo_shop.domain.errors import InvalidArgument, PeerFailed
+from dynamo_shop.domain.errors import Busy, InvalidArgument, PeerFailed
 from dynamo_shop.gateway import RATE_LIMIT, SIGN_IN_LIMIT
 from dynamo_shop.gateway.cookies import (
     ACCESS,
@@ -170,7 +170,12 @@ class Visit:
         """Like `call`, optionally at another peer or with extra time for a long poll."""
         found = find_rpc(rpc)
         method = getattr(self.gateway.peers.stub(peer or found.peer, found.stub), found.method)
-        return await call_peer(method, request, TIMEOUT_MS[TRAFFIC.get()] + wait_ms)
+        try:
+            return await call_peer(method, request, TIMEOUT_MS[TRAFFIC.get()] + wait_ms)
+        except PeerFailed as error:
+            if error.reason == Busy.reason:
+                self.gateway.load.record_busy_peer()
+            raise
 
     async def authenticate(self, anonymous: bool, read_only: bool) -> None:
         """Identify the caller by a bearer token or else by cookies. Raises ShopError."""

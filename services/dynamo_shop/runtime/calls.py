@@ -11,7 +11,7 @@ from typing import Any, Protocol, TypeAlias, TypeVar
 
 from grpc.aio import ServicerContext
 
-from dynamo_client import DynamoError
+from dynamo_client import DeadlineExceeded, DynamoError, Overloaded
 from dynamo_shop.domain.errors import Busy, DeadlineExpired, ShopError, Stopping
 from dynamo_shop.runtime.failures import build_status
 from dynamo_shop.runtime.hosting.metrics import Metrics
@@ -158,6 +158,8 @@ class Calls:
                 )
             return await action(timeout_ms)
         except (ShopError, DynamoError) as error:
+            if isinstance(error, Overloaded | DeadlineExceeded):
+                self.load.record_slow_call()
             await context.abort_with_status(build_status(error, writes))
 
     def _admit(self, context: Context[AnyRequest, AnyResponse], traffic: Traffic) -> None:

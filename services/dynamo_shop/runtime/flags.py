@@ -8,7 +8,7 @@ from typing import Any
 from dynamo_protos.shop import config_pb2, config_pb2_grpc
 from dynamo_shop.domain.errors import Degraded, InvalidArgument, PeerFailed
 from dynamo_shop.domain.settings import Feature, Setting, Value, find_setting
-from dynamo_shop.runtime.load import LoadMonitor
+from dynamo_shop.runtime.load import DEGRADED, LoadMonitor
 from dynamo_shop.runtime.peers import Peers, call_peer
 
 REFRESH_S = 2.0
@@ -26,8 +26,9 @@ class Flags:
         return value
 
     def is_enabled(self, feature: Feature) -> bool:
-        """Return false if staff turned the feature off or this process is overloaded."""
-        return self.get(feature.value) and not (self._load and self._load.is_degraded)
+        """Return false if staff turned the feature off or this process or a caller is degraded."""
+        is_degraded = DEGRADED.get() or (self._load is not None and self._load.is_degraded)
+        return self.get(feature.value) and not is_degraded
 
     def require(self, feature: Feature) -> None:
         """Raises Degraded if the feature is off."""

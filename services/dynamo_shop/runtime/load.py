@@ -1,10 +1,13 @@
 """Detect overload from event loop lag, and ration browsing so that checkout keeps its latency.
 
-The browsing rate follows AIMD: it is cut while the loop lags and grows back while it does not. A
-process that serves little traffic never sheds, because its lag has another cause.
+The browsing rate is cut while the loop lags or a called service sheds, and grows back otherwise. A
+process that serves little traffic never sheds, because its lag has another cause. Slow browsing
+without lag points to the store or a peer, and only turns the optional features off.
 """
 
 import asyncio
+from collections import deque
+from contextvars import ContextVar
 
 TICK_S = 0.1
 LAG_S = 0.025
@@ -19,11 +22,16 @@ RATE_CUT, RATE_GROWTH = 0.85, 1.05
 BURST_S = 0.5
 RECOVERY_S = 5.0
 """Time without overload before features return. Lowering it lets them flap."""
+SLOW_S, SLOW_CALLS = 0.5, 20
+"""This many browsing requests of at least this duration within RECOVERY_S turn features off."""
+
+DEGRADED = ContextVar("degraded", default=False)
+"""Whether a process that the current request passed through has turned its features off."""
+DEGRADED_HEADER = "shop-degraded"
 
 
 class LoadMonitor:
     def __init__(self) -> None:
-        self.is_degraded = False
         self.lag_s = 0.0
         self._demand = 0.0
         """Moving average of browsing requests per second, admitted or not."""
@@ -31,30 +39,55 @@ class LoadMonitor:
         self._rate: float | None = None
         """Browsing requests admitted per second; None if unlimited."""
         self._tokens = 0.0
-        self._calm_s = 0.0
+        self._is_peer_busy = False
+        self._slow_at_s: deque[float] = deque(maxlen=SLOW_CALLS)
+        self._now_s = self._degraded_until_s = 0.0
 
-    def admit_browsing(self, cost: float = 1) -> bool:
+    @property
+    def is_degraded(self) -> bool:
+        return self._rate is not None or self._now_s < self._degraded_until_s
+
+    @property
+    def is_shedding(self) -> bool:
+        """Whether `admit_browsing` would refuse a request."""
+        return self._rate is not None and self._tokens < 1
+
+    def admit_browsing(self) -> bool:
         self._requests += 1
-        if self._rate is None:
-            return True
-        if self._tokens < cost:
+        if self.is_shedding:
             return False
-        self._tokens -= cost
+        self._tokens = max(self._tokens - 1, 0)
         return True
+
+    def record_browsing(self, elapsed_s: float) -> None:
+        """Record the duration of a browsing request, successful or not."""
+        if elapsed_s >= SLOW_S:
+            self.record_slow_call()
+
+    def record_slow_call(self) -> None:
+        """Record a call that was slow, or that the store throttled."""
+        self._slow_at_s.append(self._now_s)
+
+    def record_busy_peer(self) -> None:
+        """Record that a service shed a call. Shedding it here is much cheaper."""
+        self._is_peer_busy = True
 
     def tick(self, elapsed_s: float) -> None:
         """Record that a timer of TICK_S took `elapsed_s`."""
+        self._now_s += elapsed_s
         self.lag_s += LAG_WEIGHT * (max(elapsed_s - TICK_S, 0) - self.lag_s)
         self._demand += LAG_WEIGHT * (self._requests / max(elapsed_s, TICK_S) - self._demand)
-        self._requests = 0
-        if self.lag_s > LAG_S and self._demand > RATE_MIN:
+        if (self.lag_s > LAG_S or self._is_peer_busy) and self._demand > RATE_MIN:
             self._rate = max(RATE_MIN, min(self._rate or self._demand, self._demand) * RATE_CUT)
-            self.is_degraded, self._calm_s = True, 0.0
+            self._degraded_until_s = self._now_s + RECOVERY_S
         elif self._rate is not None:
             self._rate *= RATE_GROWTH
-            self._calm_s += elapsed_s
-            if self._calm_s >= RECOVERY_S and self._rate > self._demand:
-                self._rate, self.is_degraded = None, False
+            if self._now_s >= self._degraded_until_s and self._rate > self._demand:
+                self._rate = None
+        if len(self._slow_at_s) == SLOW_CALLS and self._now_s - self._slow_at_s[0] <= RECOVERY_S:
+            self._degraded_until_s = self._now_s + RECOVERY_S
+            self._slow_at_s.clear()
+        self._requests, self._is_peer_busy = 0, False
         if self._rate is not None:
             self._tokens = min(self._tokens + self._rate * elapsed_s, self._rate * BURST_S)
 

@@ -12,7 +12,7 @@ from contextvars import ContextVar
 from enum import StrEnum
 
 from dynamo_shop.domain.errors import Busy
-from dynamo_shop.runtime.load import LoadMonitor
+from dynamo_shop.runtime.load import DEGRADED, LoadMonitor
 
 
 class Traffic(StrEnum):
@@ -48,15 +48,20 @@ class Bulkheads:
 
     @asynccontextmanager
     async def admit(self, traffic: Traffic) -> AsyncIterator[None]:
-        """Hold a slot and set the current class. Raises Busy."""
+        """Hold a slot and set the current class and degradation. Raises Busy."""
         check_priority(traffic, self._load)
         await self._acquire(traffic)
-        token = TRAFFIC.set(traffic)
+        token, degraded = TRAFFIC.set(traffic), DEGRADED.set(self._load.is_degraded)
+        clock = asyncio.get_running_loop().time
+        started_s = clock()
         try:
             yield
         finally:
+            DEGRADED.reset(degraded)
             TRAFFIC.reset(token)
             self._slots[traffic].release()
+            if traffic is not Traffic.CHECKOUT:
+                self._load.record_browsing(clock() - started_s)
 
     async def _acquire(self, traffic: Traffic) -> None:
         full = f"too many {traffic} requests are in flight; retry later"
@@ -67,6 +72,7 @@ class Bulkheads:
             async with asyncio.timeout(WAIT_S[traffic]):
                 await self._slots[traffic].acquire()
         except TimeoutError:
+            self._load.record_slow_call()
             raise Busy(full) from None
         finally:
             self._waiting[traffic] -= 1

@@ -17,6 +17,7 @@ from dynamo_shop.domain.errors import CallerDenied, InvalidArgument
 from dynamo_shop.runtime import tracing
 from dynamo_shop.runtime.failures import build_status
 from dynamo_shop.runtime.hosting.metrics import Metrics
+from dynamo_shop.runtime.load import DEGRADED, DEGRADED_HEADER
 from dynamo_shop.runtime.traffic import TRAFFIC, TRAFFIC_HEADER, Traffic
 from dynamo_shop.runtime.transport.local_calls import CheckAccess
 
@@ -62,6 +63,7 @@ class ParsingInterceptor(grpc.aio.ServerInterceptor):
                 if isinstance(request, InvalidArgument):
                     await context.abort_with_status(build_status(request, writes=False))
                 TRAFFIC.set(traffic)
+                DEGRADED.set(DEGRADED_HEADER in headers)
                 with tracing.span(path[1:], parent) if is_traced else nullcontext():
                     return await method(request, context)
             except BaseException as error:

@@ -11,6 +11,7 @@ import grpc.aio
 from dynamo_shop.domain.errors import CircuitOpen
 from dynamo_shop.runtime import tracing
 from dynamo_shop.runtime.failures import build_status
+from dynamo_shop.runtime.load import DEGRADED, DEGRADED_HEADER
 from dynamo_shop.runtime.traffic import TRAFFIC, TRAFFIC_HEADER, Traffic
 from dynamo_shop.runtime.transport.breaker import Breaker
 from dynamo_shop.runtime.transport.local_calls import LocalHandlers, build_rpc_error
@@ -40,7 +41,7 @@ class LocalChannel:
 
 
 class RemoteChannel:
-    """Calls to one service. Passes on the traffic class and the trace.
+    """Calls to one service. Passes on the traffic class, the degradation and the trace.
 
     Checkout traffic has no breaker: a purchase is always attempted.
     """
@@ -55,6 +56,8 @@ class RemoteChannel:
         async def call(request: Any, timeout: float | None = None) -> Any:
             traffic = TRAFFIC.get()
             metadata = [(TRAFFIC_HEADER, traffic.value)]
+            if DEGRADED.get():
+                metadata.append((DEGRADED_HEADER, "1"))
             if parent := tracing.current_parent():
                 metadata.append((tracing.HEADER, parent))
             if traffic is Traffic.CHECKOUT:

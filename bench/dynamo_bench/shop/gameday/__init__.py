@@ -1,0 +1,1 @@
+"""A load spike with injected faults against a whole shop, through its HTTP gateway."""

@@ -1,0 +1,94 @@
+"""The `gameday` command."""
+
+import json
+from typing import Annotated
+
+import typer
+import uvloop
+from rich.table import Table
+
+from dynamo_bench.chaos.report import MARKS
+from dynamo_bench.harness.machine import machine_facts
+from dynamo_bench.reports import terminal
+from dynamo_bench.shop.command import AsJson, Directory
+from dynamo_bench.shop.gameday.report import PhaseResult, is_capacity_exceeded
+from dynamo_bench.shop.gameday.run import GamedayPlan, GamedayResult, run
+
+_COLUMNS = (
+    "offered/s",
+    "served/s",
+    "shed",
+    "degraded",
+    "failed",
+    "checkouts",
+    "p99 ms",
+    "recovery",
+)
+
+
+def gameday(
+    rate: Annotated[
+        float | None,
+        typer.Option(
+            min=1,
+            max=10_000,
+            help="Visits per second at the base. [default: a fifth of the measured capacity]",
+        ),
+    ] = None,
+    seconds: Annotated[
+        float, typer.Option(min=10, max=3600, help="Duration of all phases together.")
+    ] = 100,
+    accounts: Annotated[
+        int, typer.Option(min=1, help="Customers; each makes one purchase at a time.")
+    ] = 60,
+    seed: Annotated[int, typer.Option(help="Seed of the arrival times.")] = 0,
+    directory: Directory = None,
+    as_json: AsJson = False,
+) -> None:
+    """Raise a shop's load tenfold while injecting faults, then audit the shop.
+
+    Exit status: 0 all checks passed, 1 a check failed, 2 usage error.
+    """
+    out, facts = terminal.create_console(stderr=as_json), machine_facts()
+    plan = GamedayPlan(rate, seconds, accounts, seed)
+    result = uvloop.run(run(plan, directory, lambda text: out.print(text, style="dim")))
+    table = Table("phase", *terminal.numeric_columns(*_COLUMNS), box=None, padding=(0, 1, 0, 0))
+    for phase in result.phases:
+        table.add_row(*_format_phase(phase))
+    out.print(table)
+    if is_capacity_exceeded(result.phases):
+        out.print("the peak exceeded the shop's capacity")
+    else:
+        out.print("the peak did NOT exceed the shop's capacity; raise --rate to test overload")
+    for verdict in (*result.targets, *result.audit):
+        out.print(MARKS[verdict.holds], f" {verdict.claim}: {verdict.because}", soft_wrap=True)
+    terminal.show_facts(out, facts)
+    if as_json:
+        typer.echo(json.dumps({"machine": facts, **plan._asdict(), **_as_json(result)}))
+    raise typer.Exit(0 if result.holds else 1)
+
+
+def _format_phase(phase: PhaseResult) -> list[str]:
+    failed = f" ({phase.failed_checkouts} failed)" if phase.failed_checkouts else ""
+    recovery = {None: "", False: "none", True: f"{phase.recovery_s} s"}[phase.recovered]
+    return [
+        phase.name,
+        f"{phase.offered_per_s:.0f}",
+        f"{phase.served_per_s:.0f}",
+        *(f"{each:.1%}" for each in (phase.shed_share, phase.degraded_share, phase.failed_share)),
+        f"{phase.checkouts}{failed}",
+        "-" if phase.checkout_p99_ms is None else f"{phase.checkout_p99_ms:.0f}",
+        recovery,
+    ]
+
+
+def _as_json(result: GamedayResult) -> dict[str, object]:
+    return {
+        **result._asdict(),
+        **{
+            name: [each._asdict() for each in getattr(result, name)]
+            for name in ("phases", "targets", "audit")
+        },
+        "capacity_exceeded": is_capacity_exceeded(result.phases),
+        "holds": result.holds,
+    }
