@@ -246,3 +246,29 @@ groups:
         annotations:
           summary: "Event consumers of {{ $labels.job }} have given up on some events"
           runbook: docs/guide/runbook.md#shopdeadletters
+
+  - name: shop-load
+    rules:
+      # Measured at the gateway, so that a checkout which reaches no service counts too.
+      - alert: ShopCheckoutSlow
+        expr: |
+          (sum by (namespace, job) (rate(shop_call_seconds_bucket{
+             method=~"POST /api/checkout|POST /api/checkout/one-click|POST /checkout/payment", code!~"5..", le="0.5"}[5m]))
+           or 0 * sum by (namespace, job) (rate(shop_call_seconds_count[5m])))
+          / sum by (namespace, job) (rate(shop_call_seconds_count{
+             method=~"POST /api/checkout|POST /api/checkout/one-click|POST /checkout/payment"}[5m])) < 0.99
+        for: 10m
+        labels: {severity: critical}
+        annotations:
+          summary: "Over 1% of the checkouts of {{ $labels.job }} fail or take more than 500 ms"
+          runbook: docs/guide/runbook.md#shopcheckoutslow
+      - alert: ShopShedding
+        expr: |
+          sum by (namespace, job) (
+            rate(shop_call_seconds_count{method="shed"}[5m])
+            or rate(shop_call_seconds_count{code="RESOURCE_EXHAUSTED"}[5m])) > 1
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }} keeps refusing requests because of overload"
+          runbook: docs/guide/runbook.md#shopshedding

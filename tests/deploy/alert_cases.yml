@@ -140,3 +140,25 @@
     shop_sagas_stuck: 1x10
     shop_dead_letters: 1x10
   firing: [ShopSagasStuck, ShopDeadLetters]
+
+- name: an overloaded shop whose checkout is fast
+  minutes: 20
+  series:
+    shop_call_seconds_count{method="shed",code="503"}: 0+6000x20
+    shop_call_seconds_count{method="POST /api/checkout",code="200"}: 0+600x20
+    shop_call_seconds_bucket{method="POST /api/checkout",code="200",le="0.5"}: 0+598x20
+  firing: [ShopShedding]
+
+- name: slow checkouts
+  minutes: 20
+  series:
+    shop_call_seconds_count{method="POST /api/checkout",code="200"}: 0+600x20
+    shop_call_seconds_bucket{method="POST /api/checkout",code="200",le="0.5"}: 0+580x20
+  firing: [ShopCheckoutSlow]
+
+- name: every checkout fails at once
+  minutes: 20
+  series:
+    shop_call_seconds_count{method="POST /checkout/payment",code="503"}: 0+60x20
+    shop_call_seconds_bucket{method="POST /checkout/payment",code="503",le="0.5"}: 0+60x20
+  firing: [ShopCheckoutSlow]

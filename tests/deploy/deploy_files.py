@@ -65,3 +65,8 @@ def read_dashboard_queries() -> list[str]:
     """Return the PromQL of every panel."""
     panels = json.loads((MONITORING / "grafana/dashboard.json").read_text())["panels"]
     return [target["expr"] for panel in panels for target in panel.get("targets", ())]
+
+
+def read_shop_facts() -> Document:
+    """Return what the chart knows about the shop's services."""
+    return yaml.safe_load((CHART / "files/shop-services.yaml").read_text())

@@ -26,7 +26,7 @@ def test_every_metric_and_label_exists() -> None:
 
 
 def test_the_latency_objective_is_a_bucket_bound() -> None:
-    (bound,) = re.findall(r'le="([\d.]+)"', "\n".join(QUERIES))
+    (bound,) = re.findall(r'le="([\d.]+)"', "\n".join(q for q in QUERIES if "dynamo" in q))
     assert float(bound) * 1000 in LATENCY_BOUNDS_MS
 
 

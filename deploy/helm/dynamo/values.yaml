@@ -56,3 +56,59 @@ podMonitor:
 clusterDomain: cluster.local
 # For tracing: OTEL_EXPORTER_OTLP_ENDPOINT here, and nodeDefaults.tracing=true.
 extraEnv: []
+
+# The shop on this cluster; see docs/guide/shop/operations.md.
+shop:
+  enabled: false
+  imageTag: "" # default: image.tag. Changing it does not restart the store.
+  provider: "" # HOST:PORT of the payment provider
+  smtp: "" # HOST:PORT of the mail server
+  vaultKeySecretName: "" # `key`: 64 hex digits. Back it up: the cards are lost without it.
+  # The directories that `dynamo-shop credentials` writes. Needed if and only if the store has TLS.
+  credentials:
+    tlsSecretName: "" # DIR/tls, without ca.key
+    storeSecretName: "" # DIR/store
+
+  # One process per pod. Services of one workload call each other without the network.
+  # A workload may override `minReplicas`, `maxReplicas` and `resources`, and add `args` and `env`.
+  workloads:
+    gateway: {}
+    vault: {}
+    accounts:
+      services: [session, user, wishlist]
+    browsing:
+      services: [catalog, search, review, media, recommendation, clickstream, experiment, ads]
+    purchases:
+      services: [cart, checkout, pricing, fraud, currency, inventory, payment, order, warehouse, shipping, email, events, config]
+    office:
+      services: [seller, notification, replenishment, analytics, hipstershop]
+  minReplicas: 2
+  maxReplicas: 20
+  resources:
+    requests: {cpu: "1", memory: 768Mi}
+
+  autoscaling:
+    mode: hpa # hpa, keda, or fixed at minReplicas
+    cpuPercent: 70
+    memoryPercent: 80
+    requestsPerPod: 1000 # per second
+    # For hpa: the pod metric under which prometheus-adapter serves rate(shop_call_seconds_count).
+    # An HPA never scales in while one of its metrics is missing, so set "" without the adapter.
+    requestsMetric: shop_calls_per_second
+    # For keda: scale out before a known peak, such as
+    # {start: "30 7 * * 5", end: "0 23 * * 5", timezone: UTC, replicas: 10}
+    schedules: []
+
+  rollout:
+    strategy: rolling # canary and blueGreen need Argo Rollouts
+    errorShareMax: 0.01
+    slowShareMax: 0.01 # of calls, slower than 500 ms
+  prometheus: "" # URL, for keda, canary and blueGreen; these also need podMonitor.enabled
+
+  networkPolicy:
+    enabled: true
+    # NetworkPolicy peers besides the shop's own pods.
+    gatewayClients: [] # empty: anyone
+    serviceClients: [] # the provider's callbacks, and operators' commands
+    scrapers:
+      - namespaceSelector: {matchLabels: {kubernetes.io/metadata.name: monitoring}}

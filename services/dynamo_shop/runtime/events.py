@@ -144,8 +144,12 @@ class _Consumer:
         return sorted(failed, key=lambda event: event.offset)
 
     async def _handle_events(self, events: list[Event]) -> list[Event]:
-        if not events or (self._many and not await self._try(self._many(events))):
+        if not events:
             return []
+        if self._many:
+            with tracing.batch_spans(f"{self._name} batch", (each.trace_parent for each in events)):
+                if not await self._try(self._many(events)):
+                    return []
         failed: list[Event] = []
         by_key: dict[object, list[Event]] = {}
         for event in events:

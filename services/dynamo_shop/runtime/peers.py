@@ -5,6 +5,7 @@ Services never import each other; they share only the .proto files.
 
 import asyncio
 import copy
+import random
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from types import TracebackType
@@ -17,6 +18,7 @@ from dynamo_shop.domain.errors import PeerFailed
 from dynamo_shop.runtime.deadline import Deadline
 from dynamo_shop.runtime.failures import peer_error
 from dynamo_shop.runtime.transport.channels import LocalChannel, RemoteChannel
+from dynamo_shop.runtime.transport.connection_age import build_retry_options
 from dynamo_shop.runtime.transport.local_calls import LocalHandlers
 from dynamo_shop.security.credentials import OPERATOR, Credentials, build_host_name
 
@@ -25,16 +27,15 @@ Response = TypeVar("Response")
 
 RETRYABLE_CODES = ("UNAVAILABLE", "DEADLINE_EXCEEDED", "RESOURCE_EXHAUSTED", "ABORTED")
 ATTEMPT_TIMEOUT_MS, RETRY_DELAY_MS = 5_000, 100
-"""Timeout of one attempt, and the pause between attempts."""
+"""Timeout of one attempt, and the longest first pause. It doubles up to RETRY_DELAY_MS_MAX."""
+RETRY_DELAY_MS_MAX = 800
 
 _CHANNEL_OPTIONS = [
-    ("grpc.enable_retries", 0),
     ("grpc.max_reconnect_backoff_ms", 1_000),
     ("grpc.lb_policy_name", "round_robin"),
 ]
-"""Callers retry with the same request id, so gRPC must not. The backoff cap reconnects within a
-second after a long outage; gRPC's default grows to two minutes. Calls are spread over all addresses
-of a DNS name."""
+"""The backoff cap reconnects within a second after a long outage; gRPC's default grows to two
+minutes. Calls are spread over all addresses of a DNS name."""
 
 
 class Peers:
@@ -105,11 +106,12 @@ class Peers:
         return RemoteChannel(name, self._channels[key])
 
     def _dial(self, name: str, address: str) -> grpc.aio.Channel:
+        options = [*_CHANNEL_OPTIONS, *build_retry_options()]
         if self._credentials is None:
-            return grpc.aio.insecure_channel(address, options=_CHANNEL_OPTIONS)
+            return grpc.aio.insecure_channel(address, options=options)
         credentials = self._credentials.build_channel_credentials(self._caller)
         host = ("grpc.ssl_target_name_override", build_host_name(name))
-        return grpc.aio.secure_channel(address, credentials, options=[*_CHANNEL_OPTIONS, host])
+        return grpc.aio.secure_channel(address, credentials, options=[*options, host])
 
 
 def missing_peers_error(names: Iterable[str]) -> PeerFailed:
@@ -144,13 +146,16 @@ async def call_with_retries(
     method: Callable[..., Awaitable[Response]], request: Any, deadline: Deadline
 ) -> Response:
     """Retry transient failures until the deadline. Raises PeerFailed or Indeterminate."""
+    delay_ms = RETRY_DELAY_MS
     while True:
+        pause_ms = delay_ms * random.uniform(0.5, 1)
         try:
             return await call_peer(method, request, min(ATTEMPT_TIMEOUT_MS, deadline.left_ms()))
         except PeerFailed as error:
-            if error.code not in RETRYABLE_CODES or deadline.is_over(RETRY_DELAY_MS):
+            if error.code not in RETRYABLE_CODES or deadline.is_over(pause_ms):
                 raise
-        await asyncio.sleep(RETRY_DELAY_MS / 1000)
+        await asyncio.sleep(pause_ms / 1000)
+        delay_ms = min(2 * delay_ms, RETRY_DELAY_MS_MAX)
 
 
 class _MissingStub:

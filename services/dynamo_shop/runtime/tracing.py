@@ -5,11 +5,12 @@ personal data.
 """
 
 import os
-from collections.abc import Iterator
-from contextlib import AbstractContextManager, contextmanager, nullcontext
+from collections.abc import Iterable, Iterator
+from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
+    from opentelemetry.context import Context
     from opentelemetry.sdk.trace import TracerProvider
     from opentelemetry.trace import Tracer
 
@@ -77,11 +78,28 @@ def child_span(name: str) -> AbstractContextManager[None]:
 
 
 @contextmanager
-def _record_span(tracer: "Tracer", name: str, parent: str) -> Iterator[None]:
-    from opentelemetry.trace import StatusCode
+def batch_spans(name: str, parents: Iterable[str]) -> Iterator[None]:
+    """Record shared work once in each parent's trace. None of the spans becomes the current one."""
+    if _tracer is None:
+        yield
+        return
+    with ExitStack() as stack:
+        for parent in dict.fromkeys(filter(None, parents)):
+            stack.callback(_tracer.start_span(name, _parse_parent(parent)).end)
+        yield
+
+
+def _parse_parent(parent: str) -> "Context":
     from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator
 
-    context = TraceContextTextMapPropagator().extract({HEADER: parent}) if parent else None
+    return TraceContextTextMapPropagator().extract({HEADER: parent})
+
+
+@contextmanager
+def _record_span(tracer: "Tracer", name: str, parent: str) -> Iterator[None]:
+    from opentelemetry.trace import StatusCode
+
+    context = _parse_parent(parent) if parent else None
     with tracer.start_as_current_span(
         name, context, record_exception=False, set_status_on_exception=False
     ) as recorded:

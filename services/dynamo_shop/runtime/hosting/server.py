@@ -19,6 +19,7 @@ from dynamo_shop.domain.errors import CannotServe
 from dynamo_shop.runtime.calls import Calls
 from dynamo_shop.runtime.hosting.interceptor import ParsingInterceptor
 from dynamo_shop.runtime.service import RunningService, Service, ServiceHost
+from dynamo_shop.runtime.transport.connection_age import build_age_options
 from dynamo_shop.runtime.transport.local_calls import CheckAccess, LocalHandlers
 from dynamo_shop.store.tables import Tables
 
@@ -101,7 +102,7 @@ def new_server(
     traffic = {name: service.traffic for service in services for name in service.grpc_names}
     return grpc.aio.server(
         interceptors=[ParsingInterceptor(calls.metrics, traffic, check_access)],
-        options=_SERVER_OPTIONS,
+        options=[*_SERVER_OPTIONS, *build_age_options()],
         maximum_concurrent_rpcs=calls.calls_max + OTHER_CALLS_MAX,
     )
 

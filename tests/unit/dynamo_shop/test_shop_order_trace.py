@@ -1,0 +1,57 @@
+"""One trace follows an order from the gateway to its last consumer."""
+
+import asyncio
+from pathlib import Path
+
+import pytest
+from opentelemetry.sdk.trace import TracerProvider
+from opentelemetry.sdk.trace.export import SimpleSpanProcessor
+from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
+from shop_catalog import background_work
+from shop_gateway import ADDRESS, CARD, running_gateway
+
+from dynamo_shop.runtime import tracing
+
+EXPECTED = {
+    "POST /api/checkout",
+    "shop.v1.CheckoutService/PlaceOrder",
+    "checkout saga",
+    "shop.v1.InventoryService/Reserve",
+    "shop.v1.FraudService/Evaluate",
+    "shop.v1.ProviderService/Authorize",
+    "shop.v1.ProviderService/Capture",
+    "orders.fulfilment payment.captured",
+    "shop.v1.WarehouseService/CreateJob",
+    "shop.v1.ShippingService/CreateShipment",
+    "shop.v1.EmailService/SendOrderConfirmation",
+    "orders.analytics batch",
+}
+
+
+@pytest.mark.slow
+async def test_each_order_has_one_trace_without_personal_data(tmp_path: Path):
+    exporter, provider = InMemorySpanExporter(), TracerProvider()
+    provider.add_span_processor(SimpleSpanProcessor(exporter))
+
+    def find_missing() -> list[set[str]]:
+        spans = exporter.get_finished_spans()
+        traces = [each.context.trace_id for each in spans if each.name == "POST /api/checkout"]
+        assert len(set(traces)) == 2
+        return [
+            EXPECTED - {each.name for each in spans if each.context.trace_id == trace}
+            for trace in traces
+        ]
+
+    with tracing.use_provider(provider):
+        async with running_gateway(tmp_path) as web, background_work(web.shop, "analytics"):
+            await web.stock("mug")
+            ann, bob = await web.sign_up("annabel"), await web.sign_up("roberto")
+            orders = await asyncio.gather(ann.buy("mug"), bob.buy("mug"))
+            assert (await bob.get(f"/api/orders/{orders[0]}")).status_code == 404
+            deadline_s = asyncio.get_running_loop().time() + 30
+            while any(missing := find_missing()):
+                assert asyncio.get_running_loop().time() < deadline_s, missing
+                await asyncio.sleep(0.05)
+    text = "".join(each.to_json() for each in exporter.get_finished_spans())
+    personal = ("annabel", ann.user_id, ADDRESS["street_address"], CARD["number"], "4242" * 4)
+    assert [each for each in (*personal, *orders) if each in text] == []
