@@ -26,7 +26,6 @@ class Backend(cart_pb2_grpc.CartServiceServicer):
 
     async def GetCart(self, request, context):
         self.callers.append(context.peer())
-        await asyncio.sleep(0.02)
         return cart_pb2.Cart()
 
 

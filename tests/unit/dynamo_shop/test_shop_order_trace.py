@@ -1,6 +1,7 @@
 """One trace follows an order from the gateway to its last consumer."""
 
 import asyncio
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
@@ -28,9 +29,19 @@ EXPECTED = {
 }
 
 
+class Exporter(InMemorySpanExporter):
+    def __init__(self) -> None:
+        super().__init__()
+        self.changed = asyncio.Event()
+
+    def export(self, spans):
+        self.changed.set()
+        return super().export(spans)
+
+
 @pytest.mark.slow
 async def test_each_order_has_one_trace_without_personal_data(tmp_path: Path):
-    exporter, provider = InMemorySpanExporter(), TracerProvider()
+    exporter, provider = Exporter(), TracerProvider()
     provider.add_span_processor(SimpleSpanProcessor(exporter))
 
     def find_missing() -> list[set[str]]:
@@ -48,10 +59,12 @@ async def test_each_order_has_one_trace_without_personal_data(tmp_path: Path):
             ann, bob = await web.sign_up("annabel"), await web.sign_up("roberto")
             orders = await asyncio.gather(ann.buy("mug"), bob.buy("mug"))
             assert (await bob.get(f"/api/orders/{orders[0]}")).status_code == 404
-            deadline_s = asyncio.get_running_loop().time() + 30
-            while any(missing := find_missing()):
-                assert asyncio.get_running_loop().time() < deadline_s, missing
-                await asyncio.sleep(0.05)
+            with suppress(TimeoutError):
+                async with asyncio.timeout(30):
+                    while any(find_missing()):
+                        exporter.changed.clear()
+                        await exporter.changed.wait()
+    assert find_missing() == [set(), set()]
     text = "".join(each.to_json() for each in exporter.get_finished_spans())
     personal = ("annabel", ann.user_id, ADDRESS["street_address"], CARD["number"], "4242" * 4)
     assert [each for each in (*personal, *orders) if each in text] == []
