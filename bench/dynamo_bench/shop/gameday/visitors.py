@@ -171,7 +171,7 @@ class Visitors(Sales):
             elif found["state"] == "pending":
                 await asyncio.sleep(PAUSE_S)
             else:
-                state = f"CHECKOUT_STATE_{found['state'].upper()}"
+                state = checkout_pb2.CheckoutState.Value(f"CHECKOUT_STATE_{found['state'].upper()}")
                 return checkout_pb2.Checkout(
                     order_id=found["order_id"], state=state, reason=found["reason"]
                 )
