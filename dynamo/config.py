@@ -301,7 +301,7 @@ class ConsoleConfig:
     """The web console at /console on the metrics port."""
 
     access: Literal["local", "status", "open", "disabled"] = "local"
-    """Who is served without credentials, while `authorization` is not `required`: `local` only the
+    """Clients served without credentials, unless `authorization` is `required`: `local` only the
     node's own host; `status` also other hosts, without keys and values; `open` everyone.
     `disabled` always turns the console off."""
     hosts: tuple[str, ...] = ()

@@ -1,4 +1,4 @@
-"""A stand-in for a container engine, from network, mount and UTS namespaces. Needs root.
+"""A minimal container engine, from network, mount and UTS namespaces. Needs root.
 
 Every container gets a new IP address on a private bridge, which has no route to the host. Names
 resolve only through a shared /etc/hosts. Commands run as the image's user, on this checkout's code.

@@ -159,7 +159,7 @@ async def test_helm_refuses_to_scale_below_the_replication_factor(engine: Engine
 
 async def test_compose(engine: Engine) -> None:
     site = Compose(engine, "compose.yml")
-    collector = engine.create("collector")  # a stand-in that logs each request
+    collector = engine.create("collector")  # a fake that logs each request
     collector.start(["python", "-c", COLLECTOR])
     await live_through_everything(site)
     await client_of(site).check("curl", "-fsL", "-H", "Host: localhost", "http://n1:7600/console")

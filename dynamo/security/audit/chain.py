@@ -1,7 +1,7 @@
 """The format of audit entries, and the verification of a log.
 
 Invariant: each entry holds the SHA-256 of the previous one, so the hash of the last entry, the
-*head*, commits to the whole log. Whoever remembers a head detects any change or removal up to it.
+*head*, commits to the whole log. A saved head reveals any change or removal up to it.
 """
 
 from collections.abc import Mapping

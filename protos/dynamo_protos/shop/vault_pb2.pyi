@@ -89,7 +89,7 @@ class Card(_message.Message):
     expiration_year: _builtins.int
     expiration_month: _builtins.int
     fingerprint: _builtins.str
-    """The same for the same card, whoever uses it. A fraud signal; not for customers."""
+    """The same for the same card, across users. A fraud signal; not for customers."""
     def __init__(
         self,
         *,

@@ -38,7 +38,7 @@ class SimulatedGateway:
         self._in_flight = 0
         self._rng = simulation.world.rng(f"slow steps of {name}")
         self.slow_share = 0.0
-        """The share of store requests that are late by themselves, so that others overtake them."""
+        """The share of store requests that are delayed, so that others overtake them."""
 
     def __getattr__(self, method: str) -> Any:
         return partial(self._call, method)

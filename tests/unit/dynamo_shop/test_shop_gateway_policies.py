@@ -1,4 +1,4 @@
-"""Who may call each route, and whose records they may reach."""
+"""The roles that may call each route, and the records that they may reach."""
 
 import re
 from pathlib import Path

@@ -32,7 +32,7 @@ class Process:
 
 
 def run_schedule(seed: int, kind: type[Founding], faults: bool = True) -> dict[NodeId, Process]:
-    """Run one schedule. Asserts that whoever founds has lived through an instant without data."""
+    """Run one schedule. Asserts that each founder saw an instant when no node had data."""
     rng, processes = Random(seed), dict[NodeId, Process]()
 
     def wipe(node: NodeId) -> None:

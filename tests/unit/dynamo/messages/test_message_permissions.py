@@ -71,7 +71,7 @@ ALLOWED: dict[str, set[str]] = {
     "DiagnosticsRequest": USERS,
     "ClientEpoch": EVERYBODY,
 }
-"""Who may send each client message about the item `k` of `cart`. Add new messages here."""
+"""The allowed senders of each message about the item `k` of `cart`. Add new messages here."""
 
 CLIENT_KINDS = [kind for kind, spec in SPECS.items() if spec.from_clients]
 

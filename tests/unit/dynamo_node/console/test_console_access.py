@@ -1,4 +1,4 @@
-"""Who is served by a console without authorization."""
+"""The clients that a console serves without authorization."""
 
 from dataclasses import replace
 
