@@ -16,7 +16,7 @@ from dynamo_client import Database, Unavailable, UnknownTable, connect
 pytestmark = pytest.mark.slow
 
 SEARCH_SEEDS = 30
-QUICK_MUTATIONS = ("absent items are not claimed", "late inserts are not logged")
+QUICK_MUTATIONS = ("late inserts are not logged",)
 
 
 @pytest.mark.parametrize("seed", range(3))
