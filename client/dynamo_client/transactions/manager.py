@@ -10,7 +10,7 @@ from dynamo_client._requests.arguments import as_key
 from dynamo_client.security import AccessLevel, Security
 from dynamo_client.table import Key
 from dynamo_client.transactions.engine.catalog import COMMITS, TableRef, unknown_table
-from dynamo_client.transactions.engine.commit import Request, Target, run_transaction
+from dynamo_client.transactions.engine.commit import CommitRequest, Target, run_transaction
 from dynamo_client.transactions.engine.registers import Backoff
 from dynamo_client.transactions.engine.snapshot_read import read_together
 from dynamo_client.transactions.engine.wiring import Engine
@@ -27,7 +27,7 @@ from dynamo_client.transactions.schema import (
 from dynamo_client.transactions.storage import layout
 from dynamo_client.transactions.storage.port import Store
 from dynamo_client.transactions.table import TransactionalTable
-from dynamo_client.transactions.upkeep.lifecycle import Lifecycle
+from dynamo_client.transactions.upkeep.lifecycle import TableLifecycle
 from dynamo_client.transactions.upkeep.maintainer import Maintainer
 from dynamo_client.transactions.upkeep.sweep import backfill, sweep_items, sweep_rows
 from dynamo_client.transactions.values import LogPage, Written
@@ -52,7 +52,7 @@ class Transactions:
     ) -> None:
         self.timeout_ms = max(timeout_ms, TIMEOUT_MS)
         self._engine, self._security = Engine(store), security
-        self._lifecycle = Lifecycle(self._engine)
+        self._lifecycle = TableLifecycle(self._engine)
 
     def table(self, table: str | TableInfo) -> TransactionalTable:
         """Open a table without I/O. Given a TableInfo, it excludes a later table of that name."""
@@ -144,10 +144,10 @@ class Transactions:
         if not isinstance(token, str | None) or type(fingerprint) is not bytes:
             raise InvalidRequest("token must be a str or None, and fingerprint must be bytes")
         targets = _parse_targets([(each.table, each.key, each.sort_key) for each in actions])
-        request = Request(targets, [action.fn for action in actions])
+        request = CommitRequest(targets, [action.fn for action in actions])
         if token is not None:
             digests = map(layout.compute_digest, (as_key(token), fingerprint))
-            request = Request(targets, request.updates, *digests)
+            request = CommitRequest(targets, request.updates, *digests)
         return await run_transaction(self._engine, request, self._start())
 
     async def read(self, items: Iterable[ItemName]) -> list[Any]:

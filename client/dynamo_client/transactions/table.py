@@ -8,7 +8,7 @@ from dynamo.errors import InvalidRequest
 from dynamo_client._requests.arguments import as_flag, as_key
 from dynamo_client.table import Key
 from dynamo_client.transactions.engine.catalog import OpenTable, TableRef
-from dynamo_client.transactions.engine.edits import Rejected
+from dynamo_client.transactions.engine.edits import UpdateRejected
 from dynamo_client.transactions.engine.ranges import IndexRange, ItemRange, ReadPage, RecordPage
 from dynamo_client.transactions.errors import ConditionFailed, TableNotReady, UnknownIndex
 from dynamo_client.transactions.schema import Field, encode_field, extract_field
@@ -122,7 +122,7 @@ class TransactionalTable:
                 deadline_ms,
                 lambda table: items.write(table.locate(*keys), fn, deadline_ms),
             )
-        except Rejected as rejected:
+        except UpdateRejected as rejected:
             cause = rejected.cause
         raise cause
 

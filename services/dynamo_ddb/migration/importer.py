@@ -14,7 +14,7 @@ from dynamo_client import (
     Unavailable,
 )
 from dynamo_ddb.migration.definitions import infer_definition, read_definition
-from dynamo_ddb.migration.reader import Entry, find_files, find_problems, read_entries
+from dynamo_ddb.migration.reader import ImportedItem, find_files, find_problems, read_entries
 from dynamo_ddb.names import parse_table_name
 from dynamo_ddb.operations.writes import Write, build_put
 from dynamo_ddb.tables.catalog import Catalog
@@ -79,7 +79,7 @@ async def import_items(
         await asyncio.wait(writers)
 
 
-async def _write_all(table: Table, entries: Iterator[Entry]) -> int:
+async def _write_all(table: Table, entries: Iterator[ImportedItem]) -> int:
     count = 0
     for entry in entries:
         await _write(build_put(table, entry.parse()))

@@ -20,7 +20,7 @@ TRACKED_KEYS_MAX = 2_000_000
 """Keys remembered to find repeats, at about 110 bytes each. Repeats of later keys go unnoticed."""
 
 
-class Entry(NamedTuple):
+class ImportedItem(NamedTuple):
     """An unchecked item and its position. `number` counts within a scan's page."""
 
     raw: object
@@ -56,7 +56,7 @@ def find_files(paths: Sequence[Path]) -> list[DataFile]:
     return files
 
 
-def read_entries(file: DataFile, *, warns: bool = False) -> Iterator[Entry]:
+def read_entries(file: DataFile, *, warns: bool = False) -> Iterator[ImportedItem]:
     """Yield export lines, the items of scan pages, or bare items. Raises InputError."""
     count, is_partial = 0, False
     with open_source(file.path) as source:
@@ -69,7 +69,7 @@ def read_entries(file: DataFile, *, warns: bool = False) -> Iterator[Entry]:
             is_partial = is_page and any(record.get(field) for field in CURSOR_FIELDS)
             for number, raw in enumerate([record] if items is None else items, 1):
                 count += 1
-                yield Entry(raw, source.name, line, number if is_page else None)
+                yield ImportedItem(raw, source.name, line, number if is_page else None)
     file.check_count(count)
     if is_partial and warns:
         warn(source.name, "the scan stops before the table's end; import its other pages too")
@@ -93,12 +93,12 @@ def find_problems(files: Sequence[DataFile], table: TableDefinition) -> list[Inp
     return problems[:PROBLEMS_MAX]
 
 
-def _build_check(table: TableDefinition) -> Callable[[Entry], None]:
+def _build_check(table: TableDefinition) -> Callable[[ImportedItem], None]:
     schema = build_schema(table.keys)
     indexes = {index.name: build_schema(index.keys) for index in table.indexes}
     digests: dict[int, int] = {}
 
-    def check(entry: Entry) -> None:
+    def check(entry: ImportedItem) -> None:
         item = entry.parse()
         try:
             key = schema.extract_key(item)

@@ -9,7 +9,7 @@ from dynamo_client import DynamoError, OutcomeUnknown, TransactionConflict, Unav
 from dynamo_ddb.errors import ValidationException
 from dynamo_ddb.expressions import parse_expressions
 from dynamo_ddb.operations import writes
-from dynamo_ddb.operations.capacity import Capacity
+from dynamo_ddb.operations.capacity import ConsumedCapacity
 from dynamo_ddb.operations.context import Context, Members
 from dynamo_ddb.operations.reads import Read, estimate_read_bytes, has_duplicates, measure_items
 from dynamo_ddb.shapes.model import (
@@ -53,7 +53,7 @@ async def batch_get_item(context: Context, request: Members) -> Members:
 
     found: Members = {name: [] for name in tables}
     unprocessed: Members = {}
-    capacity = Capacity.requested(request)
+    capacity = ConsumedCapacity.requested(request)
     async with context.catalog.read_memory.reserve(estimate_read_bytes(reads)):
         results = await _read_until_full(reads)
     for position, (read, (name, key)) in enumerate(zip(reads, sources, strict=True)):

@@ -13,7 +13,7 @@ WRITE_UNIT_BYTES = 1024
 _TABLE = "Table", ""
 
 
-class Capacity:
+class ConsumedCapacity:
     """The units that one request consumed. Transactions cost twice as much."""
 
     def __init__(self, is_detailed: bool, is_transaction: bool) -> None:
@@ -22,10 +22,10 @@ class Capacity:
         self._kind = "ReadCapacityUnits"
 
     @staticmethod
-    def requested(request: Members, *, is_transaction: bool = False) -> "Capacity | None":
+    def requested(request: Members, *, is_transaction: bool = False) -> "ConsumedCapacity | None":
         """Return None unless the request asks for its consumed capacity."""
         level = request.get("ReturnConsumedCapacity", "NONE")
-        return None if level == "NONE" else Capacity(level == "INDEXES", is_transaction)
+        return None if level == "NONE" else ConsumedCapacity(level == "INDEXES", is_transaction)
 
     def add_read(
         self, table: Table, size: int, is_consistent: bool, index: SecondaryIndex | None = None

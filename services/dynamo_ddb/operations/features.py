@@ -3,7 +3,7 @@
 from dynamo_ddb.errors import PolicyNotFoundException, TableNotFoundException
 from dynamo_ddb.names import parse_table_arn
 from dynamo_ddb.operations.context import Context, Members
-from dynamo_ddb.operations.pages import Source
+from dynamo_ddb.operations.pages import PageSource
 from dynamo_ddb.tables.table import Table
 
 
@@ -36,7 +36,7 @@ async def describe_continuous_backups(context: Context, request: Members) -> Mem
 
 
 async def describe_contributor_insights(context: Context, request: Members) -> Members:
-    Source(await _require_table(context, request["TableName"]), request.get("IndexName"), False)
+    PageSource(await _require_table(context, request["TableName"]), request.get("IndexName"), False)
     return {**request, "ContributorInsightsStatus": "DISABLED"}
 
 

@@ -3,7 +3,7 @@
 from dynamo_ddb.errors import ValidationException
 from dynamo_ddb.expressions import parse_expressions
 from dynamo_ddb.operations import writes
-from dynamo_ddb.operations.capacity import Capacity
+from dynamo_ddb.operations.capacity import ConsumedCapacity
 from dynamo_ddb.operations.context import Context, Members
 from dynamo_ddb.values import normalize_item
 
@@ -18,7 +18,7 @@ async def get_item(context: Context, request: Members) -> Members:
     response: Members = {}
     if item is not None:
         response["Item"] = item if projection is None else projection.apply(item)
-    if capacity := Capacity.requested(request):
+    if capacity := ConsumedCapacity.requested(request):
         capacity.add_get(table, item, request.get("ConsistentRead", False))
         response["ConsumedCapacity"] = capacity.describe()[0]
     return response
@@ -58,7 +58,7 @@ async def _run(context: Context, request: Members, write: writes.Write) -> Membe
     response: Members = {}
     if attributes := write.select_attributes(request.get("ReturnValues", "NONE"), written):
         response["Attributes"] = attributes
-    if capacity := Capacity.requested(request):
+    if capacity := ConsumedCapacity.requested(request):
         capacity.add_write(write.table, written.old, written.new)
         response["ConsumedCapacity"] = capacity.describe()[0]
     wants_metrics = request.get("ReturnItemCollectionMetrics") == "SIZE"

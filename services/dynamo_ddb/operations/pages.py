@@ -8,7 +8,7 @@ from dynamo_ddb.auth.callers import Caller
 from dynamo_ddb.errors import ValidationException, invalid_parameter
 from dynamo_ddb.expressions import KeyRange
 from dynamo_ddb.memory import MemoryBudget
-from dynamo_ddb.operations.capacity import Capacity
+from dynamo_ddb.operations.capacity import ConsumedCapacity
 from dynamo_ddb.tables.table import SecondaryIndex, Table
 from dynamo_ddb.values import Item, encode_key_value, item_size, normalize_item
 
@@ -24,7 +24,7 @@ class Page(NamedTuple):
     last_key: Item | None
 
 
-class Source:
+class PageSource:
     """A table, or one of its indexes."""
 
     def __init__(self, table: Table, index_name: str | None, is_consistent: bool) -> None:
@@ -113,7 +113,7 @@ class Source:
         records: AsyncIterator[Record],
         limit: int | None,
         select: Callable[[Item], Item | None],
-        capacity: Capacity | None,
+        capacity: ConsumedCapacity | None,
         memory: MemoryBudget,
     ) -> Page:
         """Read one page. `select` filters and projects; a local index shows it whole items."""

@@ -5,9 +5,9 @@ from collections.abc import AsyncIterator
 from dynamo_client import Record
 from dynamo_ddb.errors import ValidationException, invalid_parameter
 from dynamo_ddb.expressions import Expressions, KeyRange, matches, parse_expressions, plan_query
-from dynamo_ddb.operations.capacity import Capacity
+from dynamo_ddb.operations.capacity import ConsumedCapacity
 from dynamo_ddb.operations.context import Context, Members
-from dynamo_ddb.operations.pages import Source
+from dynamo_ddb.operations.pages import PageSource
 from dynamo_ddb.values import Item
 
 
@@ -59,7 +59,7 @@ def _parse_segment(request: Members) -> tuple[int, int]:
 
 async def _open_source(
     context: Context, request: Members, expressions: Expressions
-) -> tuple[Source, Record | None]:
+) -> tuple[PageSource, Record | None]:
     select, projection = request.get("Select"), expressions.projection
     if select == "SPECIFIC_ATTRIBUTES" and projection is None:
         raise ValidationException(
@@ -74,7 +74,7 @@ async def _open_source(
             "ALL_PROJECTED_ATTRIBUTES can be used only when Querying using an IndexName"
         )
     table = await context.open_table(request["TableName"], "read")
-    source = Source(table, request.get("IndexName"), request.get("ConsistentRead", False))
+    source = PageSource(table, request.get("IndexName"), request.get("ConsistentRead", False))
     index = source.index
     if select == "ALL_ATTRIBUTES" and index and index.is_global and index.projected is not None:
         raise invalid_parameter(
@@ -89,7 +89,7 @@ async def _open_source(
 
 async def _respond(
     context: Context,
-    source: Source,
+    source: PageSource,
     records: AsyncIterator[Record],
     request: Members,
     expressions: Expressions,
@@ -104,7 +104,7 @@ async def _respond(
             return projection.apply(item)
         return item if is_whole else source.project(item)
 
-    capacity = Capacity.requested(request)
+    capacity = ConsumedCapacity.requested(request)
     page = await source.read_page(
         records, request.get("Limit"), select, capacity, context.catalog.read_memory
     )

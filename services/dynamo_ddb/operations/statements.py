@@ -14,10 +14,10 @@ from dynamo_ddb import partiql
 from dynamo_ddb.errors import DuplicateItemException, DynamoDBError, ValidationException
 from dynamo_ddb.expressions import KeyRange, matches
 from dynamo_ddb.operations import transactions, writes
-from dynamo_ddb.operations.capacity import Capacity
+from dynamo_ddb.operations.capacity import ConsumedCapacity
 from dynamo_ddb.operations.context import Context, Members
 from dynamo_ddb.operations.failures import describe_failure
-from dynamo_ddb.operations.pages import Source
+from dynamo_ddb.operations.pages import PageSource
 from dynamo_ddb.operations.reads import Read, has_duplicates
 from dynamo_ddb.operations.writes import Write
 from dynamo_ddb.values import Item, normalize_value, value_size
@@ -25,7 +25,7 @@ from dynamo_ddb.values import Item, normalize_value, value_size
 
 async def execute_statement(context: Context, request: Members) -> Members:
     source, plan = await _plan(context, request, _parse(request))
-    capacity = Capacity.requested(request)
+    capacity = ConsumedCapacity.requested(request)
     if isinstance(plan, partiql.SelectPlan) and (plan.key is None or source.index is not None):
         response = await _select_page(context, request, source, plan, capacity)
     else:
@@ -40,7 +40,7 @@ async def execute_statement(context: Context, request: Members) -> Members:
 
 
 async def batch_execute_statement(context: Context, request: Members) -> Members:
-    entries, capacity = request["Statements"], Capacity.requested(request)
+    entries, capacity = request["Statements"], ConsumedCapacity.requested(request)
     responses: list[Members] = [{} for _ in entries]
     planned: dict[int, tuple[Read | Write, partiql.Plan]] = {}
     kinds: set[bool] = set()
@@ -107,14 +107,14 @@ def _parse(entry: Members, *, in_transaction: bool = False) -> partiql.Statement
 
 async def _plan(
     context: Context, entry: Members, statement: partiql.Statement
-) -> tuple[Source, partiql.Plan]:
+) -> tuple[PageSource, partiql.Plan]:
     is_read = statement.is_read or statement.is_check
     table = await context.open_table(statement.table, "read" if is_read else "write")
-    source = Source(table, statement.index, entry.get("ConsistentRead", False))
+    source = PageSource(table, statement.index, entry.get("ConsistentRead", False))
     return source, partiql.plan_statement(statement, source.schema)
 
 
-def _build_action(source: Source, plan: partiql.Plan, entry: Members) -> Read | Write:
+def _build_action(source: PageSource, plan: partiql.Plan, entry: Members) -> Read | Write:
     table = source.table
     if isinstance(plan, partiql.SelectPlan):
         if plan.key is None or source.index is not None:
@@ -148,7 +148,7 @@ async def _run(
     entry: Members,
     action: Read | Write,
     plan: partiql.Plan,
-    capacity: Capacity | None,
+    capacity: ConsumedCapacity | None,
 ) -> Members:
     action.authorize(context.caller)
     if isinstance(action, Read):
@@ -163,7 +163,7 @@ async def _run(
     return {"Item": attributes} if attributes else {}
 
 
-def _select(source: Source, plan: partiql.SelectPlan, item: Item) -> Item | None:
+def _select(source: PageSource, plan: partiql.SelectPlan, item: Item) -> Item | None:
     if not matches(plan.filter, item):
         return None
     return plan.project(source.project(item) if plan.attribute_names is None else item)
@@ -172,9 +172,9 @@ def _select(source: Source, plan: partiql.SelectPlan, item: Item) -> Item | None
 async def _select_page(
     context: Context,
     request: Members,
-    source: Source,
+    source: PageSource,
     plan: partiql.SelectPlan,
-    capacity: Capacity | None,
+    capacity: ConsumedCapacity | None,
 ) -> Members:
     source.require_projected(plan.attribute_names or frozenset())
     limit, after = request.get("Limit"), None
@@ -196,7 +196,7 @@ async def _select_page(
 
 
 async def _query_ranges(
-    source: Source,
+    source: PageSource,
     ranges: Sequence[KeyRange],
     is_reversed: bool,
     after: Record | None,

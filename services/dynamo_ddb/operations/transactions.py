@@ -13,7 +13,7 @@ from dynamo_ddb.errors import DynamoDBError, TransactionCanceledException, Valid
 from dynamo_ddb.expressions import parse_expressions
 from dynamo_ddb.operations import writes
 from dynamo_ddb.operations.batches import CONCURRENT_GETS
-from dynamo_ddb.operations.capacity import Capacity
+from dynamo_ddb.operations.capacity import ConsumedCapacity
 from dynamo_ddb.operations.context import Context, Members
 from dynamo_ddb.operations.failures import describe_failure
 from dynamo_ddb.operations.reads import Read, estimate_read_bytes, has_duplicates, measure_items
@@ -81,7 +81,9 @@ async def write_atomically(context: Context, request: Members, planned: Sequence
     if results is not None:
         done = list(zip(planned, results, strict=True))
         return writes.describe_writes(request, done, is_transaction=True)
-    if capacity := Capacity.requested(request, is_transaction=True):  # A replay costs reads.
+    if capacity := ConsumedCapacity.requested(
+        request, is_transaction=True
+    ):  # A replay costs reads.
         for write in planned:
             capacity.add_get(write.table, write.key, True)
         return {"ConsumedCapacity": capacity.describe()}
@@ -106,7 +108,7 @@ async def read_atomically(context: Context, request: Members, reads: Sequence[Re
     check_transaction_size(sum(measure_items(reads, items)))
     pairs = list(zip(reads, items, strict=True))
     response: Members = {"Responses": [read.describe(item) for read, item in pairs]}
-    if capacity := Capacity.requested(request, is_transaction=True):
+    if capacity := ConsumedCapacity.requested(request, is_transaction=True):
         for read, item in pairs:
             capacity.add_get(read.table, item, True)
         response["ConsumedCapacity"] = capacity.describe()

@@ -7,7 +7,7 @@ from dynamo_client import KEEP, Written
 from dynamo_ddb.auth.callers import Access, Caller
 from dynamo_ddb.errors import ConditionalCheckFailedException, ValidationException
 from dynamo_ddb.expressions import Condition, Update, matches
-from dynamo_ddb.operations.capacity import Capacity
+from dynamo_ddb.operations.capacity import ConsumedCapacity
 from dynamo_ddb.operations.context import Members
 from dynamo_ddb.tables.table import Table
 from dynamo_ddb.values import MAX_ITEM_BYTES, Item, item_size, items_equal, normalize_item
@@ -137,7 +137,7 @@ def describe_writes(
 ) -> Members:
     """Return the consumed capacity and collection metrics of a batch or a transaction."""
     response: Members = {}
-    if capacity := Capacity.requested(request, is_transaction=is_transaction):
+    if capacity := ConsumedCapacity.requested(request, is_transaction=is_transaction):
         for write, written in done:
             capacity.add_write(write.table, written.old, written.new)
         response["ConsumedCapacity"] = capacity.describe()

@@ -23,7 +23,7 @@ from dynamo_client.transactions.engine.background import run_all
 from dynamo_client.transactions.engine.indexes import IndexWriter
 from dynamo_client.transactions.engine.items import Items
 from dynamo_client.transactions.engine.receipts import Receipts
-from dynamo_client.transactions.engine.recovery import Recovery, Status
+from dynamo_client.transactions.engine.recovery import CommitStatus, IntentRecovery
 from dynamo_client.transactions.storage.cluster import ClusterStore
 from dynamo_client.transactions.storage.envelope import decode_image, unpack
 from mutations.mutation import Mutation, Patch
@@ -51,9 +51,11 @@ def build_case(claim: str, effect: str, *patches: Patch, plan: Plan, seed: int =
     return Case(claim, Mutation(effect, patches, seed=seed), plan)
 
 
-async def abort_without_fence(self: Recovery, intent: Any, deadline_ms: float) -> Status:
+async def abort_without_fence(
+    self: IntentRecovery, intent: Any, deadline_ms: float
+) -> CommitStatus:
     status = await self.read_status(intent, deadline_ms)
-    return Status.OVER if status is Status.PENDING else status
+    return CommitStatus.OVER if status is CommitStatus.PENDING else status
 
 
 def prepare_only_changes(store: Any, item: Any, envelope: Any, fn: Any, intent: Any) -> Any:
@@ -77,7 +79,7 @@ async def ignore_intent(self: Items, item: Any, envelope: Any, deadline_ms: floa
 async def trust_status(self: Items, item: Any, envelope: Any, deadline_ms: float) -> Any:
     if envelope and envelope.intent:
         status = await self._recovery.read_status(envelope.intent, deadline_ms)
-        if status is Status.PENDING:
+        if status is CommitStatus.PENDING:
             return envelope.image, True
     return await _trace_image(self, item, envelope, deadline_ms)
 
@@ -145,7 +147,7 @@ CASES = {
     "abort without a fence": build_case(
         CONSERVED,
         "An overdue transaction's intents are removed, but it can still commit.",
-        (Recovery, "abort", abort_without_fence),
+        (IntentRecovery, "abort", abort_without_fence),
         plan=TRANSFERS._replace(settings=(IMPATIENT,), slow_share=0.1),
     ),
     "one-pass read transaction": build_case(

@@ -30,7 +30,7 @@ from dynamo_bench.chaos.transactions.history import History
 from dynamo_bench.chaos.transactions.workload import Mix, Workload
 from dynamo_client import Database, Unavailable, backups
 from dynamo_client.transactions.engine import change_log, commit, edits, recovery, registers
-from dynamo_client.transactions.engine.recovery import Recovery
+from dynamo_client.transactions.engine.recovery import IntentRecovery
 from dynamo_client.transactions.storage.cluster import ClusterStore
 from transaction_simulation.gateways import DURATIONS_MS, SimulatedGateway
 
@@ -246,9 +246,9 @@ def _observe_engine(counts: Counter[str]) -> Iterator[None]:
         return result
 
     observed = (
-        (Recovery, "read_status", "recovery: met the intent of a transaction that is {}"),
-        (Recovery, "abort", "recovery: decided a transaction, which is {}"),
-        (Recovery, "finish", "recovery: finished the transactions of others"),
+        (IntentRecovery, "read_status", "recovery: met the intent of a transaction that is {}"),
+        (IntentRecovery, "abort", "recovery: decided a transaction, which is {}"),
+        (IntentRecovery, "finish", "recovery: finished the transactions of others"),
         (ClusterStore, "_was_applied", "recovery: a lost response, applied={}"),
     )
     errors: list[logging.LogRecord] = []

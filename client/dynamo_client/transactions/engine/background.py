@@ -19,7 +19,7 @@ TASKS_MAX = 4096
 logger = logging.getLogger("dynamo.transactions")
 
 
-class Background:
+class BackgroundTasks:
     def __init__(self) -> None:
         self._tasks: dict[asyncio.Task[object], None] = {}
         self._flushing = 0

@@ -49,11 +49,11 @@ class OpenTable:
         self.expects_inserts = True
         """Whether the last write of an item that was not remembered found it missing."""
 
-    def locate(self, key: bytes, sort_key: bytes) -> "Item":
-        return Item(self, key, Slot(self.items, layout.shorten_key(key), sort_key))
+    def locate(self, key: bytes, sort_key: bytes) -> "ItemLocation":
+        return ItemLocation(self, key, Slot(self.items, layout.shorten_key(key), sort_key))
 
 
-class Item(NamedTuple):
+class ItemLocation(NamedTuple):
     """An item's place. If only its register was known, a long `key` is in its shortened form."""
 
     table: OpenTable
@@ -111,10 +111,10 @@ class Catalog:
             self.forget(ref.name)
         return await operation(await self.open(ref, deadline_ms))
 
-    async def locate(self, address: Address, deadline_ms: float) -> Item:
+    async def locate(self, address: Address, deadline_ms: float) -> ItemLocation:
         """Raises UnknownTable only if the table is gone for good."""
         table = await self.open(TableRef(address.table, address.table_id), deadline_ms)
-        return Item(table, address.key, Slot(table.items, address.key, address.sort_key))
+        return ItemLocation(table, address.key, Slot(table.items, address.key, address.sort_key))
 
     def forget(self, name: str) -> None:
         self._open.pop(name, None)

@@ -17,8 +17,8 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from dynamo.errors import CursorTooOld, InvalidRequest, Unavailable, UnknownTable
-from dynamo_client.transactions.engine.background import TIMEOUT_MS, Background, run_all
-from dynamo_client.transactions.engine.catalog import Catalog, Item, OpenTable
+from dynamo_client.transactions.engine.background import TIMEOUT_MS, BackgroundTasks, run_all
+from dynamo_client.transactions.engine.catalog import Catalog, ItemLocation, OpenTable
 from dynamo_client.transactions.engine.registers import Backoff, Registers
 from dynamo_client.transactions.schema import LogInfo
 from dynamo_client.transactions.storage import layout
@@ -64,16 +64,16 @@ def build_shard_key(table: str, log_id: str, shard: int) -> bytes:
     return layout.build_shared_key(table, f"{log_id}/{shard}")
 
 
-class Publisher:
+class ChangePublisher:
     def __init__(
-        self, store: Store, catalog: Catalog, registers: Registers, background: Background
+        self, store: Store, catalog: Catalog, registers: Registers, background: BackgroundTasks
     ) -> None:
         self._store, self._catalog = store, catalog
         self._registers, self._background = registers, background
         self._unpublished: dict[_Shard, dict[Slot, None]] = {}
         registers.observers.append(self.notify)
 
-    def notify(self, item: Item, envelope: Envelope) -> None:
+    def notify(self, item: ItemLocation, envelope: Envelope) -> None:
         """Have an envelope's outbox published soon."""
         if not envelope.outbox:
             return
@@ -88,7 +88,7 @@ class Publisher:
                 if len(self._unpublished[shard]) < UNPUBLISHED_MAX:
                     self._unpublished[shard][item.slot] = None
 
-    async def drain(self, item: Item, envelope: Envelope, deadline_ms: float) -> bool:
+    async def drain(self, item: ItemLocation, envelope: Envelope, deadline_ms: float) -> bool:
         """Wait until the envelope's entries are published; return False at the deadline."""
         item = item._replace(table=await self._catalog.open(item.table.ref, deadline_ms))
         if envelope.generation > item.table.generation:

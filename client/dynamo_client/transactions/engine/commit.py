@@ -23,11 +23,11 @@ from dynamo.errors import InvalidRequest, UnknownTable
 from dynamo_client.errors import OutcomeUnknown
 from dynamo_client.transactions.engine import edits
 from dynamo_client.transactions.engine.background import TIMEOUT_MS, run_all
-from dynamo_client.transactions.engine.catalog import COMMITS, Item, TableRef
-from dynamo_client.transactions.engine.edits import Blocked, Rejected
+from dynamo_client.transactions.engine.catalog import COMMITS, ItemLocation, TableRef
+from dynamo_client.transactions.engine.edits import BlockedByIntent, UpdateRejected
 from dynamo_client.transactions.engine.items import as_not_applied
-from dynamo_client.transactions.engine.recovery import Status
-from dynamo_client.transactions.engine.registers import Backoff, Full
+from dynamo_client.transactions.engine.recovery import CommitStatus
+from dynamo_client.transactions.engine.registers import Backoff, EnvelopeFull
 from dynamo_client.transactions.engine.wiring import Engine
 from dynamo_client.transactions.errors import (
     TokenMismatch,
@@ -51,7 +51,7 @@ class Target(NamedTuple):
     sort_key: bytes
 
 
-class Request(NamedTuple):
+class CommitRequest(NamedTuple):
     targets: Sequence[Target]
     updates: Sequence[Update]
     token: bytes = b""
@@ -83,14 +83,16 @@ class _Failed(Exception):
         self.problems = problems
 
 
-async def locate_all(engine: Engine, targets: Sequence[Target], deadline_ms: float) -> list[Item]:
+async def locate_all(
+    engine: Engine, targets: Sequence[Target], deadline_ms: float
+) -> list[ItemLocation]:
     refs = dict.fromkeys(target.table for target in targets)
     tables = {ref: await engine.catalog.open(ref, deadline_ms) for ref in refs}
     return [tables[ref].locate(key, sort_key) for ref, key, sort_key in targets]
 
 
 async def run_transaction(
-    engine: Engine, request: Request, deadline_ms: float
+    engine: Engine, request: CommitRequest, deadline_ms: float
 ) -> list[Written] | None:
     """Return the results, or None if the token was committed earlier."""
     items = await locate_all(engine, request.targets, deadline_ms)
@@ -109,7 +111,7 @@ async def run_transaction(
 
 
 async def _retry(
-    engine: Engine, request: Request, items: list[Item], deadline_ms: float
+    engine: Engine, request: CommitRequest, items: list[ItemLocation], deadline_ms: float
 ) -> list[Written]:
     backoff, may_reopen = Backoff(engine.store, deadline_ms), True
     while True:
@@ -125,7 +127,7 @@ async def _retry(
             for item in items:
                 engine.catalog.forget(item.table.name)
         try:
-            is_rejected = any(isinstance(problem, Rejected) for problem in problems.values())
+            is_rejected = any(isinstance(problem, UpdateRejected) for problem in problems.values())
             if is_rejected or not (await attempt.clear_way(problems) or await backoff.wait()):
                 raise TransactionCancelled(await attempt.explain(problems))
         except OutcomeUnknown as error:
@@ -135,7 +137,7 @@ async def _retry(
 
 class _Attempt:
     def __init__(
-        self, engine: Engine, request: Request, items: list[Item], deadline_ms: float
+        self, engine: Engine, request: CommitRequest, items: list[ItemLocation], deadline_ms: float
     ) -> None:
         self._engine, self._request, self._deadline_ms = engine, request, deadline_ms
         self._items, self._updates = [*items], [*request.updates]
@@ -144,7 +146,7 @@ class _Attempt:
         self._prepares: dict[int, asyncio.Future[Written]] = {}
 
     @property
-    def _primary(self) -> Item:
+    def _primary(self) -> ItemLocation:
         return self._items[self._primary_at]
 
     async def run(self) -> list[Written]:
@@ -178,7 +180,7 @@ class _Attempt:
         cleared = await run_all(
             self._engine.items.remove_obstacle(self._items[at], problem, self._deadline_ms)
             for at, problem in problems.items()
-            if isinstance(problem, Blocked | Full)
+            if isinstance(problem, BlockedByIntent | EnvelopeFull)
         )
         return bool(cleared) and all(cleared)
 
@@ -187,7 +189,7 @@ class _Attempt:
         engine, token, count = self._engine, self._request.token, len(self._request.targets)
         reasons: list[Exception | None] = [None] * count
         for at, problem in problems.items():
-            reason = problem.cause if isinstance(problem, Rejected) else TransactionConflict()
+            reason = problem.cause if isinstance(problem, UpdateRejected) else TransactionConflict()
             reasons[min(at, count - 1)] = reason
         is_untried = self._primary_at < count and self._primary_at not in problems
         if not (token or is_untried):
@@ -201,7 +203,7 @@ class _Attempt:
             fn = self._updates[self._primary_at]
             try:
                 edits.propose(engine.store, self._primary, Envelope(b"", 0, image), fn)
-            except Rejected as rejected:
+            except UpdateRejected as rejected:
                 reasons[self._primary_at] = rejected.cause
                 if token:  # the item may show the effect of a twin that has just committed
                     return await self.explain({**problems, self._primary_at: rejected})
@@ -226,7 +228,7 @@ class _Attempt:
         for at, prepare in self._prepares.items():
             try:
                 results[at] = await prepare
-            except (Blocked, Full, Rejected) as problem:
+            except (BlockedByIntent, EnvelopeFull, UpdateRejected) as problem:
                 problems[at] = problem
         for table in dict.fromkeys(item.table for item in self._items):
             # A backfill that starts after this check finds the intents and waits for them.
@@ -247,7 +249,7 @@ class _Attempt:
     async def _commit(self, intent: Intent, mark: Mark, retired: int) -> Written:
         store, fn = self._engine.store, self._updates[self._primary_at]
 
-        def step(item: Item, envelope: Envelope) -> tuple[Envelope, Written]:
+        def step(item: ItemLocation, envelope: Envelope) -> tuple[Envelope, Written]:
             self._check_marks(envelope)
             if envelope.nonce != intent.nonce:
                 raise _Aborted()
@@ -260,7 +262,7 @@ class _Attempt:
         while True:
             try:
                 return await self._engine.registers.submit(self._primary, step, self._deadline_ms)
-            except (Blocked, Full, Rejected, _Aborted) as problem:
+            except (BlockedByIntent, EnvelopeFull, UpdateRejected, _Aborted) as problem:
                 raise _Failed({self._primary_at: problem}) from None
             except _ReceiptPossible as newer:
                 retired = newer.retired
@@ -288,7 +290,7 @@ class _Attempt:
         engine = self._engine
         try:
             status = await engine.recovery.abort(intent, engine.store.now_ms() + TIMEOUT_MS)
-            await run_all(self._release(is_committed=status is Status.COMMITTED))
+            await run_all(self._release(is_committed=status is CommitStatus.COMMITTED))
         finally:
             engine.recovery.in_progress.discard(self._id)
 
@@ -298,7 +300,7 @@ class _Attempt:
         for at, prepare in [*self._prepares.items()]:
             prepare.cancel()
             if not prepare.cancelled() and isinstance(
-                prepare.exception(), Blocked | Full | Rejected
+                prepare.exception(), BlockedByIntent | EnvelopeFull | UpdateRejected
             ):
                 del self._prepares[at]
         undone = self._release(is_committed=False)

@@ -5,7 +5,7 @@ from typing import Any, NamedTuple
 
 from msgspec.structs import replace
 
-from dynamo_client.transactions.engine.catalog import Item
+from dynamo_client.transactions.engine.catalog import ItemLocation
 from dynamo_client.transactions.storage.envelope import (
     Entry,
     Envelope,
@@ -22,14 +22,14 @@ NONCE_BYTES = 8
 RETIRED_TOKENS, RETIRED_TOKEN_BYTES = 8, 8
 
 
-class Blocked(Exception):
+class BlockedByIntent(Exception):
     """The item has another transaction's intent."""
 
     def __init__(self, intent: Intent) -> None:
         self.intent = intent
 
 
-class Rejected(Exception):
+class UpdateRejected(Exception):
     """The caller's function raised `cause`, or its result cannot be stored."""
 
     def __init__(self, cause: Exception) -> None:
@@ -43,10 +43,10 @@ class Proposal(NamedTuple):
     rows: RowIds
 
 
-def upgrade(store: Store, item: Item, envelope: Envelope) -> Envelope:
-    """Bring an envelope up to the table's generation. Raises Blocked."""
+def upgrade(store: Store, item: ItemLocation, envelope: Envelope) -> Envelope:
+    """Bring an envelope up to the table's generation. Raises BlockedByIntent."""
     if envelope.intent is not None:
-        raise Blocked(envelope.intent)
+        raise BlockedByIntent(envelope.intent)
     table = item.table
     if envelope.generation >= table.generation:
         return envelope
@@ -62,8 +62,8 @@ def upgrade(store: Store, item: Item, envelope: Envelope) -> Envelope:
     return replace(envelope, generation=table.generation, rows=rows, outbox=outbox)
 
 
-def propose(store: Store, item: Item, envelope: Envelope, fn: Update) -> Proposal:
-    """Run an update function on an upgraded envelope. Raises Rejected."""
+def propose(store: Store, item: ItemLocation, envelope: Envelope, fn: Update) -> Proposal:
+    """Run an update function on an upgraded envelope. Raises UpdateRejected."""
     try:
         value = fn(decode_image(envelope.image))
         image = envelope.image if value is KEEP else encode_image(value, store.register_bytes)
@@ -75,14 +75,14 @@ def propose(store: Store, item: Item, envelope: Envelope, fn: Update) -> Proposa
         for index in item.table.indexes.values():
             index.check_change(old, new)
     except Exception as error:
-        raise Rejected(error) from None
+        raise UpdateRejected(error) from None
     return Proposal(image, _assign_rows(store, item, envelope, old, new))
 
 
 def write(
-    store: Store, item: Item, envelope: Envelope, fn: Update, *, is_expiry: bool = False
+    store: Store, item: ItemLocation, envelope: Envelope, fn: Update, *, is_expiry: bool = False
 ) -> tuple[Envelope, Written]:
-    """Change an item. Raises Blocked, Rejected."""
+    """Change an item. Raises BlockedByIntent, UpdateRejected."""
     envelope = upgrade(store, item, envelope)
     proposal = propose(store, item, envelope, fn)
     after = _install(store, envelope, proposal, item.table.log, is_expiry)
@@ -90,9 +90,9 @@ def write(
 
 
 def prepare(
-    store: Store, item: Item, envelope: Envelope, fn: Update, intent: Intent
+    store: Store, item: ItemLocation, envelope: Envelope, fn: Update, intent: Intent
 ) -> tuple[Envelope, Written]:
-    """Claim an item for a transaction. Raises Blocked, Rejected."""
+    """Claim an item for a transaction. Raises BlockedByIntent, UpdateRejected."""
     envelope = upgrade(store, item, envelope)
     image, rows = propose(store, item, envelope, fn)
     if image != envelope.image:
@@ -154,7 +154,9 @@ def _build_entry(
     return Entry(store.random.randbytes(8), log, store.wall_ms(), old, new, is_expiry)
 
 
-def _assign_rows(store: Store, item: Item, envelope: Envelope, old: Any, new: Any) -> RowIds:
+def _assign_rows(
+    store: Store, item: ItemLocation, envelope: Envelope, old: Any, new: Any
+) -> RowIds:
     """Keep the rows whose index keys stay, and name a new row for each other key."""
     key, existing, rows = envelope.long_key or item.slot.key, dict(envelope.rows), []
     for index in item.table.indexes.values():

@@ -7,8 +7,8 @@ row against its item. Row ids are never reused, so a late delete removes nothing
 
 from collections.abc import Iterable
 
-from dynamo_client.transactions.engine.background import TIMEOUT_MS, Background, run_all
-from dynamo_client.transactions.engine.catalog import Item
+from dynamo_client.transactions.engine.background import TIMEOUT_MS, BackgroundTasks, run_all
+from dynamo_client.transactions.engine.catalog import ItemLocation
 from dynamo_client.transactions.storage.envelope import Envelope, decode_image, pack
 from dynamo_client.transactions.storage.index_rows import Pointer
 from dynamo_client.transactions.storage.port import Slot, Store
@@ -28,7 +28,7 @@ def list_named_rows(envelope: Envelope) -> dict[tuple[int, bytes], bytes | None]
     return named
 
 
-def subtract_rows(item: Item, envelope: Envelope, other: Envelope) -> list[Slot]:
+def subtract_rows(item: ItemLocation, envelope: Envelope, other: Envelope) -> list[Slot]:
     """Return the rows that `envelope` names and `other` does not."""
     named, slots = list_named_rows(other), []
     indexes = {index.id: index for index in item.table.indexes.values()}
@@ -41,12 +41,14 @@ def subtract_rows(item: Item, envelope: Envelope, other: Envelope) -> list[Slot]
 
 
 class IndexWriter:
-    def __init__(self, store: Store, background: Background) -> None:
+    def __init__(self, store: Store, background: BackgroundTasks) -> None:
         self._store, self._background = store, background
         self._dead: list[Slot] = []
         self._waiting = 0
 
-    async def add(self, item: Item, rows: list[Slot], version: int, deadline_ms: float) -> None:
+    async def add(
+        self, item: ItemLocation, rows: list[Slot], version: int, deadline_ms: float
+    ) -> None:
         """Write rows for a swap that will expect `version`."""
         pointer = pack(Pointer(item.slot.key, item.slot.sort_key, version, self._store.wall_ms()))
         await self._store.put_rows([(row, pointer) for row in rows], deadline_ms)

@@ -7,11 +7,11 @@ from typing import TypeVar
 from dynamo.errors import AccessDenied, Code, DynamoError, Failure, Unavailable, UnknownTable
 from dynamo_client.errors import OutcomeUnknown
 from dynamo_client.transactions.engine import edits
-from dynamo_client.transactions.engine.catalog import Catalog, Item
-from dynamo_client.transactions.engine.change_log import Publisher
-from dynamo_client.transactions.engine.edits import Blocked
-from dynamo_client.transactions.engine.recovery import Recovery, Status
-from dynamo_client.transactions.engine.registers import Backoff, Full, Registers, Step
+from dynamo_client.transactions.engine.catalog import Catalog, ItemLocation
+from dynamo_client.transactions.engine.change_log import ChangePublisher
+from dynamo_client.transactions.engine.edits import BlockedByIntent
+from dynamo_client.transactions.engine.recovery import CommitStatus, IntentRecovery
+from dynamo_client.transactions.engine.registers import Backoff, EnvelopeFull, Registers, Step
 from dynamo_client.transactions.errors import TransactionConflict
 from dynamo_client.transactions.storage.envelope import Envelope
 from dynamo_client.transactions.storage.port import Store
@@ -30,31 +30,31 @@ class Items:
         store: Store,
         catalog: Catalog,
         registers: Registers,
-        recovery: Recovery,
-        publisher: Publisher,
+        recovery: IntentRecovery,
+        publisher: ChangePublisher,
     ) -> None:
         self._store, self._catalog, self._registers = store, catalog, registers
         self._recovery, self._publisher = recovery, publisher
 
-    async def get(self, item: Item, deadline_ms: float) -> bytes | None:
+    async def get(self, item: ItemLocation, deadline_ms: float) -> bytes | None:
         """Return the item's image."""
         envelope = await self._registers.read(item.slot, deadline_ms)
         return await self.find_image(item, envelope, deadline_ms)
 
     async def find_image(
-        self, item: Item, envelope: Envelope | None, deadline_ms: float
+        self, item: ItemLocation, envelope: Envelope | None, deadline_ms: float
     ) -> bytes | None:
         """Return an image that the item has had since `envelope` was read."""
         image, _ = await self.trace_image(item, envelope, deadline_ms)
         return image
 
     async def trace_image(
-        self, item: Item, envelope: Envelope | None, deadline_ms: float
+        self, item: ItemLocation, envelope: Envelope | None, deadline_ms: float
     ) -> tuple[bytes | None, bool]:
         """Return what `find_image` does, and whether that image is one of `envelope`'s own."""
         is_own = True
         if envelope and (intent := envelope.intent) and intent.is_change:
-            if await self._recovery.read_status(intent, deadline_ms) is Status.COMMITTED:
+            if await self._recovery.read_status(intent, deadline_ms) is CommitStatus.COMMITTED:
                 return intent.image, True
             # It may have committed and lost its mark, but then the intent is gone. If another has
             # taken its place, the envelope's image was current when that happened.
@@ -69,9 +69,9 @@ class Items:
         return envelope.image, is_own
 
     async def write(
-        self, item: Item, fn: Update, deadline_ms: float, *, is_expiry: bool = False
+        self, item: ItemLocation, fn: Update, deadline_ms: float, *, is_expiry: bool = False
     ) -> Written:
-        """Change an item. Raises Rejected."""
+        """Change an item. Raises UpdateRejected."""
         step = partial(edits.write, self._store, fn=fn, is_expiry=is_expiry)
         written: Written = await self._run(item, step, deadline_ms)
         try:
@@ -86,10 +86,10 @@ class Items:
             raise OutcomeUnknown(failure or Failure(Code.NOT_SERVING, str(error)), "") from None
         return written
 
-    async def upgrade(self, item: Item, deadline_ms: float) -> Envelope:
+    async def upgrade(self, item: ItemLocation, deadline_ms: float) -> Envelope:
         """Bring an envelope up to the table's generation, and return it."""
 
-        def step(item: Item, envelope: Envelope) -> tuple[Envelope, Envelope]:
+        def step(item: ItemLocation, envelope: Envelope) -> tuple[Envelope, Envelope]:
             if envelope.generation < item.table.generation:
                 envelope = edits.upgrade(self._store, item, envelope)
             return envelope, envelope
@@ -97,10 +97,10 @@ class Items:
         return await self._run(item, step, deadline_ms)
 
     async def remove_obstacle(
-        self, item: Item, obstacle: Blocked | Full, deadline_ms: float
+        self, item: ItemLocation, obstacle: BlockedByIntent | EnvelopeFull, deadline_ms: float
     ) -> bool:
         """Try to make a step possible; return False if another transaction must finish first."""
-        if isinstance(obstacle, Blocked):
+        if isinstance(obstacle, BlockedByIntent):
             return await self._recovery.resolve(item, obstacle.intent, deadline_ms)
         envelope = obstacle.envelope
         if envelope.marks:
@@ -109,12 +109,12 @@ class Items:
             raise _LOG_IS_BEHIND.error()
         return bool(envelope.marks or envelope.outbox)
 
-    async def _run(self, item: Item, step: Step[T], deadline_ms: float) -> T:
+    async def _run(self, item: ItemLocation, step: Step[T], deadline_ms: float) -> T:
         backoff = None
         while True:
             try:
                 return await self._registers.submit(item, step, deadline_ms)
-            except (Blocked, Full) as obstacle:
+            except (BlockedByIntent, EnvelopeFull) as obstacle:
                 try:
                     if await self.remove_obstacle(item, obstacle, deadline_ms):
                         continue

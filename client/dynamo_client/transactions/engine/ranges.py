@@ -4,7 +4,7 @@ from collections.abc import Awaitable, Callable
 from typing import NamedTuple
 
 from dynamo_client.transactions.engine.background import run_all
-from dynamo_client.transactions.engine.catalog import Item, OpenTable
+from dynamo_client.transactions.engine.catalog import ItemLocation, OpenTable
 from dynamo_client.transactions.engine.wiring import Engine
 from dynamo_client.transactions.storage import index_rows, layout
 from dynamo_client.transactions.storage.envelope import (
@@ -32,9 +32,11 @@ ReadPage = Callable[[int, float], Awaitable[RecordPage]]
 """(limit, deadline) -> a page. It may be called again after an error."""
 
 
-def list_envelopes(table: OpenTable, page: Page) -> list[tuple[Item, Envelope]]:
+def list_envelopes(table: OpenTable, page: Page) -> list[tuple[ItemLocation, Envelope]]:
     envelopes = [(slot, decode_envelope(stored.payload or b"")) for slot, stored in page.entries]
-    return [(Item(table, each.long_key or slot.key, slot), each) for slot, each in envelopes]
+    return [
+        (ItemLocation(table, each.long_key or slot.key, slot), each) for slot, each in envelopes
+    ]
 
 
 class ItemRange(NamedTuple):
@@ -76,7 +78,7 @@ class IndexRange(NamedTuple):
         slots, edge = await self._read_rows(min(limit, INDEX_PAGE_ROWS), deadline_ms)
         envelopes = await run_all(engine.registers.read(slot, deadline_ms) for slot in slots)
         found = [
-            (Item(table, envelope.long_key or slot.key, slot), envelope)
+            (ItemLocation(table, envelope.long_key or slot.key, slot), envelope)
             for slot, envelope in zip(slots, envelopes, strict=True)
             if envelope is not None
         ]
@@ -153,7 +155,7 @@ class IndexRange(NamedTuple):
 
 
 async def _build_records(
-    engine: Engine, table: OpenTable, found: list[tuple[Item, Envelope]], deadline_ms: float
+    engine: Engine, table: OpenTable, found: list[tuple[ItemLocation, Envelope]], deadline_ms: float
 ) -> list[Record]:
     generation = (await engine.catalog.open(table.ref, deadline_ms)).generation
     doubtful = [

@@ -7,7 +7,7 @@ written first. A lookup therefore reads the primary and then the receipt.
 import asyncio
 
 from dynamo.util.durations import TTL_MS_MIN
-from dynamo_client.transactions.engine.background import TIMEOUT_MS, Background
+from dynamo_client.transactions.engine.background import TIMEOUT_MS, BackgroundTasks
 from dynamo_client.transactions.engine.catalog import Catalog
 from dynamo_client.transactions.storage import layout
 from dynamo_client.transactions.storage.envelope import Envelope, Mark, pack, unpack
@@ -23,7 +23,7 @@ BATCH_MAX = 1000
 
 
 class Receipts:
-    def __init__(self, store: Store, catalog: Catalog, background: Background) -> None:
+    def __init__(self, store: Store, catalog: Catalog, background: BackgroundTasks) -> None:
         self._store, self._catalog, self._background = store, catalog, background
         self._batch: list[tuple[Mark, asyncio.Future[bool]]] = []
         self._unwritten: dict[bytes, bytes] = {}

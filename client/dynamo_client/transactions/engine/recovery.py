@@ -18,8 +18,8 @@ from msgspec.structs import replace
 
 from dynamo.errors import Code, Failure, UnknownTable
 from dynamo_client.transactions.engine import edits
-from dynamo_client.transactions.engine.background import TIMEOUT_MS, Background, run_all
-from dynamo_client.transactions.engine.catalog import Catalog, Item
+from dynamo_client.transactions.engine.background import TIMEOUT_MS, BackgroundTasks, run_all
+from dynamo_client.transactions.engine.catalog import Catalog, ItemLocation
 from dynamo_client.transactions.engine.receipts import Receipts
 from dynamo_client.transactions.engine.registers import Registers
 from dynamo_client.transactions.storage.envelope import Address, Envelope, Intent, Mark
@@ -35,28 +35,28 @@ MARKS_TOLERATED = 8
 _NO_RECEIPT = Failure(Code.NOT_SERVING, "a transaction's token could not be written to tx-tokens")
 
 
-class Status(Enum):
+class CommitStatus(Enum):
     PENDING = "pending"
     COMMITTED = "committed"
     OVER = "over"
 
 
-def find_status(primary: Envelope | None, intent: Intent) -> Status:
+def find_status(primary: Envelope | None, intent: Intent) -> CommitStatus:
     if primary is None:
-        return Status.OVER
+        return CommitStatus.OVER
     if any(mark.transaction == intent.transaction for mark in primary.marks):
-        return Status.COMMITTED
-    return Status.PENDING if primary.nonce == intent.nonce else Status.OVER
+        return CommitStatus.COMMITTED
+    return CommitStatus.PENDING if primary.nonce == intent.nonce else CommitStatus.OVER
 
 
-class Recovery:
+class IntentRecovery:
     def __init__(
         self,
         store: Store,
         catalog: Catalog,
         registers: Registers,
         receipts: Receipts,
-        background: Background,
+        background: BackgroundTasks,
     ) -> None:
         self._store, self._catalog, self._registers = store, catalog, registers
         self._receipts, self._background = receipts, background
@@ -64,15 +64,15 @@ class Recovery:
         """The transactions that this client is committing or finishing."""
         registers.observers.append(self._on_written)
 
-    async def read_status(self, intent: Intent, deadline_ms: float) -> Status:
+    async def read_status(self, intent: Intent, deadline_ms: float) -> CommitStatus:
         primary = await self._catalog.locate(intent.primary, deadline_ms)
         return find_status(await self._registers.read(primary.slot, deadline_ms), intent)
 
-    async def abort(self, intent: Intent, deadline_ms: float) -> Status:
+    async def abort(self, intent: Intent, deadline_ms: float) -> CommitStatus:
         """Abort a transaction unless it has committed; return which."""
 
         def replace_nonce(envelope: Envelope) -> Envelope:
-            if find_status(envelope, intent) is not Status.PENDING:
+            if find_status(envelope, intent) is not CommitStatus.PENDING:
                 return envelope
             nonce = self._store.random.randbytes(edits.NONCE_BYTES)
             return replace(envelope, nonce=nonce, is_reserved=False)
@@ -80,18 +80,18 @@ class Recovery:
         primary = await self._catalog.locate(intent.primary, deadline_ms)
         return find_status(await self._registers.clean(primary, replace_nonce, deadline_ms), intent)
 
-    async def resolve(self, item: Item, intent: Intent, deadline_ms: float) -> bool:
+    async def resolve(self, item: ItemLocation, intent: Intent, deadline_ms: float) -> bool:
         """Apply or remove an intent. Return False if its transaction is pending and not overdue."""
         status = await self.read_status(intent, deadline_ms)
-        if status is Status.PENDING:
+        if status is CommitStatus.PENDING:
             if abs(self._store.wall_ms() - intent.started_ms) < OVERDUE_MS:
                 return False
             status = await self.abort(intent, deadline_ms)
-        await self.release(item, intent.transaction, status is Status.COMMITTED, deadline_ms)
+        await self.release(item, intent.transaction, status is CommitStatus.COMMITTED, deadline_ms)
         return True
 
     def release(
-        self, item: Item, transaction: bytes, is_committed: bool, deadline_ms: float
+        self, item: ItemLocation, transaction: bytes, is_committed: bool, deadline_ms: float
     ) -> "asyncio.Future[Envelope]":
         """Queue the removal of an intent, ahead of this client's later writes of the item."""
         edit = partial(
@@ -99,13 +99,17 @@ class Recovery:
         )
         return self._registers.clean(item, edit, deadline_ms)
 
-    async def finish(self, primary: Item, marks: tuple[Mark, ...], deadline_ms: float) -> None:
+    async def finish(
+        self, primary: ItemLocation, marks: tuple[Mark, ...], deadline_ms: float
+    ) -> None:
         """Apply the intents of committed transactions, and then remove their marks."""
         unfinished = [mark for mark in marks if mark.transaction not in self._registers.finished]
         await run_all(self._finish_one(mark, deadline_ms) for mark in unfinished)
         await self.remove_marks(primary, {mark.transaction for mark in marks}, deadline_ms)
 
-    async def remove_marks(self, primary: Item, finished: set[bytes], deadline_ms: float) -> None:
+    async def remove_marks(
+        self, primary: ItemLocation, finished: set[bytes], deadline_ms: float
+    ) -> None:
         edit = partial(edits.retire_marks, finished=finished)
         await self._registers.clean(primary, edit, deadline_ms)
 
@@ -122,14 +126,14 @@ class Recovery:
             return  # the intent went with its table
         await self.release(item, mark.transaction, True, deadline_ms)
 
-    def _on_written(self, item: Item, envelope: Envelope) -> None:
+    def _on_written(self, item: ItemLocation, envelope: Envelope) -> None:
         marks = tuple([mark for mark in envelope.marks if mark.transaction not in self.in_progress])
         is_due = len(marks) >= MARKS_TOLERATED or (envelope.image is None and item.table.name)
         if marks and is_due and not self._background.is_full:
             self.in_progress.update(mark.transaction for mark in marks)
             self._background.start(self._finish_later(item, marks))
 
-    async def _finish_later(self, item: Item, marks: tuple[Mark, ...]) -> None:
+    async def _finish_later(self, item: ItemLocation, marks: tuple[Mark, ...]) -> None:
         try:
             await self.finish(item, marks, self._store.now_ms() + TIMEOUT_MS)
         finally:

@@ -14,15 +14,15 @@ from typing import Any, NamedTuple, TypeVar
 
 from dynamo.errors import Code, Failure
 from dynamo_client.errors import OutcomeUnknown
-from dynamo_client.transactions.engine.background import Background
-from dynamo_client.transactions.engine.catalog import Catalog, Item, OpenTable
+from dynamo_client.transactions.engine.background import BackgroundTasks
+from dynamo_client.transactions.engine.catalog import Catalog, ItemLocation, OpenTable
 from dynamo_client.transactions.engine.edits import NONCE_BYTES, retire_marks
 from dynamo_client.transactions.engine.indexes import IndexWriter, subtract_rows
 from dynamo_client.transactions.storage.envelope import Envelope, decode_envelope, encode_envelope
 from dynamo_client.transactions.storage.port import ABSENT, Slot, Store, Stored
 
 T = TypeVar("T")
-Step = Callable[[Item, Envelope], tuple[Envelope, T]]
+Step = Callable[[ItemLocation, Envelope], tuple[Envelope, T]]
 
 WAITING_MAX = 1024
 """Steps that wait for one item; further ones fail with Overloaded."""
@@ -46,7 +46,7 @@ _TOO_LATE = Failure(Code.DEADLINE_EXCEEDED, "other writes kept the item busy; ra
 _STOPPED = Failure(Code.NOT_SERVING, "the connection was closed", unknown=True)
 
 
-class Full(Exception):
+class EnvelopeFull(Exception):
     """The envelope has no room until its outbox is published and its marks are removed."""
 
     def __init__(self, envelope: Envelope) -> None:
@@ -69,7 +69,7 @@ class Backoff:
 
 
 class _Request(NamedTuple):
-    item: Item
+    item: ItemLocation
     step: Step[Any]
     deadline_ms: float
     is_cleanup: bool
@@ -81,7 +81,7 @@ _Outcome = tuple[Any, Exception | None]
 
 class Registers:
     def __init__(
-        self, store: Store, catalog: Catalog, indexes: IndexWriter, background: Background
+        self, store: Store, catalog: Catalog, indexes: IndexWriter, background: BackgroundTasks
     ) -> None:
         self._store, self._catalog = store, catalog
         self._indexes, self._background = indexes, background
@@ -89,13 +89,13 @@ class Registers:
         self._remembered: OrderedDict[Slot, Stored] = OrderedDict()
         self._remembered_bytes = 0
         self.finished: OrderedDict[bytes, None] = OrderedDict()
-        self.observers: list[Callable[[Item, Envelope], None]] = []
+        self.observers: list[Callable[[ItemLocation, Envelope], None]] = []
         """Called after each write that leaves marks or outbox entries."""
 
     def submit(
-        self, item: Item, step: Step[T], deadline_ms: float, *, is_cleanup: bool = False
+        self, item: ItemLocation, step: Step[T], deadline_ms: float, *, is_cleanup: bool = False
     ) -> "asyncio.Future[T]":
-        """Queue a step. The future may also fail with Full, unless `is_cleanup`, or DynamoError."""
+        """Queue a step. It may also fail with DynamoError, or EnvelopeFull unless `is_cleanup`."""
         future: asyncio.Future[T] = asyncio.get_running_loop().create_future()
         waiting = self._waiting.get(item.slot)
         if waiting is None:
@@ -108,11 +108,11 @@ class Registers:
         return future
 
     def clean(
-        self, item: Item, edit: Callable[[Envelope], Envelope], deadline_ms: float
+        self, item: ItemLocation, edit: Callable[[Envelope], Envelope], deadline_ms: float
     ) -> "asyncio.Future[Envelope]":
         """Queue an edit that needs no room, and return the envelope after it."""
 
-        def step(_: Item, envelope: Envelope) -> tuple[Envelope, Envelope]:
+        def step(_: ItemLocation, envelope: Envelope) -> tuple[Envelope, Envelope]:
             after = edit(envelope)
             return after, after
 
@@ -172,7 +172,7 @@ class Registers:
             deadline_ms = max(deadline_ms, request.deadline_ms)
             other = request.item
             table = other.table if other.table.generation >= item.table.generation else item.table
-            item = Item(table, _find_long_key(other) or item.key, item.slot)
+            item = ItemLocation(table, _find_long_key(other) or item.key, item.slot)
         stored, backoff = self._remembered.get(item.slot), None
         is_unknown, is_fresh = stored is None, False
         if stored is None and item.table.expects_inserts:
@@ -205,7 +205,9 @@ class Registers:
             else:
                 raise _TOO_LATE.error()
 
-    async def _open_table(self, item: Item, envelope: Envelope, deadline_ms: float) -> OpenTable:
+    async def _open_table(
+        self, item: ItemLocation, envelope: Envelope, deadline_ms: float
+    ) -> OpenTable:
         """Return a definition that is recent enough for an envelope that a backfill missed."""
         table = await self._catalog.open(item.table.ref, deadline_ms)
         log = table.definition.log
@@ -215,14 +217,14 @@ class Registers:
             return await self._catalog.reload(table.ref, deadline_ms)
         return table
 
-    def _open_envelope(self, item: Item, stored: Stored) -> Envelope:
+    def _open_envelope(self, item: ItemLocation, stored: Stored) -> Envelope:
         if stored.payload is not None:
             return decode_envelope(stored.payload)
         nonce = self._store.random.randbytes(NONCE_BYTES)
         return Envelope(nonce, item.table.generation, None, _find_long_key(item))
 
     def _fold(
-        self, item: Item, envelope: Envelope, payload: bytes | None, batch: list[_Request]
+        self, item: ItemLocation, envelope: Envelope, payload: bytes | None, batch: list[_Request]
     ) -> tuple[Envelope, bytes | None, list[_Outcome]]:
         """Run the steps in order. One that raises leaves the envelope as it was."""
         outcomes: list[_Outcome] = []
@@ -236,7 +238,7 @@ class Registers:
                     after = retire_marks(after, self.finished) if after.marks else after
                     encoded = encode_envelope(after)
                     if not request.is_cleanup and self._is_overfull(after, encoded):
-                        raise Full(envelope)
+                        raise EnvelopeFull(envelope)
                     envelope, payload = after, encoded
             except Exception as error:
                 outcomes.append((None, error))
@@ -253,7 +255,7 @@ class Registers:
 
     async def _swap(
         self,
-        item: Item,
+        item: ItemLocation,
         before: Envelope,
         after: Envelope,
         payload: bytes | None,
@@ -282,5 +284,5 @@ def _measure(slot: Slot, stored: Stored) -> int:
     return _ENTRY_BYTES + len(slot.key) + len(slot.sort_key) + len(stored.payload or b"")
 
 
-def _find_long_key(item: Item) -> bytes:
+def _find_long_key(item: ItemLocation) -> bytes:
     return b"" if item.key == item.slot.key else item.key

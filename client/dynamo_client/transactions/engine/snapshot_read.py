@@ -10,8 +10,13 @@ from contextlib import suppress
 from dynamo.errors import AccessDenied, UnknownTable
 from dynamo_client.errors import OutcomeUnknown
 from dynamo_client.transactions.engine.background import run_all
-from dynamo_client.transactions.engine.catalog import Item
-from dynamo_client.transactions.engine.commit import Request, Target, locate_all, run_transaction
+from dynamo_client.transactions.engine.catalog import ItemLocation
+from dynamo_client.transactions.engine.commit import (
+    CommitRequest,
+    Target,
+    locate_all,
+    run_transaction,
+)
 from dynamo_client.transactions.engine.items import as_not_applied
 from dynamo_client.transactions.engine.registers import Backoff
 from dynamo_client.transactions.engine.wiring import Engine
@@ -41,7 +46,7 @@ async def _read_until_stable(
     items, store = await locate_all(engine, targets, deadline_ms), engine.store
     backoff, passes = Backoff(store, deadline_ms), 1
 
-    async def observe(item: Item) -> tuple[object, bytes | None]:
+    async def observe(item: ItemLocation) -> tuple[object, bytes | None]:
         payload, version = await store.read(item.slot, deadline_ms, count_deletes=True)
         envelope = None if payload is None else decode_envelope(payload)
         image, is_own = await engine.items.trace_image(item, envelope, deadline_ms)
@@ -67,7 +72,7 @@ async def _read_until_stable(
 
 
 async def _claim(engine: Engine, targets: Sequence[Target], deadline_ms: float) -> list[object]:
-    request = Request(targets, [lambda _: KEEP] * len(targets))
+    request = CommitRequest(targets, [lambda _: KEEP] * len(targets))
     try:
         results = await run_transaction(engine, request, deadline_ms)
     except OutcomeUnknown as error:

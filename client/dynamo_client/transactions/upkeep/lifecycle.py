@@ -37,7 +37,7 @@ JOBS = ("backfill", "items", "rows")
 """The maintainers' leases on each table."""
 
 
-class Lifecycle:
+class TableLifecycle:
     def __init__(self, engine: Engine) -> None:
         self._engine, self._store, self._catalog = engine, engine.store, engine.catalog
 

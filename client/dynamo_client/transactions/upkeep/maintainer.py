@@ -13,7 +13,7 @@ from dynamo_client.transactions.storage import layout
 from dynamo_client.transactions.storage.definition import Definition
 from dynamo_client.transactions.storage.envelope import pack, unpack
 from dynamo_client.transactions.storage.port import Slot
-from dynamo_client.transactions.upkeep.lifecycle import Lifecycle
+from dynamo_client.transactions.upkeep.lifecycle import TableLifecycle
 from dynamo_client.transactions.upkeep.sweep import backfill, sweep_items, sweep_rows
 
 REST_FACTOR = 20
@@ -25,7 +25,7 @@ GARBAGE_FACTOR = 20
 class Maintainer:
     def __init__(self, engine: Engine, interval_ms: float) -> None:
         self._engine, self._store, self._interval_ms = engine, engine.store, interval_ms
-        self._lifecycle = Lifecycle(engine)
+        self._lifecycle = TableLifecycle(engine)
         self._due_ms: dict[bytes, float] = {}
         """When to look at each lease again."""
 

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from dynamo.errors import Code, Failure, InvalidRequest
 from dynamo_client.transactions.engine import edits
 from dynamo_client.transactions.engine.background import TIMEOUT_MS, run_all
-from dynamo_client.transactions.engine.catalog import FENCE_MS, Item, OpenTable, TableRef
+from dynamo_client.transactions.engine.catalog import FENCE_MS, ItemLocation, OpenTable, TableRef
 from dynamo_client.transactions.engine.indexes import list_named_rows
 from dynamo_client.transactions.engine.ranges import list_envelopes
 from dynamo_client.transactions.engine.wiring import Engine
@@ -92,7 +92,7 @@ def _is_untidy(engine: Engine, table: OpenTable, envelope: Envelope) -> bool:
     return isinstance(field, Field) and _has_expired(engine, field, decode_image(envelope.image))
 
 
-async def _tidy(engine: Engine, item: Item, envelope: Envelope, deadline_ms: float) -> None:
+async def _tidy(engine: Engine, item: ItemLocation, envelope: Envelope, deadline_ms: float) -> None:
     if envelope.marks:
         await engine.recovery.finish(item, envelope.marks, deadline_ms)
     if envelope.intent:
@@ -127,7 +127,7 @@ async def _is_dead(
     if all(index.id != index_id for index in table.indexes.values()):
         return index_id <= table.definition.last_index_id
     pointer = unpack(content.payload or b"", Pointer)
-    item = Item(table, pointer.key, Slot(table.items, pointer.key, pointer.sort_key))
+    item = ItemLocation(table, pointer.key, Slot(table.items, pointer.key, pointer.sort_key))
     payload, version = await engine.store.read(item.slot, deadline_ms)
     if payload is not None and name in list_named_rows(decode_envelope(payload)):
         return False
