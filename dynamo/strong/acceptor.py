@@ -11,11 +11,10 @@ promise does not block the next epoch.
 from collections.abc import Iterable
 from typing import NamedTuple
 
-import msgpack
-
 from dynamo.errors import CorruptData
-from dynamo.messages.strong import is_ballot
+from dynamo.strong.formats import UNPACK_ERRORS, pack, unpack_acceptor
 from dynamo.strong.register import decode_register, encode_register
+from dynamo.util.tuples import new_tuple
 
 
 class Ballot(NamedTuple):
@@ -40,13 +39,16 @@ class Acceptor(NamedTuple):
 
     def promise(self, ballot: Ballot) -> "Acceptor | None":
         """Return the state after a promise, or None if a higher ballot was promised."""
-        return None if ballot < self.promised else self._replace(promised=ballot)
+        if ballot < self.promised:
+            return None
+        return new_tuple(Acceptor, (ballot, self.accepted, self.value, self.is_vote))
 
     def accept(self, ballot: Ballot, value: bytes, next_counter: int) -> "Acceptor | None":
         """Accept a value and promise the next ballot; None if a higher one was promised."""
         if ballot < self.promised:
             return None
-        return Acceptor(Ballot(ballot.epoch, next_counter, ballot.proposer), ballot, value)
+        promised = new_tuple(Ballot, (ballot.epoch, next_counter, ballot.proposer))
+        return new_tuple(Acceptor, (promised, ballot, value, True))
 
     def copied(self, other: "Acceptor") -> "Acceptor":
         """Merge another owner's state during a partition copy, never lowering the promise.
@@ -59,19 +61,18 @@ class Acceptor(NamedTuple):
         return Acceptor(promised, other.accepted, other.value, is_first)
 
     def encoded(self) -> bytes:
-        packed: bytes = msgpack.packb(self)
-        return packed
+        # The store keeps the result, and the encoder leaves up to half as much again allocated.
+        return memoryview(pack(self)).tobytes()
 
     @staticmethod
     def decoded(data: bytes) -> "Acceptor":
         """Decode a state, including the older format without `is_vote`. Raises CorruptData."""
         try:
-            promised, accepted, value, *voted = msgpack.unpackb(data, use_list=False)
-            if is_ballot(promised) and is_ballot(accepted) and type(value) is bytes:
-                return Acceptor(Ballot(*promised), Ballot(*accepted), value, *map(bool, voted))
-        except (ValueError, TypeError, msgpack.UnpackException):
-            pass
-        raise CorruptData("malformed acceptor state")
+            stored = unpack_acceptor(data)
+        except UNPACK_ERRORS:
+            raise CorruptData("malformed acceptor state") from None
+        promised, accepted = new_tuple(Ballot, stored.promised), new_tuple(Ballot, stored.accepted)
+        return new_tuple(Acceptor, (promised, accepted, stored.value, stored.is_vote))
 
 
 FIRST_BALLOT = Ballot(0, 1, "")

@@ -58,6 +58,7 @@ from dynamo.strong.acceptor import INITIAL_ACCEPTOR, NO_BALLOT, Acceptor, Ballot
 from dynamo.strong.chain import build_link
 from dynamo.strong.gc.floors import NO_FLOOR, Floor, Floors
 from dynamo.strong.register import decode_register
+from dynamo.util.tuples import new_tuple
 
 FENCE = "fence of promises"
 """Metadata name of (epoch, counter), which exceeds every promised ballot."""
@@ -175,7 +176,7 @@ class AcceptorStore(Component):
         return self._state.me not in rings.ring.preference_list(partition_of_key(key), n)
 
     def _on_prepare(self, source: Source, message: PrepareRequest, now: Instant) -> list[Decision]:
-        ballot = Ballot(*message.ballot)
+        ballot = new_tuple(Ballot, message.ballot)
         state, refused = self._load_if_voter(source, message, ballot.epoch)
         if state is None:
             return refused
@@ -192,7 +193,7 @@ class AcceptorStore(Component):
         )
 
     def _on_accept(self, source: Source, message: AcceptRequest, now: Instant) -> list[Decision]:
-        ballot = Ballot(*message.ballot)
+        ballot = new_tuple(Ballot, message.ballot)
         state, refused = self._load_if_voter(source, message, ballot.epoch)
         if state is None:
             return refused
@@ -210,7 +211,7 @@ class AcceptorStore(Component):
         if self._unsynced.get(key) != ballot:
             return self._reject_ballot(source, id, self.held(key))
         del self._unsynced[key]
-        return _reply(source, Accepted(ACCEPTED, id))
+        return _reply(source, new_tuple(Accepted, (ACCEPTED, id)))
 
     def _on_read(
         self, source: Source, message: AcceptorStateRequest, now: Instant
@@ -221,10 +222,8 @@ class AcceptorStore(Component):
         if not state.is_vote:
             return _reply(source, ReplicaRefused(REPLICA_REFUSED, message.id, ONLY_COPIED))
         value = None if state.accepted == message.known else state.value
-        answer = Send(
-            source,
-            AcceptorStateResponse(ACCEPTOR_STATE_RESPONSE, message.id, state.accepted[:], value),
-        )
+        fields = ACCEPTOR_STATE_RESPONSE, message.id, state.accepted[:], value, True
+        answer = new_tuple(Send, (source, new_tuple(AcceptorStateResponse, fields)))
         return self._once_durable(message.key, _send_when_durable(answer), now)
 
     def _on_versions(
@@ -340,4 +339,4 @@ def _send_when_durable(answer: Send) -> OnDurable:
 
 
 def _reply(source: Source, message: Message) -> list[Decision]:
-    return [Send(source, message)]
+    return [new_tuple(Send, (source, message))]

@@ -11,6 +11,7 @@ A change that was sent in an accept is marked `tried`. A retry recognizes it by 
 and a timeout reports its outcome as unknown.
 """
 
+from collections import OrderedDict
 from collections.abc import Callable
 from functools import partial, reduce
 
@@ -42,6 +43,7 @@ from dynamo.strong.register import (
 )
 from dynamo.strong.requests import CoordinatorView, RequestTracker, StrongRequest, read
 from dynamo.util.timers import TimerWheel
+from dynamo.util.tuples import new_tuple
 
 ROUND_MS = 1000.0
 """Timeout of a round. Raising it lets a lost response block an item longer; lowering it causes
@@ -96,7 +98,7 @@ class Proposer:
         )
         self._items: dict[ItemKey, _ItemQueue] = {}
         self._by_request_id: dict[int, _ItemQueue] = {}
-        self._prepared: dict[ItemKey, tuple[Ballot, Ballot]] = {}
+        self._prepared: OrderedDict[ItemKey, tuple[Ballot, Ballot]] = OrderedDict()
         """(promised next ballot, accepted ballot) of the last round won, by item."""
         self._voter_sets: dict[tuple[PartitionId, int], VoterSet] = {}
         self.counter = 0
@@ -113,7 +115,7 @@ class Proposer:
     def reachable(self, voter_set: VoterSet) -> tuple[NodeId, ...]:
         """Return the voters that are linked or local."""
         up, me = self._state.peers.up, self._state.me
-        return tuple(node for node in voter_set.nodes if node in up or node == me)
+        return tuple([node for node in voter_set.nodes if node in up or node == me])
 
     def add(self, request: StrongRequest, now_ms: float) -> list[Effect]:
         """Queue a request for its item's next round."""
@@ -130,7 +132,7 @@ class Proposer:
         item = self._by_request_id.get(message.id)
         if item is None or item.round is None or message.value is None:
             return []
-        accepted, value = Ballot(*message.ballot), message.value
+        accepted, value = new_tuple(Ballot, message.ballot), message.value
         if item.round.promised(node, accepted, value, voted=message.voted):
             return self._propose(item, now_ms)
         return []
@@ -209,8 +211,8 @@ class Proposer:
             if request.mark_ms:
                 register = mark_deleted(register, request.mark_ms)
             return register, read(request, register)
-        retried = request.change.retried or request.tried
-        return decide(register, request.change._replace(retried=retried), self._window)
+        change = request.change._replace(retried=True) if request.tried else request.change
+        return decide(register, change, self._window)
 
     def _propose(self, item: _ItemQueue, now_ms: float) -> list[Effect]:
         """Apply the waiting requests and send the result for acceptance."""
@@ -238,8 +240,8 @@ class Proposer:
         item.round.value = encode_register(register)
         item.round.propose(self.counter)
         id, ballot, value = self._start_phase(item, now_ms), item.round.ballot[:], item.round.value
-        accept = AcceptRequest(ACCEPT_REQUEST, id, item.key, ballot, value, self.counter)
-        return [Broadcast(nodes, accept)]
+        fields = ACCEPT_REQUEST, id, item.key, ballot, value, self.counter
+        return [new_tuple(Broadcast, (nodes, new_tuple(AcceptRequest, fields)))]
 
     def _start_phase(self, item: _ItemQueue, now_ms: float) -> int:
         """Return a new request id and start its timer. Unreachable voters count as refusals."""
@@ -311,9 +313,10 @@ class Proposer:
         assert item.round is not None, "no round"
         self._prepared.pop(item.key, None)
         ballot = item.round.ballot
-        self._prepared[item.key] = (ballot._replace(counter=item.round.next_counter), ballot)
+        promised = new_tuple(Ballot, (ballot.epoch, item.round.next_counter, ballot.proposer))
+        self._prepared[item.key] = (promised, ballot)
         if len(self._prepared) > PREPARED_MAX:
-            del self._prepared[next(iter(self._prepared))]
+            self._prepared.popitem(last=False)
 
 
 def quorum_failure(voter_set: VoterSet, causes: dict[NodeId, str]) -> Failure:

@@ -18,14 +18,14 @@ from collections.abc import Callable
 from enum import IntEnum
 from typing import Final, NamedTuple
 
-import msgpack
-
 from dynamo.errors import CorruptData
-from dynamo.messages.strong import BallotFields, is_ballot
+from dynamo.messages.strong import BallotFields
 from dynamo.model.types import OperationId
 from dynamo.records.idempotency import is_keyed, write_identity
 from dynamo.records.record import RETRIED_MAX, RETRIED_MS, RetryWindow, operation_stamp
 from dynamo.records.restamping import restamp
+from dynamo.strong.formats import UNPACK_ERRORS, pack, unpack_register
+from dynamo.util.tuples import new_tuple
 
 ANY_VERSION: Final = -1
 """Expected version that always matches."""
@@ -35,7 +35,7 @@ NEVER: Final = -2
 """Expected version that never matches. An outcome lookup uses it to fence an unapplied operation.
 """
 
-REMEMBERED_MIN = 8
+REMEMBERED_MIN: Final = 8
 """Operations remembered regardless of age."""
 
 STEPS_MAX = 64
@@ -143,10 +143,9 @@ def decide(
     if expected in (ANY_VERSION, register.version):
         version = changes + 1
         steps = () if steps is None else (*steps, current)
-        after = Register(version, payload, floor, outcomes, base, steps, expires_ms)
-        return _record_outcome(after, operation, version, window), ChangeOutcome(
-            Verdict.APPLIED, version
-        )
+        after = new_tuple(Register, (version, payload, floor, outcomes, base, steps, expires_ms))
+        applied = new_tuple(ChangeOutcome, (Verdict.APPLIED, version, None, True))
+        return _record_outcome(after, operation, version, window), applied
     # A past version can never match again. An absent item or a future version can.
     is_past = 0 < expected <= changes
     outcome = ChangeOutcome(Verdict.CONFLICT, register.version, current, retried or is_past)
@@ -207,9 +206,10 @@ def _record_outcome(
         keyed = [known for known, _ in outcomes if is_keyed(known)]
         dropped += _outdated(keyed, newest_ms, RetryWindow(RETRIED_MAX, RETRIED_MS))
     changes, payload, floor, _, base, steps, expires_ms = register
-    floor = max([floor, *map(operation_stamp, dropped)])
-    kept = tuple([outcome for outcome in outcomes if outcome[0] not in dropped])
-    return Register(changes, payload, floor, kept, base, steps, expires_ms)
+    if dropped:
+        floor = max([floor, *map(operation_stamp, dropped)])
+        outcomes = [outcome for outcome in outcomes if outcome[0] not in dropped]
+    return new_tuple(Register, (changes, payload, floor, tuple(outcomes), base, steps, expires_ms))
 
 
 def _outdated(
@@ -227,8 +227,8 @@ def _outdated(
 
 def encode_register(register: Register) -> bytes:
     """Encode a register. `expires_ms` is omitted if it is 0."""
-    packed: bytes = msgpack.packb(register if register.expires_ms else register[:-1])
-    return packed
+    fields: tuple[object, ...] = register
+    return pack(fields if register.expires_ms else fields[:-1])
 
 
 def decode_register(data: bytes, decided: BallotFields | None = None) -> Register:
@@ -239,24 +239,15 @@ def decode_register(data: bytes, decided: BallotFields | None = None) -> Registe
     if not data:
         return EMPTY
     try:
-        changes, payload, floor, outcomes, *linked = msgpack.unpackb(data, use_list=False)
-        expires_ms = linked.pop() if len(linked) == 3 else 0
-        valid = type(changes) is type(floor) is type(expires_ms) is int
-        valid = valid and type(payload) in (bytes, type(None))
-        if valid and all(
-            type(each) is bytes and type(version) is int for each, version in outcomes
-        ):
-            if decided is not None:
-                return Register(changes, payload, floor, outcomes, decided, None, expires_ms)
-            if not linked:  # older format without base and steps
-                return Register(changes, payload, floor, outcomes)
-            base, steps = linked
-            if is_ballot(base) and type(steps) in (tuple, type(None)):
-                return Register(changes, payload, floor, outcomes, base, steps, expires_ms)
-    except (ValueError, TypeError, msgpack.UnpackException):
-        pass
-    raise CorruptData("malformed register")
+        stored = unpack_register(data)
+    except UNPACK_ERRORS:
+        raise CorruptData("malformed register") from None
+    base, steps = (stored.base, stored.steps) if decided is None else (decided, None)
+    changes, payload, expires_ms = stored.changes, stored.payload, stored.expires_ms
+    return new_tuple(
+        Register, (changes, payload, stored.floor, stored.outcomes, base, steps, expires_ms)
+    )
 
 
-_LOGICAL_BITS = 16
+_LOGICAL_BITS: Final = 16
 """Width of the logical counter in an HLC stamp."""

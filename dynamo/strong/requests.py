@@ -26,6 +26,7 @@ from dynamo.records.restamping import refuse_old_write
 from dynamo.ring.joint import Rings
 from dynamo.strong.acceptor import Acceptor
 from dynamo.strong.register import NO_OPERATION, ChangeOutcome, Register, RegisterChange, Verdict
+from dynamo.util.tuples import new_tuple
 
 OPERATION_BYTES = 20
 INTERNAL_SOURCE = -1
@@ -130,8 +131,8 @@ class RequestTracker:
             failure = refuse_old_write("the operation is too old to deduplicate", outcome.version)
             return self.fail(request, failure, now_ms)
         verdict, version, payload, final = outcome
-        response = StrongResponse(STRONG_RESPONSE, request.id, verdict, version, payload, final)
-        return self.answer(request, response, now_ms)
+        fields = STRONG_RESPONSE, request.id, verdict, version, payload, final
+        return self.answer(request, new_tuple(StrongResponse, fields), now_ms)
 
     def answer(self, request: StrongRequest, response: Message, now_ms: float) -> list[Effect]:
         """Send a successful response."""
@@ -139,7 +140,7 @@ class RequestTracker:
         if not self._close(request):
             return []
         histogram.observe(now_ms - request.started_ms)
-        return [Send(request.source, response)]
+        return [new_tuple(Send, (request.source, response))]
 
     def fail(self, request: StrongRequest, failure: Failure, now_ms: float) -> list[Effect]:
         """Send a failure, marked unknown if the change may have been applied."""
@@ -163,8 +164,9 @@ class RequestTracker:
         if isinstance(message, StrongPut):
             has_value = message.payload is not None
             expires_ms = self._expiry_ms(message, wall_ms) if has_value else 0
-            return RegisterChange(
-                message.operation, message.expected, message.payload, message.retried, expires_ms
+            operation, expected, payload = message.operation, message.expected, message.payload
+            return new_tuple(
+                RegisterChange, (operation, expected, payload, message.retried, expires_ms)
             )
         if isinstance(message, StrongTouch):
             expires_ms = self._expiry_ms(message, wall_ms)

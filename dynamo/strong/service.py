@@ -75,7 +75,8 @@ class StrongCoordinator(Component):
         expiry_clock_ms: Callable[[], int],
     ) -> None:
         """`tag` is that of the ids from `next_id`. The rest is passed to the proposer."""
-        self.tag, self._next_id = tag, next_id
+        self.tag: int | None = tag
+        self._next_id = next_id
         self._state, self._held, self._expiry_clock_ms = state, held, expiry_clock_ms
         self._timers: Timers = TimerWheel(GRAIN_MS)
         self._requests = RequestTracker(state, held)

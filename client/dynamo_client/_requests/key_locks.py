@@ -57,8 +57,11 @@ class KeyLocks:
         key_lock.users += 1
         try:
             try:
-                async with asyncio.timeout(left_ms / 1000):
+                if key_lock.users == 1:  # the lock is free, so no timer is needed
                     await key_lock.lock.acquire()
+                else:
+                    async with asyncio.timeout(left_ms / 1000):
+                        await key_lock.lock.acquire()
             except TimeoutError:
                 raise _QUEUED_TOO_LONG.error() from None
             HELD_LOCKS.set((*held, key_lock))

@@ -1,0 +1,42 @@
+"""The stored forms of an acceptor's state and of a register, as msgpack arrays.
+
+The decoders check every field. This module stays uncompiled, because msgspec reads its annotations.
+"""
+
+from typing import Annotated, Final
+
+from msgspec import DecodeError, Meta, Struct
+from msgspec.msgpack import Decoder, Encoder
+
+from dynamo.messages.strong import COUNTER_LIMIT
+from dynamo.model.types import OperationId
+
+_Counter = Annotated[int, Meta(ge=0, lt=COUNTER_LIMIT)]
+_Ballot = tuple[_Counter, _Counter, str]
+
+
+class StoredAcceptor(Struct, array_like=True, forbid_unknown_fields=True, gc=False):
+    """See `Acceptor`. The older format ends after `value`."""
+
+    promised: _Ballot
+    accepted: _Ballot
+    value: bytes
+    is_vote: bool = True
+
+
+class StoredRegister(Struct, array_like=True, forbid_unknown_fields=True, gc=False):
+    """See `Register`. The older format ends after `outcomes`."""
+
+    changes: int
+    payload: bytes | None
+    floor: int
+    outcomes: tuple[tuple[OperationId, int], ...]
+    base: _Ballot = (0, 0, "")
+    steps: tuple[bytes | None, ...] | None = None
+    expires_ms: int = 0
+
+
+pack: Final = Encoder().encode
+unpack_acceptor: Final = Decoder(StoredAcceptor).decode
+unpack_register: Final = Decoder(StoredRegister).decode
+UNPACK_ERRORS: Final = DecodeError, UnicodeDecodeError
