@@ -63,7 +63,7 @@ def test_recovery_ends_with_the_last_trouble(factor, trouble, recovery_s):
 @pytest.mark.integration
 def test_short_game_day_passes_the_audit(tmp_path: Path):
     options = ("--rate=15", "--seconds=20", "--accounts=4", "--json", f"--dir={tmp_path}")
-    command = (sys.executable, "-m", "dynamo_bench", "gameday", *options)
+    command = (Path(sys.executable).with_name("dynamo-bench"), "gameday", *options)
     done = subprocess.run(command, capture_output=True, text=True, timeout=600)
     assert done.stdout, done.stderr
     result = json.loads(done.stdout)
