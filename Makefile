@@ -12,7 +12,7 @@ LOWEST := build/lowest
 # five times faster and is tested.
 SHIPPED := .compiled/3
 TESTED := .compiled/0
-COMPILED_TESTED := tests/unit/dynamo tests/unit/dynamo_client tests/guarantees/scenarios \
+COMPILED_TESTED := tests/unit/dynamo tests/unit/dynamo_client tests/unit/dynamo_ddb tests/guarantees/scenarios \
     $(addprefix tests/,properties/test_kernel_fuzz.py guarantees/durability/test_killed_processes.py guarantees/known_outcomes/test_outcome_resolution.py)
 LOWEST_TESTED := tests/compatibility tests/integration/test_docs_examples.py \
     $(addprefix tests/unit/,dynamo/storage dynamo/wire dynamo_bench dynamo_client dynamo_node dynamo_shop)

@@ -99,8 +99,26 @@ HOT_MODULES = [
     "client/dynamo_client/codecs.py",
     "client/dynamo_client/_runtime/blocking_request.py",
     "client/dynamo_client/_runtime/dispatcher.py",
+    "dynamo/strong/acceptor.py",
+    "dynamo/strong/acceptor_store.py",
+    "dynamo/strong/ballot_round.py",
+    "dynamo/strong/proposers.py",
+    "dynamo/strong/register.py",
+    "dynamo/strong/requests.py",
+    "dynamo/strong/service.py",
+    "client/dynamo_client/_requests/register_read.py",
+    "client/dynamo_client/transactions/engine/edits.py",
+    "services/dynamo_ddb/http/messages.py",
+    "services/dynamo_ddb/http/server.py",
+    "services/dynamo_ddb/shapes/model.py",
+    "services/dynamo_ddb/values/comparison.py",
+    "services/dynamo_ddb/values/numbers.py",
+    "services/dynamo_ddb/values/size.py",
+    "services/dynamo_ddb/values/validation.py",
+    "services/dynamo_ddb/expressions/placeholders.py",
+    "services/dynamo_ddb/expressions/request.py",
 ]
-"""The modules on the path of a put or a get."""
+"""The modules on the path of a put or a get, in the store and in the DynamoDB gateway."""
 
 COMPILER = "mypy==2.4.1"
 
@@ -109,7 +127,9 @@ if os.environ.get("DYNAMO_COMPILE") != "1":
 elif "egg_info" in sys.argv or "dist_info" in sys.argv:
     # mypyc type-checks our imports, so they are build requirements too.
     project = tomllib.loads(Path("pyproject.toml").read_text("utf-8"))["project"]
-    imported = [*project["dependencies"], *project["optional-dependencies"]["node"]]
+    extras = project["optional-dependencies"]
+    imported = [*project["dependencies"], *extras["node"], *extras["dynamodb"]]
+    imported = [each for each in imported if not each.startswith(project["name"])]
     setup(setup_requires=[COMPILER, *imported])
 else:
     from mypyc.build import mypycify
