@@ -172,7 +172,7 @@ def test_pages_and_batches_stop_at_their_size_limits(
     monkeypatch.setattr(transactions, "TRANSACTION_BYTES_MAX", 1 << 19)
     gets = [{"Get": {"TableName": table, "Key": key}} for key in keys]
     for count in (2, 4):
-        with refused("ValidationException", "larger than"):
+        with refused("ValidationException", "cannot exceed 4MB"):
             ddb.transact_get_items(TransactItems=gets[:count])
 
 
