@@ -109,7 +109,6 @@ HOT_MODULES = [
     "client/dynamo_client/_requests/register_read.py",
     "client/dynamo_client/transactions/engine/edits.py",
     "services/dynamo_ddb/http/messages.py",
-    "services/dynamo_ddb/http/server.py",
     "services/dynamo_ddb/shapes/model.py",
     "services/dynamo_ddb/values/comparison.py",
     "services/dynamo_ddb/values/numbers.py",
