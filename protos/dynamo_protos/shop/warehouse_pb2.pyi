@@ -168,12 +168,14 @@ class PickJob(_message.Message):
     PICKS_FIELD_NUMBER: _builtins.int
     CREATED_MS_FIELD_NUMBER: _builtins.int
     RETURNS_FIELD_NUMBER: _builtins.int
+    HAS_CANCEL_WINDOW_FIELD_NUMBER: _builtins.int
     job_id: _builtins.str
     """The order id, which is also the id of its reservation."""
     state: Global___JobState.ValueType
     """PACKED once every pick is."""
     created_ms: _builtins.int
     """Unix milliseconds."""
+    has_cancel_window: _builtins.bool
     @_builtins.property
     def picks(self) -> _containers.RepeatedCompositeFieldContainer[Global___Pick]: ...
     @_builtins.property
@@ -186,10 +188,11 @@ class PickJob(_message.Message):
         picks: _abc.Iterable[Global___Pick] | None = ...,
         created_ms: _builtins.int = ...,
         returns: _abc.Iterable[Global___ReturnReceipt] | None = ...,
+        has_cancel_window: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["created_ms", b"created_ms", "job_id", b"job_id", "picks", b"picks", "returns", b"returns", "state", b"state"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["created_ms", b"created_ms", "has_cancel_window", b"has_cancel_window", "job_id", b"job_id", "picks", b"picks", "returns", b"returns", "state", b"state"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -202,7 +205,10 @@ class CreateJobRequest(_message.Message):
     JOB_ID_FIELD_NUMBER: _builtins.int
     ADDRESS_FIELD_NUMBER: _builtins.int
     LINES_FIELD_NUMBER: _builtins.int
+    HAS_CANCEL_WINDOW_FIELD_NUMBER: _builtins.int
     job_id: _builtins.str
+    has_cancel_window: _builtins.bool
+    """The simulated worker does not pack before the setting warehouse.cancel_window_s has passed."""
     @_builtins.property
     def address(self) -> _common_pb2.Address: ...
     @_builtins.property
@@ -215,10 +221,11 @@ class CreateJobRequest(_message.Message):
         job_id: _builtins.str = ...,
         address: _common_pb2.Address | None = ...,
         lines: _abc.Iterable[_common_pb2.Line] | None = ...,
+        has_cancel_window: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["address", b"address"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "job_id", b"job_id", "lines", b"lines"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "has_cancel_window", b"has_cancel_window", "job_id", b"job_id", "lines", b"lines"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -11,6 +11,7 @@ regardless of clock skew.
 import asyncio
 import hashlib
 from collections.abc import AsyncIterator, Callable, Iterable, Sequence
+from copy import deepcopy
 from functools import partial
 from typing import Any, TypeAlias
 
@@ -24,6 +25,7 @@ from dynamo_shop.catalog.reader import ProductReader, read_batch
 from dynamo_shop.domain.errors import InvalidArgument, LimitExceeded, NotFound
 from dynamo_shop.domain.ids import check_id
 from dynamo_shop.domain.products.listings import apply_listing, parse_market
+from dynamo_shop.domain.products.offers import OFFER_OF, is_offer
 from dynamo_shop.runtime.calls import poll_rpc, read_rpc, write_rpc
 from dynamo_shop.runtime.deadline import Deadline
 from dynamo_shop.runtime.failures import after_first_write
@@ -66,9 +68,9 @@ class CatalogService(catalog_pb2_grpc.CatalogServiceServicer):
     ) -> catalog_pb2.Product:
         check_id("product_id", request.product_id)
         market = parse_market(request.market)
-        for cached in await self._reader.read([request.product_id], Deadline(timeout_ms)):
+        for listed in await self._read_listed([request.product_id], market, Deadline(timeout_ms)):
             product = catalog_pb2.Product()
-            product.CopyFrom(apply_listing(cached, market))
+            product.CopyFrom(listed)
             if request.even_removed or not product.removed:
                 return product
         raise NotFound(f"there is no product {request.product_id!r}")
@@ -192,10 +194,29 @@ class CatalogService(catalog_pb2_grpc.CatalogServiceServicer):
     async def _read_on_sale(
         self, product_ids: Sequence[str], market: str, deadline: Deadline
     ) -> list[catalog_pb2.Product]:
-        market = parse_market(market)
-        products = await self._reader.read(product_ids, deadline)
-        listed = (apply_listing(product, market) for product in products)
+        listed = await self._read_listed(product_ids, parse_market(market), deadline)
         return [product for product in listed if not product.removed]
+
+    async def _read_listed(
+        self, product_ids: Sequence[str], market: str, deadline: Deadline
+    ) -> list[catalog_pb2.Product]:
+        """Apply the market's listings. An offer counts as removed while its product is."""
+        listed = [
+            apply_listing(each, market) for each in await self._reader.read(product_ids, deadline)
+        ]
+        base_ids = {
+            at: each.attributes[OFFER_OF]
+            for at, each in enumerate(listed)
+            if is_offer(each.product_id) and each.attributes.get(OFFER_OF)
+        }
+        if base_ids:
+            bases = await self._reader.read(sorted(set(base_ids.values())), deadline)
+            on_sale = {each.product_id for each in bases if not apply_listing(each, market).removed}
+            for at, base_id in base_ids.items():
+                if base_id not in on_sale:
+                    listed[at] = deepcopy(listed[at])  # the cache owns the original
+                    listed[at].removed = True
+        return listed
 
     async def _make_idempotent(
         self, request: Request, id: str, change: Change, deadline: Deadline

@@ -29,7 +29,10 @@ def check_id(field: str, id: str) -> None:
 def check_card_token(token: str) -> None:
     """Validate a token without echoing it: the caller may have sent a card number by mistake."""
     if not _TOKEN.fullmatch(token):
-        raise InvalidArgument("card_token", "invalid card_token; get one from the vault's Tokenize")
+        raise InvalidArgument(
+            "card_token",
+            "invalid card_token; get one from the vault's Tokenize or POST /api/me/card-tokens",
+        )
 
 
 def check_answer(field: str, answer: str) -> None:

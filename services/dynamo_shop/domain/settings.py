@@ -109,6 +109,13 @@ PICK_DELAY_S = declare(
     "Seconds that the simulated worker takes to pack an order. Until then it can be cancelled.",
     high=86_400,
 )
+CANCEL_WINDOW_S = declare(
+    "warehouse.cancel_window_s",
+    60.0,
+    "The least packing time, in seconds, of the gateway's orders and others that name a shipping "
+    "option. Raising it gives customers longer to cancel.",
+    high=86_400,
+)
 MANUAL_PICKING = declare(
     "warehouse.manual_picking", False, "Turn the simulated worker off; staff pack each order."
 )

@@ -14,6 +14,7 @@ import structlog
 from dynamo_protos.shop import catalog_pb2, catalog_pb2_grpc, search_pb2
 from dynamo_shop.domain.errors import PeerFailed
 from dynamo_shop.domain.money import from_message
+from dynamo_shop.domain.products.listings import NOT_FOR_SALE
 from dynamo_shop.domain.products.offers import is_offer
 from dynamo_shop.runtime.deadline import Deadline
 from dynamo_shop.runtime.peers import Peers, call_peer
@@ -98,7 +99,7 @@ class Indexer:
     async def _apply(self, index: ProductIndex, response: catalog_pb2.ListChangesResponse) -> None:
         changes = [
             (product, await self._convert_price(product))
-            for product in response.products
+            for product in map(_remove_if_not_for_sale, response.products)
             if not is_offer(product.product_id)
         ]
         if response.restarted:
@@ -122,10 +123,21 @@ class Indexer:
         total, request = 0, catalog_pb2.ListProductsRequest(limit=50)
         while True:
             page = await call_peer(self._catalog.ListProducts, request, deadline.left_ms())
-            indexed = (each for each in page.products if not is_offer(each.product_id))
+            indexed = (
+                each
+                for each in page.products
+                if not is_offer(each.product_id) and NOT_FOR_SALE not in each.categories
+            )
             total, request.page_token = _add_digests(total, indexed), page.next_page_token
             if not request.page_token:
                 return total
+
+
+def _remove_if_not_for_sale(product: catalog_pb2.Product) -> catalog_pb2.Product:
+    """Return a removal, so that a product that moves to the category leaves the index."""
+    if NOT_FOR_SALE in product.categories:
+        return catalog_pb2.Product(product_id=product.product_id, removed=True)
+    return product
 
 
 def _add_digests(total: int, products: Iterable[catalog_pb2.Product]) -> int:

@@ -26,6 +26,8 @@ RESULTS_MAX = 1_000
 FACET_VALUES = 30
 SUGGESTIONS = 8
 _CORRECTION_SAMPLE = 20
+_ALTERNATIVES_SAMPLE = 300
+"""All attributes share one field, so one attribute's values are picked from this many."""
 _PRICE_ORDERS = {
     search_pb2.SEARCH_SORT_PRICE_ASCENDING: tantivy.Order.Asc,
     search_pb2.SEARCH_SORT_PRICE_DESCENDING: tantivy.Order.Desc,
@@ -49,6 +51,13 @@ class Matches(NamedTuple):
     candidates: list[Candidate]
     summary: search_pb2.SearchResponse
     """The total, the facets and the corrected query."""
+
+
+class _Group(NamedTuple):
+    """Filter values that are alternatives: the categories, the brands, or one attribute's."""
+
+    facet: str
+    prefix: str
 
 
 class IndexReader:
@@ -87,9 +96,8 @@ class IndexReader:
                 hits += self._searcher.search(_filter(query, [popular]), len(best_sellers)).hits
         summary.total = result.count
         self._count_values(query, FACETS, summary)
-        for facet, values in zip(FACETS, criteria.filters, strict=True):
-            if values and facet != "attributes":  # show the alternatives to the chosen values
-                self._count_values(self._restrict(text, criteria, ignore=facet), [facet], summary)
+        for group in _group_filters(criteria):
+            self._count_alternatives(self._restrict(text, criteria, ignore=group), group, summary)
         addresses = [address for _, address in hits]
         columns = (self._searcher.fast_field_values(name, addresses) for name in (*KEYS, "price"))
         rows = zip(*columns, [score for score, _ in hits], strict=True)
@@ -137,18 +145,12 @@ class IndexReader:
         ]
         return Query.boolean_query([(Occur.Should, field) for field in fields])
 
-    def _restrict(self, text: Query, criteria: Criteria, ignore: str = "") -> Query:
-        """Apply the filters. An attribute's values are alternatives; attributes must all match."""
-        groups: dict[tuple[str, str], list[str]] = {}
-        for facet, values in zip(FACETS, criteria.filters, strict=True):
-            for value in values:
-                if facet == "attributes":
-                    groups.setdefault((facet, value.partition(":")[0]), []).append(value)
-                elif facet != ignore:
-                    groups.setdefault((facet, ""), []).append(value)
+    def _restrict(self, text: Query, criteria: Criteria, ignore: _Group | None = None) -> Query:
+        """Apply the filters. A group's values are alternatives; all groups must match."""
         filters = [
-            Query.term_set_query(self._schema, facet, values)
-            for (facet, _), values in groups.items()
+            Query.term_set_query(self._schema, group.facet, values)
+            for group, values in _group_filters(criteria).items()
+            if group != ignore
         ]
         if (criteria.min_price, criteria.max_price) != (None, None):
             low, high = criteria.min_price, criteria.max_price
@@ -160,14 +162,32 @@ class IndexReader:
         return query
 
     def _count_values(
-        self, query: Query, facets: Sequence[str], summary: search_pb2.SearchResponse
+        self,
+        query: Query,
+        facets: Sequence[str],
+        summary: search_pb2.SearchResponse,
+        size: int = FACET_VALUES,
     ) -> None:
         """Set the counts of these facets in `summary`, in one pass over the matches."""
-        request = {facet: {"terms": {"field": facet, "size": FACET_VALUES}} for facet in facets}
+        request = {facet: {"terms": {"field": facet, "size": size}} for facet in facets}
         for facet, result in self._searcher.aggregate(query, request).items():
-            summary.ClearField(facet)
             for count, value in sorted((-b["doc_count"], b["key"]) for b in result["buckets"]):
                 getattr(summary, facet).add(value=value, count=-count)
+
+    def _count_alternatives(
+        self, query: Query, group: _Group, summary: search_pb2.SearchResponse
+    ) -> None:
+        """Replace a group's counts in `summary` with those of a query that ignores its filter."""
+        wider = search_pb2.SearchResponse()
+        self._count_values(query, [group.facet], wider, _ALTERNATIVES_SAMPLE)
+        old, new = getattr(summary, group.facet), getattr(wider, group.facet)
+        own = [(-each.count, each.value) for each in new if each.value.startswith(group.prefix)]
+        kept = [
+            (-each.count, each.value) for each in old if not each.value.startswith(group.prefix)
+        ]
+        del old[:]
+        for count, value in sorted(own[:FACET_VALUES] + kept):
+            old.add(value=value, count=-count)
 
     def _term(self, field: str, value: str | int) -> Query:
         return Query.term_query(self._schema, field, value, "freq")
@@ -178,6 +198,15 @@ class IndexReader:
     def _load(self, query: Query, limit: int) -> Iterator[catalog_pb2.Product]:
         for _, address in self._searcher.search(query, limit, count=False).hits:
             yield catalog_pb2.Product.FromString(bytes(self._searcher.doc(address)["product"][0]))
+
+
+def _group_filters(criteria: Criteria) -> dict[_Group, list[str]]:
+    groups: dict[_Group, list[str]] = {}
+    for facet, values in zip(FACETS, criteria.filters, strict=True):
+        for value in values:
+            prefix = value.partition(":")[0] + ":" if facet == "attributes" else ""
+            groups.setdefault(_Group(facet, prefix), []).append(value)
+    return groups
 
 
 def _filter(query: Query, filters: Sequence[Query]) -> Query:

@@ -17,7 +17,7 @@ from dynamo_protos.shop.common_pb2 import Money
 from dynamo_protos.shop.seller_pb2 import ListOffersResponse, Offer, Seller
 from dynamo_shop.domain.errors import InvalidArgument, LimitExceeded, NotFound, ShopError
 from dynamo_shop.domain.money import from_message
-from dynamo_shop.domain.products.offers import build_offer_id, is_offer
+from dynamo_shop.domain.products.offers import OFFER_OF, build_offer_id, is_offer
 from dynamo_shop.runtime.cache import Cache
 from dynamo_shop.runtime.concurrency import for_each
 from dynamo_shop.runtime.deadline import Deadline
@@ -184,6 +184,7 @@ def build_offer_product(
         price=price,
         categories=base.categories,
         brand=base.brand,
+        attributes={OFFER_OF: base.product_id},
         weight_grams=base.weight_grams,
         listings=[listing for listing in base.listings if listing.unavailable],
     )

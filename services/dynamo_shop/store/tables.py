@@ -12,6 +12,8 @@ from dynamo_shop.domain.errors import CannotServe
 
 PROBE_KEY = "health probe"
 """Cannot collide with data: ids contain no spaces."""
+CREATE_TIMEOUT_MS = 60_000
+"""Creations compete for epochs, so one may wait while another process creates all its tables."""
 
 
 class TableSpec(NamedTuple):
@@ -103,7 +105,9 @@ async def open_tables(database: Database, specs: Iterable[TableSpec], owner: str
 async def _create_table(database: Database, spec: TableSpec) -> dict[str, dict[str, Any]]:
     """Create a table, tolerating a concurrent creation; return all table settings."""
     try:
-        await database.create_table(spec.name, conflict_rule=spec.conflict_rule, **spec.fields)
+        await database.create_table(
+            spec.name, timeout_ms=CREATE_TIMEOUT_MS, conflict_rule=spec.conflict_rule, **spec.fields
+        )
     except InvalidRequest:
         settings = await database.tables()
         if spec.name not in settings:

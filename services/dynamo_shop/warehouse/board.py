@@ -13,7 +13,7 @@ from collections.abc import Callable
 from dynamo_client import Conflict
 from dynamo_protos.shop.warehouse_pb2 import JOB_STATE_PACKED, JOB_STATE_QUEUED, JobState, PickJob
 from dynamo_shop.domain.errors import NotFound
-from dynamo_shop.domain.settings import MANUAL_PICKING, PICK_DELAY_S
+from dynamo_shop.runtime.clients.dispatch import find_packing_delay_ms
 from dynamo_shop.runtime.deadline import Deadline
 from dynamo_shop.runtime.events import ORDERS, build_event, publish
 from dynamo_shop.runtime.failures import after_first_write
@@ -120,10 +120,10 @@ class JobBoard:
 
     def _plan(self, job: PickJob) -> tuple[JobState.ValueType, int]:
         """Return the state that the worker has reached, and when to look again."""
-        flags, now_ms = self._host.flags, self._host.wall_ms()
-        if flags.get(MANUAL_PICKING):
+        now_ms = self._host.wall_ms()
+        delay_ms = find_packing_delay_ms(self._host.flags, job.has_cancel_window)
+        if delay_ms is None:
             return JOB_STATE_QUEUED, now_ms + RECHECK_MS
-        delay_ms = int(flags.get(PICK_DELAY_S) * 1000)
         state, due_ms = plan_work(job, delay_ms, max(now_ms, job.created_ms))
         return state, min(due_ms, now_ms + RECHECK_MS)
 

@@ -77,6 +77,7 @@ class WarehouseService(warehouse_pb2_grpc.WarehouseServiceServicer):
         deadline, units = Deadline(timeout_ms), count_units(request.lines)
         picks = await self._route(request, deadline)
         job = PickJob(job_id=request.job_id, picks=picks, created_ms=self._wall_ms())
+        job.has_cancel_window = request.has_cancel_window
         if jobs.count_picked(job) == units:
             job = await self.board.create(job, deadline)
         if job.picks and jobs.count_picked(job) != units:

@@ -286,6 +286,7 @@ async def export(client: Client) -> dict[str, Any]:
 async def test_export_and_erasure_cover_other_services(web: Web) -> None:
     await web.stock("mug")
     ann, bob = await web.sign_up("ann"), await web.sign_up("bob")
+    web.shop.flags.apply({"warehouse.cancel_window_s": 0})
     order_id = await ann.buy("mug")
     for user in (ann, bob):
         await user.ok("PUT", "/api/wishlist/items/mug")

@@ -137,6 +137,18 @@ async def test_tables_are_created_once(is_late: bool) -> None:
     assert database.rules == {"cart": "lww", "shop_cart": "siblings", "shop_product": "lww"}
 
 
+async def test_table_creation_outlasts_another_process_that_creates_many() -> None:
+    class Contended(Database):
+        async def create_table(self, name: str, *, timeout_ms: float = 5000, **fields: Any) -> None:
+            if timeout_ms < 20_000:
+                raise TimeoutError("another change won every epoch")
+            await super().create_table(name, **fields)
+
+    database: Any = Contended()
+    await open_tables(database, SPECS)
+    assert set(database.rules) == {"shop_cart", "shop_product"}
+
+
 async def test_wrong_conflict_rule_is_reported() -> None:
     database: Any = Database(shop_cart="lww")
     with pytest.raises(CannotServe, match="shop_cart has conflict_rule: lww, the shop needs sibl"):

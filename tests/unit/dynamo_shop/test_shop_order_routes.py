@@ -17,6 +17,7 @@ async def wait_for(client: Client, path: str, **wanted: str) -> Any:
 @pytest.mark.slow
 async def test_customer_cancels_and_returns_and_staff_complete(tmp_path: Path) -> None:
     async with running_gateway(tmp_path) as web:
+        web.shop.flags.apply({"warehouse.cancel_window_s": 0})
         await web.stock("mug")
         ann, bob, sam = [await web.sign_up(*who) for who in (["ann"], ["bob"], ["sam", "staff"])]
         id = await ann.buy("mug")

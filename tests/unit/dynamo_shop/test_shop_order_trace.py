@@ -55,6 +55,7 @@ async def test_each_order_has_one_trace_without_personal_data(tmp_path: Path):
 
     with tracing.use_provider(provider):
         async with running_gateway(tmp_path) as web, background_work(web.shop, "analytics"):
+            web.shop.flags.apply({"warehouse.cancel_window_s": 0})
             await web.stock("mug")
             ann, bob = await web.sign_up("annabel"), await web.sign_up("roberto")
             orders = await asyncio.gather(ann.buy("mug"), bob.buy("mug"))

@@ -24,6 +24,7 @@ from shop_server import FakeTables, running_shop
 
 from dynamo_protos.shop import catalog_pb2, inventory_pb2, order_pb2, search_pb2_grpc
 from dynamo_protos.shop import search_pb2 as pb
+from dynamo_shop.domain.products.listings import NOT_FOR_SALE
 from dynamo_shop.domain.settings import Feature
 from dynamo_shop.runtime.events import build_event, publish
 from dynamo_shop.runtime.peers import Peers
@@ -42,6 +43,7 @@ PRODUCTS = [
     product("shirt-s", "Shirt", "9", group_id="shirt", attributes={"size": "S"}),
     product("shirt-l", "Shirt", "11", group_id="shirt", attributes={"size": "L"}),
     product("offer:sam:1", "Red Mug"),
+    product("fee", "Bank Charges", categories=[NOT_FOR_SALE]),
 ]
 
 
@@ -157,6 +159,23 @@ async def test_filters_facets_and_sorting(shop: Any) -> None:
     assert [each.value for each in response.categories] == ["garden", "kitchen"]
     for field, value in [("limit", 51), ("page_token", "x"), ("sort", 9), ("query", "x" * 201)]:
         assert (await refusal(search(shop, **{field: value}))).field == field
+
+
+async def test_a_chosen_attribute_keeps_its_other_values(shop: Any) -> None:
+    async def count(*attributes: str) -> dict[str, int]:
+        response = await search(shop, attributes=attributes)
+        return {each.value: each.count for each in response.attributes}
+
+    assert await count("color:red") == {"color:blue": 1, "color:red": 1}
+    await put_products(shop, product("cap", "Cap", attributes={"color": "green", "size": "L"}))
+    await until_found(shop, "cap", ["cap"])
+    assert await count("color:red", "size:L") == {"color:green": 1}
+
+
+async def test_products_that_are_not_for_sale_leave_the_index(shop: Any) -> None:
+    await put_products(shop, product("pot", "Teapot", categories=[NOT_FOR_SALE]))
+    await until_found(shop, "teapot", [])
+    assert NOT_FOR_SALE not in [each.value for each in (await search(shop)).categories]
 
 
 async def test_markets_hide_and_translate(shop: Any) -> None:

@@ -120,6 +120,17 @@ async def test_suspension_and_erasure_withdraw_offers(office: BackOffice) -> Non
     assert "Bob" not in str(office.store.dump())
 
 
+async def test_offer_is_not_sold_while_its_product_is_removed(office: BackOffice) -> None:
+    await offer(office, "ann", "8", 1)
+    mug = await office.call("catalog.GetProduct", product_id="mug")
+    await office.call("catalog.DeleteProduct", product_id="mug")
+    assert (await office.call("catalog.BatchGetProducts", product_ids=[ANN])).missing == [ANN]
+    assert await office.refuse("catalog.GetProduct", product_id=ANN) == "NOT_FOUND"
+    assert (await office.call("catalog.GetProduct", product_id=ANN, even_removed=True)).removed
+    await office.call("catalog.PutProduct", product=mug)
+    assert (await office.call("catalog.GetProduct", product_id=ANN)).price == usd("8")
+
+
 async def test_invalid_offers_are_rejected(office: BackOffice) -> None:
     async def refuse(product_id: str, price: Any) -> str:
         fields = {"seller_id": "bob", "product_id": product_id, "price": price}

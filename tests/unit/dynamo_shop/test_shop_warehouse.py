@@ -120,6 +120,16 @@ async def test_default_pace_packs_at_once_with_one_write(office: BackOffice) -> 
     assert refusal == "IDEMPOTENCY_MISMATCH"
 
 
+async def test_cancel_window_delays_packing_by_a_minute(office: BackOffice) -> None:
+    lines = build_lines(mug=2)
+    for id in ("kept", "cancelled"):
+        await office.call("warehouse.CreateJob", job_id=id, lines=lines, has_cancel_window=True)
+    await pass_time(office, 58)
+    await office.call("warehouse.CancelJob", job_id="cancelled")
+    await pass_time(office, 3)
+    assert [event.key for event in await office.read_events("orders")] == ["kept"]
+
+
 async def test_simulated_worker_follows_the_delay(office: BackOffice) -> None:
     office.host.flags.apply({"warehouse.pick_delay_s": 60})
     states = [(await create(office)).state]

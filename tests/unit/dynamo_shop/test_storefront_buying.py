@@ -109,8 +109,18 @@ async def test_promotion_tax_express_and_split_payment(tmp_path: Path) -> None:
         assert not (await web.call("pricing.ListPromotions")).promotions
 
 
+async def test_a_new_order_can_be_cancelled_by_default(tmp_path: Path) -> None:
+    async with running_storefront(tmp_path) as web:
+        ann = await Shopper(web).register("ann")
+        await ann.buy("mug")
+        await ann.reload_until("Payment received")
+        assert "you can cancel until about" in ann.page.text
+        assert "is cancelled" in (await ann.submit("/cancel")).text
+
+
 async def test_one_click_order_and_a_return(tmp_path: Path) -> None:
     async with running_storefront(tmp_path) as web:
+        web.shop.flags.apply({"warehouse.cancel_window_s": 0})
         sam, ann = await Shopper(web).register("sam", "staff"), await Shopper(web).register("ann")
         values = (await ann.open("/product/mug")).find_form("/cart")[1] | {"quantity": "3"}
         assert (
@@ -145,6 +155,7 @@ async def test_one_click_order_and_a_return(tmp_path: Path) -> None:
 
 async def test_open_returns_are_paged_without_gaps_or_repeats(tmp_path: Path) -> None:
     async with running_storefront(tmp_path) as web:
+        web.shop.flags.apply({"warehouse.cancel_window_s": 0})
         sam, urls = await Shopper(web).register("sam", "staff"), []
         for count in (1, 20, 1):
             await sam.buy("mug", str(count))
@@ -226,10 +237,12 @@ async def test_seller_offers_and_is_paid(tmp_path: Path) -> None:
         assert page.invalid_fields == ["product_id"]
         assert "Mug $6.00 3" in (await bob.submit("/offers", product_id="mug")).text
 
+        assert "List price $8.99" in (await bob.open("/product/mug")).text
         page = await ann.open("/product/mug")
         assert "$6.00 Only 3 left Sold by Mug World" in page.text
         assert "$8.99 from Dynamo Shop" in page.text
         await ann.buy("mug")
+        await bob.open("/seller")
         await bob.reload_until("$5.10 Pay out")
         assert "Payout" in (await bob.submit("/USD")).text
         assert "Withdraw" not in (await bob.submit("/withdraw")).text

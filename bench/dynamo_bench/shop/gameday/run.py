@@ -24,7 +24,7 @@ from dynamo_bench.shop.gameday.visitors import PURCHASE_SHARE, SCARCE_SHARE, Out
 from dynamo_bench.shop.process import ShopProcess
 from dynamo_bench.shop.stubs import Stubs
 from dynamo_bench.shop.verdicts import check_sales
-from dynamo_protos.shop import inventory_pb2, provider_pb2_grpc
+from dynamo_protos.shop import config_pb2, inventory_pb2, provider_pb2_grpc
 
 STOCK = 1_000_000
 WARM_UP_PURCHASES, WARM_UP_S = 4, 2.0
@@ -74,6 +74,11 @@ async def run(plan: GamedayPlan, directory: Path | None, log: Log) -> GamedayRes
         stack.callback(http.close)
         for work in (memory.run(), _refresh_tokens(visitors)):
             stack.callback(asyncio.create_task(work).cancel)
+
+        # Shipping and mail belong to the measured load, and the audit waits for them.
+        window = config_pb2.SetSettingRequest(name="warehouse.cancel_window_s", value="0")
+        retrier.until = time.monotonic() + AUDIT_S
+        await retrier.call(services.config.SetSetting, window)
 
         log(f"creating {plan.accounts} accounts")
         await visitors.prepare(plan.accounts)

@@ -6,7 +6,7 @@ from dynamo_protos.shop import catalog_pb2
 from dynamo_shop.domain.errors import InvalidArgument
 
 NOT_FOR_SALE = "not for sale"
-"""The category of imported fees and adjustments, which are never recommended."""
+"""The category of imported fees and adjustments, which are never searchable or recommended."""
 
 
 def check_market(field: str, market: str) -> None:

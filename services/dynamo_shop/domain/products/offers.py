@@ -8,6 +8,9 @@ import hashlib
 SELLER_ID_CHARS_MAX = 44
 """Leaves room in an id for the prefix and the hash."""
 
+OFFER_OF = "offer_of"
+"""The attribute in which an offer names its product. The id has only a hash of it."""
+
 _PREFIX = "offer:"
 
 

@@ -35,7 +35,7 @@ REASONS = {
     "DEGRADED": "This feature is paused for the moment. Try again later.",
     "EMAIL_TAKEN": "This email address already has an account. Sign in instead.",
     "EXPIRED_CARD": "Your card has expired. Try another card.",
-    "FORBIDDEN": "Your account does not have access to this page.",
+    "FORBIDDEN": "Your account does not have access to this page. For a new role, sign in again.",
     "FRAUD_BLOCKED": "We cannot accept this order.",
     "IDEMPOTENCY_MISMATCH": "This form was already sent with other details. Check the result.",
     "INDEXING": "Search is starting up. Try again in a few seconds.",

@@ -4,7 +4,9 @@ from dynamo_protos.shop import shipping_pb2, shipping_pb2_grpc, warehouse_pb2, w
 from dynamo_protos.shop.order_pb2 import Order
 from dynamo_shop.domain.errors import PeerFailed
 from dynamo_shop.domain.orders import lines_of
+from dynamo_shop.domain.settings import CANCEL_WINDOW_S, MANUAL_PICKING, PICK_DELAY_S
 from dynamo_shop.runtime.deadline import Deadline
+from dynamo_shop.runtime.flags import Flags
 from dynamo_shop.runtime.peers import Peers, call_peer, ignore_reasons
 
 
@@ -21,6 +23,8 @@ class Dispatcher:
         id, lines = order.order_id, lines_of(order)
         if self._has_warehouse:
             create = warehouse_pb2.CreateJobRequest(job_id=id, address=order.address, lines=lines)
+            # Callers that name no option, such as Online Boutique, expect prompt shipment.
+            create.has_cancel_window = bool(order.shipping_option)
             job = await call_peer(self._warehouse.CreateJob, create, deadline.left_ms())
             if job.state == warehouse_pb2.JOB_STATE_CANCELLED:
                 message = f"the pick job of order {id!r} is cancelled"
@@ -47,3 +51,11 @@ class Dispatcher:
                 job = await call_peer(self._warehouse.GetJob, request, deadline.left_ms())
                 return list(job.picks)
         return []
+
+
+def find_packing_delay_ms(flags: Flags, has_cancel_window: bool) -> int | None:
+    """Return how long after dispatch the simulated worker packs, or None if staff do."""
+    if flags.get(MANUAL_PICKING):
+        return None
+    window_s = flags.get(CANCEL_WINDOW_S) if has_cancel_window else 0
+    return int(max(flags.get(PICK_DELAY_S), window_s) * 1000)

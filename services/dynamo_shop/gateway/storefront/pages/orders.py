@@ -20,6 +20,7 @@ from dynamo_shop.gateway.routes.order import (
 from dynamo_shop.gateway.routes.shipping import TRACK
 from dynamo_shop.gateway.storefront.page import Page, build_action
 from dynamo_shop.gateway.storefront.view import View
+from dynamo_shop.runtime.clients.dispatch import find_packing_delay_ms
 from dynamo_shop.runtime.traffic import Traffic
 
 
@@ -32,12 +33,14 @@ async def show_order(view: View) -> Response:
     order, shipment = await view.run(GET_ORDER, order_id=view.params["order_id"]), None
     if order.tracking_id and order.fulfilment_state == order_pb2.FULFILMENT_STATE_SHIPPED:
         shipment = await view.optional(view.run(TRACK, tracking_id=order.tracking_id))
+    delay_ms = find_packing_delay_ms(view.visit.gateway.flags, bool(order.shipping_option))
     return await view.render(
         "account/order.html",
         order=order,
         shipment=shipment,
         refunded=as_message(refunded_total(order)),
         can_cancel=not is_shipped(order) and not is_cancelled(order),
+        cancel_by_ms=order.placed_ms + delay_ms if delay_ms else None,
         returnable=_count_returnable(order),
     )
 

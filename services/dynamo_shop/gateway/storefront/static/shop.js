@@ -97,7 +97,8 @@ function followOrder(order, delayMs = RECONNECT_MS.first) {
 
 function localizeTimes() {
   for (const time of document.querySelectorAll("time")) {
-    time.textContent = new Date(time.dateTime).toLocaleString([], { dateStyle: "medium", timeStyle: "short" });
+    const timeStyle = "seconds" in time.dataset ? "medium" : "short";
+    time.textContent = new Date(time.dateTime).toLocaleString([], { dateStyle: "medium", timeStyle });
   }
 }
 
