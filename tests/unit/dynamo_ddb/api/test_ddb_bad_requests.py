@@ -2,10 +2,12 @@
 
 import copy
 import json
+import re
 import zlib
 from collections.abc import Iterator
 from contextlib import closing
 from http.client import HTTPConnection
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -117,3 +119,6 @@ def test_metrics_count_errors_without_labels_from_the_request(connection: HTTPCo
     metrics = connection.getresponse().read().decode()
     assert 'dynamo_ddb_errors_total{operation="other",type="UnknownOperationException"}' in metrics
     assert "Invented" not in metrics
+    reference = (Path(__file__).parents[4] / "docs/reference/metrics.md").read_text()
+    served = set(re.findall(r"^# TYPE (dynamo_ddb_\w+) (?:counter|histogram)", metrics, re.M))
+    assert set(re.findall(r"^\| `(dynamo_ddb_\w+)", reference, re.M)) == served
