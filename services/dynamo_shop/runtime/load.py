@@ -1,8 +1,8 @@
 """Detect overload from event loop lag, and ration browsing so that checkout keeps its latency.
 
-The browsing rate is cut while the loop lags or a called service sheds, and grows back otherwise. A
-process that serves little traffic never sheds, because its lag has another cause. Slow browsing
-without lag points to the store or a peer, and only turns the optional features off.
+The browsing rate is cut while the loop lags, checkout is slow or a called service sheds, and grows
+back otherwise. A process that serves little traffic never sheds, because its lag has another cause.
+Slow browsing without lag points to the store or a peer, and only turns the optional features off.
 """
 
 import asyncio
@@ -10,7 +10,7 @@ from collections import deque
 from contextvars import ContextVar
 
 TICK_S = 0.1
-LAG_S = 0.025
+LAG_S = 0.010
 """Average lag that counts as overload. Lowering it sheds sooner; raising it slows checkout, which
 waits for the loop dozens of times."""
 LAG_WEIGHT = 0.3
@@ -22,6 +22,9 @@ RATE_CUT, RATE_GROWTH = 0.85, 1.05
 BURST_S = 0.5
 RECOVERY_S = 5.0
 """Time without overload before features return. Lowering it lets them flap."""
+CHECKOUT_SLOW_S = 0.2
+"""A checkout request that takes this long counts as overload: the store may be saturated while the
+loop is not. Lowering it sheds more whenever the payment provider is slow."""
 SLOW_S, SLOW_CALLS = 0.5, 20
 """This many browsing requests of at least this duration within RECOVERY_S turn features off."""
 
@@ -39,7 +42,7 @@ class LoadMonitor:
         self._rate: float | None = None
         """Browsing requests admitted per second; None if unlimited."""
         self._tokens = 0.0
-        self._is_peer_busy = False
+        self._is_congested = False
         self._slow_at_s: deque[float] = deque(maxlen=SLOW_CALLS)
         self._now_s = self._degraded_until_s = 0.0
 
@@ -64,20 +67,23 @@ class LoadMonitor:
         if elapsed_s >= SLOW_S:
             self.record_slow_call()
 
+    def record_checkout(self, elapsed_s: float) -> None:
+        self._is_congested |= elapsed_s >= CHECKOUT_SLOW_S
+
     def record_slow_call(self) -> None:
         """Record a call that was slow, or that the store throttled."""
         self._slow_at_s.append(self._now_s)
 
     def record_busy_peer(self) -> None:
         """Record that a service shed a call. Shedding it here is much cheaper."""
-        self._is_peer_busy = True
+        self._is_congested = True
 
     def tick(self, elapsed_s: float) -> None:
         """Record that a timer of TICK_S took `elapsed_s`."""
         self._now_s += elapsed_s
         self.lag_s += LAG_WEIGHT * (max(elapsed_s - TICK_S, 0) - self.lag_s)
         self._demand += LAG_WEIGHT * (self._requests / max(elapsed_s, TICK_S) - self._demand)
-        if (self.lag_s > LAG_S or self._is_peer_busy) and self._demand > RATE_MIN:
+        if (self.lag_s > LAG_S or self._is_congested) and self._demand > RATE_MIN:
             self._rate = max(RATE_MIN, min(self._rate or self._demand, self._demand) * RATE_CUT)
             self._degraded_until_s = self._now_s + RECOVERY_S
         elif self._rate is not None:
@@ -87,7 +93,7 @@ class LoadMonitor:
         if len(self._slow_at_s) == SLOW_CALLS and self._now_s - self._slow_at_s[0] <= RECOVERY_S:
             self._degraded_until_s = self._now_s + RECOVERY_S
             self._slow_at_s.clear()
-        self._requests, self._is_peer_busy = 0, False
+        self._requests, self._is_congested = 0, False
         if self._rate is not None:
             self._tokens = min(self._tokens + self._rate * elapsed_s, self._rate * BURST_S)
 

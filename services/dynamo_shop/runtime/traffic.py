@@ -60,7 +60,9 @@ class Bulkheads:
             DEGRADED.reset(degraded)
             TRAFFIC.reset(token)
             self._slots[traffic].release()
-            if traffic is not Traffic.CHECKOUT:
+            if traffic is Traffic.CHECKOUT:
+                self._load.record_checkout(clock() - started_s)
+            else:
                 self._load.record_browsing(clock() - started_s)
 
     async def _acquire(self, traffic: Traffic) -> None:

@@ -10,8 +10,8 @@ from dynamo_bench.harness.cluster import CannotMeasure
 from dynamo_bench.shop.process import ShopProcess
 from dynamo_client import connect
 
-PEAK, CAPACITY = 10, 5
-"""Multiples of the base rate: the peak, and the measured capacity."""
+PEAK, CAPACITY = 10, 9
+"""Multiples of the base rate: the peak, and the capacity measured with browsing alone."""
 FAULT_SHARE = 0.3
 """Of its phase, for a fault that lasts."""
 BROWSING_SERVICE, THROTTLED_TABLE = "recommendation", "shop_click"
