@@ -157,3 +157,12 @@ async def test_invalidation_discards_a_load_in_flight():
 
     assert await cache.get(1, load) == "stale"
     assert cache.peek(1) is None
+
+
+@pytest.mark.parametrize(("checkout_s", "is_shed"), [(0.05, False), (0.4, True)])
+def test_slow_checkouts_shed_browsing_without_loop_lag(checkout_s, is_shed):
+    load = LoadMonitor()
+    for _ in range(20):
+        load.record_checkout(checkout_s)
+        _offer(load, 1000, 0, TICK_S)
+    assert (_offer(load, 1000, 0, 1) < 500) is is_shed

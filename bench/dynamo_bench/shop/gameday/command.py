@@ -32,7 +32,7 @@ def gameday(
         typer.Option(
             min=1,
             max=10_000,
-            help="Visits per second at the base. [default: a fifth of the measured capacity]",
+            help="Visits per second at the base. [default: a ninth of the measured capacity]",
         ),
     ] = None,
     seconds: Annotated[
