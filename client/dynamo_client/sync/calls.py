@@ -1,12 +1,13 @@
 """Block the calling thread on coroutines that run on the background event loop."""
 
 import asyncio
+import threading
+from collections import deque
 from collections.abc import Awaitable, Callable, Coroutine, Generator
 from concurrent.futures import Future
 from contextlib import suppress
-from queue import Queue
 from types import coroutine
-from typing import Any, Protocol, TypeVar, cast
+from typing import Any, Generic, Protocol, TypeVar, cast
 
 from dynamo_client._requests.key_locks import HELD_LOCKS, KeyLock
 from dynamo_client._runtime.loop_thread import LoopThread, wait_for_result
@@ -72,14 +73,35 @@ def _forward_until_pause(update: Coroutine[Any, Any, Any], value: Any) -> Genera
     return awaited
 
 
+class _Mailbox(Generic[T]):
+    """A queue whose `put` never switches greenlets, so the event loop may call it.
+
+    Under gevent, `queue.Queue.put` yields when it probes its plain lock, and another client's loop
+    would then become the running one. `SimpleQueue.get` would block every greenlet.
+    """
+
+    def __init__(self) -> None:
+        self._items: deque[T] = deque()
+        self._changed = threading.Condition(threading.RLock())
+
+    def put(self, item: T) -> None:
+        with self._changed:
+            self._items.append(item)
+            self._changed.notify()
+
+    def get(self) -> T:
+        with self._changed:
+            self._changed.wait_for(lambda: self._items)
+            return self._items.popleft()
+
+
 def run_update(
     database: Caller,
     fn: Callable[[Any], Any],
     begin: Callable[[Callable[[Any], Coroutine[Any, Any, Any]]], Coroutine[Any, Any, T]],
 ) -> T:
     """Run an update whose function is called in this thread."""
-    # Not a SimpleQueue: imported before monkey-patching, that would block every greenlet.
-    callbacks: Queue[tuple[Any, asyncio.Future[Any], tuple[KeyLock, ...]] | None] = Queue()
+    callbacks: _Mailbox[tuple[Any, asyncio.Future[Any], tuple[KeyLock, ...]] | None] = _Mailbox()
     held_before = HELD_LOCKS.get()
 
     async def call_in_caller(current: Any) -> Any:

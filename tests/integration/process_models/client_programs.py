@@ -123,10 +123,21 @@ def green(library_name: str) -> None:
         threading.Thread(target=table.update, args=(key, lambda count: (count or 0) + 1))
         for table in tables * 5
     ]
+    greenlet, switched_in = import_module("greenlet"), set()
+
+    def record_switch(event: str, pair: tuple) -> None:
+        """A loop may yield only in `select`, which hides it from the other greenlets."""
+        names = [frame.f_code.co_name for frame, _ in traceback.walk_stack(pair[0].gr_frame)]
+        if pair[0].gr_frame and "_run_once" in names and "select" not in names:
+            switched_in.add(tuple(names))
+
+    greenlet.settrace(record_switch)
     for worker in workers:
         worker.start()
     for worker in workers:
         worker.join()
+    greenlet.settrace(None)
+    assert not switched_in, switched_in
     assert tables[0].get(key).value == 10
     expect(RuntimeError, asyncio.get_running_loop)
     with library.Timeout(0.01, False):  # fires only if waiting yields to the hub
