@@ -229,15 +229,18 @@ def pick_available(
 ) -> Peer | None:
     """Return the first untried peer with a link and a free slot, or None.
 
-    Suspect peers come last, as do peers that reject writes if `to_write` is set.
+    Suspect peers come after the others, and if `to_write` is set, peers that reject writes last.
     """
-    fallback = None
+    suspect = rejecting = None
     for peer in peers:
         if peer.link is not None and peer.in_flight < IN_FLIGHT_MAX and peer.node not in tried:
-            if not (peer.is_suspect(now_ms) or (to_write and peer.rejects_writes(now_ms))):
+            if to_write and peer.rejects_writes(now_ms):
+                rejecting = rejecting or peer
+            elif peer.is_suspect(now_ms):
+                suspect = suspect or peer
+            else:
                 return peer
-            fallback = fallback or peer
-    return fallback
+    return suspect or rejecting
 
 
 def describe_unreachable(peers: Sequence[Peer]) -> tuple[tuple[str, str], ...]:

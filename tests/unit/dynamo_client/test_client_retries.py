@@ -167,6 +167,8 @@ async def test_no_put_fails_while_one_node_is_full_and_the_budget_is_gone(
     await asyncio.gather(*(cart.put(f"k{number}", 1) for number in range(150)))
     refused = len(cluster["n1"].requests(PUT))
     assert refused > 1
+    for peer in router.links.peers.values():
+        peer.waiting_since_ms = 1.0  # as on a loaded machine, every node seems silent
     await asyncio.gather(*(cart.put(f"l{number}", 1) for number in range(150)))
     assert len(cluster["n1"].requests(PUT)) == refused
 
