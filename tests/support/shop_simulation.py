@@ -189,4 +189,6 @@ def _to_peer_error(error: ShopError | DynamoError) -> PeerFailed:
     """Translate an error as a gRPC round trip would."""
     reason = error.reason if isinstance(error, ShopError) else error.kind
     unknown = not isinstance(error, FailedPrecondition | InvalidArgument)
-    return PeerFailed(code_of(error).name, reason, str(error), unknown)
+    failure = PeerFailed(code_of(error).name, reason, str(error), unknown)
+    failure.field = error.field if isinstance(error, InvalidArgument) else ""
+    return failure

@@ -38,6 +38,7 @@ from dynamo_shop.checkout.saga import (
 from dynamo_shop.checkout.steps import StepExecutor
 from dynamo_shop.checkout.stuck import StuckSagas
 from dynamo_shop.domain.errors import Busy, FailedPrecondition, NotFound, ShopError
+from dynamo_shop.domain.orders import payments_of
 from dynamo_shop.runtime import tracing
 from dynamo_shop.runtime.calls import TIMEOUT_MS_MAX
 from dynamo_shop.runtime.deadline import Deadline
@@ -88,8 +89,10 @@ class Orchestrator:
         order_id = purchase.order.order_id
         if len(self._running) >= RUNNING_MAX:
             raise Busy(f"{RUNNING_MAX} purchases are in progress; retry later")
-        # An expired key's purchase would fail, and its compensation release the order's promotions.
-        if purchase.log.has_promotions and await self._steps.find_order(purchase, deadline):
+        # An expired key's purchase fails at its payment. A free one has none, and the compensation
+        # of one with promotions would release those of the earlier order.
+        needs_check = purchase.log.has_promotions or not payments_of(purchase.order)
+        if needs_check and await self._steps.find_order(purchase, deadline):
             message = "idempotency_key was used for an earlier order; use a new key"
             raise FailedPrecondition("IDEMPOTENCY_MISMATCH", message)
         await self._set_timer(order_id, deadline)

@@ -71,7 +71,11 @@ class PaymentSteps:
 
     async def authorize(self, purchase: Purchase, deadline: Deadline) -> SagaEvent:
         """Authorize the cards in order, stopping at the first that is declined or challenged."""
-        for share, token in zip(payments_of(purchase.order), purchase.card_tokens, strict=False):
+        order = purchase.order
+        if not (shares := payments_of(order)):
+            # Use up the payment id, so that a purchase that reuses the key fails at this step.
+            return await self._void([order.payment_id], order.order_id, deadline)
+        for share, token in zip(shares, purchase.card_tokens, strict=False):
             payment = await self._authorize_share(purchase, share, token, deadline)
             if payment.pending:
                 return UNANSWERED
@@ -106,10 +110,12 @@ class PaymentSteps:
 
     async def void(self, purchase: Purchase, deadline: Deadline) -> SagaEvent:
         """Void every payment that is not captured, including those that do not exist yet."""
-        for share in payments_of(purchase.order):
-            request = payment_pb2.VoidRequest(
-                payment_id=share.payment_id, request_id=f"{purchase.order.order_id}:void"
-            )
+        ids = [share.payment_id for share in payments_of(purchase.order)]
+        return await self._void(ids, purchase.order.order_id, deadline)
+
+    async def _void(self, payment_ids: list[str], order_id: str, deadline: Deadline) -> SagaEvent:
+        for id in payment_ids:
+            request = payment_pb2.VoidRequest(payment_id=id, request_id=f"{order_id}:void")
             with ignore_reasons("ILLEGAL_TRANSITION"):
                 if (await call_peer(self._payments.Void, request, deadline.left_ms())).pending:
                     return UNANSWERED

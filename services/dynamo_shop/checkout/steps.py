@@ -94,12 +94,21 @@ class StepExecutor:
         return Succeeded()
 
     async def _reserve(self, purchase: Purchase, deadline: Deadline) -> SagaEvent:
+        """The saga commits only after this step is saved, so a reservation that is committed or
+        has other lines belongs to an earlier purchase whose idempotency key has expired."""
         order = purchase.order
         request = inventory_pb2.ReserveRequest(
             reservation_id=order.order_id, lines=lines_of(order), ttl_ms=hold_ms_of(purchase)
         )
-        await call_peer(self._stock.Reserve, request, deadline.left_ms())
-        return Succeeded()
+        try:
+            reservation = await call_peer(self._stock.Reserve, request, deadline.left_ms())
+        except PeerFailed as error:
+            if error.field != "reservation_id":
+                raise
+        else:
+            if reservation.state != inventory_pb2.RESERVATION_STATE_COMMITTED:
+                return Succeeded()
+        return Refused("IDEMPOTENCY_MISMATCH")
 
     async def _redeem(self, purchase: Purchase, deadline: Deadline) -> SagaEvent:
         await call_peer(self._pricing.RedeemPromotions, _redemption(purchase), deadline.left_ms())
@@ -190,8 +199,10 @@ class StepExecutor:
 
     async def _release(self, purchase: Purchase, deadline: Deadline) -> SagaEvent:
         request = inventory_pb2.ReleaseRequest(reservation_id=purchase.order.order_id)
-        await call_peer(self._stock.Release, request, deadline.left_ms())
-        return Succeeded()
+        with ignore_reasons("COMMITTED"):
+            await call_peer(self._stock.Release, request, deadline.left_ms())
+            return Succeeded()
+        return Succeeded("the reservation belongs to an earlier purchase")
 
     async def _get_order(self, purchase: Purchase, deadline: Deadline) -> order_pb2.Order:
         request = order_pb2.GetOrderRequest(order_id=purchase.order.order_id)
