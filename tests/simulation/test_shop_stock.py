@@ -14,7 +14,12 @@ from virtual_loop import passing, run_virtually
 
 from dynamo_client import DynamoError
 from dynamo_shop.domain.errors import FailedPrecondition, ShopError
-from dynamo_shop.inventory.logic import ReservationState, Stock, build_reservation
+from dynamo_shop.inventory.logic import (
+    ReservationState,
+    Stock,
+    build_reservation,
+    extend_reservation,
+)
 from dynamo_shop.inventory.records import from_value, stock_from_value
 from dynamo_shop.inventory.reservations import Reservations
 from dynamo_shop.runtime.deadline import Deadline
@@ -84,6 +89,10 @@ class InventorySimulation:
 
         calls = [asyncio.ensure_future(self.retry(reserve, 6)) for _ in range(2)]
         await asyncio.wait(calls, return_when=asyncio.FIRST_COMPLETED)  # the other arrives late
+        if self.rng.random() < 0.3:
+            later = partial(extend_reservation, ttl_ms=TTL_MS + 30_000, now_ms=self.wall_ms())
+            extend = self.retry(lambda: self.process().extend(id, later, Deadline(1000)), 2)
+            calls.append(asyncio.ensure_future(extend))
         draw = self.rng.random()
         if draw < 0.6:
             done = await self.retry(lambda: self.process().commit(id, Deadline(1000)), 30)

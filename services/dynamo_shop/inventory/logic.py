@@ -123,6 +123,14 @@ class Stock(NamedTuple):
             raise OutOfStock
         return self._replace(holds={**self.holds, reservation_id: hold})
 
+    def with_extension(self, reservation_id: str, expires_ms: int) -> "Stock":
+        """Postpone a hold's expiry, if the hold still exists."""
+        hold = self.holds.get(reservation_id)
+        if hold is None or hold.expires_ms >= expires_ms:
+            return self
+        hold = hold._replace(expires_ms=expires_ms)
+        return self._replace(holds={**self.holds, reservation_id: hold})
+
     def without_hold(self, reservation_id: str, is_sold: bool) -> "Stock":
         """Remove a hold; if `is_sold`, count its units as shipped."""
         hold = self.holds.get(reservation_id)

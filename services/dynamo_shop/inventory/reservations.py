@@ -141,13 +141,17 @@ class Reservations:
     async def extend(
         self, id: str, change: Callable[[Reservation], Reservation], deadline: Deadline
     ) -> Reservation:
+        """Postpone the expiry of the reservation, and then that of its holds."""
 
         def apply(current: Reservation | None) -> Reservation:
             if current is None:
                 raise FailedPrecondition("RESERVATION_OVER", f"there is no reservation {id!r}")
             return change(current)
 
-        return await self._update(id, apply, deadline)
+        extended = await self._update(id, apply, deadline)
+        with after_first_write():
+            await self._extend_holds(id, extended, deadline)
+        return extended
 
     async def on_timer(self, id: str, since_ms: int) -> int | None:
         """Expire the reservation, settle its holds and eventually delete it."""
@@ -164,6 +168,8 @@ class Reservations:
             await self._finish(id, current, deadline)
         else:
             current = await self._expire(id, deadline)
+            if not current.is_over:  # an Extend may have failed halfway
+                await self._extend_holds(id, current, deadline)
         return current.expires_ms + (RETENTION_MS if current.is_over else 0)
 
     async def stocks(self, product_ids: Iterable[str], deadline: Deadline) -> list[Stock]:
@@ -174,6 +180,14 @@ class Reservations:
         self, product_id: str, change: Callable[[Stock], Stock], deadline: Deadline
     ) -> Stock:
         return await self._stocks.change(product_id, change, deadline)
+
+    async def _extend_holds(self, id: str, current: Reservation, deadline: Deadline) -> None:
+        async def extend(product_id: str) -> None:
+            await self._stocks.change(
+                product_id, lambda stock: stock.with_extension(id, current.expires_ms), deadline
+            )
+
+        await for_each([product_id for product_id, _ in current.lines], extend, STOCK_CONCURRENCY)
 
     async def _finish(self, id: str, current: Reservation, deadline: Deadline) -> None:
         """Remove the reservation from its stock records, even if nobody asked to allocate it."""

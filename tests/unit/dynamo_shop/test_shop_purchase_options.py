@@ -16,7 +16,14 @@ from shop_payment_stack import euros
 from shop_store import Fault
 from virtual_loop import passing
 
-from dynamo_protos.shop import cart_pb2, checkout_pb2, fraud_pb2, order_pb2, pricing_pb2
+from dynamo_protos.shop import (
+    cart_pb2,
+    checkout_pb2,
+    fraud_pb2,
+    inventory_pb2,
+    order_pb2,
+    pricing_pb2,
+)
 from dynamo_protos.shop.checkout_pb2 import CHECKOUT_STATE_CONFIRMED as CONFIRMED
 from dynamo_protos.shop.checkout_pb2 import CHECKOUT_STATE_REQUIRES_ACTION as CHALLENGED
 from dynamo_shop.checkout import saga
@@ -136,14 +143,87 @@ async def test_reusing_an_expired_key_keeps_the_redemption(shop: JourneyScenario
     assert reused.reason == "IDEMPOTENCY_MISMATCH"
 
 
-@in_shop
-async def test_free_order_charges_nothing(shop: JourneyScenario) -> None:
+async def offer_free_codes(shop: JourneyScenario) -> list[str]:
+    """Return the codes that together make an order free."""
     for kind, percent in (("PERCENTAGE", "100"), ("FREE_SHIPPING", "")):
         free = pricing_pb2.Promotion(
-            promotion_id=kind, name=kind, kind=f"PROMOTION_KIND_{kind}", percent=percent
+            promotion_id=kind, code=kind[:4], kind=f"PROMOTION_KIND_{kind}", percent=percent
         )
         await shop.ask("pricing", "PutPromotion", free)
-    assert (await shop.buy("ann")).order.total == euros(0)
+    return ["PERC", "FREE"]
+
+
+@pytest.mark.parametrize(
+    ("was_free", "is_free", "units", "has_reservation"),
+    [
+        (False, False, 1, True),
+        (False, False, 2, True),
+        (False, False, 1, False),
+        (False, True, 1, False),
+        (True, False, 1, False),
+    ],
+)
+@in_shop
+async def test_reusing_an_expired_key_fails_and_ends(
+    shop: JourneyScenario, was_free: bool, is_free: bool, units: int, has_reservation: bool
+) -> None:
+    """A reservation outlives its purchase by the length of its hold."""
+    codes, store = await offer_free_codes(shop), shop.shop.store
+    order = (await shop.buy("ann", promotion_codes=codes * was_free)).order
+    await passing(2)
+    for table in ("shop_saga", "shop_reservation")[: 2 - has_reservation]:
+        await store.strong(table).delete(order.order_id)  # as its expiry does
+    await shop.close_for(0)
+    add = cart_pb2.AddItemRequest(cart_id="ann", product_id="mug", quantity=units, request_id="b")
+    await shop.ask("cart", "AddItem", add)
+    reused = await shop.buy("ann", promotion_codes=codes * is_free)
+    assert reused.reason
+    if has_reservation:
+        assert reused.reason == "IDEMPOTENCY_MISMATCH"
+    assert {value[6][0] for (value,) in store.strong("shop_saga").dump().values()} <= {"failed"}
+    assert list(shop.bank.captured().values()) == ([] if was_free else [order.total])
+    assert (await count_available(shop), shop.bank.open()) == (shop.stock - 1, [])
+
+
+@in_shop
+async def test_interrupted_reuse_of_an_expired_key_ends(shop: JourneyScenario) -> None:
+    id = (await shop.buy("ann")).order_id
+    await passing(2)
+    await shop.shop.store.strong("shop_saga").delete(id)
+    await shop.close_for(0)
+    add = cart_pb2.AddItemRequest(cart_id="ann", product_id="mug", quantity=1, request_id="b")
+    await shop.ask("cart", "AddItem", add)
+    store, working = shop.shop.store, shop.shop.store.fault_hook
+
+    async def fail_once(table: str, writes: bool) -> Fault | None:
+        if table != "shop_reservation":
+            return None
+        store.fault_hook = working
+        return Fault.REFUSED
+
+    store.fault_hook = fail_once
+    assert (await shop.buy("ann")).reason == "IDEMPOTENCY_MISMATCH"
+    assert (await shop.get_saga(id)).steps[-1].name == "release"
+
+
+async def count_available(shop: JourneyScenario) -> int:
+    request = inventory_pb2.GetAvailabilityRequest(product_ids=["mug"])
+    return int((await shop.ask("inventory", "GetAvailability", request)).stocks[0].available)
+
+
+@in_shop
+async def test_confirmation_is_mailed_before_the_cancel_window_ends(shop: JourneyScenario) -> None:
+    id = (await shop.buy("ann", shipping_option="standard")).order_id
+    await passing(2)
+    assert shop.mailbox.mails == {id: 1}
+    await passing(70)
+    assert (len(shop.check()), shop.mailbox.mails) == (1, {id: 1})
+
+
+@in_shop
+async def test_free_order_charges_nothing(shop: JourneyScenario) -> None:
+    codes = await offer_free_codes(shop)
+    assert (await shop.buy("ann", promotion_codes=codes)).order.total == euros(0)
     await passing(2)
     assert (len(shop.check()), shop.bank.entries) == (1, [])
 
@@ -170,6 +250,7 @@ async def test_review_holds_stock_until_it_ends(
     pending = await shop.buy("ann", REVIEWED_UNITS)
     assert (pending.in_review, shop.bank.entries) == (True, [])
     await shop.close_for(1200)
+    assert await count_available(shop) == shop.stock - REVIEWED_UNITS
     assert (await shop.buy("bob", 3)).reason == "OUT_OF_STOCK"
     if approve is None:
         await shop.close_for(saga.REVIEW_MS / 1000)
