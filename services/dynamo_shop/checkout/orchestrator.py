@@ -43,6 +43,7 @@ from dynamo_shop.runtime import tracing
 from dynamo_shop.runtime.calls import TIMEOUT_MS_MAX
 from dynamo_shop.runtime.deadline import Deadline
 from dynamo_shop.runtime.service import ServiceHost
+from dynamo_shop.runtime.transport.retries import repeating
 from dynamo_shop.store.timers import TIMERS, DurableTimers
 
 LEASE_MS = 10_000
@@ -298,7 +299,12 @@ class Orchestrator:
                     if run.record.purchase.lease.until_ms < self._wall_ms() + STEP_TIMEOUT_MS:
                         await self._save(run, run.saga.log)  # renews the lease
                     run.show_progress()
-                    event = await self._steps.call(step, run.record.purchase, STEP_TIMEOUT_MS)
+                    call = self._steps.call(step, run.record.purchase, STEP_TIMEOUT_MS)
+                    if run.saga.log.entries[-1].attempts > 1:
+                        with repeating():
+                            event = await call
+                    else:
+                        event = await call
         return event
 
     async def _save(self, run: "_Run", log: SagaLog) -> None:

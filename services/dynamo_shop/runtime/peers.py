@@ -5,9 +5,9 @@ Services never import each other; they share only the .proto files.
 
 import asyncio
 import copy
-import random
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
+from functools import partial
 from types import TracebackType
 from typing import Any, Self, TypeVar, cast
 
@@ -17,25 +17,19 @@ import grpc.aio
 from dynamo_shop.domain.errors import PeerFailed
 from dynamo_shop.runtime.deadline import Deadline
 from dynamo_shop.runtime.failures import peer_error
+from dynamo_shop.runtime.transport.balancing import Backends, Options, is_one_instance
 from dynamo_shop.runtime.transport.channels import LocalChannel, RemoteChannel
-from dynamo_shop.runtime.transport.connection_age import build_retry_options
 from dynamo_shop.runtime.transport.local_calls import LocalHandlers
+from dynamo_shop.runtime.transport.retries import draw_pauses_ms
 from dynamo_shop.security.credentials import OPERATOR, Credentials, build_host_name
 
 Stub = TypeVar("Stub")
 Response = TypeVar("Response")
 
 RETRYABLE_CODES = ("UNAVAILABLE", "DEADLINE_EXCEEDED", "RESOURCE_EXHAUSTED", "ABORTED")
-ATTEMPT_TIMEOUT_MS, RETRY_DELAY_MS = 5_000, 100
-"""Timeout of one attempt, and the longest first pause. It doubles up to RETRY_DELAY_MS_MAX."""
-RETRY_DELAY_MS_MAX = 800
-
-_CHANNEL_OPTIONS = [
-    ("grpc.max_reconnect_backoff_ms", 1_000),
-    ("grpc.lb_policy_name", "round_robin"),
-]
-"""The backoff cap reconnects within a second after a long outage; gRPC's default grows to two
-minutes. Calls are spread over all addresses of a DNS name."""
+ATTEMPT_TIMEOUT_MS = 5_000
+THIRD_PARTIES = ("provider",)
+"""Peers that get no pings and no health checks, because their servers may forbid them."""
 
 
 class Peers:
@@ -47,7 +41,7 @@ class Peers:
         """In a secured shop, calls carry the certificate of `caller`."""
         self._caller, self._credentials = caller, Credentials.from_environment()
         self._default, self._others = default, dict(others or {})
-        self._channels: dict[tuple[str, ...], grpc.aio.Channel] = {}
+        self._channels: dict[tuple[str, ...], Backends] = {}
         self._local: frozenset[str] | None = None
         """The services at the default address, if known."""
         self._handlers: LocalHandlers | None = None
@@ -102,11 +96,11 @@ class Peers:
         address = self.address(name)
         key = (address,) if self._credentials is None else (address, name, self._caller)
         if key not in self._channels:
-            self._channels[key] = self._dial(name, address)
+            checks_health = name not in THIRD_PARTIES and not is_one_instance(address)
+            self._channels[key] = Backends(partial(self._dial, name, address), checks_health)
         return RemoteChannel(name, self._channels[key])
 
-    def _dial(self, name: str, address: str) -> grpc.aio.Channel:
-        options = [*_CHANNEL_OPTIONS, *build_retry_options()]
+    def _dial(self, name: str, address: str, options: Options) -> grpc.aio.Channel:
         if self._credentials is None:
             return grpc.aio.insecure_channel(address, options=options)
         credentials = self._credentials.build_channel_credentials(self._caller)
@@ -125,7 +119,7 @@ def missing_peers_error(names: Iterable[str]) -> PeerFailed:
 async def call_peer(
     method: Callable[..., Awaitable[Response]], request: Any, timeout_ms: float
 ) -> Response:
-    """Call another service once. Raises PeerFailed."""
+    """Call another service; only remote reads are retried. Raises PeerFailed."""
     try:
         return await method(request, timeout=timeout_ms / 1000)
     except grpc.aio.AioRpcError as error:
@@ -146,16 +140,15 @@ async def call_with_retries(
     method: Callable[..., Awaitable[Response]], request: Any, deadline: Deadline
 ) -> Response:
     """Retry transient failures until the deadline. Raises PeerFailed or Indeterminate."""
-    delay_ms = RETRY_DELAY_MS
+    pauses_ms = draw_pauses_ms()
     while True:
-        pause_ms = delay_ms * random.uniform(0.5, 1)
+        pause_ms = next(pauses_ms)
         try:
             return await call_peer(method, request, min(ATTEMPT_TIMEOUT_MS, deadline.left_ms()))
         except PeerFailed as error:
             if error.code not in RETRYABLE_CODES or deadline.is_over(pause_ms):
                 raise
         await asyncio.sleep(pause_ms / 1000)
-        delay_ms = min(2 * delay_ms, RETRY_DELAY_MS_MAX)
 
 
 class _MissingStub:

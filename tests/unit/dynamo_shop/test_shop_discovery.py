@@ -1,19 +1,25 @@
 """How a caller spreads and retries its calls over the instances of a service."""
 
 import asyncio
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, closing, suppress
 from itertools import pairwise
 
 import grpc
 import pytest
+from grpc_health.v1 import health_pb2, health_pb2_grpc
+from shop_gateway import Web
+from shop_server import running_shop
 from virtual_loop import run_virtually
 
 from dynamo_protos.shop import cart_pb2, cart_pb2_grpc
 from dynamo_shop.domain.errors import CannotServe, PeerFailed
+from dynamo_shop.gateway.visit import Gateway
 from dynamo_shop.runtime.calls import Calls
 from dynamo_shop.runtime.deadline import Deadline
+from dynamo_shop.runtime.hosting.health import HealthServicer
 from dynamo_shop.runtime.hosting.server import new_server
 from dynamo_shop.runtime.peers import Peers, call_peer, call_with_retries
+from dynamo_shop.runtime.transport import balancing
 from dynamo_shop.runtime.transport.connection_age import VARIABLE
 from dynamo_shop.runtime.transport.local_calls import build_rpc_error
 
@@ -23,6 +29,12 @@ class Backend(cart_pb2_grpc.CartServiceServicer):
         self.server, self.callers = new_server(Calls()), []
         self.address = f"127.0.0.1:{self.server.add_insecure_port('127.0.0.1:0')}"
         cart_pb2_grpc.add_CartServiceServicer_to_server(self, self.server)
+        self.health = HealthServicer()
+        health_pb2_grpc.add_HealthServicer_to_server(self.health, self.server)
+
+    async def set_serving(self, serving: bool) -> None:
+        status = health_pb2.HealthCheckResponse
+        await self.health.set("", status.SERVING if serving else status.NOT_SERVING)
 
     async def GetCart(self, request, context):
         self.callers.append(context.peer())
@@ -51,10 +63,72 @@ async def test_dead_backend_is_avoided():
         while not (living.callers and dying.callers):
             await call()
         await dying.server.stop(None)
-        await asyncio.gather(call(), call(), return_exceptions=True)  # may race with the close
         living.callers.clear()
         await asyncio.gather(*(call() for _ in range(20)))
         assert len(living.callers) == 20
+
+
+async def call_until_only(call, backends, *expected):
+    """Return once exactly the expected backends serve a run of calls."""
+    while True:
+        for each in backends:
+            each.callers.clear()
+        for _ in range(20):
+            await call()
+        if tuple(each for each in backends if each.callers) == expected:
+            return
+
+
+@pytest.mark.slow
+async def test_backend_that_is_not_serving_is_avoided_unless_all_are():
+    both = first, second = Backend(), Backend()
+    async with calling(*both) as call:
+        await call_until_only(call, both, first, second)
+        await first.set_serving(False)
+        await call_until_only(call, both, second)
+        await second.set_serving(False)
+        await call_until_only(call, both, first, second)
+        await first.set_serving(True)
+        await call_until_only(call, both, first)
+        await second.set_serving(True)
+        await call_until_only(call, both, first, second)
+
+
+async def test_watcher_gets_updates_after_another_has_left():
+    backend, request = Backend(), health_pb2.HealthCheckRequest()
+    async with calling(backend), grpc.aio.insecure_channel(backend.address) as channel:
+        stub = health_pb2_grpc.HealthStub(channel)
+        staying, leaving = stub.Watch(request), stub.Watch(request)
+        await asyncio.gather(staying.read(), leaving.read())
+        leaving.cancel()
+        for serving in (False, True, False):
+            await stub.Check(request)
+            await backend.set_serving(serving)
+            update = await staying.read()
+            assert (update.status == update.SERVING) is serving
+
+
+@pytest.mark.long
+async def test_silent_backend_is_avoided_without_failing_a_read(monkeypatch):
+    monkeypatch.setattr(balancing, "PING_MS", 1000)
+    both = living, silent = Backend(), Backend()
+    port, is_cut = silent.address.rpartition(":")[2], False
+
+    async def forward(reader, writer):
+        with suppress(OSError), closing(writer):
+            while data := await reader.read(65536):
+                writer.write(b"" if is_cut else data)
+
+    async def relay(reader, writer):
+        far_reader, far_writer = await asyncio.open_connection("127.0.0.1", port)
+        await asyncio.gather(forward(reader, far_writer), forward(far_reader, writer))
+
+    with closing(await asyncio.start_server(relay, "127.0.0.1", 0)) as proxy:
+        silent.address = f"127.0.0.1:{proxy.sockets[0].getsockname()[1]}"
+        async with calling(*both) as call:
+            await call_until_only(call, both, living, silent)
+            is_cut = True
+            await call_until_only(call, both, living)
 
 
 @pytest.mark.slow
@@ -91,3 +165,13 @@ def test_retries_back_off_with_jitter_within_the_deadline():
         assert 0.49 * longest_s < pause_s < 1.01 * longest_s
     for at_s, timeout_s in attempts:
         assert at_s + timeout_s == pytest.approx(attempts[0][0] + 4, abs=0.01)
+
+
+@pytest.mark.slow
+async def test_gateway_retries_a_read_on_another_instance():
+    async with running_shop() as stopping, running_shop() as running:
+        await stopping.server.running[0].servicer.calls.drain()
+        addresses = ",".join(f"127.0.0.1:{each.server.port}" for each in (stopping, running))
+        async with Peers(f"ipv4:{addresses}") as peers, Web(running, Gateway(peers)).guest() as web:
+            for _ in range(4):
+                await web.ok("GET", "/api/cart")

@@ -17,6 +17,7 @@ from grpc_reflection.v1alpha import reflection
 
 from dynamo_shop.domain.errors import CannotServe
 from dynamo_shop.runtime.calls import Calls
+from dynamo_shop.runtime.hosting.health import HealthServicer
 from dynamo_shop.runtime.hosting.interceptor import ParsingInterceptor
 from dynamo_shop.runtime.service import RunningService, Service, ServiceHost
 from dynamo_shop.runtime.transport.connection_age import build_age_options
@@ -117,7 +118,7 @@ async def start_server(
     """Start listening; health is NOT_SERVING until `set_serving(True)`. Raises CannotServe."""
     check_access = security.check_access if security else None
     server = new_server(service_host.calls, services, check_access)
-    health_servicer = health.aio.HealthServicer()
+    health_servicer = HealthServicer()
     address = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
     try:
         if security is None:
