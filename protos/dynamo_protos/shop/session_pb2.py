@@ -24,7 +24,7 @@ _sym_db = _symbol_database.Default()
 
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n dynamo_protos/shop/session.proto\x12\x07shop.v1\"P\n\x14\x43reateSessionRequest\x12\x0f\n\x07user_id\x18\x01 \x01(\t\x12\x0e\n\x06ttl_ms\x18\x02 \x01(\x03\x12\x17\n\x0fidempotency_key\x18\x03 \x01(\t\"\'\n\x11GetSessionRequest\x12\x12\n\nsession_id\x18\x01 \x01(\t\"B\n\x13TouchSessionRequest\x12\x12\n\nsession_id\x18\x01 \x01(\t\x12\x17\n\x0fidempotency_key\x18\x02 \x01(\t\"*\n\x14RevokeSessionRequest\x12\x12\n\nsession_id\x18\x01 \x01(\t\"<\n\x10RevokeAllRequest\x12\x0f\n\x07user_id\x18\x01 \x01(\t\x12\x17\n\x0fidempotency_key\x18\x02 \x01(\t\"\x13\n\x11RevokeAllResponse\"|\n\x07Session\x12\x12\n\nsession_id\x18\x01 \x01(\t\x12\x0f\n\x07user_id\x18\x02 \x01(\t\x12$\n\x05state\x18\x03 \x01(\x0e\x32\x15.shop.v1.SessionState\x12\x12\n\ncreated_ms\x18\x04 \x01(\x03\x12\x12\n\nexpires_ms\x18\x05 \x01(\x03*}\n\x0cSessionState\x12\x1d\n\x19SESSION_STATE_UNSPECIFIED\x10\x00\x12\x18\n\x14SESSION_STATE_ACTIVE\x10\x01\x12\x19\n\x15SESSION_STATE_EXPIRED\x10\x02\x12\x19\n\x15SESSION_STATE_REVOKED\x10\x03\x32\xb8\x02\n\x0eSessionService\x12\x39\n\x06\x43reate\x12\x1d.shop.v1.CreateSessionRequest\x1a\x10.shop.v1.Session\x12\x33\n\x03Get\x12\x1a.shop.v1.GetSessionRequest\x1a\x10.shop.v1.Session\x12\x37\n\x05Touch\x12\x1c.shop.v1.TouchSessionRequest\x1a\x10.shop.v1.Session\x12\x39\n\x06Revoke\x12\x1d.shop.v1.RevokeSessionRequest\x1a\x10.shop.v1.Session\x12\x42\n\tRevokeAll\x12\x19.shop.v1.RevokeAllRequest\x1a\x1a.shop.v1.RevokeAllResponseB.\n\x07shop.v1B\x11SessionOuterClassZ\x10\x64ynamo-kv/shopv1b\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n dynamo_protos/shop/session.proto\x12\x07shop.v1\"P\n\x14\x43reateSessionRequest\x12\x0f\n\x07user_id\x18\x01 \x01(\t\x12\x0e\n\x06ttl_ms\x18\x02 \x01(\x03\x12\x17\n\x0fidempotency_key\x18\x03 \x01(\t\"=\n\x11GetSessionRequest\x12\x12\n\nsession_id\x18\x01 \x01(\t\x12\x14\n\x0c\x61llow_cached\x18\x02 \x01(\x08\"B\n\x13TouchSessionRequest\x12\x12\n\nsession_id\x18\x01 \x01(\t\x12\x17\n\x0fidempotency_key\x18\x02 \x01(\t\"*\n\x14RevokeSessionRequest\x12\x12\n\nsession_id\x18\x01 \x01(\t\"<\n\x10RevokeAllRequest\x12\x0f\n\x07user_id\x18\x01 \x01(\t\x12\x17\n\x0fidempotency_key\x18\x02 \x01(\t\"\x13\n\x11RevokeAllResponse\"|\n\x07Session\x12\x12\n\nsession_id\x18\x01 \x01(\t\x12\x0f\n\x07user_id\x18\x02 \x01(\t\x12$\n\x05state\x18\x03 \x01(\x0e\x32\x15.shop.v1.SessionState\x12\x12\n\ncreated_ms\x18\x04 \x01(\x03\x12\x12\n\nexpires_ms\x18\x05 \x01(\x03*}\n\x0cSessionState\x12\x1d\n\x19SESSION_STATE_UNSPECIFIED\x10\x00\x12\x18\n\x14SESSION_STATE_ACTIVE\x10\x01\x12\x19\n\x15SESSION_STATE_EXPIRED\x10\x02\x12\x19\n\x15SESSION_STATE_REVOKED\x10\x03\x32\xb8\x02\n\x0eSessionService\x12\x39\n\x06\x43reate\x12\x1d.shop.v1.CreateSessionRequest\x1a\x10.shop.v1.Session\x12\x33\n\x03Get\x12\x1a.shop.v1.GetSessionRequest\x1a\x10.shop.v1.Session\x12\x37\n\x05Touch\x12\x1c.shop.v1.TouchSessionRequest\x1a\x10.shop.v1.Session\x12\x39\n\x06Revoke\x12\x1d.shop.v1.RevokeSessionRequest\x1a\x10.shop.v1.Session\x12\x42\n\tRevokeAll\x12\x19.shop.v1.RevokeAllRequest\x1a\x1a.shop.v1.RevokeAllResponseB.\n\x07shop.v1B\x11SessionOuterClassZ\x10\x64ynamo-kv/shopv1b\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -32,22 +32,22 @@ _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'dynamo_protos.shop.session_
 if not _descriptor._USE_C_DESCRIPTORS:
   _globals['DESCRIPTOR']._loaded_options = None
   _globals['DESCRIPTOR']._serialized_options = b'\n\007shop.v1B\021SessionOuterClassZ\020dynamo-kv/shopv1'
-  _globals['_SESSIONSTATE']._serialized_start=489
-  _globals['_SESSIONSTATE']._serialized_end=614
+  _globals['_SESSIONSTATE']._serialized_start=511
+  _globals['_SESSIONSTATE']._serialized_end=636
   _globals['_CREATESESSIONREQUEST']._serialized_start=45
   _globals['_CREATESESSIONREQUEST']._serialized_end=125
   _globals['_GETSESSIONREQUEST']._serialized_start=127
-  _globals['_GETSESSIONREQUEST']._serialized_end=166
-  _globals['_TOUCHSESSIONREQUEST']._serialized_start=168
-  _globals['_TOUCHSESSIONREQUEST']._serialized_end=234
-  _globals['_REVOKESESSIONREQUEST']._serialized_start=236
-  _globals['_REVOKESESSIONREQUEST']._serialized_end=278
-  _globals['_REVOKEALLREQUEST']._serialized_start=280
-  _globals['_REVOKEALLREQUEST']._serialized_end=340
-  _globals['_REVOKEALLRESPONSE']._serialized_start=342
-  _globals['_REVOKEALLRESPONSE']._serialized_end=361
-  _globals['_SESSION']._serialized_start=363
-  _globals['_SESSION']._serialized_end=487
-  _globals['_SESSIONSERVICE']._serialized_start=617
-  _globals['_SESSIONSERVICE']._serialized_end=929
+  _globals['_GETSESSIONREQUEST']._serialized_end=188
+  _globals['_TOUCHSESSIONREQUEST']._serialized_start=190
+  _globals['_TOUCHSESSIONREQUEST']._serialized_end=256
+  _globals['_REVOKESESSIONREQUEST']._serialized_start=258
+  _globals['_REVOKESESSIONREQUEST']._serialized_end=300
+  _globals['_REVOKEALLREQUEST']._serialized_start=302
+  _globals['_REVOKEALLREQUEST']._serialized_end=362
+  _globals['_REVOKEALLRESPONSE']._serialized_start=364
+  _globals['_REVOKEALLRESPONSE']._serialized_end=383
+  _globals['_SESSION']._serialized_start=385
+  _globals['_SESSION']._serialized_end=509
+  _globals['_SESSIONSERVICE']._serialized_start=639
+  _globals['_SESSIONSERVICE']._serialized_end=951
 # @@protoc_insertion_point(module_scope)

@@ -1,7 +1,8 @@
 """One caller's request: its identity, its permissions and its calls to the services.
 
 REST, GraphQL, WebSockets and pages all run declared routes through `Visit.run`, so they share one
-authorization path. Every authenticated request checks its session, so revocation is immediate.
+authorization path. Every authenticated request checks its session, and only a customer's GET or
+HEAD accepts a cached one.
 """
 
 import hashlib
@@ -221,8 +222,12 @@ class Visit:
         self.claims = _GUEST
 
     async def is_active(self, claims: Claims) -> bool:
+        is_read = self.connection.scope.get("method") in ("GET", "HEAD")
+        allow_cached = is_read and set(claims.roles) <= {"customer"}
         try:
-            session = await self.call("session.Get", session_id=claims.session_id)
+            session = await self.call(
+                "session.Get", session_id=claims.session_id, allow_cached=allow_cached
+            )
         except PeerFailed as error:
             if error.code not in PERMANENT_CODES:
                 raise

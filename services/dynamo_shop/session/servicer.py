@@ -12,6 +12,7 @@ from dynamo_shop.domain.ids import check_id
 from dynamo_shop.runtime.calls import read_rpc, write_rpc
 from dynamo_shop.runtime.deadline import Deadline
 from dynamo_shop.runtime.service import Service, ServiceHost
+from dynamo_shop.session.cache import WriteThroughCache
 from dynamo_shop.session.logic import (
     ID_BYTES,
     Session,
@@ -47,13 +48,14 @@ class SessionService(session_pb2_grpc.SessionServiceServicer):
     def __init__(self, host: ServiceHost) -> None:
         self.calls, self._wall_ms = host.calls, host.wall_ms
         self._table = host.tables.table(SESSIONS.name)
-        self._sessions = WriteCoalescer(
+        sessions = WriteCoalescer(
             self._table, lambda values: merge_sessions(map(from_value, values)), as_value
         )
-        generations = host.tables.table(GENERATIONS.name)
-        self._generations = WriteCoalescer[int](
-            generations, lambda values: max(values, default=0), int
+        generations = WriteCoalescer[int](
+            host.tables.table(GENERATIONS.name), lambda values: max(values, default=0), int
         )
+        self._sessions = WriteThroughCache(sessions, Session.merge)
+        self._generations = WriteThroughCache[int](generations, max)
         self._keys = host.tables.strong(KEYS.name)
 
     @write_rpc
@@ -67,11 +69,10 @@ class SessionService(session_pb2_grpc.SessionServiceServicer):
 
         async def write_session() -> bytes:
             generation = await self._generations.read(request.user_id, deadline.left_ms())
-            item_key, value = (
-                store_key(derive_session_id(key, salt)),
-                as_value(session._replace(generation=generation)),
-            )
-            await self._table.put(item_key, value, timeout_ms=deadline.left_ms())
+            item_key = store_key(derive_session_id(key, salt))
+            stored = session._replace(generation=generation)
+            write = self._table.put(item_key, as_value(stored), timeout_ms=deadline.left_ms())
+            await self._sessions.put(item_key, stored, write)
             return salt
 
         # Write the session before its key, so that a retry only reads and cannot revive it.
@@ -93,7 +94,10 @@ class SessionService(session_pb2_grpc.SessionServiceServicer):
     async def Get(
         self, request: session_pb2.GetSessionRequest, timeout_ms: float
     ) -> session_pb2.Session:
-        session = await self._read(request.session_id, Deadline(timeout_ms))
+        deadline = Deadline(timeout_ms)
+        session = await self._read(request.session_id, deadline, request.allow_cached)
+        if request.allow_cached and session.state(self._wall_ms()) is SessionState.EXPIRED:
+            session = await self._read(request.session_id, deadline)  # it may have been touched
         return self._to_proto(request.session_id, session)
 
     @write_rpc
@@ -139,11 +143,12 @@ class SessionService(session_pb2_grpc.SessionServiceServicer):
             )
         return session_pb2.RevokeAllResponse()
 
-    async def _read(self, session_id: str, deadline: Deadline) -> Session:
-        session = await self._sessions.read(store_key(session_id), deadline.left_ms())
-        return apply_generation(
-            session, await self._generations.read(session.user_id, deadline.left_ms())
-        )
+    async def _read(
+        self, session_id: str, deadline: Deadline, allow_cached: bool = False
+    ) -> Session:
+        session = await self._sessions.read(store_key(session_id), deadline.left_ms(), allow_cached)
+        generation = await self._generations.read(session.user_id, deadline.left_ms(), allow_cached)
+        return apply_generation(session, generation)
 
     async def _update(
         self, session_id: str, change: Callable[[Session], Session], timeout_ms: float
