@@ -33,6 +33,11 @@ async def test_secured_shop_sells_and_confines_each_service(monkeypatch):
     async with ShopProcess("--secure", "--apart", "inventory") as shop:
         facts, seeds = shop.facts, ",".join(shop.facts["seeds"])
         assert await _get_order_error(facts["shop"], "checkout") == "UNAVAILABLE"  # plaintext
+        replay = await asyncio.create_subprocess_exec(
+            *(sys.executable, "-m", "dynamo_shop", "replay", "--seeds", seeds),
+            stderr=asyncio.subprocess.PIPE,
+        )
+        assert b"--credentials DIR" in (await replay.communicate())[1]
         monkeypatch.setenv(VARIABLE, facts["credentials"])
 
         data = str(Path(facts["run"]).parent)

@@ -200,7 +200,7 @@ class UserServiceServicer(object):
 
     def SetRoles(self, request, context):
         """Replaces the roles. Removing one ends the user's sessions; a new one applies from the next
-        Login or Refresh.
+        Login or Refresh. Removing the seller role also suspends the user's seller.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

@@ -58,7 +58,7 @@ class UserServiceStub:
     DeleteCard: _grpc.UnaryUnaryMultiCallable[_user_pb2.UserCardRequest, _user_pb2.User]
     SetRoles: _grpc.UnaryUnaryMultiCallable[_user_pb2.SetRolesRequest, _user_pb2.User]
     """Replaces the roles. Removing one ends the user's sessions; a new one applies from the next
-    Login or Refresh.
+    Login or Refresh. Removing the seller role also suspends the user's seller.
     """
     ExportUser: _grpc.UnaryUnaryMultiCallable[_privacy_pb2.UserDataRequest, _privacy_pb2.UserData]
     """Returns a page of the user's data from all services."""
@@ -96,7 +96,7 @@ class UserServiceAsyncStub(UserServiceStub):
     DeleteCard: _aio.UnaryUnaryMultiCallable[_user_pb2.UserCardRequest, _user_pb2.User]  # type: ignore[assignment]
     SetRoles: _aio.UnaryUnaryMultiCallable[_user_pb2.SetRolesRequest, _user_pb2.User]  # type: ignore[assignment]
     """Replaces the roles. Removing one ends the user's sessions; a new one applies from the next
-    Login or Refresh.
+    Login or Refresh. Removing the seller role also suspends the user's seller.
     """
     ExportUser: _aio.UnaryUnaryMultiCallable[_privacy_pb2.UserDataRequest, _privacy_pb2.UserData]  # type: ignore[assignment]
     """Returns a page of the user's data from all services."""
@@ -209,7 +209,7 @@ class UserServiceServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_user_pb2.User, _abc.Awaitable[_user_pb2.User]]:
         """Replaces the roles. Removing one ends the user's sessions; a new one applies from the next
-        Login or Refresh.
+        Login or Refresh. Removing the seller role also suspends the user's seller.
         """
 
     @_abc_1.abstractmethod

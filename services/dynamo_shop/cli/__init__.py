@@ -57,13 +57,15 @@ def main(arguments: Sequence[str] | None = None) -> NoReturn:
     from dynamo_client import DynamoError, InvalidRequest
     from dynamo_shop.cli.commands import app
     from dynamo_shop.domain.errors import ShopError
+    from dynamo_shop.runtime.failures import CREDENTIALS_REMEDY
 
     try:
         app(args=arguments)
     except InvalidRequest as error:
         _exit(2, str(error))
     except (ShopError, DynamoError) as error:
-        _exit(1, str(error))
+        needs_tls = isinstance(error, DynamoError) and "requires TLS" in str(error)
+        _exit(1, f"{error}; {CREDENTIALS_REMEDY}" if needs_tls else str(error))
     except OSError as error:
         message = f"{error.filename} cannot be used: {error.strerror}"
         _exit(1, message if error.filename else str(error))

@@ -11,7 +11,7 @@ import typer
 from dynamo.terminal import escape_controls
 from dynamo_protos.shop import currency_pb2, currency_pb2_grpc, search_pb2, search_pb2_grpc
 from dynamo_shop.cli.options import Address, check_address
-from dynamo_shop.domain.errors import InvalidArgument, PeerFailed
+from dynamo_shop.domain.errors import HandshakeFailed, InvalidArgument, PeerFailed
 from dynamo_shop.domain.json_messages import to_json
 from dynamo_shop.importer.cells import parse_currency
 from dynamo_shop.importer.contents import FileContents
@@ -113,6 +113,8 @@ async def _check_currencies(peers: Peers, contents: FileContents) -> None:
         known = await call_peer(
             stub.ListCurrencies, currency_pb2.ListCurrenciesRequest(), TIMEOUT_MS
         )
+    except HandshakeFailed:
+        raise
     except PeerFailed as error:
         problem = f"no shop answers at {peers.address('currency')} ({error.code})"
         remedy = "start it with `dynamo-shop up`, or pass --address"

@@ -27,7 +27,7 @@ from dynamo_shop.demo.customer import (
     TIMEOUT_MS,
     Customer,
 )
-from dynamo_shop.domain.errors import FailedPrecondition, PeerFailed
+from dynamo_shop.domain.errors import FailedPrecondition, HandshakeFailed, PeerFailed
 from dynamo_shop.runtime.deadline import Deadline
 from dynamo_shop.runtime.peers import RETRYABLE_CODES, Peers, call_peer, call_with_retries
 from dynamo_shop.simulated.sink.mailbox import file_name
@@ -133,6 +133,8 @@ class DemoScript:
             except PeerFailed as error:
                 address = self._peers.address("catalog")
                 missing = f"no shop answers at {address}; start one with `dynamo-shop up`"
+                if isinstance(error, HandshakeFailed):
+                    missing = str(error)
                 failure = FailedPrecondition(error.reason, missing)
                 if error.code not in RETRYABLE_CODES:
                     raise failure from None

@@ -63,6 +63,10 @@ class PeerFailed(ShopError):
         self.code, self.reason, self.unknown = code, reason, unknown
 
 
+class HandshakeFailed(PeerFailed):
+    """A peer accepted the connection but not its TLS settings, or their absence."""
+
+
 class LimitExceeded(ShopError):
     """A size or count limit was reached; nothing was changed."""
 

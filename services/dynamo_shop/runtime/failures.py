@@ -6,6 +6,7 @@ Unavailable      dynamo.v1.FailureInfo: the store's replica counts and causes
 Busy and others  google.rpc.RetryInfo: the backoff
 """
 
+import re
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 
@@ -39,6 +40,7 @@ from dynamo_shop.domain.errors import (
     DeadlineExpired,
     Degraded,
     FailedPrecondition,
+    HandshakeFailed,
     Indeterminate,
     InProgress,
     InvalidArgument,
@@ -89,6 +91,13 @@ RETRY_SUFFIX = "; repeat the call to be sure"
 MESSAGE_BYTES_MAX = 1024
 OPERATION_CHARS_MAX = 4096
 """gRPC rejects trailers above 8 KiB entirely."""
+CREDENTIALS_REMEDY = "if the shop is secured, run `dynamo-shop --credentials DIR COMMAND`"
+
+_HANDSHAKE = re.compile(
+    r"last error: \w+: ipv[46]:(\S+): .*?(?:(handshake failed)|socket closed|reset by peer)",
+    re.IGNORECASE,
+)
+"""gRPC reports why it cannot connect only in the text of the status."""
 
 
 def code_of(error: Exception) -> StatusCode:
@@ -192,8 +201,20 @@ def peer_error(error: grpc.aio.AioRpcError) -> PeerFailed:
     default_outcome = "not applied" if error.code().name in PERMANENT_CODES else "unknown"
     unknown = info.metadata.get("outcome", default_outcome) == "unknown"
     reason = info.reason or error.code().name
+    if not info.reason and (problem := _explain_handshake(error.details() or "")):
+        return HandshakeFailed(error.code().name, reason, problem, unknown)
     failure = PeerFailed(error.code().name, reason, error.details() or reason, unknown)
     if bad_request.field_violations:
         failure.field = bad_request.field_violations[0].field
     failure.retry_after_ms = retry.retry_delay.ToMilliseconds()
     return failure
+
+
+def _explain_handshake(details: str) -> str | None:
+    match = _HANDSHAKE.search(details)
+    if match is None:
+        return None
+    if match[2]:
+        remedy = "give --credentials the directory of this shop, or omit it if it is not secured"
+        return f"the TLS handshake with {match[1]} failed; {remedy}"
+    return f"{match[1]} closed the connection without an answer; {CREDENTIALS_REMEDY}"

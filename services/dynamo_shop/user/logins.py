@@ -1,10 +1,11 @@
 """Logins: a session plus a family of refresh tokens, of which only the newest is valid.
 
-    refresh token   SESSION_ID.SECRET
+    refresh token   SESSION_ID.FAMILY_SECRET.SECRET
     shop_login      SHA-256 of the session id -> family
 
 An older token of a family was either stolen or used by a thief first, so presenting it revokes the
-session (RFC 9700, section 4.14).
+session (RFC 9700, section 4.14). The family's secret proves that a token was issued: the session id
+alone does not, because every access token shows it.
 """
 
 import hashlib
@@ -36,6 +37,7 @@ class _Family(NamedTuple):
     password_stamp: bytes
     """Identifies the password used, which ends a login that raced with a password change."""
     rotates: bool
+    family_secret_hash: bytes = b""
 
 
 class Logins:
@@ -54,10 +56,13 @@ class Logins:
     async def start(
         self, user_id: str, account: Account, rotates: bool, deadline: Deadline
     ) -> user_pb2.Tokens:
-        signer, secret = await self.load_signer(deadline), secrets.token_urlsafe()
+        signer, family_secret = await self.load_signer(deadline), secrets.token_urlsafe(16)
+        secret = _generate_secret(family_secret)
         request = session_pb2.CreateSessionRequest(user_id=user_id)
         session = await call_peer(self._sessions.Create, request, deadline.left_ms())
-        family = _Family(user_id, _hash(secret), _hash(account.password_hash), rotates)
+        family = _Family(
+            user_id, _hash(secret), _hash(account.password_hash), rotates, _hash(family_secret)
+        )
         key = _hash(session.session_id)
         await self._families.put(key, list(family), timeout_ms=deadline.left_ms())
         # Read again: a RevokeAll from before the session's creation does not end it.
@@ -70,7 +75,9 @@ class Logins:
         item = await self._families.get(_hash(session_id), timeout_ms=deadline.left_ms())
         if not item.found:
             raise _session_ended()
-        family = _Family(*item.value)
+        family, family_secret = _Family(*item.value), secret.partition(".")[0]
+        if not hmac.compare_digest(family.family_secret_hash, _hash(family_secret)):
+            raise _session_ended()
         if not hmac.compare_digest(family.secret_hash, _hash(secret)):
             raise await self._revoke(session_id, deadline)
         account = await self._read_account(family, session_id, deadline)
@@ -81,7 +88,7 @@ class Logins:
         except PeerFailed as error:
             raise (_session_ended() if error.code in PERMANENT_CODES else error) from None
         if family.rotates:
-            secret = secrets.token_urlsafe()
+            secret = _generate_secret(family_secret)
             try:
                 await self._families.put(
                     _hash(session_id),
@@ -126,9 +133,15 @@ class Logins:
         )
 
 
+def _generate_secret(family_secret: str) -> str:
+    return f"{family_secret}.{secrets.token_urlsafe()}"
+
+
 def _hash(text: str) -> bytes:
     return hashlib.sha256(text.encode()).digest()
 
 
 def _session_ended() -> FailedPrecondition:
-    return FailedPrecondition("SESSION_ENDED", "the session has ended; sign in again")
+    return FailedPrecondition(
+        "SESSION_ENDED", "the refresh token is invalid, or its session has ended; sign in again"
+    )

@@ -6,6 +6,8 @@ from dynamo_protos.shop import (
     currency_pb2,
     currency_pb2_grpc,
     privacy_pb2,
+    seller_pb2,
+    seller_pb2_grpc,
     user_pb2,
     user_pb2_grpc,
     vault_pb2,
@@ -14,10 +16,10 @@ from dynamo_protos.shop import (
 from dynamo_shop.domain.errors import FailedPrecondition, InvalidArgument, NotFound
 from dynamo_shop.domain.ids import check_id
 from dynamo_shop.domain.recipients import check_email
-from dynamo_shop.runtime.calls import read_rpc, write_rpc
+from dynamo_shop.runtime.calls import read_rpc, slow_write_rpc, write_rpc
 from dynamo_shop.runtime.deadline import Deadline
 from dynamo_shop.runtime.failures import after_first_write
-from dynamo_shop.runtime.peers import call_peer
+from dynamo_shop.runtime.peers import call_peer, ignore_reasons
 from dynamo_shop.runtime.service import Service, ServiceHost
 from dynamo_shop.store.timers import declare_timers
 from dynamo_shop.user import logic
@@ -37,6 +39,7 @@ class UserService(user_pb2_grpc.UserServiceServicer):
         self._logins = Logins(host, self._accounts)
         self.privacy = PrivacyRequests(host, self._accounts, self._logins)
         self._vault = host.peers.stub("vault", vault_pb2_grpc.VaultServiceStub)
+        self._sellers = host.peers.stub("seller", seller_pb2_grpc.SellerServiceStub)
         self._currencies = host.peers.stub("currency", currency_pb2_grpc.CurrencyServiceStub)
 
     @write_rpc
@@ -156,23 +159,21 @@ class UserService(user_pb2_grpc.UserServiceServicer):
             request.user_id, lambda user: logic.delete_card(user, request.card_token), timeout_ms
         )
 
-    @write_rpc
+    @slow_write_rpc
     async def SetRoles(self, request: user_pb2.SetRolesRequest, timeout_ms: float) -> user_pb2.User:
         deadline, roles = Deadline(timeout_ms), logic.parse_roles(request.roles)
         account = require_live(await self._accounts.find(request.user_id, deadline))
-        removes_role = not set(account.roles) <= set(roles)
+        removed = set(account.roles) - set(roles)
 
         def replace(user: user_pb2.User) -> None:
             user.roles[:] = map(user_pb2.Role.ValueType, roles)
 
-        # Sessions end before the change, because a retry would find no role to remove, and after
-        # it, for those that began in between.
-        if removes_role:
-            await self._logins.end_all(request.user_id, deadline)
+        # Revoke before the change, because a retry would find no role to remove, and after it,
+        # for what began in between.
+        await self._revoke_roles(request.user_id, removed, deadline)
         user = await self._accounts.update_profile(request.user_id, replace, deadline)
-        if removes_role:
-            with after_first_write():
-                await self._logins.end_all(request.user_id, deadline)
+        with after_first_write():
+            await self._revoke_roles(request.user_id, removed, deadline)
         return user
 
     @read_rpc
@@ -200,6 +201,18 @@ class UserService(user_pb2_grpc.UserServiceServicer):
         self, user_id: str, change: Callable[[user_pb2.User], None], timeout_ms: float
     ) -> user_pb2.User:
         return await self._accounts.update_profile(user_id, change, Deadline(timeout_ms))
+
+    async def _revoke_roles(self, user_id: str, roles: set[int], deadline: Deadline) -> None:
+        """End the sessions that carry the roles. Suspending a seller withdraws its offers."""
+        if roles:
+            await self._logins.end_all(user_id, deadline)
+        if user_pb2.ROLE_SELLER in roles:
+            with ignore_reasons("NOT_FOUND", "PEER_MISSING"):
+                get = seller_pb2.GetSellerRequest(seller_id=user_id)
+                await call_peer(self._sellers.GetSeller, get, deadline.left_ms())
+                suspended = seller_pb2.Seller(seller_id=user_id, suspended=True)
+                put = seller_pb2.PutSellerRequest(seller=suspended)
+                await call_peer(self._sellers.PutSeller, put, deadline.left_ms())
 
     async def _check_password(self, user_id: str, password: str, deadline: Deadline) -> str:
         """Return the stored hash if the password matches it."""

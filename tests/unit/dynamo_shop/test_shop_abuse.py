@@ -1,11 +1,14 @@
 """Requests with which a customer or another service tries to get more than it is entitled to."""
 
+import json
+from base64 import urlsafe_b64decode
 from contextlib import suppress
 from pathlib import Path
 
 import pytest
 from shop_gateway import ADDRESS, CARD, running_gateway
 
+from dynamo_protos.shop import user_pb2
 from dynamo_protos.shop.search_pb2 import SearchRequest, SearchResponse
 from dynamo_shop.domain.errors import CallerDenied
 from dynamo_shop.gateway.routes import load_routes
@@ -117,3 +120,58 @@ def test_gateway_may_call_the_rpc_of_every_route() -> None:
         stem, _, method = route.rpc.partition(".")
         if method:
             policy.check("gateway", f"/{names[route.peer or stem]}/{method}")
+
+
+@pytest.mark.slow
+async def test_access_token_cannot_end_its_session_at_refresh(tmp_path: Path) -> None:
+    async with running_gateway(tmp_path) as web:
+        ann = await web.sign_up("ann")
+        access_token = ann.headers["authorization"].split()[1]
+        session_id = json.loads(urlsafe_b64decode(access_token.split(".")[1] + "=="))["sid"]
+        for token in (access_token, session_id, f"{session_id}.guess", f"{session_id}.a.b"):
+            refused = await web.guest().post("/api/auth/refresh", json={"refresh_token": token})
+            assert refused.status_code == 401
+        await ann.ok("GET", "/api/me")
+        await ann.ok("POST", "/api/auth/refresh", refresh_token=ann.refresh_token)
+
+
+@pytest.mark.slow
+async def test_billing_country_reaches_the_fraud_rules(tmp_path: Path) -> None:
+    async with running_gateway(tmp_path) as web:
+        await web.stock("mug")
+        ann = await web.sign_up("ann")
+        token = (await ann.ok("POST", "/api/me/cards", **CARD))["card_token"]
+
+        async def is_mismatch(key: str, **billing: str) -> bool:
+            await ann.ok("POST", "/api/cart/items", product_id="mug", quantity=1)
+            terms = {"address": ADDRESS, "card_token": token, **billing}
+            bought = await ann.ok("POST", "/api/checkout", key, **terms)
+            assessment = await web.call("fraud.GetAssessment", order_id=bought["order_id"])
+            return "country-mismatch" in [reason.rule_id for reason in assessment.reasons]
+
+        await ann.ok("PUT", "/api/me/addresses/home", address=ADDRESS | {"country": "Brazil"})
+        assert await is_mismatch("default")
+        assert not await is_mismatch("same", billing_country="FR")
+        assert await is_mismatch("other", billing_country="Japan")
+        terms = {"address": ADDRESS, "card_token": token, "billing_country": "Nowhere"}
+        refused = await ann.post("/api/checkout", json=terms, headers={"idempotency-key": "k"})
+        assert refused.json()["error"]["fields"][0]["field"] == "billing_country"
+
+
+@pytest.mark.slow
+async def test_removing_the_seller_role_withdraws_the_offers(tmp_path: Path) -> None:
+    async with running_gateway(tmp_path) as web:
+        await web.stock("mug")
+        sue = await web.sign_up("sue", "seller", "member")
+        await sue.ok("PUT", "/api/seller", name="Sue")
+        price = {"currency_code": "USD", "amount": "5"}
+        offer = await sue.ok("PUT", "/api/seller/offers/mug", price=price)
+        await sue.ok("POST", "/api/seller/offers/mug/adjustments", difference=3)
+        for roles, count in (([user_pb2.ROLE_SELLER], 1), ([], 0)):
+            await web.call("user.SetRoles", user_id=sue.user_id, roles=roles)
+            assert len((await web.call("seller.ListOffers", product_id="mug")).offers) == count
+        line = {"product_id": offer["offer_id"], "quantity": 1}
+        assert (await web.guest().post("/api/cart/items", json=line)).is_client_error
+
+        without_account = await web.sign_up("tom", "seller")
+        await web.call("user.SetRoles", user_id=without_account.user_id)

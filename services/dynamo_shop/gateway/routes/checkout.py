@@ -33,6 +33,14 @@ async def _create_quote(
     return quote
 
 
+def _find_billing_country(given: str, user: user_pb2.User) -> str:
+    """Return the country that the customer named, or else that of the default address."""
+    if given:
+        return parse_country("billing_country", given)
+    countries = {each.address_id: each.address.country for each in user.addresses}
+    return countries.get(user.default_address_id, "")
+
+
 async def _describe_card(visit: Visit, field: str, token: str) -> vault_pb2.Card:
     try:
         card: vault_pb2.Card = await visit.call(
@@ -48,11 +56,12 @@ async def _describe_card(visit: Visit, field: str, token: str) -> vault_pb2.Card
 async def _place_order(
     visit: Visit, request: checkout_pb2.PlaceOrderRequest, user: user_pb2.User | None = None
 ) -> checkout_pb2.Checkout:
-    """Add the account's email and the fraud signals, which a client must not choose."""
+    """Add the account's email and the fraud signals."""
     user = user or await visit.call("user.GetUser", user_id=visit.user_id)
     assert user is not None
     request.user_id, request.email, request.member = user.user_id, user.email, _is_member(visit)
     request.ip_address, request.account_created_ms = visit.client_ip, user.created_ms
+    request.billing_country = _find_billing_country(request.billing_country, user)
     request.currency_code = request.currency_code or user.currency_code
     request.address.SetInParent()  # checkout validates only an address that is present
     _check_country(request.address)
@@ -110,7 +119,7 @@ PLACE_ORDER = Route(
     "Buy the cart. Repeat the request while `pending`, or with the answer to a challenge.",
     accept=(
         *_TERMS,
-        *("card_token", "cards", "expected_total", "quote_token"),
+        *("card_token", "cards", "billing_country", "expected_total", "quote_token"),
         *("challenge_id", "challenge_answer"),
     ),
     bind={"cart_id": CART_ID, "idempotency_key": IDEMPOTENCY_KEY},

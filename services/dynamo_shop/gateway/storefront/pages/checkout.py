@@ -31,7 +31,7 @@ from dynamo_shop.runtime.traffic import Traffic
 
 _PURCHASE_FIELDS = (
     *("key", "back", "address", "shipping", "code", "currency_code", "quote_token", "total"),
-    *("card", "second_card", "second_amount", "item_id", "quantity"),
+    *("card", "second_card", "second_amount", "billing_country", "item_id", "quantity"),
 )
 
 
@@ -130,7 +130,8 @@ async def buy_now(view: View) -> Response:
 async def _place_order(view: View, payment: dict[str, Any]) -> Any:
     terms = _read_terms(view).to_values(await view.run(GET_ME))
     texts = view.form.pick("currency_code", "quote_token", "challenge_id", "challenge_answer")
-    return await view.run(PLACE_ORDER, **terms, **texts, **payment)
+    billing_country = view.form["billing_country"]
+    return await view.run(PLACE_ORDER, **terms, **texts, **payment, billing_country=billing_country)
 
 
 async def _follow_purchase(view: View, placing: Awaitable[Any], cards: dict[str, str]) -> Response:
