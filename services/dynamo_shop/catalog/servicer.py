@@ -312,9 +312,6 @@ SERVICE = Service(
     make=CatalogService,
     register=catalog_pb2_grpc.add_CatalogServiceServicer_to_server,
     tables=(PRODUCTS, FEATURED, VARIANTS, KEYS),
-    restricted=dict.fromkeys(
-        ("PutProduct", "BatchPutProducts", "DeleteProduct"), ("gateway", "seller")
-    ),
     read_models=tuple(
         ReadModel(index, partial(_derive_index_rows, index)) for index in (FEATURED, VARIANTS)
     ),

@@ -38,7 +38,6 @@ from dynamo_shop.notification.webhooks import Webhooks
 from dynamo_shop.runtime.hosting.process import run_server
 from dynamo_shop.runtime.hosting.serve import ServeOptions, run_services
 from dynamo_shop.security.credentials import VARIABLE
-from dynamo_shop.security.declarations import ALL_SERVICES
 from dynamo_shop.services import DEFAULT_PEERS, SERVICES
 from dynamo_shop.shipping.carriers import CarrierSettings
 
@@ -201,11 +200,7 @@ def serve(
     ]
     others = {**DEFAULT_PEERS, **parse_peers(peer)}
     run_server(
-        run_services(
-            ServeOptions(
-                services, seeds, host, port, others, ready_file, metrics_port, ALL_SERVICES
-            )
-        )
+        run_services(ServeOptions(services, seeds, host, port, others, ready_file, metrics_port))
     )
 
 

@@ -31,7 +31,6 @@ from dynamo_shop.runtime.hosting.process import run_server
 from dynamo_shop.runtime.hosting.serve import ServeOptions, run_services
 from dynamo_shop.runtime.peers import Peers
 from dynamo_shop.security.credentials import connect_store
-from dynamo_shop.security.declarations import ALL_SERVICES
 from dynamo_shop.services import SHOP
 from dynamo_shop.simulated.provider.ledger import Ledger
 from dynamo_shop.simulated.provider.servicer import ProviderFaults, provider_service
@@ -63,9 +62,7 @@ def vault(
         asyncio.run(_check_no_cards(seeds, key_file))
     services = [vault_service(load_or_create_key(key_file))]
     run_server(
-        run_services(
-            ServeOptions(services, seeds, host, port, {}, ready_file, metrics_port, ALL_SERVICES)
-        )
+        run_services(ServeOptions(services, seeds, host, port, {}, ready_file, metrics_port))
     )
 
 
@@ -91,11 +88,7 @@ def provider(
         services = [provider_service(open_ledger, behaviour, random.Random(), bool(notify))]
         peers = {"payment": notify}
         run_server(
-            run_services(
-                ServeOptions(
-                    services, "", host, port, peers, ready_file, metrics_port, ALL_SERVICES
-                )
-            )
+            run_services(ServeOptions(services, "", host, port, peers, ready_file, metrics_port))
         )
 
 

@@ -76,5 +76,4 @@ SERVICE = Service(
     make=ConfigService,
     register=config_pb2_grpc.add_ConfigServiceServicer_to_server,
     tables=(CONFIG,),
-    restricted={"SetSetting": ("gateway",)},
 )

@@ -83,6 +83,5 @@ SERVICE = Service(
     grpc_names=("shop.v1.EmailService",),
     needs=(SMTP,),
     make=EmailService,
-    restricted={"SendMail": ("notification",)},
     register=email_pb2_grpc.add_EmailServiceServicer_to_server,
 )

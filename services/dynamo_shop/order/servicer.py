@@ -284,11 +284,6 @@ SERVICE = Service(
     register=order_pb2_grpc.add_OrderServiceServicer_to_server,
     uses=("events", "inventory", "payment", "shipping", "warehouse"),
     tables=(ORDERS, USER_INDEX, RETURN_INDEX, declare_timers("order")),
-    restricted={
-        "ConfirmOrder": ("checkout",),
-        "Advance": ("checkout", "payment", "shipping"),
-        **dict.fromkeys(("Cancel", "RequestReturn", "CompleteReturn"), ("gateway",)),
-    },
     work=OrderService.work,
     read_models=(
         ReadModel(USER_INDEX, _derive_index_rows),

@@ -248,10 +248,5 @@ SERVICE = Service(
     make=PaymentService,
     register=payment_pb2_grpc.add_PaymentServiceServicer_to_server,
     tables=(PAYMENTS, declare_timers("payment")),
-    restricted={
-        "Capture": ("checkout", "hipstershop"),
-        "Void": ("checkout",),
-        "Refund": ("checkout", "order"),
-    },
     work=PaymentService.work,
 )

@@ -4,7 +4,7 @@ Each `servicer.py` ends with its `SERVICE`; `dynamo_shop.services` lists them.
 """
 
 import time
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple, TypeAlias
 
@@ -54,9 +54,7 @@ class Service:
     work: Callable[[Any], Awaitable[None]] | None = None
     """The servicer's background task; runs until cancelled."""
     uses: tuple[str, ...] = ()
-    """The peers it calls if they are configured."""
-    restricted: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
-    """RPCs that only the named services may call in a secured shop."""
+    """The peers it calls if they are configured. security/grants.toml lists the RPCs of both."""
     traffic: Traffic = Traffic.CHECKOUT
     """The class of its reads when the caller names none."""
 

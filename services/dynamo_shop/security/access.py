@@ -1,41 +1,40 @@
-"""Which caller may use which RPC, derived from the services' declarations."""
+"""Which caller may use which RPC in a secured shop."""
 
-from collections.abc import Iterable
+import tomllib
+from collections.abc import Iterable, Mapping
+from functools import cache
+from importlib.resources import files
 
 from dynamo_shop.domain.errors import CallerDenied
 from dynamo_shop.runtime.service import Service
-from dynamo_shop.security.credentials import GATEWAY, OPERATOR
+from dynamo_shop.security.credentials import OPERATOR
 
-_OPEN = ("grpc.health.", "grpc.reflection.")
+_OPEN = ("/grpc.health.", "/grpc.reflection.", "/shop.v1.ConfigService/GetConfig")
 """Any holder of a certificate may call these."""
-_USER, _PRIVACY = "user", ("ExportUserData", "EraseUserData")
-"""Only the user service may call these RPCs, and it may call no others of the peers it `uses`."""
+
+
+@cache
+def load_grants() -> Mapping[str, frozenset[str]]:
+    """Map each caller to its RPCs, such as `cart.GetCart`."""
+    callers = tomllib.loads(files("dynamo_shop.security").joinpath("grants.toml").read_text())
+    return {
+        caller: frozenset(f"{peer}.{method}" for peer in peers for method in peers[peer])
+        for caller, peers in callers.items()
+    }
 
 
 class AccessPolicy:
-    """Denies by default: a service may call only the peers that it declares."""
+    """Denies every call that grants.toml does not list, except the operator's."""
 
     def __init__(self, services: Iterable[Service]) -> None:
-        services = list(services)
-        self._by_grpc_name = {name: each for each in services for name in each.grpc_names}
-        self._peers = {each.name: {*each.needs, *each.uses} for each in services}
-        self._peers |= {each.name: {*each.needs} for each in services if each.name == _USER}
+        self._names = {name: each.name for each in services for name in each.grpc_names}
+        self._grants = load_grants()
 
     def check(self, caller: str, path: str) -> None:
         """Raises CallerDenied. `path` is `/package.Service/Method`."""
-        _, grpc_name, method = path.split("/")
-        if caller == OPERATOR or grpc_name.startswith(_OPEN):
+        if caller == OPERATOR or path.startswith(_OPEN):
             return
-        service = self._by_grpc_name[grpc_name]
-        if method in _PRIVACY:
-            is_allowed = caller == _USER
-        elif method in service.restricted:
-            is_allowed = caller in service.restricted[method]
-        elif caller == GATEWAY:
-            is_allowed = service.name not in ("payment", "provider")
-        else:
-            is_allowed = service.name in ("config", *self._peers.get(caller, ()))
-        if not is_allowed:
-            raise CallerDenied(
-                f"{caller} may not call {service.name}.{method}; use another certificate"
-            )
+        _, grpc_name, method = path.split("/")
+        rpc = f"{self._names[grpc_name]}.{method}"
+        if rpc not in self._grants.get(caller, ()):
+            raise CallerDenied(f"{caller} may not call {rpc}; use another certificate")

@@ -229,10 +229,5 @@ SERVICE = Service(
     tables=(ACCOUNTS, CLAIMS, FAMILIES, ATTEMPTS, declare_timers("erasure")),
     needs=("currency", "session", "vault"),
     uses=HOLDERS,
-    restricted={
-        name: ("gateway", "notification") if name == "GetUser" else ("gateway",)
-        for name in user_pb2.DESCRIPTOR.services_by_name["UserService"].methods_by_name
-        if name != "GetConsent"
-    },
     work=UserService.work,
 )

@@ -123,5 +123,4 @@ def vault_service(key: bytes) -> Service:
         make=partial(VaultService, key),
         register=vault_pb2_grpc.add_VaultServiceServicer_to_server,
         tables=(CARDS, DATA_KEYS),
-        restricted={"GetKey": ("user",), "ShredKey": ("user",)},
     )

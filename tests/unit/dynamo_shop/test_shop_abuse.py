@@ -102,7 +102,13 @@ async def test_global_privacy_control_makes_a_search_anonymous(
         ("PaymentService/Capture", {"checkout", "hipstershop"}),
         ("CatalogService/PutProduct", {"gateway", "seller"}),
         ("CartService/ExportUserData", {"user"}),
-        ("CartService/AddItem", {"gateway", "checkout", "hipstershop"}),
+        ("CartService/AddItem", {"gateway", "hipstershop"}),
+        ("InventoryService/Adjust", {"gateway", "seller"}),
+        ("InventoryService/Commit", {"checkout"}),
+        ("InventoryService/Release", {"checkout"}),
+        ("SessionService/Create", {"user"}),
+        ("VaultService/Tokenize", {"gateway", "hipstershop"}),
+        ("ProviderService/Refund", {"payment"}),
     ],
 )
 def test_reading_from_a_peer_does_not_permit_changing_it(method: str, allowed: set[str]) -> None:

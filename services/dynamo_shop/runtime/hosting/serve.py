@@ -41,8 +41,6 @@ class ServeOptions(NamedTuple):
     """`HOST:PORT` by service name; other services are expected in this process."""
     ready_file: Path | None = None
     metrics_port: int | None = None
-    callers: Sequence[Service] = ()
-    """All services. A secured shop admits those that declare the called service as a peer."""
 
 
 async def run_services(options: ServeOptions) -> None:
@@ -105,7 +103,7 @@ async def _open_store(
         for each in services
     }
     strictest = max(services, key=_rank_consistency)
-    policy = AccessPolicy([*options.callers, *services])
+    policy = AccessPolicy(services)
     return tables[strictest.name], ServerSecurity(server_credentials, policy.check, tables)
 
 
