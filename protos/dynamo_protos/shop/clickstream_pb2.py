@@ -25,7 +25,7 @@ _sym_db = _symbol_database.Default()
 from dynamo_protos.shop import privacy_pb2 as dynamo__protos_dot_shop_dot_privacy__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n$dynamo_protos/shop/clickstream.proto\x12\x07shop.v1\x1a dynamo_protos/shop/privacy.proto\"\x82\x01\n\x05\x43lick\x12\x10\n\x08\x65vent_id\x18\x01 \x01(\t\x12 \n\x04kind\x18\x02 \x01(\x0e\x32\x12.shop.v1.ClickKind\x12\x12\n\nproduct_id\x18\x03 \x01(\t\x12\r\n\x05query\x18\x04 \x01(\t\x12\x13\n\x0b\x64uration_ms\x18\x05 \x01(\x03\x12\r\n\x05\x61t_ms\x18\x06 \x01(\x03\"\\\n\x13RecordClicksRequest\x12\x12\n\nvisitor_id\x18\x01 \x01(\t\x12\x1e\n\x06\x65vents\x18\x02 \x03(\x0b\x32\x0e.shop.v1.Click\x12\x11\n\topted_out\x18\x03 \x01(\x08\"X\n\x0c\x43lickReceipt\x12\x10\n\x08recorded\x18\x01 \x01(\x05\x12\x12\n\nduplicates\x18\x02 \x01(\x05\x12\x11\n\topted_out\x18\x03 \x01(\x05\x12\x0f\n\x07\x64ropped\x18\x04 \x01(\x05\"\'\n\x11ListClicksRequest\x12\x12\n\nvisitor_id\x18\x01 \x01(\t\"(\n\x06\x43licks\x12\x1e\n\x06\x65vents\x18\x01 \x03(\x0b\x32\x0e.shop.v1.Click*\xf1\x01\n\tClickKind\x12\x1a\n\x16\x43LICK_KIND_UNSPECIFIED\x10\x00\x12\x18\n\x14\x43LICK_KIND_PAGE_VIEW\x10\x01\x12\x1b\n\x17\x43LICK_KIND_PRODUCT_VIEW\x10\x02\x12\x14\n\x10\x43LICK_KIND_CLICK\x10\x03\x12\x15\n\x11\x43LICK_KIND_SEARCH\x10\x04\x12\x17\n\x13\x43LICK_KIND_CART_ADD\x10\x05\x12\x17\n\x13\x43LICK_KIND_PURCHASE\x10\x06\x12\x15\n\x11\x43LICK_KIND_REVIEW\x10\x07\x12\x1b\n\x17\x43LICK_KIND_TIME_ON_PAGE\x10\x08\x32\x90\x02\n\x12\x43lickstreamService\x12\x43\n\x0cRecordClicks\x12\x1c.shop.v1.RecordClicksRequest\x1a\x15.shop.v1.ClickReceipt\x12\x39\n\nListClicks\x12\x1a.shop.v1.ListClicksRequest\x1a\x0f.shop.v1.Clicks\x12=\n\x0e\x45xportUserData\x12\x18.shop.v1.UserDataRequest\x1a\x11.shop.v1.UserData\x12;\n\rEraseUserData\x12\x18.shop.v1.UserDataRequest\x1a\x10.shop.v1.ErasureB(\n\x07shop.v1B\x0b\x43lickstreamZ\x10\x64ynamo-kv/shopv1b\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n$dynamo_protos/shop/clickstream.proto\x12\x07shop.v1\x1a dynamo_protos/shop/privacy.proto\"\xa9\x01\n\x05\x43lick\x12\x10\n\x08\x65vent_id\x18\x01 \x01(\t\x12 \n\x04kind\x18\x02 \x01(\x0e\x32\x12.shop.v1.ClickKind\x12\x12\n\nproduct_id\x18\x03 \x01(\t\x12\r\n\x05query\x18\x04 \x01(\t\x12\x13\n\x0b\x64uration_ms\x18\x05 \x01(\x03\x12\r\n\x05\x61t_ms\x18\x06 \x01(\x03\x12%\n\x07results\x18\x07 \x03(\x0b\x32\x14.shop.v1.ShownResult\"3\n\x0bShownResult\x12\x12\n\nproduct_id\x18\x01 \x01(\t\x12\x10\n\x08\x66\x65\x61tures\x18\x02 \x03(\x02\"i\n\nViewCounts\x12-\n\x05views\x18\x01 \x03(\x0b\x32\x1e.shop.v1.ViewCounts.ViewsEntry\x1a,\n\nViewsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x03:\x02\x38\x01\"\\\n\x13RecordClicksRequest\x12\x12\n\nvisitor_id\x18\x01 \x01(\t\x12\x1e\n\x06\x65vents\x18\x02 \x03(\x0b\x32\x0e.shop.v1.Click\x12\x11\n\topted_out\x18\x03 \x01(\x08\"X\n\x0c\x43lickReceipt\x12\x10\n\x08recorded\x18\x01 \x01(\x05\x12\x12\n\nduplicates\x18\x02 \x01(\x05\x12\x11\n\topted_out\x18\x03 \x01(\x05\x12\x0f\n\x07\x64ropped\x18\x04 \x01(\x05\"\'\n\x11ListClicksRequest\x12\x12\n\nvisitor_id\x18\x01 \x01(\t\"(\n\x06\x43licks\x12\x1e\n\x06\x65vents\x18\x01 \x03(\x0b\x32\x0e.shop.v1.Click*\xf1\x01\n\tClickKind\x12\x1a\n\x16\x43LICK_KIND_UNSPECIFIED\x10\x00\x12\x18\n\x14\x43LICK_KIND_PAGE_VIEW\x10\x01\x12\x1b\n\x17\x43LICK_KIND_PRODUCT_VIEW\x10\x02\x12\x14\n\x10\x43LICK_KIND_CLICK\x10\x03\x12\x15\n\x11\x43LICK_KIND_SEARCH\x10\x04\x12\x17\n\x13\x43LICK_KIND_CART_ADD\x10\x05\x12\x17\n\x13\x43LICK_KIND_PURCHASE\x10\x06\x12\x15\n\x11\x43LICK_KIND_REVIEW\x10\x07\x12\x1b\n\x17\x43LICK_KIND_TIME_ON_PAGE\x10\x08\x32\x90\x02\n\x12\x43lickstreamService\x12\x43\n\x0cRecordClicks\x12\x1c.shop.v1.RecordClicksRequest\x1a\x15.shop.v1.ClickReceipt\x12\x39\n\nListClicks\x12\x1a.shop.v1.ListClicksRequest\x1a\x0f.shop.v1.Clicks\x12=\n\x0e\x45xportUserData\x12\x18.shop.v1.UserDataRequest\x1a\x11.shop.v1.UserData\x12;\n\rEraseUserData\x12\x18.shop.v1.UserDataRequest\x1a\x10.shop.v1.ErasureB(\n\x07shop.v1B\x0b\x43lickstreamZ\x10\x64ynamo-kv/shopv1b\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -33,18 +33,26 @@ _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'dynamo_protos.shop.clickstr
 if not _descriptor._USE_C_DESCRIPTORS:
   _globals['DESCRIPTOR']._loaded_options = None
   _globals['DESCRIPTOR']._serialized_options = b'\n\007shop.v1B\013ClickstreamZ\020dynamo-kv/shopv1'
-  _globals['_CLICKKIND']._serialized_start=484
-  _globals['_CLICKKIND']._serialized_end=725
+  _globals['_VIEWCOUNTS_VIEWSENTRY']._loaded_options = None
+  _globals['_VIEWCOUNTS_VIEWSENTRY']._serialized_options = b'8\001'
+  _globals['_CLICKKIND']._serialized_start=683
+  _globals['_CLICKKIND']._serialized_end=924
   _globals['_CLICK']._serialized_start=84
-  _globals['_CLICK']._serialized_end=214
-  _globals['_RECORDCLICKSREQUEST']._serialized_start=216
-  _globals['_RECORDCLICKSREQUEST']._serialized_end=308
-  _globals['_CLICKRECEIPT']._serialized_start=310
-  _globals['_CLICKRECEIPT']._serialized_end=398
-  _globals['_LISTCLICKSREQUEST']._serialized_start=400
-  _globals['_LISTCLICKSREQUEST']._serialized_end=439
-  _globals['_CLICKS']._serialized_start=441
-  _globals['_CLICKS']._serialized_end=481
-  _globals['_CLICKSTREAMSERVICE']._serialized_start=728
-  _globals['_CLICKSTREAMSERVICE']._serialized_end=1000
+  _globals['_CLICK']._serialized_end=253
+  _globals['_SHOWNRESULT']._serialized_start=255
+  _globals['_SHOWNRESULT']._serialized_end=306
+  _globals['_VIEWCOUNTS']._serialized_start=308
+  _globals['_VIEWCOUNTS']._serialized_end=413
+  _globals['_VIEWCOUNTS_VIEWSENTRY']._serialized_start=369
+  _globals['_VIEWCOUNTS_VIEWSENTRY']._serialized_end=413
+  _globals['_RECORDCLICKSREQUEST']._serialized_start=415
+  _globals['_RECORDCLICKSREQUEST']._serialized_end=507
+  _globals['_CLICKRECEIPT']._serialized_start=509
+  _globals['_CLICKRECEIPT']._serialized_end=597
+  _globals['_LISTCLICKSREQUEST']._serialized_start=599
+  _globals['_LISTCLICKSREQUEST']._serialized_end=638
+  _globals['_CLICKS']._serialized_start=640
+  _globals['_CLICKS']._serialized_end=680
+  _globals['_CLICKSTREAMSERVICE']._serialized_start=927
+  _globals['_CLICKSTREAMSERVICE']._serialized_end=1199
 # @@protoc_insertion_point(module_scope)

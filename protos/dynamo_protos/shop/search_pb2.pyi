@@ -187,6 +187,7 @@ class SearchHit(_message.Message):
     SCORE_FIELD_NUMBER: _builtins.int
     FACTORS_FIELD_NUMBER: _builtins.int
     SOLD_OUT_FIELD_NUMBER: _builtins.int
+    FEATURES_FIELD_NUMBER: _builtins.int
     score: _builtins.float
     """The sum of the factors."""
     sold_out: _builtins.bool
@@ -195,7 +196,13 @@ class SearchHit(_message.Message):
     def product(self) -> _catalog_pb2.Product: ...
     @_builtins.property
     def factors(self) -> _containers.ScalarMap[_builtins.str, _builtins.float]:
-        """Weighted contributions: relevance, sales, stock, history."""
+        """Weighted contributions: relevance, sales, stock, history, conversion."""
+
+    @_builtins.property
+    def features(self) -> _containers.RepeatedScalarFieldContainer[_builtins.float]:
+        """The unweighted factors in the order above, for the click event of this search. Set on the first
+        ten hits of a search by score that is not degraded.
+        """
 
     def __init__(
         self,
@@ -204,10 +211,11 @@ class SearchHit(_message.Message):
         score: _builtins.float = ...,
         factors: _abc.Mapping[_builtins.str, _builtins.float] | None = ...,
         sold_out: _builtins.bool = ...,
+        features: _abc.Iterable[_builtins.float] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["product", b"product"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["factors", b"factors", "product", b"product", "score", b"score", "sold_out", b"sold_out"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["factors", b"factors", "features", b"features", "product", b"product", "score", b"score", "sold_out", b"sold_out"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

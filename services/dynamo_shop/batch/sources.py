@@ -3,19 +3,24 @@
 from collections import Counter
 from collections.abc import Collection, Iterable
 
-from dynamo_protos.shop import order_pb2
+from dynamo_protos.shop import clickstream_pb2, order_pb2
 from dynamo_shop.batch import invoices
+from dynamo_shop.batch.ranking import Search, extract_searches
 from dynamo_shop.catalog.merging import resolve_product
 from dynamo_shop.catalog.messages import to_proto
 from dynamo_shop.catalog.servicer import PRODUCTS
+from dynamo_shop.clickstream.servicer import HISTORIES
 from dynamo_shop.domain.products.offers import is_offer
 from dynamo_shop.domain.purchases import Purchase
 from dynamo_shop.order.servicer import scan_orders
+from dynamo_shop.store.messages import decode_message
 from dynamo_shop.store.tables import Tables
 from dynamo_shop.user import logic as accounts
 from dynamo_shop.user.accounts import ACCOUNTS
 
 TIMEOUT_MS = 10_000
+SEARCHES_MAX = 100_000
+"""Searches read for training. Each takes about 4 KB."""
 
 
 async def read_purchases(tables: Tables) -> list[Purchase]:
@@ -41,6 +46,18 @@ async def read_opted_out(tables: Tables) -> set[str]:
         async for entry in entries
         if (account := accounts.from_value(entry.value)) and account.do_not_sell
     }
+
+
+async def read_searches(tables: Tables, excluded: Collection[str], until_ms: int) -> list[Search]:
+    """Return the searches in which a result was chosen, except those of the excluded visitors."""
+    searches: list[Search] = []
+    async for entry in tables.strong(HISTORIES.name).scan(timeout_ms=TIMEOUT_MS):
+        if len(searches) >= SEARCHES_MAX:
+            break
+        if entry.key.decode() not in excluded:
+            history = decode_message(clickstream_pb2.Clicks, entry.value).events
+            searches += extract_searches(history, until_ms)
+    return searches
 
 
 def anonymize(purchases: Iterable[Purchase], user_ids: Collection[str]) -> list[Purchase]:

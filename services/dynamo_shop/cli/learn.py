@@ -16,8 +16,10 @@ from dynamo_protos.shop.recommendation_pb2 import ModelVersion
 from dynamo_protos.shop.replenishment_pb2 import Forecast, Forecasts
 from dynamo_shop.batch import sources
 from dynamo_shop.batch.invoices import DATE, QUANTITY, read_invoices, to_unix_ms
+from dynamo_shop.batch.ranking import SEARCHES_MIN, learn_weights
 from dynamo_shop.catalog.servicer import PRODUCTS
 from dynamo_shop.cli.options import DEFAULT_SEEDS, Address, Seeds, derive_peer_addresses
+from dynamo_shop.clickstream.servicer import HISTORIES
 from dynamo_shop.domain.purchases import DAY_MS, Purchase
 from dynamo_shop.order.records import ORDERS
 from dynamo_shop.recommendation import models
@@ -26,6 +28,7 @@ from dynamo_shop.runtime.concurrency import split_batches
 from dynamo_shop.runtime.deadline import Deadline
 from dynamo_shop.runtime.peers import Peers, call_with_retries
 from dynamo_shop.runtime.service import wall_ms
+from dynamo_shop.search.signals import SIGNALS, WEIGHTS_KEY
 from dynamo_shop.security.credentials import connect_store
 from dynamo_shop.services import SHOP
 from dynamo_shop.store.tables import Tables, open_tables
@@ -45,7 +48,7 @@ def learn(
     ] = None,
     until: Annotated[
         datetime | None,
-        typer.Option(formats=["%Y-%m-%d"], help="Use only purchases before this day (UTC)."),
+        typer.Option(formats=["%Y-%m-%d"], help="Use only data from before this day (UTC)."),
     ] = None,
     evaluate: Annotated[
         bool,
@@ -57,7 +60,7 @@ def learn(
     ] = False,
     seeds: Seeds = DEFAULT_SEEDS,
 ) -> None:
-    """Train and activate a recommendation model from orders or a CSV file."""
+    """Train recommendations on orders or a CSV file, and the search ranking on clicks."""
     until_ms = to_unix_ms(until) if until else 0
     if until and until_ms <= 0:
         raise typer.BadParameter(f"--until {until:%Y-%m-%d} must be after 1970-01-01")
@@ -66,15 +69,18 @@ def learn(
         return
     purchases = read_invoices(file, [DATE] if until else []).purchases if file else None
 
-    async def run() -> ModelVersion:
+    async def run() -> tuple[ModelVersion, str]:
         async with connect_store(seeds) as database:
-            tables = await open_tables(database, [*models.TABLES, ORDERS, PRODUCTS, ACCOUNTS])
+            specs = [*models.TABLES, ORDERS, PRODUCTS, ACCOUNTS, HISTORIES, SIGNALS]
+            tables = await open_tables(database, specs)
             stored = await store_model(tables, purchases, until_ms)
+            outcome = await store_ranking_weights(tables, until_ms)
         await asyncio.sleep(models.REFRESH_S)  # until every process serves it
-        return stored
+        return stored, outcome
 
-    model = asyncio.run(run())
+    model, outcome = asyncio.run(run())
     print(f"{model.baskets:,} baskets; {model.products:,} products have recommendations")
+    typer.echo(f"search ranking: {outcome}", err=True)
 
 
 async def store_model(
@@ -88,6 +94,23 @@ async def store_model(
     texts = await sources.read_product_texts(tables)
     model = await asyncio.to_thread(train, purchases, texts, until_ms)
     return await models.ModelStore(tables).publish(model, wall_ms())
+
+
+async def store_ranking_weights(tables: Tables, until_ms: int = 0) -> str:
+    """Train the search ranking on recorded clicks, or restore the defaults; return the outcome."""
+    searches = await sources.read_searches(tables, await sources.read_opted_out(tables), until_ms)
+    learned = await asyncio.to_thread(learn_weights, searches)
+    weights = learned.weights._asdict() if learned else {}
+    table = tables.table(SIGNALS.name)
+    await table.update(WEIGHTS_KEY, lambda _: weights, timeout_ms=TIMEOUT_MS)
+    found = f"{len(searches):,} searches with a click"
+    if len(searches) < SEARCHES_MIN:
+        return f"default weights; {found}, and training needs {SEARCHES_MIN}"
+    if learned is None:
+        return f"default weights; {found} gave no better ones"
+    listed = ", ".join(f"{name} {weight:.2f}" for name, weight in weights.items())
+    losses = f"{learned.loss:.3f}, against {learned.default_loss:.3f} with the defaults"
+    return f"{listed}; {found}; held-out log loss {losses}"
 
 
 def forecast(

@@ -10,7 +10,14 @@ from typing import Any
 from dynamo_protos.shop import clickstream_pb2, clickstream_pb2_grpc, privacy_pb2
 from dynamo_protos.shop.clickstream_pb2 import Click, ClickReceipt, Clicks
 from dynamo_protos.shop.events_pb2 import Event
-from dynamo_shop.clickstream.logic import RETENTION_DAYS, check_clicks, select_new, trim
+from dynamo_shop.clickstream.logic import (
+    RETENTION_DAYS,
+    check_clicks,
+    select_new,
+    select_viewed,
+    trim,
+)
+from dynamo_shop.clickstream.views import ViewCounter
 from dynamo_shop.domain.ids import check_id
 from dynamo_shop.domain.json_messages import build_user_record, get_enum_names
 from dynamo_shop.domain.settings import Feature
@@ -29,6 +36,7 @@ class ClickstreamService(clickstream_pb2_grpc.ClickstreamServiceServicer):
     def __init__(self, host: ServiceHost) -> None:
         self.calls, self._host = host.calls, host
         self._histories = host.tables.strong(HISTORIES.name)
+        self.views = ViewCounter(host.peers)
 
     @write_rpc
     async def RecordClicks(
@@ -45,11 +53,13 @@ class ClickstreamService(clickstream_pb2_grpc.ClickstreamServiceServicer):
         for click in request.events:
             click.at_ms = now_ms
         new = select_new(await self._read(visitor_id, deadline), request.events)
-        receipt = ClickReceipt(duplicates=sent)
+        receipt, viewed = ClickReceipt(duplicates=sent), set[str]()
 
         def prepend(value: Any) -> list[Any]:
+            nonlocal viewed
             history = decode_message(Clicks, value).events
             added = select_new(history, new)
+            viewed = select_viewed(history, added, now_ms)
             receipt.recorded, receipt.duplicates = len(added), sent - len(added)
             return encode_message(Clicks(events=trim([*reversed(added), *history], now_ms)))
 
@@ -57,6 +67,7 @@ class ClickstreamService(clickstream_pb2_grpc.ClickstreamServiceServicer):
             events = [_build_event(visitor_id, click) for click in new]
             await publish(host.peers, CLICKS, events, deadline.left_ms())
             await self._histories.update(visitor_id, prepend, timeout_ms=deadline.left_ms())
+            self.views.add(viewed)
         return receipt
 
     @read_rpc
@@ -88,11 +99,12 @@ class ClickstreamService(clickstream_pb2_grpc.ClickstreamServiceServicer):
 
 
 def _build_event(visitor_id: str, click: Click) -> Event:
-    """Leave out the query, because the event log cannot erase one user's text."""
+    """Leave out the query and its results, because the event log cannot erase one user's data."""
     kind = get_enum_names(clickstream_pb2.ClickKind.DESCRIPTOR)[click.kind]
     payload = Click()
     payload.CopyFrom(click)
     payload.query = ""
+    del payload.results[:]
     return build_event(f"click.{kind}", visitor_id, payload, f"{visitor_id}/{click.event_id}")
 
 
@@ -103,4 +115,5 @@ SERVICE = Service(
     register=clickstream_pb2_grpc.add_ClickstreamServiceServicer_to_server,
     tables=(HISTORIES,),
     uses=("events", "user"),
+    work=lambda servicer: servicer.views.run(),
 )

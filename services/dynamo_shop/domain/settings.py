@@ -97,6 +97,9 @@ class Feature(Enum):
     CLICK_EVENTS = declare("feature.click_events", True, "Record page views and clicks.")
 
 
+LEARNED_RANKING = declare(
+    "search.learned_ranking", True, "Use the weights from `dynamo-shop learn`. Off: the defaults."
+)
 CARRIER_PACE_S = declare(
     "shipping.carrier_pace_s",
     20.0,

@@ -27,6 +27,8 @@ ORDERS = "orders"
 """The topic of everything that happens to an order. The key is the order id."""
 CLICKS = "clicks"
 """The topic of click events and experiment exposures. The key is the visitor id."""
+VIEWS = "views"
+"""The topic of batched product view counts."""
 
 PACE_S = 0.5
 """Default pause after a batch. Raising it makes batches larger and cheaper, but later."""

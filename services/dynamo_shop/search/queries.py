@@ -3,7 +3,8 @@
 Queries are built from analyzed words. A user's text never reaches tantivy's query parser.
 """
 
-from collections.abc import Iterator, Sequence
+from array import array
+from collections.abc import Iterable, Iterator, Sequence
 from difflib import SequenceMatcher
 from typing import Any, NamedTuple
 
@@ -11,13 +12,14 @@ import tantivy
 from tantivy import Occur, Query
 
 from dynamo_protos.shop import catalog_pb2, search_pb2
-from dynamo_shop.search.ranking import Candidate
+from dynamo_shop.search.ranking import Candidates
 from dynamo_shop.search.schema import (
     ANALYZERS,
     BOOSTS,
     FACETS,
     KEYS,
     collect_texts,
+    hash_key,
     split_words,
 )
 
@@ -48,7 +50,8 @@ class Criteria(NamedTuple):
 
 
 class Matches(NamedTuple):
-    candidates: list[Candidate]
+    candidates: Candidates
+    """A best seller may occur twice."""
     summary: search_pb2.SearchResponse
     """The total, the facets and the corrected query."""
 
@@ -69,6 +72,9 @@ class IndexReader:
 
     def find_product(self, key: int) -> catalog_pb2.Product | None:
         return next(self._load(self._term("key", key), 1), None)
+
+    def select_indexed(self, product_ids: Iterable[str]) -> list[str]:
+        return [id for id in product_ids if self._has_match(self._term("key", hash_key(id)))]
 
     def list_products(self) -> Iterator[catalog_pb2.Product]:
         return self._load(Query.all_query(), len(self) or 1)
@@ -99,9 +105,10 @@ class IndexReader:
         for group in _group_filters(criteria):
             self._count_alternatives(self._restrict(text, criteria, ignore=group), group, summary)
         addresses = [address for _, address in hits]
-        columns = (self._searcher.fast_field_values(name, addresses) for name in (*KEYS, "price"))
-        rows = zip(*columns, [score for score, _ in hits], strict=True)
-        return Matches(list({row[0]: Candidate._make(row) for row in rows}.values()), summary)
+        read: Any = self._searcher.fast_field_values
+        columns: list[Any] = [array("q", read(name, addresses)) for name in KEYS]
+        columns += [array("d", read("price", addresses)), array("d", [score for score, _ in hits])]
+        return Matches(Candidates(*columns), summary)
 
     def suggest(self, words: Sequence[str]) -> list[str]:
         """Complete the last word with words of the products that match the others."""

@@ -4,16 +4,24 @@ relevance   BM25, relative to the best match
 sales       recent orders, saturating
 stock       0 if sold out, else 1
 history     1 for a product that the user has bought, less for its category or brand
+conversion  recent orders per view, smoothed; one half for a product without either
+
+Matches and rankings are arrays by column. They are cached, and an object per match would lengthen
+every garbage collection of the process.
 """
 
+from array import array
 from collections.abc import Mapping, Sequence, Set
 from typing import NamedTuple
 
 from dynamo_protos.shop import search_pb2
 
-SALES_HALF_LIFE_MS = 7 * 86_400_000
+HALF_LIFE_MS = 7 * 86_400_000
+"""Of orders and views."""
 SALES_MIDPOINT = 5.0
 """The recent orders at which the sales factor is one half."""
+PRIOR_RATE, PRIOR_VIEWS = 0.03, 50.0
+"""Each product starts with this many views at this rate. More views make the factor steadier."""
 
 
 class Factors(NamedTuple):
@@ -21,34 +29,36 @@ class Factors(NamedTuple):
     sales: float
     stock: float
     history: float
+    conversion: float
 
 
-WEIGHTS = Factors(relevance=1.0, sales=0.3, stock=0.4, history=0.2)
+WEIGHTS = Factors(relevance=1.0, sales=0.3, stock=0.4, history=0.2, conversion=0.2)
+"""They apply until `dynamo-shop learn` finds better ones."""
 
 
-class Candidate(NamedTuple):
-    """A match, identified by hashes (schema.KEYS)."""
+class Candidates(NamedTuple):
+    """The matches of a search, identified by hashes (schema.KEYS)."""
 
-    key: int
-    group_key: int
-    brand_key: int
-    category_key: int
-    price: float
-    bm25: float
+    keys: Sequence[int]
+    group_keys: Sequence[int]
+    brand_keys: Sequence[int]
+    category_keys: Sequence[int]
+    prices: Sequence[float]
+    bm25: Sequence[float]
 
 
-class Sales(NamedTuple):
-    """An exponentially decaying count of orders."""
+class RecentCount(NamedTuple):
+    """An exponentially decaying count."""
 
-    orders: float = 0.0
+    amount: float = 0.0
     at_ms: int = 0
 
     def count_at(self, now_ms: int) -> float:
-        return float(self.orders * 0.5 ** (max(now_ms - self.at_ms, 0) / SALES_HALF_LIFE_MS))
+        return float(self.amount * 0.5 ** (max(now_ms - self.at_ms, 0) / HALF_LIFE_MS))
 
-    def add_order(self, placed_ms: int) -> "Sales":
-        at_ms = max(self.at_ms, placed_ms)
-        return Sales(self.count_at(at_ms) + Sales(1.0, placed_ms).count_at(at_ms), at_ms)
+    def add(self, other: "RecentCount") -> "RecentCount":
+        at_ms = max(self.at_ms, other.at_ms)
+        return RecentCount(self.count_at(at_ms) + other.count_at(at_ms), at_ms)
 
 
 class History(NamedTuple):
@@ -58,59 +68,86 @@ class History(NamedTuple):
     brands: Set[int] = frozenset()
     categories: Set[int] = frozenset()
 
-    def measure_affinity(self, candidate: Candidate) -> float:
-        if candidate.group_key in self.groups:
+    def measure_affinity(self, group: int, brand: int, category: int) -> float:
+        if group in self.groups:
             return 1.0
-        return 0.5 * (candidate.category_key in self.categories) + 0.3 * (
-            candidate.brand_key in self.brands
-        )
+        return 0.5 * (category in self.categories) + 0.3 * (brand in self.brands)
 
 
 class Signals(NamedTuple):
-    sales: Mapping[int, Sales]
+    sales: Mapping[int, RecentCount]
+    views: Mapping[int, RecentCount]
     sold_out: Set[int]
     history: History
     now_ms: int
+    weights: Factors = WEIGHTS
 
 
-class RankedMatch(NamedTuple):
-    key: int
-    factors: Factors
-    """Already weighted."""
+class Ranking(NamedTuple):
+    keys: Sequence[int]
+    """Best first."""
+    rows: Sequence[int]
+    """Each key's index in the columns."""
+    columns: Sequence[Sequence[float]]
+    """The unweighted factors."""
+    weights: Factors
+    is_degraded: bool
+
+    def get_features(self, position: int) -> Factors:
+        return Factors(*(column[self.rows[position]] for column in self.columns))
+
+    def weigh(self, position: int) -> Factors:
+        pairs = zip(self.weights, self.get_features(position), strict=True)
+        return Factors(*(weight * feature for weight, feature in pairs))
 
 
 def rank(
-    candidates: Sequence[Candidate], signals: Signals | None, sort: search_pb2.SearchSort.ValueType
-) -> list[RankedMatch]:
+    candidates: Candidates, signals: Signals | None, sort: search_pb2.SearchSort.ValueType
+) -> Ranking:
     """Order the matches and keep the first of each variant group. No signals means BM25 alone."""
-    best = max((each.bm25 for each in candidates), default=0.0) or 1.0
-    rows = []
-    for each in candidates:
-        relevance = WEIGHTS.relevance * each.bm25 / best
-        factors = _weigh(each, relevance, signals) if signals else Factors(relevance, 0, 0, 0)
-        match sort:
-            case search_pb2.SEARCH_SORT_PRICE_ASCENDING:
-                first = each.price
-            case search_pb2.SEARCH_SORT_PRICE_DESCENDING:
-                first = -each.price
-            case search_pb2.SEARCH_SORT_BEST_SELLING:
-                first = -factors.sales
-            case _:
-                first = 0.0
-        rows.append((first, -sum(factors), each.key, each.group_key, factors))
-    groups: dict[int, RankedMatch] = {}
-    for _, _, key, group_key, factors in sorted(rows):
-        if group_key not in groups:
-            groups[group_key] = RankedMatch(key, factors)
-    return list(groups.values())
-
-
-def _weigh(candidate: Candidate, relevance: float, signals: Signals) -> Factors:
-    sales = signals.sales.get(candidate.key)
-    orders = sales.count_at(signals.now_ms) if sales else 0.0
-    return Factors(
-        relevance,
-        WEIGHTS.sales * orders / (orders + SALES_MIDPOINT),
-        WEIGHTS.stock * (candidate.key not in signals.sold_out),
-        WEIGHTS.history * signals.history.measure_affinity(candidate),
+    keys, weights = candidates.keys, signals.weights if signals else WEIGHTS
+    best = max(candidates.bm25, default=0.0) or 1.0
+    columns = [[each / best for each in candidates.bm25]]
+    columns += _measure(candidates, signals) if signals else [[0.0] * len(keys)] * 4
+    scores = [0.0] * len(keys)
+    for weight, column in zip(weights, columns, strict=True):
+        scores = [score + weight * each for score, each in zip(scores, column, strict=True)]
+    rows = sorted(range(len(keys)), key=keys.__getitem__)  # the sorts are stable
+    rows.sort(key=scores.__getitem__, reverse=True)
+    if sort == search_pb2.SEARCH_SORT_BEST_SELLING:
+        rows.sort(key=columns[Factors._fields.index("sales")].__getitem__, reverse=True)
+    elif sort:
+        is_descending = sort == search_pb2.SEARCH_SORT_PRICE_DESCENDING
+        rows.sort(key=candidates.prices.__getitem__, reverse=is_descending)
+    firsts: dict[int, int] = {}
+    for row in rows:
+        firsts.setdefault(candidates.group_keys[row], row)
+    return Ranking(
+        array("q", [keys[row] for row in firsts.values()]),
+        array("i", firsts.values()),
+        [array("d", column) for column in columns],
+        weights,
+        is_degraded=signals is None,
     )
+
+
+def _measure(candidates: Candidates, signals: Signals) -> list[list[float]]:
+    """Return the columns of the factors after relevance."""
+    keys, history = candidates.keys, signals.history
+    orders, views = (
+        [counts[key].count_at(signals.now_ms) if key in counts else 0.0 for key in keys]
+        for counts in (signals.sales, signals.views)
+    )
+    kinds = candidates.group_keys, candidates.brand_keys, candidates.category_keys
+    return [
+        [each / (each + SALES_MIDPOINT) for each in orders],
+        [0.0 if key in signals.sold_out else 1.0 for key in keys],
+        list(map(history.measure_affinity, *kinds)) if any(history) else [0.0] * len(keys),
+        list(map(_measure_conversion, orders, views)),
+    ]
+
+
+def _measure_conversion(orders: float, views: float) -> float:
+    """An order implies a view, although the views of customers who opt out are not counted."""
+    rate = (orders + PRIOR_RATE * PRIOR_VIEWS) / (max(views, orders) + PRIOR_VIEWS)
+    return rate / (rate + PRIOR_RATE)

@@ -11,7 +11,7 @@ import asyncio
 import hashlib
 import re
 import secrets
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
@@ -23,6 +23,7 @@ from dynamo_shop.domain.errors import InvalidArgument, PeerFailed, ShopError
 from dynamo_shop.domain.ids import check_id
 from dynamo_shop.domain.money import from_message
 from dynamo_shop.domain.products.listings import apply_listing, parse_market
+from dynamo_shop.domain.products.results import RESULTS_SHOWN_MAX
 from dynamo_shop.domain.settings import Feature
 from dynamo_shop.runtime.cache import Cache
 from dynamo_shop.runtime.calls import read_rpc, write_rpc
@@ -32,7 +33,7 @@ from dynamo_shop.runtime.traffic import Traffic
 from dynamo_shop.search.indexer import RETRY_DELAY_S, Indexer
 from dynamo_shop.search.prices import PriceScale
 from dynamo_shop.search.queries import RESULTS_MAX, Criteria, IndexReader, Matches
-from dynamo_shop.search.ranking import RankedMatch, rank
+from dynamo_shop.search.ranking import Ranking, rank
 from dynamo_shop.search.schema import FACETS, split_words
 from dynamo_shop.search.signals import SIGNALS, SignalStore
 from dynamo_shop.store.paging import parse_limit
@@ -42,15 +43,10 @@ QUERY_WORDS_MAX = 12
 FILTER_VALUES_MAX = 50
 PAGE_DEFAULT, PAGE_MAX = 24, 50
 CACHED_SEARCHES_MAX = 200
-"""For matches and rankings each. Raising it costs up to 500 KB per search."""
+"""For matches and rankings each. Raising it costs up to 60 KB per search."""
 CACHE_TTL_S = 600.0
 
 _TOKEN = re.compile(r"([0-9a-f]{8})-([0-9a-f]{16})-([0-9]{1,4})-([0-9a-f]{1,16})")
-
-
-class _Ranking(NamedTuple):
-    hits: list[RankedMatch]
-    is_degraded: bool
 
 
 class _Position(NamedTuple):
@@ -58,8 +54,8 @@ class _Position(NamedTuple):
     offset: int = 0
     last_key: int = 0
 
-    def find_start(self, hits: list[RankedMatch]) -> int:
-        found = (at + 1 for at, hit in enumerate(hits) if hit.key == self.last_key)
+    def find_start(self, keys: Sequence[int]) -> int:
+        found = (at + 1 for at, key in enumerate(keys) if key == self.last_key)
         return next(found, self.offset) if self.offset else 0
 
 
@@ -70,14 +66,18 @@ class SearchService(search_pb2_grpc.SearchServiceServicer):
         self._indexer = Indexer(host.peers, self._prices, index_directory)
         self._cached_reader: IndexReader | None = None
         self._matches = Cache[Criteria, Matches](CACHED_SEARCHES_MAX, CACHE_TTL_S)
-        self._rankings = Cache[tuple[str, str, str], _Ranking](CACHED_SEARCHES_MAX, CACHE_TTL_S)
+        self._rankings = Cache[tuple[str, str, str], Ranking](CACHED_SEARCHES_MAX, CACHE_TTL_S)
 
     async def follow_sources(self) -> None:
         signals = self._signals
         loops = (signals.mirror_table, signals.consume_orders, signals.consume_stock)
         async with asyncio.TaskGroup() as tasks:
-            for loop in (self._indexer.run, *loops):
+            for loop in (self._indexer.run, self._consume_views, *loops):
                 tasks.create_task(_restart_on_error(loop))
+
+    async def _consume_views(self) -> None:
+        if self._indexer.reader is not None:  # otherwise the restart tries again
+            await self._signals.consume_views(self._get_reader)
 
     @read_rpc
     async def Search(
@@ -100,16 +100,17 @@ class SearchService(search_pb2_grpc.SearchServiceServicer):
             signals = await self._signals.collect(request.user_id, reader)
             if signals is None and criteria.sort:  # an explicit order does not need the history
                 signals = await self._signals.collect("", reader)
-            hits = rank(matches.candidates, signals, criteria.sort)[:RESULTS_MAX]
-            ranking = _Ranking(hits, is_degraded=signals is None)
+            ranking = rank(matches.candidates, signals, criteria.sort)
         response = search_pb2.SearchResponse(degraded=ranking.is_degraded)
         response.MergeFrom(matches.summary)
-        start = position.find_start(ranking.hits)
-        page = ranking.hits[start : start + limit]
-        response.hits.extend(filter(None, [self._render(reader, hit, criteria) for hit in page]))
-        if start + limit < len(ranking.hits):
+        keys = ranking.keys[:RESULTS_MAX]
+        start = position.find_start(keys)
+        for at in range(start, min(start + limit, len(keys))):
+            if hit := self._render(reader, ranking, at, criteria):
+                response.hits.append(hit)
+        if start + limit < len(keys):
             self._rankings.put(ranking_key, ranking)
-            end = f"{start + limit}-{page[-1].key:x}"
+            end = f"{start + limit}-{keys[start + limit - 1]:x}"
             response.next_page_token = f"{fingerprint}-{position.ranking_id}-{end}"
         return response
 
@@ -170,17 +171,20 @@ class SearchService(search_pb2_grpc.SearchServiceServicer):
         return Criteria(None if is_browsing else words, filters, low, high, market, request.sort)
 
     def _render(
-        self, reader: IndexReader, hit: RankedMatch, criteria: Criteria
+        self, reader: IndexReader, ranking: Ranking, at: int, criteria: Criteria
     ) -> search_pb2.SearchHit | None:
         """Return None for a product that was removed after the first page."""
-        product = reader.find_product(hit.key)
+        key, factors = ranking.keys[at], ranking.weigh(at)
+        product = reader.find_product(key)
         if product is None or (product := apply_listing(product, criteria.market)).removed:
             return None
+        is_for_training = at < RESULTS_SHOWN_MAX and not (criteria.sort or ranking.is_degraded)
         return search_pb2.SearchHit(
             product=product,
-            score=sum(hit.factors),
-            factors=hit.factors._asdict(),
-            sold_out=hit.key in self._signals.sold_out,
+            score=sum(factors),
+            factors=factors._asdict(),
+            sold_out=key in self._signals.sold_out,
+            features=ranking.get_features(at) if is_for_training else (),
         )
 
 

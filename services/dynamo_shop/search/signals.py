@@ -1,10 +1,12 @@
-"""The read models of the ranking: sales and stock from events, history from the user's orders.
+"""The read models of the ranking: counts and stock from events, history from the user's orders.
 
     shop_search_signal   product id, "sales"  -> [event offset, decayed orders, time]
+                         product id, "views"  -> [event offset, decayed views, time]
                          product id, "stock"  -> [stock version, is sold out]
+                         WEIGHTS_KEY          -> learned weight by factor
 
 One process at a time consumes the events into the table; every process mirrors it in memory. The
-first element of a value only grows, which makes a repeated event harmless.
+first element of a product's value only grows, which makes a repeated event harmless.
 """
 
 import asyncio
@@ -12,23 +14,24 @@ import heapq
 from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple
 
-from dynamo_client import DynamoError, Write
-from dynamo_protos.shop import events_pb2, inventory_pb2, order_pb2, order_pb2_grpc
+from dynamo_protos.shop import clickstream_pb2, events_pb2, inventory_pb2, order_pb2, order_pb2_grpc
 from dynamo_shop.domain.errors import ShopError
-from dynamo_shop.domain.settings import Feature
+from dynamo_shop.domain.settings import LEARNED_RANKING, Feature
 from dynamo_shop.runtime.cache import Cache
 from dynamo_shop.runtime.clients.consent import has_opted_out
-from dynamo_shop.runtime.concurrency import split_batches
 from dynamo_shop.runtime.deadline import Deadline
-from dynamo_shop.runtime.events import ORDERS, consume_batches, read_order_change
+from dynamo_shop.runtime.events import ORDERS, VIEWS, consume_batches, read_order_change
 from dynamo_shop.runtime.peers import call_peer
 from dynamo_shop.runtime.service import ServiceHost
 from dynamo_shop.search.queries import IndexReader
-from dynamo_shop.search.ranking import History, Sales, Signals
+from dynamo_shop.search.ranking import WEIGHTS, Factors, History, RecentCount, Signals
 from dynamo_shop.search.schema import derive_keys, hash_key
+from dynamo_shop.store.batches import ItemBatch
 from dynamo_shop.store.tables import TableSpec
 
 SIGNALS = TableSpec("shop_search_signal", "lww")
+WEIGHTS_KEY = "ranking weights"
+"""Cannot collide with a product: ids contain no spaces."""
 
 HISTORY_WAIT_S = 0.05
 """Raising it delays searches while the order service is slow; lowering it degrades more of them."""
@@ -38,7 +41,6 @@ BEST_SELLERS = 200
 SALES_PACE_S = 5.0
 """Raising it merges more orders into one write, and delays their effect on the ranking."""
 TIMEOUT_MS = 5_000
-_BATCH_ITEMS = 500
 
 
 class _Update(NamedTuple):
@@ -53,7 +55,9 @@ class SignalStore:
         self._host, self._table = host, host.tables.table(SIGNALS.name)
         self._orders = host.peers.stub("order", order_pb2_grpc.OrderServiceStub)
         self._histories = Cache[str, History](HISTORIES_MAX, HISTORY_TTL_S)
-        self._sales: dict[int, Sales] = {}
+        self._sales: dict[int, RecentCount] = {}
+        self._views: dict[int, RecentCount] = {}
+        self._learned_weights = WEIGHTS
         self._best_sellers: list[int] | None = None
         self.sold_out: set[int] = set()
 
@@ -74,18 +78,24 @@ class SignalStore:
             if not load.done() or (loaded := load.result()) is None:
                 return None
             history = loaded
-        return Signals(self._sales, self.sold_out, history, self._host.wall_ms())
+        weights = self._learned_weights if self._host.flags.get(LEARNED_RANKING) else WEIGHTS
+        now_ms = self._host.wall_ms()
+        return Signals(self._sales, self._views, self.sold_out, history, now_ms, weights)
 
     async def mirror_table(self) -> None:
         async for change in self._table.watch(existing=True):
             key = hash_key(change.key.decode())
             match change.sort_key, change.values:
                 case b"sales", [[_, orders, at_ms]]:
-                    self._sales[key], self._best_sellers = Sales(orders, at_ms), None
+                    self._sales[key], self._best_sellers = RecentCount(orders, at_ms), None
+                case b"views", [[_, views, at_ms]]:
+                    self._views[key] = RecentCount(views, at_ms)
                 case b"stock", [[_, True]]:
                     self.sold_out.add(key)
                 case b"stock", _:
                     self.sold_out.discard(key)
+                case b"", [dict(learned)] if change.key == WEIGHTS_KEY.encode():
+                    self._learned_weights = Factors(*map(learned.get, Factors._fields, WEIGHTS))
 
     async def consume_orders(self) -> None:
         kinds = ("order.confirmed",)
@@ -97,12 +107,17 @@ class SignalStore:
         kinds = ("stock.in_stock", "stock.low", "stock.sold_out")
         await consume_batches(self._host, "stock", "search", self.record_stock, kinds=kinds)
 
+    async def consume_views(self, get_reader: Callable[[], IndexReader]) -> None:
+        await consume_batches(
+            self._host, VIEWS, "search", lambda events: self.record_views(events, get_reader())
+        )
+
     async def record_sales(self, events: Sequence[events_pb2.Event]) -> None:
         updates = []
         for event in events:
             order = read_order_change(event).order
             updates += [
-                _Update(line.product_id, event.offset, _count_order(order.placed_ms))
+                _Update(line.product_id, event.offset, _add(1.0, order.placed_ms))
                 for line in order.lines
             ]
         await self._write("sales", updates)
@@ -110,22 +125,23 @@ class SignalStore:
     async def record_stock(self, events: Sequence[events_pb2.Event]) -> None:
         await self._write("stock", [_read_stock_event(event) for event in events])
 
+    async def record_views(self, events: Sequence[events_pb2.Event], reader: IndexReader) -> None:
+        """Skip unknown products, because visitors can report views of any id."""
+        updates = []
+        for event in events:
+            views = clickstream_pb2.ViewCounts.FromString(event.payload).views
+            for id in await asyncio.to_thread(reader.select_indexed, views):
+                updates.append(_Update(id, event.offset, _add(views[id], event.at_ms)))
+        await self._write("views", updates)
+
     async def _write(self, kind: str, updates: Sequence[_Update]) -> None:
-        for batch in split_batches(updates, _BATCH_ITEMS):
-            ids = list(dict.fromkeys(each.product_id for each in batch))
-            items = await self._table.batch_get([(id, kind) for id in ids], timeout_ms=TIMEOUT_MS)
-            values, contexts = {}, {}
-            for id, item in zip(ids, items, strict=True):
-                if isinstance(item, DynamoError):
-                    raise item
-                values[id], contexts[id] = max(item.values, default=[-1]), item.context
-            for id, position, apply in batch:
-                if position > values[id][0]:
-                    values[id] = [position, *apply(values[id][1:])]
-            writes = [Write(id, values[id], contexts[id], kind) for id in ids]
-            for result in await self._table.batch_put(writes, timeout_ms=TIMEOUT_MS):
-                if isinstance(result, DynamoError):
-                    raise result
+        batch = ItemBatch(self._table, kind)
+        values = await batch.read(list({each.product_id: None for each in updates}))
+        for id, position, apply in updates:
+            stored_position, *stored = values.get(id, [-1])
+            if position > stored_position:
+                values[id] = [position, *apply(stored)]
+        await batch.write(values)
 
     async def _find_history(self, user_id: str, reader: IndexReader) -> History | None:
         try:
@@ -147,8 +163,8 @@ class SignalStore:
         return History(*(set(column) - {0} for column in zip(*keys, strict=True)))
 
 
-def _count_order(placed_ms: int) -> Callable[[list[Any]], list[Any]]:
-    return lambda stored: list(Sales(*stored).add_order(placed_ms))
+def _add(amount: float, at_ms: int) -> Callable[[list[Any]], list[Any]]:
+    return lambda stored: list(RecentCount(*stored).add(RecentCount(amount, at_ms)))
 
 
 def _read_stock_event(event: events_pb2.Event) -> _Update:

@@ -20,6 +20,24 @@ SHOP_DATA: tuple[Bound, ...] = (
         f"{_TESTS}_personalization.py::test_click_limits",
     ),
     Bound(
+        "products whose views are counted between two flushes",
+        (f"{_SHOP}.clickstream.views:PRODUCTS_MAX",),
+        "views of other products are not counted",
+        "",
+        f"{_TESTS}_view_counts.py::test_the_counters_are_bounded",
+    ),
+    Bound(
+        "search results per click event, and searches with results per visitor",
+        (
+            f"{_SHOP}.domain.products.results:RESULTS_SHOWN_MAX",
+            f"{_SHOP}.domain.products.results:FEATURES_MAX",
+            f"{_SHOP}.clickstream.logic:SEARCHES_WITH_RESULTS_MAX",
+        ),
+        "INVALID_ARGUMENT; the oldest search loses its results",
+        "",
+        f"{_TESTS}_learned_ranking.py::test_recorded_results_are_validated_and_bounded",
+    ),
+    Bound(
         "experiments, their variants, and exposures counted in a result",
         (
             f"{_SHOP}.experiment.logic:EXPERIMENTS_MAX",
@@ -60,6 +78,8 @@ SHOP_DATA: tuple[Bound, ...] = (
 SHOP_DATA_OTHER_LIMITS: dict[str, str] = {
     f"{_SHOP}.recommendation.models:CACHED_PRODUCTS_MAX": "cache size",
     f"{_SHOP}.clickstream.logic:QUERY_CHARS_MAX": "argument validation",
+    f"{_SHOP}.batch.ranking:WEIGHT_MAX": "numeric range",
+    f"{_SHOP}.batch.sources:SEARCHES_MAX": "sample size of the ranking's training",
     f"{_SHOP}.experiment.logic:WEIGHT_MAX": "numeric range",
     f"{_SHOP}.replenishment.logic:DAILY_UNITS_MAX": "numeric range",
     f"{_SHOP}.analytics.logic:WINDOW_MINUTES_MAX": "argument validation",

@@ -7,6 +7,7 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import replace
 from functools import partial
+from itertools import pairwise
 from pathlib import Path
 from typing import Any
 
@@ -22,14 +23,29 @@ from shop_catalog import (
 )
 from shop_server import FakeTables, running_shop
 
-from dynamo_protos.shop import catalog_pb2, inventory_pb2, order_pb2, search_pb2_grpc
+from dynamo_protos.shop import (
+    catalog_pb2,
+    clickstream_pb2,
+    inventory_pb2,
+    order_pb2,
+    search_pb2_grpc,
+)
 from dynamo_protos.shop import search_pb2 as pb
 from dynamo_shop.domain.products.listings import NOT_FOR_SALE
 from dynamo_shop.domain.settings import Feature
 from dynamo_shop.runtime.events import build_event, publish
 from dynamo_shop.runtime.peers import Peers
 from dynamo_shop.search import indexer, queries, signals
-from dynamo_shop.search.ranking import SALES_HALF_LIFE_MS, Candidate, History, Sales, Signals, rank
+from dynamo_shop.search.ranking import (
+    HALF_LIFE_MS,
+    WEIGHTS,
+    Candidates,
+    Factors,
+    History,
+    RecentCount,
+    Signals,
+    rank,
+)
 from dynamo_shop.services import SERVICES
 
 pytestmark = pytest.mark.slow
@@ -254,8 +270,9 @@ async def test_sales_and_stock_events_change_the_ranking(shop: Any) -> None:
     await eventually(has_sunk)
     hits = {hit.product.product_id: hit for hit in (await search(shop, "mug")).hits}
     expected = {"relevance": 1.0, "sales": 0.05, "stock": 0.0, "history": 0.0}
+    expected["conversion"] = 0.2 * 2.5 / (2.5 + 0.03 * 51)
     assert dict(hits[second].factors) == pytest.approx(expected)
-    assert hits[second].score == pytest.approx(1.05)
+    assert hits[second].score == pytest.approx(sum(expected.values()))
 
 
 async def test_a_repeated_order_event_counts_once(shop: Any) -> None:
@@ -311,19 +328,49 @@ async def test_late_history_falls_back_to_bm25(shop: Any, monkeypatch: pytest.Mo
     response = await search(shop, "mug", user_id="ann")
     assert response.degraded
     assert [hit.score == hit.factors["relevance"] for hit in response.hits] == [True] * 3
+    assert not any(hit.features for hit in response.hits)
     released.set()
     await eventually(has_recovered)
 
 
-def test_each_factor_is_monotonic() -> None:
-    def score(bm25: float = 1, orders: int = 0, now_ms: int = 0, **fields: Any) -> float:
-        given = Signals({1: Sales(orders)}, set(), History(), now_ms)._replace(**fields)
-        ranked = rank([Candidate(1, 1, 2, 3, 0, bm25), Candidate(9, 9, 0, 0, 0, 9)], given, 0)
-        return next(sum(each.factors) for each in ranked if each.key == 1)
+def score(
+    bm25: float = 1, orders: float = 0, views: float = 0, now_ms: int = 0, **fields: Any
+) -> Factors:
+    given = Signals({1: RecentCount(orders)}, {1: RecentCount(views)}, set(), History(), now_ms)
+    candidates = Candidates([1, 9], [1, 9], [2, 0], [3, 0], [0, 0], [bm25, 9])
+    ranking = rank(candidates, given._replace(**fields), pb.SEARCH_SORT_UNSPECIFIED)
+    return ranking.weigh(ranking.keys.index(1))
 
-    assert score(sold_out={1}) < score() < score(bm25=2)
-    assert score() < score(orders=1) < score(orders=1_000) < score(orders=1_001)
-    assert score(orders=2, now_ms=SALES_HALF_LIFE_MS) == score(orders=1)
+
+def test_each_factor_is_monotonic() -> None:
     histories = [History(), History(brands={2}), History(categories={3}), History(groups={1})]
-    scores = [score(history=history) for history in histories]
-    assert scores == sorted(set(scores))
+    for rising in (
+        [score(sold_out={1}), score(), score(bm25=2)],
+        [score(orders=orders) for orders in (0, 1, 1_000, 1_001)],
+        [score(history=history) for history in histories],
+    ):
+        assert list(map(sum, rising)) == sorted(set(map(sum, rising)))
+    assert score(orders=2, views=8, now_ms=HALF_LIFE_MS) == score(orders=1, views=4)
+
+
+def test_conversion_is_monotonic_and_smoothed() -> None:
+    def convert(orders: float, views: float) -> float:
+        return score(orders=orders, views=views).conversion / WEIGHTS.conversion
+
+    counts = [0, 0.5, 1, 10, 11, 1_000, 10**6]
+    for other in counts:
+        for few, many in pairwise(counts):
+            assert 0 < convert(few, other) < convert(many, other) < 1
+            assert convert(other, many) < convert(other, few) or many <= other
+    assert convert(0, 0) == pytest.approx(0.5)
+    assert convert(1, 1) < convert(100, 1_000), "one lucky view is weak evidence"
+
+
+async def test_views_of_indexed_products_lower_their_conversion(shop: Any) -> None:
+    first, second, _ = await find(shop, "mug")
+    counts = clickstream_pb2.ViewCounts(views={first: 50, "unknown": 1})
+    await send(shop, "views", build_event("views.counted", "", counts))
+    await until_found(shop, "mug", [second, first, "pot"])
+    conversions = [hit.features[-1] for hit in (await search(shop, "mug")).hits]
+    assert conversions == pytest.approx([1 / 2, 1 / 3, 1 / 2], abs=0.001)
+    assert list(shop.tables.dump()["shop_search_signal"]) == [(first.encode(), b"views")]

@@ -1,6 +1,7 @@
 """The home page, categories and search."""
 
 import asyncio
+import json
 from typing import Any, NamedTuple
 
 from starlette.responses import Response
@@ -94,10 +95,22 @@ async def show_results(view: View) -> Response:
         "results.html",
         found=found,
         tiles=tiles,
+        shown=_describe_shown(found.hits),
         ratings=ratings or {},
         facets=_build_facets(view, found),
         criteria=form,
         sorts=SORTS,
+    )
+
+
+def _describe_shown(hits: Any) -> str:
+    """Return the `results` of the page's click event as JSON."""
+    return json.dumps(
+        [
+            {"product_id": hit.product.product_id, "features": [round(x, 3) for x in hit.features]}
+            for hit in hits
+            if hit.features
+        ]
     )
 
 

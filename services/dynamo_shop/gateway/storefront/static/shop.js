@@ -102,14 +102,14 @@ function localizeTimes() {
   }
 }
 
-// Feeds recommendations and KPIs. The service discards the events of visitors who have opted out.
-function recordEvent({ event: kind, product: product_id, query, csrf }) {
+// Feeds recommendations, ranking and KPIs. The service discards the events of visitors who have opted out.
+function recordEvent({ event: kind, product: product_id, query, results, csrf }) {
   const event_id = crypto.getRandomValues(new Uint32Array(3)).join("-");
   fetch("/api/events", {
     method: "POST",
     keepalive: true,
     headers: { "content-type": "application/json", "x-csrf-token": csrf },
-    body: JSON.stringify({ events: [{ event_id, kind, product_id, query }] }),
+    body: JSON.stringify({ events: [{ event_id, kind, product_id, query, results: results && JSON.parse(results) }] }),
   }).catch(() => {});
 }
 

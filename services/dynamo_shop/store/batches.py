@@ -1,0 +1,39 @@
+"""Read and write many items of an LWW table that has one writer at a time."""
+
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+from dynamo_client import DynamoError, Table, Write
+from dynamo_shop.runtime.concurrency import split_batches
+
+BATCH_ITEMS, TIMEOUT_MS = 500, 5_000
+
+
+class ItemBatch:
+    """Items that share a sort key. A write supersedes the version that was read."""
+
+    def __init__(self, table: Table, sort_key: str) -> None:
+        self._table, self._sort_key = table, sort_key
+        self._contexts: dict[str, bytes] = {}
+
+    async def read(self, keys: Sequence[str]) -> dict[str, Any]:
+        """Return the values of the items that exist. Raises DynamoError."""
+        values = {}
+        for part in split_batches(keys, BATCH_ITEMS):
+            pairs = [(key, self._sort_key) for key in part]
+            items = await self._table.batch_get(pairs, timeout_ms=TIMEOUT_MS)
+            for key, item in zip(part, items, strict=True):
+                if isinstance(item, DynamoError):
+                    raise item
+                self._contexts[key] = item.context
+                if item.values:
+                    values[key] = item.values[0]
+        return values
+
+    async def write(self, values: Mapping[str, Any]) -> None:
+        """Raises DynamoError, after which any of the items may have been written."""
+        writes = [Write(key, values[key], self._contexts[key], self._sort_key) for key in values]
+        for part in split_batches(writes, BATCH_ITEMS):
+            for result in await self._table.batch_put(part, timeout_ms=TIMEOUT_MS):
+                if isinstance(result, DynamoError):
+                    raise result
