@@ -26,7 +26,7 @@ from dynamo_protos.shop import catalog_pb2 as dynamo__protos_dot_shop_dot_catalo
 from dynamo_protos.shop import privacy_pb2 as dynamo__protos_dot_shop_dot_privacy__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\'dynamo_protos/shop/recommendation.proto\x12\x07shop.v1\x1a dynamo_protos/shop/catalog.proto\x1a dynamo_protos/shop/privacy.proto\"@\n\x1aListRecommendationsRequest\x12\x13\n\x0bproduct_ids\x18\x01 \x03(\t\x12\r\n\x05limit\x18\x02 \x01(\x05\"D\n\x1bListRecommendationsResponse\x12\x13\n\x0bproduct_ids\x18\x01 \x03(\t\x12\x10\n\x08\x64\x65graded\x18\x02 \x01(\x08\"y\n\x10RecommendRequest\x12-\n\x06method\x18\x01 \x01(\x0e\x32\x1d.shop.v1.RecommendationMethod\x12\x13\n\x0bproduct_ids\x18\x02 \x03(\t\x12\x12\n\nvisitor_id\x18\x03 \x01(\t\x12\r\n\x05limit\x18\x04 \x01(\x05\"7\n\x12ProductListRequest\x12\x12\n\nproduct_id\x18\x01 \x01(\t\x12\r\n\x05limit\x18\x02 \x01(\x05\"\x8d\x01\n\x0fRecommendations\x12\"\n\x08products\x18\x01 \x03(\x0b\x32\x10.shop.v1.Product\x12-\n\x06method\x18\x02 \x01(\x0e\x32\x1d.shop.v1.RecommendationMethod\x12\x10\n\x08\x64\x65graded\x18\x03 \x01(\x08\x12\x15\n\rmodel_version\x18\x04 \x01(\t\"\x13\n\x11ListModelsRequest\"x\n\x0cModelVersion\x12\x0f\n\x07version\x18\x01 \x01(\t\x12\x10\n\x08until_ms\x18\x02 \x01(\x03\x12\x0f\n\x07\x62\x61skets\x18\x03 \x01(\x03\x12\x10\n\x08products\x18\x04 \x01(\x03\x12\r\n\x05users\x18\x05 \x01(\x03\x12\x13\n\x0btop_sellers\x18\x06 \x03(\t\"H\n\rModelVersions\x12\'\n\x08versions\x18\x01 \x03(\x0b\x32\x15.shop.v1.ModelVersion\x12\x0e\n\x06\x61\x63tive\x18\x02 \x01(\t\"\'\n\x14\x41\x63tivateModelRequest\x12\x0f\n\x07version\x18\x01 \x01(\t*\xe8\x01\n\x14RecommendationMethod\x12%\n!RECOMMENDATION_METHOD_UNSPECIFIED\x10\x00\x12\x1e\n\x1aRECOMMENDATION_METHOD_ITEM\x10\x01\x12!\n\x1dRECOMMENDATION_METHOD_CONTENT\x10\x02\x12\x1e\n\x1aRECOMMENDATION_METHOD_USER\x10\x03\x12\x1f\n\x1bRECOMMENDATION_METHOD_BLEND\x10\x04\x12%\n!RECOMMENDATION_METHOD_TOP_SELLERS\x10\x05\x32\xc1\x03\n\x15RecommendationService\x12`\n\x13ListRecommendations\x12#.shop.v1.ListRecommendationsRequest\x1a$.shop.v1.ListRecommendationsResponse\x12@\n\tRecommend\x12\x19.shop.v1.RecommendRequest\x1a\x18.shop.v1.Recommendations\x12@\n\nListModels\x12\x1a.shop.v1.ListModelsRequest\x1a\x16.shop.v1.ModelVersions\x12\x46\n\rActivateModel\x12\x1d.shop.v1.ActivateModelRequest\x1a\x16.shop.v1.ModelVersions\x12=\n\x0e\x45xportUserData\x12\x18.shop.v1.UserDataRequest\x1a\x11.shop.v1.UserData\x12;\n\rEraseUserData\x12\x18.shop.v1.UserDataRequest\x1a\x10.shop.v1.ErasureB+\n\x07shop.v1B\x0eRecommendationZ\x10\x64ynamo-kv/shopv1b\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\'dynamo_protos/shop/recommendation.proto\x12\x07shop.v1\x1a dynamo_protos/shop/catalog.proto\x1a dynamo_protos/shop/privacy.proto\"@\n\x1aListRecommendationsRequest\x12\x13\n\x0bproduct_ids\x18\x01 \x03(\t\x12\r\n\x05limit\x18\x02 \x01(\x05\"D\n\x1bListRecommendationsResponse\x12\x13\n\x0bproduct_ids\x18\x01 \x03(\t\x12\x10\n\x08\x64\x65graded\x18\x02 \x01(\x08\"y\n\x10RecommendRequest\x12-\n\x06method\x18\x01 \x01(\x0e\x32\x1d.shop.v1.RecommendationMethod\x12\x13\n\x0bproduct_ids\x18\x02 \x03(\t\x12\x12\n\nvisitor_id\x18\x03 \x01(\t\x12\r\n\x05limit\x18\x04 \x01(\x05\"7\n\x12ProductListRequest\x12\x12\n\nproduct_id\x18\x01 \x01(\t\x12\r\n\x05limit\x18\x02 \x01(\x05\"\x8d\x01\n\x0fRecommendations\x12\"\n\x08products\x18\x01 \x03(\x0b\x32\x10.shop.v1.Product\x12-\n\x06method\x18\x02 \x01(\x0e\x32\x1d.shop.v1.RecommendationMethod\x12\x10\n\x08\x64\x65graded\x18\x03 \x01(\x08\x12\x15\n\rmodel_version\x18\x04 \x01(\t\"\x13\n\x11ListModelsRequest\"\x91\x01\n\x0cModelVersion\x12\x0f\n\x07version\x18\x01 \x01(\t\x12\x10\n\x08until_ms\x18\x02 \x01(\x03\x12\x0f\n\x07\x62\x61skets\x18\x03 \x01(\x03\x12\x10\n\x08products\x18\x04 \x01(\x03\x12\r\n\x05users\x18\x05 \x01(\x03\x12\x13\n\x0btop_sellers\x18\x06 \x03(\t\x12\x17\n\x0fupdated_from_ms\x18\x07 \x01(\x03\"H\n\rModelVersions\x12\'\n\x08versions\x18\x01 \x03(\x0b\x32\x15.shop.v1.ModelVersion\x12\x0e\n\x06\x61\x63tive\x18\x02 \x01(\t\"\'\n\x14\x41\x63tivateModelRequest\x12\x0f\n\x07version\x18\x01 \x01(\t*\xe8\x01\n\x14RecommendationMethod\x12%\n!RECOMMENDATION_METHOD_UNSPECIFIED\x10\x00\x12\x1e\n\x1aRECOMMENDATION_METHOD_ITEM\x10\x01\x12!\n\x1dRECOMMENDATION_METHOD_CONTENT\x10\x02\x12\x1e\n\x1aRECOMMENDATION_METHOD_USER\x10\x03\x12\x1f\n\x1bRECOMMENDATION_METHOD_BLEND\x10\x04\x12%\n!RECOMMENDATION_METHOD_TOP_SELLERS\x10\x05\x32\xc1\x03\n\x15RecommendationService\x12`\n\x13ListRecommendations\x12#.shop.v1.ListRecommendationsRequest\x1a$.shop.v1.ListRecommendationsResponse\x12@\n\tRecommend\x12\x19.shop.v1.RecommendRequest\x1a\x18.shop.v1.Recommendations\x12@\n\nListModels\x12\x1a.shop.v1.ListModelsRequest\x1a\x16.shop.v1.ModelVersions\x12\x46\n\rActivateModel\x12\x1d.shop.v1.ActivateModelRequest\x1a\x16.shop.v1.ModelVersions\x12=\n\x0e\x45xportUserData\x12\x18.shop.v1.UserDataRequest\x1a\x11.shop.v1.UserData\x12;\n\rEraseUserData\x12\x18.shop.v1.UserDataRequest\x1a\x10.shop.v1.ErasureB+\n\x07shop.v1B\x0eRecommendationZ\x10\x64ynamo-kv/shopv1b\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -34,8 +34,8 @@ _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'dynamo_protos.shop.recommen
 if not _descriptor._USE_C_DESCRIPTORS:
   _globals['DESCRIPTOR']._loaded_options = None
   _globals['DESCRIPTOR']._serialized_options = b'\n\007shop.v1B\016RecommendationZ\020dynamo-kv/shopv1'
-  _globals['_RECOMMENDATIONMETHOD']._serialized_start=839
-  _globals['_RECOMMENDATIONMETHOD']._serialized_end=1071
+  _globals['_RECOMMENDATIONMETHOD']._serialized_start=865
+  _globals['_RECOMMENDATIONMETHOD']._serialized_end=1097
   _globals['_LISTRECOMMENDATIONSREQUEST']._serialized_start=120
   _globals['_LISTRECOMMENDATIONSREQUEST']._serialized_end=184
   _globals['_LISTRECOMMENDATIONSRESPONSE']._serialized_start=186
@@ -48,12 +48,12 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_RECOMMENDATIONS']._serialized_end=578
   _globals['_LISTMODELSREQUEST']._serialized_start=580
   _globals['_LISTMODELSREQUEST']._serialized_end=599
-  _globals['_MODELVERSION']._serialized_start=601
-  _globals['_MODELVERSION']._serialized_end=721
-  _globals['_MODELVERSIONS']._serialized_start=723
-  _globals['_MODELVERSIONS']._serialized_end=795
-  _globals['_ACTIVATEMODELREQUEST']._serialized_start=797
-  _globals['_ACTIVATEMODELREQUEST']._serialized_end=836
-  _globals['_RECOMMENDATIONSERVICE']._serialized_start=1074
-  _globals['_RECOMMENDATIONSERVICE']._serialized_end=1523
+  _globals['_MODELVERSION']._serialized_start=602
+  _globals['_MODELVERSION']._serialized_end=747
+  _globals['_MODELVERSIONS']._serialized_start=749
+  _globals['_MODELVERSIONS']._serialized_end=821
+  _globals['_ACTIVATEMODELREQUEST']._serialized_start=823
+  _globals['_ACTIVATEMODELREQUEST']._serialized_end=862
+  _globals['_RECOMMENDATIONSERVICE']._serialized_start=1100
+  _globals['_RECOMMENDATIONSERVICE']._serialized_end=1549
 # @@protoc_insertion_point(module_scope)

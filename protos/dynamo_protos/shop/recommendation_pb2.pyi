@@ -220,6 +220,7 @@ class ModelVersion(_message.Message):
     PRODUCTS_FIELD_NUMBER: _builtins.int
     USERS_FIELD_NUMBER: _builtins.int
     TOP_SELLERS_FIELD_NUMBER: _builtins.int
+    UPDATED_FROM_MS_FIELD_NUMBER: _builtins.int
     version: _builtins.str
     """Sorts by the time of training."""
     until_ms: _builtins.int
@@ -227,6 +228,10 @@ class ModelVersion(_message.Message):
     baskets: _builtins.int
     products: _builtins.int
     users: _builtins.int
+    updated_from_ms: _builtins.int
+    """Orders placed after this time update the related products while the version is active. 0 means
+    never, as for a model with `until_ms`.
+    """
     @_builtins.property
     def top_sellers(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
     def __init__(
@@ -238,10 +243,11 @@ class ModelVersion(_message.Message):
         products: _builtins.int = ...,
         users: _builtins.int = ...,
         top_sellers: _abc.Iterable[_builtins.str] | None = ...,
+        updated_from_ms: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["baskets", b"baskets", "products", b"products", "top_sellers", b"top_sellers", "until_ms", b"until_ms", "users", b"users", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["baskets", b"baskets", "products", b"products", "top_sellers", b"top_sellers", "until_ms", b"until_ms", "updated_from_ms", b"updated_from_ms", "users", b"users", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -20,11 +20,8 @@ from sklearn.feature_extraction.text import TfidfTransformer, TfidfVectorizer
 from dynamo_shop.domain.purchases import DAY_MS, Purchase
 from dynamo_shop.recommendation.logic import Neighbors
 from dynamo_shop.recommendation.models import TrainedModel
+from dynamo_shop.recommendation.pairs import RELATED_MAX, SUPPORT_MIN, PairCounts
 
-SUPPORT_MIN = 2
-"""Baskets that a pair must share. Raising it gives less noise and fewer recommendations."""
-RELATED_MAX = 50
-"""Entries kept per list."""
 NEAREST_USERS = 50
 TOP_SELLER_DAYS = 28
 COMMON_WORD_PRODUCTS = 2_000
@@ -38,23 +35,26 @@ def train(
 ) -> TrainedModel:
     """Train on the purchases before `until_ms` (0: all) and the text of each product."""
     known = [each for each in purchases if not until_ms or each.at_ms < until_ms]
-    related = dict(related_products(each.units.keys() for each in known))
+    counts = dict(count_pairs(each.units.keys() for each in known))
+    related = {id: list(each.partners) for id, each in counts.items() if each.partners}
     similar = dict(similar_products(texts))
     neighbors = {
         id: Neighbors(related.get(id, ()), similar.get(id, ())) for id in related | similar
     }
     personal = dict(personal_products(known))
-    return TrainedModel(neighbors, personal, find_top_sellers(known), len(known), until_ms)
+    return TrainedModel(neighbors, personal, find_top_sellers(known), len(known), until_ms, counts)
 
 
-def related_products(baskets: Iterable[Collection[str]]) -> Iterator[tuple[str, list[str]]]:
-    """Yield (product, related products, best first) for each product that has any."""
+def count_pairs(baskets: Iterable[Collection[str]]) -> Iterator[tuple[str, PairCounts]]:
+    """Yield (product, its counts). The partners are its related products, best first."""
     names, bought = _build_matrix(baskets)
-    sizes = np.sqrt(bought.sum(axis=0))
+    sizes = bought.sum(axis=0)
     for number, others, support in _find_overlaps(csr_array(bought.T)):
         others, support = others[support >= SUPPORT_MIN], support[support >= SUPPORT_MIN]
-        if len(others):
-            yield names[number], _name_best(names, others, support / sizes[others])
+        best = _find_best(others, support / np.sqrt(sizes[others]))
+        rows = np.column_stack([others[best], support[best], sizes[others[best]]]).astype(int)
+        partners = {names[other]: pair for other, *pair in rows.tolist()}
+        yield names[number], PairCounts(int(sizes[number]), partners)
 
 
 def similar_products(texts: Mapping[str, str]) -> Iterator[tuple[str, list[str]]]:
@@ -122,4 +122,8 @@ def _find_overlaps(vectors: Any) -> Iterator[tuple[int, Any, Any]]:
 
 
 def _name_best(names: Sequence[str], numbers: Any, scores: Any) -> list[str]:
-    return [names[each] for each in numbers[np.lexsort((numbers, -scores))[:RELATED_MAX]]]
+    return [names[each] for each in numbers[_find_best(numbers, scores)]]
+
+
+def _find_best(numbers: Any, scores: Any) -> Any:
+    return np.lexsort((numbers, -scores))[:RELATED_MAX]

@@ -1,16 +1,17 @@
 """The stored models.
 
     shop_model_registry   "models"                -> the latest versions, and the active one
-    shop_model            product/ID; version     -> related and similar products
+    shop_model            product/ID; version     -> related and similar products, pair counts
     shop_model            user/ID; version        -> products
     shop_related          product id              -> related products of any version
 
-A version's rows are immutable, and all are written before the registry names it. `shop_related`
-serves products that the active version lacks, and processes of the previous release.
+All of a version's rows are written before the registry names it. Afterwards only the consumer of
+order events changes them. `shop_related` serves products that the active version lacks, and
+processes of the previous release.
 """
 
 import secrets
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from datetime import UTC, datetime
 from typing import Any, NamedTuple
 
@@ -18,9 +19,11 @@ from dynamo_client import DynamoError, Entry, Table, Unavailable, Write
 from dynamo_protos.shop.recommendation_pb2 import ModelVersion, ModelVersions
 from dynamo_shop.domain.errors import NotFound
 from dynamo_shop.recommendation.logic import Neighbors
+from dynamo_shop.recommendation.pairs import PairCounts, add_baskets
 from dynamo_shop.runtime.cache import Cache
 from dynamo_shop.runtime.concurrency import for_each, split_batches
 from dynamo_shop.runtime.deadline import Deadline
+from dynamo_shop.store.batches import ItemBatch
 from dynamo_shop.store.messages import decode_message, encode_message
 from dynamo_shop.store.tables import Tables, TableSpec
 
@@ -33,7 +36,7 @@ VERSIONS_MAX = 3
 REFRESH_S, REFRESH_TIMEOUT_MS = 1.0, 200
 """How long a process uses its copy of the registry, and waits for a newer one."""
 CACHED_PRODUCTS_MAX, CACHE_TTL_S = 5_000, 300.0
-"""A product takes about 6 KB."""
+"""A product takes about 6 KB. Raising the TTL delays other processes' updates."""
 BATCH, ATTEMPTS, TIMEOUT_MS, DELETE_CONCURRENCY = 500, 5, 10_000, 32
 
 _KEY = "models"
@@ -46,6 +49,7 @@ class TrainedModel(NamedTuple):
     top_sellers: Sequence[str]
     baskets: int
     until_ms: int
+    counts: Mapping[str, PairCounts]
 
 
 class ModelStore:
@@ -93,7 +97,7 @@ class ModelStore:
 
     async def get_neighbors(self, version: str, id: str, deadline: Deadline) -> Neighbors:
         async def load() -> Neighbors:
-            found = Neighbors(*await self._read_row(f"product/{id}", version, deadline))
+            found = Neighbors(*(await self._read_row(f"product/{id}", version, deadline))[:2])
             if found.related:
                 return found
             item = await self._related.get(id, timeout_ms=deadline.left_ms())
@@ -103,6 +107,19 @@ class ModelStore:
         if not (version or neighbors.related):  # no version would announce its first list
             self._neighbors.invalidate((version, id))
         return neighbors
+
+    async def record_baskets(self, version: str, baskets: Mapping[int, Collection[str]]) -> None:
+        """Update a version with baskets, given by event offset. Raises DynamoError."""
+        keys = {id: f"product/{id}" for basket in baskets.values() for id in basket}
+        batch = ItemBatch(self._rows, version)
+        stored = await batch.read(list(keys.values()))
+        rows = {id: stored.get(key, [[], []]) for id, key in keys.items()}
+        counts = add_baskets({id: PairCounts(*row[2:]) for id, row in rows.items()}, baskets)
+        rows = {id: [each.list_related(), rows[id][1], *each] for id, each in counts.items()}
+        await batch.write({keys[id]: row for id, row in rows.items()})
+        for id, (related, similar, *_) in rows.items():
+            if related and self._neighbors.peek((version, id)):
+                self._neighbors.put((version, id), Neighbors(related, similar))
 
     async def read_personal(self, version: str, user_id: str, deadline: Deadline) -> Sequence[str]:
         return await self._read_row(f"user/{user_id}", version, deadline)
@@ -124,7 +141,10 @@ class ModelStore:
         moment = datetime.fromtimestamp(now_ms / 1000, UTC)
         version = f"{moment:%Y%m%dT%H%M%S}.{now_ms % 1000:03}-{secrets.token_hex(3)}"
         related = [Write(id, each.related) for id, each in model.neighbors.items() if each.related]
-        rows: dict[str, Any] = {f"product/{id}": [*each] for id, each in model.neighbors.items()}
+        rows: dict[str, Any] = {
+            f"product/{id}": [*model.neighbors.get(id, Neighbors()), *model.counts.get(id, ())]
+            for id in {*model.neighbors, *model.counts}
+        }
         rows |= {f"user/{id}": each for id, each in model.personal.items()}
         await _write(self._rows, [Write(key, row, sort_key=version) for key, row in rows.items()])
         await _write(self._related, related)
@@ -135,6 +155,7 @@ class ModelStore:
             products=len(related),
             users=len(model.personal),
             top_sellers=model.top_sellers,
+            updated_from_ms=0 if model.until_ms else now_ms,
         )
 
         def register(value: Any) -> list[Any]:

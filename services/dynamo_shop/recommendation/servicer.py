@@ -12,6 +12,7 @@ from dynamo_protos.shop import (
     catalog_pb2_grpc,
     clickstream_pb2,
     clickstream_pb2_grpc,
+    events_pb2,
     experiment_pb2,
     experiment_pb2_grpc,
     privacy_pb2,
@@ -39,11 +40,13 @@ from dynamo_shop.recommendation.logic import (
     rank,
     rank_by_category,
 )
-from dynamo_shop.recommendation.models import TABLES, ModelStore
+from dynamo_shop.recommendation.models import TABLES, TIMEOUT_MS, ModelStore
+from dynamo_shop.recommendation.pairs import BASKET_PRODUCTS_MAX
 from dynamo_shop.runtime.cache import Cache
 from dynamo_shop.runtime.calls import read_rpc, write_rpc
 from dynamo_shop.runtime.clients.consent import has_opted_out
 from dynamo_shop.runtime.deadline import Deadline
+from dynamo_shop.runtime.events import ORDERS, consume_batches, read_order_change
 from dynamo_shop.runtime.peers import call_peer
 from dynamo_shop.runtime.service import Service, ServiceHost
 from dynamo_shop.store.paging import parse_limit
@@ -52,6 +55,8 @@ TOP_SELLERS_TTL_S = 5.0
 """Raising it shows a removed product for longer; lowering it adds catalog calls under overload."""
 NORMAL_SHARE = 0.7
 """The part of a call's time after which it falls back to the top sellers."""
+ORDERS_PACE_S = 5.0
+"""Raising it merges more orders into one write per product, and delays their effect."""
 
 _FAILURES = (Unavailable, PeerFailed, Indeterminate)
 
@@ -59,12 +64,29 @@ _FAILURES = (Unavailable, PeerFailed, Indeterminate)
 class RecommendationService(recommendation_pb2_grpc.RecommendationServiceServicer):
     def __init__(self, host: ServiceHost) -> None:
         self.calls, self._flags, self._peers = host.calls, host.flags, host.peers
+        self._host = host
         self._models = ModelStore(host.tables)
         self._catalog = host.peers.stub("catalog", catalog_pb2_grpc.CatalogServiceStub)
         self._clicks = host.peers.stub("clickstream", clickstream_pb2_grpc.ClickstreamServiceStub)
         self._experiments = host.peers.stub("experiment", experiment_pb2_grpc.ExperimentServiceStub)
         self._top_sellers = Cache[str, list[Product]](1, TOP_SELLERS_TTL_S)
         self._last_top_sellers: list[Product] | None = None
+
+    async def follow_orders(self) -> None:
+        kinds, record = ("order.confirmed",), self.record_orders
+        await consume_batches(self._host, ORDERS, "recommendation", record, kinds, ORDERS_PACE_S)
+
+    async def record_orders(self, events: Sequence[events_pb2.Event]) -> None:
+        """Add the orders that the active model's training cannot have seen."""
+        model, baskets = await self._models.get_active(Deadline(TIMEOUT_MS)), {}
+        if not model.updated_from_ms:
+            return
+        for event in events:
+            order = read_order_change(event).order
+            ids = sorted({line.product_id for line in order.lines if not is_offer(line.product_id)})
+            if order.placed_ms > model.updated_from_ms and len(ids) <= BASKET_PRODUCTS_MAX:
+                baskets[event.offset] = ids
+        await self._models.record_baskets(model.version, baskets)
 
     @read_rpc
     async def ListRecommendations(
@@ -243,8 +265,9 @@ SERVICE = Service(
     name="recommendation",
     grpc_names=("shop.v1.RecommendationService",),
     needs=("catalog",),
-    uses=("clickstream", "experiment", "user"),
+    uses=("clickstream", "events", "experiment", "user"),
     make=RecommendationService,
     register=recommendation_pb2_grpc.add_RecommendationServiceServicer_to_server,
     tables=TABLES,
+    work=RecommendationService.follow_orders,
 )

@@ -165,7 +165,7 @@ SHOP: tuple[Bound, ...] = (
         (
             "dynamo_shop.recommendation.logic:INPUT_PRODUCTS_MAX",
             "dynamo_shop.recommendation.logic:LIMIT_MAX",
-            "dynamo_shop.recommendation.learning:RELATED_MAX",
+            "dynamo_shop.recommendation.pairs:RELATED_MAX",
         ),
         "extra products are ignored; RESOURCE_EXHAUSTED for a larger result limit",
         "",

@@ -13,6 +13,16 @@ SHOP_DATA: tuple[Bound, ...] = (
         f"{_TESTS}_learn.py::test_old_model_versions_are_deleted",
     ),
     Bound(
+        "pairs counted per product, and products of an order that updates them",
+        (
+            f"{_SHOP}.recommendation.pairs:CONTENDERS_MAX",
+            f"{_SHOP}.recommendation.pairs:BASKET_PRODUCTS_MAX",
+        ),
+        "the least recently bought pair is forgotten; the order waits for the next training",
+        "",
+        f"{_TESTS}_related_updates.py::test_a_full_list_still_admits_a_new_pair",
+    ),
+    Bound(
         "click events per call, and kept per visitor",
         (f"{_SHOP}.clickstream.logic:BATCH_MAX", f"{_SHOP}.clickstream.logic:HISTORY_MAX"),
         "INVALID_ARGUMENT; the oldest is dropped",

@@ -20,8 +20,9 @@ from dynamo_protos.shop import (
 )
 from dynamo_shop.catalog.servicer import FEATURED_MAX, PAGE_MAX
 from dynamo_shop.domain.errors import PeerFailed
-from dynamo_shop.recommendation.learning import RELATED_MAX, related_products
+from dynamo_shop.recommendation.learning import count_pairs
 from dynamo_shop.recommendation.logic import INPUT_PRODUCTS_MAX, LIMIT_MAX
+from dynamo_shop.recommendation.pairs import RELATED_MAX
 from dynamo_shop.runtime.peers import call_peer
 
 PRICE = common_pb2.Money(currency_code="USD", units=8)
@@ -113,7 +114,7 @@ async def test_recommendations_are_bounded(storefront: Storefront) -> None:
     with pytest.raises(PeerFailed):
         await storefront.recommend(limit=LIMIT_MAX + 1)
     basket = {f"p{number}" for number in range(2 * RELATED_MAX)}
-    assert {len(others) for _, others in related_products([basket, basket])} == {RELATED_MAX}
+    assert {len(each.partners) for _, each in count_pairs([basket, basket])} == {RELATED_MAX}
 
 
 @pytest.mark.slow
@@ -126,7 +127,7 @@ def test_learned_recommendations_beat_popularity() -> None:
             baskets.setdefault(row["InvoiceNo"], set()).add(row["StockCode"])
     known = [basket for basket in baskets.values() if len(basket) > 1]
     early, late = known[: len(known) * 4 // 5], known[len(known) * 4 // 5 :]
-    related = dict(related_products(early))
+    related = {id: list(each.partners) for id, each in count_pairs(early)}
     popular = [name for name, _ in Counter(id for basket in early for id in basket).most_common(99)]
     hits, popular_hits = 0, 0
     for basket in late:
