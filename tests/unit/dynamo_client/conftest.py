@@ -1,12 +1,17 @@
-"""Generous default timeouts for a loaded machine. Tests of timeouts set their own."""
+"""Keeps the machine's load out of the client's timers. Tests of timeouts set their own."""
 
 import pytest
+from steady_loop import SteadyLoop
 
 import dynamo_client
 from dynamo_client import sync
 from dynamo_client.cli import app
 
 TIMEOUTS = {"timeout_ms": 20_000, "connect_timeout_ms": 20_000}
+
+
+def pytest_asyncio_loop_factories() -> dict[str, type[SteadyLoop]]:
+    return {"steady": SteadyLoop}
 
 
 @pytest.fixture(autouse=True)

@@ -7,12 +7,13 @@ node.rule(PUT, refuse(failure))  respond with the failure
 """
 
 import asyncio
-import time
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from dataclasses import replace
 from itertools import count
 from typing import Any
+
+from steady_loop import wall_time_s
 
 from dynamo.config import builtin
 from dynamo.errors import Failure
@@ -241,7 +242,7 @@ async def linked(db: Database) -> None:
 def pass_minutes(db: Database, minutes: float) -> None:
     """Advance the client's estimate of the cluster time."""
     assert db._router is not None, "the database is closed"
-    clock, now_ms, wall_ms = db._router.clock, db._router.calls.now_ms(), time.time() * 1000
+    clock, now_ms, wall_ms = db._router.clock, db._router.calls.now_ms(), wall_time_s() * 1000
     for node in db._router.links.peers:
         clock.learn(node, int(wall_ms + minutes * 60_000), now_ms, now_ms)
 
@@ -263,4 +264,4 @@ def owners_of(cluster: FakeCluster, table: int, key: bytes) -> list[FakeNode]:
 
 def _now() -> Instant:
     loop_ms = asyncio.get_running_loop().time() * 1000
-    return Instant(loop_ms, time.time_ns() // 1_000_000)
+    return Instant(loop_ms, int(wall_time_s() * 1000))

@@ -327,6 +327,7 @@ async def test_duplicate_response_frees_one_slot(db: Database, cluster: FakeClus
     first.rule(PUT, twice_busy, times=2)
     second.rule(PUT, refuse(BUSY), times=1)
     third.rule(PUT, refuse(BUSY), times=1)
+    await linked(db)  # the first owner is tried only if it is connected
     await db.table("cart").put("alice", 1)
     assert len(late) == 2
     assert [peer.in_flight for peer in db._require_router().links.peers.values()] == [0, 0, 0]
