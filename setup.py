@@ -102,6 +102,7 @@ HOT_MODULES = [
     "dynamo/strong/acceptor.py",
     "dynamo/strong/acceptor_store.py",
     "dynamo/strong/ballot_round.py",
+    "dynamo/strong/promises.py",
     "dynamo/strong/proposers.py",
     "dynamo/strong/register.py",
     "dynamo/strong/requests.py",

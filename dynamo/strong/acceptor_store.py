@@ -1,4 +1,4 @@
-"""The acceptor role for strong tables. Every response waits until its state is durable.
+"""The acceptor role for strong tables. A response reflects only what would survive a crash.
 
 A vote must never be forgotten or cast twice, so an owner abstains if:
 
@@ -12,8 +12,9 @@ A vote must never be forgotten or cast twice, so an owner abstains if:
 Each acknowledged value has its own log entry, from which `chain` recovers old versions. A register
 copied from another owner is reported to proposers but is not a vote for reads.
 
-An absent register has its table's floor (`gc.floors`). During a ring change, a new owner does not
-report values of earlier epochs: they may have been collected since, and the old owners decide.
+An absent register has its table's floor (`gc.floors`), and promises without a sync (`promises`).
+During a ring change, a new owner does not report values of earlier epochs: they may have been
+collected since, and the old owners decide.
 
 For a corrupt register the owner refuses reads and prepares. It still knows the *fence*, a ballot
 above all its promises, and may accept a value at or above it. That repairs the register, provided a
@@ -53,17 +54,15 @@ from dynamo.messages.versions import (
 from dynamo.model.keys import partition_of_key, register_key, table_of_key
 from dynamo.model.types import Actor, Instant, ItemKey, NodeId, PartitionId, TableId
 from dynamo.ports import BARRIER, BEHIND, COPIED, CORRUPT, MEMORY_FULL, RecordStore
+from dynamo.protocol import PROTOCOL_10
 from dynamo.ring.joint import Rings
 from dynamo.strong.acceptor import INITIAL_ACCEPTOR, NO_BALLOT, Acceptor, Ballot
 from dynamo.strong.chain import build_link
 from dynamo.strong.gc.floors import NO_FLOOR, Floor, Floors
+from dynamo.strong.promises import Promises
 from dynamo.strong.register import decode_register
 from dynamo.util.tuples import new_tuple
 
-FENCE = "fence of promises"
-"""Metadata name of (epoch, counter), which exceeds every promised ballot."""
-FENCE_STEP = 1000
-"""Raising it writes the fence less often; lowering it makes repairs skip fewer ballots."""
 ONLY_COPIED = "has copied it, and not voted for it"
 LINKS_BYTES_MAX = 1 << 20
 """Bytes of old versions per response, exceeded only to make progress. Raising it lengthens event
@@ -78,6 +77,10 @@ class AcceptorView(Protocol):
     rings: Rings
     epoch: int
     tables: dict[TableId, TableConfig]
+
+    @property
+    def protocol(self) -> int:
+        """The cluster's active protocol version."""
 
 
 class AcceptorStore(Component):
@@ -99,9 +102,7 @@ class AcceptorStore(Component):
         self._damaged, self.floors = damaged, floors
         self._unsynced: dict[ItemKey, Ballot] = {}
         """Each item's last accepted ballot, until it is durable."""
-        fence = store.get_meta(FENCE)
-        since, counter = msgpack.unpackb(fence) if fence else (0, 0)
-        self._fence = Ballot(since, counter, "")
+        self._promises = Promises(store)
 
     def handlers(self) -> dict[type[Any], Handler]:
         return {
@@ -148,6 +149,7 @@ class AcceptorStore(Component):
             return False  # the corrupt state may have been newer
         after = state.copied(Acceptor.decoded(data))
         if after is not state:
+            self._promises.hand_over(key)
             self._store.put(register_key(key), after.encoded(), COPIED)
         return after is not state
 
@@ -157,7 +159,9 @@ class AcceptorStore(Component):
         try:
             data = self._store.get(store_key)
             if data is None:
-                return Acceptor(self.floors.of(table_of_key(key)).promised)
+                floor = self.floors.of(table_of_key(key)).promised
+                promised = max(floor, self._promises.of_absent(key))
+                return new_tuple(Acceptor, (promised, NO_BALLOT, b"", True))
             return Acceptor.decoded(data)
         except CorruptData:
             self._damaged.append(store_key)
@@ -165,7 +169,7 @@ class AcceptorStore(Component):
 
     def _build_fenced(self, key: ItemKey) -> Acceptor:
         """Return the state assumed for a corrupt register."""
-        return Acceptor(max(self._fence, self.floors.of(table_of_key(key)).promised))
+        return Acceptor(max(self._promises.fence, self.floors.of(table_of_key(key)).promised))
 
     def _may_be_collected(self, key: ItemKey, state: Acceptor) -> bool:
         """Return whether this is an old value at a node that is only becoming its owner."""
@@ -183,13 +187,31 @@ class AcceptorStore(Component):
         after = state.promise(ballot)
         if after is None:
             return self._reject_ballot(source, message.id, state)
-        if state.accepted == NO_BALLOT or self._may_be_collected(message.key, state):
-            state = Acceptor(value=self.floors.of(table_of_key(message.key)).as_value())
-        response = AcceptorStateResponse(
-            ACCEPTOR_STATE_RESPONSE, message.id, state.accepted[:], state.value, state.is_vote
-        )
-        return self._keep(
-            message.key, after, _send_when_durable(Send(source, response)), is_change=False
+        key, has_no_value = message.key, state.accepted == NO_BALLOT
+        accepted, value, is_vote = state.accepted, state.value, state.is_vote
+        if has_no_value or self._may_be_collected(key, state):
+            accepted, value, is_vote = NO_BALLOT, self.floors.of(table_of_key(key)).as_value(), True
+        fields = ACCEPTOR_STATE_RESPONSE, message.id, accepted[:], value, is_vote
+        response = _reply(source, new_tuple(AcceptorStateResponse, fields))
+        if has_no_value and self._promise_in_memory(key, ballot):
+            return response
+        self._promises.raise_fence_over(ballot)
+        fence = self._promises.fence
+
+        def respond(_: float) -> list[Decision]:
+            self._promises.record_durable(fence)
+            return response
+
+        return self._keep(key, after, OnDurable(respond), is_change=False)
+
+    def _promise_in_memory(self, key: ItemKey, ballot: Ballot) -> bool:
+        """Earlier releases ignore the fence for absent registers, so they must not come back."""
+        store_key = register_key(key)
+        return (
+            self._state.protocol >= PROTOCOL_10
+            and self._store.get(store_key) is None
+            and self._store.is_durable(store_key)
+            and self._promises.keep_in_memory(key, ballot)
         )
 
     def _on_accept(self, source: Source, message: AcceptRequest, now: Instant) -> list[Decision]:
@@ -232,7 +254,10 @@ class AcceptorStore(Component):
         state, _ = self._load_if_voter(source, message, message.epoch, writes=False)
         state = state or Acceptor()
         held = state.accepted if state.is_vote else NO_BALLOT
-        promised = max(state.promised, Ballot(self._epoch, 0, ""))  # older epochs are rejected
+        promised = state.promised
+        if state.accepted == NO_BALLOT:  # the fence may not be durable yet
+            promised = self.floors.of(table_of_key(message.key)).promised
+        promised = max(promised, Ballot(self._epoch, 0, ""))  # older epochs are rejected
         on_durable = OnDurable(
             lambda _: _reply(source, self._read_versions(message, held, promised))
         )
@@ -308,9 +333,8 @@ class AcceptorStore(Component):
         self, key: ItemKey, after: Acceptor, answer: OnDurable, *, is_change: bool
     ) -> list[Decision]:
         """Log the fence if it must rise, then the state, and respond when both are durable."""
-        if after.promised >= self._fence:
-            self._fence = Ballot(self._epoch, after.promised.counter + FENCE_STEP, "")
-            self._store.put_meta(FENCE, msgpack.packb(self._fence[:2]))
+        self._promises.raise_fence_over(after.promised)
+        self._promises.hand_over(key)
         if is_change:
             self._store.put(register_key(key), after.encoded(), answer)
         else:

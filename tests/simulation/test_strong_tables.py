@@ -1,7 +1,7 @@
 """Linearizability (P7) and complete streams in 150 simulated clusters; `make test` runs 20."""
 
 import pytest
-from mutations.strong import CORRUPTION
+from mutations.strong import CORRUPTION, NEW_ITEMS
 
 from dynamo.testing.runner.strong_scenario import StrongScenario, draw_collection_config
 from dynamo.testing.workloads.strong.items import CALLS_MAX, UNKNOWN_MAX
@@ -12,6 +12,7 @@ CHUNKS = [
     for first in range(0, SEEDS, CHUNK)
 ]
 CALLS_MIN = 140
+CREATION_FAULTS = ("crash", "crash", "restart", "delay", "reordering", "slow disk")
 
 
 @pytest.mark.slow
@@ -56,3 +57,12 @@ def test_deleted_items_are_collected_under_faults(seeds: range) -> None:
         assert not result.violation, f"seed {seed}: {result.violation}"
         collected += result.outcomes["collected under faults"]
     assert collected >= len(seeds)
+
+
+@pytest.mark.slow
+@pytest.mark.long
+@pytest.mark.parametrize("first", range(0, 30, 10))
+def test_items_are_created_once_across_crashes(first: int) -> None:
+    for seed in range(first, first + 10):
+        result = StrongScenario(seed, NEW_ITEMS._replace(kinds=CREATION_FAULTS)).run()
+        assert not result.violation, f"seed {seed}: {result.violation}"

@@ -18,8 +18,8 @@ from dynamo.model.types import NodeId, PartitionId
 from dynamo.repair.backup.restore import RESTORING
 from dynamo.repair.recovery.boot import IDENTITY, ROLLED_BACK, decode_identity
 from dynamo.repair.recovery.rebuild import MISSING, decode_partitions, encode_partitions
-from dynamo.strong.acceptor_store import FENCE
 from dynamo.strong.gc.floors import FLOORS, decode_floors, encode_floors, merge_floors
+from dynamo.strong.promises import FENCE
 
 GetMeta = Callable[[str], bytes | None]
 Partitions = frozenset[PartitionId]

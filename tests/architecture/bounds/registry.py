@@ -66,6 +66,13 @@ OPERATIONS: tuple[Bound, ...] = (
         "unit/dynamo/strong/test_proposers.py::test_ballot_cache_is_bounded",
     ),
     Bound(
+        "promises of absent registers in memory",
+        ("dynamo.strong.promises:PROMISES_MAX",),
+        "the oldest is evicted, and absent registers without an entry reject ballots below it",
+        "",
+        "unit/dynamo/strong/test_promises.py::test_evicted_promise_is_kept",
+    ),
+    Bound(
         "removals of deleted strong items that wait for their owners",
         ("dynamo.strong.gc.removal:CHECKS_MAX",),
         "the oldest is abandoned, and repeated by the next sweep",

@@ -10,10 +10,11 @@ from dynamo.model.types import ItemKey, NodeId, PartitionId
 from dynamo.records.record import RetryWindow
 from dynamo.replica.replica import PAGE_ITEMS_MAX, Replica
 from dynamo.strong import proposers, service
-from dynamo.strong.acceptor import INITIAL_ACCEPTOR, Acceptor, Ballot
+from dynamo.strong.acceptor import INITIAL_ACCEPTOR, NO_BALLOT, Acceptor, Ballot
 from dynamo.strong.acceptor_store import AcceptorStore
 from dynamo.strong.ballot_round import ReadRound, VoterSet, WriteRound
 from dynamo.strong.chain import VersionChain
+from dynamo.strong.promises import Promises
 from dynamo.strong.register import ChangeOutcome, Register, RegisterChange, apply_expiry, decide
 from dynamo.strong.requests import StrongRequest, read
 from dynamo.testing.runner.scenario import ScenarioConfig
@@ -104,6 +105,7 @@ _MOVES = _ONE_REPLICA._replace(spares=2, keys=6, kinds=("join", "leave", "delay"
 CORRUPTION = _SMALL._replace(
     kinds=("damaged value", "damaged value", "crash", "partition", "delay", "slow disk")
 )
+NEW_ITEMS = _SMALL._replace(keys=12, tracks=6, kinds=("delay", "reordering"))
 _LOSSES = _SMALL._replace(kinds=("lost disk", "delay", "partition", "pause"))
 
 MUTATIONS: dict[str, Mutation] = {
@@ -170,5 +172,10 @@ MUTATIONS: dict[str, Mutation] = {
             (ClockSkew, "earliest_ms", lambda _, wall_ms: wall_ms),
         ),
         _SMALL._replace(kinds=("clock skew",)),
+    ),
+    "promise in memory is ignored": Mutation(
+        "Two proposers both create an item.",
+        ((Promises, "of_absent", lambda *_: NO_BALLOT),),
+        NEW_ITEMS,
     ),
 }

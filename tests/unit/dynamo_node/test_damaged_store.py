@@ -19,7 +19,7 @@ from dynamo.storage.port import EngineOptions
 from dynamo.storage.table.checkpoint import _state_name
 from dynamo.storage.table.lmdb_table import LmdbTable
 from dynamo.storage.table.port import Items
-from dynamo.strong.acceptor_store import FENCE
+from dynamo.strong.promises import FENCE
 from dynamo_node.runtime.assembly import running_node
 from dynamo_node.runtime.engines import SUSPECT_MARKER, open_store
 from dynamo_node.runtime.node import Node

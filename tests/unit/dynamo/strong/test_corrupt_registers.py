@@ -19,7 +19,7 @@ from dynamo.ports import CORRUPT
 from dynamo.replica.replica import LEGACY_SCAN_REFUSALS
 from dynamo.strong import service
 from dynamo.strong.acceptor import Acceptor
-from dynamo.strong.acceptor_store import FENCE_STEP
+from dynamo.strong.promises import FENCE_STEP
 
 KEY = KEYS[0]
 
