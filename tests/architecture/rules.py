@@ -37,7 +37,17 @@ LAYERS: dict[int, tuple[str, ...]] = {
     2: ("messages", "component", "ports"),
     3: ("coordination", "membership", "repair", "replica", "security", "strong"),
     4: ("kernel",),
-    5: ("wire", "storage", "inputs", "terminal", "operations", "process", "encryption", "tracing"),
+    5: (
+        "wire",
+        "rpc",
+        "storage",
+        "inputs",
+        "terminal",
+        "operations",
+        "process",
+        "encryption",
+        "tracing",
+    ),
     6: ("testing", "entrypoints"),
 }
 IO_LAYER, TESTING_LAYER, NODE_AND_CLIENT_LAYER, APPLICATION_LAYER = 5, 6, 7, 8

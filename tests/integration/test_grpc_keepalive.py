@@ -34,8 +34,8 @@ async def state_after_idling(port: int) -> grpc.ChannelConnectivity:
 async def test_an_idle_client_that_pings_stays_connected() -> None:
     node = await start_grpc(InMemoryApi(builtin(1)), "127.0.0.1", 0)
     shop = new_server(Calls())
-    shop_port = shop.add_insecure_port("127.0.0.1:0")
-    await shop.start()
+    shop_port = shop.bind("127.0.0.1", 0)
+    shop.serve()
     try:
         states = await asyncio.gather(state_after_idling(node.port), state_after_idling(shop_port))
     finally:

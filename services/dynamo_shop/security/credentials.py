@@ -7,11 +7,18 @@ store/NAME.key              a service's access key for the store
 """
 
 import os
-from collections.abc import Iterable
+import ssl
+from collections.abc import Sequence
+from functools import partial
 from pathlib import Path
+from typing import Any
 
 import grpc
 
+from dynamo.errors import InvalidCertificate
+from dynamo.wire.endpoints import Wrapper
+from dynamo.wire.tls.credentials import build_context
+from dynamo.wire.tls.transport import TlsProtocol
 from dynamo_client import Database, Tls, connect
 from dynamo_shop.domain.errors import CannotServe
 from dynamo_shop.runtime import tracing
@@ -19,6 +26,7 @@ from dynamo_shop.runtime import tracing
 VARIABLE = "DYNAMO_SHOP_CREDENTIALS"
 GATEWAY, OPERATOR = "gateway", "operator"
 """Callers that are not services: the HTTP gateway, and the maintenance commands."""
+_REMEDY = "check --credentials, or create the file with `dynamo-shop credentials`"
 
 
 class Credentials:
@@ -39,17 +47,30 @@ class Credentials:
     def read_access_key(self, name: str) -> str:
         return _read(self.access_key_file(name)).decode().strip()
 
-    def build_server_credentials(self, names: Iterable[str]) -> grpc.ServerCredentials:
+    def build_server_tls(self, names: Sequence[str]) -> Wrapper:
         """The server presents the certificate of the service that the caller names (SNI)."""
-        return grpc.ssl_server_credentials(
-            [self._read_key_pair(name) for name in names],
-            root_certificates=_read(self.tls_directory / "ca.crt"),
-            require_client_auth=True,
-        )
+        contexts = {build_host_name(name): self._build_server_context(name) for name in names}
+        default = contexts[build_host_name(names[0])]
+
+        def choose_certificate(session: Any, host_name: str | None, _: object) -> None:
+            session.context = contexts.get(host_name or "", default)
+
+        default.sni_callback = choose_certificate
+        return partial(TlsProtocol, context=default, is_server=True, among=set())
 
     def build_channel_credentials(self, caller: str) -> grpc.ChannelCredentials:
         ca = _read(self.tls_directory / "ca.crt")
         return grpc.ssl_channel_credentials(ca, *self._read_key_pair(caller))
+
+    def _build_server_context(self, name: str) -> ssl.SSLContext:
+        stem = self.tls_directory / f"node.{name}"
+        files = Tls(self.tls_directory / "ca.crt", f"{stem}.crt", f"{stem}.key")
+        try:
+            context = build_context(files, is_server=True)
+        except InvalidCertificate as error:
+            raise CannotServe(f"{error}; {_REMEDY}") from None
+        context.set_alpn_protocols(["h2"])
+        return context
 
     def _read_key_pair(self, name: str) -> tuple[bytes, bytes]:
         stem = self.tls_directory / f"node.{name}"
@@ -76,5 +97,4 @@ def _read(file: Path) -> bytes:
     try:
         return file.read_bytes()
     except OSError as error:
-        remedy = "check --credentials, or create the file with `dynamo-shop credentials`"
-        raise CannotServe(f"cannot read {file}: {error.strerror}; {remedy}") from None
+        raise CannotServe(f"cannot read {file}: {error.strerror}; {_REMEDY}") from None

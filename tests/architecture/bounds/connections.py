@@ -5,7 +5,7 @@ from bounds.bound import Bound
 _LIMITS = "dynamo.limits:Limits"
 _WIRE = "dynamo.wire.limits:LinkLimits"
 _NODE = "dynamo.limits:NodeLimits"
-_GRPC = "dynamo_node.api.grpc.options:GrpcOptions"
+_GRPC = "dynamo.rpc.options:GrpcOptions"
 _LINK_TEST = "unit/dynamo/wire/test_link.py"
 _LINK_BOUNDS_TEST = "unit/dynamo/wire/test_link_bounds.py"
 _FRAMES_TEST = "unit/dynamo/wire/test_frames.py"

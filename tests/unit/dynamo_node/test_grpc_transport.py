@@ -17,11 +17,11 @@ from google.protobuf.wrappers_pb2 import BytesValue
 from grpc import Compression, StatusCode
 
 from dynamo.errors import InvalidRequest
+from dynamo.rpc import connection
+from dynamo.rpc.encoding import PREFIX
+from dynamo.rpc.listener import Listener
+from dynamo.rpc.options import GrpcOptions
 from dynamo_node.api.grpc.errors import render_status
-from dynamo_node.api.grpc.options import GrpcOptions
-from dynamo_node.api.grpc.transport import connection
-from dynamo_node.api.grpc.transport.encoding import PREFIX
-from dynamo_node.api.grpc.transport.listener import Listener
 
 LIMIT_BYTES = 3 << 20
 STATUS = render_status(InvalidRequest("100% café\r\n\U0001f511"), "id")
@@ -78,7 +78,8 @@ async def channel(request: pytest.FixtureRequest, service: Service) -> AsyncIter
     server: Any
     if request.param == "node":
         service.add_to(server := Listener(GrpcOptions(message_bytes_max=LIMIT_BYTES)))
-        port = await server.start("127.0.0.1", 0)
+        port = server.bind("127.0.0.1", 0)
+        server.serve()
     else:
         server = grpc.aio.server(options=[("grpc.max_receive_message_length", LIMIT_BYTES)])
         service.add_to(server)
@@ -174,7 +175,8 @@ class FrameClient:
 @asynccontextmanager
 async def open_client(service: Service, **options: int) -> AsyncIterator[FrameClient]:
     service.add_to(listener := Listener(GrpcOptions(**options)))
-    port = await listener.start("127.0.0.1", 0)
+    port = listener.bind("127.0.0.1", 0)
+    listener.serve()
     client = FrameClient(*await asyncio.open_connection("127.0.0.1", port))
     try:
         async with asyncio.timeout(15):

@@ -11,12 +11,12 @@ from shop_gateway import Web
 from shop_server import running_shop
 from virtual_loop import run_virtually
 
+from dynamo.rpc.health import HealthServicer
 from dynamo_protos.shop import cart_pb2, cart_pb2_grpc
 from dynamo_shop.domain.errors import CannotServe, PeerFailed
 from dynamo_shop.gateway.visit import Gateway
 from dynamo_shop.runtime.calls import Calls
 from dynamo_shop.runtime.deadline import Deadline
-from dynamo_shop.runtime.hosting.health import HealthServicer
 from dynamo_shop.runtime.hosting.server import new_server
 from dynamo_shop.runtime.peers import Peers, call_peer, call_with_retries
 from dynamo_shop.runtime.transport import balancing
@@ -27,7 +27,7 @@ from dynamo_shop.runtime.transport.local_calls import build_rpc_error
 class Backend(cart_pb2_grpc.CartServiceServicer):
     def __init__(self) -> None:
         self.server, self.callers = new_server(Calls()), []
-        self.address = f"127.0.0.1:{self.server.add_insecure_port('127.0.0.1:0')}"
+        self.address = f"127.0.0.1:{self.server.bind('127.0.0.1', 0)}"
         cart_pb2_grpc.add_CartServiceServicer_to_server(self, self.server)
         self.health = HealthServicer()
         health_pb2_grpc.add_HealthServicer_to_server(self.health, self.server)
@@ -37,7 +37,7 @@ class Backend(cart_pb2_grpc.CartServiceServicer):
         await self.health.set("", status.SERVING if serving else status.NOT_SERVING)
 
     async def GetCart(self, request, context):
-        self.callers.append(context.peer())
+        self.callers.append(context.connection.address)
         return cart_pb2.Cart()
 
 
@@ -45,7 +45,7 @@ class Backend(cart_pb2_grpc.CartServiceServicer):
 async def calling(*backends: Backend):
     """Yield a call to a name that resolves to all backends."""
     for each in backends:
-        await each.server.start()
+        each.server.serve()
     try:
         async with Peers(f"ipv4:{','.join(each.address for each in backends)}") as peers:
             carts = peers.stub("cart", cart_pb2_grpc.CartServiceStub)
@@ -53,7 +53,7 @@ async def calling(*backends: Backend):
                 yield lambda: call_peer(carts.GetCart, cart_pb2.GetCartRequest(), 30_000)
     finally:
         for each in backends:
-            await each.server.stop(None)
+            await each.server.stop(0)
 
 
 @pytest.mark.slow
@@ -62,7 +62,7 @@ async def test_dead_backend_is_avoided():
     async with calling(living, dying) as call:
         while not (living.callers and dying.callers):
             await call()
-        await dying.server.stop(None)
+        await dying.server.stop(0)
         living.callers.clear()
         await asyncio.gather(*(call() for _ in range(20)))
         assert len(living.callers) == 20

@@ -12,10 +12,10 @@ from google.protobuf.message import Message
 from grpc.aio import ServicerContext
 
 from dynamo.errors import DynamoError
+from dynamo.rpc.encoding import CallAborted
 from dynamo.security.principals import Credentials
 from dynamo_node.api.callers import CURRENT_SESSION, read_credentials
 from dynamo_node.api.grpc.errors import render_status
-from dynamo_node.api.grpc.transport.encoding import CallAborted
 from dynamo_node.api.service import (
     DEADLINE_MS_DEFAULT,
     DEADLINE_MS_MAX,

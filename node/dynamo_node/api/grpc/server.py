@@ -14,15 +14,16 @@ from typing import Any
 from grpc_health.v1 import health, health_pb2, health_pb2_grpc
 from grpc_reflection.v1alpha import reflection, reflection_pb2_grpc
 
+from dynamo.rpc.health import HealthServicer
+from dynamo.rpc.listener import Listener, TraceCall
+from dynamo.rpc.options import GrpcOptions as GrpcOptions
 from dynamo.security.guard import Guard
 from dynamo.wire.endpoints import Wrapper
 from dynamo_node.api.grpc.calls import authenticate_early
 from dynamo_node.api.grpc.kv import KvServicer
-from dynamo_node.api.grpc.options import GrpcOptions as GrpcOptions
 from dynamo_node.api.grpc.pipeline.servicer import PipelineServicer
 from dynamo_node.api.grpc.strong import StrongServicer
 from dynamo_node.api.grpc.tables import TablesServicer
-from dynamo_node.api.grpc.transport.listener import Listener, TraceCall
 from dynamo_node.api.node_api import NodeApi
 from dynamo_node.api.operation_ids import OperationIds
 from dynamo_node.api.service import ApiService
@@ -101,7 +102,7 @@ async def start_grpc(
     server.authenticate = partial(authenticate_early, api)
     health_servicer = add_services(server, api)
     try:
-        port = await server.start(host, port)
+        port = server.bind(host, port)
     except OSError as error:
         address = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
         raise CannotStart(
@@ -109,12 +110,13 @@ async def start_grpc(
         ) from error
     running = GrpcServer(server, api, health_servicer, port)
     await running.set_serving(False)
+    server.serve()
     return running
 
 
 def add_services(server: Any, api: ApiService) -> health.aio.HealthServicer:
     """Register all services with a `Listener` or a grpc.aio server; return the health service."""
-    kv, strong, health_servicer = KvServicer(api), StrongServicer(api), health.aio.HealthServicer()
+    kv, strong, health_servicer = KvServicer(api), StrongServicer(api), HealthServicer()
     kv_pb2_grpc.add_KVServicer_to_server(kv, server)
     strong_pb2_grpc.add_StrongKVServicer_to_server(strong, server)
     tables_pb2_grpc.add_TablesServicer_to_server(TablesServicer(api), server)

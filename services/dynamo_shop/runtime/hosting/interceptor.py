@@ -1,18 +1,20 @@
-"""The server's interceptor: access check, traffic class, span, parsing and metrics of each RPC.
+"""Wraps each unary RPC with its access check, traffic class, span and metrics.
 
 Undecodable requests become INVALID_ARGUMENT; gRPC alone would return a bare UNKNOWN.
 """
 
 import asyncio
 import time
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Callable, Mapping
 from contextlib import nullcontext
-from typing import Any, TypeAlias
+from functools import partial
+from typing import Any
 
 import grpc
-import grpc.aio
 from google.protobuf.message import DecodeError
 
+from dynamo.rpc.call import Call
+from dynamo.rpc.encoding import CallAborted
 from dynamo_shop.domain.errors import CallerDenied, InvalidArgument
 from dynamo_shop.runtime import tracing
 from dynamo_shop.runtime.failures import build_status
@@ -21,75 +23,59 @@ from dynamo_shop.runtime.load import DEGRADED, DEGRADED_HEADER
 from dynamo_shop.runtime.traffic import TRAFFIC, TRAFFIC_HEADER, Traffic
 from dynamo_shop.runtime.transport.local_calls import CheckAccess
 
-Handler: TypeAlias = "grpc.RpcMethodHandler[Any, Any] | None"
+_TRAFFIC_BY_NAME: dict[object, Traffic] = {traffic.value.encode(): traffic for traffic in Traffic}
+_TRAFFIC, _DEGRADED, _PARENT = map(str.encode, (TRAFFIC_HEADER, DEGRADED_HEADER, tracing.HEADER))
 
-_TRAFFIC_BY_NAME: dict[object, Traffic] = {traffic.value: traffic for traffic in Traffic}
 
-
-class ParsingInterceptor(grpc.aio.ServerInterceptor):
-    """Parses the request and records metrics for every unary RPC."""
-
+class Interceptor:
     def __init__(
         self, metrics: Metrics, traffic: Mapping[str, Traffic], check_access: CheckAccess | None
     ) -> None:
         """`traffic` has the default class of each gRPC service."""
         self._metrics, self._traffic, self._check_access = metrics, traffic, check_access
 
-    async def intercept_service(
-        self,
-        continuation: Callable[[grpc.HandlerCallDetails], Awaitable[Handler]],
-        handler_call_details: grpc.HandlerCallDetails,
-    ) -> Handler:
-        """Wrap the handler so that parsing happens inside the call."""
-        handler = await continuation(handler_call_details)
-        if handler is None or handler.unary_unary is None:
+    def wrap(self, path: str, handler: Any) -> Any:
+        """Return the `grpc.RpcMethodHandler` that serves `path`."""
+        if handler.unary_unary is None:
             return handler
-        method, parse = handler.unary_unary, handler.request_deserializer
-        assert parse is not None, "generated handlers have a deserializer"
-        path, headers = handler_call_details.method, dict(handler_call_details.invocation_metadata)
-        service, parent = path.split("/")[1], str(headers.get(tracing.HEADER, ""))
-        named = _TRAFFIC_BY_NAME.get(headers.get(TRAFFIC_HEADER))
-        traffic = named or self._traffic.get(service, Traffic.CHECKOUT)
-        # Only outside callers start traces; probes and the services' polling do not.
-        is_traced = parent or (named is None and service in self._traffic)
+        method, default = handler.unary_unary, self._traffic.get(path.split("/")[1])
 
-        async def parse_and_call(data: bytes, context: Any) -> Any:
-            request = _try_parse(parse, data)
-            del data  # may hold a card number; keep it out of tracebacks
-            started_s, code = time.monotonic(), "OK"
+        async def intercept(request: Any, call: Call) -> Any:
+            started_s, code, headers = time.monotonic(), "OK", call.headers
+            named = _TRAFFIC_BY_NAME.get(headers.get(_TRAFFIC))
+            parent = headers.get(_PARENT, b"").decode("latin-1")
+            # Only outside callers start traces; probes and the services' polling do not.
+            is_traced = parent or (named is None and default is not None)
             try:
                 if self._check_access is not None:
-                    await _authorize(self._check_access, path, context)
+                    await _authorize(self._check_access, path, call)
                 if isinstance(request, InvalidArgument):
-                    await context.abort_with_status(build_status(request, writes=False))
-                TRAFFIC.set(traffic)
-                DEGRADED.set(DEGRADED_HEADER in headers)
+                    await call.abort_with_status(build_status(request, writes=False))
+                TRAFFIC.set(named or default or Traffic.CHECKOUT)
+                DEGRADED.set(_DEGRADED in headers)
                 with tracing.span(path[1:], parent) if is_traced else nullcontext():
-                    return await method(request, context)
+                    return await method(request, call)
             except BaseException as error:
-                code = _code(error, context)
+                code = _name_status(error)
                 raise
             finally:
                 self._metrics.observe(path, code, time.monotonic() - started_s)
 
-        return grpc.unary_unary_rpc_method_handler(
-            parse_and_call, response_serializer=handler.response_serializer
-        )
+        parse = partial(_try_parse, handler.request_deserializer)
+        return grpc.unary_unary_rpc_method_handler(intercept, parse)
 
 
-async def _authorize(check_access: CheckAccess, path: str, context: Any) -> None:
-    caller = b"".join(context.auth_context().get("x509_common_name", ())).decode(errors="replace")
+async def _authorize(check_access: CheckAccess, path: str, call: Call) -> None:
+    identity = call.connection.identity
     try:
-        check_access(caller, path)
+        check_access(identity.name if identity else "", path)
     except CallerDenied as error:
-        await context.abort_with_status(build_status(error, writes=True))
+        await call.abort_with_status(build_status(error, writes=True))
 
 
-def _code(error: BaseException, context: Any) -> str:
-    """Return the status name of a failed call."""
-    if isinstance(error, grpc.aio.AbortError):
-        status = context.code()
-        return next(code.name for code in grpc.StatusCode if status in (code, code.value[0]))
+def _name_status(error: BaseException) -> str:
+    if isinstance(error, CallAborted):
+        return error.code.name
     return "CANCELLED" if isinstance(error, asyncio.CancelledError) else "UNKNOWN"
 
 

@@ -95,7 +95,7 @@ async def _open_store(
     services, credentials = options.services, Credentials.from_environment()
     if credentials is None:
         return await stack.enter_async_context(_connect_tables(options.seeds, services)), None
-    server_credentials = credentials.build_server_credentials(each.name for each in services)
+    tls = credentials.build_server_tls([each.name for each in services])
     tables = {
         each.name: await stack.enter_async_context(
             _connect_tables(options.seeds, [each], each.name)
@@ -104,7 +104,7 @@ async def _open_store(
     }
     strictest = max(services, key=_rank_consistency)
     policy = AccessPolicy(services)
-    return tables[strictest.name], ServerSecurity(server_credentials, policy.check, tables)
+    return tables[strictest.name], ServerSecurity(tls, policy.check, tables)
 
 
 def _rank_consistency(service: Service) -> int:

@@ -1,4 +1,4 @@
-"""gRPC options that renew connections, so that callers find new instances behind a DNS name.
+"""Settings that renew gRPC connections, so that callers find new instances behind a DNS name.
 
 gRPC resolves a name again only when a connection ends.
 """
@@ -11,14 +11,14 @@ VARIABLE = "DYNAMO_SHOP_CONNECTION_AGE_S"
 AGE_S_MAX = 86_400
 
 
-def build_age_options() -> list[tuple[str, int]]:
-    """Return server options. Calls in flight on an old connection finish. Raises CannotServe."""
+def read_connection_age_ms() -> int:
+    """Return the age at which a server renews a connection, or 0. Raises CannotServe."""
     text = os.environ.get(VARIABLE)
     if not text:
-        return []
+        return 0
     if not text.isdecimal() or not 1 <= int(text) <= AGE_S_MAX:
         raise CannotServe(f"{VARIABLE} is {text!r}; set it to whole seconds from 1 to {AGE_S_MAX}")
-    return [("grpc.max_connection_age_ms", int(text) * 1000)]
+    return int(text) * 1000
 
 
 def build_retry_options() -> list[tuple[str, int]]:

@@ -2,6 +2,7 @@
 
 import asyncio
 import errno
+import random
 import socket
 from collections.abc import Callable, Mapping
 from contextlib import AbstractContextManager, ExitStack, suppress
@@ -9,11 +10,11 @@ from typing import Any
 
 from grpc import StatusCode
 
+from dynamo.rpc.call import Call
+from dynamo.rpc.connection import Connection
+from dynamo.rpc.encoding import CallAborted
+from dynamo.rpc.options import GrpcOptions
 from dynamo.wire.endpoints import Wrapper
-from dynamo_node.api.grpc.options import GrpcOptions
-from dynamo_node.api.grpc.transport.call import Call
-from dynamo_node.api.grpc.transport.connection import Connection
-from dynamo_node.api.grpc.transport.encoding import CallAborted
 
 ACCEPT_RETRY_S = 0.1
 """The pause after a failed accept, for example for lack of file descriptors."""
@@ -34,6 +35,8 @@ class Listener:
         self.options, self.trace = options, trace
         self.authenticate: Callable[[Call], None] = lambda call: None
         """Raises CallAborted if a call lacks the credentials to send a large message."""
+        self.intercept: Callable[[str, Any], Any] = lambda path, method: method
+        """Replaces each handler as it is added."""
         self._tls = tls
         self._methods: dict[bytes, Any] = {}
         self._open_calls = 0
@@ -46,18 +49,22 @@ class Listener:
     def add_registered_method_handlers(self, service: str, methods: Mapping[str, Any]) -> None:
         """Serve these `grpc.RpcMethodHandler`s."""
         for name, method in methods.items():
-            self._methods[f"/{service}/{name}".encode()] = method
+            path = f"/{service}/{name}"
+            self._methods[path.encode()] = self.intercept(path, method)
 
     def add_generic_rpc_handlers(self, handlers: Any) -> None:
         """Ignore the handlers: generated code also registers each of their methods by name."""
 
-    async def start(self, host: str, port: int) -> int:
+    def bind(self, host: str, port: int) -> int:
         """Listen, and return the port, which is chosen if it is 0. Raises OSError."""
         self._sockets = _bind(host, port)
+        return int(self._sockets[0].getsockname()[1])
+
+    def serve(self) -> None:
+        """Start accepting connections."""
         for listening in self._sockets:
             listening.setblocking(False)
             self._acceptors.append(asyncio.create_task(self._accept(listening)))
-        return int(self._sockets[0].getsockname()[1])
 
     async def stop(self, grace_s: float) -> None:
         """Stop listening, give open calls `grace_s` to finish, then close all connections."""
@@ -84,7 +91,7 @@ class Listener:
     def admit(self, call: Call) -> None:
         """Count a call until it closes. Raises CallAborted at the limit."""
         if self._open_calls >= self.options.calls_max + self.options.other_calls_max:
-            problem = f"the node has {self._open_calls} calls in flight; retry with backoff"
+            problem = f"the server has {self._open_calls} calls in flight; retry with backoff"
             raise CallAborted(StatusCode.RESOURCE_EXHAUSTED, problem)
         self._open_calls += 1
         call.add_done_callback(self._release)
@@ -118,9 +125,13 @@ class Listener:
         except OSError:
             return  # The transport has closed the socket.
         self._connections.add(connection)
+        age_s = self.options.connection_age_ms / 1000 * random.uniform(0.9, 1.1)
+        renewal = connection.loop.call_later(age_s, connection.shut_down) if age_s else None
         try:
             await connection.monitor()
         finally:
+            if renewal is not None:
+                renewal.cancel()
             self._connections.remove(connection)
             if not connection.closed.is_set():
                 connection.transport.abort()

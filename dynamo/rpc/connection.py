@@ -14,11 +14,11 @@ import structlog
 from ngh2 import ErrorCode, NGH2Error, Setting
 
 from dynamo.errors import TlsFailed
+from dynamo.rpc.call import Call
 from dynamo.wire.tls import CertificateIdentity, identity_of
-from dynamo_node.api.grpc.transport.call import Call
 
 if TYPE_CHECKING:
-    from dynamo_node.api.grpc.transport.listener import Listener
+    from dynamo.rpc.listener import Listener
 
 STREAM_WINDOW_BYTES = 1 << 20
 """Unread request bytes per call. Raising it: more memory, and faster uploads from far away."""

@@ -15,7 +15,7 @@ from google.protobuf.message import DecodeError, Message
 from grpc import StatusCode
 from ngh2 import NGH2Error
 
-from dynamo_node.api.grpc.transport.encoding import (
+from dynamo.rpc.encoding import (
     OK_TRAILERS,
     PREFIX,
     RESPONSE_HEADERS,
@@ -27,7 +27,7 @@ from dynamo_node.api.grpc.transport.encoding import (
 )
 
 if TYPE_CHECKING:
-    from dynamo_node.api.grpc.transport.connection import Connection
+    from dynamo.rpc.connection import Connection
 
 UNAUTHENTICATED_MESSAGE_BYTES = 64 << 10
 """A call is authenticated before it holds a larger message, rather than only by its handler.
@@ -37,7 +37,7 @@ log = structlog.get_logger()
 
 
 class Call:
-    """Has the methods of `grpc.aio.ServicerContext` that the node's servicers use."""
+    """Has the methods of `grpc.aio.ServicerContext` that our servicers use."""
 
     def __init__(self, connection: "Connection", stream_id: int, headers: Headers) -> None:
         self.connection = connection
@@ -116,7 +116,7 @@ class Call:
             self.connection.reset(self._id)
         except Exception as error:
             log.exception("gRPC handler failed", method=self.headers.get(b":path"))
-            problem = f"unexpected {type(error).__name__}; see the node's log"
+            problem = f"unexpected {type(error).__name__}; see the server's log"
             self._finish(CallAborted(StatusCode.UNKNOWN, problem).trailers)
         else:
             self._finish(OK_TRAILERS)

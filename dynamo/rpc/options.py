@@ -30,3 +30,6 @@ class GrpcOptions(NamedTuple):
     same time. Raising it: half-open connections hold their calls longer."""
     skew_ms_max: int = 500
     """The clock skew tolerated in generated operation ids; see `Timing`."""
+    connection_age_ms: int = 0
+    """A connection of about this age is closed after its open calls; 0 for no limit. Lowering it:
+    clients find new instances sooner, and reconnect more often."""
