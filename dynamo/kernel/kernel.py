@@ -94,6 +94,7 @@ class Kernel:
         self._replica = components.replica
         self._readable = components.readable
         self._scheduler = components.scheduler
+        self._change_reader = components.change_reader
         self._all: list[Component] = [*components.foreground, components.scheduler]
         self._hot_keys = HotKeys(self.state)
         self._handlers = self._build_handlers()
@@ -111,6 +112,8 @@ class Kernel:
             self._dispatch(event, now)
         elif isinstance(event, Persisted):
             self._complete_writes(event.tokens, now)
+            if self._change_reader.record_write():
+                self._scheduler.wake(self._change_reader)
         elif isinstance(event, Tick):
             for component in self._all:
                 self._perform(component.advance(peers.up, now_ms), now)

@@ -11,7 +11,7 @@ from typing import Any, TypeVar
 from dynamo.component import Component, Decision, Handler
 from dynamo.model.types import Instant, NodeId
 
-POLL_INTERVAL_MS = 20.0
+POLL_INTERVAL_MS = 50.0
 """The longest delay before work caused by a request, such as a new hint, is noticed. Raising it:
 less polling under load; lowering it: such work starts sooner."""
 
@@ -66,10 +66,14 @@ class Scheduler(Component):
         due_ms = self.deadline()
         if due_ms is None or now_ms < due_ms:
             return decisions
+        if now_ms < self._next_poll_ms:
+            for component in self._timed:
+                due_ms = self._deadlines[component]
+                if due_ms is not None and due_ms <= now_ms:
+                    decisions += _advance_if_due(self.wake(component), up, now_ms)
+            return decisions
         for component in self._timed:
-            due_ms = component.deadline()
-            if due_ms is not None and due_ms <= now_ms:
-                decisions += component.advance(up, now_ms)
+            decisions += _advance_if_due(component, up, now_ms)
         self._stale = dict.fromkeys(self._timed)
         self._next_poll_ms, self.dirty = now_ms + POLL_INTERVAL_MS, False
         return decisions
@@ -118,3 +122,8 @@ class Scheduler(Component):
             return handler(source, message, now)
 
         return handle
+
+
+def _advance_if_due(component: Component, up: set[NodeId], now_ms: float) -> Sequence[Decision]:
+    due_ms = component.deadline()
+    return () if due_ms is None or now_ms < due_ms else component.advance(up, now_ms)

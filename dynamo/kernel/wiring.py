@@ -215,6 +215,7 @@ class Components:
         self.batches = BatchCoordinator(state, self.requests.is_recovering)
         self._dropped = DroppedTableCleanup(trees, self.hints, epoch.schema, ring.partitions)
 
+        self.change_reader = self._build_change_reader()
         scheduled = self.list_scheduled()
         self.scheduler: Scheduler = Scheduler([*scheduled, self._build_throttle(scheduled)])
         self.responses = ResponseRouter(
@@ -257,7 +258,7 @@ class Components:
             skipper,
             self.snapshots,
             restore,
-            self._build_change_reader(),
+            self.change_reader,
             WatchCoordinator(state),
             TouchCoordinator(state, self.readable.ready),
             self._acceptors,

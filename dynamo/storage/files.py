@@ -133,6 +133,8 @@ class OsFiles:
                 while offset < size:
                     offset += os.pwrite(handle, _ZEROS[: size - offset], offset)
                 sync_file(handle)
+                # The zeros are cached in large folios, which every small write would have to walk.
+                self.uncache(handle, 0, size)
             except OSError:
                 os.unlink(path)
                 raise

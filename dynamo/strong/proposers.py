@@ -45,6 +45,7 @@ from dynamo.strong.requests import CoordinatorView, RequestTracker, StrongReques
 from dynamo.util.timers import TimerWheel
 from dynamo.util.tuples import new_tuple
 
+GRAIN_MS = 1.0
 ROUND_MS = 1000.0
 """Timeout of a round. Raising it lets a lost response block an item longer; lowering it causes
 needless rounds on slow disks."""
@@ -98,6 +99,7 @@ class Proposer:
         )
         self._items: dict[ItemKey, _ItemQueue] = {}
         self._by_request_id: dict[int, _ItemQueue] = {}
+        self._phase_timers: TimerWheel[int] = TimerWheel(GRAIN_MS)
         self._prepared: OrderedDict[ItemKey, tuple[Ballot, Ballot]] = OrderedDict()
         """(promised next ballot, accepted ballot) of the last round won, by item."""
         self._voter_sets: dict[tuple[PartitionId, int], VoterSet] = {}
@@ -126,6 +128,19 @@ class Proposer:
             return self._start_round(item, now_ms)
         item.waiting.append(request)
         return []
+
+    def deadline(self) -> float | None:
+        """Return when the oldest phase times out, or None."""
+        self._phase_timers.skip_to(self._by_request_id)
+        return self._phase_timers.deadline()
+
+    def restart_late_rounds(self, now_ms: float) -> list[Effect]:
+        effects: list[Effect] = []
+        for id in self._phase_timers.due(now_ms):
+            if (item := self._by_request_id.get(id)) is not None:
+                self._requeue(item)
+                effects += self._start_round(item, now_ms)
+        return effects
 
     def promised(self, node: NodeId, message: AcceptorStateResponse, now_ms: float) -> list[Effect]:
         """Count a promise, and start the accept phase at a quorum."""
@@ -249,18 +264,12 @@ class Proposer:
         self._by_request_id.pop(item.request_id, None)
         item.request_id = id = self._next_id()
         self._by_request_id[id] = item
-        self._timers.add(now_ms + ROUND_MS, partial(self._on_timeout, item, id))
+        self._phase_timers.add(now_ms + ROUND_MS, id)
         reachable = self.reachable(item.voter_set)
         for node in item.voter_set.nodes:
             if node not in reachable:
                 item.round.refused(node, "unreachable")
         return id
-
-    def _on_timeout(self, item: _ItemQueue, id: int, now_ms: float) -> list[Effect]:
-        if item.request_id != id or item.round is None:
-            return []
-        self._requeue(item)
-        return self._start_round(item, now_ms)
 
     def _on_round_lost(self, item: _ItemQueue, rejected: WriteRound, now_ms: float) -> list[Effect]:
         """Retry with backoff if the ballot was too low; otherwise fail the requests."""

@@ -7,7 +7,7 @@ StrongVersions ─▶ the item's version history (`versions`)
 
 from collections.abc import Callable
 from functools import partial
-from typing import Any
+from typing import Any, Final
 
 from dynamo.component import Component, Handler
 from dynamo.errors import Code, CorruptData, Failure
@@ -30,7 +30,7 @@ from dynamo.records.record import RetryWindow
 from dynamo.strong.acceptor import NO_BALLOT, Acceptor, Ballot
 from dynamo.strong.acceptor_store import ONLY_COPIED
 from dynamo.strong.ballot_round import ReadRound
-from dynamo.strong.proposers import ROUND_MS, Proposer, Timers, quorum_failure
+from dynamo.strong.proposers import GRAIN_MS, ROUND_MS, Proposer, Timers, quorum_failure
 from dynamo.strong.register import apply_expiry, decode_register
 from dynamo.strong.requests import (
     INTERNAL_SOURCE,
@@ -43,7 +43,6 @@ from dynamo.strong.requests import (
 from dynamo.strong.versions import VersionReader
 from dynamo.util.timers import TimerWheel
 
-GRAIN_MS = 1.0
 READ_GRACE_MS = 10.0
 """Minimum wait for the remaining owners when a majority disagrees; a slow read waits its elapsed
 time again. Raising it slows contended reads if an owner hangs; lowering it makes more reads write.
@@ -60,6 +59,14 @@ class _PendingRead:
 
     def __init__(self, request: StrongRequest, read_round: ReadRound) -> None:
         self.request, self.read_round = request, read_round
+
+
+class _OpenRequests:
+    def __contains__(self, request: object) -> bool:
+        return isinstance(request, StrongRequest) and request.is_open
+
+
+_OPEN_REQUESTS: Final = _OpenRequests()
 
 
 class StrongCoordinator(Component):
@@ -79,6 +86,9 @@ class StrongCoordinator(Component):
         self._next_id = next_id
         self._state, self._held, self._expiry_clock_ms = state, held, expiry_clock_ms
         self._timers: Timers = TimerWheel(GRAIN_MS)
+        # Nearly every request ends before these timeouts, and must then not wake the node.
+        self._request_timers: TimerWheel[StrongRequest] = TimerWheel(GRAIN_MS)
+        self._read_timers: TimerWheel[int] = TimerWheel(GRAIN_MS)
         self._requests = RequestTracker(state, held)
         self._proposer = Proposer(
             state,
@@ -113,10 +123,25 @@ class StrongCoordinator(Component):
         }
 
     def advance(self, up: set[NodeId], now_ms: float) -> list[Effect]:
-        return [effect for callback in self._timers.due(now_ms) for effect in callback(now_ms)]
+        effects: list[Effect] = []
+        for request in self._request_timers.due(now_ms):
+            effects += self._expire(request, now_ms)
+        for id in self._read_timers.due(now_ms):
+            effects += self._fall_back_to_write(id, now_ms)
+        for callback in self._timers.due(now_ms):
+            effects += callback(now_ms)
+        return effects + self._proposer.restart_late_rounds(now_ms)
 
     def deadline(self) -> float | None:
-        return self._timers.deadline()
+        self._request_timers.skip_to(_OPEN_REQUESTS)
+        self._read_timers.skip_to(self._reads)
+        deadlines = (
+            self._request_timers.deadline(),
+            self._read_timers.deadline(),
+            self._timers.deadline(),
+            self._proposer.deadline(),
+        )
+        return min([due_ms for due_ms in deadlines if due_ms is not None], default=None)
 
     def lost(self, node: NodeId, reason: str, now_ms: float) -> list[Effect]:
         effects = self._proposer.on_link_lost(node, now_ms) + self._versions.lost(node, now_ms)
@@ -163,7 +188,7 @@ class StrongCoordinator(Component):
         """Have a quorum accept the newest value under a new ballot."""
         request = StrongRequest(INTERNAL_SOURCE, 0, key, None, now_ms)
         request.mark_ms = mark_ms
-        self._timers.add(now_ms + self._state.timeout_ms(0), partial(self._expire, request))
+        self._request_timers.add(now_ms + self._state.timeout_ms(0), request)
         return self._proposer.add(request, now_ms)
 
     def admitted(self) -> int:
@@ -203,7 +228,7 @@ class StrongCoordinator(Component):
                 read_round.refused(node)
         id, epoch = self._next_id(), self._state.rings.epoch
         self._reads[id] = _PendingRead(request, read_round)
-        self._timers.add(now_ms + ROUND_MS, partial(self._fall_back_to_write, id))
+        self._read_timers.add(now_ms + ROUND_MS, id)
         return [
             Broadcast(nodes, AcceptorStateRequest(ACCEPTOR_STATE_REQUEST, id, key, epoch, known[:]))
         ]
@@ -220,7 +245,7 @@ class StrongCoordinator(Component):
         request = self._requests.enter(source, message, now)
         if isinstance(request, StrongRequest):
             timeout_ms = self._state.timeout_ms(message.deadline_ms)
-            self._timers.add(now.monotonic_ms + timeout_ms, partial(self._expire, request))
+            self._request_timers.add(now.monotonic_ms + timeout_ms, request)
         return request
 
     def _expire(self, request: StrongRequest, now_ms: float) -> list[Effect]:
@@ -270,7 +295,7 @@ class StrongCoordinator(Component):
             return self._fall_back_to_write(id, now_ms)
         if has_write_quorum:
             wait_ms = max(READ_GRACE_MS, now_ms - request.started_ms)
-            self._timers.add(now_ms + wait_ms, partial(self._fall_back_to_write, id))
+            self._read_timers.add(now_ms + wait_ms, id)
         return []
 
     def _fall_back_to_write(self, id: int, now_ms: float) -> list[Effect]:

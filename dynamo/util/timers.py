@@ -41,7 +41,10 @@ class TimerWheel(Generic[Token]):
     def skip_to(self, waiting: Container[Token]) -> None:
         """Drop leading buckets without a `waiting` token, to avoid needless wake-ups."""
         order, buckets = self._order, self._buckets
-        while order and not any(token in waiting for token in buckets[order[0]]):
+        while order:
+            for token in buckets[order[0]]:
+                if token in waiting:
+                    return
             del buckets[heappop(order)]
 
     def clear(self) -> None:

@@ -114,8 +114,7 @@ async def start_server(
     except OSError as error:
         cause = "it is in use" if error.errno == errno.EADDRINUSE else error.strerror
         raise CannotServe(
-            f"{bracketed}:{port} cannot be used for gRPC: {cause}; "
-            "choose another --port or --host"
+            f"{bracketed}:{port} cannot be used for gRPC: {cause}; choose another --port or --host"
         ) from error
     local = LocalHandlers(service_host.calls.metrics, security.check_access if security else None)
     service_host.peers.register_local(

@@ -207,3 +207,17 @@ def test_polls_at_one_position_share_a_log_read(monkeypatch: pytest.MonkeyPatch)
     put(cluster, "n3", b"a")
     cluster.pass_ms(50)
     assert all(len(cluster.answers[id].keys) == 1 for id in ids)
+
+
+def test_idle_log_is_rarely_read_and_a_write_is_reported_at_once(monkeypatch) -> None:
+    cluster = DiskCluster()
+    id = Follower(cluster).begin("n1", 5000)
+    reads, read = [], change_reader.ChangeReader._read_changes
+    reader = change_reader.ChangeReader
+    monkeypatch.setattr(reader, "_read_changes", lambda *a: reads.append(a) or read(*a))
+    for _ in range(200):
+        cluster.pass_ms(5)
+    assert 0 < len(reads) <= 3 * 12
+    put(cluster, "n3", b"a")
+    cluster.pass_ms(50)
+    assert len(cluster.answers[id].keys) == 1

@@ -10,7 +10,6 @@ from dynamo.model.types import ItemKey, NodeId
 from dynamo.strong import proposers
 from dynamo.strong.acceptor import Ballot
 from dynamo.strong.ballot_round import VoterSet, WriteRound
-from dynamo.strong.requests import StrongRequest
 
 
 def test_ballot_cache_is_bounded(monkeypatch: Any) -> None:
@@ -26,9 +25,6 @@ def test_ballot_cache_is_bounded(monkeypatch: Any) -> None:
     assert list(proposer._prepared) == [b"2", b"3", b"4"]
 
 
-def test_payload_is_released_on_completion() -> None:
-    strong = written().cores[N1].kernel.components.strong
-    waiting = [then.args[0] for due in strong._timers._buckets.values() for then in due]  # type: ignore[attr-defined]
-    answered = [request for request in waiting if isinstance(request, StrongRequest)]
-    assert answered
-    assert not any(request.is_open or request.change for request in answered)
+def test_answered_requests_leave_no_timer() -> None:
+    """A timer would hold the request's payload, and wake the node."""
+    assert written().cores[N1].kernel.components.strong.deadline() is None
