@@ -200,6 +200,7 @@ def _application_may_import(package: str, imported: str) -> bool:
         (IO_LAYER, "inputs"),
         (IO_LAYER, "terminal"),
         (IO_LAYER, "process"),
+        (IO_LAYER, "rpc"),
     ):
         return True
     top = imported.partition(".")[0]

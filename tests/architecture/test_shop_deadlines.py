@@ -16,7 +16,14 @@ from dynamo_shop.runtime.transport.local_calls import LocalHandlers
 
 ROOT = Path(__file__).resolve().parents[2]
 DIALS = ("insecure_channel", "secure_channel")
-CLIENTS = ("httpx.AsyncClient", "httpx.Client", "httpx.get", "httpx.post", "aiosmtplib.send")
+CLIENTS = (
+    "httpx.AsyncClient",
+    "httpx.Client",
+    "httpx.get",
+    "httpx.post",
+    "aiosmtplib.send",
+    "aiosmtplib.SMTP",
+)
 UNCHECKED = ("requests", "aiohttp", "urllib.request", "http.client", "smtplib", "boto3")
 
 

@@ -8,6 +8,7 @@ from random import SystemRandom
 from typing import Annotated
 
 import typer
+import uvloop
 from rich.console import Console
 from rich.table import Table
 
@@ -87,7 +88,7 @@ def shoppers(
 
     def measure(executable: Path | None) -> list[latency.RateResult]:
         log = partial(out.print, style="dim")
-        return asyncio.run(latency.measure(plan, directory, log, executable))
+        return uvloop.run(latency.measure(plan, directory, log, executable))
 
     results = measure(None)
     terminal.show_stats(out, results[0].stats)

@@ -3,6 +3,8 @@
 Checkout runs these checks up front: steps after the sale must not reject what it accepted.
 """
 
+from functools import lru_cache
+
 import email_validator
 
 from dynamo_protos.shop import common_pb2
@@ -30,11 +32,14 @@ def check_email(field: str, email: str) -> None:
     if not email.isascii() or "=?" in email:
         raise InvalidArgument(field, f'{problem}: use ASCII without "=?", as in ann@example.com')
     try:
-        email_validator.validate_email(
-            email, check_deliverability=False, globally_deliverable=False
-        )
+        _validate(email)
     except email_validator.EmailNotValidError as error:
         raise InvalidArgument(field, f"{problem}: {error}") from None
+
+
+@lru_cache(maxsize=256)  # a purchase checks its address in three services
+def _validate(email: str) -> None:
+    email_validator.validate_email(email, check_deliverability=False, globally_deliverable=False)
 
 
 def check_deliverable(address: common_pb2.Address) -> None:

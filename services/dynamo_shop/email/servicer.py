@@ -4,7 +4,7 @@ The service is stateless: the caller retries until the SMTP server accepts the e
 rejects it permanently.
 """
 
-from email.message import EmailMessage
+from email.message import Message
 
 import aiosmtplib
 import structlog
@@ -12,7 +12,8 @@ import structlog
 from dynamo_protos.shop import email_pb2, email_pb2_grpc
 from dynamo_shop.domain.errors import FailedPrecondition, PeerFailed
 from dynamo_shop.email.logic import build_confirmation, build_mail
-from dynamo_shop.email.settings import MailSettings, SmtpTls, domain_of
+from dynamo_shop.email.settings import MailSettings
+from dynamo_shop.email.smtp import SmtpConnections
 from dynamo_shop.runtime.calls import slow_write_rpc
 from dynamo_shop.runtime.peers import missing_peers_error
 from dynamo_shop.runtime.service import Service, ServiceHost
@@ -24,6 +25,7 @@ SMTP = "smtp"
 class EmailService(email_pb2_grpc.EmailServiceServicer):
     def __init__(self, host: ServiceHost, settings: MailSettings | None = None) -> None:
         self._settings = settings or MailSettings()
+        self._connections = SmtpConnections(self._settings)
         self.calls, self._peers = host.calls, host.peers
 
     @slow_write_rpc
@@ -42,24 +44,12 @@ class EmailService(email_pb2_grpc.EmailServiceServicer):
         await self._send(mail, timeout_ms, mail_id=request.mail_id)
         return email_pb2.SendMailResponse(message_id=mail["Message-ID"])
 
-    async def _send(self, mail: EmailMessage, timeout_ms: float, **log_fields: str) -> None:
-        settings = self._settings
+    async def _send(self, mail: Message, timeout_ms: float, **log_fields: str) -> None:
         if missing := self._peers.missing(SMTP):
             raise missing_peers_error(missing)
         host, _, port = self._peers.address(SMTP).rpartition(":")
         try:
-            await aiosmtplib.send(
-                mail,
-                hostname=host,
-                port=int(port),
-                local_hostname=domain_of(settings.sender),
-                username=settings.user or None,
-                password=settings.password or None,
-                use_tls=settings.tls is SmtpTls.IMPLICIT,
-                start_tls=settings.start_tls,
-                cert_bundle=str(settings.ca_file) if settings.ca_file else None,
-                timeout=timeout_ms / 1000,
-            )
+            await self._connections.send(host, int(port), mail, timeout_ms / 1000)
         except (aiosmtplib.SMTPException, OSError) as error:
             if _is_permanent_rejection(error):
                 message = f"the mail server refuses the email: {error}"

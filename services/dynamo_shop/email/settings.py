@@ -4,6 +4,7 @@ import ssl
 from dataclasses import dataclass, field
 from email.utils import parseaddr
 from enum import StrEnum
+from functools import cache
 from pathlib import Path
 
 from dynamo_shop.domain.errors import InvalidArgument
@@ -51,5 +52,6 @@ class MailSettings:
         return self.tls is SmtpTls.STARTTLS
 
 
+@cache
 def domain_of(sender: str) -> str:
     return parseaddr(sender)[1].rpartition("@")[2]

@@ -94,7 +94,8 @@ OPERATION_CHARS_MAX = 4096
 CREDENTIALS_REMEDY = "if the shop is secured, run `dynamo-shop --credentials DIR COMMAND`"
 
 _HANDSHAKE = re.compile(
-    r"last error: \w+: ipv[46]:(\S+): .*?(?:(handshake failed)|socket closed|reset by peer)",
+    r"last error: \w+: ipv[46]:(\S+): .*?"
+    r"(?:(handshake failed)|socket closed|reset by peer|failed parsing HTTP/2)",
     re.IGNORECASE,
 )
 """gRPC reports why it cannot connect only in the text of the status."""
@@ -217,4 +218,4 @@ def _explain_handshake(details: str) -> str | None:
     if match[2]:
         remedy = "give --credentials the directory of this shop, or omit it if it is not secured"
         return f"the TLS handshake with {match[1]} failed; {remedy}"
-    return f"{match[1]} closed the connection without an answer; {CREDENTIALS_REMEDY}"
+    return f"{match[1]} closed the connection without a gRPC response; {CREDENTIALS_REMEDY}"

@@ -7,19 +7,13 @@ store/NAME.key              a service's access key for the store
 """
 
 import os
-import ssl
 from collections.abc import Sequence
-from functools import partial
 from pathlib import Path
-from typing import Any
 
 import grpc
 
-from dynamo.errors import InvalidCertificate
-from dynamo.wire.endpoints import Wrapper
-from dynamo.wire.tls.credentials import build_context
-from dynamo.wire.tls.transport import TlsProtocol
-from dynamo_client import Database, Tls, connect
+from dynamo.rpc.tls import Wrapper, build_acceptor
+from dynamo_client import Database, InvalidCertificate, Tls, connect
 from dynamo_shop.domain.errors import CannotServe
 from dynamo_shop.runtime import tracing
 
@@ -49,28 +43,19 @@ class Credentials:
 
     def build_server_tls(self, names: Sequence[str]) -> Wrapper:
         """The server presents the certificate of the service that the caller names (SNI)."""
-        contexts = {build_host_name(name): self._build_server_context(name) for name in names}
-        default = contexts[build_host_name(names[0])]
-
-        def choose_certificate(session: Any, host_name: str | None, _: object) -> None:
-            session.context = contexts.get(host_name or "", default)
-
-        default.sni_callback = choose_certificate
-        return partial(TlsProtocol, context=default, is_server=True, among=set())
+        ca, stem = self.tls_directory / "ca.crt", self.tls_directory / "node"
+        files = {
+            build_host_name(name): Tls(ca, f"{stem}.{name}.crt", f"{stem}.{name}.key")
+            for name in names
+        }
+        try:
+            return build_acceptor(files)
+        except InvalidCertificate as error:
+            raise CannotServe(f"{error}; {_REMEDY}") from None
 
     def build_channel_credentials(self, caller: str) -> grpc.ChannelCredentials:
         ca = _read(self.tls_directory / "ca.crt")
         return grpc.ssl_channel_credentials(ca, *self._read_key_pair(caller))
-
-    def _build_server_context(self, name: str) -> ssl.SSLContext:
-        stem = self.tls_directory / f"node.{name}"
-        files = Tls(self.tls_directory / "ca.crt", f"{stem}.crt", f"{stem}.key")
-        try:
-            context = build_context(files, is_server=True)
-        except InvalidCertificate as error:
-            raise CannotServe(f"{error}; {_REMEDY}") from None
-        context.set_alpn_protocols(["h2"])
-        return context
 
     def _read_key_pair(self, name: str) -> tuple[bytes, bytes]:
         stem = self.tls_directory / f"node.{name}"

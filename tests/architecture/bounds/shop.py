@@ -211,6 +211,13 @@ SHOP: tuple[Bound, ...] = (
         f"{_SERVER_TEST}::test_concurrent_call_limit",
     ),
     Bound(
+        "idle connections to the mail server",
+        ("dynamo_shop.email.smtp:IDLE_CONNECTIONS_MAX",),
+        "the connection is closed after its email",
+        "",
+        "unit/dynamo_shop/test_shop_smtp.py::test_connections_are_reused_within_their_limits",
+    ),
+    Bound(
         "connections to a shop process, and message size",
         (
             "dynamo_shop.runtime.hosting.server:CONNECTIONS_MAX",

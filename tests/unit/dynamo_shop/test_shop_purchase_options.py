@@ -103,7 +103,7 @@ async def test_quote_binds_discount_tax_and_shipping(shop: JourneyScenario) -> N
     request.shipping_option = "express"
     order = (await shop.ask("checkout", "PlaceOrder", request)).order
     assert (order.total, order.breakdown) == (quote.total, quote.breakdown)
-    mail = build_confirmation(order).get_content()
+    mail = build_confirmation(order).get_payload(decode=True).decode()
     assert "discount  -" in mail
     assert "tax  " in mail
     await passing(2)

@@ -120,7 +120,7 @@ def test_confirmation_is_deterministic() -> None:
     mail = build_confirmation(ORDER)
     assert mail.as_bytes() == build_confirmation(ORDER).as_bytes()
     assert mail["Message-ID"] == "<o1@shop.invalid>"
-    text = mail.get_content()
+    text = mail.get_payload(decode=True).decode()
     assert "2 x mug" in text
     assert "26.97 USD" in text
     assert "Paris" in text
@@ -141,7 +141,13 @@ class Sink:
 
 async def test_email_is_delivered_or_the_failure_is_reported() -> None:
     sink = Sink()
-    server = await asyncio.get_running_loop().create_server(lambda: SMTP(sink), "127.0.0.1", 0)
+    sessions: list[SMTP] = []
+
+    def accept() -> SMTP:
+        sessions.append(SMTP(sink))
+        return sessions[-1]
+
+    server = await asyncio.get_running_loop().create_server(accept, "127.0.0.1", 0)
     port = server.sockets[0].getsockname()[1]
     async with running_shop(names=["email"], others={"smtp": f"127.0.0.1:{port}"}) as shop:
         stub: Any = email_pb2_grpc.EmailServiceStub(shop.channel)
@@ -150,6 +156,9 @@ async def test_email_is_delivered_or_the_failure_is_reported() -> None:
         assert sent.message_id == "<o1@shop.invalid>"
         assert b"Your order o1" in sink.mails[0]
         server.close()
+        for session in sessions:
+            if session.transport:
+                session.transport.close()
         with pytest.raises(PeerFailed) as failed:
             await call_peer(stub.SendOrderConfirmation, request, 5000)
         assert (failed.value.reason, failed.value.unknown) == ("MAIL_NOT_SENT", True)

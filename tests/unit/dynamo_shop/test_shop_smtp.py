@@ -4,6 +4,7 @@ import asyncio
 import ssl
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
+from email import message_from_bytes, policy
 from functools import partial
 from ipaddress import ip_address
 from pathlib import Path
@@ -19,6 +20,8 @@ from shop_server import running_shop
 
 from dynamo_protos.shop import email_pb2, email_pb2_grpc, order_pb2
 from dynamo_shop.domain.errors import InvalidArgument, PeerFailed
+from dynamo_shop.email import smtp as connections
+from dynamo_shop.email.logic import build_mail
 from dynamo_shop.email.servicer import SERVICE, EmailService
 from dynamo_shop.email.settings import MailSettings, SmtpTls
 from dynamo_shop.runtime.peers import call_peer
@@ -130,3 +133,52 @@ async def test_only_5xx_replies_are_permanent() -> None:
 def test_invalid_settings_are_rejected(change: Any) -> None:
     with pytest.raises(InvalidArgument):
         MailSettings(**change)
+
+
+def build(subject="Hello", text="text", sender="orders@example.com"):
+    request = email_pb2.SendMailRequest(mail_id="m1", to="a@b.test", subject=subject, text=text)
+    return build_mail(request, sender)
+
+
+@pytest.mark.parametrize(
+    ("subject", "text"),
+    [
+        ("Plain", "a=b\n.\nFrom here\n"),
+        ("Grüße " * 30 + "!", "Größe = 5 €  \n日本語\n"),
+        ("x" * 200, "y" * 3000 + "\n"),
+        ("many words " * 17 + "!", "nul \0\n"),
+    ],
+)
+def test_text_survives_encoding(subject, text):
+    data = bytes(build(subject, text, "Café Ltd <orders@example.com>"))
+    assert data.isascii()
+    assert max(map(len, data.splitlines())) <= 998
+    mail = message_from_bytes(data, policy=policy.default)
+    assert (mail["Subject"].strip(), mail.get_content()) == (subject, text)
+    assert mail["From"] == "Café Ltd <orders@example.com>"
+
+
+async def test_connections_are_reused_within_their_limits(monkeypatch):
+    monkeypatch.setattr(connections, "IDLE_S", 3600.0)
+    monkeypatch.setattr(connections, "IDLE_CONNECTIONS_MAX", 1)
+    monkeypatch.setattr(connections, "MAILS_PER_CONNECTION", 3)
+    handler, sessions = MailServer(), []
+
+    def accept():
+        sessions.append(SMTP(handler, hostname="mail"))
+        return sessions[-1]
+
+    server = await asyncio.get_running_loop().create_server(accept, "127.0.0.1", 0)
+    pool = connections.SmtpConnections(MailSettings())
+    send = partial(pool.send, "127.0.0.1", server.sockets[0].getsockname()[1], build(), 30)
+    await asyncio.gather(send(), send())  # one of the two stays open
+    await send()
+    await send()
+    assert len(sessions) == 2
+    await send()
+    assert len(sessions) == 3
+    sessions[-1].transport.close()
+    for _ in range(3):
+        await send()
+    assert (len(sessions), len(handler.mails)) == (4, 8)
+    server.close()

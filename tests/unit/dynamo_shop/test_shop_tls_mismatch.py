@@ -4,9 +4,10 @@ import asyncio
 from collections.abc import AsyncIterator
 from pathlib import Path
 
-import grpc.aio
 import pytest
 
+from dynamo.rpc.listener import Listener
+from dynamo.rpc.options import GrpcOptions
 from dynamo_shop.cli import main
 from dynamo_shop.demo import story
 from dynamo_shop.security.credentials import VARIABLE, Credentials
@@ -18,9 +19,9 @@ pytestmark = pytest.mark.slow
 @pytest.fixture
 async def address(tmp_path: Path) -> AsyncIterator[str]:
     issue_certificates(credentials := Credentials(tmp_path / "own"))
-    server = grpc.aio.server()
-    port = server.add_secure_port("127.0.0.1:0", credentials.build_server_credentials(["user"]))
-    await server.start()
+    server = Listener(GrpcOptions(), credentials.build_server_tls(["user"]))
+    port = server.bind("127.0.0.1", 0)
+    server.serve()
     yield f"127.0.0.1:{port}"
     await server.stop(0)
 

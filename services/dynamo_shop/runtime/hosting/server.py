@@ -18,7 +18,7 @@ from grpc_reflection.v1alpha import reflection, reflection_pb2_grpc
 from dynamo.rpc.health import HealthServicer
 from dynamo.rpc.listener import Listener
 from dynamo.rpc.options import GrpcOptions
-from dynamo.wire.endpoints import Wrapper
+from dynamo.rpc.tls import Wrapper
 from dynamo_shop.domain.errors import CannotServe
 from dynamo_shop.runtime.calls import Calls
 from dynamo_shop.runtime.hosting.interceptor import Interceptor

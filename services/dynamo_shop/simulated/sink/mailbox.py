@@ -5,7 +5,7 @@
 
 import hashlib
 import re
-from email import message_from_bytes
+from email.parser import BytesHeaderParser
 from pathlib import Path
 
 from dynamo_shop.domain.errors import LimitExceeded
@@ -13,6 +13,7 @@ from dynamo_shop.domain.errors import LimitExceeded
 MAILS_MAX = 100_000
 """Raising it slows startup, which lists the directory."""
 
+_HEADERS = BytesHeaderParser()
 _COUNT = b"X-Deliveries: "
 _SAFE = re.compile(r"<([A-Za-z0-9_-][A-Za-z0-9._@-]{0,199})>")
 
@@ -27,7 +28,7 @@ class Mailbox:
 
     def save(self, mail: bytes) -> int:
         """Save an email and return its delivery count. Raises LimitExceeded or OSError."""
-        name = file_name(message_from_bytes(mail).get("Message-ID", ""), mail)
+        name = file_name(_HEADERS.parsebytes(mail).get("Message-ID", ""), mail)
         if name not in self.names and len(self.names) >= MAILS_MAX:
             raise LimitExceeded(f"{self._directory} has {MAILS_MAX:,} mails; remove some")
         file, count = self._directory / name, 1
