@@ -7,7 +7,7 @@ from collections.abc import Container
 from grpc_health.v1 import health
 
 
-class HealthServicer(health.aio.HealthServicer):
+class HealthServicer(health.aio.HealthServicer):  # type: ignore[misc]  # the library has no types
     """The library's servicer drops a service's condition when one watcher leaves, so the others
     never get another update. This one keeps the conditions of the services that it knows."""
 
