@@ -3,13 +3,14 @@
 from collections import Counter
 from collections.abc import Collection, Iterable
 
-from dynamo_protos.shop import clickstream_pb2, order_pb2
+from dynamo_protos.shop import clickstream_pb2
 from dynamo_shop.batch import invoices
 from dynamo_shop.batch.ranking import Search, extract_searches
 from dynamo_shop.catalog.merging import resolve_product
 from dynamo_shop.catalog.messages import to_proto
 from dynamo_shop.catalog.servicer import PRODUCTS
 from dynamo_shop.clickstream.servicer import HISTORIES
+from dynamo_shop.domain.orders import is_cancelled
 from dynamo_shop.domain.products.offers import is_offer
 from dynamo_shop.domain.purchases import Purchase
 from dynamo_shop.order.servicer import scan_orders
@@ -29,7 +30,7 @@ async def read_purchases(tables: Tables) -> list[Purchase]:
     async for order in scan_orders(tables):
         if len(purchases) == invoices.BASKETS_MAX:
             break
-        if order.state != order_pb2.ORDER_STATE_CANCELLED:
+        if not is_cancelled(order):
             units: Counter[str] = Counter()
             for line in order.lines:
                 if not is_offer(line.product_id):

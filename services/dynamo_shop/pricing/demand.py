@@ -9,6 +9,7 @@ from dynamo_protos.shop import order_pb2, pricing_pb2
 from dynamo_shop.domain.errors import InvalidArgument, LimitExceeded
 from dynamo_shop.domain.ids import check_id
 from dynamo_shop.domain.money import Money
+from dynamo_shop.domain.orders import is_cancelled
 from dynamo_shop.domain.products.offers import is_offer
 from dynamo_shop.pricing.basket import parse_decimal, scale
 from dynamo_shop.store.tables import TableSpec
@@ -71,11 +72,15 @@ def apply_demand(demands: Demands, product_id: str, list_price: Money) -> Money:
 
 
 async def record_sales(table: Table, demands: Demands, orders: Iterable[order_pb2.Order]) -> None:
+    """Store each order's sales, or remove them if it is cancelled."""
     for order in orders:
         for line in order.lines:
             if line.product_id in demands:
                 sort_key = f"{order.placed_ms:015}/{order.order_id}"
-                await table.put(line.product_id, line.quantity, sort_key=sort_key)
+                if is_cancelled(order):
+                    await table.delete(line.product_id, sort_key=sort_key)
+                else:
+                    await table.put(line.product_id, line.quantity, sort_key=sort_key)
 
 
 async def count_sold(table: Table, product_id: str, now_ms: int) -> int:

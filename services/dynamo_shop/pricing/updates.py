@@ -35,7 +35,7 @@ class PriceUpdater:
         """The multipliers that this process has written to the history."""
 
     async def run(self) -> None:
-        kinds = ("order.confirmed",)
+        kinds = ("order.confirmed", "order.cancelled")
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(
                 consume_batches(self._host, ORDERS, "pricing", self._count_sales, kinds, 2.0)

@@ -87,7 +87,15 @@ async def test_sales_move_only_enabled_prices(monkeypatch: pytest.MonkeyPatch) -
         assert shown.price_usd.units == 110
         await set_price(200)
         await wait_for_history(220, 110, 100)
-        await pricing.PutDemandPolicy(pricing_pb2.DemandPolicy(product_id="mug"))
+        order.state = order_pb2.ORDER_STATE_CANCELLED
+        order.fulfilment_state = order_pb2.FULFILMENT_STATE_CANCELLED
+        undone = build_event("order.cancelled", "o", order_pb2.OrderChange(order=order))
+        await events.Publish(events_pb2.PublishRequest(topic=ORDERS, events=[undone]))
         await wait_for_history(200, 220, 110, 100)
+        policy.min_multiplier = "0.5"
+        await pricing.PutDemandPolicy(policy)
+        await wait_for_history(180, 200, 220, 110, 100)
+        await pricing.PutDemandPolicy(pricing_pb2.DemandPolicy(product_id="mug"))
+        await wait_for_history(200, 180, 200, 220, 110, 100)
         work.cancel()
         await asyncio.wait([work])
