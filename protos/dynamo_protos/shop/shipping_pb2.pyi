@@ -149,6 +149,7 @@ class ShippingRates(_message.Message):
     ZONES_FIELD_NUMBER: _builtins.int
     RATES_FIELD_NUMBER: _builtins.int
     TIME_ZONE_FIELD_NUMBER: _builtins.int
+    ROUTES_FIELD_NUMBER: _builtins.int
     time_zone: _builtins.str
     """IANA name, for cut-offs and estimates. Empty means UTC."""
     @_builtins.property
@@ -159,20 +160,53 @@ class ShippingRates(_message.Message):
     def rates(self) -> _containers.RepeatedCompositeFieldContainer[Global___ShippingRate]:
         """An option uses its first rate that matches the zone, weight and membership."""
 
+    @_builtins.property
+    def routes(self) -> _containers.RepeatedCompositeFieldContainer[Global___CarrierRoute]:
+        """A shipment goes to the carrier of the first route that matches, or else to the default one."""
+
     def __init__(
         self,
         *,
         zones: _abc.Iterable[Global___ShippingZone] | None = ...,
         rates: _abc.Iterable[Global___ShippingRate] | None = ...,
         time_zone: _builtins.str = ...,
+        routes: _abc.Iterable[Global___CarrierRoute] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["rates", b"rates", "time_zone", b"time_zone", "zones", b"zones"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["rates", b"rates", "routes", b"routes", "time_zone", b"time_zone", "zones", b"zones"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___ShippingRates: _TypeAlias = ShippingRates  # noqa: Y015
+
+@_typing.final
+class CarrierRoute(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    CARRIER_FIELD_NUMBER: _builtins.int
+    OPTION_FIELD_NUMBER: _builtins.int
+    ZONE_FIELD_NUMBER: _builtins.int
+    carrier: _builtins.str
+    """A name given to `serve --carrier`. Empty means the default carrier."""
+    option: _builtins.str
+    """Empty matches every option."""
+    zone: _builtins.str
+    """Empty matches every address."""
+    def __init__(
+        self,
+        *,
+        carrier: _builtins.str = ...,
+        option: _builtins.str = ...,
+        zone: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["carrier", b"carrier", "option", b"option", "zone", b"zone"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___CarrierRoute: _TypeAlias = CarrierRoute  # noqa: Y015
 
 @_typing.final
 class ShippingZone(_message.Message):
@@ -269,7 +303,7 @@ class CreateShipmentRequest(_message.Message):
     shipment_id: _builtins.str
     """Chosen by the caller."""
     option: _builtins.str
-    """If set, the shipment is booked with the configured carrier, which reports its progress.
+    """If set, the shipment is booked with a carrier, which reports its progress.
     Otherwise only the caller's reports move it.
     """
     @_builtins.property
@@ -408,10 +442,13 @@ class Shipment(_message.Message):
     STATE_FIELD_NUMBER: _builtins.int
     LINES_FIELD_NUMBER: _builtins.int
     OPTION_FIELD_NUMBER: _builtins.int
+    CARRIER_FIELD_NUMBER: _builtins.int
     shipment_id: _builtins.str
     tracking_id: _builtins.str
     state: Global___ShipmentState.ValueType
     option: _builtins.str
+    carrier: _builtins.str
+    """Empty for the default carrier, or none."""
     @_builtins.property
     def lines(self) -> _containers.RepeatedCompositeFieldContainer[_common_pb2.Line]: ...
     def __init__(
@@ -422,10 +459,11 @@ class Shipment(_message.Message):
         state: Global___ShipmentState.ValueType = ...,
         lines: _abc.Iterable[_common_pb2.Line] | None = ...,
         option: _builtins.str = ...,
+        carrier: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["lines", b"lines", "option", b"option", "shipment_id", b"shipment_id", "state", b"state", "tracking_id", b"tracking_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["carrier", b"carrier", "lines", b"lines", "option", b"option", "shipment_id", b"shipment_id", "state", b"state", "tracking_id", b"tracking_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

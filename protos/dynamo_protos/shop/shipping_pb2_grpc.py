@@ -121,6 +121,7 @@ class ShippingServiceServicer(object):
 
     def CancelShipment(self, request, context):
         """Cancels a shipment that has not left. Cancelling an unknown id blocks a later CreateShipment.
+        The carrier of a booked shipment must agree; otherwise the reason is SHIPMENT_SENT.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -142,7 +143,8 @@ class ShippingServiceServicer(object):
 
     def ReceiveWebhook(self, request, context):
         """Applies a report that arrived as a webhook. FAILED_PRECONDITION with reason BAD_SIGNATURE unless
-        it was signed with the carrier secret in the last five minutes.
+        it was signed with a carrier's secret in the last five minutes. NOT_FOUND if the shipment
+        belongs to another carrier.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

@@ -43,7 +43,9 @@ class ShippingServiceStub:
     CreateShipment: _grpc.UnaryUnaryMultiCallable[_shipping_pb2.CreateShipmentRequest, _shipping_pb2.Shipment]
     """Creates a shipment. Idempotent."""
     CancelShipment: _grpc.UnaryUnaryMultiCallable[_shipping_pb2.CancelShipmentRequest, _shipping_pb2.Shipment]
-    """Cancels a shipment that has not left. Cancelling an unknown id blocks a later CreateShipment."""
+    """Cancels a shipment that has not left. Cancelling an unknown id blocks a later CreateShipment.
+    The carrier of a booked shipment must agree; otherwise the reason is SHIPMENT_SENT.
+    """
     Track: _grpc.UnaryUnaryMultiCallable[_shipping_pb2.TrackRequest, _shipping_pb2.Shipment]
     Report: _grpc.UnaryUnaryMultiCallable[_shipping_pb2.ReportRequest, _shipping_pb2.Shipment]
     """Applies a carrier's report. The state only moves forward, so late and duplicate reports are
@@ -51,7 +53,8 @@ class ShippingServiceStub:
     """
     ReceiveWebhook: _grpc.UnaryUnaryMultiCallable[_shipping_pb2.CarrierWebhook, _shipping_pb2.Shipment]
     """Applies a report that arrived as a webhook. FAILED_PRECONDITION with reason BAD_SIGNATURE unless
-    it was signed with the carrier secret in the last five minutes.
+    it was signed with a carrier's secret in the last five minutes. NOT_FOUND if the shipment
+    belongs to another carrier.
     """
 
 @_typing.type_check_only
@@ -69,7 +72,9 @@ class ShippingServiceAsyncStub(ShippingServiceStub):
     CreateShipment: _aio.UnaryUnaryMultiCallable[_shipping_pb2.CreateShipmentRequest, _shipping_pb2.Shipment]  # type: ignore[assignment]
     """Creates a shipment. Idempotent."""
     CancelShipment: _aio.UnaryUnaryMultiCallable[_shipping_pb2.CancelShipmentRequest, _shipping_pb2.Shipment]  # type: ignore[assignment]
-    """Cancels a shipment that has not left. Cancelling an unknown id blocks a later CreateShipment."""
+    """Cancels a shipment that has not left. Cancelling an unknown id blocks a later CreateShipment.
+    The carrier of a booked shipment must agree; otherwise the reason is SHIPMENT_SENT.
+    """
     Track: _aio.UnaryUnaryMultiCallable[_shipping_pb2.TrackRequest, _shipping_pb2.Shipment]  # type: ignore[assignment]
     Report: _aio.UnaryUnaryMultiCallable[_shipping_pb2.ReportRequest, _shipping_pb2.Shipment]  # type: ignore[assignment]
     """Applies a carrier's report. The state only moves forward, so late and duplicate reports are
@@ -77,7 +82,8 @@ class ShippingServiceAsyncStub(ShippingServiceStub):
     """
     ReceiveWebhook: _aio.UnaryUnaryMultiCallable[_shipping_pb2.CarrierWebhook, _shipping_pb2.Shipment]  # type: ignore[assignment]
     """Applies a report that arrived as a webhook. FAILED_PRECONDITION with reason BAD_SIGNATURE unless
-    it was signed with the carrier secret in the last five minutes.
+    it was signed with a carrier's secret in the last five minutes. NOT_FOUND if the shipment
+    belongs to another carrier.
     """
 
 class ShippingServiceServicer(metaclass=_abc_1.ABCMeta):
@@ -128,7 +134,9 @@ class ShippingServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _shipping_pb2.CancelShipmentRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_shipping_pb2.Shipment, _abc.Awaitable[_shipping_pb2.Shipment]]:
-        """Cancels a shipment that has not left. Cancelling an unknown id blocks a later CreateShipment."""
+        """Cancels a shipment that has not left. Cancelling an unknown id blocks a later CreateShipment.
+        The carrier of a booked shipment must agree; otherwise the reason is SHIPMENT_SENT.
+        """
 
     @_abc_1.abstractmethod
     def Track(
@@ -154,7 +162,8 @@ class ShippingServiceServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_shipping_pb2.Shipment, _abc.Awaitable[_shipping_pb2.Shipment]]:
         """Applies a report that arrived as a webhook. FAILED_PRECONDITION with reason BAD_SIGNATURE unless
-        it was signed with the carrier secret in the last five minutes.
+        it was signed with a carrier's secret in the last five minutes. NOT_FOUND if the shipment
+        belongs to another carrier.
         """
 
 def add_ShippingServiceServicer_to_server(servicer: ShippingServiceServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

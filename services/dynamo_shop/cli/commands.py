@@ -39,7 +39,7 @@ from dynamo_shop.runtime.hosting.process import run_server
 from dynamo_shop.runtime.hosting.serve import ServeOptions, run_services
 from dynamo_shop.security.credentials import VARIABLE
 from dynamo_shop.services import DEFAULT_PEERS, SERVICES
-from dynamo_shop.shipping.carriers import CarrierSettings
+from dynamo_shop.shipping.carriers import read_carrier_settings
 
 ABOUT = "E-commerce services on a dynamo-kv cluster, over gRPC."
 
@@ -155,6 +155,14 @@ def serve(
             help="Post shipments to this carrier; put the shared secret in DYNAMO_CARRIER_SECRET.",
         ),
     ] = None,
+    carrier: Annotated[
+        list[str] | None,
+        typer.Option(
+            metavar="NAME=URL",
+            help="Add a carrier for the rate table's routes; put its secret in "
+            "DYNAMO_CARRIER_SECRET_NAME. Repeatable.",
+        ),
+    ] = None,
     simulate_carrier: Annotated[
         bool,
         typer.Option(
@@ -183,15 +191,14 @@ def serve(
     try:
         password = os.environ.get("DYNAMO_SMTP_PASSWORD")
         mail = MailSettings(mail_from, smtp_user, password, smtp_tls, smtp_ca)
-        secret = os.environ.get("DYNAMO_CARRIER_SECRET", "")
-        carrier = CarrierSettings(simulate_carrier, carrier_url, secret)
+        carriers = read_carrier_settings(simulate_carrier, carrier_url, carrier or (), os.environ)
         webhooks = Webhooks({"sms": sms_webhook, "push": push_webhook}, webhook_key)
     except ShopError as error:
         raise typer.BadParameter(str(error)) from None
     options: dict[str, dict[str, object]] = {
         "email": {"settings": mail},
         "search": {"index_directory": search_index},
-        "shipping": {"settings": carrier},
+        "shipping": {"settings": carriers},
         "notification": {"webhooks": webhooks},
         "checkout": {"require_address": require_address},
     }

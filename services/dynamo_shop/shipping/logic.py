@@ -41,6 +41,8 @@ class Shipment(NamedTuple):
     lines: tuple[tuple[str, int], ...] = ()
     """(product, quantity)"""
     option: str = ""
+    carrier: str = ""
+    """Chosen at creation, so that retries and cancellations reach the same carrier."""
 
 
 def tracking_id_of(shipment_id: str) -> str:
@@ -94,16 +96,16 @@ def apply_report(current: Shipment, state: ShipmentState) -> Shipment:
 
 def as_value(shipment: Shipment) -> list[Any]:
     """Without an option, the value is the one that release 0.1.0 reads."""
-    shipment_id, state, lines, option = shipment
+    shipment_id, state, lines, option, carrier = shipment
     value = [_FORMAT, shipment_id, int(state), [list(line) for line in lines]]
-    return [*value, option] if option else value
+    return [*value, option, carrier] if option else value
 
 
 def from_value(value: Any) -> Shipment:
     try:
-        format, shipment_id, state, lines, *option = value
+        format, shipment_id, state, lines, *booking = value
         pairs = tuple((str(product_id), int(quantity)) for product_id, quantity in lines)
-        shipment = Shipment(str(shipment_id), ShipmentState(state), pairs, *map(str, option))
+        shipment = Shipment(str(shipment_id), ShipmentState(state), pairs, *map(str, booking))
     except (TypeError, ValueError) as error:
         raise MalformedRecord("shipment", error) from error
     if format != _FORMAT:

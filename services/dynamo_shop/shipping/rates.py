@@ -34,6 +34,7 @@ class RateTable(NamedTuple):
     zones: tuple[Zone, ...]
     rates: tuple[ZoneRate, ...]
     time_zone: tzinfo
+    routes: tuple[shipping_pb2.CarrierRoute, ...]
 
     def quote(
         self, parcel: shipping_pb2.GetQuoteRequest, now_ms: int
@@ -58,6 +59,12 @@ class RateTable(NamedTuple):
     ) -> list[shipping_pb2.GetQuoteResponse]:
         offers = [self._offer(option, parcel, now_ms) for option in self._list_names()]
         return sorted(filter(None, offers), key=lambda each: (each.cost.units, each.cost.nanos))
+
+    def choose_carrier(self, option: str, address: common_pb2.Address) -> str:
+        """Return the carrier's name, which is empty for the default carrier."""
+        zone = self._find_zone(address)
+        matches = (r for r in self.routes if r.option in ("", option) and r.zone in ("", zone))
+        return next((route.carrier for route in matches), "")
 
     def _list_names(self) -> list[str]:
         return list(dict.fromkeys(rate.row.option for rate in self.rates))
@@ -109,13 +116,19 @@ def parse_rates(table: shipping_pb2.ShippingRates) -> RateTable:
     rates = tuple(_parse_rate(row, names) for row in table.rates)
     if not any(rate.row.option == STANDARD for rate in rates):
         raise InvalidArgument("rates", f"add a rate for the default option, {STANDARD!r}")
+    options = {"", *(rate.row.option for rate in rates)}
+    for route in table.routes:
+        for field, name, known in (("zone", route.zone, names), ("option", route.option, options)):
+            if name not in known:
+                message = f"unknown {field} {name[:64]!r}; add it to the table first"
+                raise InvalidArgument(f"routes.{field}", message)
     try:
         time_zone = ZoneInfo(table.time_zone) if table.time_zone else UTC
     except (ZoneInfoNotFoundError, ValueError, OSError):
         raise InvalidArgument(
             "time_zone", f"unknown time zone {table.time_zone[:64]!r}; use one like Europe/London"
         ) from None
-    return RateTable(tuple(zones), rates, time_zone)
+    return RateTable(tuple(zones), rates, time_zone, tuple(table.routes))
 
 
 def _parse_rate(row: shipping_pb2.ShippingRate, zones: set[str]) -> ZoneRate:

@@ -1,11 +1,10 @@
 """gRPC handlers for `shop.v1.ShippingService`; see shipping.proto."""
 
 import asyncio
-from collections.abc import Callable
 
 from dynamo_client import Conflict
 from dynamo_protos.shop import common_pb2, shipping_pb2, shipping_pb2_grpc
-from dynamo_shop.domain.errors import InvalidArgument, NotFound
+from dynamo_shop.domain.errors import FailedPrecondition, InvalidArgument, NotFound, PeerFailed
 from dynamo_shop.domain.ids import check_id
 from dynamo_shop.runtime.calls import read_rpc, write_rpc
 from dynamo_shop.runtime.clients.order_updates import OrderUpdates
@@ -14,10 +13,12 @@ from dynamo_shop.runtime.events import ORDERS, build_event, publish
 from dynamo_shop.runtime.failures import after_first_write
 from dynamo_shop.runtime.service import Service, ServiceHost
 from dynamo_shop.shipping.carriers import (
+    Carrier,
     CarrierSettings,
     SimulatedCarrier,
-    build_carrier,
-    parse_webhook,
+    build_carriers,
+    identify_sender,
+    parse_report,
 )
 from dynamo_shop.shipping.logic import (
     Shipment,
@@ -44,7 +45,7 @@ class ShippingService(shipping_pb2_grpc.ShippingServiceServicer):
     def __init__(self, host: ServiceHost, settings: CarrierSettings | None = None) -> None:
         self.calls, self._host = host.calls, host
         self._settings = settings or CarrierSettings()
-        self._carrier = build_carrier(self._settings, host)
+        self._carriers = build_carriers(self._settings, host)
         self._rates = Policy(
             host.tables.strong(RATES.name), "shipping rates", build_default_rates(), parse_rates
         )
@@ -74,6 +75,10 @@ class ShippingService(shipping_pb2_grpc.ShippingServiceServicer):
     async def PutRates(
         self, request: shipping_pb2.ShippingRates, timeout_ms: float
     ) -> shipping_pb2.ShippingRates:
+        for name in (route.carrier for route in request.routes):
+            if name and name not in self._carriers:
+                message = f"unknown carrier {name[:64]!r}; start the shop with --carrier NAME=URL"
+                raise InvalidArgument("routes.carrier", message)
         return await self._rates.replace(request, timeout_ms)
 
     @write_rpc
@@ -83,28 +88,46 @@ class ShippingService(shipping_pb2_grpc.ShippingServiceServicer):
         id, deadline = request.shipment_id, Deadline(timeout_ms)
         lines = [(each.product_id, each.quantity) for each in request.lines]
         new = create_shipment(None, id, lines, request.option)
+        if new.option:
+            rates = await self._rates.get(deadline.left_ms())
+            new = new._replace(carrier=rates.choose_carrier(new.option, request.address))
         try:
             await self._shipments.put(
-                tracking_id_of(id), as_value(new), if_absent=True, timeout_ms=timeout_ms
+                tracking_id_of(id), as_value(new), if_absent=True, timeout_ms=deadline.left_ms()
             )
         except Conflict as conflict:
             new = create_shipment(from_value(conflict.item.value), id, lines, request.option)
         shipment = _to_proto(new)
-        is_waiting = shipment.state == shipping_pb2.SHIPMENT_STATE_CREATED
-        if self._carrier is not None and shipment.option and is_waiting:
-            with after_first_write():  # the caller's retry repeats the booking
-                await self._carrier.book(shipment, request.address, deadline.left_ms())
+        with after_first_write():  # the caller's retry repeats the booking
+            if carrier := self._find_awaited_carrier(new):
+                await carrier.book(shipment, request.address, deadline.left_ms())
         return shipment
 
     @write_rpc
     async def CancelShipment(
         self, request: shipping_pb2.CancelShipmentRequest, timeout_ms: float
     ) -> shipping_pb2.Shipment:
-        id = request.shipment_id
+        """Ask the carrier first: it may have the parcel although its report has not arrived."""
+        id, deadline = request.shipment_id, Deadline(timeout_ms)
         check_id("shipment_id", id)
-        return await self._update(
-            tracking_id_of(id), lambda current: cancel_shipment(current, id), timeout_ms
-        )
+        key = tracking_id_of(id)
+        item = await self._shipments.get(key, timeout_ms=deadline.left_ms())
+        while True:
+            current = from_value(item.value) if item.found else None
+            cancelled = cancel_shipment(current, id)
+            carrier = self._find_awaited_carrier(current) if current else None
+            if carrier and not await carrier.cancel(key, deadline.left_ms()):
+                message = f"the carrier has collected shipment {id!r}; request a return instead"
+                raise FailedPrecondition("SHIPMENT_SENT", message)
+            with after_first_write():
+                try:
+                    value, left_ms = as_value(cancelled), deadline.left_ms()
+                    await self._shipments.put(
+                        key, value, if_version=item.version, timeout_ms=left_ms
+                    )
+                    return _to_proto(cancelled)
+                except Conflict as conflict:
+                    item = conflict.item
 
     @read_rpc
     async def Track(
@@ -124,12 +147,12 @@ class ShippingService(shipping_pb2_grpc.ShippingServiceServicer):
     async def ReceiveWebhook(
         self, request: shipping_pb2.CarrierWebhook, timeout_ms: float
     ) -> shipping_pb2.Shipment:
-        report = parse_webhook(request, self._settings.secret, self._host.wall_ms())
-        return await self._report(report, timeout_ms)
+        sender = identify_sender(request, self._settings, self._host.wall_ms())
+        return await self._report(parse_report(request), timeout_ms, sender)
 
     async def work(self) -> None:
         """Send the simulated carrier's reports, if it is in use."""
-        if not isinstance(carrier := self._carrier, SimulatedCarrier):
+        if not isinstance(carrier := self._carriers.get(""), SimulatedCarrier):
             await asyncio.Event().wait()
             return
 
@@ -147,17 +170,33 @@ class ShippingService(shipping_pb2_grpc.ShippingServiceServicer):
 
         await carrier.timers.watch(advance, TIMER_POLL_S)
 
+    def _find_awaited_carrier(self, shipment: Shipment) -> Carrier | None:
+        """Return the carrier that is to collect the shipment, if any. Raises PeerFailed."""
+        if not shipment.option or shipment.state is not ShipmentState.CREATED:
+            return None
+        if (name := shipment.carrier) and name not in self._carriers:
+            message = (
+                f"carrier {name!r} is not configured; start the shop with --carrier {name}=URL"
+            )
+            raise PeerFailed("UNAVAILABLE", "CARRIER_FAILED", message, unknown=False)
+        return self._carriers.get(name)
+
     async def _report(
-        self, request: shipping_pb2.ReportRequest, timeout_ms: float
+        self, request: shipping_pb2.ReportRequest, timeout_ms: float, sender: str | None = None
     ) -> shipping_pb2.Shipment:
         """Apply a report. If a later step fails, so does the call, and the carrier repeats it."""
         check_id("tracking_id", request.tracking_id)
         if int(request.state) not in (ShipmentState.IN_TRANSIT, ShipmentState.DELIVERED):
             raise InvalidArgument("state", "state must be IN_TRANSIT or DELIVERED")
         state, deadline = ShipmentState(int(request.state)), Deadline(timeout_ms)
-        shipment = await self._update(
-            request.tracking_id, lambda current: apply_report(_require(current), state), timeout_ms
-        )
+
+        def apply(value: object) -> object:
+            current = None if value is None else from_value(value)
+            is_own = current is not None and sender in (None, current.carrier)
+            return as_value(apply_report(_require(current if is_own else None), state))
+
+        item = await self._shipments.update(request.tracking_id, apply, timeout_ms=timeout_ms)
+        shipment = _to_proto(from_value(item.value))
         if shipment.state != request.state:
             return shipment
         id, kind = shipment.shipment_id, f"shipment.{state.name.lower()}"
@@ -167,16 +206,6 @@ class ShippingService(shipping_pb2_grpc.ShippingServiceServicer):
             event = build_event(kind, id, shipment, f"{id}/{kind}")
             await publish(self._host.peers, ORDERS, [event], deadline.left_ms())
         return shipment
-
-    async def _update(
-        self, tracking_id: str, change: Callable[[Shipment | None], Shipment], timeout_ms: float
-    ) -> shipping_pb2.Shipment:
-        item = await self._shipments.update(
-            tracking_id,
-            lambda value: as_value(change(None if value is None else from_value(value))),
-            timeout_ms=timeout_ms,
-        )
-        return _to_proto(from_value(item.value))
 
 
 def _require(shipment: Shipment | None) -> Shipment:
@@ -192,6 +221,7 @@ def _to_proto(shipment: Shipment) -> shipping_pb2.Shipment:
         state=shipping_pb2.ShipmentState.ValueType(shipment.state),
         lines=[common_pb2.Line(product_id=id, quantity=count) for id, count in shipment.lines],
         option=shipment.option,
+        carrier=shipment.carrier,
     )
 
 

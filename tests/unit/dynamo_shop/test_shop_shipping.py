@@ -20,6 +20,9 @@ from dynamo_protos.shop import (
     shipping_pb2,
     shipping_pb2_grpc,
 )
+from dynamo_protos.shop.shipping_pb2 import SHIPMENT_STATE_CANCELLED as CANCELLED
+from dynamo_protos.shop.shipping_pb2 import SHIPMENT_STATE_CREATED as CREATED
+from dynamo_protos.shop.shipping_pb2 import SHIPMENT_STATE_IN_TRANSIT as IN_TRANSIT
 from dynamo_shop.domain.crypto.webhooks import sign_webhook, verify_webhook
 from dynamo_shop.domain.errors import CannotServe, PeerFailed, ShopError
 from dynamo_shop.domain.money import from_message
@@ -27,7 +30,7 @@ from dynamo_shop.domain.settings import CARRIER_PACE_S
 from dynamo_shop.runtime.peers import call_peer
 from dynamo_shop.runtime.service import ServiceHost, wall_ms
 from dynamo_shop.shipping import servicer
-from dynamo_shop.shipping.carriers import CarrierSettings
+from dynamo_shop.shipping.carriers import CarrierSettings, read_carrier_settings
 from dynamo_shop.shipping.rates import build_default_rates, parse_rates
 
 SECRET = "a secret of some length"
@@ -121,6 +124,9 @@ async def test_rates_are_validated_and_take_effect() -> None:
             ("time_zone", {"time_zone": "../Mars"}),
             ("zones.countries", {"zones": [{"name": "z", "countries": ["Atlantis"]}]}),
             ("rates.zone", {"rates": [{"option": "x", "zone": "z"}]}),
+            ("routes.zone", {"routes": [{"zone": "z"}]}),
+            ("routes.option", {"routes": [{"option": "drone"}]}),
+            ("routes.carrier", {"routes": [{"carrier": "swift"}]}),
             ("rates.cutoff", {"rates": [{"option": "x", "cutoff": "24:00"}]}),
             ("rates.max_days", {"rates": [{"option": "x", "min_days": 1}]}),
             ("rates.cost", {"rates": [{"option": "x", "cost": {"currency_code": "EUR"}}]}),
@@ -194,6 +200,103 @@ async def test_http_carrier_gets_signed_bookings_until_it_accepts() -> None:
     first, second = bookings
     assert first == second
     assert (first["tracking_id"], first["address"]["city"]) == (shipment.tracking_id, "Reno")
+
+
+class Partners:
+    """The carriers `post` (the default) and `swift`, which verify and record their messages."""
+
+    def __init__(self) -> None:
+        self.secrets = {"post": SECRET, "swift": SECRET.upper()}
+        self.received: list[tuple[str, str, str]] = []
+        """(carrier, type, webhook id)"""
+        self.statuses: list[int] = []
+        """The next responses; then 204."""
+
+    async def receive(self, request: web.Request) -> web.Response:
+        name, body = request.match_info["name"], await request.read()
+        assert verify_webhook(self.secrets[name].encode(), request.headers, wall_ms(), body)
+        message, id = json.loads(body), request.headers["webhook-id"]
+        assert id.startswith(message["tracking_id"])
+        self.received.append((name, message["type"], id))
+        return web.Response(status=self.statuses.pop(0) if self.statuses else 204)
+
+
+@asynccontextmanager
+async def two_carriers() -> AsyncIterator[tuple[Any, Partners]]:
+    """Domestic express parcels go to `swift`."""
+    partners, app = Partners(), web.Application()
+    app.router.add_post("/{name}", partners.receive)
+    async with test_utils.TestServer(app, host="127.0.0.1") as server:
+        post, swift = (str(server.make_url(f"/{name}")) for name in partners.secrets)
+        secrets = {"DYNAMO_CARRIER_SECRET": SECRET, "DYNAMO_CARRIER_SECRET_SWIFT": SECRET.upper()}
+        settings = read_carrier_settings(False, post, [f"swift={swift}"], secrets)
+        async with shipping(settings) as (stub, _):
+            table = build_default_rates()
+            table.routes.add(carrier="swift", option="express", zone="domestic")
+            await stub.PutRates(table)
+            yield stub, partners
+
+
+async def attempt(method: Any, request: Any) -> Any:
+    """Return the shipment's state, or the error's reason."""
+    try:
+        return (await call_peer(method, request, 30_000)).state
+    except PeerFailed as error:
+        return error.reason
+
+
+async def test_a_shipment_belongs_to_the_carrier_of_its_route() -> None:
+    async with two_carriers() as (stub, partners):
+        abroad = shipping_pb2.CreateShipmentRequest(
+            shipment_id="far", address={"country": "France"}, lines=[MUG], option="express"
+        )
+        await stub.CreateShipment(abroad)
+        await create(stub, "slow")
+        shipment = await create(stub, "fast", "express")
+        await stub.PutRates(build_default_rates())
+        assert (await create(stub, "fast", "express"), shipment.carrier) == (shipment, "swift")
+        assert [name for name, *_ in partners.received] == ["post", "post", "swift", "swift"]
+        body = json.dumps({"tracking_id": shipment.tracking_id, "state": "in_transit"}).encode()
+        for name, expected in (("post", "NOT_FOUND"), ("swift", IN_TRANSIT)):
+            headers = sign_webhook(partners.secrets[name].encode(), "1", wall_ms(), body)
+            webhook = shipping_pb2.CarrierWebhook(headers=headers, body=body)
+            assert await attempt(stub.ReceiveWebhook, webhook) == expected
+
+
+@pytest.mark.parametrize(("option", "carrier"), [("standard", "post"), ("express", "swift")])
+async def test_a_cancellation_needs_the_carriers_consent(option: str, carrier: str) -> None:
+    async with two_carriers() as (stub, partners):
+
+        async def cancel(id: str) -> Any:
+            request = shipping_pb2.CancelShipmentRequest(shipment_id=id)
+            return await attempt(stub.CancelShipment, request)
+
+        id = (await create(stub, "o1", option)).tracking_id
+        for status, reason in ((503, "CARRIER_FAILED"), (409, "SHIPMENT_SENT")):
+            partners.statuses.append(status)
+            assert await cancel("o1") == reason
+            assert await attempt(stub.Track, shipping_pb2.TrackRequest(tracking_id=id)) == CREATED
+        await create(stub, "unbooked", "")
+        for shipment_id in ("o1", "o1", "unbooked", "unknown"):
+            assert await cancel(shipment_id) == CANCELLED
+        notice = (carrier, "cancellation", f"{id}-cancellation")
+        assert partners.received == [(carrier, "booking", id), notice, notice, notice]
+
+
+@pytest.mark.parametrize(
+    ("options", "problem"),
+    [
+        (["Swift=http://127.0.0.1"], "NAME=URL"),
+        (["a=http://127.0.0.1", "a=http://127.0.0.1"], "unique name"),
+        (["a"], "URL '' of --carrier"),
+        (["c=http://127.0.0.1"], "set DYNAMO_CARRIER_SECRET_C"),
+        (["a=http://127.0.0.1", "b=http://127.0.0.1"], "same secret"),
+    ],
+)
+def test_misconfigured_carriers_are_rejected(options: list[str], problem: str) -> None:
+    secrets = {f"DYNAMO_CARRIER_SECRET_{name}": SECRET for name in "AB"}
+    with pytest.raises(CannotServe, match=problem):
+        read_carrier_settings(False, None, options, secrets)
 
 
 @pytest.mark.slow
