@@ -2,6 +2,7 @@
 
 import json
 from collections.abc import AsyncIterator
+from random import Random
 from typing import Any
 
 import pytest
@@ -103,6 +104,46 @@ def test_windows_slide_and_merge() -> None:
         new = velocity.build_sighting(order("new"), now * minute, False)
         counts = velocity.count_features({"ip": window}, new)
         assert (counts["ip_orders_10m"], counts["ip_orders_1h"]) == expected
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_replaying_a_stream_rebuilds_the_windows(seed: int) -> None:
+    """Replay orders and declines with repeats, on two replicas that merge only at the end."""
+    rng, stream, now_ms = Random(seed), [], 0
+    for number in range(40):
+        now_ms += rng.randrange(8 * velocity.MINUTE_MS)
+        request = order(f"o{number}", rng.choice("ab"), card_fingerprint=rng.choice("xyz"))
+        stream += [(request, now_ms, declined) for declined in (False, True)[: rng.randint(1, 2)]]
+    replicas: list[dict[str, list[velocity.Sighting]]] = [{}, {}]
+    for request, at_ms, declined in stream:
+        for windows in rng.choices(replicas, k=rng.randint(1, 3)):
+            for key in velocity.build_keys(request).values():
+                window = velocity.merge_window([windows.get(key, [])], at_ms)
+                sighting = velocity.build_sighting(request, at_ms, declined)
+                windows[key] = velocity.add_sighting(window, sighting, 1) or window
+
+    new = order("new", "a", card_fingerprint="x")
+    keys = velocity.build_keys(new)
+    rebuilt = {
+        subject: velocity.merge_window([each.get(key, []) for each in replicas], now_ms)
+        for subject, key in keys.items()
+    }
+    counts = velocity.count_features(rebuilt, velocity.build_sighting(new, now_ms, False))
+    for subject, key in keys.items():
+        recent = [
+            (request, now_ms - at_ms, declined)
+            for request, at_ms, declined in [*stream, (new, now_ms, False)]
+            if velocity.build_keys(request)[subject] == key and now_ms - at_ms < velocity.LONG_MS
+        ]
+        orders = [(request, age_ms) for request, age_ms, declined in recent if not declined]
+        expected = {
+            "orders_10m": sum(age_ms < velocity.SHORT_MS for _, age_ms in orders),
+            "orders_1h": len(orders),
+            "declines_1h": len(recent) - len(orders),
+            "cards_1h": len({request.card_fingerprint for request, _ in orders}),
+            "users_1h": len({request.user_id for request, _ in orders}),
+        }
+        assert {name: counts[f"{subject}_{name}"] for name in expected} == expected
 
 
 def test_a_full_window_is_rewritten_only_to_merge_or_refresh_it() -> None:
