@@ -15,7 +15,8 @@ from dynamo_shop.simulated.provider.logic import (
 
 
 class Bank:
-    """Survives crashes. The token `declined` is declined and `asking` is challenged."""
+    """Survives crashes. The token `declined` is declined, `asking` is challenged and
+    `disputed` is charged back."""
 
     def __init__(self) -> None:
         self.entries: list[Entry] = []
@@ -38,8 +39,21 @@ class Bank:
         return [each.payment_id for each in done if each.payment_id not in closed]
 
     async def Describe(self, request: Any, timeout_ms: float) -> vault_pb2.Card:
-        last_four = {"declined": "0002", "asking": "3155"}.get(request.card_token, "4242")
+        cards = {"declined": "0002", "asking": "3155", "disputed": "0259"}
+        last_four = cards.get(request.card_token, "4242")
         return vault_pb2.Card(card_token=request.card_token, last_four=last_four)
+
+    async def ListLedger(self, request: Any, timeout_ms: float) -> provider_pb2.ListLedgerResponse:
+        entries = [
+            provider_pb2.LedgerEntry(
+                entry=number,
+                payment_id=entry.request.payment_id,
+                kind=entry.request.kind,
+                amount=as_message(entry.request.amount),
+            )
+            for number, entry in enumerate(self.entries, 1)
+        ]
+        return provider_pb2.ListLedgerResponse(entries=entries[request.after :])
 
     async def _execute(self, proto: Any, timeout_ms: float, *, kind: str) -> Any:
         amount = from_message("amount", proto.amount)

@@ -165,6 +165,7 @@ class Order(_message.Message):
     RETURNS_FIELD_NUMBER: _builtins.int
     HISTORY_FIELD_NUMBER: _builtins.int
     CHOREOGRAPHED_FIELD_NUMBER: _builtins.int
+    CHARGEBACKS_FIELD_NUMBER: _builtins.int
     order_id: _builtins.str
     user_id: _builtins.str
     email: _builtins.str
@@ -206,6 +207,10 @@ class Order(_message.Message):
     def history(self) -> _containers.RepeatedCompositeFieldContainer[Global___OrderEvent]:
         """Oldest first."""
 
+    @_builtins.property
+    def chargebacks(self) -> _containers.RepeatedCompositeFieldContainer[Global___PaymentShare]:
+        """What the bank has taken back from each payment. Payments without a chargeback are omitted."""
+
     def __init__(
         self,
         *,
@@ -229,10 +234,11 @@ class Order(_message.Message):
         returns: _abc.Iterable[Global___OrderReturn] | None = ...,
         history: _abc.Iterable[Global___OrderEvent] | None = ...,
         choreographed: _builtins.bool = ...,
+        chargebacks: _abc.Iterable[Global___PaymentShare] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "breakdown", b"breakdown", "shipping_cost", b"shipping_cost", "total", b"total"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "breakdown", b"breakdown", "choreographed", b"choreographed", "email", b"email", "fulfilment_state", b"fulfilment_state", "history", b"history", "lines", b"lines", "order_id", b"order_id", "payment_id", b"payment_id", "payment_state", b"payment_state", "payments", b"payments", "placed_ms", b"placed_ms", "refunds", b"refunds", "returns", b"returns", "shipping_cost", b"shipping_cost", "shipping_option", b"shipping_option", "state", b"state", "total", b"total", "tracking_id", b"tracking_id", "user_id", b"user_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "breakdown", b"breakdown", "chargebacks", b"chargebacks", "choreographed", b"choreographed", "email", b"email", "fulfilment_state", b"fulfilment_state", "history", b"history", "lines", b"lines", "order_id", b"order_id", "payment_id", b"payment_id", "payment_state", b"payment_state", "payments", b"payments", "placed_ms", b"placed_ms", "refunds", b"refunds", "returns", b"returns", "shipping_cost", b"shipping_cost", "shipping_option", b"shipping_option", "state", b"state", "total", b"total", "tracking_id", b"tracking_id", "user_id", b"user_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -315,7 +321,7 @@ class OrderEvent(_message.Message):
     """Counts from 1 without gaps."""
     kind: _builtins.str
     """`order.` and one of: confirmed, paid, shipped, delivered, completed, cancelled, voided,
-    return_requested, returned, refunded, refund_failed.
+    return_requested, returned, refunded, refund_failed, charged_back.
     """
     at_ms: _builtins.int
     """Unix milliseconds. Events that were derived from an older record have the order's placed_ms."""
@@ -323,7 +329,9 @@ class OrderEvent(_message.Message):
     """For order.return_requested, order.returned and order.refund_failed."""
     @_builtins.property
     def amount(self) -> _common_pb2.Money:
-        """For order.refunded: the increase in the order's refunds, if known."""
+        """For order.refunded: the increase in the order's refunds, if known. For order.charged_back: the
+        increase in its chargebacks.
+        """
 
     def __init__(
         self,
@@ -478,6 +486,7 @@ class AdvanceRequest(_message.Message):
     FULFILMENT_STATE_FIELD_NUMBER: _builtins.int
     TRACKING_ID_FIELD_NUMBER: _builtins.int
     REFUNDED_FIELD_NUMBER: _builtins.int
+    CHARGED_BACK_FIELD_NUMBER: _builtins.int
     order_id: _builtins.str
     state: Global___OrderState.ValueType
     """Target states. Unspecified ones are left unchanged."""
@@ -490,6 +499,10 @@ class AdvanceRequest(_message.Message):
         follows from all of them.
         """
 
+    @_builtins.property
+    def charged_back(self) -> Global___PaymentShare:
+        """A payment's total chargebacks so far."""
+
     def __init__(
         self,
         *,
@@ -499,10 +512,11 @@ class AdvanceRequest(_message.Message):
         fulfilment_state: Global___FulfilmentState.ValueType = ...,
         tracking_id: _builtins.str = ...,
         refunded: Global___PaymentShare | None = ...,
+        charged_back: Global___PaymentShare | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["refunded", b"refunded"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["charged_back", b"charged_back", "refunded", b"refunded"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["fulfilment_state", b"fulfilment_state", "order_id", b"order_id", "payment_state", b"payment_state", "refunded", b"refunded", "state", b"state", "tracking_id", b"tracking_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["charged_back", b"charged_back", "fulfilment_state", b"fulfilment_state", "order_id", b"order_id", "payment_state", b"payment_state", "refunded", b"refunded", "state", b"state", "tracking_id", b"tracking_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -33,7 +33,7 @@ class _SellerEntryKindEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_Selle
     SELLER_ENTRY_KIND_UNSPECIFIED: _SellerEntryKind.ValueType  # 0
     SELLER_ENTRY_KIND_SALE: _SellerEntryKind.ValueType  # 1
     SELLER_ENTRY_KIND_REVERSAL: _SellerEntryKind.ValueType  # 2
-    """A cancellation, refund or return."""
+    """A cancellation, refund, return or chargeback."""
     SELLER_ENTRY_KIND_PAYOUT: _SellerEntryKind.ValueType  # 3
 
 class SellerEntryKind(_SellerEntryKind, metaclass=_SellerEntryKindEnumTypeWrapper): ...
@@ -41,7 +41,7 @@ class SellerEntryKind(_SellerEntryKind, metaclass=_SellerEntryKindEnumTypeWrappe
 SELLER_ENTRY_KIND_UNSPECIFIED: SellerEntryKind.ValueType  # 0
 SELLER_ENTRY_KIND_SALE: SellerEntryKind.ValueType  # 1
 SELLER_ENTRY_KIND_REVERSAL: SellerEntryKind.ValueType  # 2
-"""A cancellation, refund or return."""
+"""A cancellation, refund, return or chargeback."""
 SELLER_ENTRY_KIND_PAYOUT: SellerEntryKind.ValueType  # 3
 Global___SellerEntryKind: _TypeAlias = SellerEntryKind  # noqa: Y015
 

@@ -16,7 +16,15 @@ def payments_of(order: Order) -> list[PaymentShare]:
 
 
 def refunded_total(order: Order) -> Money:
-    amounts = (from_message("refunds.amount", each.amount) for each in order.refunds)
+    return _sum_shares(order, order.refunds)
+
+
+def charged_back_total(order: Order) -> Money:
+    return _sum_shares(order, order.chargebacks)
+
+
+def _sum_shares(order: Order, shares: Iterable[PaymentShare]) -> Money:
+    amounts = (from_message("amount", each.amount) for each in shares)
     return total(order.total.currency_code, amounts)
 
 

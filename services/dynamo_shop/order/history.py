@@ -5,7 +5,13 @@ from collections.abc import Iterator
 from dynamo_protos.shop import order_pb2
 from dynamo_protos.shop.order_pb2 import Order, OrderEvent
 from dynamo_shop.domain.money import as_message
-from dynamo_shop.domain.orders import is_cancelled, is_paid, is_shipped, refunded_total
+from dynamo_shop.domain.orders import (
+    charged_back_total,
+    is_cancelled,
+    is_paid,
+    is_shipped,
+    refunded_total,
+)
 
 _REFUNDED = (
     order_pb2.ORDER_PAYMENT_STATE_PARTIALLY_REFUNDED,
@@ -41,6 +47,9 @@ def _derive_events(before: Order, after: Order) -> Iterator[OrderEvent]:
         yield OrderEvent(kind="order.refunded", amount=amount)
     elif before.payment_state != after.payment_state and after.payment_state in _REFUNDED:
         yield OrderEvent(kind="order.refunded")
+    if after.chargebacks != before.chargebacks:
+        increase = charged_back_total(after) - charged_back_total(before)
+        yield OrderEvent(kind="order.charged_back", amount=as_message(increase))
 
 
 def _list_milestones(order: Order) -> list[str]:

@@ -8,11 +8,11 @@ They advance independently, except that only a paid and delivered order can comp
 order cannot be cancelled.
 """
 
-from collections.abc import Mapping
+from collections.abc import Mapping, MutableSequence
 from typing import Any
 
 from dynamo_protos.shop import order_pb2
-from dynamo_protos.shop.order_pb2 import Order
+from dynamo_protos.shop.order_pb2 import Order, PaymentShare
 from dynamo_shop.domain.errors import (
     FailedPrecondition,
     InvalidArgument,
@@ -75,7 +75,7 @@ def confirm_order(submitted: Order) -> Order:
     _check_payments(submitted)
     order = Order()
     order.CopyFrom(submitted)
-    del order.refunds[:], order.returns[:], order.history[:]
+    del order.refunds[:], order.chargebacks[:], order.returns[:], order.history[:]
     order.state = order_pb2.ORDER_STATE_CONFIRMED
     order.payment_state = order_pb2.ORDER_PAYMENT_STATE_AUTHORIZED
     order.fulfilment_state = order_pb2.FULFILMENT_STATE_UNFULFILLED
@@ -153,30 +153,38 @@ def cancel_order(order: Order) -> Order:
     return order
 
 
-def record_refund(order: Order, refunded: order_pb2.PaymentShare, is_whole: bool = False) -> Order:
+def record_refund(order: Order, refunded: PaymentShare, is_whole: bool = False) -> Order:
     """Record a payment's total refunds; `is_whole` if they equal its captures.
 
     Reports only move the order forward, so they may be repeated or reordered. One about another
     order's payment is ignored.
     """
-    amount, shares = from_message("refunded.amount", refunded.amount), payments_of(order)
-    paid = next((each.amount for each in shares if each.payment_id == refunded.payment_id), None)
-    if paid is None or order.payment_state == order_pb2.ORDER_PAYMENT_STATE_VOIDED:
+    if not _raise_total(order, order.refunds, "refunded.amount", refunded):
         return order
-    if amount.currency_code != paid.currency_code or amount.nanos <= 0:
-        message = f"refunded.amount must be a positive amount in {paid.currency_code}"
-        raise InvalidArgument("refunded.amount", message)
-    known = next((each for each in order.refunds if each.payment_id == refunded.payment_id), None)
-    if known is None:
-        order.refunds.append(refunded)
-    elif from_message("amount", known.amount).nanos < amount.nanos:
-        known.amount.CopyFrom(refunded.amount)
-    is_whole = is_whole and len(shares) == 1
+    is_whole = is_whole and len(payments_of(order)) == 1
     if is_whole or refunded_total(order).nanos >= from_message("total", order.total).nanos:
         order.payment_state = order_pb2.ORDER_PAYMENT_STATE_REFUNDED
     elif order.payment_state != order_pb2.ORDER_PAYMENT_STATE_REFUNDED:
         order.payment_state = order_pb2.ORDER_PAYMENT_STATE_PARTIALLY_REFUNDED
     return order
+
+
+def _raise_total(
+    order: Order, totals: MutableSequence[PaymentShare], field: str, report: PaymentShare
+) -> bool:
+    """Raise a payment's entry in `totals`; return False if the order was not paid with it."""
+    amount, shares = from_message(field, report.amount), payments_of(order)
+    paid = next((each.amount for each in shares if each.payment_id == report.payment_id), None)
+    if paid is None or order.payment_state == order_pb2.ORDER_PAYMENT_STATE_VOIDED:
+        return False
+    if amount.currency_code != paid.currency_code or amount.nanos <= 0:
+        raise InvalidArgument(field, f"{field} must be a positive amount in {paid.currency_code}")
+    known = next((each for each in totals if each.payment_id == report.payment_id), None)
+    if known is None:
+        totals.append(report)
+    elif from_message("amount", known.amount).nanos < amount.nanos:
+        known.amount.CopyFrom(report.amount)
+    return True
 
 
 def advance_order(order: Order, request: order_pb2.AdvanceRequest) -> Order:
@@ -193,6 +201,8 @@ def advance_order(order: Order, request: order_pb2.AdvanceRequest) -> Order:
         after.payment_state = _transition(
             "payment", PAYMENT, order.payment_state, request.payment_state
         )
+    if request.HasField("charged_back"):
+        _raise_total(after, after.chargebacks, "charged_back.amount", request.charged_back)
     after.fulfilment_state = _transition(
         "fulfilment", FULFILMENT, order.fulfilment_state, request.fulfilment_state
     )

@@ -111,6 +111,7 @@ class Payment(NamedTuple):
     requests: Mapping[str, PaymentRequest] = {}
     open_id: str = ""
     """Id of the request whose outcome is unknown, if any."""
+    charged_back: Money = NO_MONEY
 
     @property
     def open(self) -> PaymentRequest | None:
@@ -178,7 +179,7 @@ def _apply_outcome(payment: Payment, event: PaymentEvent) -> Payment:
         case PaymentStep.EXPIRE, _:
             return payment._replace(state=PaymentState.EXPIRED, remark="")
         case PaymentStep.DISPUTE, _:
-            return payment._replace(state=PaymentState.DISPUTED)
+            return payment._replace(state=PaymentState.DISPUTED, charged_back=amount)
     return payment  # a capture, void or refund that failed
 
 

@@ -151,7 +151,9 @@ class PaymentService(payment_pb2_grpc.PaymentServiceServicer):
                 stored = (await self._streams.load(id, deadline.left_ms())).requests.get(request_id)
             command = stored.first_event if stored and stored.phase in OPEN else None
         if command is not None:
-            await self._payments.execute(id, command, deadline)
+            if command.step is PaymentStep.DISPUTE:
+                await self._payments.schedule_recovery(id, deadline)
+            await self._execute_and_report(id, command, deadline)
         return payment_pb2.NotifyResponse()
 
     async def work(self) -> None:
@@ -160,18 +162,20 @@ class PaymentService(payment_pb2_grpc.PaymentServiceServicer):
         await run_together(timers, self._capturer.run())
 
     async def _on_timer(self, id: str, since_ms: int) -> int | None:
-        """Every refund sets this timer first, so its order is updated even after a crash."""
+        """Refunds and disputes set this timer first, so a crash cannot lose the order's update."""
         next_ms = await self._payments.on_timer(id, since_ms)
         await self._update_order(id, self._streams.get_cached(id), TIMER_TIMEOUT_MS)
         return next_ms
 
     async def _update_order(self, id: str, payment: Payment, timeout_ms: float) -> None:
-        is_refunded = payment.state in (PaymentState.PARTIALLY_REFUNDED, PaymentState.REFUNDED)
-        if is_refunded and payment.intent.order_id:
-            refunded = order_pb2.PaymentShare(payment_id=id, amount=as_message(payment.refunded))
-            await self._orders.record_refund(
-                payment.intent.order_id, refunded, ORDER_STATES[payment.state], Deadline(timeout_ms)
-            )
+        order_id, deadline = payment.intent.order_id, Deadline(timeout_ms)
+        if order_id and payment.refunded.nanos:
+            share = order_pb2.PaymentShare(payment_id=id, amount=as_message(payment.refunded))
+            state = ORDER_STATES.get(payment.state, ORDER_STATES[PaymentState.PARTIALLY_REFUNDED])
+            await self._orders.record_refund(order_id, share, state, deadline)
+        if order_id and payment.charged_back.nanos:
+            share = order_pb2.PaymentShare(payment_id=id, amount=as_message(payment.charged_back))
+            await self._orders.record_chargeback(order_id, share, deadline)
 
     async def _verify_dispute(
         self, request: payment_pb2.NotifyRequest, deadline: Deadline
@@ -197,11 +201,16 @@ class PaymentService(payment_pb2_grpc.PaymentServiceServicer):
             step, Phase.REQUESTED, request.request_id, self._wall_ms(), amount, remark
         )
         deadline = Deadline(min(timeout_ms, TIMEOUT_MS_MAX))  # ends before its recovery timer fires
-        payment = await self._payments.execute(request.payment_id, command, deadline)
-        with suppress(ShopError):  # the refund stands, and its timer updates the order
-            left_ms = min(ORDER_TIMEOUT_MS, deadline.left_ms())
-            await self._update_order(request.payment_id, payment, left_ms)
+        payment = await self._execute_and_report(request.payment_id, command, deadline)
         return _to_proto(request.payment_id, payment)
+
+    async def _execute_and_report(
+        self, id: str, command: PaymentEvent, deadline: Deadline
+    ) -> Payment:
+        payment = await self._payments.execute(id, command, deadline)
+        with suppress(ShopError):  # the refund or dispute stands, and its timer updates the order
+            await self._update_order(id, payment, min(ORDER_TIMEOUT_MS, deadline.left_ms()))
+        return payment
 
 
 def _parse_amount(

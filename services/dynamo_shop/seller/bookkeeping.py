@@ -17,7 +17,7 @@ from dynamo_protos.shop import order_pb2
 from dynamo_protos.shop.order_pb2 import Order
 from dynamo_shop.domain.errors import FailedPrecondition
 from dynamo_shop.domain.money import Money, from_message, share_of_units
-from dynamo_shop.domain.orders import refunded_total
+from dynamo_shop.domain.orders import charged_back_total, refunded_total
 from dynamo_shop.domain.products.offers import seller_of
 from dynamo_shop.seller.accounts import WHOLE_BP
 
@@ -52,8 +52,8 @@ def find_sellers(order: Order) -> list[str]:
 
 
 def compute_share(order: Order, seller_id: str) -> Share | None:
-    """Return None until the order is paid. Returns reverse their own units; any other refund is
-    divided in proportion to what is left of the order."""
+    """Return None until the order is paid. Returns reverse their own units; any other refund or
+    chargeback is divided in proportion to what is left of the order."""
     if order.payment_state in _UNPAID:
         return None
     total = from_message("total", order.total)
@@ -72,7 +72,8 @@ def compute_share(order: Order, seller_id: str) -> Share | None:
         return Share(sold, sold)
     # A declined refund counts too: staff make it by hand, and its units are already reversed.
     for_returns = sum(from_message("refund", each.refund).nanos for each in received)
-    other, left = refunded_total(order).nanos - for_returns, total.nanos - for_returns
+    paid_back = refunded_total(order) + charged_back_total(order)
+    other, left = paid_back.nanos - for_returns, total.nanos - for_returns
     if other > 0:
         returned += _scale(sold - returned, other, max(left, other))
     return Share(sold, returned)

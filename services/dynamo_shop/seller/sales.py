@@ -23,7 +23,7 @@ from dynamo_shop.seller.bookkeeping import book_order, compute_share, find_selle
 from dynamo_shop.seller.journal import LEDGERS, Journal
 from dynamo_shop.store.timers import TIMERS, DurableTimers
 
-KINDS = ("order.paid", "order.cancelled", "order.returned", "order.refunded")
+KINDS = ("order.paid", "order.cancelled", "order.returned", "order.refunded", "order.charged_back")
 TIMEOUT_MS = 3_000
 """For one seller's part of an order. Raising it lets a slow seller delay the others for longer."""
 PAUSE_S, PAUSED_SELLERS = 10, 4_096

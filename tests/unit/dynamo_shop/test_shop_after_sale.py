@@ -7,6 +7,7 @@ import pytest
 from shop_journeys import JourneyScenario
 from shop_payment_stack import euros
 from shop_scenario import ORDER_PATH
+from shop_store import Fault
 from virtual_loop import passing, run_virtually
 
 from dynamo_protos.shop import (
@@ -22,7 +23,7 @@ from dynamo_protos.shop import (
 )
 from dynamo_protos.shop.common_pb2 import Line
 from dynamo_shop.domain.errors import PeerFailed
-from dynamo_shop.domain.money import Money, as_message
+from dynamo_shop.domain.money import Money, as_message, from_message
 from dynamo_shop.order.records import LARGE_ORDER_BYTES
 
 DAY_S = 24 * 3600
@@ -56,15 +57,23 @@ class Market(JourneyScenario):
         await self.receive(offer_id, 5)
         return offer_id
 
-    async def order(self, units: dict[str, int]) -> str:
+    async def order(self, units: dict[str, int], *cards: str) -> str:
         for id, count in units.items():
             add = cart_pb2.AddItemRequest(
                 cart_id="ann", product_id=id, quantity=count, request_id=id
             )
             await self.call("cart", "AddItem", add)
-        order_id: str = (await self.buy("ann")).order_id
+        order_id: str = (await self.buy("ann", 1, *cards)).order_id
         await passing(2)
         return order_id
+
+    async def report_dispute(self) -> None:
+        """Call the payment service back, as the provider does."""
+        for number, entry in enumerate(self.bank.entries, 1):
+            if entry.request.kind == "dispute":
+                id = entry.request.payment_id
+                notice = payment_pb2.NotifyRequest(payment_id=id, kind="dispute", entry=number)
+                await self.call("payment", "Notify", notice)
 
     async def get_payable(self) -> Any:
         await passing(3)
@@ -172,3 +181,36 @@ def test_cancelled_units_go_back_to_their_warehouses(waited_s: int) -> None:
         assert (await shop.get_stock("hat")).warehouses == before.warehouses
 
     run(story)
+
+
+@pytest.mark.parametrize("cards", [("disputed",), ("disputed", "good")])
+def test_chargeback_reverses_the_sellers_share(cards: tuple[str, ...]) -> None:
+    async def story(shop: Market) -> None:
+        id = await shop.order({await shop.add_offer(): 2}, *cards)
+        assert await shop.get_payable() == euros(20)
+        for _ in range(2):
+            await shop.report_dispute()
+        order = await shop.get_order(id)
+        lost = euros(5) if len(cards) > 1 else order.total
+        kept = 1 - from_message("", lost).amount / from_message("", order.total).amount
+        assert await shop.get_payable() == as_message(Money.of("EUR", 20 * kept).rounded())
+        events = [each.amount for each in order.history if each.kind == "order.charged_back"]
+        assert events == [each.amount for each in order.chargebacks] == [lost]
+
+    run(story, "seller")
+
+
+def test_chargeback_is_booked_after_an_outage_of_the_orders() -> None:
+    async def fail_orders(table: str, writes: bool) -> Fault | None:
+        return Fault.REFUSED if table == "shop_order" else None
+
+    async def story(shop: Market) -> None:
+        await shop.order({await shop.add_offer(): 2}, "disputed")
+        working, shop.shop.store.fault_hook = shop.shop.store.fault_hook, fail_orders
+        await shop.report_dispute()
+        shop.shop.store.fault_hook = working
+        assert await shop.get_payable() == euros(20)
+        await shop.close_for(120)
+        assert await shop.get_payable() == euros(0)
+
+    run(story, "seller")

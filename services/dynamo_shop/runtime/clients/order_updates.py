@@ -1,4 +1,4 @@
-"""Record refunds and deliveries on their orders.
+"""Record refunds, chargebacks and deliveries on their orders.
 
 Updates only move an order forward, so they may be repeated, reordered or race with the checkout.
 """
@@ -28,6 +28,13 @@ class OrderUpdates:
         request = order_pb2.AdvanceRequest(
             order_id=order_id, refunded=refunded, payment_state=state
         )
+        with ignore_reasons(*NO_ORDER):
+            await self._advance(request, deadline)
+
+    async def record_chargeback(
+        self, order_id: str, charged_back: order_pb2.PaymentShare, deadline: Deadline
+    ) -> None:
+        request = order_pb2.AdvanceRequest(order_id=order_id, charged_back=charged_back)
         with ignore_reasons(*NO_ORDER):
             await self._advance(request, deadline)
 
