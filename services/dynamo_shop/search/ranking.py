@@ -57,8 +57,9 @@ class RecentCount(NamedTuple):
         return float(self.amount * 0.5 ** (max(now_ms - self.at_ms, 0) / HALF_LIFE_MS))
 
     def add(self, other: "RecentCount") -> "RecentCount":
+        """`other` may be negative; the sum is not."""
         at_ms = max(self.at_ms, other.at_ms)
-        return RecentCount(self.count_at(at_ms) + other.count_at(at_ms), at_ms)
+        return RecentCount(max(self.count_at(at_ms) + other.count_at(at_ms), 0.0), at_ms)
 
 
 class History(NamedTuple):

@@ -16,6 +16,7 @@ from typing import Any, NamedTuple
 
 from dynamo_protos.shop import clickstream_pb2, events_pb2, inventory_pb2, order_pb2, order_pb2_grpc
 from dynamo_shop.domain.errors import ShopError
+from dynamo_shop.domain.orders import is_cancelled
 from dynamo_shop.domain.settings import LEARNED_RANKING, Feature
 from dynamo_shop.runtime.cache import Cache
 from dynamo_shop.runtime.clients.consent import has_opted_out
@@ -98,7 +99,7 @@ class SignalStore:
                     self._learned_weights = Factors(*map(learned.get, Factors._fields, WEIGHTS))
 
     async def consume_orders(self) -> None:
-        kinds = ("order.confirmed",)
+        kinds = ("order.confirmed", "order.cancelled")
         await consume_batches(
             self._host, ORDERS, "search", self.record_sales, kinds=kinds, pace_s=SALES_PACE_S
         )
@@ -116,10 +117,8 @@ class SignalStore:
         updates = []
         for event in events:
             order = read_order_change(event).order
-            updates += [
-                _Update(line.product_id, event.offset, _add(1.0, order.placed_ms))
-                for line in order.lines
-            ]
+            add = _add(-1.0 if event.kind == "order.cancelled" else 1.0, order.placed_ms)
+            updates += [_Update(line.product_id, event.offset, add) for line in order.lines]
         await self._write("sales", updates)
 
     async def record_stock(self, events: Sequence[events_pb2.Event]) -> None:
@@ -157,7 +156,8 @@ class SignalStore:
             return History()
         request = order_pb2.ListOrdersRequest(user_id=user_id, limit=HISTORY_ORDERS)
         orders = (await call_peer(self._orders.ListOrders, request, TIMEOUT_MS)).orders
-        ids = list(dict.fromkeys(line.product_id for order in orders for line in order.lines))
+        kept = [order for order in orders if not is_cancelled(order)]
+        ids = list(dict.fromkeys(line.product_id for order in kept for line in order.lines))
         products = (reader.find_product(hash_key(id)) for id in ids[:HISTORY_PRODUCTS])
         keys = [derive_keys(product)[1:] for product in products if product]
         return History(*(set(column) - {0} for column in zip(*keys, strict=True)))

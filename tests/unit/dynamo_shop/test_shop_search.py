@@ -28,6 +28,7 @@ from dynamo_protos.shop import (
     clickstream_pb2,
     inventory_pb2,
     order_pb2,
+    order_pb2_grpc,
     search_pb2_grpc,
 )
 from dynamo_protos.shop import search_pb2 as pb
@@ -282,6 +283,19 @@ async def test_a_repeated_order_event_counts_once(shop: Any) -> None:
     for _ in range(2):
         await shop.server.running[-1].servicer._signals.record_sales([event])
     assert shop.tables.dump()["shop_search_signal"] == {(b"pot", b"sales"): [[3, 1.0, 7]]}
+
+
+async def test_a_cancelled_order_counts_as_neither_a_sale_nor_history(shop: Any) -> None:
+    async def has_sales(expected: bool) -> bool:
+        return bool((await search(shop, "lantern")).hits[0].factors["sales"]) == expected
+
+    await confirm_order(shop, "o1", "ann", "lamp")
+    await eventually(lambda: has_sales(True))
+    orders: Any = order_pb2_grpc.OrderServiceStub(shop.channel)
+    await orders.Cancel(order_pb2.CancelOrderRequest(order_id="o1"), timeout=30)
+    await eventually(lambda: has_sales(False))
+    response = await search(shop, "lantern", user_id="ann")
+    assert (response.degraded, response.hits[0].factors["history"]) == (False, 0)
 
 
 async def test_a_best_seller_beyond_the_result_limit_is_ranked(
