@@ -84,24 +84,28 @@ class CancellationSteps:
     async def repay(self, purchase: Purchase, deadline: Deadline) -> SagaEvent:
         """Void or refund every payment, and record which on the order.
 
-        Once any money was captured, the whole order counts as paid and refunded.
+        Once any money was captured, the whole order counts as paid and refunded, except for
+        disputed payments: the bank has returned their money, and the provider refuses a refund.
         """
         order, restarts = purchase.order, purchase.log.restarts
         if not isinstance(voided := await self._paying.void(purchase, deadline), Succeeded):
             return voided
         # The provider's refusal of a request id is final, so an operator's retry needs a new one.
         request_id = f"{order.order_id}:repay" + (f":{restarts}" if restarts else "")
-        was_captured = False
+        was_captured, disputed = False, set[str]()
         for id in (share.payment_id for share in payments_of(order)):
             get = payment_pb2.GetPaymentRequest(payment_id=id)
             payment = await call_peer(self._payments.GetPayment, get, deadline.left_ms())
-            if payment.captured != payment.refunded:
+            if payment.state == payment_pb2.PAYMENT_STATE_DISPUTED:
+                disputed.add(id)
+            elif payment.captured != payment.refunded:
                 refund = payment_pb2.RefundRequest(payment_id=id, request_id=request_id)
                 payment = await call_peer(self._payments.Refund, refund, deadline.left_ms())
             was_captured |= payment.state == payment_pb2.PAYMENT_STATE_REFUNDED
         updates = [order_pb2.AdvanceRequest(payment_state=order_pb2.ORDER_PAYMENT_STATE_VOIDED)]
-        if was_captured:
-            updates = [order_pb2.AdvanceRequest(refunded=share) for share in payments_of(order)]
+        if was_captured or disputed:
+            shares = [share for share in payments_of(order) if share.payment_id not in disputed]
+            updates = [order_pb2.AdvanceRequest(refunded=share) for share in shares]
         for request in updates:
             request.order_id = order.order_id
             with ignore_reasons("ILLEGAL_TRANSITION"):  # another caller has advanced the order

@@ -214,3 +214,19 @@ def test_chargeback_is_booked_after_an_outage_of_the_orders() -> None:
         assert await shop.get_payable() == euros(0)
 
     run(story, "seller")
+
+
+@pytest.mark.parametrize("cards", [("disputed",), ("disputed", "good")])
+def test_cancellation_does_not_refund_a_chargeback(cards: tuple[str, ...]) -> None:
+    async def story(shop: Market) -> None:
+        shop.shop.flags.apply({"warehouse.manual_picking": True})
+        id = await shop.order({}, *cards)
+        await shop.report_dispute()
+        await shop.cancel(id)
+        await passing(15)
+        last, order = (await shop.get_saga(id)).steps[-1], await shop.get_order(id)
+        assert (last.name, last.state) == ("repay", "done")
+        assert list(order.refunds) == list(order.payments[1:])
+        assert list(shop.bank.captured()) == [id]
+
+    run(story)
