@@ -134,7 +134,7 @@ class OsFiles:
                     offset += os.pwrite(handle, _ZEROS[: size - offset], offset)
                 sync_file(handle)
                 # The zeros are cached in large folios, which every small write would have to walk.
-                self.uncache(handle, 0, size)
+                _uncache(handle, 0, size)
             except OSError:
                 os.unlink(path)
                 raise
@@ -168,10 +168,7 @@ class OsFiles:
             raise _translated(error, "sync", self._path) from error
 
     def uncache(self, handle: int, offset: int, size: int) -> None:
-        if not hasattr(os, "posix_fadvise"):
-            return
-        with suppress(OSError):
-            os.posix_fadvise(handle, offset, size, os.POSIX_FADV_DONTNEED)
+        _uncache(handle, offset, size)
 
     def read(self, name: str) -> bytes:
         path = f"{self._path}/{name}"
@@ -241,6 +238,12 @@ def sync_names(path: str) -> None:
         sync_file(handle)
     finally:
         os.close(handle)
+
+
+def _uncache(handle: int, offset: int, size: int) -> None:
+    if hasattr(os, "posix_fadvise"):
+        with suppress(OSError):
+            os.posix_fadvise(handle, offset, size, os.POSIX_FADV_DONTNEED)
 
 
 def _translated(error: OSError, verb: str, what: str) -> DynamoError:
