@@ -1,6 +1,11 @@
+{{/* The release's name as the start of a Service's name, which has no dots and begins with a letter. */}}
+{{- define "dynamo.release" -}}
+{{ regexReplaceAll "^[0-9]" .Release.Name "r${0}" | replace "." "-" }}
+{{- end }}
+
 {{/* Always contains `dynamo`, which the alerts match on, and leaves room for suffixes. */}}
 {{- define "dynamo.name" -}}
-{{- $release := .Release.Name | replace "." "-" | trunc 45 | trimSuffix "-" -}}
+{{- $release := include "dynamo.release" . | trunc 45 | trimSuffix "-" -}}
 {{- if contains "dynamo" $release }}{{ $release }}{{ else }}{{ $release }}-dynamo{{ end -}}
 {{- end }}
 

@@ -22,7 +22,7 @@
 
 {{/* Leaves room for a workload's key and a suffix. */}}
 {{- define "shop.name" -}}
-{{ .Release.Name | replace "." "-" | trunc 35 | trimSuffix "-" }}-shop
+{{ include "dynamo.release" . | trunc 35 | trimSuffix "-" }}-shop
 {{- end }}
 
 {{- define "shop.labels" -}}
