@@ -42,7 +42,7 @@ from dynamo_bench.suites import batches as batches_suite
 from dynamo_bench.suites import catch_up, scale
 from dynamo_bench.suites import strong as strong_suite
 from dynamo_bench.suites.dynamodb.commands import dynamodb, dynamodb_retail
-from dynamo_bench.suites.growth.command import growth
+from dynamo_bench.suites.growth.command import growth, shop_growth
 from dynamo_bench.suites.grpc.command import grpc
 from dynamo_bench.suites.large.command import cold, large
 from dynamo_bench.suites.security import security
@@ -73,7 +73,7 @@ SECTIONS = {
     ),
     "Benchmark large data": ("cold", "large"),
     "Compare performance": ("compare", "yardstick", "history", "peers", "grpc", "sync", "dynamodb"),
-    "Benchmark the shop": ("shop", "shoppers", "boutique", "search"),
+    "Benchmark the shop": ("shop", "shoppers", "shop-growth", "boutique", "search"),
     "Inject faults": ("chaos", "chaos-dynamodb", "chaos-shop", "gameday"),
     "Verify with real invoices": ("data", "replay", "retail", "dynamodb-retail", "shop-year"),
 }
@@ -112,6 +112,7 @@ app.command("shop-year")(shop_year)
 app.command()(chaos_shop)
 app.command()(gameday)
 app.command()(shoppers)
+app.command()(shop_growth)
 app.command()(search)
 app.command()(boutique)
 app.command()(run)

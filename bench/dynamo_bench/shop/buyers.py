@@ -5,6 +5,7 @@ it. Some use a capped promotion or two cards, and some cancel or return what the
 """
 
 import asyncio
+import time
 from collections.abc import Sequence
 from itertools import count
 from random import Random
@@ -50,6 +51,14 @@ class Purchase(NamedTuple):
     checkout: checkout_pb2.Checkout
 
 
+class Wait(NamedTuple):
+    """A purchase's first call and final response, in seconds since the sale opened."""
+
+    started_s: float
+    ended_s: float
+    is_confirmed: bool
+
+
 class Sales:
     """What the customers were told."""
 
@@ -70,6 +79,8 @@ class Buyers(Sales):
         self._rng = Random(seed)
         self.is_closing = False
         """Set to stop new purchase attempts."""
+        self.waits: list[Wait] = []
+        self.opened_s = time.monotonic()
 
     async def prepare_shop(self) -> None:
         promotion = pricing_pb2.Promotion(
@@ -90,7 +101,10 @@ class Buyers(Sales):
             await self._fill_cart(name)
             card = DECLINED_CARD if number % DECLINED_EVERY == 0 else VALID_CARD
             for attempt in count():
+                started_s = time.monotonic() - self.opened_s
                 checkout = await self._purchase(number, f"{name}-{attempt}", card)
+                ended_s = time.monotonic() - self.opened_s
+                self.waits.append(Wait(started_s, ended_s, not checkout.reason))
                 if not (reason := checkout.reason):
                     await self._follow_up(number, checkout.order_id)
                 if not reason or self.is_closing or not await self._any_left():

@@ -10,16 +10,27 @@ from random import Random
 from typing import NamedTuple
 
 from dynamo_bench.chaos.checks.verdicts import Verdict
-from dynamo_bench.shop.buyers import Buyers
+from dynamo_bench.shop.buyers import Buyers, Wait
 from dynamo_bench.shop.calls import Retrier, channel
 from dynamo_bench.shop.checks import Inspector
-from dynamo_bench.shop.kill_schedule import SEPARATE_SERVICES, Kill, draw_kills, kill_all
+from dynamo_bench.shop.kill_schedule import (
+    SEPARATE_SERVICES,
+    Kill,
+    KillableShop,
+    draw_kills,
+    kill_all,
+)
 from dynamo_bench.shop.process import ShopProcess
 from dynamo_bench.shop.stubs import Stubs
 from dynamo_bench.shop.verdicts import build_verdicts
 from dynamo_protos.shop import provider_pb2_grpc, vault_pb2_grpc
 
 Log = Callable[[str], None]
+
+ARRIVING = 0.8
+"""The share of the period in which customers arrive."""
+RUSH_EVERY, RUSH_S = 11, 0.5
+"""Some customers arrive just before an outage, so that it interrupts purchases."""
 
 
 class ShopChaosPlan(NamedTuple):
@@ -44,6 +55,7 @@ class ShopChaosResult(NamedTuple):
     """Retried calls by gRPC status."""
     purchases: int
     verdicts: list[Verdict]
+    waits: list[Wait]
 
     @property
     def holds(self) -> bool:
@@ -58,14 +70,16 @@ async def run(plan: ShopChaosPlan, directory: Path | None, log: Log) -> ShopChao
         return await sell_out(plan, shop, log)
 
 
-async def sell_out(plan: ShopChaosPlan, shop: ShopProcess, log: Log) -> ShopChaosResult:
-    """Run the plan on a shop with `plan.units` in stock and a second checkout process."""
+async def sell_out(
+    plan: ShopChaosPlan, shop: KillableShop, log: Log, outage: Kill | None = None
+) -> ShopChaosResult:
+    """Run the plan on a shop with `plan.units` in stock. `outage` replaces the random kills."""
     async with AsyncExitStack() as stack:
         one, other, vault, provider = [
             await stack.enter_async_context(channel(address))
             for address in (
                 shop.facts["shop"],
-                shop.facts["apart"]["checkout"],
+                shop.facts["apart"].get("checkout", shop.facts["shop"]),
                 shop.facts["vault"],
                 shop.facts["provider"],
             )
@@ -76,24 +90,34 @@ async def sell_out(plan: ShopChaosPlan, shop: ShopProcess, log: Log) -> ShopChao
         buyers = Buyers([services, second_checkout], cards, retrier, plan.seed)
         await buyers.prepare_shop()
         log(f"{plan.clients} customers for {plan.units} of one product")
-        kills = await _sell(plan, shop, buyers, retrier, log)
+        kills = await _sell(plan, shop, outage, buyers, retrier, log)
         log("auditing orders, stock, payments and mail")
         ledger = provider_pb2_grpc.ProviderServiceStub(provider)
         inspector = Inspector(services, ledger, Path(shop.facts["mails"]), retrier)
         seen = await inspector.seen(buyers, [f"buyer-{n}" for n in range(plan.clients)])
         results = build_verdicts(plan.units, buyers, seen)
-        return ShopChaosResult(kills, retrier.failures, len(buyers.purchases), results)
+        return ShopChaosResult(
+            kills, retrier.failures, len(buyers.purchases), results, buyers.waits
+        )
 
 
 async def _sell(
-    plan: ShopChaosPlan, shop: ShopProcess, buyers: Buyers, retrier: Retrier, log: Log
+    plan: ShopChaosPlan,
+    shop: KillableShop,
+    outage: Kill | None,
+    buyers: Buyers,
+    retrier: Retrier,
+    log: Log,
 ) -> list[Kill]:
 
     async def start_later(number: int, act: Callable[[int], Awaitable[None]]) -> None:
-        await asyncio.sleep(rng.uniform(0, plan.seconds * 0.8))
+        if outage and number % RUSH_EVERY == 0:
+            await asyncio.sleep(outage.at_s - rng.uniform(0, RUSH_S))
+        else:
+            await asyncio.sleep(rng.uniform(0, plan.seconds * ARRIVING))
         await act(number)
 
-    rng = Random(plan.seed)
+    rng, buyers.opened_s = Random(plan.seed), time.monotonic()
     async with asyncio.TaskGroup() as group:
         customers = [
             *(group.create_task(start_later(number, buyers.buy)) for number in range(plan.clients)),
@@ -102,9 +126,9 @@ async def _sell(
                 for number in range(plan.units)
             ),
         ]
-        kills = await kill_all(
-            shop, draw_kills(plan.seed, plan.seconds, plan.kills, shop.names), log
-        )
+        drawn = draw_kills(plan.seed, plan.seconds, plan.kills, shop.names)
+        kills = await kill_all(shop, [outage] if outage else drawn, log)
+        await asyncio.sleep(max(0, buyers.opened_s + plan.seconds * ARRIVING - time.monotonic()))
         retrier.until = time.monotonic() + plan.closing_s + plan.patience_s
         await asyncio.wait(customers, timeout=plan.closing_s)
         buyers.is_closing = True

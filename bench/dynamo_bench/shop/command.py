@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import math
 from functools import partial
 from pathlib import Path
 from random import SystemRandom
@@ -20,6 +21,7 @@ from dynamo_bench.shop.boutique import VisitTotals, run_visits
 from dynamo_bench.shop.calls import channel
 from dynamo_bench.shop.chaos import ShopChaosPlan, ShopChaosResult, run
 from dynamo_bench.shop.process import ShopProcess
+from dynamo_bench.shop.zones.outage import TIMELY_S, Availability, run_outage
 
 SEED_MAX = 1 << 32
 
@@ -31,7 +33,12 @@ AsJson = Annotated[
 
 def chaos_shop(
     clients: Annotated[int, typer.Option(min=1, help="Customers.")] = 200,
-    units: Annotated[int, typer.Option(min=1, help="Stock of the contended product.")] = 20,
+    units: Annotated[
+        int | None,
+        typer.Option(
+            min=1, help="Stock of the contended product. [default: 20; with --zone, 60% of clients]"
+        ),
+    ] = None,
     kills: Annotated[int, typer.Option(min=0, help="Processes killed, one after another.")] = 30,
     seconds: Annotated[float, typer.Option(min=1, help="Period over which to kill them.")] = 60,
     seed: Annotated[
@@ -39,6 +46,10 @@ def chaos_shop(
     ] = None,
     directory: Directory = None,
     as_json: AsJson = False,
+    zone: Annotated[
+        bool,
+        typer.Option("--zone", help="Instead of --kills, run three zones and kill one for good."),
+    ] = False,
 ) -> None:
     """Sell out a product while killing shop processes, then audit the shop.
 
@@ -47,18 +58,37 @@ def chaos_shop(
     seed = SystemRandom().randrange(SEED_MAX) if seed is None else seed
     out = terminal.create_console(stderr=as_json)
     out.print(f"seed {seed}")
-    plan = ShopChaosPlan(clients, units, kills, seconds, seed)
-    outcome = asyncio.run(run(plan, directory, lambda text: out.print(text, style="dim")))
+    units = units or (math.ceil(0.6 * clients) if zone else 20)
+    plan = ShopChaosPlan(clients, units, 1 if zone else kills, seconds, seed)
+    log, extra = partial(out.print, style="dim"), {}
+    if zone:
+        outcome, availability = asyncio.run(run_outage(plan, directory, log))
+        extra["availability"] = _show_availability(out, availability)
+    else:
+        outcome = asyncio.run(run(plan, directory, log))
+    killed = "a zone was" if zone else f"{len(outcome.kills)} processes were"
     failures = sum(outcome.failures.values())
     out.print(
-        f"{len(outcome.kills)} processes were killed, {failures:,} calls repeated; "
-        f"{outcome.purchases} purchases were tried"
+        f"{killed} killed, {failures:,} calls repeated; {outcome.purchases} purchases were tried"
     )
     for verdict in outcome.verdicts:
         out.print(MARKS[verdict.holds], f" {verdict.claim}: {verdict.because}", soft_wrap=True)
     if as_json:
-        typer.echo(json.dumps(_as_json(plan, outcome)))
+        typer.echo(json.dumps(_as_json(plan, outcome) | extra))
     raise typer.Exit(0 if outcome.holds else 1)
+
+
+def _show_availability(out: Console, availability: Availability) -> dict[str, object]:
+    """Print the figures and return them for JSON."""
+    periods = {"before": availability.before, "after": availability.after}
+    for name, (purchases, timely, slowest_s) in periods.items():
+        out.print(
+            f"{name} the kill: {timely} of {purchases} purchases ({timely / (purchases or 1):.1%}) "
+            f"ended within {TIMELY_S:g} s, all within {slowest_s:.1f} s"
+        )
+    out.print(f"recovery time: {availability.recovery_s:.1f} s")
+    figures = {name: period._asdict() for name, period in periods.items()}
+    return {**figures, "recovery_s": availability.recovery_s}
 
 
 def shoppers(

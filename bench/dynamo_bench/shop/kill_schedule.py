@@ -3,12 +3,19 @@
 import asyncio
 from collections.abc import Callable, Sequence
 from random import Random
-from typing import NamedTuple
-
-from dynamo_bench.shop.process import ShopProcess
+from typing import Any, NamedTuple, Protocol
 
 SEPARATE_SERVICES = ("checkout", "inventory", "payment")
 """Services that also run in their own process: a second saga coordinator and two participants."""
+
+
+class KillableShop(Protocol):
+    facts: dict[str, Any]
+
+    @property
+    def names(self) -> list[str]: ...
+
+    def kill(self, name: str) -> bool: ...
 
 
 class Kill(NamedTuple):
@@ -27,7 +34,7 @@ def draw_kills(seed: int, seconds: float, kills: int, processes: Sequence[str]) 
     ]
 
 
-async def kill_all(shop: ShopProcess, plan: list[Kill], log: Callable[[str], None]) -> list[Kill]:
+async def kill_all(shop: KillableShop, plan: list[Kill], log: Callable[[str], None]) -> list[Kill]:
     """Run the schedule; return the kills that found their process running."""
     loop, done = asyncio.get_running_loop(), list[Kill]()
     begin_s = loop.time()

@@ -1,5 +1,6 @@
-"""The `dynamo-bench growth` command."""
+"""The `growth` and `shop-growth` commands."""
 
+import asyncio
 import json
 from pathlib import Path
 from typing import Annotated
@@ -12,10 +13,12 @@ from dynamo_bench.cli.options import Directory, Json
 from dynamo_bench.harness.machine import machine_facts
 from dynamo_bench.harness.progress import create_step_logger
 from dynamo_bench.reports import terminal
+from dynamo_bench.shop.zones.scaling import ShopCosts, measure_shop
 from dynamo_bench.suites.growth.costs import Costs, Usage
 from dynamo_bench.suites.growth.real import measure_real
 
 NODES_MIN, REAL_NODES_MAX, SIMULATED_NODES_MAX = 3, 32, 100
+SHOP_NODES_MAX = 12
 
 
 def growth(
@@ -53,6 +56,37 @@ def growth(
     terminal.show_facts(console, machine_facts())
 
 
+def shop_growth(
+    nodes: Annotated[str, typer.Option(help="Cluster sizes, comma-separated.")] = "1,3,6",
+    rate: Annotated[
+        float, typer.Option(min=1, max=1000, help="Actions per second; every tenth is a purchase.")
+    ] = 50,
+    seconds: Annotated[float, typer.Option(min=1, help="Seconds of load per size.")] = 12,
+    directory: Directory = None,
+    as_json: Json = False,
+) -> None:
+    """Measure the cost of a purchase as nodes and shop processes are added."""
+    log, results = create_step_logger(), list[ShopCosts]()
+    for size in _parse_sizes(nodes, SHOP_NODES_MAX, "--nodes", smallest=1):
+        log(f"{size} nodes and shop processes")
+        results.append(asyncio.run(measure_shop(size, rate, seconds, directory)))
+    if as_json:
+        clusters = [
+            {**each._asdict(), "purchase": each.purchase._asdict(), "idle": each.idle._asdict()}
+            for each in results
+        ]
+        typer.echo(json.dumps({"machine": machine_facts(), "clusters": clusters}))
+        return
+    columns = terminal.numeric_columns("nodes", "peer messages", "node CPU ms", "shop CPU ms")
+    table, console = Table("", *columns, box=None), terminal.create_console()
+    for label, field in (("per purchase", "purchase"), ("idle, per s", "idle")):
+        for each in results:
+            cells = [f"{value:,.1f}" for value in getattr(each, field)]
+            table.add_row(label if each is results[0] else "", str(each.nodes), *cells)
+    console.print(table)
+    terminal.show_facts(console, machine_facts())
+
+
 def _measure(
     real: list[int], simulated: list[int], seconds: float, directory: Path | None
 ) -> list[Costs]:
@@ -69,11 +103,11 @@ def _measure(
     return results
 
 
-def _parse_sizes(text: str, largest: int, option: str) -> list[int]:
+def _parse_sizes(text: str, largest: int, option: str, smallest: int = NODES_MIN) -> list[int]:
     words = [word.strip() for word in text.split(",") if word.strip()]
     for word in words:
-        if not (word.isdecimal() and NODES_MIN <= int(word) <= largest):
-            message = f"{word!r} is not a cluster size; use {NODES_MIN} to {largest}"
+        if not (word.isdecimal() and smallest <= int(word) <= largest):
+            message = f"{word!r} is not a cluster size; use {smallest} to {largest}"
             raise typer.BadParameter(message, param_hint=option)
     return sorted(set(map(int, words)))
 

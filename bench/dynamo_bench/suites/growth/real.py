@@ -32,7 +32,7 @@ async def measure_real(nodes: int, seconds: float, directory: Path | None) -> Co
             Load(database.table("cart"), KEYS, VALUE_BYTES),
             database.strong("ledger"),
         )
-        await _read_traffic(cluster)
+        await read_traffic(cluster.addresses("metrics_port"))
         await load.fill()
         await asyncio.sleep(min(seconds, IDLE_S))  # until the first comparisons are over
         in_flight = IN_FLIGHT_PER_NODE * nodes
@@ -58,17 +58,19 @@ def _put_strong(table: StrongTable, worker: int) -> Operate:
 
 async def _measure(cluster: Cluster, workers: list[Operate], seconds: float) -> tuple[Usage, int]:
     """Return the usage of a load and its operations. The CPU time excludes the scrapes."""
-    before = await _read_traffic(cluster)
+    addresses = cluster.addresses("metrics_port")
+    before = await read_traffic(addresses)
     cpu_s, until_s = read_cpu_s(cluster.pids), time.perf_counter() + seconds
     stats = await closed_loop(workers, seconds)
     await asyncio.sleep(max(0.0, until_s - time.perf_counter()))
     cpu_us = (read_cpu_s(cluster.pids) - cpu_s) * 1e6
-    return (await _read_traffic(cluster)).minus(before)._replace(cpu_us=cpu_us), stats.operations
+    return (await read_traffic(addresses)).minus(before)._replace(cpu_us=cpu_us), stats.operations
 
 
-async def _read_traffic(cluster: Cluster) -> Usage:
+async def read_traffic(addresses: list[tuple[str, int]]) -> Usage:
+    """Sum what the nodes with these metrics addresses have sent to each other."""
     totals = {"dynamo_link_messages_total": 0.0, "dynamo_link_bytes_total": 0.0}
-    for page in await asyncio.gather(*starmap(_scrape, cluster.addresses("metrics_port"))):
+    for page in await asyncio.gather(*starmap(_scrape, addresses)):
         for sample in parse_samples(page, lambda line: line.startswith(tuple(totals))):
             totals[sample.name] += sample.value * (sample.labels["direction"] == "out")
     return Usage(*totals.values())

@@ -1,0 +1,1 @@
+"""The shop on several zones: the loss of one, and the cost of more."""
