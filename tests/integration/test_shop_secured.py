@@ -53,6 +53,7 @@ async def test_secured_shop_sells_and_confines_each_service(monkeypatch):
             assert (await web.get("/api/products/OLJCESPC7Z", timeout=20)).status_code == 200
 
         assert await _get_order_error(facts["shop"], "checkout") == "NOT_FOUND"
+        assert await _get_order_error(f"ipv4:{facts['shop']}", "checkout") == "NOT_FOUND"  # checked
         assert await _get_order_error(facts["shop"], "ads") == "PERMISSION_DENIED"
         assert await _get_order_error(facts["vault"], "checkout") == "UNAVAILABLE"  # wrong name
         async with Peers(facts["vault"], caller="gateway") as peers:

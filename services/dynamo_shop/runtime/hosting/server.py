@@ -29,8 +29,8 @@ from dynamo_shop.store.tables import Tables
 
 OVERALL = ""
 """The health service's name for the whole server."""
-OTHER_CALLS_MAX = 128
-"""Extra slots for health and reflection. Lowering it allows fewer health watchers."""
+OTHER_CALLS_MAX = 1152
+"""Extra slots for health and reflection. Each connection of a peer may watch the health."""
 CALLS_PER_CONNECTION_MAX = 256
 CONNECTIONS_MAX = 1024
 MESSAGE_BYTES_MAX = 4 << 20

@@ -41,7 +41,7 @@ class Backends:
                 ("grpc.http2.max_pings_without_data", 0),
             ]
             self._healthy = dial([*options, _HEALTH_CHECK])
-        self._all = dial(options)
+        self._all = dial(options)  # connects at its first call
 
     def unary_unary(self, path: str, **codecs: Any) -> Callable[..., Any]:
         call_any: Callable[..., Any] = self._all.unary_unary(path, **codecs)
@@ -50,8 +50,8 @@ class Backends:
         call_healthy: Callable[..., Any] = healthy.unary_unary(path, **codecs)
 
         def call(request: Any, **options: Any) -> Any:
-            is_ready = healthy.get_state(try_to_connect=True) is grpc.ChannelConnectivity.READY
-            return (call_healthy if is_ready else call_any)(request, **options)
+            has_none = healthy.get_state() is grpc.ChannelConnectivity.TRANSIENT_FAILURE
+            return (call_any if has_none else call_healthy)(request, **options)
 
         return call
 
