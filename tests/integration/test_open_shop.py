@@ -18,6 +18,7 @@ from dynamo_shop.domain.errors import CannotServe
 pytestmark = [pytest.mark.integration, pytest.mark.slow]
 
 QUICK = ShopChaosPlan(clients=20, units=5, kills=2, seconds=5, seed=5)
+DEMO_ORDERS = 2
 
 
 @pytest.mark.long
@@ -28,7 +29,8 @@ async def test_local_shop_survives_kills_and_serves_every_command(tmp_path: Path
         assert outcome.holds, outcome.verdicts
         assert len(outcome.kills) == 2
         await _check_demo(shop)
-        await _check_learn(shop, tmp_path)
+        sold = int(outcome.verdicts[0].because.split()[0])  # a returned unit may sell again
+        await _check_learn(shop, tmp_path, sold + DEMO_ORDERS)
         await _check_reconciliation(shop)
         pids = _pids(Path(shop.facts["run"]))
         os.kill(shop.facts["pid"], signal.SIGINT)
@@ -78,10 +80,10 @@ async def _check_demo(shop: ShopProcess) -> None:
     assert len(scenes["pressed_twice"]["facts"]) == 1
 
 
-async def _check_learn(shop: ShopProcess, directory: Path) -> None:
+async def _check_learn(shop: ShopProcess, directory: Path, baskets: int) -> None:
     seeds = ",".join(shop.facts["seeds"])
     result = await _run_command("learn", "--seeds", seeds)
-    assert result.stdout == "7 baskets; 0 products have recommendations\n", result
+    assert result.stdout == f"{baskets} baskets; 0 products have recommendations\n", result
     file = directory / "invoices.csv"
     rows = [f"{invoice},{product}" for invoice in (1, 2, "C3") for product in ("mug", "pot")]
     file.write_text("\n".join(["InvoiceNo,StockCode", *rows]))
