@@ -1,6 +1,7 @@
 """A customer's journey in Chromium, against `dynamo-shop up`, while a store node is killed."""
 
 import asyncio
+import re
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
@@ -142,3 +143,44 @@ async def test_journey_while_a_store_node_is_killed(tmp_path: Path) -> None:
     with open_browser() as browser:
         async with ShopProcess(directory=tmp_path) as shop:
             await asyncio.to_thread(make_journey, shop, browser)
+
+
+def recover_account(shop: ShopProcess, browser: Chrome) -> None:
+    ann, mails = Tab(browser, shop.facts["gateway"]), Path(shop.facts["mails"])
+
+    def follow_link(to: str, page: str, text: str) -> None:
+        def find_links(_: object) -> list[str]:
+            sources = [file.read_text() for file in mails.glob(f"{page}.*.eml")]
+            return re.findall(r"^http\S+", "".join(s for s in sources if f"To: {to}" in s), re.M)
+
+        ann.wait(find_links, f"an email to {to}")
+        browser.get(find_links(browser)[0])
+        ann.expect(text)
+
+    ann.open("/register?next=/account", "Already registered?")
+    ann.press("Create account", "not confirmed yet", **CUSTOMER)
+    follow_link(CUSTOMER["email"], "confirm-email", "Confirm your email address")
+    ann.press("Confirm address", "The email address is confirmed")
+    assert "not confirmed yet" not in ann.text
+
+    email, password = "new@example.com", "another good password"
+    ann.find("[action$='/email'] [name=password]").send_keys(CUSTOMER["password"])
+    ann.press("Change address", "A link is on its way", new_email=email)
+    follow_link(email, "confirm-email", "Confirm your email address")
+    ann.press("Confirm address", email)
+
+    browser.delete_all_cookies()
+    ann.open("/login", "Sign in")
+    ann.press("Forgot your password?", "We will email you a link")
+    ann.press("Send link", "If that address has an account", email=email)
+    for outcome in ("Your password is changed", "has been used"):
+        follow_link(email, "reset-password", "Choose a new password")
+        ann.press("Set password", outcome, new_password=password)
+    ann.open("/account", "Sign in")
+    ann.press("Sign in", email, email=email, password=password)
+
+
+async def test_links_in_emails_confirm_an_address_and_reset_a_password() -> None:
+    async with ShopProcess("--secure") as shop:
+        with open_browser() as browser:
+            await asyncio.to_thread(recover_account, shop, browser)

@@ -60,6 +60,31 @@ class UserServiceStub(object):
                 request_serializer=dynamo__protos_dot_shop_dot_user__pb2.ChangePasswordRequest.SerializeToString,
                 response_deserializer=dynamo__protos_dot_shop_dot_user__pb2.ChangePasswordResponse.FromString,
                 _registered_method=True)
+        self.RequestPasswordReset = channel.unary_unary(
+                '/shop.v1.UserService/RequestPasswordReset',
+                request_serializer=dynamo__protos_dot_shop_dot_user__pb2.RequestPasswordResetRequest.SerializeToString,
+                response_deserializer=dynamo__protos_dot_shop_dot_user__pb2.MailRequested.FromString,
+                _registered_method=True)
+        self.ResetPassword = channel.unary_unary(
+                '/shop.v1.UserService/ResetPassword',
+                request_serializer=dynamo__protos_dot_shop_dot_user__pb2.ResetPasswordRequest.SerializeToString,
+                response_deserializer=dynamo__protos_dot_shop_dot_user__pb2.ChangePasswordResponse.FromString,
+                _registered_method=True)
+        self.RequestEmailVerification = channel.unary_unary(
+                '/shop.v1.UserService/RequestEmailVerification',
+                request_serializer=dynamo__protos_dot_shop_dot_user__pb2.RequestEmailVerificationRequest.SerializeToString,
+                response_deserializer=dynamo__protos_dot_shop_dot_user__pb2.MailRequested.FromString,
+                _registered_method=True)
+        self.ChangeEmail = channel.unary_unary(
+                '/shop.v1.UserService/ChangeEmail',
+                request_serializer=dynamo__protos_dot_shop_dot_user__pb2.ChangeEmailRequest.SerializeToString,
+                response_deserializer=dynamo__protos_dot_shop_dot_user__pb2.MailRequested.FromString,
+                _registered_method=True)
+        self.ConfirmEmail = channel.unary_unary(
+                '/shop.v1.UserService/ConfirmEmail',
+                request_serializer=dynamo__protos_dot_shop_dot_user__pb2.ConfirmEmailRequest.SerializeToString,
+                response_deserializer=dynamo__protos_dot_shop_dot_user__pb2.ConfirmEmailResponse.FromString,
+                _registered_method=True)
         self.GetUser = channel.unary_unary(
                 '/shop.v1.UserService/GetUser',
                 request_serializer=dynamo__protos_dot_shop_dot_user__pb2.GetUserRequest.SerializeToString,
@@ -146,6 +171,46 @@ class UserServiceServicer(object):
 
     def ChangePassword(self, request, context):
         """Replaces the password and ends all of the user's sessions. Errors as for Login.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def RequestPasswordReset(self, request, context):
+        """Emails a link if the address has an account; the response is the same either way.
+        FAILED_PRECONDITION with reason MAIL_THROTTLED.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ResetPassword(self, request, context):
+        """Replaces the password and ends all of the user's sessions. FAILED_PRECONDITION with reason
+        LINK_INVALID if the token is wrong, expired or used.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def RequestEmailVerification(self, request, context):
+        """Emails a link for ConfirmEmail to the user's address, unless that is verified.
+        FAILED_PRECONDITION with reason MAIL_THROTTLED.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ChangeEmail(self, request, context):
+        """Emails a link for ConfirmEmail to the new address, and a notice to the current one. Errors as
+        for Login, or MAIL_THROTTLED or MAIL_REFUSED.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ConfirmEmail(self, request, context):
+        """Makes the address that the token was sent to the user's verified address. FAILED_PRECONDITION
+        with reason LINK_INVALID or EMAIL_TAKEN.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -248,6 +313,31 @@ def add_UserServiceServicer_to_server(servicer, server):
                     servicer.ChangePassword,
                     request_deserializer=dynamo__protos_dot_shop_dot_user__pb2.ChangePasswordRequest.FromString,
                     response_serializer=dynamo__protos_dot_shop_dot_user__pb2.ChangePasswordResponse.SerializeToString,
+            ),
+            'RequestPasswordReset': grpc.unary_unary_rpc_method_handler(
+                    servicer.RequestPasswordReset,
+                    request_deserializer=dynamo__protos_dot_shop_dot_user__pb2.RequestPasswordResetRequest.FromString,
+                    response_serializer=dynamo__protos_dot_shop_dot_user__pb2.MailRequested.SerializeToString,
+            ),
+            'ResetPassword': grpc.unary_unary_rpc_method_handler(
+                    servicer.ResetPassword,
+                    request_deserializer=dynamo__protos_dot_shop_dot_user__pb2.ResetPasswordRequest.FromString,
+                    response_serializer=dynamo__protos_dot_shop_dot_user__pb2.ChangePasswordResponse.SerializeToString,
+            ),
+            'RequestEmailVerification': grpc.unary_unary_rpc_method_handler(
+                    servicer.RequestEmailVerification,
+                    request_deserializer=dynamo__protos_dot_shop_dot_user__pb2.RequestEmailVerificationRequest.FromString,
+                    response_serializer=dynamo__protos_dot_shop_dot_user__pb2.MailRequested.SerializeToString,
+            ),
+            'ChangeEmail': grpc.unary_unary_rpc_method_handler(
+                    servicer.ChangeEmail,
+                    request_deserializer=dynamo__protos_dot_shop_dot_user__pb2.ChangeEmailRequest.FromString,
+                    response_serializer=dynamo__protos_dot_shop_dot_user__pb2.MailRequested.SerializeToString,
+            ),
+            'ConfirmEmail': grpc.unary_unary_rpc_method_handler(
+                    servicer.ConfirmEmail,
+                    request_deserializer=dynamo__protos_dot_shop_dot_user__pb2.ConfirmEmailRequest.FromString,
+                    response_serializer=dynamo__protos_dot_shop_dot_user__pb2.ConfirmEmailResponse.SerializeToString,
             ),
             'GetUser': grpc.unary_unary_rpc_method_handler(
                     servicer.GetUser,
@@ -435,6 +525,141 @@ class UserService(object):
             '/shop.v1.UserService/ChangePassword',
             dynamo__protos_dot_shop_dot_user__pb2.ChangePasswordRequest.SerializeToString,
             dynamo__protos_dot_shop_dot_user__pb2.ChangePasswordResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def RequestPasswordReset(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/shop.v1.UserService/RequestPasswordReset',
+            dynamo__protos_dot_shop_dot_user__pb2.RequestPasswordResetRequest.SerializeToString,
+            dynamo__protos_dot_shop_dot_user__pb2.MailRequested.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ResetPassword(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/shop.v1.UserService/ResetPassword',
+            dynamo__protos_dot_shop_dot_user__pb2.ResetPasswordRequest.SerializeToString,
+            dynamo__protos_dot_shop_dot_user__pb2.ChangePasswordResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def RequestEmailVerification(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/shop.v1.UserService/RequestEmailVerification',
+            dynamo__protos_dot_shop_dot_user__pb2.RequestEmailVerificationRequest.SerializeToString,
+            dynamo__protos_dot_shop_dot_user__pb2.MailRequested.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ChangeEmail(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/shop.v1.UserService/ChangeEmail',
+            dynamo__protos_dot_shop_dot_user__pb2.ChangeEmailRequest.SerializeToString,
+            dynamo__protos_dot_shop_dot_user__pb2.MailRequested.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ConfirmEmail(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/shop.v1.UserService/ConfirmEmail',
+            dynamo__protos_dot_shop_dot_user__pb2.ConfirmEmailRequest.SerializeToString,
+            dynamo__protos_dot_shop_dot_user__pb2.ConfirmEmailResponse.FromString,
             options,
             channel_credentials,
             insecure,

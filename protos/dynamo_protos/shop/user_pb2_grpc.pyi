@@ -44,6 +44,26 @@ class UserServiceStub:
     """Returns the public key that verifies access tokens."""
     ChangePassword: _grpc.UnaryUnaryMultiCallable[_user_pb2.ChangePasswordRequest, _user_pb2.ChangePasswordResponse]
     """Replaces the password and ends all of the user's sessions. Errors as for Login."""
+    RequestPasswordReset: _grpc.UnaryUnaryMultiCallable[_user_pb2.RequestPasswordResetRequest, _user_pb2.MailRequested]
+    """Emails a link if the address has an account; the response is the same either way.
+    FAILED_PRECONDITION with reason MAIL_THROTTLED.
+    """
+    ResetPassword: _grpc.UnaryUnaryMultiCallable[_user_pb2.ResetPasswordRequest, _user_pb2.ChangePasswordResponse]
+    """Replaces the password and ends all of the user's sessions. FAILED_PRECONDITION with reason
+    LINK_INVALID if the token is wrong, expired or used.
+    """
+    RequestEmailVerification: _grpc.UnaryUnaryMultiCallable[_user_pb2.RequestEmailVerificationRequest, _user_pb2.MailRequested]
+    """Emails a link for ConfirmEmail to the user's address, unless that is verified.
+    FAILED_PRECONDITION with reason MAIL_THROTTLED.
+    """
+    ChangeEmail: _grpc.UnaryUnaryMultiCallable[_user_pb2.ChangeEmailRequest, _user_pb2.MailRequested]
+    """Emails a link for ConfirmEmail to the new address, and a notice to the current one. Errors as
+    for Login, or MAIL_THROTTLED or MAIL_REFUSED.
+    """
+    ConfirmEmail: _grpc.UnaryUnaryMultiCallable[_user_pb2.ConfirmEmailRequest, _user_pb2.ConfirmEmailResponse]
+    """Makes the address that the token was sent to the user's verified address. FAILED_PRECONDITION
+    with reason LINK_INVALID or EMAIL_TAKEN.
+    """
     GetUser: _grpc.UnaryUnaryMultiCallable[_user_pb2.GetUserRequest, _user_pb2.User]
     """NOT_FOUND for an unknown or erased user."""
     GetConsent: _grpc.UnaryUnaryMultiCallable[_user_pb2.GetUserRequest, _user_pb2.Consent]
@@ -82,6 +102,26 @@ class UserServiceAsyncStub(UserServiceStub):
     """Returns the public key that verifies access tokens."""
     ChangePassword: _aio.UnaryUnaryMultiCallable[_user_pb2.ChangePasswordRequest, _user_pb2.ChangePasswordResponse]  # type: ignore[assignment]
     """Replaces the password and ends all of the user's sessions. Errors as for Login."""
+    RequestPasswordReset: _aio.UnaryUnaryMultiCallable[_user_pb2.RequestPasswordResetRequest, _user_pb2.MailRequested]  # type: ignore[assignment]
+    """Emails a link if the address has an account; the response is the same either way.
+    FAILED_PRECONDITION with reason MAIL_THROTTLED.
+    """
+    ResetPassword: _aio.UnaryUnaryMultiCallable[_user_pb2.ResetPasswordRequest, _user_pb2.ChangePasswordResponse]  # type: ignore[assignment]
+    """Replaces the password and ends all of the user's sessions. FAILED_PRECONDITION with reason
+    LINK_INVALID if the token is wrong, expired or used.
+    """
+    RequestEmailVerification: _aio.UnaryUnaryMultiCallable[_user_pb2.RequestEmailVerificationRequest, _user_pb2.MailRequested]  # type: ignore[assignment]
+    """Emails a link for ConfirmEmail to the user's address, unless that is verified.
+    FAILED_PRECONDITION with reason MAIL_THROTTLED.
+    """
+    ChangeEmail: _aio.UnaryUnaryMultiCallable[_user_pb2.ChangeEmailRequest, _user_pb2.MailRequested]  # type: ignore[assignment]
+    """Emails a link for ConfirmEmail to the new address, and a notice to the current one. Errors as
+    for Login, or MAIL_THROTTLED or MAIL_REFUSED.
+    """
+    ConfirmEmail: _aio.UnaryUnaryMultiCallable[_user_pb2.ConfirmEmailRequest, _user_pb2.ConfirmEmailResponse]  # type: ignore[assignment]
+    """Makes the address that the token was sent to the user's verified address. FAILED_PRECONDITION
+    with reason LINK_INVALID or EMAIL_TAKEN.
+    """
     GetUser: _aio.UnaryUnaryMultiCallable[_user_pb2.GetUserRequest, _user_pb2.User]  # type: ignore[assignment]
     """NOT_FOUND for an unknown or erased user."""
     GetConsent: _aio.UnaryUnaryMultiCallable[_user_pb2.GetUserRequest, _user_pb2.Consent]  # type: ignore[assignment]
@@ -147,6 +187,56 @@ class UserServiceServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_user_pb2.ChangePasswordResponse, _abc.Awaitable[_user_pb2.ChangePasswordResponse]]:
         """Replaces the password and ends all of the user's sessions. Errors as for Login."""
+
+    @_abc_1.abstractmethod
+    def RequestPasswordReset(
+        self,
+        request: _user_pb2.RequestPasswordResetRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_user_pb2.MailRequested, _abc.Awaitable[_user_pb2.MailRequested]]:
+        """Emails a link if the address has an account; the response is the same either way.
+        FAILED_PRECONDITION with reason MAIL_THROTTLED.
+        """
+
+    @_abc_1.abstractmethod
+    def ResetPassword(
+        self,
+        request: _user_pb2.ResetPasswordRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_user_pb2.ChangePasswordResponse, _abc.Awaitable[_user_pb2.ChangePasswordResponse]]:
+        """Replaces the password and ends all of the user's sessions. FAILED_PRECONDITION with reason
+        LINK_INVALID if the token is wrong, expired or used.
+        """
+
+    @_abc_1.abstractmethod
+    def RequestEmailVerification(
+        self,
+        request: _user_pb2.RequestEmailVerificationRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_user_pb2.MailRequested, _abc.Awaitable[_user_pb2.MailRequested]]:
+        """Emails a link for ConfirmEmail to the user's address, unless that is verified.
+        FAILED_PRECONDITION with reason MAIL_THROTTLED.
+        """
+
+    @_abc_1.abstractmethod
+    def ChangeEmail(
+        self,
+        request: _user_pb2.ChangeEmailRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_user_pb2.MailRequested, _abc.Awaitable[_user_pb2.MailRequested]]:
+        """Emails a link for ConfirmEmail to the new address, and a notice to the current one. Errors as
+        for Login, or MAIL_THROTTLED or MAIL_REFUSED.
+        """
+
+    @_abc_1.abstractmethod
+    def ConfirmEmail(
+        self,
+        request: _user_pb2.ConfirmEmailRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_user_pb2.ConfirmEmailResponse, _abc.Awaitable[_user_pb2.ConfirmEmailResponse]]:
+        """Makes the address that the token was sent to the user's verified address. FAILED_PRECONDITION
+        with reason LINK_INVALID or EMAIL_TAKEN.
+        """
 
     @_abc_1.abstractmethod
     def GetUser(

@@ -25,6 +25,7 @@ from dynamo_shop.cli.options import (
     Port,
     ReadyFile,
     Seeds,
+    check_public_url,
     find_service,
     log_as_json,
     parse_peers,
@@ -40,6 +41,7 @@ from dynamo_shop.runtime.hosting.serve import ServeOptions, run_services
 from dynamo_shop.security.credentials import VARIABLE
 from dynamo_shop.services import DEFAULT_PEERS, SERVICES
 from dynamo_shop.shipping.carriers import read_carrier_settings
+from dynamo_shop.user.mails import PUBLIC_URL
 
 ABOUT = "E-commerce services on a dynamo-kv cluster, over gRPC."
 
@@ -131,6 +133,15 @@ def serve(
     mail_from: Annotated[
         str, typer.Option(envvar="DYNAMO_MAIL_FROM", help="Sender of emails.")
     ] = SENDER,
+    public_url: Annotated[
+        str,
+        typer.Option(
+            envvar="DYNAMO_PUBLIC_URL",
+            metavar="URL",
+            callback=check_public_url,
+            help="The storefront's address, for links in emails.",
+        ),
+    ] = PUBLIC_URL,
     smtp_user: Annotated[
         str | None,
         typer.Option(
@@ -197,6 +208,7 @@ def serve(
         raise typer.BadParameter(str(error)) from None
     options: dict[str, dict[str, object]] = {
         "email": {"settings": mail},
+        "user": {"public_url": public_url},
         "search": {"index_directory": search_index},
         "shipping": {"settings": carriers},
         "notification": {"webhooks": webhooks},

@@ -64,7 +64,7 @@ def gateway(
         typer.Option(
             envvar="DYNAMO_SIGN_IN_LIMIT",
             callback=_check_rate,
-            help="Requests with a password or a card, per client address.",
+            help="Requests with a password, a card or a recovery link, per client address.",
         ),
     ] = SIGN_IN_LIMIT,
     trusted_proxy: Annotated[

@@ -1,5 +1,6 @@
 """Options and logging setup shared by the commands."""
 
+import re
 import sys
 from collections.abc import Iterable
 from pathlib import Path
@@ -49,6 +50,12 @@ def find_service(name: str) -> Service:
 def check_address(shop: str) -> None:
     if not _is_address(shop):
         raise typer.BadParameter(f"--address {shop!r} is not HOST:PORT")
+
+
+def check_public_url(url: str) -> str:
+    if not re.fullmatch(r"https?://(\[[\da-f:]+\]|[\w.-]+)(:\d{1,5})?/?", url, re.ASCII):
+        raise typer.BadParameter(f"{url!r} is not a site's address, such as https://shop.example")
+    return url
 
 
 def derive_peer_addresses(shop: str) -> dict[str, str]:

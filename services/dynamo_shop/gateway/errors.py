@@ -10,7 +10,13 @@ from starlette.responses import JSONResponse
 from dynamo_shop.domain.errors import ShopError
 from dynamo_shop.runtime.failures import code_of
 
-_STATUS_OF_REASON = {"BAD_CREDENTIALS": 401, "SESSION_ENDED": 401, "THROTTLED": 429, "FULL": 422}
+_STATUS_OF_REASON = {
+    "BAD_CREDENTIALS": 401,
+    "SESSION_ENDED": 401,
+    "THROTTLED": 429,
+    "MAIL_THROTTLED": 429,
+    "FULL": 422,
+}
 _STATUS_OF_CODE = {
     "INVALID_ARGUMENT": 422,
     "NOT_FOUND": 404,
@@ -75,7 +81,7 @@ def translate_error(error: ShopError) -> HttpError:
     if isinstance(error, HttpError):
         return error
     status = _STATUS_OF_REASON.get(error.reason) or _STATUS_OF_CODE.get(code_of(error).name, 500)
-    wait_s = {429: 60, 503: 1}.get(status, 0)
+    wait_s = 3600 if error.reason == "MAIL_THROTTLED" else {429: 60, 503: 1}.get(status, 0)
     wait_s = max(wait_s, math.ceil(getattr(error, "retry_after_ms", 0) / 1000))
     message = _SERVER_MESSAGES.get(status, str(error))
     fields = {error.field: message} if error.field else {}

@@ -118,8 +118,8 @@ class Route:
 
     @cached_property
     def checks_secret(self) -> bool:
-        """Whether it takes a password or a card, and so has the lower rate limit."""
-        return "password" in self.inputs or "security_code" in self.inputs
+        """Whether it takes a password or a card or recovers an account: the lower limit applies."""
+        return self.action == "sign_in" or bool({"password", "security_code"} & self.inputs.keys())
 
     @cached_property
     def inputs(self) -> dict[str, str]:

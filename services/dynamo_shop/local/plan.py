@@ -12,6 +12,7 @@ PORT-500 … store nodes                   DIR/store
 PORT-400 … their gRPC ports; PORT-300 … their metrics
 """
 
+import os
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import NamedTuple
@@ -173,6 +174,7 @@ class ShopLayout(NamedTuple):
         options = [*self._seeds(), "--simulate-carrier", *peer_flags, *self._webhook_key()]
         for channel in ("sms", "push"):
             options += (f"--{channel}-webhook", f"http://{self.webhook_sink}/{channel}")
+        options += ["--public-url", os.environ.get("DYNAMO_PUBLIC_URL") or f"http://{self.gateway}"]
         options += ["--search-index", str(self.directory / "search" / program)]
         return self._program("serve", address, *names, *options, program=program)
 

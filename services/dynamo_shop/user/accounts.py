@@ -5,13 +5,17 @@
 
 Registration claims the address and then creates the account, each by compare-and-set. A claim whose
 account is missing is adopted by the next registration, so a crash leaves nothing to clean up.
+
+A change of address also claims first, so a claim counts only while its account has the address.
+Before a claim that does not count is taken over, its account's links are invalidated, which makes
+a change that is still in flight fail.
 """
 
 import secrets
 from collections.abc import Callable
 from contextlib import suppress
 
-from dynamo_client import Conflict
+from dynamo_client import Conflict, DynamoError
 from dynamo_protos.shop import user_pb2, vault_pb2, vault_pb2_grpc
 from dynamo_shop.domain.crypto.ciphers import decrypt, encrypt
 from dynamo_shop.domain.errors import FailedPrecondition, NotFound
@@ -20,6 +24,7 @@ from dynamo_shop.runtime.deadline import Deadline
 from dynamo_shop.runtime.peers import call_peer
 from dynamo_shop.runtime.service import ServiceHost
 from dynamo_shop.store.tables import TableSpec
+from dynamo_shop.user.links import Link
 from dynamo_shop.user.logic import Account, as_value, from_value, hash_email, require_live
 
 ACCOUNTS = TableSpec("shop_user", "strong")
@@ -35,7 +40,9 @@ class Accounts:
     async def create(self, user: user_pb2.User, password_hash: str, deadline: Deadline) -> None:
         """Store a new account and set `user.user_id`. Raises FailedPrecondition."""
         email_hash = hash_email(user.email)
-        user.user_id = await self._claim(email_hash, deadline)
+        user.user_id = await self._claim(
+            email_hash, f"u{secrets.token_hex(12)}", deadline, adopt=True
+        )
         key = await self.fetch_key(user.user_id, deadline, create=True)
         value = as_value(_store_profile(Account(email_hash, password_hash), user, key))
         try:
@@ -49,10 +56,11 @@ class Accounts:
         check_id("user_id", user_id)
         return from_value((await self._accounts.get(user_id, timeout_ms=deadline.left_ms())).get())
 
-    async def find_id(self, email: str, deadline: Deadline) -> str:
-        """Return the user id that has claimed an address, or an empty string."""
-        claim = await self._claims.get(hash_email(email), timeout_ms=deadline.left_ms())
-        return str(claim.get(""))
+    async def find_owner(self, email_hash: bytes, deadline: Deadline) -> tuple[str, Account | None]:
+        """Return the id and live account of an address. An unknown one takes as many reads."""
+        user_id = (await self._claims.get(email_hash, timeout_ms=deadline.left_ms())).get("nobody")
+        account = await self.find(user_id, deadline)
+        return (user_id, account) if account and account.has_email(email_hash) else ("", None)
 
     async def read_profile(self, user_id: str, deadline: Deadline) -> user_pb2.User:
         """Raises NotFound."""
@@ -73,19 +81,44 @@ class Accounts:
         await self._accounts.update(user_id, apply, timeout_ms=deadline.left_ms())
 
     async def update_profile(
-        self, user_id: str, change: Callable[[user_pb2.User], None], deadline: Deadline
+        self,
+        user_id: str,
+        change: Callable[[user_pb2.User], None],
+        deadline: Deadline,
+        change_account: Callable[[Account], Account] = lambda account: account,
     ) -> user_pb2.User:
-        """Apply `change`, which may run more than once, and return the result."""
+        """Apply both changes atomically and return the result. They may run more than once."""
         check_id("user_id", user_id)
         key, user = await self.fetch_key(user_id, deadline), user_pb2.User()
 
         def apply(account: Account) -> Account:
             user.CopyFrom(_load_profile(require_live(account), user_id, key))
             change(user)
-            return _store_profile(account, user, key)
+            return _store_profile(change_account(account), user, key)
 
         await self.update(user_id, apply, deadline)
         return user
+
+    async def confirm_email(self, link: Link, account: Account, deadline: Deadline) -> None:
+        """Give the account the link's address, as verified. Raises FailedPrecondition."""
+        email_hash, old_claim = hash_email(link.email), None
+        if not link.is_to(account):
+            old_claim = await self._claims.get(account.email_hash, timeout_ms=deadline.left_ms())
+            await self._claim(email_hash, link.user_id, deadline, adopt=False)
+
+        def set_email(user: user_pb2.User) -> None:
+            user.email, user.email_verified = link.email, True
+
+        def use_link(current: Account) -> Account:
+            link.check(current)
+            return current.invalidate_links()._replace(email_hash=email_hash)
+
+        await self.update_profile(link.user_id, set_email, deadline, use_link)
+        if old_claim is not None and old_claim.get() == link.user_id:
+            with suppress(DynamoError):  # the claim does not count any more
+                await self._claims.delete(
+                    account.email_hash, if_version=old_claim.version, timeout_ms=deadline.left_ms()
+                )
 
     async def release(self, user_id: str, email_hash: bytes, deadline: Deadline) -> None:
         """Destroy an erased account's key and release its address. Idempotent."""
@@ -107,9 +140,9 @@ class Accounts:
         )
         return response.key
 
-    async def _claim(self, email_hash: bytes, deadline: Deadline) -> str:
-        """Return the id to create the account under."""
-        user_id, version = f"u{secrets.token_hex(12)}", 0
+    async def _claim(self, email_hash: bytes, user_id: str, deadline: Deadline, adopt: bool) -> str:
+        """Return the id that has the claim: `user_id` or, with `adopt`, one without an account."""
+        version = 0
         while True:
             try:
                 await self._claims.put(
@@ -123,13 +156,22 @@ class Accounts:
                 claim = conflict.item
             else:
                 return user_id
-            if claim.found:
-                account = await self.find(claim.value, deadline)
-                if account is None:
+            if claim.found and claim.value != user_id:
+                if adopt and await self.find(claim.value, deadline) is None:
                     return str(claim.value)
-                if not account.is_erased:
-                    raise _email_taken()
+                await self._fence(claim.value, email_hash, deadline)
             version = claim.version if claim.found else 0
+
+    async def _fence(self, user_id: str, email_hash: bytes, deadline: Deadline) -> None:
+        """Stop an account from getting an address. Raises FailedPrecondition if it has it."""
+
+        def apply(value: object) -> object:
+            account = from_value(value) or Account(b"")  # blocks a registration in flight
+            if account.has_email(email_hash):
+                raise _email_taken()
+            return as_value(account.invalidate_links())
+
+        await self._accounts.update(user_id, apply, timeout_ms=deadline.left_ms())
 
 
 def _load_profile(account: Account, user_id: str, key: bytes) -> user_pb2.User:

@@ -37,10 +37,18 @@ class Account(NamedTuple):
     """The encrypted `User` message. Empty once the account is erased."""
     roles: tuple[int, ...] = ()
     do_not_sell: bool = True
+    link_epoch: int = 0
+    """Advancing it invalidates the links in emails."""
 
     @property
     def is_erased(self) -> bool:
         return not self.profile
+
+    def has_email(self, email_hash: bytes) -> bool:
+        return self.email_hash == email_hash and not self.is_erased
+
+    def invalidate_links(self) -> "Account":
+        return self._replace(link_epoch=self.link_epoch + 1)
 
 
 def hash_email(email: str) -> bytes:
@@ -132,6 +140,6 @@ def from_value(value: Any) -> Account | None:
     match value:
         case None:
             return None
-        case [format, email_hash, password_hash, profile, roles, do_not_sell] if format == _FORMAT:
-            return Account(email_hash, password_hash, profile, tuple(roles), do_not_sell)
+        case [format, email_hash, password_hash, profile, roles, *rest] if format == _FORMAT:
+            return Account(email_hash, password_hash, profile, tuple(roles), *rest)
     raise MalformedRecord("account")

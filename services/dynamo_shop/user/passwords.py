@@ -15,7 +15,8 @@ from dynamo_shop.runtime.service import ServiceHost
 from dynamo_shop.store.tables import TableSpec
 
 ATTEMPTS = TableSpec("shop_login_attempt", "strong", {"ttl": "1d"})
-"""SHA-256 of the email address -> [attempts since the last success, time of the last one]."""
+"""SHA-256 of the email address -> [attempts since the last success, time of the last one].
+`mails` also counts emails here, under text keys."""
 
 PASSWORD_CHARS_MIN, PASSWORD_CHARS_MAX = 10, 256
 ATTEMPTS_MAX, THROTTLE_MS = 10, 60_000
@@ -52,6 +53,9 @@ class Passwords:
         await self._attempts.update(email_hash, self._count, timeout_ms=deadline.left_ms())
         if not await self._run(lambda: _matches(password_hash, password)):
             raise FailedPrecondition("BAD_CREDENTIALS", "the email address or password is wrong")
+        await self.forget_attempts(email_hash, deadline)
+
+    async def forget_attempts(self, email_hash: bytes, deadline: Deadline) -> None:
         await self._attempts.delete(email_hash, timeout_ms=deadline.left_ms())
 
     def _count(self, value: Any) -> list[int]:

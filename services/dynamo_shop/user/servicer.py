@@ -1,5 +1,6 @@
 """gRPC handlers for `shop.v1.UserService`; see user.proto."""
 
+import asyncio
 from collections.abc import Callable
 
 from dynamo_protos.shop import (
@@ -24,8 +25,10 @@ from dynamo_shop.runtime.service import Service, ServiceHost
 from dynamo_shop.store.timers import declare_timers
 from dynamo_shop.user import logic
 from dynamo_shop.user.accounts import ACCOUNTS, CLAIMS, Accounts
+from dynamo_shop.user.links import Purpose
 from dynamo_shop.user.logic import Account, require_live
 from dynamo_shop.user.logins import FAMILIES, Logins
+from dynamo_shop.user.mails import PUBLIC_URL, TIMER_KIND, AccountMails
 from dynamo_shop.user.passwords import ATTEMPTS, Passwords
 from dynamo_shop.user.privacy import HOLDERS, PrivacyRequests
 
@@ -33,10 +36,11 @@ TIMER_POLL_S = 30.0
 
 
 class UserService(user_pb2_grpc.UserServiceServicer):
-    def __init__(self, host: ServiceHost) -> None:
+    def __init__(self, host: ServiceHost, public_url: str = PUBLIC_URL) -> None:
         self.calls, self._wall_ms = host.calls, host.wall_ms
         self._accounts, self._passwords = Accounts(host), Passwords(host)
         self._logins = Logins(host, self._accounts)
+        self._mails = AccountMails(host, self._accounts, public_url)
         self.privacy = PrivacyRequests(host, self._accounts, self._logins)
         self._vault = host.peers.stub("vault", vault_pb2_grpc.VaultServiceStub)
         self._sellers = host.peers.stub("seller", seller_pb2_grpc.SellerServiceStub)
@@ -61,8 +65,8 @@ class UserService(user_pb2_grpc.UserServiceServicer):
     @write_rpc
     async def Login(self, request: user_pb2.LoginRequest, timeout_ms: float) -> user_pb2.Tokens:
         deadline, email_hash = Deadline(timeout_ms), logic.hash_email(request.email)
-        user_id = await self._accounts.find_id(request.email, deadline)
-        account = await self._accounts.find(user_id or "nobody", deadline) or Account(email_hash)
+        user_id, owner = await self._accounts.find_owner(email_hash, deadline)
+        account = owner or Account(email_hash)
         await self._passwords.verify(email_hash, account.password_hash, request.password, deadline)
         return await self._logins.start(user_id, account, not request.browser, deadline)
 
@@ -83,10 +87,10 @@ class UserService(user_pb2_grpc.UserServiceServicer):
     ) -> user_pb2.ChangePasswordResponse:
         deadline = Deadline(timeout_ms)
         new_hash = await self._passwords.hash("new_password", request.new_password)
-        old_hash = await self._check_password(request.user_id, request.password, deadline)
+        old = await self._check_password(request.user_id, request.password, deadline)
 
         def replace(account: Account) -> Account:
-            if account.password_hash not in (old_hash, new_hash):
+            if account.password_hash not in (old.password_hash, new_hash):
                 raise FailedPrecondition("BAD_CREDENTIALS", "the password has just been changed")
             return account._replace(password_hash=new_hash)
 
@@ -95,10 +99,74 @@ class UserService(user_pb2_grpc.UserServiceServicer):
             await self._logins.end_all(request.user_id, deadline)
         return user_pb2.ChangePasswordResponse()
 
+    @write_rpc
+    async def RequestPasswordReset(
+        self, request: user_pb2.RequestPasswordResetRequest, timeout_ms: float
+    ) -> user_pb2.MailRequested:
+        check_email("email", request.email.strip())
+        email_hash = logic.hash_email(request.email)
+        await self._mails.queue(Purpose.RESET, email_hash, Deadline(timeout_ms))
+        return user_pb2.MailRequested()
+
+    @slow_write_rpc
+    async def ResetPassword(
+        self, request: user_pb2.ResetPasswordRequest, timeout_ms: float
+    ) -> user_pb2.ChangePasswordResponse:
+        deadline = Deadline(timeout_ms)
+        link, account = await self._mails.read_link(Purpose.RESET, request.token, deadline)
+        new_hash = await self._passwords.hash("new_password", request.new_password)
+
+        def mark_verified(user: user_pb2.User) -> None:
+            user.email_verified = True
+
+        def use_link(current: Account) -> Account:
+            link.check(current)
+            return current._replace(password_hash=new_hash)
+
+        # Sessions also end before the change, because a retry would find the link used.
+        await self._logins.end_all(link.user_id, deadline)
+        await self._passwords.forget_attempts(account.email_hash, deadline)
+        await self._accounts.update_profile(link.user_id, mark_verified, deadline, use_link)
+        with after_first_write():
+            await self._logins.end_all(link.user_id, deadline)
+        return user_pb2.ChangePasswordResponse()
+
+    @write_rpc
+    async def RequestEmailVerification(
+        self, request: user_pb2.RequestEmailVerificationRequest, timeout_ms: float
+    ) -> user_pb2.MailRequested:
+        deadline = Deadline(timeout_ms)
+        user = await self._accounts.read_profile(request.user_id, deadline)
+        if not user.email_verified:
+            await self._mails.queue(Purpose.CONFIRM, logic.hash_email(user.email), deadline)
+        return user_pb2.MailRequested()
+
+    @slow_write_rpc
+    async def ChangeEmail(
+        self, request: user_pb2.ChangeEmailRequest, timeout_ms: float
+    ) -> user_pb2.MailRequested:
+        deadline, email = Deadline(timeout_ms), request.new_email.strip()
+        check_email("new_email", email)
+        account = await self._check_password(request.user_id, request.password, deadline)
+        if account.has_email(logic.hash_email(email)):
+            raise InvalidArgument("new_email", "this is already your address; enter another")
+        await self._mails.send_change(request.user_id, account, email, deadline)
+        return user_pb2.MailRequested()
+
+    @slow_write_rpc
+    async def ConfirmEmail(
+        self, request: user_pb2.ConfirmEmailRequest, timeout_ms: float
+    ) -> user_pb2.ConfirmEmailResponse:
+        deadline = Deadline(timeout_ms)
+        link, account = await self._mails.read_link(Purpose.CONFIRM, request.token, deadline)
+        await self._accounts.confirm_email(link, account, deadline)
+        return user_pb2.ConfirmEmailResponse(email=link.email)
+
     @read_rpc
     async def GetUser(self, request: user_pb2.GetUserRequest, timeout_ms: float) -> user_pb2.User:
-        deadline = Deadline(timeout_ms)
-        user_id = request.user_id or await self._accounts.find_id(request.email, deadline)
+        deadline, user_id = Deadline(timeout_ms), request.user_id
+        if not user_id:
+            user_id, _ = await self._accounts.find_owner(logic.hash_email(request.email), deadline)
         if not user_id:
             raise NotFound("no user has this email address")
         return await self._accounts.read_profile(user_id, deadline)
@@ -194,8 +262,10 @@ class UserService(user_pb2_grpc.UserServiceServicer):
         return privacy_pb2.Erasure(pending=await self.privacy.erase(request.user_id, deadline))
 
     async def work(self) -> None:
-        """Finish erasures."""
-        await self.privacy.timers.watch(self.privacy.on_timer, TIMER_POLL_S)
+        """Finish erasures, and send emails."""
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(self.privacy.timers.watch(self.privacy.on_timer, TIMER_POLL_S))
+            tasks.create_task(self._mails.send_queued())
 
     async def _edit(
         self, user_id: str, change: Callable[[user_pb2.User], None], timeout_ms: float
@@ -214,11 +284,11 @@ class UserService(user_pb2_grpc.UserServiceServicer):
                 put = seller_pb2.PutSellerRequest(seller=suspended)
                 await call_peer(self._sellers.PutSeller, put, deadline.left_ms())
 
-    async def _check_password(self, user_id: str, password: str, deadline: Deadline) -> str:
-        """Return the stored hash if the password matches it."""
+    async def _check_password(self, user_id: str, password: str, deadline: Deadline) -> Account:
+        """Return the account if the password is its own."""
         account = require_live(await self._accounts.find(user_id, deadline))
         await self._passwords.verify(account.email_hash, account.password_hash, password, deadline)
-        return account.password_hash
+        return account
 
 
 SERVICE = Service(
@@ -226,8 +296,8 @@ SERVICE = Service(
     grpc_names=("shop.v1.UserService",),
     make=UserService,
     register=user_pb2_grpc.add_UserServiceServicer_to_server,
-    tables=(ACCOUNTS, CLAIMS, FAMILIES, ATTEMPTS, declare_timers("erasure")),
+    tables=(ACCOUNTS, CLAIMS, FAMILIES, ATTEMPTS, declare_timers("erasure", TIMER_KIND)),
     needs=("currency", "session", "vault"),
-    uses=HOLDERS,
+    uses=("email", *HOLDERS),
     work=UserService.work,
 )

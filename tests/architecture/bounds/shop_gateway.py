@@ -79,6 +79,13 @@ SHOP_GATEWAY: tuple[Bound, ...] = (
         f"{_ACCOUNTS_TEST}::test_guesses_are_throttled",
     ),
     Bound(
+        "emails with a link per hour, for an address or an account",
+        ("dynamo_shop.user.mails:MAILS_PER_HOUR_MAX",),
+        "MAIL_THROTTLED; 429",
+        "",
+        "unit/dynamo_shop/test_shop_recovery.py::test_reset_requests_do_not_reveal_accounts",
+    ),
+    Bound(
         "passwords waiting to be hashed",
         ("dynamo_shop.user.passwords:HASHES_WAITING_MAX",),
         "RESOURCE_EXHAUSTED",

@@ -105,6 +105,7 @@ class Shop:
     def __init__(self, server: ShopServer, tables: FakeTables) -> None:
         self.server, self.tables = server, tables
         self.flags: Any = None
+        self.mails: list[bytes] = []
         self.cart_table = tables.table("shop_cart")
         self.session_table = tables.table("shop_session")
         self.product_table = tables.table("shop_product")
@@ -143,14 +144,19 @@ async def running_shop(
 class _Sink:
     """A mail server that takes everything."""
 
+    def __init__(self) -> None:
+        self.mails: list[bytes] = []
+
     async def handle_DATA(self, server: Any, session: Any, envelope: Any) -> str:
+        self.mails.append(envelope.content)
         return "250 OK"
 
 
 @asynccontextmanager
 async def whole_shop(ledger_file: Path) -> AsyncIterator[Shop]:
     """Serve everything, including the vault, a fault-free provider and an SMTP server."""
-    mails = await asyncio.get_running_loop().create_server(lambda: SMTP(_Sink()), "127.0.0.1", 0)
+    sink = _Sink()
+    mails = await asyncio.get_running_loop().create_server(lambda: SMTP(sink), "127.0.0.1", 0)
     port, tables = mails.sockets[0].getsockname()[1], FakeTables()
     tables.known.clear()
     with Ledger(ledger_file) as ledger:
@@ -164,5 +170,6 @@ async def whole_shop(ledger_file: Path) -> AsyncIterator[Shop]:
             ) as shop,
             background_work(shop, "payment", "order", "checkout"),
         ):
+            shop.mails = sink.mails
             yield shop
     mails.close()

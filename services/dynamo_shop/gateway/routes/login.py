@@ -1,12 +1,21 @@
-"""Registration, and logins with bearer tokens or cookies."""
+"""Registration, logins with bearer tokens or cookies, and the links in emails."""
 
+from contextlib import suppress
 from functools import partial
 
 from dynamo_protos.shop import gateway_pb2, user_pb2
+from dynamo_shop.domain.errors import PeerFailed
 from dynamo_shop.gateway.route import ALL, Route
 from dynamo_shop.gateway.visit import Visit
 
 _LoginRoute = partial(Route, lane="checkout")
+
+
+async def _register(visit: Visit, request: user_pb2.RegisterRequest) -> user_pb2.User:
+    user: user_pb2.User = await visit.call("user.Register", request)
+    with suppress(PeerFailed):  # the user can ask for the email again
+        await visit.call("user.RequestEmailVerification", user_id=user.user_id)
+    return user
 
 
 async def _log_in(visit: Visit, request: user_pb2.LoginRequest) -> user_pb2.Tokens:
@@ -31,7 +40,12 @@ async def _log_out(visit: Visit, request: object) -> gateway_pb2.NoContent:
 
 
 REGISTER = _LoginRoute(
-    "POST /api/auth/register", "user.Register", "sign_in", "Create an account.", accept=ALL
+    "POST /api/auth/register",
+    "user.Register",
+    "sign_in",
+    "Create an account, and email a link that verifies its address.",
+    accept=ALL,
+    handler=_register,
 )
 LOG_IN = _LoginRoute(
     "POST /api/auth/login",
@@ -75,4 +89,28 @@ LOG_OUT = _LoginRoute(
     request=gateway_pb2.NoContent,
     response=gateway_pb2.NoContent,
 )
-ROUTES = (REGISTER, LOG_IN, REFRESH, START_SESSION, GET_SESSION, LOG_OUT)
+REQUEST_RESET = _LoginRoute(
+    "POST /api/auth/forgot-password",
+    "user.RequestPasswordReset",
+    "sign_in",
+    "Email a link to reset the password, if the address has an account.",
+    accept=ALL,
+)
+RESET_PASSWORD = _LoginRoute(
+    "POST /api/auth/reset-password",
+    "user.ResetPassword",
+    "sign_in",
+    "Set a password with the token from a link, and end all sessions.",
+    accept=ALL,
+)
+CONFIRM_EMAIL = _LoginRoute(
+    "POST /api/auth/confirm-email",
+    "user.ConfirmEmail",
+    "sign_in",
+    "Verify or change an account's address with the token from a link.",
+    accept=ALL,
+)
+ROUTES = (
+    *(REGISTER, LOG_IN, REFRESH, START_SESSION, GET_SESSION, LOG_OUT),
+    *(REQUEST_RESET, RESET_PASSWORD, CONFIRM_EMAIL),
+)

@@ -34,6 +34,19 @@ CHANGE_PASSWORD = _MyRoute(
     "Change your password and end all your sessions.",
     accept=ALL,
 )
+CHANGE_EMAIL = _MyRoute(
+    "POST /api/me/email",
+    "user.ChangeEmail",
+    "use_account",
+    "Email a link to a new address. Your address changes when that is confirmed.",
+    accept=ALL,
+)
+VERIFY_EMAIL = _MyRoute(
+    "POST /api/me/email/verification",
+    "user.RequestEmailVerification",
+    "use_account",
+    "Email another link that verifies your address.",
+)
 PUT_ADDRESS = _MyRoute(
     "PUT /api/me/addresses/{address_id}",
     "user.PutAddress",
@@ -98,7 +111,7 @@ ERASE_USER = Route(
     "DELETE /api/admin/users/{user_id}", "user.EraseUser", "administer", "Erase a user for good."
 )
 ROUTES = (
-    *(GET_ME, UPDATE_ME, CHANGE_PASSWORD, PUT_ADDRESS, DELETE_ADDRESS),
+    *(GET_ME, UPDATE_ME, CHANGE_PASSWORD, CHANGE_EMAIL, VERIFY_EMAIL, PUT_ADDRESS, DELETE_ADDRESS),
     *(TOKENIZE_CARD, SAVE_CARD, DELETE_CARD, EXPORT_ME, ERASE_ME),
     *(FIND_USER, SET_ROLES, ERASE_USER),
 )

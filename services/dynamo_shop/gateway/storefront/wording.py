@@ -11,6 +11,9 @@ NOTICES = {
     "registered": "Welcome! Your account is ready.",
     "signed_out": "You are signed out.",
     "password": "Your password is changed. Sign in with the new one.",
+    "reset_sent": "If that address has an account, a link to reset its password is on its way.",
+    "link_sent": "A link is on its way. Open it to confirm the address.",
+    "confirmed": "The email address is confirmed.",
     "erased": "Your account is erased. Data that an open order needs follows once it has shipped.",
     "reviewed": "Thank you for your review.",
     "wished": "Saved to your wishlist.",
@@ -40,7 +43,10 @@ REASONS = {
     "IDEMPOTENCY_MISMATCH": "This form was already sent with other details. Check the result.",
     "INDEXING": "Search is starting up. Try again in a few seconds.",
     "INSUFFICIENT_FUNDS": "Your card has insufficient funds. Try another card.",
+    "LINK_INVALID": "This link has expired or has been used.",
     "LOST_CARD": _DECLINED,
+    "MAIL_REFUSED": "We cannot send email to this address.",
+    "MAIL_THROTTLED": "Too many emails were requested. Use the last one, or try again in an hour.",
     "METHOD_NOT_ALLOWED": "This address belongs to a form. Go back and send the form again.",
     "NO_DEFAULTS": "One-click orders need a default address and card. Save them in your account.",
     "OUT_OF_STOCK": "There is not enough in stock.",
@@ -58,7 +64,12 @@ REASONS = {
     "CONDITIONS_NOT_MET": "This code does not apply to your cart.",
     "NOT_COMBINABLE": "This code cannot be combined with another promotion.",
 }
-FIELD_OF_REASON = {"EMAIL_TAKEN": "email", "BAD_CREDENTIALS": "password", "THROTTLED": "password"}
+FIELD_OF_REASON = {
+    "EMAIL_TAKEN": "email",
+    "BAD_CREDENTIALS": "password",
+    "THROTTLED": "password",
+    "MAIL_REFUSED": "new_email",
+}
 
 _FIELD_NAME = re.compile(r"""(['"]).*?\1|(?<![\w@.])(?:address\.|review\.)?([a-z]+(?:_[a-z]+)*)""")
 

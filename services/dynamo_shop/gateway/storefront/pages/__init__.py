@@ -8,11 +8,12 @@ from dynamo_shop.gateway.storefront.pages import (
     login,
     orders,
     product,
+    recovery,
     seller,
     wishlist,
 )
 from dynamo_shop.gateway.storefront.pages.staff import commerce, fulfilment, operations
 
-_CUSTOMER = (browsing, product, cart, login, checkout, orders, wishlist, account)
+_CUSTOMER = (browsing, product, cart, login, recovery, checkout, orders, wishlist, account)
 _MODULES = (*_CUSTOMER, seller, commerce, fulfilment, operations)
 PAGES = tuple(page for module in _MODULES for page in module.PAGES)

@@ -57,6 +57,11 @@ async def change_password(view: View) -> Response:
     return view.redirect("/login", "password")
 
 
+async def change_email(view: View) -> Response:
+    await view.run(user.CHANGE_EMAIL, **view.form.pick("new_email", "password"))
+    return view.redirect("/account", "link_sent")
+
+
 async def store_address(view: View) -> str:
     """Save the form's address and return its id, which is the same for a repeat."""
     address = view.form.parse_address()
@@ -120,6 +125,13 @@ PAGES = (
     _AccountPage("POST /account", "use_account", save_profile, show_profile),
     _AccountPage("POST /account/notifications", "use_account", save_notifications, show_profile),
     _AccountPage("POST /account/password", "use_account", change_password, show_profile),
+    _AccountPage("POST /account/email", "use_account", change_email, show_profile),
+    _AccountPage(
+        "POST /account/verify",
+        "use_account",
+        build_action(user.VERIFY_EMAIL, "link_sent"),
+        show_profile,
+    ),
     _AccountPage("GET /account/wallet", "use_account", show_wallet),
     *(
         _AccountPage(f"POST /account/{path}", "use_account", handler, show_wallet)
