@@ -33,6 +33,17 @@ def test_references_resolve(page, source_paths):
     assert not broken
 
 
+def test_every_control_cites_a_test_that_exists():
+    rows = re.findall(r"(?m)^\| [A-Z]+\d.*$", (ROOT / "docs/guide/controls.md").read_text())
+    files = {path.name: path for path in (ROOT / "tests").rglob("test_*.py")}
+    assert rows
+    for row in rows:
+        cited = re.findall(r"`(\w+\.py)::(\w+)`", row)
+        assert cited, row
+        for file, test in cited:
+            assert f"def {test}(" in files[file].read_text(), row
+
+
 def test_the_shop_guide_links_every_page():
     entry = (ROOT / "docs/guide/shop.md").read_text()
     pages = [page.name for page in (ROOT / "docs/guide/shop").glob("*.md")]

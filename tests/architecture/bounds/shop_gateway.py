@@ -23,6 +23,13 @@ SHOP_GATEWAY: tuple[Bound, ...] = (
         f"{_REST_TEST}::test_connection_limits",
     ),
     Bound(
+        "bytes of product keys in a Surrogate-Key header",
+        ("dynamo_shop.gateway.rest.surrogate_keys:PRODUCT_KEYS_BYTES_MAX",),
+        "the key `products` replaces them",
+        "",
+        f"{_REST_TEST}::test_surrogate_keys_name_the_products",
+    ),
+    Bound(
         "invalid fields in one error",
         ("dynamo_shop.gateway.parsing:PROBLEMS_MAX",),
         "the rest are left out",

@@ -12,6 +12,7 @@ from dynamo_shop.domain.json_messages import format_amount
 from dynamo_shop.gateway import server
 from dynamo_shop.gateway.guard import HEAD_BYTES_MAX
 from dynamo_shop.gateway.parsing import PROBLEMS_MAX
+from dynamo_shop.gateway.rest import surrogate_keys
 from dynamo_shop.gateway.route import BODY_BYTES_MAX
 from dynamo_shop.gateway.server import ListenOptions, listen
 
@@ -170,6 +171,22 @@ async def test_only_public_responses_are_cacheable(web: Web) -> None:
         )
         assert "frame-ancestors 'none'" in headers["content-security-policy"]
     assert (await ann.put("/api/me")).headers["allow"] == "GET, HEAD, PATCH"
+
+
+async def test_surrogate_keys_name_the_products(web: Web, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def get_keys(path: str) -> str:
+        return (await web.guest().get(path)).headers["surrogate-key"]
+
+    await web.stock("cup")
+    assert await get_keys("/api/products/cup") == "catalog product/cup"
+    assert await get_keys("/api/ratings?product_ids=cup") == "review product/cup"
+    assert await get_keys("/static/shop.css") == "static"
+    listing = {"products": [{"product_id": "é \r\n"}], "product_ids": ["a"]}
+    assert (
+        surrogate_keys.build_surrogate_keys("s", listing) == "s product/a product/%C3%A9%20%0D%0A"
+    )
+    monkeypatch.setattr(surrogate_keys, "PRODUCT_KEYS_BYTES_MAX", 5)
+    assert await get_keys("/api/products/cup") == "catalog products"
 
 
 async def test_rate_limits_apply_per_address(tmp_path: Path) -> None:

@@ -12,6 +12,7 @@ from dynamo_shop.domain.json_messages import to_json
 from dynamo_shop.gateway.errors import HttpError, invalid
 from dynamo_shop.gateway.guard import BODY_LIMIT
 from dynamo_shop.gateway.parsing import decode_body, decode_texts
+from dynamo_shop.gateway.rest.surrogate_keys import HEADER, build_surrogate_keys
 from dynamo_shop.gateway.rest.validators import is_current
 from dynamo_shop.gateway.route import BODY_BYTES_MAX, Route
 from dynamo_shop.gateway.visit import Gateway
@@ -27,21 +28,28 @@ def build_endpoint(gateway: Gateway, route: Route) -> Callable[[Request], Awaita
         body = await request.body()
         async with gateway.visit(request, route.traffic, route.is_anonymous) as visit:
             visit.authorize(route.action)
-            result = await visit.run(route, **_decode_input(route, request, body))
+            inputs = _decode_input(route, request, body)
+            result = await visit.run(route, **inputs)
             if route.respond:
                 return await route.respond(visit, result)
-        response = _render(route, result)
-        return add_validator(request, response, route.cache_s) if route.cache_s else response
+        values = _render(route, result)
+        if not route.cache_s:
+            return JSONResponse(values)
+        keys = build_surrogate_keys(route.rpc.partition(".")[0], inputs, values)
+        return make_cacheable(request, JSONResponse(values), route.cache_s, keys)
 
     return endpoint
 
 
-def add_validator(request: Request, response: Response, cache_s: int) -> Response:
+def make_cacheable(
+    request: Request, response: Response, cache_s: int, surrogate_keys: str
+) -> Response:
     """Make a public response cacheable, and replace it with a 304 if the client has it."""
     etag = f'"{hashlib.sha256(response.body).hexdigest()[:32]}"'
     if is_current(request.headers, etag):
         response = Response(status_code=304)
     response.headers["etag"] = etag
+    response.headers[HEADER] = surrogate_keys
     response.headers["cache-control"] = f"public, max-age={cache_s}, stale-if-error=600"
     return response
 
@@ -63,11 +71,11 @@ def _decode_input(route: Route, request: Request, body: bytes) -> dict[str, Any]
     return values | decode_texts(route, request.path_params.items())
 
 
-def _render(route: Route, result: Message) -> Response:
+def _render(route: Route, result: Message) -> Any:
     values = to_json(result)
     for path in route.hide:
         _remove(values, path.split("."))
-    return JSONResponse(values)
+    return values
 
 
 def _remove(values: Any, path: list[str]) -> None:

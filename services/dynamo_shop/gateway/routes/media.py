@@ -23,6 +23,7 @@ _HEADERS = {
     "accept-ranges": "bytes",
     "cache-control": "public, max-age=31536000, immutable",
     "content-security-policy": "default-src 'none'; sandbox",
+    "surrogate-key": "media",
 }
 
 

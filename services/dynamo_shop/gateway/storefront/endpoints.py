@@ -9,7 +9,7 @@ from starlette.responses import Response
 
 from dynamo_shop.domain.errors import ShopError
 from dynamo_shop.gateway.errors import HttpError, not_found, report_error
-from dynamo_shop.gateway.rest.endpoints import add_validator
+from dynamo_shop.gateway.rest.endpoints import make_cacheable
 from dynamo_shop.gateway.storefront.forms import Form
 from dynamo_shop.gateway.storefront.page import Page
 from dynamo_shop.gateway.storefront.pages import PAGES
@@ -94,4 +94,5 @@ async def _serve_static_file(request: Request) -> Response:
     if file is None:
         raise not_found()
     cache_s = STATIC_CACHE_S if request.query_params.get("v") == file.version else 0
-    return add_validator(request, Response(file.content, media_type=file.media_type), cache_s)
+    response = Response(file.content, media_type=file.media_type)
+    return make_cacheable(request, response, cache_s, "static")
