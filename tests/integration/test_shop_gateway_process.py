@@ -56,7 +56,7 @@ async def test_accounts_and_tokens_survive_a_restart(tmp_path: Path) -> None:
         assert await send("GET", "/api/wishlist") == {"product_ids": ["OLJCESPC7Z"]}
         words = ["roles", ANN["email"], "seller", "--address", shop.facts["shop"]]
         result = await asyncio.to_thread(CliRunner().invoke, app, words)
-        assert result.stdout == "customer seller\n"
+        assert result.stdout == "customer seller\n", result.exception
         await send("POST", "/api/me/erase", password=ANN["password"])
 
         password = await asyncio.to_thread(Path(shop.facts["staff_password_file"]).read_text)

@@ -100,10 +100,12 @@ async def test_promotion_tax_express_and_split_payment(tmp_path: Path) -> None:
         for amount in ("", "0", "500", "1.234"):
             page = await ann.submit("/payment", 422, **cards, second_amount=amount)
             assert page.invalid_fields == ["second_amount"]
-        await ann.submit("/payment", **cards, second_amount="5")
+        await ann.submit("/payment", **cards, second_amount="5", billing_country="Japan")
         assert "+ $5.00)" in (await ann.submit("/payment", challenge_answer="yes")).text
         (order,) = await list_orders(ann)
         assert (order.shipping_option, len(order.payments)) == ("express", 2)
+        assessment = await web.call("fraud.GetAssessment", order_id=order.order_id)
+        assert "country-mismatch" in [reason.rule_id for reason in assessment.reasons]
 
         await sam.submit("/delete")
         assert not (await web.call("pricing.ListPromotions")).promotions
