@@ -4,6 +4,8 @@ including imports and interpreter shutdown.
 A command that must clean up first, such as a node, installs its own handler.
 """
 
+import atexit
+import gc
 import os
 import signal
 import sys
@@ -14,9 +16,20 @@ from typing import NoReturn
 INTERRUPTED = 130
 """The shell's exit status for SIGINT."""
 
+GC_THRESHOLD = 50_000
+"""Allocations between collections. At Python's default, collecting takes a quarter of a start."""
 
-def run_command(module: str) -> NoReturn:
-    """Import `module`, run its `main` and exit."""
+
+def reduce_gc_work() -> None:
+    """Avoid scanning the imported modules again and again during start-up and at exit."""
+    gc.set_threshold(GC_THRESHOLD)
+    atexit.register(gc.freeze)
+
+
+def run_command(module: str, *, default_gc: bool = False) -> NoReturn:
+    """Import `module`, run its `main` and exit. `default_gc` skips `reduce_gc_work`."""
+    if not default_gc:
+        reduce_gc_work()
     handles_sigint = signal.getsignal(signal.SIGINT) is signal.default_int_handler
     if handles_sigint:  # Background jobs ignore SIGINT.
         signal.signal(signal.SIGINT, _exit_immediately)
@@ -40,5 +53,6 @@ def _exit_immediately(*_: object) -> NoReturn:
 dynamo = partial(run_command, "dynamo_client.cli")
 dynamo_node = partial(run_command, "dynamo_node.cli")
 dynamo_shop = partial(run_command, "dynamo_shop.cli")
-dynamo_bench = partial(run_command, "dynamo_bench.cli")
+# Benchmarks measure the client with the settings of an ordinary program.
+dynamo_bench = partial(run_command, "dynamo_bench.cli", default_gc=True)
 dynamo_ddb = partial(run_command, "dynamo_ddb.cli")

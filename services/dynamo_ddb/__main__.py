@@ -1,5 +1,7 @@
 """`python -m dynamo_ddb`, the same as `dynamo-ddb`."""
 
+from dynamo.entrypoints import reduce_gc_work
 from dynamo_ddb.cli import main
 
+reduce_gc_work()
 main()

@@ -1,5 +1,7 @@
 """`python -m dynamo_shop`, the same as `dynamo-shop`."""
 
+from dynamo.entrypoints import reduce_gc_work
 from dynamo_shop.cli import main
 
+reduce_gc_work()
 main()

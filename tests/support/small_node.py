@@ -9,10 +9,14 @@ A segment is written with zeros and synced when it is made, two of them at a nod
 from collections.abc import Sequence
 from typing import Any
 
-from dynamo.storage.port import EngineOptions
-from dynamo_node.cli import main
-from dynamo_node.local import up
-from dynamo_node.runtime import engines
+from dynamo.entrypoints import reduce_gc_work
+
+reduce_gc_work()
+
+from dynamo.storage.port import EngineOptions  # noqa: E402
+from dynamo_node.cli import main  # noqa: E402
+from dynamo_node.local import up  # noqa: E402
+from dynamo_node.runtime import engines  # noqa: E402
 
 SEGMENT_BYTES = 8 << 20
 

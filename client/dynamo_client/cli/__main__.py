@@ -1,5 +1,7 @@
 """`python -m dynamo_client.cli`, the same as `dynamo`."""
 
+from dynamo.entrypoints import reduce_gc_work
 from dynamo_client.cli import main
 
+reduce_gc_work()
 main()
