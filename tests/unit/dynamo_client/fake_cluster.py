@@ -16,9 +16,9 @@ from typing import Any
 from steady_loop import wall_time_s
 
 from dynamo.config import builtin
-from dynamo.errors import Failure
+from dynamo.errors import Code, Failure
 from dynamo.messages.events import ClientGone, Disconnect, Received
-from dynamo.messages.kv import failed
+from dynamo.messages.kv import PUT, failed
 from dynamo.model.types import Instant, NodeId, TableId
 from dynamo.testing.cluster.in_memory import InMemoryCluster
 from dynamo.wire import Callbacks, Hello, Link, LinkSet
@@ -230,6 +230,17 @@ async def fake_cluster(nodes: int = 3, **tables: Any) -> AsyncIterator[FakeClust
         yield cluster
     finally:
         await cluster.stop()
+
+
+def leave_puts_unknown(cluster: FakeCluster) -> None:
+    """Lose each put's first attempt and reject its retry, so that no timer is involved."""
+
+    def lose_or_reject(node: FakeNode, link: Link, message: Raw) -> None:
+        is_retry = message[-2]
+        (refuse(Failure(Code.TOO_MANY_SIBLINGS)) if is_retry else hang_up)(node, link, message)
+
+    for node in cluster.nodes.values():
+        node.rule(PUT, lose_or_reject)
 
 
 async def linked(db: Database) -> None:

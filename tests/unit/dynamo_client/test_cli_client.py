@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 from cluster_thread import ClusterThread, cluster_thread
-from fake_cluster import refuse, silent
+from fake_cluster import leave_puts_unknown, refuse
 from typer.testing import CliRunner
 
 from dynamo.errors import Code, Failure
@@ -219,14 +219,14 @@ def test_not_applied_exits_1_with_quorum_details(dynamo: Dynamo, cluster: Cluste
 
 
 def test_unknown_outcome_exits_4_and_can_be_checked(dynamo: Dynamo, cluster: ClusterThread) -> None:
-    cluster.do(lambda it: [node.rule(PUT, silent) for node in it.nodes.values()])
-    result = dynamo("--timeout-ms", "60", "put", "cart", "carol", "1")
+    cluster.do(leave_puts_unknown)
+    result = dynamo("put", "cart", "carol", "1")
     assert result.exit_code == 4
     assert "ask later: dynamo outcome " in result.stderr
     id = result.stderr.split("ask later: dynamo outcome ")[1].strip()
     asked = dynamo("outcome", id)
     assert (asked.exit_code, asked.stdout) == (1, "not applied\n")
-    again = json_output(dynamo("--json", "--timeout-ms", "60", "put", "cart", "carol", "1"))
+    again = json_output(dynamo("--json", "put", "cart", "carol", "1"))
     assert (again["outcome"], again["error"]) == ("unknown", "outcome unknown")
     assert (
         json_output(dynamo("--json", "outcome", again["operation_id"]))["outcome"] == "not applied"

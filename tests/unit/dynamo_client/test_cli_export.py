@@ -40,8 +40,7 @@ def filled(cluster: ClusterThread) -> None:
     """Write many items, including one with siblings and one binary item."""
     with sync.connect(cluster.seeds) as db:
         table = db.table("cart")
-        for key, value in ITEMS.items():
-            table.put(key, value)
+        table.batch_put(list(ITEMS.items()))
         table.put("both", "apples", sort_key="s")
         table.put("both", "pears", sort_key="s")
         db.table("cart", RAW).put(b"\xff", b"\xc1\x00")

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 from cluster_thread import ClusterThread, cluster_thread
-from fake_cluster import refuse, silent
+from fake_cluster import leave_puts_unknown, refuse
 
 import dynamo_client
 from dynamo.errors import Code, Failure
@@ -115,9 +115,9 @@ def test_update_propagates_errors_from_fn(db: Database) -> None:
 
 
 def test_unknown_outcome_can_be_checked(db: Database, cluster: ClusterThread) -> None:
-    cluster.do(lambda it: [node.rule(PUT, silent) for node in it.nodes.values()])
+    cluster.do(leave_puts_unknown)
     with pytest.raises(OutcomeUnknown) as error:
-        db.table("cart").put("alice", 1, timeout_ms=50)
+        db.table("cart").put("alice", 1)
     assert db.outcome(error.value.operation_id) == "not applied"
 
 

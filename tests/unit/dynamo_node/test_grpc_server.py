@@ -34,6 +34,7 @@ from dynamo.model.types import Stamp, TableId
 from dynamo.records.operation_token import decode_operation, encode_operation
 from dynamo.records.record import operation_id, operation_stamp
 from dynamo_client import NoNodeAnswered, connect
+from dynamo_node.api.grpc import calls
 from dynamo_node.api.grpc.server import SERVICE, GrpcOptions, GrpcServer, start_grpc
 from dynamo_node.api.node_api import Request, Response
 from dynamo_node.api.operation_ids import OperationIds
@@ -331,13 +332,14 @@ async def test_the_node_gets_a_little_less_time_than_the_caller_has(
     assert most * 0.8 < node.requests[0][1] < most
 
 
-@pytest.mark.slow
 async def test_a_node_that_does_not_answer_leaves_a_write_unknown(
-    node: ScriptedNode, client: Client
+    node: ScriptedNode, client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    # A loaded machine can use up the 40 ms between the server's deadline and the client's.
+    monkeypatch.setattr(calls, "choose_timeout_ms", lambda *_: 20)
     node.may_answer.clear()
     request = kv_pb2.PutRequest(table="cart", key=b"k")
-    status, info, _ = await failure_of(client.kv.Put(request, timeout=0.4))
+    status, info, _ = await failure_of(client.kv.Put(request, timeout=60))
     assert status == grpc.StatusCode.DEADLINE_EXCEEDED
     assert info.outcome == kv_pb2.OUTCOME_UNKNOWN
     assert decode_operation(info.operation_id).key == b"k"

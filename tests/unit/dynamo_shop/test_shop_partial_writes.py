@@ -4,6 +4,7 @@ from typing import Any
 
 import pytest
 from shop_store import Fault, MemoryStore
+from virtual_loop import run_virtually
 
 from dynamo_client import DynamoError
 from dynamo_protos.shop import cart_pb2, common_pb2, inventory_pb2
@@ -69,7 +70,11 @@ async def test_partial_reserve_and_commit_have_unknown_outcomes() -> None:
     assert await fails_with_unknown_outcome(services.ask("inventory", "Commit", commit))
 
 
-async def test_partial_cart_merge_has_an_unknown_outcome() -> None:
+def test_partial_cart_merge_has_an_unknown_outcome() -> None:
+    run_virtually(merge_with_a_failing_store())
+
+
+async def merge_with_a_failing_store() -> None:
     services = FaultyServices()
     add = cart_pb2.AddItemRequest(cart_id="guest", product_id="mug", quantity=1, request_id="a")
     await services.ask("cart", "AddItem", add)

@@ -2,10 +2,12 @@
 
 import asyncio
 import socket
+import time
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AsyncExitStack
 
 import pytest
+import uvloop
 from frames_client import framed
 
 from dynamo.errors import IncompatiblePeer, ValueTooLarge, WrongCluster
@@ -70,7 +72,8 @@ async def soon(awaitable: Awaitable[object]) -> object:
 
 
 async def test_messages_arrive_in_order_and_are_counted(side: Make) -> None:
-    node, client = await side(NODE), await side(CLIENT)
+    no_pings = LinkLimits(ping_interval_ms=600_000, idle_timeout_ms=1_200_000)
+    node, client = await side(NODE, no_pings), await side(CLIENT, no_pings)
     node.echo = True
     link = await client.links.dial("127.0.0.1", await node.links.listen())
     assert (link.their_hello, link.version, node.seen_messages) == (NODE, PROTOCOL_MAX, [CLIENT])
@@ -233,7 +236,9 @@ async def test_dialing_a_silent_server_times_out(side: Make) -> None:
     with socket.create_server(("127.0.0.1", 0)) as mute:
         with pytest.raises(TimeoutError):
             await client.links.dial("127.0.0.1", mute.getsockname()[1])
-        await soon(client.lost.get())
+        # uvloop's clock is real, so the timeout can precede the TCP connection and its link.
+        if client.seen_messages or not isinstance(asyncio.get_running_loop(), uvloop.Loop):
+            await soon(client.lost.get())
     assert not client.links.dialed
 
 
@@ -401,7 +406,9 @@ async def test_members_measure_transit_times(side: Make) -> None:
         assert not link.journeys.counts[2], "a loopback frame takes under 2 s"
 
 
-async def test_delayed_frames_are_delivered_with_their_own_ages() -> None:
+async def test_delayed_frames_are_delivered_with_their_own_ages(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     """One prompt frame, then a single read with two delayed frames and a prompt one."""
     inbox: asyncio.Queue[tuple[list[Message], int]] = asyncio.Queue()
     callbacks = Callbacks(
@@ -410,16 +417,17 @@ async def test_delayed_frames_are_delivered_with_their_own_ages() -> None:
         lambda link, messages: inbox.put_nowait(([*messages], link.age_ms)),
         lambda link, reason: None,
     )
-    loop, encoder = asyncio.get_running_loop(), FrameEncoder()
+    now_s, encoder = float(int(time.monotonic())), FrameEncoder()
 
     def frame(number: int, before_ms: float) -> bytes:
-        stamp = stamp_of(loop.time() * 1000 - before_ms)
+        stamp = stamp_of(now_s * 1000 - before_ms)
         return b"".join(encoder.frames([(10, number)], False, stamp))
 
     async with LinkSet(callbacks, QUICK) as links:
         reader, writer = await asyncio.open_connection("127.0.0.1", await links.listen())
         writer.write(encode_hello(CLIENT))
         await reader.read(100)
+        monkeypatch.setattr(time, "monotonic", lambda: now_s)
         writer.write(frame(1, 0))
         assert await soon(inbox.get()) == ([(10, 1)], 0)
         writer.write(frame(2, 900) + frame(3, 500) + frame(4, 0))
@@ -428,9 +436,7 @@ async def test_delayed_frames_are_delivered_with_their_own_ages() -> None:
             messages, age_ms = await inbox.get()
             assert messages == [(10, number)]
             ages.append(age_ms)
+        monkeypatch.undo()
         writer.close()
         await writer.wait_closed()
-    # Ages omit the first frame's transit time, which is significant on a busy machine.
-    assert 700 <= ages[0] < 2000
-    assert 300 <= ages[0] - ages[1] <= 500
-    assert 700 <= ages[0] - ages[2] <= 1100
+    assert ages == [900, 500, 0]

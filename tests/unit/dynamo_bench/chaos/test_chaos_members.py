@@ -98,7 +98,6 @@ class FakeAuditor:
 @pytest.fixture
 def fast_polling(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(members, "POLL_S", 0)
-    monkeypatch.setattr(members, "FINAL_S", 0.05)
 
 
 def create_monitor(**epochs: list[int]) -> ChangeMonitor:
@@ -117,7 +116,10 @@ async def test_change_completes_when_all_hold_the_final_ring() -> None:
 
 @pytest.mark.usefixtures("fast_polling")
 @pytest.mark.parametrize("behind", [[1, 2], [1, 0]])
-async def test_lagging_or_silent_member_fails_the_change(behind: list[int]) -> None:
+async def test_lagging_or_silent_member_fails_the_change(
+    behind: list[int], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(members, "FINAL_S", 0.05)
     with pytest.raises(CommandFailed, match="not every member held the final ring"):
         await create_monitor(n1=[1, 2, 3], n2=behind).during(asyncio.sleep(0))
 
