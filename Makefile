@@ -53,7 +53,8 @@ test: tidy javascript compiler
 test-fast: tidy
 	$(BIN)/pytest -q -m 'not (slow or long or integration)' -n 2 --dist worksteal $(FAST)
 
-# Adds the long tests: more seeds, every mutation and the larger process tests.
+# Adds the long tests (more seeds, every mutation, the larger process tests) and all Hypothesis examples.
+test-all: export ALL_EXAMPLES = 1
 test-all: test
 	$(BIN)/pytest -q -m long -n 2
 
@@ -210,7 +211,7 @@ compiler: $(INSTALLED)
 
 # The core's own tests, against the wheel instead of the source.
 test-compiled: $(TESTED)/.built
-	DYNAMO_COMPILED=1 PYTHONPATH=$(CURDIR)/$(TESTED) $(NICE) $(BIN)/python -P $(BIN)/pytest -q -n 3 \
+	DYNAMO_COMPILED=1 PYTHONPATH=$(CURDIR)/$(TESTED) $(NICE) $(BIN)/python -P $(BIN)/pytest -q -n 2 \
 	    --dist worksteal -p no:cacheprovider -o pythonpath=tests/support \
 	    -m 'compiled or not (slow or long or integration)' $(COMPILED_TESTED) $(UNCOMPILED:%=--ignore=%)
 

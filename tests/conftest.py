@@ -3,6 +3,7 @@
 import gc
 import os
 
+from example_counts import scale_examples
 from hypothesis import HealthCheck, settings
 
 # Hypothesis's time limits would measure the machine's load rather than the code.
@@ -10,6 +11,7 @@ _loaded = settings()
 settings.register_profile(
     "untimed",
     parent=_loaded,
+    max_examples=scale_examples(100),
     deadline=None,
     suppress_health_check=[*_loaded.suppress_health_check, HealthCheck.too_slow],
 )
@@ -18,6 +20,10 @@ settings.load_profile("untimed")
 # The shell may be set up for a secure cluster, and `connect` would apply that to every test.
 for _name in [name for name in os.environ if name.startswith(("DYNAMO_TLS_", "DYNAMO_ACCESS_"))]:
     del os.environ[_name]
+
+# Idle BLAS and OpenMP threads spin, here and in every process that a test starts.
+for _name in ("OPENBLAS_NUM_THREADS", "OMP_NUM_THREADS"):
+    os.environ.setdefault(_name, "1")
 
 gc.set_threshold(20_000)
 

@@ -4,6 +4,7 @@ from pathlib import Path
 
 import pytest
 from ddb_fuzz_targets import SEEDS, TARGETS, decode_input
+from example_counts import scale_examples
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -19,7 +20,7 @@ def test_a_target_accepts_its_seeds_and_past_findings(target: str) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("target", TARGETS)
-@settings(max_examples=200, deadline=None)
+@settings(max_examples=scale_examples(200), deadline=None)
 @given(data=st.data())
 def test_a_mutated_seed_gives_a_result_or_a_client_error(target: str, data: st.DataObject) -> None:
     tokens = data.draw(st.sampled_from(SEEDS[target])).split()

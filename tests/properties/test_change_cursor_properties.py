@@ -8,6 +8,7 @@ from typing import Any, NamedTuple
 
 import msgpack
 import pytest
+from example_counts import scale_examples
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
@@ -144,7 +145,7 @@ TOLD_TOO_EARLY = [
 """One owner delivers a write first; the two that receive it later lose their indexes."""
 
 
-@settings(max_examples=300)
+@settings(max_examples=scale_examples(300))
 @example([*BACKLOG, *ONE_AFTER_THE_OTHER])
 @example(TOLD_TOO_EARLY)
 @given(STEPS)

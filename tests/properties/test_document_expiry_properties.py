@@ -6,6 +6,7 @@ Each change adds a unique element, so a read shows which changes are live.
 from functools import partial
 from typing import Any
 
+from example_counts import scale_examples
 from hypothesis import assume, given, settings
 from hypothesis import strategies as st
 
@@ -123,7 +124,7 @@ def run_steps(moves: list[Any], model: Model | None = None) -> Model:
 
 
 @given(steps, st.sampled_from([0, SKEW_MS]))
-@settings(max_examples=300)
+@settings(max_examples=scale_examples(300))
 def test_document_expires_as_a_whole(moves: list[Any], skew_ms: int) -> None:
     model = run_steps(moves, Model(skew_ms))
     for at in range(REPLICAS):
@@ -134,7 +135,7 @@ def test_document_expires_as_a_whole(moves: list[Any], skew_ms: int) -> None:
 
 
 @given(steps)
-@settings(max_examples=300)
+@settings(max_examples=scale_examples(300))
 def test_each_change_extends_all_live_entries(moves: list[Any]) -> None:
     """Every replica that has seen the change shows the elements that were not removed."""
     model = run_steps(moves)
@@ -146,7 +147,7 @@ def test_each_change_extends_all_live_entries(moves: list[Any]) -> None:
 
 
 @given(busy, busy, waits)
-@settings(max_examples=300)
+@settings(max_examples=scale_examples(300))
 def test_expired_entries_do_not_reappear(before: list[Any], after: list[Any], wait: Any) -> None:
     """Even before reaping, and for a delayed change through a replica that never saw it."""
     model = run_steps(before)
@@ -158,7 +159,7 @@ def test_expired_entries_do_not_reappear(before: list[Any], after: list[Any], wa
 
 
 @given(st.lists(st.tuples(acts, st.integers(0, SKEW_MS), st.integers(0, TTL_MS)), max_size=20))
-@settings(max_examples=300)
+@settings(max_examples=scale_examples(300))
 def test_superseded_generation_is_expired_on_every_clock(moves: list[Any]) -> None:
     """Each writer and reader of the record has its own clock."""
     model, gone = Model(SKEW_MS), set[int]()
@@ -173,7 +174,7 @@ def test_superseded_generation_is_expired_on_every_clock(moves: list[Any]) -> No
 
 
 @given(clock, clock, st.integers(0, 2 * TTL_MS), st.integers(0, 2 * TTL_MS))
-@settings(max_examples=300)
+@settings(max_examples=scale_examples(300))
 def test_concurrent_change_does_not_revive_an_old_generation(
     first_ahead_ms: int, second_ahead_ms: int, wait_ms: int, then_ms: int
 ) -> None:
@@ -193,7 +194,7 @@ def test_concurrent_change_does_not_revive_an_old_generation(
 
 
 @given(steps)
-@settings(max_examples=300)
+@settings(max_examples=scale_examples(300))
 def test_merge_is_a_join(moves: list[Any]) -> None:
     a, b, c = run_steps(moves).records
     assert join(a, a) == a

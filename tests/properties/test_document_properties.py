@@ -7,6 +7,7 @@ maximum.
 from functools import partial
 from typing import Any, NamedTuple
 
+from example_counts import scale_examples
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -182,7 +183,7 @@ def run_steps(moves: list[Any]) -> Model:
 
 
 @given(steps)
-@settings(max_examples=300)
+@settings(max_examples=scale_examples(300))
 def test_each_replica_matches_the_model(moves: list[Any]) -> None:
     model = run_steps(moves)
     for at in range(REPLICAS):
@@ -190,7 +191,7 @@ def test_each_replica_matches_the_model(moves: list[Any]) -> None:
 
 
 @given(turns)
-@settings(max_examples=500)
+@settings(max_examples=scale_examples(500))
 def test_crashes_neither_double_nor_lose_increments(
     turns: list[tuple[int, bool, bool, bool]],
 ) -> None:
@@ -208,7 +209,7 @@ def test_crashes_neither_double_nor_lose_increments(
 
 
 @given(steps)
-@settings(max_examples=300)
+@settings(max_examples=scale_examples(300))
 def test_joining_is_commutative_associative_idempotent_and_monotone(moves: list[Any]) -> None:
     a, b, c = run_steps(moves).records
 

@@ -3,6 +3,7 @@
 The oracle keeps every expiry that each replica has seen for each operation.
 """
 
+from example_counts import scale_examples
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -109,7 +110,7 @@ def run_steps(rule: str, moves: list[tuple]) -> Model:  # type: ignore[type-arg]
 
 
 @given(steps, rules)
-@settings(max_examples=300)
+@settings(max_examples=scale_examples(300))
 def test_latest_known_expiry_wins(moves: list, rule: str) -> None:  # type: ignore[type-arg]
     model = run_steps(rule, moves)
     for record, expiries_seen in zip(model.records, model.expiries_seen, strict=True):
@@ -119,7 +120,7 @@ def test_latest_known_expiry_wins(moves: list, rule: str) -> None:  # type: igno
 
 
 @given(steps, rules)
-@settings(max_examples=300)
+@settings(max_examples=scale_examples(300))
 def test_merge_with_expiries_is_a_join(moves: list, rule: str) -> None:  # type: ignore[type-arg]
     model = run_steps(rule, moves)
     (a, b, c), join = model.records, model.join

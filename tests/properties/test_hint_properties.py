@@ -1,5 +1,6 @@
 """Hints lose no write, in any order of stores, sends and acknowledgements."""
 
+from example_counts import scale_examples
 from hint_holder import N1, N2, HintHolder, key_of, record_of
 from hypothesis import given, settings
 from hypothesis import strategies as st
@@ -26,7 +27,7 @@ def joined(one: Record, data: bytes) -> Record:
     return merge(one, decode_record(data), "siblings", WINDOW)
 
 
-@settings(max_examples=300, deadline=None)
+@settings(max_examples=scale_examples(300), deadline=None)
 @given(steps)
 def test_delivered_and_stored_hints_cover_all_writes(
     steps: list[tuple[str, HintId, bytes]],

@@ -1,12 +1,13 @@
 """Space-Saving against a plain count of everything."""
 
+from example_counts import scale_examples
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from dynamo.coordination.hot_keys import HeavyHitters
 from dynamo.model.types import ItemKey
 
-LAWS = settings(max_examples=300, deadline=None, derandomize=True)
+LAWS = settings(max_examples=scale_examples(300), deadline=None, derandomize=True)
 KEYS = st.integers(0, 30).map(lambda number: ItemKey(b"%d" % number))
 STREAMS = st.lists(st.tuples(KEYS, st.integers(1, 8)), min_size=1, max_size=300)
 

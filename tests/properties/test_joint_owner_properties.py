@@ -2,6 +2,7 @@
 
 from itertools import combinations
 
+from example_counts import scale_examples
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -10,7 +11,7 @@ from dynamo.ring.joint import Rings, joint_owners
 from dynamo.ring.placement import plan
 from dynamo.ring.ring import Member, Ring
 
-LAWS = settings(max_examples=200, deadline=None, derandomize=True)
+LAWS = settings(max_examples=scale_examples(200), deadline=None, derandomize=True)
 NAMES = tuple(NodeId(f"n{number}") for number in range(1, 8))
 
 sides = st.integers(1, 4).flatmap(

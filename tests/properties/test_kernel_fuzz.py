@@ -10,6 +10,7 @@ from typing import Any
 import mmh3
 import msgpack
 import pytest
+from example_counts import scale_examples
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from single_node import CART, SESSION, WALL_MS, SingleNode, sent
@@ -187,7 +188,7 @@ def assert_drains(world: SingleNode) -> None:
     assert world.kernel.in_flight() == 0
 
 
-@settings(max_examples=200, deadline=None)
+@settings(max_examples=scale_examples(200), deadline=None)
 @given(st.booleans(), st.lists(frames, min_size=1, max_size=3))
 def test_clients_cannot_crash_the_kernel_or_answer_for_replicas(
     rebuilding: bool, sends: list[list[tuple[Any, ...]]]
@@ -200,7 +201,7 @@ def test_clients_cannot_crash_the_kernel_or_answer_for_replicas(
     assert_drains(world)
 
 
-@settings(max_examples=200, deadline=None)
+@settings(max_examples=scale_examples(200), deadline=None)
 @given(st.booleans(), st.lists(frames, min_size=1, max_size=3))
 def test_peers_cannot_crash_the_kernel_or_acknowledge_unsent_writes(
     rebuilding: bool, sends: list[list[tuple[Any, ...]]]
@@ -221,7 +222,7 @@ def test_peers_cannot_crash_the_kernel_or_acknowledge_unsent_writes(
     assert_drains(world)
 
 
-@settings(max_examples=150, deadline=None)
+@settings(max_examples=scale_examples(150), deadline=None)
 @given(st.lists(frames, min_size=1, max_size=3))
 def test_valid_requests_are_served_after_arbitrary_input(
     sends: list[list[tuple[Any, ...]]],

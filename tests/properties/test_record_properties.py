@@ -3,6 +3,7 @@
 The naive oracle keeps every write ever made with the set of writes its author had seen.
 """
 
+from example_counts import scale_examples
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -159,7 +160,7 @@ def run_steps(rule: str, moves: list[tuple]) -> Model:  # type: ignore[type-arg]
 
 
 @given(steps)
-@settings(max_examples=300)
+@settings(max_examples=scale_examples(300))
 def test_siblings_are_exactly_the_maximal_concurrent_writes(moves: list) -> None:  # type: ignore[type-arg]
     model = run_steps("siblings", moves)
     for at in range(REPLICAS):
@@ -167,7 +168,7 @@ def test_siblings_are_exactly_the_maximal_concurrent_writes(moves: list) -> None
 
 
 @given(steps_with_fences, st.sampled_from(["siblings", "lww"]))
-@settings(max_examples=500)
+@settings(max_examples=scale_examples(500))
 def test_merge_is_a_join(moves: list, rule: str) -> None:  # type: ignore[type-arg]
     a, b, c = run_steps(rule, moves).records
 
@@ -182,7 +183,7 @@ def test_merge_is_a_join(moves: list, rule: str) -> None:  # type: ignore[type-a
 
 
 @given(steps_with_retries)
-@settings(max_examples=300)
+@settings(max_examples=scale_examples(300))
 def test_the_last_write_wins_whatever_clocks_and_retries_do(moves: list) -> None:  # type: ignore[type-arg]
     model = run_steps("lww", moves)
     for at in range(REPLICAS):

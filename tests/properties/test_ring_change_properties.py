@@ -2,6 +2,7 @@
 
 from itertools import combinations
 
+from example_counts import scale_examples
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -11,7 +12,7 @@ from dynamo.model.types import NodeId, PartitionId
 from dynamo.ring.placement import plan
 from dynamo.ring.ring import Member
 
-SETTINGS = settings(max_examples=200, deadline=None, derandomize=True)
+SETTINGS = settings(max_examples=scale_examples(200), deadline=None, derandomize=True)
 NAMES = tuple(NodeId(f"n{number}") for number in range(1, 8))
 
 

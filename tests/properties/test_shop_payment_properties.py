@@ -11,6 +11,7 @@ from random import Random
 from typing import Any
 
 import pytest
+from example_counts import scale_examples
 from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, rule
@@ -272,5 +273,5 @@ class PaymentMachine(RuleBasedStateMachine):
         assert (await payments.streams.load(ID, 1000)).state not in AWAITING_CALLER
 
 
-PaymentMachine.TestCase.settings = settings(max_examples=70, stateful_step_count=25)
+PaymentMachine.TestCase.settings = settings(max_examples=scale_examples(70), stateful_step_count=25)
 TestPaymentMachine = PaymentMachine.TestCase

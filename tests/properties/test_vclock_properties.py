@@ -9,6 +9,7 @@ when crashes leave gaps in them.
 """
 
 import pytest
+from example_counts import scale_examples
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -76,7 +77,7 @@ def dominates(one: History, other: History) -> bool:
 
 
 @given(steps)
-@settings(max_examples=200)
+@settings(max_examples=scale_examples(200))
 def test_descent_is_the_superset_of_events(moves: list[tuple[str, int, int]]) -> None:
     clocks = Model(moves).clocks
     for history, events in clocks:
@@ -86,7 +87,7 @@ def test_descent_is_the_superset_of_events(moves: list[tuple[str, int, int]]) ->
 
 
 @given(steps)
-@settings(max_examples=200)
+@settings(max_examples=scale_examples(200))
 def test_a_clock_is_its_events(moves: list[tuple[str, int, int]]) -> None:
     model = Model(moves)
     for history, events in model.clocks:
@@ -96,7 +97,7 @@ def test_a_clock_is_its_events(moves: list[tuple[str, int, int]]) -> None:
 
 
 @given(steps, st.lists(st.integers(0, 99), min_size=1, max_size=5))
-@settings(max_examples=200)
+@settings(max_examples=scale_examples(200))
 def test_merge_is_the_least_upper_bound(
     moves: list[tuple[str, int, int]], chosen: list[int]
 ) -> None:
@@ -113,7 +114,7 @@ def test_merge_is_the_least_upper_bound(
 
 
 @given(steps)
-@settings(max_examples=100)
+@settings(max_examples=scale_examples(100))
 def test_order_is_a_partial_order(moves: list[tuple[str, int, int]]) -> None:
     histories = [history for history, _ in Model(moves).clocks][:8]
     for a in histories:
@@ -129,7 +130,7 @@ def test_order_is_a_partial_order(moves: list[tuple[str, int, int]]) -> None:
 
 
 @given(steps, st.integers(0, 99), st.integers(0, 4))
-@settings(max_examples=100)
+@settings(max_examples=scale_examples(100))
 def test_an_increment_dominates_and_concurrent_increments_do_not(
     moves: list[tuple[str, int, int]], clock: int, actor: int
 ) -> None:

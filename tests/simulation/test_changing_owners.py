@@ -13,7 +13,9 @@ CONFIG = ScenarioConfig(nodes=5, keys=40, tracks=5, kinds=KINDS, timing=SLOW_ANT
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", [161, 162, 163, 164])
+@pytest.mark.parametrize(
+    "seed", [161, 162, *(pytest.param(seed, marks=pytest.mark.long) for seed in (163, 164))]
+)
 def test_acknowledged_writes_survive_ownership_changes(seed: int) -> None:
     result = Scenario(seed, CONFIG).run()
     assert not result.violation

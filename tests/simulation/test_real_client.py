@@ -27,7 +27,7 @@ LEASES = replace(LEDGER, name="leases", id=TableId(6))
 CONFIG = ScenarioConfig(
     nodes=4, spares=1, tables=(*TABLES, LEDGER, LEASES), kinds=AS_OVER_TCP, tracks=2
 )
-SEEDS = [*range(4), *(pytest.param(seed, marks=pytest.mark.long) for seed in range(4, 30))]
+SEEDS = [*range(2), *(pytest.param(seed, marks=pytest.mark.long) for seed in range(2, 30))]
 KEYS = [b"k%d" % number for number in range(6)]
 
 

@@ -1,4 +1,4 @@
-"""The guarantees hold in 150 simulated clusters; `make test` runs the first 20."""
+"""The guarantees hold in 150 simulated clusters; `make test` runs the first 10."""
 
 from collections import Counter
 from collections.abc import Callable
@@ -12,7 +12,7 @@ from dynamo.testing.runner.runs import RunSummary, run_seeds
 from dynamo.testing.runner.scenario import Scenario, ScenarioConfig
 from dynamo.testing.runner.swarm import draw_config
 
-SEEDS, QUICK_SEEDS, CHUNK = 150, 20, 10
+SEEDS, QUICK_SEEDS, CHUNK = 150, 10, 10
 CHUNKS = [
     pytest.param(first, marks=[pytest.mark.long] if first >= QUICK_SEEDS else [])
     for first in range(0, SEEDS, CHUNK)

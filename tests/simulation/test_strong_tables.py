@@ -1,4 +1,4 @@
-"""Linearizability (P7) and complete streams in 150 simulated clusters; `make test` runs 20."""
+"""Linearizability (P7) and complete streams in 150 simulated clusters; `make test` runs 10."""
 
 import pytest
 from mutations.strong import CORRUPTION, NEW_ITEMS
@@ -6,7 +6,7 @@ from mutations.strong import CORRUPTION, NEW_ITEMS
 from dynamo.testing.runner.strong_scenario import StrongScenario, draw_collection_config
 from dynamo.testing.workloads.strong.items import CALLS_MAX, UNKNOWN_MAX
 
-SEEDS, QUICK_SEEDS, DAMAGED_SEEDS, CHUNK = 150, 20, 5, 10
+SEEDS, QUICK_SEEDS, DAMAGED_SEEDS, CHUNK = 150, 10, 5, 10
 CHUNKS = [
     pytest.param(first, marks=[pytest.mark.long] if first >= QUICK_SEEDS else [])
     for first in range(0, SEEDS, CHUNK)

@@ -19,7 +19,7 @@ SEARCH_SEEDS = 30
 QUICK_MUTATIONS = ("late inserts are not logged",)
 
 
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", [0, *(pytest.param(n, marks=pytest.mark.long) for n in (1, 2))])
 def test_guarantees_hold(seed: int) -> None:
     result = run_seed(seed)
     assert not result.violations

@@ -6,6 +6,7 @@ from decimal import Decimal
 from typing import Any
 
 import pytest
+from example_counts import scale_examples
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from shop_catalog import money
@@ -184,7 +185,7 @@ async def test_tax_by_destination(pricing: Pricing) -> None:
     assert list((await pricing.stub.GetTaxTable(pricing_pb2.GetTaxTableRequest())).rates) == rates
 
 
-@settings(max_examples=60)
+@settings(max_examples=scale_examples(60))
 @given(
     st.sampled_from(["USD", "JPY", "KWD"]),
     st.lists(st.tuples(st.decimals(0, 500, places=3), st.integers(1, 7)), min_size=1, max_size=6),

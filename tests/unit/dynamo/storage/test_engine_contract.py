@@ -4,6 +4,7 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
+from example_counts import scale_examples
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
@@ -284,7 +285,7 @@ STEPS = st.one_of(
 def test_every_engine_is_a_sorted_dict(
     make: Callable[[Path], Engine], tmp_path_factory: pytest.TempPathFactory
 ) -> None:
-    @settings(max_examples=150, deadline=None, derandomize=True,
+    @settings(max_examples=scale_examples(150), deadline=None, derandomize=True,
               suppress_health_check=list(HealthCheck))  # fmt: skip
     @given(st.lists(STEPS, max_size=30))
     def check(steps: list[tuple[object, ...]]) -> None:

@@ -1,6 +1,7 @@
 """The bucketed index is a sorted set."""
 
 import pytest
+from example_counts import scale_examples
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -10,7 +11,7 @@ KEYS = st.binary(max_size=4)
 
 
 @pytest.mark.slow
-@settings(max_examples=200, deadline=None, derandomize=True)
+@settings(max_examples=scale_examples(200), deadline=None, derandomize=True)
 @given(st.lists(st.tuples(st.booleans(), KEYS)), KEYS, KEYS)
 def test_it_is_a_sorted_set(changes: list[tuple[bool, bytes]], after: bytes, until: bytes) -> None:
     index, expected = KeyIndex(), set[bytes]()

@@ -4,6 +4,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+from example_counts import scale_examples
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
@@ -11,7 +12,7 @@ from dynamo.storage.table.lmdb_table import LmdbTable
 from dynamo.storage.table.long_keys import DIRECT_BYTES_MAX
 
 LAWS = settings(
-    max_examples=80,
+    max_examples=scale_examples(80),
     deadline=None,
     derandomize=True,
     suppress_health_check=[HealthCheck.function_scoped_fixture],

@@ -4,6 +4,7 @@ from contextlib import suppress
 from zlib import crc32
 
 import pytest
+from example_counts import scale_examples
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -23,7 +24,7 @@ from dynamo.storage.wal.segment import (
     read_valid_groups,
 )
 
-LAWS = settings(max_examples=200, deadline=None, derandomize=True)
+LAWS = settings(max_examples=scale_examples(200), deadline=None, derandomize=True)
 pytestmark = pytest.mark.slow
 
 KEYS = st.one_of(st.binary(max_size=20), st.text(max_size=5))

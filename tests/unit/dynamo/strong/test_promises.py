@@ -4,6 +4,7 @@ from dataclasses import replace
 from types import SimpleNamespace
 
 import pytest
+from example_counts import scale_examples
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -149,7 +150,7 @@ EVENTS = st.sampled_from([Owner.sync, Owner.sync, Owner.restart, Owner.rebuild_k
 
 @pytest.mark.usefixtures("small_limits")
 def test_no_request_below_a_granted_ballot_is_granted():
-    @settings(max_examples=150)
+    @settings(max_examples=scale_examples(150))
     @given(st.lists(st.one_of(REQUESTS, REQUESTS, EVENTS), min_size=10, max_size=40))
     def run(steps):
         owner, too_low = with_durable_fence(), []

@@ -1,0 +1,8 @@
+"""How many examples Hypothesis draws: a quarter in `make test`, all in `make test-all`."""
+
+import os
+
+
+def scale_examples(full: int) -> int:
+    """Return the `max_examples` of a test that draws `full` examples with ALL_EXAMPLES=1."""
+    return full if os.environ.get("ALL_EXAMPLES") == "1" else full // 4
