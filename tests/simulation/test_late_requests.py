@@ -9,7 +9,8 @@ from dynamo.config import Limits
 from dynamo.kernel import node_core
 from dynamo.testing.runner.scenario import Scenario, ScenarioConfig
 
-SEED = 19
+SEEDS = range(21, 80)
+"""Searched in order, because any change to the protocol changes what a seed does."""
 CONFIG = ScenarioConfig(
     nodes=3,
     keys=4,
@@ -21,20 +22,21 @@ CONFIG = ScenarioConfig(
 """Keys that are written often, few remembered operations, and pauses longer than an attempt."""
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize(
-    ("ages_are_used", "retries_are_marked", "comes_back"),
-    [(True, False, False), (False, True, False), (False, False, True)],
-)
-def test_deadline_check_or_retry_mark_prevents_resurrection(
-    ages_are_used: bool,
-    retries_are_marked: bool,
-    comes_back: bool,
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    if not ages_are_used:
-        monkeypatch.setattr(node_core, "AGE_CHECK_MIN_MS", math.inf)
+def resurrects(seed: int, *, ages_are_used: bool, retries_are_marked: bool) -> bool:
     unmarked = MUTATIONS["retry taken for a first attempt"]
-    with apply_mutation(unmarked if not retries_are_marked else unmarked._replace(patches=())):
-        violation = Scenario(SEED, CONFIG).run().violation
-    assert ("is back" in violation) is comes_back
+    with (
+        pytest.MonkeyPatch.context() as monkeypatch,
+        apply_mutation(unmarked if not retries_are_marked else unmarked._replace(patches=())),
+    ):
+        if not ages_are_used:
+            monkeypatch.setattr(node_core, "AGE_CHECK_MIN_MS", math.inf)
+        return "is back" in Scenario(seed, CONFIG).run().violation
+
+
+@pytest.mark.slow
+def test_deadline_check_or_retry_mark_prevents_resurrection() -> None:
+    unprotected = (s for s in SEEDS if resurrects(s, ages_are_used=False, retries_are_marked=False))
+    seed = next(unprotected, None)
+    assert seed is not None, "without either protection, a replaced value comes back"
+    assert not resurrects(seed, ages_are_used=True, retries_are_marked=False)
+    assert not resurrects(seed, ages_are_used=False, retries_are_marked=True)

@@ -47,7 +47,12 @@ def test_every_kind_of_fault_is_drawn_often() -> None:
 @pytest.mark.slow
 def test_policy_clients_reach_every_retry_step() -> None:
     config = ScenarioConfig(operations=600, policy_clients=12, kinds=("partition", "pause", "loss"))
-    result = Scenario(0, config).run()
-    assert not result.violation
-    assert {f"retry step {step.name.lower()}" for step in RetryStep} <= set(result.outcomes)
+    unreached = {f"retry step {step.name.lower()}" for step in RetryStep}
+    for seed in range(10):
+        result = Scenario(seed, config).run()
+        assert not result.violation
+        unreached -= set(result.outcomes)
+        if not unreached:
+            break
+    assert not unreached
     assert any(draw_config(seed).policy_clients for seed in range(QUICK_SEEDS))
