@@ -4,8 +4,6 @@ including imports and interpreter shutdown.
 A command that must clean up first, such as a node, installs its own handler.
 """
 
-import atexit
-import gc
 import os
 import signal
 import sys
@@ -13,17 +11,10 @@ from functools import partial
 from importlib import import_module
 from typing import NoReturn
 
+from dynamo.process.gc_tuning import reduce_gc_work
+
 INTERRUPTED = 130
 """The shell's exit status for SIGINT."""
-
-GC_THRESHOLD = 50_000
-"""Allocations between collections. At Python's default, collecting takes a quarter of a start."""
-
-
-def reduce_gc_work() -> None:
-    """Avoid scanning the imported modules again and again during start-up and at exit."""
-    gc.set_threshold(GC_THRESHOLD)
-    atexit.register(gc.freeze)
 
 
 def run_command(module: str, *, default_gc: bool = False) -> NoReturn:
