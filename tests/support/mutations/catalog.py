@@ -495,7 +495,6 @@ MUTATIONS = {
             cold_disks=True,
             replays=True,
         ),
-        seed=3,
     ),
     **ttl.MUTATIONS,
     **repairs.MUTATIONS,

@@ -140,7 +140,10 @@ MUTATIONS: dict[str, Mutation] = {
     ),
     "corrupt register treated as absent": Mutation(
         "An owner votes although it has lost its earlier votes.",
-        ((AcceptorStore, "_read", _damaged_is_none),),
+        (
+            (AcceptorStore, "_read", _damaged_is_none),
+            (AcceptorStore, "_promise_in_memory", lambda *_: False),  # it would reread the register
+        ),
         _SMALL._replace(
             keys=8,
             tracks=6,

@@ -26,5 +26,6 @@ MUTATIONS = {
         ScenarioConfig(
             nodes=5, keys=12, tracks=4, kinds=("pause", "loss", "partition", "crash"), watchers=2
         ),
+        seed=1,
     ),
 }
