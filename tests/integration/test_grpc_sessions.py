@@ -30,6 +30,7 @@ class LaggingNode(InMemoryApi):
         super().__init__(builtin(1))
         self._empty = InMemoryApi(builtin(1))
         self.stale, self.asked = 0, list[int]()
+        self.reachable = 2
         self.kv: Any = None
         self.reading = self.most_reading = 0
 
@@ -40,7 +41,7 @@ class LaggingNode(InMemoryApi):
             self.most_reading = max(self.most_reading, self.reading)
             await asyncio.sleep(0)
             self.reading -= 1
-            if message.r == 3:
+            if message.r > self.reachable:
                 return failed(0, Failure(Code.QUORUM_NOT_REACHED))
             message = message._replace(r=1)
             if self.stale:
@@ -74,7 +75,7 @@ async def test_r_escalates_until_the_write_is_visible(
 async def test_read_fails_rather_than_regress(node: LaggingNode) -> None:
     assert not (await node.kv.Put(kv_pb2.PutRequest(**ITEM))).session
     got = await node.kv.Get(kv_pb2.GetRequest(**ITEM, session=b""))
-    node.stale = 1000
+    node.stale, node.reachable = 1000, 3  # whichever read is the last, it is stale
     assert not (await node.kv.Get(kv_pb2.GetRequest(**ITEM))).found
     with pytest.raises(grpc.aio.AioRpcError, match=r"caught up|DEADLINE_EXCEEDED"):
         await node.kv.Get(kv_pb2.GetRequest(**ITEM, session=got.session), timeout=0.1)
