@@ -32,7 +32,7 @@ MUTATIONS = {
         "A batch read returns the coordinator's stale record.",
         ((GroupedGets, "_find_unconfirmed", lambda self, group, message: []),),
         ScenarioConfig(mix=Mix(batch=80)),
-        seed=2,
+        seed=3,
     ),
     "a batch is answered in the order of arrival": Mutation(
         "A slow item's writer takes another item's acknowledgement for its own.",

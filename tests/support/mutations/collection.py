@@ -79,13 +79,13 @@ MUTATIONS: dict[str, Mutation] = {
         _RESTING._replace(
             tables=(replace(TABLES[0], n=1, r=1, w=1),), spares=2, kinds=("join", "leave")
         ),
-        seed=3,
+        seed=16,
     ),
     "rebuild keeps collected registers": Mutation(
         "A rolled-back disk brings a deleted value back.",
         ((RegisterCopies, "complete", lambda *_: None),),
         _RESTING._replace(kinds=("old image", "crash"), gap_ms=300.0, rest_ms=1500.0),
-        seed=5,
+        seed=3,
     ),
     "stream starts afresh after a collection": Mutation(
         "A slow consumer misses the versions before it.",

@@ -117,6 +117,7 @@ MUTATIONS: dict[str, Mutation] = {
     "read trusts one acceptor": Mutation(
         "A read returns a stale value.",
         ((ReadRound, "record_response", _trust_first_response),),
+        seed=3,
     ),
     "vote sent before fsync": Mutation(
         "Power fails, and an owner forgets what it voted for.",

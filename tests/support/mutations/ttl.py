@@ -75,6 +75,7 @@ MUTATIONS = {
         "A repair from an owner that missed a touch undoes it.",
         ((records, "expires_no_earlier", lambda *_: True),),
         _VALUES,
+        seed=1,
     ),
     "Merkle trees ignore expiries": Mutation(
         "An owner that missed a touch appears in sync, and deletes the value.",
