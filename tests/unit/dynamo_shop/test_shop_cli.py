@@ -1,5 +1,6 @@
 """`dynamo-shop` usage errors, startup checks and table creation."""
 
+import json
 import socket
 import tomllib
 from collections.abc import Callable, Iterator
@@ -17,7 +18,7 @@ from shop_store import MemoryStore
 from dynamo_client import InvalidRequest
 from dynamo_shop import cli
 from dynamo_shop.cli import main, payment
-from dynamo_shop.cli.options import derive_peer_addresses
+from dynamo_shop.cli.options import derive_peer_addresses, log_as_json
 from dynamo_shop.domain.errors import CannotServe
 from dynamo_shop.local.plan import ShopLayout
 from dynamo_shop.payment.replay import ReplayReport
@@ -215,3 +216,19 @@ def test_verify_fails_without_the_order_service(
 def test_version_is_printed(command: Callable[..., CommandResult]) -> None:
     status, out, _ = command("--version")
     assert (status, out.split()[0]) == (0, "dynamo-shop")
+
+
+def test_logged_exception_has_its_traceback_without_local_values(capsys):
+    def fail(number):
+        raise KeyError("missing")
+
+    log_as_json()
+    try:
+        fail("4242" * 4)
+    except KeyError:
+        structlog.get_logger().exception("failed")
+    finally:
+        structlog.reset_defaults()
+    traceback = json.loads(capsys.readouterr().err)["exception"]
+    assert "in fail" in traceback
+    assert "4242" * 4 not in traceback
