@@ -41,10 +41,8 @@ RENEW_S = 3.5
 """How often a busy handler's lease is renewed. Must be well below the lease."""
 RETRY_S = 1.0
 KEY_CONCURRENCY = 32
-"""Keys handled at once. Raising it lets a backlog use more of a process's call slots."""
-SPREAD_S, STAGGER_S_MAX = 0.45, 0.05
-"""A batch's keys start evenly over this time, at most this far apart. Starting them together
-delays the customers' requests behind a burst of background work."""
+"""Keys handled at once, which share the store's packets and disk syncs. Raising it lets a backlog
+use more of a process's call slots."""
 
 Handler = Callable[[Event], Awaitable[object]]
 BatchHandler = Callable[[list[Event]], Awaitable[object]]
@@ -161,20 +159,14 @@ class _Consumer:
             # A batch handler may track offsets, so it gets all events in order.
             by_key.setdefault(None if self._many else event.key or event.offset, []).append(event)
 
-        clock = asyncio.get_running_loop().time
-        started_s, stagger_s = clock(), min(SPREAD_S / len(by_key), STAGGER_S_MAX)
-
-        async def handle_in_order(numbered: tuple[int, list[Event]]) -> None:
-            number, run = numbered
-            if (wait_s := started_s + number * stagger_s - clock()) > 0:
-                await asyncio.sleep(wait_s)
+        async def handle_in_order(run: list[Event]) -> None:
             blocked: set[str] = set()
             for event in run:
                 if event.key in blocked or await self._handle_event(event):
                     failed.append(event)
                     blocked |= {event.key} - {""}
 
-        await for_each(list(enumerate(by_key.values())), handle_in_order, KEY_CONCURRENCY)
+        await for_each(list(by_key.values()), handle_in_order, KEY_CONCURRENCY)
         return failed
 
     async def _retry(self, message: events_pb2.QueueMessage) -> None:
