@@ -32,7 +32,6 @@ from dynamo_shop.user.logic import Account, require_live
 from dynamo_shop.user.passwords import ATTEMPTS
 
 PUBLIC_URL = "http://127.0.0.1:7910"
-TIMER_KIND = "account-mail"
 MAILS_PER_HOUR_MAX = 5
 """For each address, and for each account's changes of address."""
 POLL_S, SEND_TIMEOUT_MS = 30.0, 20_000
@@ -48,7 +47,7 @@ class AccountMails:
         self._peers, self._wall_ms = host.peers, host.wall_ms
         self._mails = host.peers.stub("email", email_pb2_grpc.EmailServiceStub)
         self._counts = host.tables.strong(ATTEMPTS.name)
-        self._timers = DurableTimers(host.tables.table(TIMERS.name), TIMER_KIND, host.wall_ms)
+        self._timers = DurableTimers(host.tables.table(TIMERS.name), "account-mail", host.wall_ms)
         self._queued = asyncio.Event()
 
     async def queue(self, purpose: Purpose, email_hash: bytes, deadline: Deadline) -> None:

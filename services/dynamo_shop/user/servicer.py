@@ -28,7 +28,7 @@ from dynamo_shop.user.accounts import ACCOUNTS, CLAIMS, Accounts
 from dynamo_shop.user.links import Purpose
 from dynamo_shop.user.logic import Account, require_live
 from dynamo_shop.user.logins import FAMILIES, Logins
-from dynamo_shop.user.mails import PUBLIC_URL, TIMER_KIND, AccountMails
+from dynamo_shop.user.mails import PUBLIC_URL, AccountMails
 from dynamo_shop.user.passwords import ATTEMPTS, Passwords
 from dynamo_shop.user.privacy import HOLDERS, PrivacyRequests
 
@@ -296,7 +296,7 @@ SERVICE = Service(
     grpc_names=("shop.v1.UserService",),
     make=UserService,
     register=user_pb2_grpc.add_UserServiceServicer_to_server,
-    tables=(ACCOUNTS, CLAIMS, FAMILIES, ATTEMPTS, declare_timers("erasure", TIMER_KIND)),
+    tables=(ACCOUNTS, CLAIMS, FAMILIES, ATTEMPTS, declare_timers("erasure", "account-mail")),
     needs=("currency", "session", "vault"),
     uses=("email", *HOLDERS),
     work=UserService.work,

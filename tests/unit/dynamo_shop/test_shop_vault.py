@@ -1,9 +1,11 @@
 """Card validation, encryption and redaction."""
 
 import re
+import sys
 import traceback
 from collections.abc import AsyncIterator
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import grpc
@@ -12,6 +14,7 @@ import pytest
 import pytest_asyncio
 from shop_server import FakeTables, Shop, running_shop
 
+from dynamo.rpc import call
 from dynamo_client import MSGPACK
 from dynamo_protos.shop import vault_pb2, vault_pb2_grpc
 from dynamo_shop.domain.errors import CannotServe, InvalidArgument, UnreadableValue
@@ -162,9 +165,7 @@ def format_with_locals(error: BaseException) -> str:
     return re.sub("0x[0-9a-f]+", "", "".join(shown))
 
 
-async def test_no_traceback_has_a_variable_with_the_number(
-    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
-) -> None:
+async def test_no_traceback_has_a_variable_with_the_number(monkeypatch: pytest.MonkeyPatch) -> None:
     reports: list[str] = []
     original = VaultService.Tokenize
 
@@ -179,6 +180,10 @@ async def test_no_traceback_has_a_variable_with_the_number(
         def strong(self, name: str) -> Any:
             return None  # a defect: the first use of the table fails
 
+    def log_exception(*_: Any, **__: Any) -> None:
+        reports.append(format_with_locals(sys.exception()))
+
+    monkeypatch.setattr(call, "log", SimpleNamespace(exception=log_exception))
     monkeypatch.setattr(VaultService, "Tokenize", reported)
     vaults = [vault_service(bytes(KEY_BYTES))]
     async with running_shop(names=(), tables=Broken(), more=vaults) as shop:
@@ -187,13 +192,10 @@ async def test_no_traceback_has_a_variable_with_the_number(
         for request in (GOOD, wrong):
             with pytest.raises(grpc.aio.AioRpcError):
                 await vault.Tokenize(request)
-    reports += [
-        format_with_locals(record.exc_info[1]) for record in caplog.records if record.exc_info
-    ]  # type: ignore[arg-type]
-    _, refusal, full_trace = reports
+    _, full_trace, refusal = reports
     assert "a digit is wrong" in refusal
     assert "card = Card(number=(hidden), expiration_year=2099" in full_trace
-    assert "in parse_and_call" in full_trace, "the trace starts at the interceptor"
+    assert "in _invoke" in full_trace, "the trace starts at the transport"
     for report in reports:
         assert "4242424" not in report.replace("-", "").replace(" ", "")
         assert "987" not in refusal
