@@ -1,7 +1,9 @@
-"""Reads the CPU time of other processes."""
+"""Reads the CPU time of other processes and of the machine."""
 
+import os
 import time
 from collections.abc import Sequence
+from pathlib import Path
 
 from dynamo_bench.harness.cluster import CannotMeasure
 
@@ -13,3 +15,14 @@ def read_cpu_s(pids: Sequence[int]) -> float:
         return sum(time.clock_gettime(~pid << 3 | 2) for pid in pids)
     except OSError:
         raise CannotMeasure(f"one of the server processes {list(pids)} has exited") from None
+
+
+def read_busy_s() -> float:
+    """Return the CPU time that all of this machine's cores have worked since it started.
+
+    It is 0 on systems without /proc.
+    """
+    if not (stat := Path("/proc/stat")).exists():
+        return 0.0
+    user, nice, system, _, _, irq, softirq = map(int, stat.read_text().split()[1:8])
+    return (user + nice + system + irq + softirq) / os.sysconf("SC_CLK_TCK")

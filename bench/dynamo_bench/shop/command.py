@@ -140,12 +140,12 @@ def shoppers(
 
 def _show_rates(out: Console, results: list[latency.RateResult]) -> float:
     """Print a row per rate; return the highest that met the targets, or 0."""
-    table = Table(
-        *terminal.numeric_columns("actions/s", "checkout p99 ms", "add p99 ms", "failed"), "holds"
-    )
+    names = "actions/s", "checkout p99 ms", "add p99 ms", "failed", "busy cores", "CPU ms/action"
+    table = Table(*terminal.numeric_columns(*names), "holds")
     for result in sorted(results):
         p99s = [str(result.stats[action].p99_ms) for action in ("checkout", "add")]
-        table.add_row(f"{result.rate:.0f}", *p99s, str(result.failed), MARKS[result.holds])
+        cpu = f"{result.busy_cores:.2f}", f"{1000 * result.busy_cores / result.rate:.1f}"
+        table.add_row(f"{result.rate:.0f}", *p99s, str(result.failed), *cpu, MARKS[result.holds])
     out.print(table)
     if best := max((result.rate for result in results if result.holds), default=0):
         out.print(f"targets met up to {best:.0f} actions per second, {best / 10:.0f} checkouts")
@@ -184,7 +184,12 @@ def boutique(
 
 def _result_json(result: latency.RateResult) -> dict[str, object]:
     stats = {action: each.as_json() for action, each in result.stats.items()}
-    return {"rate": result.rate, "holds": result.holds, "figures": stats}
+    return {
+        "rate": result.rate,
+        "holds": result.holds,
+        "figures": stats,
+        "busy_cores": result.busy_cores,
+    }
 
 
 def _as_json(plan: ShopChaosPlan, outcome: ShopChaosResult) -> dict[str, object]:

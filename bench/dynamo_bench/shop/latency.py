@@ -12,6 +12,7 @@ from random import Random
 from typing import NamedTuple
 
 from dynamo_bench.chaos.load.arrivals import arrivals, open_loop
+from dynamo_bench.harness.cpu import read_busy_s
 from dynamo_bench.harness.measure import LatencyStats
 from dynamo_bench.shop.calls import Retrier, channel
 from dynamo_bench.shop.process import NODES, ShopProcess
@@ -41,6 +42,8 @@ class LatencyPlan(NamedTuple):
 class RateResult(NamedTuple):
     rate: float
     stats: dict[str, LatencyStats]
+    busy_cores: float = 0.0
+    """The whole machine's average while the rate was measured."""
 
     def checks(self) -> list[Check]:
         return [
@@ -78,8 +81,9 @@ async def measure(
             log(f"{rate:.0f} actions per second for {plan.seconds:.0f} s")
             retrier = Retrier(Random(len(results)), pause_s=0.02)
             shoppers = Shoppers(stubs, cards, retrier, rate, len(results))
-            await _run(shop, shoppers, retrier, rate, plan.seconds, NODES[len(results) % 3])
-            results.append(RateResult(rate, shoppers.stats(plan.seconds)))
+            node = NODES[len(results) % 3]
+            busy_cores = await _run(shop, shoppers, retrier, rate, plan.seconds, node)
+            results.append(RateResult(rate, shoppers.stats(plan.seconds), busy_cores))
             await asyncio.sleep(REST_S)
             return results[-1].holds
 
@@ -99,7 +103,8 @@ async def search_max_rate(plan: LatencyPlan, try_rate: Callable[[float], Awaitab
 
 async def _run(
     shop: ShopProcess, shoppers: Shoppers, retrier: Retrier, rate: float, seconds: float, node: str
-) -> None:
+) -> float:
+    """Return the average number of busy cores."""
     await shoppers.load_products()
     begin_s = time.monotonic()
     shoppers.measured_from = begin_s + WARM_S
@@ -107,8 +112,13 @@ async def _run(
     async with asyncio.TaskGroup() as group:
         intended = arrivals(Random(rate), rate, WARM_S + seconds)
         group.create_task(open_loop(shoppers.act, intended, begin_s, time.monotonic))
-        await asyncio.sleep(WARM_S + seconds * KILL_AT)
+        await asyncio.sleep(WARM_S)
+        before_s = read_busy_s()
+        await asyncio.sleep(seconds * KILL_AT)
         shop.kill(node)
+        await asyncio.sleep(seconds * (1 - KILL_AT))
+        busy_s = read_busy_s() - before_s
+    return busy_s / seconds
 
 
 def _check(name: str, measured: LatencyStats, limit_ms: float) -> Check:
