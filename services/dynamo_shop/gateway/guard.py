@@ -8,10 +8,10 @@ import ipaddress
 import math
 import time
 from contextlib import suppress
+from dataclasses import dataclass
 
 import limits
-from limits.storage import MemoryStorage
-from limits.strategies import FixedWindowRateLimiter
+from cachetools import TTLCache
 from starlette.datastructures import MutableHeaders
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
@@ -21,6 +21,8 @@ from dynamo_shop.runtime.hosting.metrics import Metrics
 
 HEAD_BYTES_MAX = 16 << 10
 """The path, query and headers together."""
+ADDRESSES_MAX = 100_000
+"""Client addresses per rate limit. Lowering it lets a flood of addresses reset others' counts."""
 BODY_TIMEOUT_S = 30.0
 BODY_LIMIT, COOKIES = "shop.body_limit", "shop.cookies"
 """Keys in the ASGI scope: a route's own body limit, and Set-Cookie values for the response."""
@@ -37,6 +39,13 @@ _HEADERS = {
     "x-content-type-options": "nosniff",
     "x-frame-options": "DENY",
 }
+_RAW_HEADERS = [(name.encode(), value.encode()) for name, value in _HEADERS.items()]
+
+
+@dataclass(slots=True)
+class _Window:
+    end_s: float
+    requests: int = 0
 
 
 class RateLimit:
@@ -44,7 +53,9 @@ class RateLimit:
 
     def __init__(self, rate: str) -> None:
         """Raises ValueError."""
-        self._rate, self._limiter = limits.parse(rate), FixedWindowRateLimiter(MemoryStorage())
+        self._rate = limits.parse(rate)
+        # The library's own storage is unbounded, and starts a thread to scan it every 10 ms.
+        self._windows: TTLCache[str, _Window] = TTLCache(ADDRESSES_MAX, self._rate.get_expiry())
 
     def check(self, client_ip: str) -> None:
         """Count a request. Raises HttpError beyond the limit."""
@@ -52,8 +63,11 @@ class RateLimit:
             with suppress(ValueError):  # one IPv6 subscriber has a whole /64
                 address = ipaddress.IPv6Address(client_ip)
                 client_ip = str(address.ipv4_mapped or int(address) >> 64)
-        if not self._limiter.hit(self._rate, client_ip):
-            wait_s = self._limiter.get_window_stats(self._rate, client_ip).reset_time - time.time()
+        if (window := self._windows.get(client_ip)) is None:
+            window = self._windows[client_ip] = _Window(time.monotonic() + self._windows.ttl)
+        window.requests += 1
+        if window.requests > self._rate.amount:
+            wait_s = window.end_s - time.monotonic()
             message = f"this address has exceeded {self._rate}; retry later"
             raise HttpError(429, "RATE_LIMITED", message, retry_after_s=max(1, math.ceil(wait_s)))
 
@@ -69,7 +83,7 @@ class Guard:
 
         async def send_with_headers(message: Message) -> None:
             if message["type"] == "http.response.start":
-                _add_headers(scope, MutableHeaders(scope=message))
+                _add_headers(scope, message)
                 elapsed_s = time.monotonic() - started_s
                 self._metrics.observe(name_route(scope), str(message["status"]), elapsed_s)
             await send(message)
@@ -124,9 +138,11 @@ def _limit_body(scope: Scope, receive: Receive) -> Receive:
     return limited
 
 
-def _add_headers(scope: Scope, headers: MutableHeaders) -> None:
-    for name, value in _HEADERS.items():
-        headers.setdefault(name, value)
+def _add_headers(scope: Scope, message: Message) -> None:
+    own = list(message.get("headers", ()))
+    names = {name for name, _ in own}
+    message["headers"] = own + [each for each in _RAW_HEADERS if each[0] not in names]
+    headers = MutableHeaders(scope=message)
     for cookie in scope[COOKIES]:
         headers.append("set-cookie", cookie)
     if "set-cookie" in headers:

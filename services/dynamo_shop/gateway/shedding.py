@@ -5,7 +5,7 @@ expensive as a page. The bulkheads decide about every request that it lets throu
 """
 
 import re
-from collections.abc import Iterable
+from collections.abc import Sequence
 from typing import Protocol
 
 from starlette.requests import Request
@@ -37,15 +37,20 @@ class Endpoint(Protocol):
 
 
 class Shedder:
-    def __init__(self, app: ASGIApp, load: LoadMonitor, endpoints: Iterable[Endpoint]) -> None:
+    def __init__(self, app: ASGIApp, load: LoadMonitor, endpoints: Sequence[Endpoint]) -> None:
         """`endpoints` are in routing order."""
         self._app, self._load = app, load
-        self._endpoints = list(endpoints)
         lines = [
             re.sub(r"\\{\w+\\}", "[^/]+", re.escape(f"{each.method} {each.path}"))
-            for each in self._endpoints
+            for each in endpoints
         ]
-        self._lines = re.compile("|".join(f"({line})" for line in lines))
+        # The first matching route decides, and only browsing routes are groups.
+        self._browsing = re.compile(
+            "|".join(
+                line if each.traffic is Traffic.CHECKOUT else f"({line})"
+                for each, line in zip(endpoints, lines, strict=True)
+            )
+        )
         self._json = translate_error(Busy()).to_response()
         self._page = HTMLResponse(_PAGE, 503, {"retry-after": "1"})
 
@@ -60,7 +65,5 @@ class Shedder:
         return await send({"type": "http.response.body", "body": response.body})
 
     def _is_browsing(self, scope: Scope) -> bool:
-        found = self._lines.fullmatch(f"{scope.get('method')} {scope['path']}")
-        if found is None or found.lastindex is None:
-            return False
-        return self._endpoints[found.lastindex - 1].traffic is not Traffic.CHECKOUT
+        found = self._browsing.fullmatch(f"{scope.get('method')} {scope['path']}")
+        return found is not None and found.lastindex is not None

@@ -17,7 +17,7 @@ LAG_WEIGHT = 0.3
 """Weight of the newest sample in the moving average."""
 RATE_MIN = 50.0
 """Browsing requests per second that are always admitted."""
-RATE_CUT, RATE_GROWTH = 0.85, 1.05
+RATE_CUT, RATE_GROWTH = 0.75, 1.04
 """Factors per tick."""
 BURST_S = 0.5
 RECOVERY_S = 5.0
@@ -25,6 +25,8 @@ RECOVERY_S = 5.0
 CHECKOUT_SLOW_S = 0.2
 """A checkout request that takes this long counts as overload: the store may be saturated while the
 loop is not. Lowering it sheds more whenever the payment provider is slow."""
+OUTLIER_S = 0.5
+"""Slow checkout requests further apart than this do not start shedding."""
 SLOW_S, SLOW_CALLS = 0.5, 20
 """This many browsing requests of at least this duration within RECOVERY_S turn features off."""
 
@@ -45,6 +47,7 @@ class LoadMonitor:
         self._is_congested = False
         self._slow_at_s: deque[float] = deque(maxlen=SLOW_CALLS)
         self._now_s = self._degraded_until_s = 0.0
+        self._slow_checkout_s = -float("inf")
 
     @property
     def is_degraded(self) -> bool:
@@ -68,7 +71,11 @@ class LoadMonitor:
             self.record_slow_call()
 
     def record_checkout(self, elapsed_s: float) -> None:
-        self._is_congested |= elapsed_s >= CHECKOUT_SLOW_S
+        """One slow request may be an outlier, so it takes a second one to start shedding."""
+        if elapsed_s >= CHECKOUT_SLOW_S:
+            is_repeated = self._now_s - self._slow_checkout_s <= OUTLIER_S
+            self._is_congested |= is_repeated or self._rate is not None
+            self._slow_checkout_s = self._now_s
 
     def record_slow_call(self) -> None:
         """Record a call that was slow, or that the store throttled."""

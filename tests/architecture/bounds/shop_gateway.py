@@ -23,6 +23,13 @@ SHOP_GATEWAY: tuple[Bound, ...] = (
         f"{_REST_TEST}::test_connection_limits",
     ),
     Bound(
+        "client addresses that a rate limit counts",
+        ("dynamo_shop.gateway.guard:ADDRESSES_MAX",),
+        "the least recently seen address starts again at 0",
+        "",
+        f"{_REST_TEST}::test_rate_limit_forgets_the_least_recent_address",
+    ),
+    Bound(
         "bytes of product keys in a Surrogate-Key header",
         ("dynamo_shop.gateway.rest.surrogate_keys:PRODUCT_KEYS_BYTES_MAX",),
         "the key `products` replaces them",

@@ -9,7 +9,8 @@ from shop_gateway import ADDRESS, CARD, PASSWORD, Web, running_gateway
 
 from dynamo_protos.shop import common_pb2
 from dynamo_shop.domain.json_messages import format_amount
-from dynamo_shop.gateway import server
+from dynamo_shop.gateway import guard, server
+from dynamo_shop.gateway.errors import HttpError
 from dynamo_shop.gateway.guard import HEAD_BYTES_MAX
 from dynamo_shop.gateway.parsing import PROBLEMS_MAX
 from dynamo_shop.gateway.rest import surrogate_keys
@@ -199,6 +200,15 @@ async def test_rate_limits_apply_per_address(tmp_path: Path) -> None:
         assert limited.status_code == 429
         assert int(limited.headers["retry-after"]) > 0
         await other.ok("GET", "/api/currencies")
+
+
+def test_rate_limit_forgets_the_least_recent_address(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(guard, "ADDRESSES_MAX", 2)
+    limit = guard.RateLimit("1/day")
+    for other in ("10.0.0.1", "10.0.0.2", "10.0.0.3", "10.0.0.2"):
+        limit.check(other)
+        with pytest.raises(HttpError):
+            limit.check("10.0.0.1")
 
 
 async def test_size_limits(web: Web) -> None:

@@ -166,3 +166,12 @@ def test_slow_checkouts_shed_browsing_without_loop_lag(checkout_s, is_shed):
         load.record_checkout(checkout_s)
         _offer(load, 1000, 0, TICK_S)
     assert (_offer(load, 1000, 0, 1) < 500) is is_shed
+
+
+def test_isolated_slow_checkouts_shed_nothing():
+    load = LoadMonitor()
+    for _ in range(5):
+        _offer(load, 1000, 0, 1)
+        load.record_checkout(0.4)
+        _offer(load, 1000, 0, TICK_S)
+        assert not load.is_degraded
