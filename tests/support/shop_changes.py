@@ -44,12 +44,12 @@ class MemoryChanges:
         """The stream starts when it is created."""
 
     async def more(self) -> None:
+        while not self._ready and self._log.oldest <= self._polled >= len(self._log.keys):
+            await self._log.grown.wait()
         if self._polled < self._log.oldest:
             raise CursorTooOld(Failure(Code.CURSOR_TOO_OLD))
         if self._ready:
             return
-        while self._polled >= len(self._log.keys):
-            await self._log.grown.wait()
         self._ready.extend(dict.fromkeys(self._log.keys[self._polled :]))
         self._taken, self._polled = self._polled, len(self._log.keys)
 

@@ -6,10 +6,11 @@ it like siblings, so a late report of an older version cannot undo a newer one.
 
 import asyncio
 from collections.abc import Sequence
+from contextlib import suppress
 from functools import partial
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
-from dynamo_client import DynamoError, Item, Table
+from dynamo_client import CursorTooOld, DynamoError, Item, Table
 from dynamo_protos.shop import catalog_pb2
 from dynamo_shop.catalog.merging import StampedProduct, resolve_stamped
 from dynamo_shop.catalog.messages import to_proto
@@ -61,15 +62,24 @@ class ProductReader:
 
     async def follow_changes(self) -> None:
         """Apply the writes of other processes until cancelled. Raises DynamoError."""
-        async for change in self._table.watch():
-            id = change.key.decode(errors="replace")
-            try:
-                if change.values:
-                    self.remember(id, resolve_stamped(change.values))
-                else:
-                    self._products.invalidate(id)
-            except UnreadableValue:  # the next read reports it
+        while True:
+            changes = self._table.watch()
+            await changes.begin()
+            # Earlier writes are not reported, so anything cached until here may be stale.
+            self._products.clear()
+            self._lists.clear()
+            with suppress(CursorTooOld):  # a bulk import can outrun the stream
+                async for change in changes:
+                    self._apply_change(change.key.decode(errors="replace"), change.values)
+
+    def _apply_change(self, id: str, values: Sequence[Any]) -> None:
+        try:
+            if values:
+                self.remember(id, resolve_stamped(values))
+            else:
                 self._products.invalidate(id)
+        except UnreadableValue:  # the next read reports it
+            self._products.invalidate(id)
 
     async def _load(self, ids: list[str], deadline: Deadline) -> list[_Cached]:
         """Join the loads in flight, and read the other products in one batch."""

@@ -167,6 +167,30 @@ async def test_other_processes_see_a_write_by_stream_or_expiry(
         await eventually(is_renamed)
 
 
+async def test_the_cache_recovers_when_the_stream_falls_too_far_behind(
+    shop: Shop, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def is_current() -> bool:
+        return bool((await get(other)).name == (await get(shop)).name)
+
+    monkeypatch.setattr(reader, "CACHE_TTL_S", 3600)
+    await put_products(shop, product("mug"))
+    log = shop.product_table.log
+    async with (
+        running_shop(names=["catalog"], tables=shop.tables) as other,
+        background_work(other, "catalog"),
+    ):
+        assert await is_current()
+        # Hide a write from the waiting stream, then discard the log up to it.
+        log.grown, waiting = asyncio.Event(), log.grown
+        await put_products(shop, product("mug", "Cup"))
+        log.oldest = len(log.keys)
+        waiting.set()
+        await eventually(is_current)
+        await put_products(shop, product("mug", "Beaker"))
+        await eventually(is_current)
+
+
 async def test_the_feed_delivers_everything_in_bounded_responses(
     shop: Shop, monkeypatch: pytest.MonkeyPatch
 ) -> None:
