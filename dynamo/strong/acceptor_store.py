@@ -256,7 +256,7 @@ class AcceptorStore(Component):
         held = state.accepted if state.is_vote else NO_BALLOT
         promised = state.promised
         if state.accepted == NO_BALLOT:  # the fence may not be durable yet
-            promised = self.floors.of(table_of_key(message.key)).promised
+            promised = min(promised, self.floors.of(table_of_key(message.key)).promised)
         promised = max(promised, Ballot(self._epoch, 0, ""))  # older epochs are rejected
         on_durable = OnDurable(
             lambda _: _reply(source, self._read_versions(message, held, promised))

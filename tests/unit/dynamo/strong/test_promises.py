@@ -17,12 +17,14 @@ from dynamo.messages.strong import (
     AcceptRequest,
     PrepareRequest,
 )
+from dynamo.messages.versions import REPLICA_VERSIONS_REQUEST, ReplicaVersionsRequest
 from dynamo.model.keys import item_key
 from dynamo.model.types import Instant
 from dynamo.protocol import PROTOCOL_MAX, PROTOCOL_MIN
 from dynamo.strong import promises
+from dynamo.strong.acceptor import NO_BALLOT, Ballot
 from dynamo.strong.acceptor_store import AcceptorStore
-from dynamo.strong.gc.floors import Floors
+from dynamo.strong.gc.floors import Floor, Floors
 
 TABLE = replace(builtin().tables[0], conflict_rule="strong")
 
@@ -45,6 +47,9 @@ class CrashingStore:
     def is_durable(self, key):
         return key not in self.pending
 
+    def written(self, key, position):
+        return [], True
+
     def refusal(self):
         return None
 
@@ -63,8 +68,10 @@ class Owner:
         self.rebuild_kernel()
 
     def rebuild_kernel(self):
-        floors = Floors(self.store, lambda table: False)
-        acceptor = AcceptorStore(self._view, "a", self.store, lambda partition: "", [], floors)
+        self.floors, self.abstains = Floors(self.store, lambda table: False), ""
+        acceptor = AcceptorStore(
+            self._view, "a", self.store, lambda partition: self.abstains, [], self.floors
+        )
         self._handlers = acceptor.handlers()
 
     def sync(self):
@@ -83,6 +90,20 @@ class Owner:
         else:
             request = AcceptRequest(ACCEPT_REQUEST, *fields, b"value", counter + 1)
         self._record(self._handlers[type(request)]("n2", request, Instant(0.0, 0)))
+
+    def report_promise(self, key):
+        """Return the counter below which a change stream may assume no further accepts."""
+        request = ReplicaVersionsRequest(
+            REPLICA_VERSIONS_REQUEST,
+            0,
+            key=item_key(0, 1, key, b""),
+            epoch=1,
+            actor=b"",
+            position=0,
+            known=NO_BALLOT[:],
+        )
+        [(_, response)] = self._handlers[type(request)]("n2", request, Instant(0.0, 0))
+        return Ballot(*response.promised).counter
 
     def _record(self, effects):
         for _, response in effects:
@@ -120,6 +141,16 @@ def test_promise_is_logged_while_a_rollback_is_possible():
     assert len(owner.granted) == 1
     owner.sync()
     assert owner.granted[-1] == ("prepare", b"k", 5)
+
+
+def test_change_stream_is_told_the_floor_only_where_it_applies():
+    owner = with_durable_fence()
+    owner.floors.raise_to({1: Floor(Ballot(1, 9, "p"))})
+    owner.sync()
+    assert owner.report_promise(b"absent") == 9
+    assert owner.report_promise(b"first") == 1, "a stored register ignores the floor"
+    owner.abstains = "is still copying"
+    assert owner.report_promise(b"absent") == 0
 
 
 @pytest.fixture
