@@ -39,7 +39,7 @@ from dynamo.testing.checkers.history import Write
 from dynamo.testing.cluster import node
 from dynamo.testing.cluster.disk import SimulatedFiles
 from dynamo.testing.cluster.store import Store
-from dynamo.testing.runner.scenario import TABLES, TIMING, ScenarioConfig
+from dynamo.testing.runner.scenario import TABLES, TIMING, Scenario, ScenarioConfig
 from dynamo.testing.workloads.client import Client
 from dynamo.testing.workloads.workload import Mix
 from mutations import batches, documents, reads, repairs, tables, ttl, watches
@@ -374,7 +374,11 @@ MUTATIONS = {
     ),
     "retry as a new operation": Mutation(
         "A client retries under a new id, so its write is applied twice.",
-        ((Client, "_attempt", _new_operation),),
+        (
+            (Client, "_attempt", _new_operation),
+            # This check finds a write by its id, and the history keeps only the last one.
+            (Scenario, "check_reported_outcome", lambda *_: None),
+        ),
     ),
     "retry policy forgets a lost attempt": Mutation(
         "A write that may have been applied is reported as not applied.",
