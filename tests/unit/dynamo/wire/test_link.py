@@ -7,7 +7,6 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AsyncExitStack
 
 import pytest
-import uvloop
 from frames_client import framed
 
 from dynamo.errors import IncompatiblePeer, ValueTooLarge, WrongCluster
@@ -232,13 +231,15 @@ async def test_slow_handshake_times_out(side: Make) -> None:
 
 
 async def test_dialing_a_silent_server_times_out(side: Make) -> None:
-    client = await side(CLIENT, LinkLimits(handshake_timeout_ms=20, goodbye_timeout_ms=20))
     with socket.create_server(("127.0.0.1", 0)) as mute:
-        with pytest.raises(TimeoutError):
-            await client.links.dial("127.0.0.1", mute.getsockname()[1])
-        # uvloop's clock is real, so the timeout can precede the TCP connection and its link.
-        if client.seen_messages or not isinstance(asyncio.get_running_loop(), uvloop.Loop):
-            await soon(client.lost.get())
+        for timeout_ms in (20, 200, 2000, 20_000):  # under load, it can precede the connection
+            limits = LinkLimits(handshake_timeout_ms=timeout_ms, goodbye_timeout_ms=20)
+            client = await side(CLIENT, limits)
+            with pytest.raises(TimeoutError) as error:
+                await client.links.dial("127.0.0.1", mute.getsockname()[1])
+            if "no handshake" in str(error.value):
+                break
+        await soon(client.lost.get())
     assert not client.links.dialed
 
 
