@@ -7,7 +7,7 @@ from typing import Any
 import httpx
 import pytest
 from shop_catalog import eventually
-from typer.testing import CliRunner
+from typer.testing import CliRunner, Result
 
 from dynamo_bench.shop.process import ShopProcess
 from dynamo_shop.cli.commands import app
@@ -35,6 +35,14 @@ async def test_accounts_and_tokens_survive_a_restart(tmp_path: Path) -> None:
         except httpx.TransportError:
             return False
 
+    async def run_roles(*names: str) -> Result:
+        words = ["roles", ANN["email"], *names, "--address", shop.facts["shop"]]
+        return await asyncio.to_thread(CliRunner().invoke, app, words)
+
+    async def has_shop_reconnected() -> bool:
+        """The process that survived reaches the vault only after its reconnect backoff."""
+        return (await run_roles()).exit_code == 0
+
     async with (
         httpx.AsyncClient(timeout=60, trust_env=False) as http,
         ShopProcess("--apart", "user", directory=tmp_path) as shop,
@@ -54,8 +62,8 @@ async def test_accounts_and_tokens_survive_a_restart(tmp_path: Path) -> None:
         await eventually(is_serving)
         assert (await send("GET", "/api/me"))["cards"][0]["last_four"] == "4242"
         assert await send("GET", "/api/wishlist") == {"product_ids": ["OLJCESPC7Z"]}
-        words = ["roles", ANN["email"], "seller", "--address", shop.facts["shop"]]
-        result = await asyncio.to_thread(CliRunner().invoke, app, words)
+        await eventually(has_shop_reconnected)
+        result = await run_roles("seller")
         assert result.stdout == "customer seller\n", result.exception
         await send("POST", "/api/me/erase", password=ANN["password"])
 
