@@ -32,13 +32,14 @@ AsJson = Annotated[
 
 
 def chaos_shop(
+    context: typer.Context,
     clients: Annotated[int, typer.Option(min=1, help="Customers.")] = 200,
     units: Annotated[
-        int | None,
+        int,
         typer.Option(
-            min=1, help="Stock of the contended product. [default: 20; with --zone, 60% of clients]"
+            min=1, help="Stock of the contended product. --zone defaults to 60% of clients."
         ),
-    ] = None,
+    ] = 20,
     kills: Annotated[int, typer.Option(min=0, help="Processes killed, one after another.")] = 30,
     seconds: Annotated[float, typer.Option(min=1, help="Period over which to kill them.")] = 60,
     seed: Annotated[
@@ -58,7 +59,9 @@ def chaos_shop(
     seed = SystemRandom().randrange(SEED_MAX) if seed is None else seed
     out = terminal.create_console(stderr=as_json)
     out.print(f"seed {seed}")
-    units = units or (math.ceil(0.6 * clients) if zone else 20)
+    source = context.get_parameter_source("units")
+    if zone and source is not None and source.name == "DEFAULT":
+        units = math.ceil(0.6 * clients)
     plan = ShopChaosPlan(clients, units, 1 if zone else kills, seconds, seed)
     log, extra = partial(out.print, style="dim"), {}
     if zone:

@@ -20,12 +20,16 @@ from dynamo.messages.strong import (
 from dynamo.messages.versions import REPLICA_VERSIONS_REQUEST, ReplicaVersionsRequest
 from dynamo.model.keys import item_key
 from dynamo.model.types import Instant
+from dynamo.ports import KeyWrites
 from dynamo.protocol import PROTOCOL_MAX, PROTOCOL_MIN
+from dynamo.ring.joint import Rings
 from dynamo.strong import promises
 from dynamo.strong.acceptor import NO_BALLOT, Ballot
 from dynamo.strong.acceptor_store import AcceptorStore
 from dynamo.strong.gc.floors import Floor, Floors
+from dynamo.testing.cluster.in_memory import InMemoryCluster
 
+RINGS = Rings(InMemoryCluster(builtin()).ring)
 TABLE = replace(builtin().tables[0], conflict_rule="strong")
 
 
@@ -48,7 +52,7 @@ class CrashingStore:
         return key not in self.pending
 
     def written(self, key, position):
-        return [], True
+        return KeyWrites((), True)
 
     def refusal(self):
         return None
@@ -59,8 +63,7 @@ class Owner:
 
     def __init__(self, protocol=PROTOCOL_MAX):
         self.store, self.granted, self.rejected, self._requests = CrashingStore(), [], [], []
-        rings = SimpleNamespace(epoch=1, target=None)
-        self._view = SimpleNamespace(rings=rings, epoch=1, tables={1: TABLE}, protocol=protocol)
+        self._view = SimpleNamespace(rings=RINGS, epoch=1, tables={1: TABLE}, protocol=protocol)
         self.restart()
 
     def restart(self):
@@ -98,7 +101,7 @@ class Owner:
             0,
             key=item_key(0, 1, key, b""),
             epoch=1,
-            actor=b"",
+            actor="",
             position=0,
             known=NO_BALLOT[:],
         )
