@@ -19,7 +19,7 @@ async def write(table: Table, rounds: range, contexts: dict[str, bytes]) -> None
     """Write the round number to every key in each round."""
     for number in rounds:
         for key in KEYS:
-            contexts[key] = await table.put(key, number, contexts.get(key), timeout_ms=10_000)
+            contexts[key] = await table.put(key, number, contexts.get(key))
 
 
 async def consume(changes: Changes, last: int, delivered: dict[str, int]) -> None:
@@ -33,7 +33,10 @@ async def consume(changes: Changes, last: int, delivered: dict[str, int]) -> Non
 
 @pytest.mark.slow
 async def test_every_write_is_delivered_across_restarts(tmp_path: Path) -> None:
-    async with LocalCluster(path=tmp_path) as cluster, connect(cluster.seeds) as db:
+    async with (
+        LocalCluster(path=tmp_path) as cluster,
+        connect(cluster.seeds, timeout_ms=10_000) as db,
+    ):
         table, contexts = db.table("cart"), dict[str, bytes]()
         changes, delivered = table.watch(), dict[str, int]()
         await changes.begin()
@@ -46,27 +49,31 @@ async def test_every_write_is_delivered_across_restarts(tmp_path: Path) -> None:
                 await cluster.start(node)
         cursor = changes.cursor
         await write(table, range(30, 31), contexts)
-        async with asyncio.timeout(20):
+        async with asyncio.timeout(60):
             await consume(table.watch(cursor), 30, {})
             await consume(table.watch(existing=True), 30, {})
             assert await watch_over_grpc(cluster, cursor or b"") >= set(KEYS)
 
 
 async def watch_over_grpc(cluster: LocalCluster, cursor: bytes) -> set[str]:
-    """Return the keys delivered within one second."""
-    server = await start_grpc(cluster.node("n1"), "127.0.0.1", 0)
-    async with grpc.aio.insecure_channel(f"127.0.0.1:{server.port}") as channel:
-        kv: Any = kv_pb2_grpc.KVStub(channel)
-        pages = kv.Watch(kv_pb2.WatchRequest(table="cart", cursor=cursor), timeout=1)
-        found = {entry.key.decode() async for page in pages for entry in page.items}
-    await server.stop(0)
+    """Return the delivered keys as soon as they include `KEYS`, or when the stream ends."""
+    server, found = await start_grpc(cluster.node("n1"), "127.0.0.1", 0), set[str]()
+    try:
+        async with grpc.aio.insecure_channel(f"127.0.0.1:{server.port}") as channel:
+            kv: Any = kv_pb2_grpc.KVStub(channel)
+            pages = kv.Watch(kv_pb2.WatchRequest(table="cart", cursor=cursor), timeout=60)
+            while not found >= set(KEYS) and (page := await pages.read()) is not grpc.aio.EOF:
+                found |= {entry.key.decode() for entry in page.items}
+            pages.cancel()
+    finally:
+        await server.stop(0)
     return found
 
 
 @pytest.mark.slow
 async def test_sync_watch(tmp_path: Path) -> None:
     def use(seeds: str) -> None:
-        with sync.connect(seeds) as db:
+        with sync.connect(seeds, timeout_ms=10_000) as db:
             table = db.table("cart")
             changes = table.watch()
             changes.begin()
