@@ -11,7 +11,7 @@ from transfer_workload import Bank, check_tables
 
 from dynamo.repair.backup.snapshot import SnapshotService
 from dynamo.testing.runner.scenario import ScenarioConfig
-from dynamo_client import CursorTooOld, Database, InvalidRequest, backups
+from dynamo_client import CursorTooOld, Database, backups
 from dynamo_client._cluster.connections import RECONNECT_MS_MAX
 from dynamo_client.backups.snapshot_writer import SnapshotSources
 
@@ -63,8 +63,6 @@ async def take_snapshots(directory: Path, simulation: Simulation, db: Database) 
 
 
 async def check_restored(snapshot: Path, simulation: Simulation, db: Database) -> None:
-    with pytest.raises(InvalidRequest, match="whole backup"):
-        await backups.restore_table(db, snapshot, "tx.north")
     await backups.restore(db, snapshot)
     await check_tables(db.transactions)
 

@@ -94,7 +94,7 @@ async def restore_table(
     keyring = load_optional_keyring(key_file)
     source = await asyncio.to_thread(open_source, str(directory), backup, keyring)
     return await table_restorer.restore_table(
-        db, source, table, as_table or table, overwrite, _silent_progress()
+        db, source, table, as_table, overwrite, _silent_progress()
     )
 
 

@@ -4,19 +4,22 @@ The cluster may have collected the saved records' histories, and would drop the 
 Their live values are therefore written as new versions, through the ordinary write path.
 """
 
-from typing import NamedTuple
+import asyncio
+from typing import Any, NamedTuple
 
 from dynamo.config import ConflictRule
 from dynamo.crdt.documents import list_crdts
 from dynamo.crdt.entries import CHANGES_MAX, Entry, Kind, Removal, encode_changes
 from dynamo.errors import InvalidRequest
-from dynamo.messages.snapshot import TRANSACTION_CATALOG, TRANSACTION_PREFIX
+from dynamo.inputs.errors import warn
+from dynamo.messages.snapshot import TRANSACTION_PREFIX
 from dynamo.model.keys import parse_item_key, table_of_key
 from dynamo.model.types import ItemKey
 from dynamo.records.codec import decode_document_value, decode_record
 from dynamo.records.expiry_times import NEVER
 from dynamo.strong.acceptor import Acceptor
 from dynamo.strong.register import decode_register
+from dynamo_client.backups import transactional
 from dynamo_client.backups.manifest import Manifest
 from dynamo_client.backups.progress import (
     CONCURRENT_ROWS,
@@ -31,6 +34,7 @@ from dynamo_client.backups.transfer.importer import TableWriter, compute_ttl
 from dynamo_client.backups.transfer.rows import Row
 from dynamo_client.codecs import RAW
 from dynamo_client.database import Database
+from dynamo_client.transactions.storage import layout
 
 
 class RestoredTable(NamedTuple):
@@ -45,30 +49,62 @@ class RestoredTable(NamedTuple):
 
 
 async def restore_table(
-    db: Database, source: Source, name: str, target: str, overwrite: bool, progress: Progress
+    db: Database, source: Source, name: str, target: str | None, overwrite: bool, progress: Progress
 ) -> RestoredTable:
-    """Copy the saved table `name` to `target`, which is created if needed. Raises DynamoError."""
+    """Copy the saved table `name` to `target`, which is created if needed. Raises DynamoError.
+
+    A transactional table also goes by the name of its items' table, `tx.NAME`.
+    """
     saved = {table["name"]: table for table in source.manifest.tables}
-    if name not in saved:
-        raise InvalidRequest(f"the backup has no table {name!r}; it has {', '.join(saved)}")
-    if TRANSACTION_CATALOG in saved and name.startswith((TRANSACTION_PREFIX, "tx-")):
-        raise InvalidRequest(
-            f"{name} is a part of the transactional tables and is not consistent by itself; "
-            "restore the whole backup into a new cluster, and copy the items from there"
-        )
-    table, rule = {**saved[name], "name": target}, saved[name]["conflict_rule"]
+    has_catalog = layout.CATALOG in saved
+    whole = [each for each in saved if not (has_catalog and layout.is_auxiliary(each))]
+    items_name = name if name in whole else layout.name_items(name)
+    if has_catalog and name in whole and (other := layout.name_items(name)) in saved:
+        warn(name, f"this is not the transactional table of that name; for it, use --table {other}")
+    if has_catalog and items_name in saved and items_name.startswith(TRANSACTION_PREFIX):
+        found = await asyncio.to_thread(transactional.find_table, source, items_name)
+        if found is not None:
+            return await _restore_transactional(db, source, found, target, overwrite, progress)
+    if name not in whole:
+        problem = "is only a part of other tables" if name in saved else "is not in the backup"
+        raise InvalidRequest(f"table {name!r} {problem}; choose one of {', '.join(whole)}")
+    return await _restore_plain(db, source, saved[name], target or name, overwrite, progress)
+
+
+async def _restore_transactional(
+    db: Database,
+    source: Source,
+    saved: transactional.SavedTable,
+    target: str | None,
+    overwrite: bool,
+    progress: Progress,
+) -> RestoredTable:
+    table, is_new = await transactional.open_target(db, saved.info, target or saved.info.name)
+    if not (is_new or overwrite) and await table.scan(limit=1).more():
+        raise _build_not_empty(table.name)
+    await transactional.copy_items(source, saved, table, progress)
+    await db.transactions.flush()
+    return RestoredTable(source.manifest, table.name, progress.count, is_new)
+
+
+async def _restore_plain(
+    db: Database,
+    source: Source,
+    saved: dict[str, Any],
+    target: str,
+    overwrite: bool,
+    progress: Progress,
+) -> RestoredTable:
+    table, rule = {**saved, "name": target}, saved["conflict_rule"]
     await db.tables()  # refreshes the view
     exists = check_table(db.view(), table)
     if not exists:
         await create_table(db, table)
     elif not overwrite and await _has_items(db, target):
-        raise InvalidRequest(
-            f"table {target} is not empty; restore under another name with --as, "
-            "or add --overwrite to replace the items that the backup has"
-        )
+        raise _build_not_empty(target)
     writer = None if rule == "crdt" else TableWriter(db, target)
     router = db._require_router()
-    async for batch in source.batches(CONCURRENT_ROWS * len(saved)):
+    async for batch in source.batches(CONCURRENT_ROWS * len(source.manifest.tables)):
         now_ms = router.clock.wall_ms(router.calls.now_ms())
         records = [row for row in batch if table_of_key(row[0]) == table["id"]]
         rows = [_build_row(key, record, rule, now_ms) for key, record in records]
@@ -81,6 +117,13 @@ async def restore_table(
                 await writer.write(chunk)
         progress.add(len(rows))
     return RestoredTable(source.manifest, target, progress.count, not exists)
+
+
+def _build_not_empty(target: str) -> InvalidRequest:
+    return InvalidRequest(
+        f"table {target} is not empty; restore under another name with --as, "
+        "or add --overwrite to replace the items that the backup has"
+    )
 
 
 async def _has_items(db: Database, name: str) -> bool:

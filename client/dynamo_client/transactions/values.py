@@ -18,6 +18,12 @@ Update = Callable[[Any], Any]
 """Maps a value (None if missing) to a new value, None to delete, or KEEP. It may run many times."""
 
 
+class Unchecked(NamedTuple):
+    """A restored value. If it is older than an index and invalid for it, the index omits it."""
+
+    value: Any
+
+
 class Written:
     """An item before and after a write. Each access decodes a new copy; None means missing."""
 

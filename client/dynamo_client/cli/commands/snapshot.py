@@ -85,7 +85,7 @@ def restore_(
         keyring = load_optional_keyring(key_file)
         source = await asyncio.to_thread(open_source, directory, backup, keyring)
         progress = Progress(progress_reporter(context), "items")
-        done = await restore_table(db, source, name, as_table or name, overwrite, progress)
+        done = await restore_table(db, source, name, as_table, overwrite, progress)
         report = {"table": done.table, "items": done.items, "created": done.created}
         lines = [f"{done.items:,} items in {done.table}, as of {done.manifest.taken}"]
         return CommandResult(DONE, {"directory": directory, **report}, lines)

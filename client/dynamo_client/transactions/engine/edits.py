@@ -16,7 +16,7 @@ from dynamo_client.transactions.storage.envelope import (
 )
 from dynamo_client.transactions.storage.index_rows import ROW_ID_BYTES
 from dynamo_client.transactions.storage.port import Store
-from dynamo_client.transactions.values import KEEP, Update, Written
+from dynamo_client.transactions.values import KEEP, Unchecked, Update, Written
 
 NONCE_BYTES = 8
 RETIRED_TOKENS, RETIRED_TOKEN_BYTES = 8, 8
@@ -66,13 +66,15 @@ def propose(store: Store, item: ItemLocation, envelope: Envelope, fn: Update) ->
     """Run an update function on an upgraded envelope. Raises UpdateRejected."""
     try:
         value = fn(decode_image(envelope.image))
+        if is_unchecked := type(value) is Unchecked:
+            value = value.value
         image = envelope.image if value is KEEP else encode_image(value, store.register_bytes)
         if image == envelope.image:
             return Proposal(envelope.image, envelope.rows)
         if not item.table.indexes:
             return Proposal(image, ())
         old, new = decode_image(envelope.image), decode_image(image)
-        for index in item.table.indexes.values():
+        for index in () if is_unchecked else item.table.indexes.values():
             index.check_change(old, new)
     except Exception as error:
         raise UpdateRejected(error) from None

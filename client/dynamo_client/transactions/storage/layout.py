@@ -22,6 +22,7 @@ LOG, TOKENS = "tx-log", "tx-tokens"
 
 KEY_BYTES_MAX, SORT_KEY_BYTES_MAX = 2048, 1024
 
+_ROWS_PREFIX = "tx-index."
 _SHORT_NAME_CHARS = 53
 _LONG_KEY_BYTES = 256
 
@@ -33,7 +34,12 @@ def name_items(table: str) -> str:
 
 def name_rows(table: str) -> str:
     """Return the name of the table that holds its index rows."""
-    return "tx-index." + _shorten_name(table)
+    return _ROWS_PREFIX + _shorten_name(table)
+
+
+def is_auxiliary(table: str) -> bool:
+    """Return whether a table of the store is a shared one, or holds index rows."""
+    return table in (CATALOG, HEADS, COMMITS, LOG, TOKENS) or table.startswith(_ROWS_PREFIX)
 
 
 def build_shared_key(table: str, suffix: str = "") -> bytes:

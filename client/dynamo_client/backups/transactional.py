@@ -1,0 +1,175 @@
+"""Restore one transactional table: its settings and its committed values (decision 187).
+
+Invariant: an item gets the value that a read would return after a restore of the whole snapshot.
+A snapshot has each write's predecessors (decision 122), so an intent in it has committed exactly if
+its primary in the same snapshot has the mark.
+"""
+
+import asyncio
+from collections.abc import AsyncIterator
+from contextlib import suppress
+from typing import NamedTuple
+
+from dynamo.errors import InvalidRequest, Unavailable
+from dynamo.model.keys import parse_item_key, table_of_key
+from dynamo.strong.acceptor import Acceptor
+from dynamo.strong.register import decode_register
+from dynamo_client.backups.manifest import Manifest
+from dynamo_client.backups.progress import (
+    CONCURRENT_ROWS,
+    TRANSFER_TIMEOUT_MS,
+    Progress,
+    run_concurrently,
+)
+from dynamo_client.backups.sources import Source
+from dynamo_client.database import Database
+from dynamo_client.errors import CannotDecode, OutcomeUnknown
+from dynamo_client.transactions.engine.recovery import CommitStatus, find_status
+from dynamo_client.transactions.errors import TableExists, TransactionConflict
+from dynamo_client.transactions.schema import TableInfo
+from dynamo_client.transactions.storage import layout
+from dynamo_client.transactions.storage.definition import Definition
+from dynamo_client.transactions.storage.envelope import (
+    Envelope,
+    Intent,
+    decode_envelope,
+    decode_image,
+    unpack,
+)
+from dynamo_client.transactions.storage.port import Slot
+from dynamo_client.transactions.table import TransactionalTable
+from dynamo_client.transactions.values import Record, Unchecked
+
+RETRY_PAUSE_S = 0.1
+
+
+class SavedTable(NamedTuple):
+    """A transactional table in a snapshot."""
+
+    info: TableInfo
+    primaries: frozenset[Slot]
+    """The registers that decide its items' intents, by the snapshot's table ids."""
+
+
+def find_table(source: Source, items_name: str) -> SavedTable | None:
+    """Find the table whose items are in this strong table. Reads all records, and blocks.
+
+    Raises InvalidRequest if the table was being created or dropped.
+    """
+    ids, info, primaries = _map_ids(source.manifest), None, set[Slot]()
+    catalog, items = ids[layout.CATALOG], ids[items_name]
+    for key, record in source.read_records():
+        table = table_of_key(key)
+        if table not in (catalog, items) or not (payload := _read_payload(record)):
+            continue
+        if table == catalog:
+            name = parse_item_key(key)[2][:-1].decode()
+            if layout.name_items(name) == items_name:
+                info = unpack(payload, Definition).describe(name)
+            continue
+        with suppress(CannotDecode):  # a user's own table; otherwise the copy reports it
+            if (intent := decode_envelope(payload).intent) is not None:
+                primaries.add(_locate_primary(ids, intent))
+    if info is None:
+        return None
+    if info.state != "active":
+        raise InvalidRequest(f"{info.name} was {info.state} during this backup; use another one")
+    return SavedTable(info, frozenset(primaries))
+
+
+async def open_target(db: Database, saved: TableInfo, name: str) -> tuple[TransactionalTable, bool]:
+    """Return the table to write, and whether it was created. Raises DynamoError."""
+    transactions = db.transactions
+    try:
+        info = await transactions.create_table(name, **saved.spec._asdict())
+    except TableExists:
+        info = await transactions.describe_table(name)
+    else:
+        return transactions.table(info), True
+    if _describe_keys(info) != _describe_keys(saved):
+        raise InvalidRequest(
+            f"table {name} has {_describe_keys(info)}, but its backup has {_describe_keys(saved)}; "
+            "drop the table, or restore under another name with --as"
+        )
+    return transactions.table(info), False
+
+
+async def copy_items(
+    source: Source, saved: SavedTable, target: TransactionalTable, progress: Progress
+) -> None:
+    """Write the saved table's committed values. Raises DynamoError."""
+    async for records in _read_committed(source, saved):
+        for start in range(0, len(records), CONCURRENT_ROWS):
+            chunk = records[start : start + CONCURRENT_ROWS]
+            await run_concurrently(_write(target, record) for record in chunk)
+        progress.add(len(records))
+
+
+async def _read_committed(source: Source, saved: SavedTable) -> AsyncIterator[list[Record]]:
+    """Yield the items in batches. Those with an intent come last, when all primaries are known."""
+    ids = _map_ids(source.manifest)
+    items = ids[layout.name_items(saved.info.name)]
+    primaries: dict[Slot, Envelope] = {}
+    claimed: list[tuple[Slot, Envelope, Intent]] = []
+    async for batch in source.batches(CONCURRENT_ROWS * len(ids)):
+        settled = []
+        for key, record in batch:
+            slot = Slot(*parse_item_key(key)[1:])
+            is_primary = slot in saved.primaries
+            if not (is_primary or slot.table == items) or not (payload := _read_payload(record)):
+                continue
+            envelope = decode_envelope(payload)
+            if is_primary:
+                primaries[slot] = envelope
+            if slot.table == items and envelope.intent and envelope.intent.is_change:
+                claimed.append((slot, envelope, envelope.intent))
+            elif slot.table == items and envelope.image is not None:
+                settled.append(_build_record(slot, envelope, envelope.image))
+        yield settled
+    decided = []
+    for slot, envelope, intent in claimed:
+        status = find_status(primaries.get(_locate_primary(ids, intent)), intent)
+        image = intent.image if status is CommitStatus.COMMITTED else envelope.image
+        if image is not None:
+            decided.append(_build_record(slot, envelope, image))
+    yield decided
+
+
+async def _write(table: TransactionalTable, record: Record) -> None:
+    """Write an item, retrying across a node restart."""
+    loop = asyncio.get_running_loop()
+    deadline_s = loop.time() + TRANSFER_TIMEOUT_MS / 1000
+    while True:
+        try:
+            await table.put(record.key, Unchecked(record.value), sort_key=record.sort_key)
+        except (OutcomeUnknown, TransactionConflict, Unavailable):
+            if loop.time() >= deadline_s:
+                raise
+            await asyncio.sleep(RETRY_PAUSE_S)
+        else:
+            return
+
+
+def _map_ids(manifest: Manifest) -> dict[str, int]:
+    return {table["name"]: table["id"] for table in manifest.tables}
+
+
+def _read_payload(record: bytes) -> bytes | None:
+    return decode_register(Acceptor.decoded(record).value).payload
+
+
+def _locate_primary(ids: dict[str, int], intent: Intent) -> Slot:
+    table, key, sort_key = intent.primary.table, intent.primary.key, intent.primary.sort_key
+    return Slot(ids[layout.name_items(table) if table else layout.COMMITS], key, sort_key)
+
+
+def _build_record(slot: Slot, envelope: Envelope, image: bytes) -> Record:
+    return Record(envelope.long_key or slot.key, slot.sort_key, decode_image(image))
+
+
+def _describe_keys(info: TableInfo) -> str:
+    """Describe the key schema, which the DynamoDB API keeps in a table's metadata."""
+    metadata = info.spec.metadata
+    if not isinstance(metadata, dict) or metadata.get("api") != "dynamodb":
+        return "native keys"
+    return "the key " + " and ".join(f"{name} ({type})" for name, type in metadata["keys"])
