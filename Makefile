@@ -144,7 +144,7 @@ peers: $(MEASURED)
 chaos: $(INSTALLED)
 	$(BIN)/dynamo-bench chaos $(if $(SEED),--seed $(SEED)) $(if $(SECURE),--secure)
 
-# Transactions, indexes and streams through faulty DynamoDB gateways and nodes. Repeat with SEED=42.
+# Transactions, indexes, streams and snapshots through faulty DynamoDB gateways and nodes. Repeat with SEED=42.
 chaos-dynamodb: $(INSTALLED)
 	$(BIN)/dynamo-bench chaos-dynamodb $(if $(SEED),--seed $(SEED))
 

@@ -8,7 +8,7 @@ import pytest
 from mutations.mutation import apply_mutation
 from mutations.transactions import CASES
 from simulated_loop import CLIENT, ClientProcess, Simulation
-from transaction_simulation.scenario import CLUSTER, RESTORED, draw_plan, run_seed
+from transaction_simulation.scenario import CLUSTER, draw_plan, run_seed
 
 from dynamo_bench.chaos.transactions import checks
 from dynamo_client import Database, Unavailable, UnknownTable, connect
@@ -71,7 +71,7 @@ def test_mutation_breaks_its_claim(name: str) -> None:
 
 
 def test_every_claim_has_a_mutation() -> None:
-    assert {case.claim for case in CASES.values()} == {*checks.CLAIMS, RESTORED}
+    assert {case.claim for case in CASES.values()} == {*checks.CLAIMS, checks.RESTORED}
 
 
 @pytest.mark.parametrize("minority", [(), ("n1",)], ids=["alone", "with one node"])

@@ -9,7 +9,7 @@ from typing import NamedTuple
 from dynamo_bench.chaos.ballast import Ballast
 from dynamo_bench.chaos.checks.audit import Auditor
 from dynamo_bench.chaos.load.journal import KeyRef
-from dynamo_bench.chaos.members import MembershipChange, MembershipChanger
+from dynamo_bench.chaos.members import DuringChange, MembershipChange, MembershipChanger
 from dynamo_bench.chaos.network.conditions import CLIENTS, NetworkConditions
 from dynamo_bench.chaos.nodes import N, NodeGroup, R
 from dynamo_bench.chaos.schedule import CRASH, JOIN_COUNTS, TWO, Fault
@@ -38,12 +38,18 @@ class FaultInjector:
     """Implements each fault kind in a method named `_<kind>`."""
 
     def __init__(
-        self, nodes: NodeGroup, conditions: NetworkConditions, ballast: Ballast, auditor: Auditor
+        self,
+        nodes: NodeGroup,
+        conditions: NetworkConditions,
+        ballast: Ballast,
+        auditor: Auditor,
+        during_change: DuringChange | None = None,
     ) -> None:
         self._nodes, self._conditions, self._ballast = nodes, conditions, ballast
         self.disruptions: list[float] = []
         """Times at which connections may have broken, causing writes to be retried."""
-        self._auditor, self._changer = auditor, MembershipChanger(nodes, auditor, self.disruptions)
+        self._auditor = auditor
+        self._changer = MembershipChanger(nodes, auditor, self.disruptions, during_change)
         self.wiped: dict[str, float] = {}
         """Restart time of each wiped node."""
 

@@ -10,7 +10,15 @@ import asyncio
 import math
 import time
 from collections import Counter
-from collections.abc import AsyncIterator, Coroutine, Iterable, Mapping, Sequence
+from collections.abc import (
+    AsyncIterator,
+    Awaitable,
+    Callable,
+    Coroutine,
+    Iterable,
+    Mapping,
+    Sequence,
+)
 from contextlib import asynccontextmanager, suppress
 from typing import Any, NamedTuple
 
@@ -33,6 +41,9 @@ HEALTHY_TIMEOUT_S = 30.0
 """Time allowed for all members to become healthy before a change."""
 DEAD_S = 4.0
 """Downtime of a node that is killed during a change."""
+
+DuringChange = Callable[[bool], Awaitable[None]]
+"""Runs once a change has begun. Its argument is whether a node is killed during that change."""
 
 
 class MembershipChange(NamedTuple):
@@ -67,10 +78,16 @@ class MembershipChange(NamedTuple):
 
 
 class MembershipChanger:
-    def __init__(self, nodes: NodeGroup, auditor: Auditor, disruptions: list[float]) -> None:
+    def __init__(
+        self,
+        nodes: NodeGroup,
+        auditor: Auditor,
+        disruptions: list[float],
+        during_change: DuringChange | None = None,
+    ) -> None:
         """Times at which writes may be retried are appended to `disruptions`."""
         self._nodes, self._auditor, self._disruptions = nodes, auditor, disruptions
-        self._operator = Operator(lambda: nodes.seeds)
+        self._operator, self._during_change = Operator(lambda: nodes.seeds), during_change
         self.changes: list[MembershipChange] = []
 
     async def apply_changes(self, fault: Fault) -> None:
@@ -106,7 +123,7 @@ class MembershipChanger:
             monitor.epoch = (before := await self._agreed_ring(self._nodes.names)).epoch
             planned = (await asyncio.to_thread(plan_change, request, before)).copies
             commit = ("commit", *arguments, "--epoch", str(before.epoch), "--wait")
-            async with self._kill_during(
+            async with self._disturb(
                 fault.node if what == fault.interrupted_change else None, monitor
             ):
                 await monitor.during(self._operator.member(*commit))
@@ -130,22 +147,26 @@ class MembershipChanger:
         return not failure
 
     @asynccontextmanager
-    async def _kill_during(self, name: str | None, monitor: "ChangeMonitor") -> AsyncIterator[None]:
-        """Kill the node once the change starts; on exit, wait for its restart."""
-        if name is None:
-            yield
-            return
-        killing = asyncio.create_task(self._kill(name, monitor))
+    async def _disturb(self, victim: str | None, monitor: "ChangeMonitor") -> AsyncIterator[None]:
+        """Once the change starts, kill the victim and run `during_change`; on exit, await both."""
+
+        async def disturb() -> None:
+            await monitor.has_begun.wait()
+            await asyncio.gather(
+                *([self._kill(victim, monitor)] if victim else []),
+                *([self._during_change(victim is not None)] if self._during_change else []),
+            )
+
+        disturbing = asyncio.create_task(disturb())
         try:
             yield
         finally:
             if not monitor.has_begun.is_set():
-                killing.cancel()
+                disturbing.cancel()
             with suppress(asyncio.CancelledError):
-                await killing
+                await disturbing
 
     async def _kill(self, name: str, monitor: "ChangeMonitor") -> None:
-        await monitor.has_begun.wait()
         await self._nodes.by_name[name].kill()
         self._disruptions.append(time.monotonic())
         await monitor.note_kill(name)

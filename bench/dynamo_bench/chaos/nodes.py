@@ -252,6 +252,9 @@ class Daemon:
     def log_tail(self) -> str:
         return self._log.read_text(errors="replace")[-LOG_TAIL_BYTES:]
 
+    def has_logged_exception(self) -> bool:
+        return self._log.exists() and b"Traceback" in self._log.read_bytes()
+
     def _command(self, ready_fd: int, bootstrap: bool) -> list[str]:
         return [
             *self._site.prefix,

@@ -4,7 +4,7 @@ from contextlib import suppress
 from typing import Any, NamedTuple
 
 from msgspec.structs import replace
-from transaction_simulation.scenario import CLUSTER, EAGER_CLEANUP, IMPATIENT, RESTORED, Plan
+from transaction_simulation.scenario import CLUSTER, EAGER_CLEANUP, IMPATIENT, Plan
 
 from dynamo.repair.backup.snapshot import SnapshotService
 from dynamo_bench.chaos.transactions.checks import (
@@ -13,6 +13,7 @@ from dynamo_bench.chaos.transactions.checks import (
     LINEARIZABLE,
     LOGGED,
     ONCE,
+    RESTORED,
     SERIALIZABLE,
 )
 from dynamo_bench.chaos.transactions.workload import Mix

@@ -25,7 +25,7 @@ from dynamo.model.keys import REGISTERS
 from dynamo.testing.cluster.world import START_WALL_MS
 from dynamo.testing.runner.scenario import TABLES, TIMING, ScenarioConfig
 from dynamo_bench.chaos.checks.verdicts import Verdict
-from dynamo_bench.chaos.transactions.checks import check_history
+from dynamo_bench.chaos.transactions.checks import RESTORED, check_history
 from dynamo_bench.chaos.transactions.history import History
 from dynamo_bench.chaos.transactions.workload import Mix, Workload
 from dynamo_client import Database, Unavailable, backups
@@ -34,7 +34,6 @@ from dynamo_client.transactions.engine.recovery import IntentRecovery
 from dynamo_client.transactions.storage.cluster import ClusterStore
 from transaction_simulation.gateways import DURATIONS_MS, SimulatedGateway
 
-RESTORED = "a snapshot restores whole transactions"
 CLUSTER = ScenarioConfig(
     nodes=3,
     spares=0,

@@ -36,9 +36,9 @@ def chaos_dynamodb(
         bool, typer.Option("--json", help="Print the result as JSON, and progress on stderr.")
     ] = False,
 ) -> None:
-    """Check transactions, indexes and streams through the DynamoDB API, under faults.
+    """Check transactions, indexes, streams and snapshots through the DynamoDB API, under faults.
 
-    Exit status: 0 all checks passed, 1 a check failed, 2 usage error.
+    Exit status: 0 all checks passed, 1 a check failed or was inconclusive, 2 usage error.
     """
     seed = SystemRandom().randrange(SEED_MAX) if seed is None else seed
     schedule = draw_schedule(seed, seconds, node_names(NODES), KINDS)
@@ -50,7 +50,7 @@ def chaos_dynamodb(
     log(schedule.lines()[0])
     result = uvloop.run(
         run_in_temporary_directory(
-            directory, lambda path, stack: DynamoDbRun(schedule, gateways, path, log).execute(stack)
+            directory, lambda path, _: DynamoDbRun(schedule, gateways, path, log).execute()
         )
     )
     if json_output:
@@ -59,7 +59,8 @@ def chaos_dynamodb(
         typer.echo(json.dumps(report))
     else:
         out.print(f"\nfaults: {_format_counts(result.faults)}", soft_wrap=True)
-        out.print(f"requests: {_format_counts(result.requests)}\n", soft_wrap=True)
+        out.print(f"requests: {_format_counts(result.requests)}", soft_wrap=True)
+        out.print(f"snapshots: {_format_counts(result.snapshots) or 'none'}\n", soft_wrap=True)
         show_verdicts(out, result.verdicts)
     raise typer.Exit(0 if result.holds else 1)
 

@@ -3,14 +3,23 @@
 import asyncio
 import os
 from collections.abc import Sequence
+from contextlib import AsyncExitStack
 from signal import SIGCONT, SIGKILL, SIGSTOP
 
+import aiohttp
+
 from dynamo.process.child import ChildProcess, python_command, tie_to_parent
+from dynamo_bench.chaos.dynamodb.api import DynamoDbGateway
 from dynamo_bench.chaos.network.conditions import NetworkConditions
 from dynamo_bench.chaos.nodes import START_TIMEOUT_S, NodeGroup
+from dynamo_bench.chaos.transactions.history import TABLES
+from dynamo_bench.chaos.transactions.workload import Failed
 from dynamo_bench.harness.cluster import CannotMeasure
 from dynamo_bench.harness.http import fetch_page
+from dynamo_client import TransactionConflict, Unavailable, connect
 
+GATEWAY_OFFSET = 300
+"""From the first node's port to the first gateway's."""
 DURATIONS_S = {
     "kill": (0.0, 0.5),
     "short pause": (0.05, 0.5),
@@ -49,11 +58,25 @@ class GatewayProcess:
             self._process.signal(SIGKILL)
             await self._process.wait()
 
-    async def suffer(self, kind: str, seconds: float) -> None:
-        """Undergo one fault from its beginning to its end."""
+    def require_running(self) -> ChildProcess:
+        """Raises CannotMeasure if it has exited."""
         assert self._process is not None, "the gateway was never started"
         if self._process.status is not None:
             raise CannotMeasure(f"{self.name} has exited:\n{self._process.output_tail()}")
+        return self._process
+
+    async def sweep(self) -> None:
+        """Do at once what its maintainer would do next. Raises Failed."""
+        try:
+            async with connect(*self._nodes.seeds, tls=False) as db:
+                for table in TABLES:
+                    await db.transactions.sweep(table)
+        except (Unavailable, TransactionConflict) as error:
+            raise Failed("unknown", str(error)) from None
+
+    async def suffer(self, kind: str, seconds: float) -> None:
+        """Undergo one fault from its beginning to its end."""
+        process = self.require_running()
         if kind == "kill":
             await self.kill()
             await asyncio.sleep(seconds)
@@ -63,9 +86,9 @@ class GatewayProcess:
             await asyncio.sleep(seconds)
             self._hold_links(is_held=False)
         else:
-            self._process.signal(SIGSTOP)
+            process.signal(SIGSTOP)
             await asyncio.sleep(seconds)
-            self._process.signal(SIGCONT)
+            process.signal(SIGCONT)
 
     def _spawn(self, seeds: Sequence[str]) -> None:
         options = ("--seeds", ",".join(seeds), "--port", str(self.port))
@@ -84,3 +107,16 @@ class GatewayProcess:
         for link in self._conditions.between(self.name, self._nodes.by_name):
             link.held = is_held
         self._conditions.changed()
+
+
+async def start_gateways(
+    stack: AsyncExitStack, gateways: Sequence[GatewayProcess]
+) -> list[DynamoDbGateway]:
+    """Run the gateways until the stack unwinds, and return their APIs. Raises CannotMeasure."""
+    for gateway in gateways:
+        stack.push_async_callback(gateway.kill)
+    await asyncio.gather(*(gateway.start() for gateway in gateways))
+    http = await stack.enter_async_context(
+        aiohttp.ClientSession(connector=aiohttp.TCPConnector(limit=0))
+    )
+    return [DynamoDbGateway(http, gateway.port, gateway.sweep) for gateway in gateways]

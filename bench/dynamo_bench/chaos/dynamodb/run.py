@@ -1,6 +1,7 @@
 """Orchestrates a run. Node faults follow the schedule, and gateway faults overlap them.
 
-start ─▶ load and faults, with a new index and a new stream ─▶ heal ─▶ sweep ─▶ check
+start ─▶ load and faults, with a new index, a new stream and snapshots ─▶ heal ─▶ sweep ─▶ check
+each snapshot ─▶ restore into a new cluster ─▶ read ─▶ sweep ─▶ check
 """
 
 import asyncio
@@ -12,42 +13,52 @@ from pathlib import Path
 from random import Random
 from typing import NamedTuple
 
-import aiohttp
-
 from dynamo_bench.chaos.ballast import Ballast
 from dynamo_bench.chaos.checks.audit import Auditor
 from dynamo_bench.chaos.checks.verdicts import Verdict
-from dynamo_bench.chaos.dynamodb.api import DynamoDbGateway
-from dynamo_bench.chaos.dynamodb.gateways import DURATIONS_S, GatewayProcess
+from dynamo_bench.chaos.dynamodb.gateways import (
+    DURATIONS_S,
+    GATEWAY_OFFSET,
+    GatewayProcess,
+    start_gateways,
+)
+from dynamo_bench.chaos.dynamodb.snapshots import SnapshotTaker, check_snapshot, judge_snapshots
 from dynamo_bench.chaos.faults import FaultInjector
 from dynamo_bench.chaos.network.addresses import LISTEN_OFFSET, PROXY_OFFSET, assign_addresses
 from dynamo_bench.chaos.network.conditions import CLIENTS, NetworkConditions
 from dynamo_bench.chaos.network.proxy import Proxy
 from dynamo_bench.chaos.nodes import GRPC, METRICS, NodeGroup
 from dynamo_bench.chaos.plan import Log
-from dynamo_bench.chaos.schedule import FaultSchedule, node_names
+from dynamo_bench.chaos.schedule import MEMBERS_KILL, Fault, FaultSchedule, node_names
 from dynamo_bench.chaos.transactions.checks import check_history
-from dynamo_bench.chaos.transactions.history import TABLES, History
+from dynamo_bench.chaos.transactions.history import FinalState, History
 from dynamo_bench.chaos.transactions.workload import Failed, Mix, Workload
 from dynamo_bench.harness.cluster import CannotMeasure, free_base_port
-from dynamo_client import TransactionConflict, Unavailable, connect
 
-NODES, GATEWAY_OFFSET = 3, 300
+NODES = 3
 GROUPS, CLIENTS_PER_ROUND, ROUND_S = 12, 4, 1.0
 """Each round starts new clients on the next group, so a paused gateway cannot stall the load."""
 GATEWAY_GAP_S = 5.0
 """The longest time between two faults of one gateway."""
+DURING_CHANGE_S = 1.5
+"""How long a node is partitioned, and then one paused, during a ring change without a kill."""
+REQUIRED_FAULTS = (
+    *(f"node {kind}" for kind in ("kill", "stop", "partition")),
+    *(f"gateway {kind}" for kind in ("kill", "long pause", "partition")),
+    "ring change",
+)
 
 
 class Result(NamedTuple):
     verdicts: list[Verdict]
     faults: Counter[str]
     requests: Counter[str]
+    snapshots: Counter[str]
 
     @property
     def holds(self) -> bool:
-        """Whether no check failed; inconclusive ones are accepted."""
-        return all(verdict.holds is not False for verdict in self.verdicts)
+        """Whether every check passed; an inconclusive one has not."""
+        return all(verdict.holds for verdict in self.verdicts)
 
 
 class DynamoDbRun:
@@ -64,7 +75,10 @@ class DynamoDbRun:
         ports = {name: (site.port, site.listen_port) for name, site in addresses.items()}
         self._proxy, self._auditor = Proxy(conditions, ports), Auditor(addresses, [])
         self._nodes = NodeGroup(directory, addresses, {}, joining=joining)
-        self._injector = FaultInjector(self._nodes, conditions, Ballast(directory), self._auditor)
+        targets = self._nodes, conditions, Ballast(directory), self._auditor
+        self._injector = FaultInjector(*targets, self._disturb_ring_change)
+        self._overlapping_injector = FaultInjector(*targets)
+        self._snapshots, self._rng = SnapshotTaker(self._nodes), Random(f"{schedule.seed} nodes")
         self._gateways = [
             GatewayProcess(name, port, self._nodes, conditions)
             for port, name in enumerate(gateway_names, base + GATEWAY_OFFSET)
@@ -73,36 +87,58 @@ class DynamoDbRun:
         self._change_failures: list[str] = []
         self._begin = 0.0
 
-    async def execute(self, stack: AsyncExitStack) -> Result:
-        """Raises CannotMeasure."""
+    async def execute(self) -> Result:
+        """Raises CannotMeasure, or DynamoError if a snapshot cannot be restored."""
+        try:
+            async with AsyncExitStack() as processes:
+                workload, final = await self._run_cluster(processes)
+                health = await self._check_health(workload)
+            self._log(f"checking {len(self._history.attempts):,} requests")
+            verdicts = await asyncio.to_thread(check_history, self._history, final)
+            restored = await self._check_snapshots()
+        except* Failed as errors:
+            raise CannotMeasure(f"a request kept failing: {errors.exceptions[0]}") from None
+        verdicts += [restored, health]
+        return Result(verdicts, +self._faults, workload.counts, self._snapshots.counts)
+
+    async def _run_cluster(self, stack: AsyncExitStack) -> tuple[Workload, FinalState]:
         for resource in (self._proxy, self._nodes, self._auditor):
             await stack.enter_async_context(resource)
         await self._auditor.refresh_ring()
-        for gateway in self._gateways:
-            stack.push_async_callback(gateway.kill)
-        await asyncio.gather(*(gateway.start() for gateway in self._gateways))
-        http = await stack.enter_async_context(
-            aiohttp.ClientSession(connector=aiohttp.TCPConnector(limit=0))
-        )
-        endpoints = [DynamoDbGateway(http, each.port, self._sweep) for each in self._gateways]
+        endpoints = await start_gateways(stack, self._gateways)
         workload = Workload(endpoints, self._history, Random(self._schedule.seed), time.time)
-        try:
-            await workload.prepare()
-            await self._run_load_and_faults(workload)
-            self._log("reading the tables, indexes and streams")
-            final = await workload.read_final_state()
-        except* Failed as errors:
-            raise CannotMeasure(f"a request kept failing: {errors.exceptions[0]}") from None
-        self._log(f"checking {len(self._history.attempts):,} requests")
-        verdicts = await asyncio.to_thread(check_history, self._history, final)
-        return Result([*verdicts, self._check_health(workload)], self._faults, workload.counts)
+        await workload.prepare()
+        await self._run_load_and_faults(workload)
+        self._log("reading the tables, indexes and streams")
+        return workload, await workload.read_final_state()
 
-    def _check_health(self, workload: Workload) -> Verdict:
+    async def _check_snapshots(self) -> Verdict:
+        """Only the first gets a cluster of the original size; one node starts faster."""
+        checked = []
+        for at, snapshot in enumerate(self._snapshots.completed):
+            self._log(f"restoring {snapshot}")
+            verdicts = await check_snapshot(snapshot, self._history, 1 if at else NODES)
+            checked.append((snapshot, verdicts))
+        return judge_snapshots(checked)
+
+    async def _check_health(self, workload: Workload) -> Verdict:
+        """Stop all processes, and judge them and the run's coverage."""
+        for gateway in self._gateways:
+            gateway.require_running()
+            await gateway.kill()
+        statuses = await self._nodes.stop()
         kinds = ("write", "write transaction", "read", "read transaction", "query")
         problems = [f"no {kind} succeeded" for kind in kinds if not workload.counts[f"{kind} done"]]
         problems += self._change_failures
         problems += [line for gateway in self._gateways for line in gateway.errors]
-        claim = "requests succeed, ring changes finish, and no gateway logs an exception"
+        problems += [
+            f"{name} logged an exception; its log ends with:\n{node.log_tail()}"
+            for name, node in self._nodes.by_name.items()
+            if node.has_logged_exception()
+        ]
+        problems += [f"a node exited with status {status}" for status in statuses if status]
+        problems += [f"there was no {kind}" for kind in REQUIRED_FAULTS if not self._faults[kind]]
+        claim = "every fault occurs, requests succeed, ring changes finish, and no process fails"
         evidence = f"{self._faults['ring change']} ring changes"
         return Verdict(claim, not problems, problems[0] if problems else evidence)
 
@@ -113,6 +149,7 @@ class DynamoDbRun:
             for gateway in self._gateways:
                 tasks.create_task(self._inject_gateway_faults(gateway, workload))
             tasks.create_task(workload.follow(0.2))
+            snapshots = tasks.create_task(self._snapshots.run())
             for round_ in count():
                 if node_faults.done():
                     break
@@ -122,16 +159,29 @@ class DynamoDbRun:
                     tasks.create_task(workload.work(Mix(), round_ % GROUPS, ROUND_S))
                 await asyncio.sleep(ROUND_S)
             workload.is_stopping = True
+            snapshots.cancel()
 
     async def _inject_node_faults(self) -> None:
         for fault in self._schedule.faults:
             await asyncio.sleep(self._schedule.quiet_s)
             self._log(f"{time.monotonic() - self._begin:6.1f} s  {fault.name}{fault.detail}")
+            self._snapshots.fault = fault.kind
+            if fault.kind != MEMBERS_KILL:
+                delay_s = self._rng.uniform(0.1, 0.7) * fault.duration_s
+                asyncio.get_running_loop().call_later(delay_s, self._snapshots.request)
             injected = await self._injector.inject(fault)
+            self._snapshots.fault = ""
             self._faults[f"node {fault.kind}"] += 1
             self._faults["ring change"] += len(injected.changes)
             self._change_failures += [each.failure for each in injected.changes if each.failure]
         await asyncio.sleep(self._schedule.quiet_s)
+
+    async def _disturb_ring_change(self, has_kill: bool) -> None:
+        self._snapshots.request()
+        for kind in () if has_kill else ("partition", "stop"):
+            node, variant = self._rng.choice(self._nodes.names), self._rng.randrange(2)
+            await self._overlapping_injector.inject(Fault(kind, node, 0, DURING_CHANGE_S, variant))
+            self._faults[f"node {kind} after a ring change began"] += 1
 
     async def _inject_gateway_faults(self, gateway: GatewayProcess, workload: Workload) -> None:
         rng, kinds = Random(f"{self._schedule.seed} {gateway.name}"), list[str]()
@@ -142,11 +192,3 @@ class DynamoDbRun:
             kinds = kinds or rng.sample([*DURATIONS_S], len(DURATIONS_S))
             self._faults[f"gateway {(kind := kinds.pop())}"] += 1
             await gateway.suffer(kind, rng.uniform(*DURATIONS_S[kind]))
-
-    async def _sweep(self) -> None:
-        try:
-            async with connect(*self._nodes.seeds, tls=False) as db:
-                for table in TABLES:
-                    await db.transactions.sweep(table)
-        except (Unavailable, TransactionConflict) as error:
-            raise Failed("unknown", str(error)) from None

@@ -37,6 +37,8 @@ SERIALIZABLE = "transactions are serializable"
 INDEXED = "indexes equal a scan"
 LOGGED = "each change is in the log once, in order"
 CLAIMS = (CONSERVED, ONCE, LINEARIZABLE, SERIALIZABLE, INDEXED, LOGGED)
+RESTORED = "a snapshot restores whole transactions"
+"""Holds if all the other claims do in a cluster that restored it."""
 
 
 class _Request(NamedTuple):

@@ -2,9 +2,10 @@
 
 import asyncio
 from collections import Counter
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
-from itertools import count
+from functools import partial
+from itertools import count, product
 from random import Random
 from typing import Any, NamedTuple, Protocol
 
@@ -140,6 +141,19 @@ class Workload:
         """Add the late index and log."""
         await self._insist("extend", through=through)
         self._history.extended_at = self._now()
+
+    async def finish_backfill(self) -> None:
+        """Like `extend`, where the gateway that began the backfill may be gone."""
+        await self._insist("sweep")
+        await self.extend()
+
+    async def read_groups(self) -> None:
+        """Read each group in one transaction and through the indexes that are ready."""
+        tables = TABLES if self._history.extended_at <= self._now() else (EARLY,)
+        for group in range(self._history.groups):
+            await _repeat(partial(self._read, list_items(group)))
+            for table, colour in product(tables, COLOURS):
+                await _repeat(partial(self._query, table, group, f"{group}{colour}"))
 
     async def insert_late(self, through: Gateway, group: int) -> None:
         """Insert a flag through a gateway that is about to miss the new index and log.
@@ -316,15 +330,20 @@ class Workload:
         return changes
 
     async def _insist(self, method: str, *arguments: object, through: Gateway | None = None) -> Any:
-        """Repeat an idempotent request until it succeeds. Raises Failed after PATIENCE_S."""
-        until = self._now() + PATIENCE_S
-        while True:
-            try:
-                return await getattr(through or self._choose(), method)(*arguments)
-            except Failed:
-                if self._now() > until:
-                    raise
-            await asyncio.sleep(RETRY_S)
+        return await _repeat(lambda: getattr(through or self._choose(), method)(*arguments))
+
+
+async def _repeat(request: Callable[[], Awaitable[Any]]) -> Any:
+    """Repeat an idempotent request until it succeeds. Raises Failed after PATIENCE_S."""
+    now = asyncio.get_running_loop().time
+    until = now() + PATIENCE_S
+    while True:
+        try:
+            return await request()
+        except Failed:
+            if now() > until:
+                raise
+        await asyncio.sleep(RETRY_S)
 
 
 def _find_end(changes: Sequence[Change]) -> int | None:

@@ -1,8 +1,14 @@
 """The transaction checks accept what the guarantees allow, and name the claim that is broken."""
 
+from collections import Counter
+from pathlib import Path
+
 import pytest
 
+from dynamo_bench.chaos.checks.verdicts import Verdict
 from dynamo_bench.chaos.dynamodb.api import translate_error
+from dynamo_bench.chaos.dynamodb.run import Result
+from dynamo_bench.chaos.dynamodb.snapshots import Snapshot, judge_snapshots
 from dynamo_bench.chaos.transactions.checks import (
     CONSERVED,
     INDEXED,
@@ -118,3 +124,16 @@ def test_only_an_internal_error_leaves_the_outcome_open(kind: str, outcome: str)
 def test_an_undocumented_error_ends_the_run() -> None:
     error = translate_error("PutItem", {"__type": "service#ResourceNotFoundException"})
     assert isinstance(error, CannotMeasure)
+
+
+@pytest.mark.parametrize(
+    ("outcomes", "holds"),
+    [([], False), ([True, True], True), ([True, None], None), ([None, False, True], False)],
+)
+def test_a_run_passes_only_if_snapshots_were_restored_and_all_passed(
+    outcomes: list[bool | None], holds: bool | None
+) -> None:
+    snapshot = Snapshot(Path("snapshot-1"), 0, 1, "kill")
+    verdict = judge_snapshots([(snapshot, [Verdict(CONSERVED, each, "")]) for each in outcomes])
+    assert verdict.holds is holds
+    assert Result([verdict], Counter(), Counter(), Counter()).holds is bool(holds)
