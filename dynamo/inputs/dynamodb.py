@@ -5,12 +5,14 @@ from typing import Any, NamedTuple
 
 from dynamo.inputs.errors import InputError
 from dynamo.inputs.json_files import read_objects
-from dynamo.inputs.source import open_source
+from dynamo.inputs.source import ION_UNSUPPORTED, open_source
 
 CURSOR_FIELDS = frozenset({"LastEvaluatedKey", "NextToken"})
 
 _SCAN_FIELDS = {"Items", "Count", "ScannedCount", "ConsumedCapacity", "ResponseMetadata"}
 _FILES, _SUMMARY = "manifest-files.json", "manifest-summary.json"
+_STARTED = "_started"
+"""DynamoDB writes this file when an export begins."""
 _INCREMENTAL = "incremental DynamoDB exports are not supported; use a full one"
 _INCOMPLETE = "get a complete copy of the export"
 
@@ -47,28 +49,52 @@ def list_data_files(path: Path) -> list[DataFile]:
 
     The list is empty for a directory without an export. Raises InputError or OSError.
     """
+    if path.name == "data" and (path.parent / _FILES).is_file():
+        path = path.parent
     if not path.is_dir():
         is_manifest = path.name in (_FILES, _SUMMARY)
         return _read_manifests(path.parent) if is_manifest else [DataFile(path)]
-    patterns = _FILES, f"*/{_FILES}", f"AWSDynamoDB/*/{_FILES}"
+    places, names = ("", "*/", "AWSDynamoDB/*/"), (_FILES, _SUMMARY, _STARTED)
+    patterns = [place + name for place in places for name in names]
     exports = sorted({file.parent for pattern in patterns for file in path.glob(pattern)})
     if len(exports) > 1:
-        problem = f"it holds {len(exports)} exports; name one, such as {exports[-1]}"
+        usable = [each for each in exports if not _find_problem(each)] or exports
+        problem = f"it holds {len(exports)} exports; name one, such as {usable[-1]}"
         raise InputError(str(path), None, problem)
     if exports:
         return _read_manifests(exports[0])
-    files = sorted(path.glob("data/*.json.gz")) or sorted(path.glob("*.json.gz"))
-    return [DataFile(file) for file in files]
+    return _list_unlisted_files(path / "data") or _list_unlisted_files(path)
+
+
+def _list_unlisted_files(directory: Path) -> list[DataFile]:
+    """Return compressed data files, and those among them that a user has decompressed."""
+    files = [*directory.glob("*.json.gz"), *directory.glob("*.ion.gz")]
+    if files:
+        stems = {file.stem for file in files}
+        files += [file for file in directory.glob("*.json") if file.name not in stems]
+    return [DataFile(file) for file in sorted(files)]
+
+
+def _read_summary(export: Path) -> dict[str, Any]:
+    if not (export / _SUMMARY).exists():
+        return {}
+    with open_source(export / _SUMMARY) as source:
+        return next((summary for _, summary in read_objects(source)), {})
+
+
+def _find_problem(export: Path) -> str:
+    if not (export / _FILES).exists():
+        return f"it has no {_FILES}, so the export may be unfinished; {_INCOMPLETE}"
+    summary = _read_summary(export)
+    if summary.get("exportType") == "INCREMENTAL_EXPORT":
+        return _INCREMENTAL
+    return ION_UNSUPPORTED if summary.get("outputFormat") == "ION" else ""
 
 
 def _read_manifests(export: Path) -> list[DataFile]:
-    summary: dict[str, Any] = {}
-    if (export / _SUMMARY).exists():
-        with open_source(export / _SUMMARY) as source:
-            _, summary = next(read_objects(source), (0, summary))
-        if summary.get("exportType") == "INCREMENTAL_EXPORT":
-            raise InputError(source.name, None, _INCREMENTAL)
-    files = []
+    if problem := _find_problem(export):
+        raise InputError(str(export), None, problem)
+    summary, files = _read_summary(export), []
     with open_source(export / _FILES) as source:
         for line, entry in read_objects(source):
             key, count = entry.get("dataFileS3Key"), entry.get("itemCount")

@@ -18,6 +18,7 @@ from dynamo.inputs.text import decode_lines, detect_encoding
 
 RECORD_CHARS_MAX = 64 << 20
 """The longest line, JSON record or whole document that is held in memory."""
+ION_UNSUPPORTED = "Amazon Ion is not supported; export the table as DynamoDB JSON"
 
 _HEAD_BYTES = 4096
 _ARCHIVE_LAYERS = 4
@@ -27,7 +28,7 @@ _UNSUPPORTED = {
     rb"\xfd7zXZ": "xz is not supported; decompress the file or use gzip",
     rb"BZh\d1AY&SY": "bzip2 is not supported; decompress the file or use gzip",
     rb"\xd0\xcf\x11\xe0": ".xls and encrypted workbooks are not supported; save as .xlsx or CSV",
-    rb"\$ion_1_0": "Amazon Ion is not supported; export the table as DynamoDB JSON",
+    rb"\s*\$ion_1_0|\xe0\x01\x00\xea": ION_UNSUPPORTED,
 }
 
 

@@ -5,7 +5,7 @@ from pathlib import Path
 from typing import Any
 
 from dynamo.inputs.dynamodb import DataFile
-from dynamo.inputs.errors import InputError
+from dynamo.inputs.errors import InputError, warn
 from dynamo.inputs.json_files import read_json
 from dynamo_client import InvalidRequest
 from dynamo_ddb.errors import DynamoDBError
@@ -20,6 +20,7 @@ from dynamo_ddb.values import type_of
 _SETTINGS = "AttributeDefinitions", "KeySchema", "StreamSpecification", "DeletionProtectionEnabled"
 _INDEX_LISTS = "LocalSecondaryIndexes", "GlobalSecondaryIndexes"
 _INDEX_SETTINGS = "IndexName", "KeySchema", "Projection"
+_UNSUPPORTED = "SSEDescription", "Replicas", "VectorIndexes", "OnDemandThroughput"
 
 
 def read_definition(file: Path) -> TableDefinition:
@@ -31,6 +32,9 @@ def read_definition(file: Path) -> TableDefinition:
         for member in _INDEX_LISTS:
             if indexes := _select(table, [member]).get(member):
                 request[member] = [_select(index, _INDEX_SETTINGS) for index in indexes]
+        for member, value in _select(table, _UNSUPPORTED).items():
+            if value:
+                warn(str(file), f"{member} is not supported; the table is created without it")
         return _define(request)
     except InputError:
         raise

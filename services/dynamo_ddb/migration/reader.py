@@ -53,7 +53,8 @@ def find_files(paths: Sequence[Path]) -> list[DataFile]:
             problem = "no manifest-files.json or data/*.json.gz here; name an export or its files"
             raise InputError(str(path), None, problem)
         files += found
-    return files
+    # A shell pattern such as `export/*` names the same files through both manifests.
+    return list(dict.fromkeys(files))
 
 
 def read_entries(file: DataFile, *, warns: bool = False) -> Iterator[ImportedItem]:

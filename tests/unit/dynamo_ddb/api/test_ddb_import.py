@@ -2,6 +2,7 @@
 
 import gzip
 import json
+import shutil
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
@@ -10,6 +11,8 @@ from uuid import uuid4
 import pytest
 from ddb_clients import Client, build_index, create_table, placeholders, refused, wire
 
+from dynamo.inputs.dynamodb import list_data_files
+from dynamo.inputs.errors import InputError
 from dynamo_ddb.cli import main
 
 pytestmark = pytest.mark.slow
@@ -52,6 +55,7 @@ def write_export(bucket: Path, *files: list[dict[str, Any]]) -> Path:
         (export / f"data/{number}.json.gz").write_bytes(gzip.compress(lines.encode()))
         key = f"prefix/AWSDynamoDB/0123-abcd/data/{number}.json.gz"
         listed.append({"itemCount": len(items), "dataFileS3Key": key})
+    (export / "_started").touch()
     (export / "manifest-files.json").write_text(format_lines(*listed))
     (export / "manifest-summary.json").write_text(format_lines({"itemCount": sum(map(len, files))}))
     return export
@@ -61,13 +65,29 @@ def test_an_export_arrives_exactly_and_may_be_repeated(
     run: Run, ddb: Client, name: str, tmp_path: Path
 ) -> None:
     export = write_export(tmp_path, [EVERY_TYPE], [], [wire(pk=str(n)) for n in range(100)])
-    for path in (tmp_path, export, export / "manifest-summary.json"):
-        assert run(name, path, "--key", "pk") == (0, f"imported 101 items into {name}\n")
+    for paths in ([tmp_path], [export], export.iterdir()):
+        assert run(name, *paths, "--key", "pk") == (0, f"imported 101 items into {name}\n")
     assert ddb.scan(TableName=name, Select="COUNT")["Count"] == 101
     raw = b"\x00\xff"
     sets = {"M": {**EVERY_TYPE["sets"]["M"], "b": {"BS": [raw]}}}
     found = ddb.get_item(TableName=name, Key=wire(pk="ü\n"))["Item"]
     assert found == {**EVERY_TYPE, **wire(raw=raw), "sets": sets}
+
+
+def test_a_decompressed_file_is_found_with_and_without_manifests(tmp_path: Path) -> None:
+    data = write_export(tmp_path, [wire(pk="a")], [wire(pk="b")]) / "data"
+    (data / "0.json").touch()
+    (data / "1.json.gz").rename(data / "1.json")
+    assert list_data_files(data) == [(data / "0.json.gz", 1), (data / "1.json", 1)]
+    data = data.rename(tmp_path / "copy")
+    assert list_data_files(data) == [(data / "0.json.gz", None), (data / "1.json", None)]
+
+
+def test_of_several_exports_a_full_one_is_suggested(tmp_path: Path) -> None:
+    later = shutil.copytree(write_export(tmp_path), tmp_path / "AWSDynamoDB" / "0456-abcd")
+    (later / "manifest-summary.json").write_text('{"exportType": "INCREMENTAL_EXPORT"}')
+    with pytest.raises(InputError, match=r"2 exports.*0123-abcd"):
+        list_data_files(tmp_path)
 
 
 def test_a_described_and_scanned_table_is_copied_with_its_index(
@@ -79,10 +99,12 @@ def test_a_described_and_scanned_table_is_copied_with_its_index(
     for item in items:
         ddb.put_item(TableName=source, Item=item)
     definition, scan = tmp_path / "table.json", tmp_path / "scan.json"
-    definition.write_text(json.dumps(ddb.describe_table(TableName=source), default=str))
+    described = ddb.describe_table(TableName=source)["Table"] | {"Replicas": [{"RegionName": "a"}]}
+    definition.write_text(json.dumps({"Table": described}, default=str))
     scan.write_text(json.dumps(ddb.scan(TableName=source, Limit=2), indent=4), "utf-16")
     assert run(name, scan, "--definition", definition)[0] == 0
     assert "stops before the table's end" in caplog.text
+    assert "Replicas is not supported" in caplog.text
     scan.write_text(json.dumps(items))
     assert run(name, scan)[0] == 0
     found = ddb.query(
@@ -118,11 +140,22 @@ def test_every_bad_line_is_named_and_nothing_is_written(
         ("data/1.json.gz", None, "1.json.gz is missing"),
         ("data/1.json.gz", gzip.compress(b""), "has 0 items, but the manifest lists 1"),
         ("data/1.json.gz", gzip.compress(b"{}")[:-4], "truncated"),
-        ("data/1.json.gz", gzip.compress(b"$ion_1_0 {}"), "Ion is not supported"),
+        ("data/1.json.gz", gzip.compress(b" $ion_1_0 {}"), "Ion is not supported"),
+        ("manifest-summary.json", b'{"outputFormat": "ION"}', "Ion is not supported"),
+        ("manifest-files.json", None, "may be unfinished"),
         ("manifest-files.json", b"", "lists 0 items"),
         ("manifest-summary.json", b'{"exportType": "INCREMENTAL_EXPORT"}', "incremental"),
     ],
-    ids=["missing", "emptied", "truncated", "ion", "short manifest", "incremental"],
+    ids=[
+        "missing",
+        "emptied",
+        "truncated",
+        "ion",
+        "ion summary",
+        "unfinished",
+        "short manifest",
+        "incremental",
+    ],
 )
 def test_an_unusable_export_is_refused(
     run: Run, name: str, tmp_path: Path, file: str, content: bytes | None, problem: str
