@@ -14,6 +14,7 @@ from dynamo.errors import Code, Failure, IncompatiblePeer, InvalidRequest, Unava
 from dynamo.messages.security import (
     AUDIT_PAGE,
     AUDIT_REQUEST,
+    DENIAL_REPORT,
     POLICY_COMMAND,
     POLICY_QUERY,
     POLICY_RESPONSE,
@@ -111,6 +112,15 @@ class Security:
         if response.verdict != "done":
             raise Failure(Code.NOT_SERVING, response.text).error()
         return response.result or None
+
+    async def report_denials(
+        self, denials: Sequence[tuple[str, str, str, str]], *, omitted: int = 0
+    ) -> None:
+        """Add a gateway's denials, each (user, address, operation, cause), to an audit log.
+
+        `omitted` counts further denials that the gateway did not keep.
+        """
+        await self._ask_any(DENIAL_REPORT, tuple(denials), omitted)
 
     async def create_role(self, role: str) -> Unconfirmed:
         """Create a role without grants."""

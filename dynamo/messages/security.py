@@ -1,7 +1,7 @@
 """Messages for users, roles and the audit log (dynamo.security). All need protocol 10.
 
 PolicyCommand, PolicyQuery, WhoAmI ─▶ PolicyResponse   client to any node
-SigningKeyRequest ──────────────────▶ PolicyResponse   DynamoDB gateway to any node
+SigningKeyRequest, DenialReport ────▶ PolicyResponse   DynamoDB gateway to any node
 AuditRequest ───────────────────────▶ AuditPage        client to the node that keeps the log
 PolicyFetch ────────────────────────▶ PolicyState      between nodes, after a PolicyVersion
 AuditHeads                                             between nodes
@@ -64,6 +64,25 @@ class SigningKeyRequest(NamedTuple):
 
 SIGNING_KEY_REQUEST = declare(
     SigningKeyRequest, 220, from_clients=True, permission=unaudited(SECURITY_ADMIN)
+)
+
+
+class DenialReport(NamedTuple):
+    """Add a gateway's denials to the node's audit log; `omitted` counts those not listed."""
+
+    kind: int
+    id: int
+    denials: tuple[tuple[str, str, str, str], ...]
+    """The user, the client's address, the operation and the cause."""
+    omitted: int
+
+
+DENIAL_REPORT = declare(
+    DenialReport,
+    221,
+    check=lambda raw: are_rows(raw[2], (str, str, str, str)) and raw[3] >= 0,
+    from_clients=True,
+    permission=unaudited(SECURITY_ADMIN),
 )
 
 

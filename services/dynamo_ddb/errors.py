@@ -94,34 +94,35 @@ class IdempotentParameterMismatchException(DynamoDBError):
     message_member = "Message"
 
 
-class MissingAuthenticationTokenException(DynamoDBError):
+class DeniedError(DynamoDBError):
+    """A failed authentication or a missing grant. `cause` is its text in the audit log."""
+
+    namespace = _SERVICE
+
+    def __init__(self, message: str, *, cause: str = "") -> None:
+        super().__init__(message)
+        self.cause = cause or self.message.partition(";")[0]
+
+
+class MissingAuthenticationTokenException(DeniedError):
     """The request is not signed."""
 
-    namespace = _SERVICE
 
-
-class IncompleteSignatureException(DynamoDBError):
+class IncompleteSignatureException(DeniedError):
     """The `Authorization` header is malformed."""
 
-    namespace = _SERVICE
 
-
-class InvalidSignatureException(DynamoDBError):
+class InvalidSignatureException(DeniedError):
     """The signature is wrong, expired or has another scope."""
 
-    namespace = _SERVICE
 
-
-class UnrecognizedClientException(DynamoDBError):
+class UnrecognizedClientException(DeniedError):
     """The access key is unknown or revoked."""
 
-    namespace = _SERVICE
 
-
-class AccessDeniedException(DynamoDBError):
+class AccessDeniedException(DeniedError):
     """None of the user's roles grants the request."""
 
-    namespace = _SERVICE
     message_member = "Message"
 
 

@@ -70,6 +70,7 @@ async def running_gateway(database: Database, listener: Listener) -> AsyncIterat
     jobs = (
         database.transactions.maintain,
         service.counter.run,
+        service.denials.run,
         partial(_watch, database, service, certificate),
     )
     tasks = [asyncio.create_task(_keep_running(job)) for job in jobs]
@@ -82,6 +83,7 @@ async def running_gateway(database: Database, listener: Listener) -> AsyncIterat
         for task in tasks:
             task.cancel()
         await asyncio.wait(tasks)
+        await service.denials.flush()
 
 
 def _check_exposure(listener: Listener, *, is_authenticated: bool) -> None:

@@ -8,8 +8,10 @@ from prometheus_client import CONTENT_TYPE_LATEST
 from dynamo_client import Database, DynamoError, InvalidRequest
 from dynamo_ddb.auth.authenticator import Authenticator
 from dynamo_ddb.auth.callers import ANYONE, Caller
+from dynamo_ddb.auth.denials import DenialReporter
 from dynamo_ddb.errors import (
     AccessDeniedException,
+    DeniedError,
     DynamoDBError,
     InternalServerError,
     ResourceNotFoundException,
@@ -49,6 +51,7 @@ class Service:
         self._metrics = GatewayMetrics()
         self._body_memory = MemoryBudget()
         self.counter = TableCounter(self._catalog)
+        self.denials = DenialReporter(database)
         self.authenticator: Authenticator | None = None
         """None while the cluster has no authorization."""
         self.health_problem = ""
@@ -58,10 +61,10 @@ class Service:
         started_s = time.perf_counter()
         operation = OPERATIONS.get(request.headers.get(b"x-amz-target", b""))
         name = "other" if operation is None else operation.name
+        caller = ANYONE
         try:
             if request.method != b"POST":
                 return await self._serve_page(request)
-            caller = ANYONE
             if self.authenticator is not None:
                 caller = await self.authenticator.authenticate(request)
             elif b"origin" in request.headers:  # Any web page can reach a loopback port.
@@ -73,6 +76,9 @@ class Service:
                     result = await self._run(operation, caller, request)
             response = Response(200, encode_json(result))
         except Exception as error:
+            if isinstance(error, DeniedError) and self.authenticator is not None:
+                action = name if request.method == b"POST" else "metrics"
+                self.denials.add(caller.user, request.address, action, error)
             response = self._report_failure(name, error)
         self._metrics.observe(name, time.perf_counter() - started_s)
         return response
@@ -108,6 +114,9 @@ class Service:
         except (*_STALE_TABLE_ERRORS, TransactionCanceledException) as error:
             if not _may_be_stale(error) or not await context.discard_stale_tables():
                 raise
+        finally:
+            for denial in context.denials:
+                self.denials.add(caller.user, request.address, operation.name, denial)
         return await operation.handler(context, members)
 
     async def _serve_page(self, request: Request) -> Response:

@@ -58,6 +58,12 @@ class Security:
         """Return what a gateway needs to verify an AWS Signature Version 4, without the secret."""
         return self._connector.wait(lambda: self._security.derive_signing_key(key_id, scope))
 
+    def report_denials(
+        self, denials: Sequence[tuple[str, str, str, str]], *, omitted: int = 0
+    ) -> None:
+        """Add a gateway's denials, each (user, address, operation, cause), to an audit log."""
+        self._connector.wait(lambda: self._security.report_denials(denials, omitted=omitted))
+
     def create_role(self, role: str) -> Unconfirmed:
         """Create a role without grants."""
         return self._connector.wait(lambda: self._security.create_role(role))

@@ -18,10 +18,13 @@ from dynamo.messages.kv import failed
 from dynamo.messages.security import (
     AUDIT_HEADS,
     AUDIT_PAGE,
+    POLICY_RESPONSE,
     AuditHeads,
     AuditPage,
     AuditRequest,
+    DenialReport,
     HeadFields,
+    PolicyResponse,
 )
 from dynamo.model.types import Instant, NodeId
 from dynamo.ports import RecordStore
@@ -62,10 +65,7 @@ class AuditService(Component):
         self, user: str, address: str, action: str, result: str, cause: str, now: Instant
     ) -> None:
         """Append to the log of denials, or only count a repeat or an excess."""
-        self._close_window(now.monotonic_ms)
-        if self._window_end_ms is None:
-            self._window_end_ms = now.monotonic_ms + WINDOW_MS
-            self._window_end_wall_ms = now.wall_ms + int(WINDOW_MS)
+        self._open_window(now)
         if (user, action, cause) in self._recorded or len(self._recorded) >= DENIALS_PER_WINDOW:
             self._omitted += 1
         else:
@@ -73,7 +73,11 @@ class AuditService(Component):
             self._append(DENIALS, now.wall_ms, user, address, action, result, cause)
 
     def handlers(self) -> dict[type[Any], Handler]:
-        return {AuditRequest: self._read_page, AuditHeads: self._on_heads}
+        return {
+            AuditRequest: self._read_page,
+            AuditHeads: self._on_heads,
+            DenialReport: self._on_report,
+        }
 
     def advance(self, up: set[NodeId], now_ms: float) -> list[Effect]:
         """End the window of denials, and exchange heads on new links."""
@@ -93,6 +97,21 @@ class AuditService(Component):
 
     def deadline(self) -> float | None:
         return self._window_end_ms
+
+    def _on_report(self, source: Source, report: DenialReport, now: Instant) -> list[Effect]:
+        """The prefix keeps a reported denial from passing for one that the node saw."""
+        self._open_window(now)
+        for user, address, operation, cause in report.denials[:DENIALS_PER_WINDOW]:
+            action = f"dynamodb {operation[:64]}"
+            self.record_denial(user[:64], address[:64], action, "denied", cause[:1024], now)
+        self._omitted += report.omitted + len(report.denials[DENIALS_PER_WINDOW:])
+        return [Send(source, PolicyResponse(POLICY_RESPONSE, report.id, "done", "", {}))]
+
+    def _open_window(self, now: Instant) -> None:
+        self._close_window(now.monotonic_ms)
+        if self._window_end_ms is None:
+            self._window_end_ms = now.monotonic_ms + WINDOW_MS
+            self._window_end_wall_ms = now.wall_ms + int(WINDOW_MS)
 
     def _close_window(self, now_ms: float) -> None:
         if self._window_end_ms is None or now_ms < self._window_end_ms:

@@ -46,7 +46,8 @@ class Authenticator:
         signer = lookup.result() if lookup.done() else await asyncio.shield(lookup)
         if signer is None:
             raise UnrecognizedClientException(
-                "The security token included in the request is invalid."
+                "The security token included in the request is invalid.",
+                cause=f"access key {_show_key_id(signature.key_id)} is unknown or revoked",
             )
         verify_signature(request, signature, signer.signing_key)
         if signer.per_second:
@@ -89,3 +90,8 @@ class Authenticator:
                 f"User {user} is over its rate limit of {per_second} requests per second"
             )
         self._busy_until_s[user] = busy_until_s + 1 / per_second
+
+
+def _show_key_id(text: str) -> str:
+    """A misconfigured client may send a secret, which is longer, as its key id."""
+    return text if len(text) <= 20 else "(malformed id)"

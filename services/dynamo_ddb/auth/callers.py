@@ -42,9 +42,9 @@ class Caller:
         return self._prefixes.get((access, table), ()) + self._prefixes.get((access, "*"), ())
 
     def _deny(self, access: Access, subject: str) -> AccessDeniedException:
+        cause = f"{self.user} has no {access} access to {subject}"
         return AccessDeniedException(
-            f"User: {self.user} has no {access} access to {subject}; "
-            "an administrator can run `dynamo role grant`"
+            f"User: {cause}; an administrator can run `dynamo role grant`", cause=cause
         )
 
 

@@ -53,7 +53,8 @@ def parse_signature(request: Request, now_s: float) -> Signature:
     if abs(_parse_timestamp(timestamp) - now_s) > CLOCK_SKEW_S:
         raise InvalidSignatureException(
             f"Signature expired: {timestamp.decode()} is more than 15 minutes from the gateway's "
-            "time; check both clocks"
+            "time; check both clocks",
+            cause="the signature's time is more than 15 minutes from the gateway's",
         )
     if scope[:8] != timestamp[:8]:
         raise InvalidSignatureException("The date of the Credential does not match X-Amz-Date")
@@ -80,7 +81,8 @@ def verify_signature(request: Request, signature: Signature, signing_key: bytes)
     if not hmac.compare_digest(expected, signature.digest):
         raise InvalidSignatureException(
             "The request signature we calculated does not match the signature you provided. "
-            "Check your secret access key and signing method."
+            "Check your secret access key and signing method.",
+            cause=f"the signature of access key {signature.key_id} is wrong",
         )
 
 

@@ -34,6 +34,8 @@ class Request(NamedTuple):
     url: bytes
     headers: dict[bytes, bytes]
     body: bytes
+    address: str
+    """The peer of the connection, as HOST:PORT."""
 
 
 class Response(NamedTuple):

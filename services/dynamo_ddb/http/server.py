@@ -157,6 +157,8 @@ class _Connection(asyncio.Protocol):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.transport = cast(asyncio.Transport, transport)
+        host, port, *_ = transport.get_extra_info("peername") or ("", 0)
+        self._address = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
         if not self._server.admit(self):
             self.transport.abort()
 
@@ -232,7 +234,8 @@ class _Connection(asyncio.Protocol):
     def on_message_complete(self) -> None:
         parser = self._parser
         assert parser is not None
-        request = Request(parser.get_method(), self._url, self._headers, b"".join(self._chunks))
+        body = b"".join(self._chunks)
+        request = Request(parser.get_method(), self._url, self._headers, body, self._address)
         if not parser.should_keep_alive():
             connection = _CLOSE
         else:

@@ -3,7 +3,7 @@
 from typing import Any
 
 from dynamo_ddb.auth.callers import Access, Caller
-from dynamo_ddb.errors import ResourceNotFoundException
+from dynamo_ddb.errors import DeniedError, ResourceNotFoundException
 from dynamo_ddb.names import parse_table_name
 from dynamo_ddb.tables.catalog import Catalog
 from dynamo_ddb.tables.statistics import TableCounter
@@ -16,13 +16,15 @@ Members = dict[str, Any]
 class Context:
     """One attempt at one request."""
 
-    __slots__ = ("caller", "catalog", "counter", "host", "tables", "uses_cache")
+    __slots__ = ("caller", "catalog", "counter", "denials", "host", "tables", "uses_cache")
 
     def __init__(
         self, catalog: Catalog, counter: TableCounter, caller: Caller, host: bytes
     ) -> None:
         self.catalog, self.counter, self.caller, self.host = catalog, counter, caller, host
         self.uses_cache = True
+        self.denials: tuple[DeniedError, ...] = ()
+        """Those that a handler reports inside its response instead of raising them."""
         self.tables: dict[str, Table] = {}
         """The tables opened so far, so that a request sees one version of each."""
 

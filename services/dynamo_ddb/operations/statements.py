@@ -11,7 +11,12 @@ import msgspec
 
 from dynamo_client import DynamoError, Record
 from dynamo_ddb import partiql
-from dynamo_ddb.errors import DuplicateItemException, DynamoDBError, ValidationException
+from dynamo_ddb.errors import (
+    DeniedError,
+    DuplicateItemException,
+    DynamoDBError,
+    ValidationException,
+)
 from dynamo_ddb.expressions import KeyRange, matches
 from dynamo_ddb.operations import transactions, writes
 from dynamo_ddb.operations.capacity import ConsumedCapacity
@@ -45,6 +50,12 @@ async def batch_execute_statement(context: Context, request: Members) -> Members
     planned: dict[int, tuple[Read | Write, partiql.Plan]] = {}
     kinds: set[bool] = set()
     context.uses_cache = False  # A statement that fails on a stale table is not repeated.
+
+    def report(error: DynamoError | DynamoDBError) -> Members:
+        if isinstance(error, DeniedError):
+            context.denials += (error,)
+        return describe_failure(error)
+
     for position, entry in enumerate(entries):
         try:
             statement = _parse(entry)
@@ -53,7 +64,7 @@ async def batch_execute_statement(context: Context, request: Members) -> Members
             source, plan = await _plan(context, entry, statement)
             planned[position] = _build_action(source, plan, entry), plan
         except DynamoDBError as error:
-            responses[position]["Error"] = describe_failure(error)
+            responses[position]["Error"] = report(error)
     if len(kinds) > 1:
         raise ValidationException("Read and write requests together in a batch are not supported")
     if has_duplicates(action for action, _ in planned.values()):
@@ -63,7 +74,7 @@ async def batch_execute_statement(context: Context, request: Members) -> Members
         try:
             result = await _run(context, entries[position], *planned[position], capacity)
         except (DynamoError, DynamoDBError) as error:
-            result = {"Error": describe_failure(error)}
+            result = {"Error": report(error)}
         responses[position].update(result)
 
     await asyncio.gather(*map(run, planned))

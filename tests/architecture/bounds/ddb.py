@@ -65,6 +65,13 @@ DDB: tuple[Bound, ...] = (
         f"{_API_TESTS}/test_ddb_tables.py::test_listing_pages_and_hides_native_tables",
     ),
     Bound(
+        "denials that a gateway has not reported yet",
+        ("dynamo_ddb.auth.denials:QUEUED_MAX",),
+        "further ones are only counted",
+        "",
+        "unit/dynamo_ddb/test_ddb_security.py::test_denials_are_bounded_and_wait_for_a_node",
+    ),
+    Bound(
         "cached signing keys",
         ("dynamo_ddb.auth.authenticator:SIGNERS_MAX",),
         "the oldest is dropped",

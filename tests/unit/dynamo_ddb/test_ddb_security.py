@@ -11,10 +11,13 @@ from uuid import uuid4
 
 import pytest
 from botocore.exceptions import ClientError
-from ddb_clients import Client, create_client, create_table, placeholders, refused, wire
+from ddb_clients import Client, create_client, create_table, placeholders, poll, refused, wire
 
+from dynamo.errors import Code, Failure
 from dynamo_client import AccessDenied, InvalidRequest, Tls, sync
 from dynamo_ddb.auth import authenticator, sigv4
+from dynamo_ddb.auth.denials import DenialReporter
+from dynamo_ddb.errors import AccessDeniedException
 from dynamo_ddb.gateway import Listener
 from dynamo_ddb.http.server import HttpServer
 from dynamo_ddb.threaded import ThreadedGateway
@@ -57,6 +60,52 @@ def secured() -> Iterator[Secured]:
         running = Secured(cluster, root, gateway.endpoint, ca, log_in)
         create_table(log_in(running.create_key("admin", TABLE)), TableName=TABLE)
         yield running
+
+
+def test_denials_reach_the_audit_log_without_secrets_or_item_keys(secured: Secured) -> None:
+    key = secured.create_key("write", TABLE, "eu/")
+    key_id, _, secret = key.partition(":")
+    user = secured.root.security.derive_signing_key(key_id, "any/scope")["owner"]
+    calls = build_calls(secured.log_in(key), "us/1")
+    for call in (
+        calls["write put"],
+        calls["read statements"],
+        secured.log_in(key + "x").list_tables,
+        secured.log_in(f"{secret}:{key_id}").describe_limits,
+    ):
+        with pytest.raises(ClientError):
+            call()
+
+    def read_denials() -> list[Any]:
+        entries = secured.root.security.read_audit("n1", "denials")
+        return entries if any("DescribeLimits" in entry.action for entry in entries) else []
+
+    entries = poll(read_denials)[-4:]
+    assert all(entry.address.startswith("127.0.0.1:") for entry in entries)
+    subject = f"access to this key of table {TABLE}"
+    assert [(entry.user, entry.action, entry.detail) for entry in entries] == [
+        (user, "dynamodb PutItem", f"{user} has no write {subject}"),
+        (user, "dynamodb BatchExecuteStatement", f"{user} has no read {subject}"),
+        ("", "dynamodb ListTables", f"the signature of access key {key_id} is wrong"),
+        ("", "dynamodb DescribeLimits", "access key (malformed id) is unknown or revoked"),
+    ]
+
+
+async def test_denials_are_bounded_and_wait_for_a_node() -> None:
+    reports: list[tuple[int, int]] = []
+
+    async def report_denials(rows: list[Any], *, omitted: int) -> None:
+        reports.append((len(rows), omitted))
+        if len(reports) == 1:
+            raise Failure(Code.NOT_SERVING, "no node is reachable").error()
+
+    database: Any = SimpleNamespace(security=SimpleNamespace(report_denials=report_denials))
+    reporter = DenialReporter(database)
+    for number in range(100):
+        reporter.add("", "127.0.0.1:1", "Scan", AccessDeniedException(f"cause {number // 2}"))
+    for _ in range(3):
+        await reporter.flush()
+    assert reports == [(20, 80), (20, 80)]
 
 
 def test_only_an_intact_recent_signature_of_a_valid_key_is_accepted(

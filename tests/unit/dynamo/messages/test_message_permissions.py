@@ -63,6 +63,7 @@ ALLOWED: dict[str, set[str]] = {
     "PolicyCommand": ADMINS,
     "PolicyQuery": ADMINS,
     "SigningKeyRequest": ADMINS,
+    "DenialReport": ADMINS,
     "AuditRequest": ADMINS,
     "ClusterRequest": USERS,
     "TopologyRequest": USERS,

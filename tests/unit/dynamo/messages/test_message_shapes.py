@@ -118,6 +118,7 @@ SAMPLES: list[Any] = [
     a.PolicyQuery(a.POLICY_QUERY, 1),
     a.WhoAmI(a.WHO_AM_I, 1),
     a.SigningKeyRequest(a.SIGNING_KEY_REQUEST, 1, "DK", "20260101/local/dynamodb"),
+    a.DenialReport(a.DENIAL_REPORT, 1, (("ann", "10.0.0.1:5000", "GetItem", "no access"),), 0),
     a.PolicyResponse(a.POLICY_RESPONSE, 1, "done", "", {"unconfirmed": ()}),
     a.PolicyVersion(a.POLICY_VERSION, (("n1/a 1 0", 2),)),
     a.PolicyFetch(a.POLICY_FETCH),

@@ -7,7 +7,7 @@ from guarded_cluster import N1, GuardedCluster, login, make_key
 from msgspec.structs import replace
 
 from dynamo.messages.membership import ADMIN_REQUEST, AdminRequest
-from dynamo.messages.security import AUDIT_REQUEST, AuditRequest
+from dynamo.messages.security import AUDIT_REQUEST, DENIAL_REPORT, AuditRequest, DenialReport
 from dynamo.security.audit import log, service
 from dynamo.security.audit.chain import (
     ACTIONS,
@@ -154,6 +154,17 @@ def test_a_later_anchor_acknowledges_a_replaced_disk() -> None:
     (problem,) = verify_log(entries, head)
     assert "n2 witnessed an entry 6" in problem
     assert verify_log(entries, head, head) == []
+
+
+def test_reported_denials_are_marked_and_bounded() -> None:
+    cluster = GuardedCluster(1)
+    rows = tuple((f"{number}" + "u" * 999, "a" * 999, "Scan", "c" * 999) for number in range(30))
+    cluster.request(login("root"), DenialReport(DENIAL_REPORT, 0, rows, 5))
+    cluster.elapse(service.WINDOW_MS)
+    *entries, summary = read(cluster, DENIALS)
+    assert [entry.action for entry in entries] == ["dynamodb Scan"] * service.DENIALS_PER_WINDOW
+    assert max(len(encode_entry(entry)) for entry in entries) < 700
+    assert summary.detail.startswith("15 more")
 
 
 def test_a_flood_of_denials_is_summarized_and_displaces_no_action(
