@@ -5,21 +5,17 @@ Only public commands are used, so the same code drives a past release and the wo
 
 import json
 import os
-import random
-import socket
 import subprocess
 import sys
 import threading
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any, Self
 
 from dynamo_client import Unavailable, sync
 
 TIMEOUT_S = 60
-PORTS = range(31_300, 32_700)
-"""Above the ports of the other tests and below the ephemeral range."""
 TABLES = {"cart": "siblings", "session": "lww", "document": "crdt", "ledger": "strong"}
 
 
@@ -34,11 +30,12 @@ def wait_until(condition: Callable[[], object], description: str) -> None:
 class Deployment:
     """Processes that keep their data in one directory. Leaving the context kills them."""
 
-    def __init__(self, directory: Path, nodes: int, unix_time_s: int) -> None:
+    def __init__(self, directory: Path, nodes: int, unix_time_s: int, port: int) -> None:
+        """Needs six free ports from each of `port`, `port + 100` and `port + 200`."""
         self.directory = directory
         self._offset_s = unix_time_s - int(time.time())
         self._processes: dict[str, subprocess.Popen[bytes]] = {}
-        ports = _free_ports()
+        ports = (port + group + index for group in (0, 100, 200) for index in range(6))
         self.nodes = {
             f"n{number}": {kind: next(ports) for kind in ("port", "grpc_port", "metrics_port")}
             for number in range(1, nodes + 1)
@@ -72,7 +69,7 @@ class Deployment:
         return f"127.0.0.1:{self.ports[service]}"
 
     def connect(self) -> sync.Database:
-        return sync.connect(self.seeds, timeout_ms=20_000)
+        return sync.connect(self.seeds, timeout_ms=20_000, connect_timeout_ms=20_000)
 
     def start_nodes(self, *names: str, bootstrap: bool = False) -> None:
         """Start the named nodes, or all, and wait until they serve."""
@@ -146,13 +143,3 @@ class Deployment:
             for name, node in nodes.items()
             for peer in nodes.keys() - {name}
         )
-
-
-def _free_ports() -> Iterator[int]:
-    for port in random.SystemRandom().sample(PORTS, len(PORTS)):
-        with socket.socket() as probe:
-            try:
-                probe.bind(("127.0.0.1", port))
-            except OSError:
-                continue
-        yield port

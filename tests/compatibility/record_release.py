@@ -22,6 +22,7 @@ from store_sample import CHECKPOINTED, EXPORTED_TABLES, HINTED_KEYS, LOGGED, wri
 from dynamo_client import sync, sync_backups
 
 START_S = 1_735_689_600  # 2025-01-01
+PORT = 20_700
 
 
 def write_store(deployment: Deployment) -> None:
@@ -102,7 +103,7 @@ def write_shop(deployment: Deployment, output: Path) -> dict[str, Any]:
 
 def record_data(work: Path, output: Path) -> None:
     """Archive a cluster in which n4 stopped cleanly and the others were killed holding hints."""
-    with Deployment(work, 4, START_S) as deployment:
+    with Deployment(work, 4, START_S, PORT) as deployment:
         write_store(deployment)
         state = write_shop(deployment, output)
         with deployment.connect() as db:
@@ -126,7 +127,7 @@ def record_interface(work: Path, output: Path) -> None:
     save_snapshot(output / "commands.json", describe_commands())
     save_snapshot(output / "protos.json", describe_protos())
     subprocess.run(["tar", "-xzf", output / "data.tar.gz", "snapshot"], cwd=work, check=True)
-    with Deployment(work, 3, START_S + 3600) as deployment:
+    with Deployment(work, 3, START_S + 3600, PORT) as deployment:
         deployment.start_nodes(bootstrap=True)
         snapshot = restore_snapshot(deployment) | describe_store_output(deployment)
     save_snapshot(output / "store-output.json", snapshot)

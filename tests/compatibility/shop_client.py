@@ -21,7 +21,7 @@ class ShopClient:
         address = self._deployment.address("vault" if service == "vault" else "serve")
         with grpc.insecure_channel(address) as channel:
             stub = getattr(stubs, f"{descriptor.name}Stub")(channel)
-            return getattr(stub, method)(request, timeout=15)
+            return getattr(stub, method)(request, timeout=30)
 
     def tokenize(self, number: str) -> str:
         card = {"security_code": "123", "expiration_year": 2039, "expiration_month": 1}

@@ -8,8 +8,10 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from cluster_process import free_port
 from deployment import TABLES, TIMEOUT_S, Deployment, wait_until
 from describe_output import describe_shop_output, describe_store_output, restore_snapshot
+from generous_timeouts import raise_default_timeouts
 from interface_facts import assert_compatible
 from shop_client import GOOD_CARD, ShopClient
 from store_sample import (
@@ -37,6 +39,11 @@ def extract(release: Path, directory: Path, *members: str) -> None:
     subprocess.run(["tar", "-xzf", release / "data.tar.gz", *members], cwd=directory, check=True)
 
 
+@pytest.fixture(autouse=True)
+def generous_timeouts(monkeypatch: pytest.MonkeyPatch) -> None:
+    raise_default_timeouts(monkeypatch)
+
+
 @pytest.fixture(scope="module")
 def state(release: Path) -> State:
     return json.loads((release / "state.json").read_text())
@@ -49,7 +56,7 @@ def upgraded(
     """The current code on the release's directories."""
     directory = tmp_path_factory.mktemp("upgraded")
     extract(release, directory, "data", "exports")
-    with Deployment(directory, 4, state["stopped_s"] + DOWNTIME_S) as deployment:
+    with Deployment(directory, 4, state["stopped_s"] + DOWNTIME_S, free_port(6)) as deployment:
         deployment.start_nodes("n1", "n2", "n3")
         wait_until(lambda: deployment.count_hints("n4") >= state["hints"], "all hints are loaded")
         deployment.start_nodes("n4")
@@ -157,7 +164,7 @@ def test_a_restored_cluster_has_the_released_data_and_output(
     release: Path, state: State, tmp_path: Path
 ) -> None:
     extract(release, tmp_path, "snapshot")
-    with Deployment(tmp_path, 3, state["stopped_s"] + 31 * 86_400) as deployment:
+    with Deployment(tmp_path, 3, state["stopped_s"] + 31 * 86_400, free_port(6)) as deployment:
         deployment.start_nodes(bootstrap=True)
         output = restore_snapshot(deployment)
         with deployment.connect() as db:

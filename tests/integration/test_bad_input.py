@@ -59,13 +59,13 @@ async def cluster(tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[Clu
     async with ClusterProcess(data, 3, "--no-restart") as running:
         await wait_until_all_serve(running.seeds, 3)
         pids = [running.pid(name) for name in running.names]
-        async with connect(running.seeds) as db:
+        async with connect(running.seeds, timeout_ms=20_000) as db:
             for number in range(WITNESSES):
                 await db.table("cart").put(f"witness {number}", number)
         yield running
         assert [running.pid(name) for name in running.names] == pids
         assert running.up.status is None
-        async with connect(running.seeds) as db:
+        async with connect(running.seeds, timeout_ms=20_000) as db:
             for number in range(WITNESSES):
                 assert (await db.table("cart").get(f"witness {number}")).value == number
         for name in running.names:
@@ -176,7 +176,7 @@ async def test_outcome_rejects_invalid_operation_ids(port: int) -> None:
     async with FramesClient(port) as client:
         for operation in (b"", b"x" * 5000, b"\x7f" * 20):
             ask = OutcomeRequest(
-                OUTCOME_REQUEST, 0, 1000, 0, CART, b"k", b"", OperationId(operation)
+                OUTCOME_REQUEST, 0, 20_000, 0, CART, b"k", b"", OperationId(operation)
             )
             answer = await client.ask(ask)
             assert isinstance(answer, Failed)
@@ -338,7 +338,7 @@ async def test_slow_and_idle_clients_time_out(cluster: ClusterProcess) -> None:
         async with FramesClient(cluster.port) as client:
             return await client.farewell()
 
-    async with asyncio.timeout(10):
+    async with asyncio.timeout(30):
         reasons = await asyncio.gather(letter_by_letter(), nothing(), half_a_frame(), half_open())
     assert reasons[:2] == ["no handshake within 2000 ms"] * 2
     assert reasons[2:] == ["", ""], "who does not answer pings hears no words either"

@@ -33,10 +33,7 @@ async def consume(changes: Changes, last: int, delivered: dict[str, int]) -> Non
 
 @pytest.mark.slow
 async def test_every_write_is_delivered_across_restarts(tmp_path: Path) -> None:
-    async with (
-        LocalCluster(path=tmp_path) as cluster,
-        connect(cluster.seeds, timeout_ms=10_000) as db,
-    ):
+    async with LocalCluster(path=tmp_path) as cluster, connect(cluster.seeds) as db:
         table, contexts = db.table("cart"), dict[str, bytes]()
         changes, delivered = table.watch(), dict[str, int]()
         await changes.begin()
@@ -73,7 +70,7 @@ async def watch_over_grpc(cluster: LocalCluster, cursor: bytes) -> set[str]:
 @pytest.mark.slow
 async def test_sync_watch(tmp_path: Path) -> None:
     def use(seeds: str) -> None:
-        with sync.connect(seeds, timeout_ms=10_000) as db:
+        with sync.connect(seeds) as db:
             table = db.table("cart")
             changes = table.watch()
             changes.begin()

@@ -18,6 +18,7 @@ pytestmark = [
 PORT = 7400
 NAMES = ("n1", "n2")
 GIVE_UP_S = 0.4
+"""How long a call over a blocked link is given to succeed."""
 START_S = 30.0
 SERVER = """
 import socket, sys
@@ -44,7 +45,12 @@ class Net:
         self.conditions = NetworkConditions(NAMES)
         self.spaces = Namespaces(self.conditions, NAMES, PORT)
 
-    async def reaches(self, sender: str, receiver: str, address: str = "") -> bool:
+    async def blocks(self, sender: str, receiver: str) -> bool:
+        return not await self.reaches(sender, receiver, timeout_s=GIVE_UP_S)
+
+    async def reaches(
+        self, sender: str, receiver: str, address: str = "", timeout_s: float = START_S
+    ) -> bool:
         site = self.spaces.addresses[receiver]
         prefix = self.spaces.addresses[sender].prefix if sender != CLIENTS else ()
         call = await asyncio.create_subprocess_exec(
@@ -55,7 +61,7 @@ class Net:
             CALLER,
             address or site.address,
             str(site.listen_port),
-            str(GIVE_UP_S),
+            str(timeout_s),
         )
         return await call.wait() == 0
 
@@ -91,8 +97,8 @@ async def test_partition_spares_clients_and_heals(net: Net) -> None:
     for link in net.conditions.between("n1", ["n2"]):
         link.held = True
     net.conditions.changed()
-    assert not await net.reaches("n1", "n2")
-    assert not await net.reaches("n2", "n1")
+    assert await net.blocks("n1", "n2")
+    assert await net.blocks("n2", "n1")
     assert await net.reaches(CLIENTS, "n1")
     net.conditions.clear()
     assert await net.reaches("n1", "n2")
@@ -102,7 +108,7 @@ async def test_partition_spares_clients_and_heals(net: Net) -> None:
 async def test_control_address_bypasses_a_client_partition(net: Net) -> None:
     net.conditions.link("n2", CLIENTS).cut = True
     net.conditions.changed()
-    assert not await net.reaches(CLIENTS, "n2")
+    assert await net.blocks(CLIENTS, "n2")
     assert await net.reaches(CLIENTS, "n2", net.spaces.addresses["n2"].control)
     assert await net.reaches(CLIENTS, "n1")
     assert await net.reaches("n1", "n2")

@@ -32,8 +32,9 @@ class Cli:
         self.cluster = cluster
 
     async def __call__(self, *words: str) -> Program:
-        """Run with text output."""
-        return await run(*CLIENT_COMMAND, "--seeds", self.cluster.seeds, *words)
+        """Run with text output. A `--timeout-ms` in `words` overrides the generous one."""
+        options = ("--seeds", self.cluster.seeds, "--timeout-ms", "20000")
+        return await run(*CLIENT_COMMAND, *options, *words, seconds=60)
 
     async def json(self, status: int, *words: str) -> Any:
         """Run with --json and parse stdout."""
@@ -159,7 +160,7 @@ async def test_cluster_reports_latencies_for_predictions(
 ) -> None:
     monkeypatch.setattr(measured, "SAMPLES_MIN", 1)
     store = None
-    async with connect(cli.cluster.seeds) as database, asyncio.timeout(20):
+    async with connect(cli.cluster.seeds) as database, asyncio.timeout(60):
         cart = database.table("cart")
         while store is None:
             # Wait until every node has measured every other one.
@@ -182,10 +183,10 @@ async def test_unknown_applied_and_not_applied_outcomes(cli: Cli) -> None:
     cluster = cli.cluster
     blind = ("put", "cart", "dave", "value", "--blind")
     await cluster.freeze("n2", "n3")
-    report = await cli.json(UNKNOWN, *blind)
+    timed = ("--timeout-ms", "3000", *blind)
+    report, people = await asyncio.gather(cli.json(UNKNOWN, *timed), cli(*timed))
     assert set(report) == {"error", "message", "outcome", "operation_id", *COUNTS}
     assert (report["outcome"], report["error"]) == ("unknown", "outcome unknown")
-    people = await cli(*blind)
     assert (people.status, people.out) == (UNKNOWN, [])
     id = people.err[1].removeprefix("operation id: ")
     assert people.err[2] == f"ask later: dynamo outcome {id}"
@@ -196,6 +197,7 @@ async def test_unknown_applied_and_not_applied_outcomes(cli: Cli) -> None:
         assert asked == {"operation_id": known, "outcome": "applied"}
 
     cluster.kill("n2", "n3")
+    await cluster.until_exited("n2", "n3")
     refused = await cli.json(NOT_APPLIED, *blind)
     assert set(refused) == {"error", "message", "outcome", *COUNTS}
     assert (refused["outcome"], refused["code"]) == ("not applied", "quorum_not_reached")

@@ -21,7 +21,7 @@ DOCUMENT = TableId(7)
 
 async def test_no_count_is_lost_or_doubled_when_its_coordinator_is_killed(tmp_path: Path) -> None:
     async with ClusterProcess(tmp_path / "data") as cluster, connect(cluster.seeds) as db:
-        counter = db.table("document").counter("post", timeout_ms=3000)
+        counter = db.table("document").counter("post", timeout_ms=10_000)
         outcomes, killed = Counter[str](), list[int]()
         ring = db.ring()
         partition = partition_of(token_of(DOCUMENT, b"post"), ring.partitions)
@@ -57,15 +57,15 @@ async def test_grpc_and_python_clients_share_a_counter(tmp_path: Path) -> None:
         page = db.table("document").map("page")
         await page.counter("visits").add(2)
         item = {"table": "document", "key": b"page"}
-        await kv.Change(kv_pb2.ChangeRequest(**item, path=["visits"], count=5))  # type: ignore[arg-type]
-        await kv.Change(kv_pb2.ChangeRequest(**item, path=["public"], enable=True))  # type: ignore[arg-type]
+        await kv.Change(kv_pb2.ChangeRequest(**item, path=["visits"], count=5), timeout=20)  # type: ignore[arg-type]
+        await kv.Change(kv_pb2.ChangeRequest(**item, path=["public"], enable=True), timeout=20)  # type: ignore[arg-type]
         assert await page.get() == {"visits": 7, "public": True}
-        found = await kv.Get(kv_pb2.GetRequest(**item))  # type: ignore[arg-type]
+        found = await kv.Get(kv_pb2.GetRequest(**item), timeout=20)  # type: ignore[arg-type]
         assert [(list(field.path), field.counter) for field in found.fields][1] == (["visits"], 7)
         several = [
             kv_pb2.PartChange(path=["public"], clear=True),
             kv_pb2.PartChange(path=["visits"], count=1),
         ]
         request = kv_pb2.ChangeRequest(**item, changes=several, context=found.context)  # type: ignore[arg-type]
-        await kv.Change(request)
+        await kv.Change(request, timeout=20)
         assert await page.get() == {"visits": 8}

@@ -43,16 +43,14 @@ class DamagedCluster:
         async with connect(self.cluster.seeds) as db:
             cart = db.table("cart")
             numbers = range(self.written, self.written + keys)
-            await asyncio.gather(
-                *(cart.put(f"key {n}", [n, BODY], w=3, timeout_ms=10_000) for n in numbers)
-            )
+            await asyncio.gather(*(cart.put(f"key {n}", [n, BODY], w=3) for n in numbers))
         self.written += keys
 
     async def assert_complete(self, name: str) -> None:
         """Check every acknowledged value, in the cluster and on this node."""
         async with connect(self.cluster.seeds) as db:
             for number in range(self.written):
-                item = await db.table("cart").get(f"key {number}", r=3, timeout_ms=5000)
+                item = await db.table("cart").get(f"key {number}", r=3)
                 assert item.value == [number, BODY]
         await self.assert_local_copy_complete(name)
 
@@ -156,11 +154,12 @@ async def test_corrupt_value_is_served_by_peers_and_repaired(nodes: DamagedClust
     async with FramesClient(nodes.port("n2")) as client:
         answer = await client.ask(get(b"precious"))
         assert answer.payloads == (packed("a value found nowhere else"),)
-        metrics = await until_metrics(
-            nodes.port("n2"), lambda m: m["dynamo_read_repairs_total"] >= 1, "it is repaired"
-        )
-        assert metrics["dynamo_damaged_keys"] == 0
-        assert metrics["dynamo_corrupt_records_total"] >= 1
+    metrics = await until_metrics(
+        nodes.port("n2"), lambda m: m["dynamo_read_repairs_total"] >= 1, "it is repaired"
+    )
+    assert metrics["dynamo_damaged_keys"] == 0
+    assert metrics["dynamo_corrupt_records_total"] >= 1
+    async with FramesClient(nodes.port("n2")) as client:
         alone = await client.ask(get(b"precious", r=1))
         assert alone.payloads == answer.payloads
 

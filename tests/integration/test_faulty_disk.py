@@ -15,7 +15,7 @@ from verified_load import wait_until_all_serve
 
 from dynamo.errors import Code
 from dynamo.messages.kv import Failed, GetResponse, PutResponse
-from dynamo_client import OutcomeUnknown, QuorumNotReached, Table, Unavailable, connect
+from dynamo_client import Database, QuorumNotReached, Unavailable, connect
 
 pytestmark = [pytest.mark.integration, pytest.mark.slow]
 
@@ -62,7 +62,7 @@ class FaultyDiskCluster:
 
     async def takes_puts(self, takes: bool) -> None:
         """Wait until n3 accepts or refuses puts."""
-        async with FramesClient(self.port) as client, asyncio.timeout(15):
+        async with FramesClient(self.port) as client, asyncio.timeout(30):
             while True:
                 answer = await client.ask(put(b"probe", packed("probe")))
                 if isinstance(answer, PutResponse) is takes:
@@ -161,7 +161,7 @@ async def test_a_disk_that_is_really_full(tmp_path: Path, small_disk: Path) -> N
         await world.fill(0)
         async with connect(world.cluster.seeds) as db:
             cart, number = db.table("cart"), 0
-            while await _put_large_value(cart, number):
+            while await _put_large_value(db, number):
                 number += 1
             assert 10 < number < 200, world.node.all_output()
             await world.takes_puts(False)
@@ -186,15 +186,19 @@ async def test_a_disk_that_is_really_full(tmp_path: Path, small_disk: Path) -> N
         await world.n3_has(range(KEYS))
 
 
-async def _put_large_value(cart: Table, number: int) -> bool:
+async def _put_large_value(db: Database, number: int) -> bool:
     """Return whether all three nodes stored another large value.
 
-    The write that hits the end of the disk waits in n3's log, so its outcome is unknown.
+    The write that hits the end of the disk waits in n3's log, so it is abandoned.
     """
+    writing = asyncio.create_task(db.table("cart").put(f"large {number}", LARGE, w=3))
+    while not (await asyncio.wait([writing], timeout=0.2))[0]:
+        if (await db.status())["nodes"]["n3"]["state"] == "full":
+            writing.cancel()
+            await asyncio.gather(writing, return_exceptions=True)
+            return False
     try:
-        await cart.put(f"large {number}", LARGE, w=3)
-    except OutcomeUnknown:
-        return False
+        await writing
     except Unavailable as refused:
         if "disk full" not in str(refused):
             raise

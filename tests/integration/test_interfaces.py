@@ -54,7 +54,7 @@ class Interfaces:
 
     async def dynamo(self, line: str, *lines: dict[str, Any], status: int = 0) -> Any:
         """Run a command and return its JSON output."""
-        words = ["--seeds", self.seeds, "--json", "--timeout-ms", "10000", *line.split()]
+        words = ["--seeds", self.seeds, "--json", *line.split()]
         typed = "\n".join(map(json.dumps, lines))
         result = await asyncio.to_thread(CliRunner().invoke, app, words, input=typed)
         assert result.exit_code == status, (result.output, result.exception)
@@ -63,7 +63,7 @@ class Interfaces:
 
 @pytest_asyncio.fixture
 async def interfaces() -> AsyncIterator[Interfaces]:
-    async with LocalCluster() as cluster, connect(cluster.seeds, timeout_ms=10_000) as db:
+    async with LocalCluster() as cluster, connect(cluster.seeds) as db:
         server = await start_grpc(cluster.node("n2"), "127.0.0.1", 0)
         options = [("grpc.max_receive_message_length", -1)]
         async with grpc.aio.insecure_channel(f"127.0.0.1:{server.port}", options) as channel:
@@ -101,7 +101,7 @@ async def test_one_session_goes_through_all_interfaces(
     interfaces: Interfaces, tmp_path: Path
 ) -> None:
     def without_await(token: bytes) -> bytes:
-        with sync.connect(interfaces.seeds, session=token, timeout_ms=10_000) as db:
+        with sync.connect(interfaces.seeds, session=token) as db:
             db.table("cart").put("connection", 1)
             session = db.session(db.token())
             db.table("cart").put("call", 1, session=session)
@@ -158,7 +158,7 @@ async def test_fields_of_every_kind_are_changed_and_read_in_batches(interfaces: 
 
 async def test_strong_batch_items_have_separate_outcomes(interfaces: Interfaces) -> None:
     def without_await() -> None:
-        with sync.connect(interfaces.seeds, timeout_ms=10_000) as db:
+        with sync.connect(interfaces.seeds) as db:
             made, conflict = db.strong("ledger").batch_put([("a", 1, 0), ("b", 1, 7)])
             assert (made, type(conflict)) == (1, Conflict)
             assert [item.get() for item in db.strong("ledger").batch_get("ab")] == [1, None]
@@ -193,7 +193,7 @@ async def test_strong_batches_enforce_the_batch_limits(interfaces: Interfaces) -
     assert [type(each) for each in await ledger.batch_get("k" * 17)].count(ValueTooLarge) == 1
     items = [{"table": "ledger", "key": b"k"}] * 17
     output = await interfaces.strong.BatchGet(
-        strong_pb2.StrongBatchGetRequest(items=items), timeout=10
+        strong_pb2.StrongBatchGetRequest(items=items), timeout=30
     )
     assert sum(each.HasField("failure") for each in output.results) == 1
     with pytest.raises(grpc.aio.AioRpcError, match="twice"):
@@ -256,7 +256,7 @@ async def test_grpc_examples(interfaces: Interfaces) -> None:
         request = json_format.Parse(
             request_json, message_factory.GetMessageClass(method.input_type)()
         )
-        call = getattr(stubs[service], name)(request, timeout=10)
+        call = getattr(stubs[service], name)(request, timeout=30)
         answer = await (call.read() if method.server_streaming else call)
         call.cancel()
         assert answer.ListFields()

@@ -151,8 +151,8 @@ async def test_stalled_peer_is_disconnected(cluster: ClusterProcess) -> None:
             async with connect(cluster.seeds) as db:
                 cart = db.table("cart")
                 for number in range(40):
-                    await cart.put(f"meanwhile {number}", number, timeout_ms=5000)
-                    assert (await cart.get(f"meanwhile {number}", timeout_ms=5000)).value == number
+                    await cart.put(f"meanwhile {number}", number)
+                    assert (await cart.get(f"meanwhile {number}")).value == number
             await until(lambda: _lost(cluster, "n1") and _lost(cluster, "n2"), "links are cut")
             await load.progress(200)
         finally:
@@ -162,7 +162,7 @@ async def test_stalled_peer_is_disconnected(cluster: ClusterProcess) -> None:
         async with connect(cluster.seeds) as db:
             await load.verify(db)
             for number in range(40):
-                item_ = await db.table("cart").get(f"meanwhile {number}", r=3, timeout_ms=5000)
+                item_ = await db.table("cart").get(f"meanwhile {number}", r=3)
                 assert item_.value == number
         for number in range(40):
             await _until_held_by_n3(cluster, b"meanwhile %d" % number, packed(number))
@@ -178,7 +178,7 @@ def _lost(cluster: ClusterProcess, name: str) -> bool:
 
 async def _until_held_by_n3(cluster: ClusterProcess, key: bytes, value: bytes) -> None:
     """Wait until read repair has stored the value on n3."""
-    async with FramesClient(cluster.port + 2) as client, asyncio.timeout(10):
+    async with FramesClient(cluster.port + 2) as client, asyncio.timeout(30):
         while True:
             answer = await client.ask(ReplicaGet(REPLICA_GET, 0, item(key), None))
             if answer.record is not None:

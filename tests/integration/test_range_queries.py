@@ -61,9 +61,10 @@ async def test_query_returns_every_stable_item(tmp_path: Path) -> None:
 
 async def query_over_grpc(cluster: LocalCluster) -> list[str]:
     server = await start_grpc(cluster.node("n1"), "127.0.0.1", 0)
-    async with grpc.aio.insecure_channel(f"127.0.0.1:{server.port}") as channel:
-        kv: Any = kv_pb2_grpc.KVStub(channel)
-        pages = kv.Query(kv_pb2.QueryRequest(table="cart", key=b"shelf"))
-        names = [entry.sort_key.decode() async for page in pages for entry in page.items]
-    await server.stop(0)
-    return names
+    try:
+        async with grpc.aio.insecure_channel(f"127.0.0.1:{server.port}") as channel:
+            kv: Any = kv_pb2_grpc.KVStub(channel)
+            pages = kv.Query(kv_pb2.QueryRequest(table="cart", key=b"shelf"))
+            return [entry.sort_key.decode() async for page in pages for entry in page.items]
+    finally:
+        await server.stop(0)

@@ -43,7 +43,7 @@ class Readers:
 
     async def _read(self, reads: Any, r: int | None) -> None:
         number = 0
-        async with connect(self._seeds, reads=reads, timeout_ms=5000) as db:
+        async with connect(self._seeds, reads=reads) as db:
             while not self._stopped:
                 number = (number + (7 if r is None else 14)) % KEYS
                 await _assert_present(db, number, r)
@@ -51,7 +51,7 @@ class Readers:
 
 
 async def _assert_present(db: Database, number: int, r: int | None = None) -> None:
-    item = await db.table("cart").get(f"key-{number}", r=r, timeout_ms=5000)
+    item = await db.table("cart").get(f"key-{number}", r=r)
     assert item.values == [[number, VALUE]], f"key-{number}, R={r}: found {len(item.values)}"
 
 
@@ -67,7 +67,7 @@ async def _fill(db: Database) -> None:
 
 
 async def _node(db: Database, name: str) -> dict[str, Any]:
-    status: dict[str, Any] = (await db.status(timeout_ms=5000))["nodes"][name]
+    status: dict[str, Any] = (await db.status())["nodes"][name]
     return status
 
 
@@ -88,11 +88,7 @@ async def test_a_lost_disk_under_reads(tmp_path: Path) -> None:
             reads = readers.reads
             await until(lambda: readers.reads > reads + 100, "reads go on")
             print(f"{readers.reads} reads, none missed a key")
-        (opened,) = [
-            event
-            for event in cluster.events("n2")[-20:]
-            if event["event"] == "store opened" and event["partitions_missing"]
-        ]
+        _, opened = [event for event in cluster.events("n2") if event["event"] == "store opened"]
         assert (opened["fresh"], opened["partitions_missing"]) == (True, 256)
         async with connect(cluster.seeds) as db:
             assert (await _node(db, "n2"))["actor"] != before, "it is a new incarnation"

@@ -21,7 +21,7 @@ async def test_session_reads_its_writes_at_r_1(tmp_path: Path) -> None:
     """Also holds when a replica that missed writes rejoins."""
     async with (
         ClusterProcess(tmp_path / "data", 3, "--no-restart") as cluster,
-        connect_async(cluster.seeds, timeout_ms=5000) as db,
+        connect_async(cluster.seeds) as db,
     ):
         await wait_until_all_serve(cluster.seeds, 3)
         session = db.session()
@@ -48,7 +48,7 @@ async def test_sync_session(tmp_path: Path) -> None:
 
 
 def _run_sync_session(seeds: str) -> None:
-    with connect(seeds, timeout_ms=5000) as db:
+    with connect(seeds) as db:
         session = db.session()
         table = session.table("cart")
         table.put("bob", "apples")

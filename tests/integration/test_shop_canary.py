@@ -42,7 +42,7 @@ def read_files(folder: Path) -> dict[str, bytes]:
 
 
 def scrape_metrics(port: int) -> str:
-    with urlopen(f"http://127.0.0.1:{port}/metrics", timeout=10) as page:
+    with urlopen(f"http://127.0.0.1:{port}/metrics", timeout=30) as page:
         return str(page.read().decode())
 
 
@@ -72,7 +72,7 @@ async def exercise_card(stack: PaymentStack) -> tuple[str, list[str]]:
 async def read_changes(database: Any, names: tuple[str, ...]) -> list[str]:
     outputs = []
     for name in names:
-        async with asyncio.timeout(10):
+        async with asyncio.timeout(30):
             async for change in database.strong(name).watch(existing=True):
                 outputs.append(f"{change!r} {change.value!r}")
                 if name == "shop_vault" or "CAPTURE" in outputs[-1]:

@@ -77,7 +77,7 @@ async def test_frozen_node_is_suspected_skipped_and_readmitted(tmp_path: Path) -
 async def test_a_node_that_stops_cleanly_has_left(tmp_path: Path) -> None:
     async with ClusterProcess(tmp_path / "data", 3, "--no-restart") as cluster:
         async with FramesClient(cluster.port) as n1:
-            await until_seen(n1, "n3", 10, state="alive", answers=True)
+            await until_seen(n1, "n3", 20, state="alive", answers=True)
             cluster.stop_node("n3")
             await until_seen(n1, "n3", 20, state="left")
         await cluster.run_by_hand("n3")

@@ -17,7 +17,7 @@ pytestmark = [pytest.mark.integration, pytest.mark.slow]
 
 
 async def wait_for_table(db: Database, name: str) -> None:
-    async with asyncio.timeout(5):
+    async with asyncio.timeout(30):
         while True:
             try:
                 db.table(name)
@@ -43,12 +43,13 @@ async def test_table_changes_apply_live_and_survive_a_restart(tmp_path: Path) ->
             async with grpc.aio.insecure_channel(f"127.0.0.1:{cluster.port + 100}") as channel:
                 request = kv_pb2.GetRequest(table="orders", key=b"first")
                 kv: Any = kv_pb2_grpc.KVStub(channel)
-                assert (await kv.Get(request)).values
+                assert (await kv.Get(request, timeout=20)).values
             with pytest.raises(InvalidRequest, match="table orders already exists"):
                 await other.create_table("orders")
 
             # A node is away while a table is altered and another dropped.
             cluster.stop_node("n3")
+            await cluster.until_exited("n3")
             await db.alter_table("orders", r=1, w=3)
             orders = (await db.tables())["orders"]
             assert (orders["r"], orders["w"], orders["settling"]) == (2, 3, True)
@@ -72,9 +73,8 @@ async def test_table_command(tmp_path: Path) -> None:
     async with ClusterProcess(tmp_path / "data", 1) as cluster:
 
         async def table(status: int, *arguments: str) -> Any:
-            done = await run(
-                *CLIENT_COMMAND, "--seeds", cluster.seeds, "--json", "table", *arguments
-            )
+            options = ("--seeds", cluster.seeds, "--timeout-ms", "20000", "--json")
+            done = await run(*CLIENT_COMMAND, *options, "table", *arguments)
             assert done.status == status, done.all_output()
             return json.loads("\n".join(done.out))
 

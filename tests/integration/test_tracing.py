@@ -11,6 +11,7 @@ import grpc
 import pytest
 from aiohttp import web
 from cluster_process import NODE_COMMAND, Program, free_port, until
+from generous_timeouts import delay_failover
 from opentelemetry import trace
 from opentelemetry.proto.collector.trace.v1.trace_service_pb2 import ExportTraceServiceRequest
 from opentelemetry.sdk.trace import ReadableSpan, TracerProvider
@@ -69,6 +70,7 @@ def spans(monkeypatch: pytest.MonkeyPatch) -> Iterator[Spans]:
     provider, exporter = TracerProvider(), Spans()
     provider.add_span_processor(SimpleSpanProcessor(exporter))
     monkeypatch.setattr(trace, "get_tracer_provider", lambda: provider)
+    delay_failover(monkeypatch)  # A second coordinator would add spans.
     yield exporter
     provider.shutdown()
 

@@ -27,7 +27,7 @@ def _exists(pid: int) -> bool:
 
 async def _is_readable(db: Database, keys: int) -> None:
     for number in range(keys):
-        item = await db.table("cart").get(f"key-{number}", timeout_ms=5000)
+        item = await db.table("cart").get(f"key-{number}")
         assert item.value == {"number": number}
 
 
@@ -49,6 +49,7 @@ async def test_first_start_and_restart(tmp_path: Path) -> None:
 
         await cluster.start()
         assert not {node["pid"] for node in cluster.facts["nodes"]} & set(pids)
+        await _check_logs(cluster)
         for name in cluster.names:
             (opened,) = [e for e in cluster.events(name) if e["event"] == "store opened"]
             assert (opened["clean"], opened["fresh"]) == (True, False)
@@ -101,7 +102,7 @@ async def _run_banner_commands(cluster: ClusterProcess) -> None:
     assert (put[-4:], get[-3:]) == (["put", "cart", "alice", "a book"], ["get", "cart", "alice"])
     for words, expected in ((put, "applied"), (get, "a book")):
         program = Path(words[0]) if "/" in words[0] else BIN / words[0]
-        done = await run(str(program), *words[1:])
+        done = await run(str(program), "--timeout-ms", "20000", *words[1:])
         assert (done.status, done.out) == (0, [expected]), done.all_output()
 
 
@@ -115,7 +116,7 @@ async def test_all_replicas_are_available_when_ready(tmp_path: Path) -> None:
 
 
 async def _writes_to_all(cluster: ClusterProcess) -> None:
-    async with connect(cluster.seeds, timeout_ms=5000) as db:
+    async with connect(cluster.seeds) as db:
         for number in range(20):
             await db.table("cart").put(f"key-{number}", number, w=3)
 
@@ -150,7 +151,7 @@ async def test_without_restart_a_node_stays_down(tmp_path: Path) -> None:
         )
         assert not _exists(pid)
         async with connect(cluster.seeds) as db:
-            await db.table("cart").put("key", 1, timeout_ms=5000)
+            await db.table("cart").put("key", 1)
         await cluster.run_by_hand("n1")
         await wait_until_all_serve(cluster.seeds, 3)
         assert await cluster.stop_by_hand("n1") == 0, "SIGTERM drains and stops a single node"

@@ -11,12 +11,14 @@ Every process is terminated after `LIFE_S`, even if the test hangs or is killed.
 import asyncio
 import json
 import os
-import random
 import signal
+import socket
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from dataclasses import replace
+from functools import cache
+from itertools import cycle, islice
 from pathlib import Path
 from types import TracebackType
 from typing import Any
@@ -30,8 +32,8 @@ LIFE_S = 150
 DEADLINE_S = 30.0
 STOP_S = 20.0
 GRAIN_S = 0.02
-PORTS = range(21_000, 31_000)
-"""Below the ephemeral port range."""
+PORT_BLOCKS = range(32_400, 21_000, -300)
+"""Below the ephemeral port range. Descending, because the benchmarks use the ports below 30,000."""
 
 ENVIRONMENT = {**os.environ, "PYTHONPATH": os.pathsep.join(path for path in sys.path if path)}
 NODE_COMMAND = (sys.executable, "-P", "-m", "dynamo_node")
@@ -104,6 +106,7 @@ class ClusterProcess:
         self._command = command
         self._up: Program | None = None
         self._by_hand: dict[str, Program] = {}
+        self._ending: dict[str, int] = {}
 
     async def __aenter__(self) -> "ClusterProcess":
         try:
@@ -179,11 +182,18 @@ class ClusterProcess:
 
     def kill(self, *names: str) -> list[int]:
         """Send SIGKILL to the nodes and return their pids."""
-        return self._signal(signal.SIGKILL, names)
+        pids = self._signal(signal.SIGKILL, names)
+        self._ending.update(zip(names, pids, strict=True))
+        return pids
 
     def stop_node(self, name: str) -> None:
         """Send SIGTERM to a supervised node."""
-        self._signal(signal.SIGTERM, (name,))
+        (self._ending[name],) = self._signal(signal.SIGTERM, (name,))
+
+    async def until_exited(self, *names: str) -> None:
+        """Wait until the processes that `kill` or `stop_node` signalled are gone."""
+        paths = [Path(f"/proc/{self._ending.pop(name)}") for name in names if name in self._ending]
+        await until(lambda: not any(map(Path.exists, paths)), f"{names} exit")
 
     async def freeze(self, *names: str) -> None:
         """Send SIGSTOP and wait until all the nodes' threads have stopped."""
@@ -205,6 +215,7 @@ class ClusterProcess:
 
     async def run_by_hand(self, *names: str) -> None:
         """Start nodes that `up --no-restart` leaves down, and wait until they serve."""
+        await self.until_exited(*names)
         for name in names:
             if name in self._by_hand:
                 await self._by_hand[name].ended()
@@ -284,10 +295,25 @@ async def run(*command: str, seconds: float = DEADLINE_S, cwd: Path | None = Non
 
 
 def free_port(nodes: int) -> int:
-    """Return a base port at which `up` can start `nodes` nodes."""
-    port = find_base_port(random.SystemRandom().sample(PORTS, 100), (0, 100, 200), nodes)
-    assert port is not None, f"no free ports in {PORTS}"
+    """Return a base port at which `up` can start up to ten nodes.
+
+    No other test process is given the same ports, and this one only nine calls later.
+    """
+    assert nodes <= 10
+    port = find_base_port(islice(_claim_port_block(), 9), (0, 100, 200), nodes)
+    assert port is not None, "every port of this process's block is in use"
     return port
+
+
+@cache
+def _claim_port_block() -> Iterator[int]:
+    """Bind a block's first port until this process exits, and cycle through its base ports."""
+    for first in PORT_BLOCKS:
+        with socket.socket() as claim, suppress(OSError):
+            claim.bind(("127.0.0.1", first))
+            claim.detach()
+            return cycle(range(first + 10, first + 100, 10))
+    raise AssertionError(f"no free block of ports in {PORT_BLOCKS}")
 
 
 def _is_stopped(pid: int) -> bool:

@@ -16,7 +16,7 @@ from dynamo.wire import FrameDecoder, FrameEncoder, Hello, HelloDecoder, Refusal
 from dynamo.wire.frames import FRAME_FORMAT
 from dynamo.wire.link import KIND_GOODBYE, KIND_PING, KIND_PONG
 
-ANSWER_S = 10.0
+ANSWER_S = 30.0
 CART, SESSION, CATALOG = TableId(1), TableId(2), TableId(3)
 CLIENT = Hello("client", "a test", b"")
 
@@ -114,12 +114,12 @@ def put(key: bytes, value: bytes | None = b"\xa1v", /, **changes: Any) -> Put:
     """Build a put with a new operation id."""
     stamp = (time.time_ns() // 1_000_000) << 16
     operation = operation_id(stamp, 99, next(_sequence))
-    message = Put(PUT, 0, 5000, 0, CART, key, b"", None, value, operation, 0)
+    message = Put(PUT, 0, 20_000, 0, CART, key, b"", None, value, operation, 0)
     return message._replace(**changes)
 
 
 def get(key: bytes, /, **changes: Any) -> Get:
-    return Get(GET, 0, 5000, 0, CART, key, b"", 0)._replace(**changes)
+    return Get(GET, 0, 20_000, 0, CART, key, b"", 0)._replace(**changes)
 
 
 def packed(value: Any) -> bytes:

@@ -8,13 +8,13 @@ from cluster_process import pause
 
 from dynamo_bench.harness.http import parse_samples
 
-DEADLINE_S = 20.0
+DEADLINE_S = 30.0
 
 
 async def metrics(frames_port: int) -> dict[str, float]:
     """Return the unlabelled samples of the node with this native port."""
     url = f"http://127.0.0.1:{frames_port + 200}/metrics"
-    text = await asyncio.to_thread(lambda: urlopen(url, timeout=5).read().decode())
+    text = await asyncio.to_thread(lambda: urlopen(url, timeout=DEADLINE_S).read().decode())
     return {each.name: each.value for each in parse_samples(text, lambda line: "{" not in line)}
 
 

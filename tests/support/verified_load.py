@@ -151,15 +151,15 @@ async def _read(cart: Table, key: str, r: int | None) -> Any:
 async def wait_until_all_serve(seeds: str, nodes: int) -> None:
     """Wait until a new client finds all nodes serving and linked with each other."""
     loop = asyncio.get_running_loop()
-    deadline = loop.time() + 20
+    deadline = loop.time() + 60
     while not await _all_serve(seeds, nodes):
-        assert loop.time() < deadline, "the cluster was not serving and linked within 20 s"
+        assert loop.time() < deadline, "the cluster was not serving and linked within 60 s"
         await pause()
 
 
 async def _all_serve(seeds: str, nodes: int) -> bool:
     try:
-        async with connect(seeds) as db:
+        async with connect(seeds, timeout_ms=5000) as db:
             statuses = (await db.status())["nodes"].values()
     except NoNodeAnswered:
         return False

@@ -4,6 +4,7 @@ Three real nodes run in this process, on files that track which bytes are durabl
 """
 
 import asyncio
+import time
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack
 from pathlib import Path
@@ -11,6 +12,7 @@ from pathlib import Path
 import pytest
 import pytest_asyncio
 from cluster_process import until
+from generous_timeouts import raise_default_timeouts
 from watched_disk import WatchedFiles
 
 from dynamo.storage.engine import LogEngine
@@ -39,7 +41,8 @@ class WatchedCluster:
 
 
 @pytest_asyncio.fixture
-async def world(tmp_path: Path) -> AsyncIterator[WatchedCluster]:
+async def world(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[WatchedCluster]:
+    raise_default_timeouts(monkeypatch)
     config = LocalCluster(path=tmp_path).config
     disks: list[WatchedFiles] = []
     nodes: list[Node] = []
@@ -52,7 +55,7 @@ async def world(tmp_path: Path) -> AsyncIterator[WatchedCluster]:
         await until(lambda: _linked(nodes), "all nodes are linked")
         db = await stack.enter_async_context(connect(*(node.seed for node in config.nodes)))
         # Flush the startup writes, so that no sync is in progress when a test blocks syncs.
-        await db.table("cart").put("before", "<before>", w=3, timeout_ms=20_000)
+        await db.table("cart").put("before", "<before>", w=3)
         yield WatchedCluster(disks, db)
         for disk in disks:
             disk.hold(False)
@@ -91,7 +94,7 @@ async def test_w_syncs_must_return_first(world: WatchedCluster, w: int) -> None:
     cart, value = world.db.table("cart"), "<held>"
     for disk in world.disks:
         disk.hold(True)
-    put = asyncio.create_task(cart.put("key", value, w=w, timeout_ms=10_000))
+    put = asyncio.create_task(cart.put("key", value, w=w))
     await until(
         lambda: all(disk.has_begun(value.encode()) for disk in world.disks), "all have written it"
     )
@@ -104,15 +107,21 @@ async def test_w_syncs_must_return_first(world: WatchedCluster, w: int) -> None:
     assert world.durable(value.encode()) == w
 
 
-async def test_unsynced_write_has_an_unknown_outcome(world: WatchedCluster) -> None:
+async def test_unsynced_write_has_an_unknown_outcome(
+    world: WatchedCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """The write times out and is applied once the disks resume."""
     cart = world.db.table("cart")
     for disk in world.disks:
         disk.hold(True)
+    put = asyncio.create_task(cart.put("key", "<late>", timeout_ms=10_000))
+    await until(lambda: all(disk.has_begun(b"<late>") for disk in world.disks), "all have it")
+    monotonic = time.monotonic
+    monkeypatch.setattr(time, "monotonic", lambda: monotonic() + 10)
     with pytest.raises(OutcomeUnknown) as caught:
-        await cart.put("key", "<late>", timeout_ms=150)
+        await put
     assert world.durable(b"<late>") == 0
     for disk in world.disks:
         disk.hold(False)
-    assert await world.db.outcome(caught.value.operation_id, timeout_ms=5000) == "applied"
+    assert await world.db.outcome(caught.value.operation_id) == "applied"
     assert (await cart.get("key")).value == "<late>"

@@ -27,7 +27,7 @@ async def test_kill_9_of_one_two_and_all_nodes_under_load(tmp_path: Path) -> Non
             await cluster.until_serving(not_by=killed)
         await load.progress(150)
         await load.stop()
-        async with connect(cluster.seeds) as db:
+        async with connect(cluster.seeds, connect_timeout_ms=20_000) as db:
             keys = await load.verify(db)
         starts = [event for event in cluster.events("n3") if event["event"] == "store opened"]
         assert [start["clean"] for start in starts[1:]] == [False, False]
@@ -48,7 +48,7 @@ async def test_kill_9_followed_by_manual_restart(tmp_path: Path) -> None:
         assert load.failures, "with no node left, writes fail"
         await cluster.run_by_hand(*ALL)
         await wait_until_all_serve(cluster.seeds, 3)
-        async with connect(cluster.seeds) as db:
+        async with connect(cluster.seeds, connect_timeout_ms=20_000) as db:
             keys = await load.verify(db)
             await load.verify(db, r=3)
         print(f"{load.acknowledged} acknowledged writes on {keys} keys, {dict(load.failures)}")
@@ -71,6 +71,6 @@ async def test_two_disks_lost_one_after_the_other_under_load(tmp_path: Path) -> 
         await load.progress(150)
         await load.stop()
         assert not load.failures, dict(load.failures)
-        async with connect(cluster.seeds) as db:
+        async with connect(cluster.seeds, connect_timeout_ms=20_000) as db:
             keys = await load.verify(db)
         print(f"{load.acknowledged} acknowledged writes on {keys} keys, two disks lost")

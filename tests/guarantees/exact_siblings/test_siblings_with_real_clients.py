@@ -5,12 +5,15 @@ from contextlib import AsyncExitStack
 from typing import Any
 
 import pytest
+from generous_timeouts import delay_failover, raise_default_timeouts
 
 from dynamo_client import Database, TooManySiblings, connect
 from dynamo_node import LocalCluster
 
-TIMEOUTS = {"timeout_ms": 20_000, "connect_timeout_ms": 20_000}
-"""Generous, because fifty clients and three nodes share one process."""
+
+@pytest.fixture(autouse=True)
+def generous_timeouts(monkeypatch: pytest.MonkeyPatch) -> None:
+    raise_default_timeouts(monkeypatch)
 
 
 async def connect_clients(
@@ -18,15 +21,19 @@ async def connect_clients(
 ) -> list[Database]:
     return list(
         await asyncio.gather(
-            *(stack.enter_async_context(connect(cluster.seeds, **TIMEOUTS)) for _ in range(count))
+            *(stack.enter_async_context(connect(cluster.seeds)) for _ in range(count))
         )
     )
 
 
 @pytest.mark.slow
-async def test_sequential_updates_keep_one_value_and_a_constant_context() -> None:
-    async with LocalCluster() as cluster, connect(cluster.seeds, **TIMEOUTS) as db:
+async def test_sequential_updates_keep_one_value_and_a_constant_context(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    delay_failover(monkeypatch)  # Each further coordinator adds an entry to the context.
+    async with LocalCluster() as cluster, connect(cluster.seeds) as db:
         cart = db.table("cart")
+        await db.status()  # Links every owner.
         context, sizes = None, []
         for number in range(1000):
             context = await cart.put("alice", number, context)
@@ -89,7 +96,7 @@ async def test_concurrent_updates_lose_no_line() -> None:
 
 
 async def test_sibling_limit_error_gives_the_remedy() -> None:
-    async with LocalCluster(1) as cluster, connect(cluster.seeds, **TIMEOUTS) as db:
+    async with LocalCluster(1) as cluster, connect(cluster.seeds) as db:
         cart = db.table("cart")
         await asyncio.gather(*(cart.put("alice", number) for number in range(100)))
         with pytest.raises(TooManySiblings, match="read it, merge them"):
@@ -118,7 +125,7 @@ async def test_put_context_supersedes_only_the_writers_own_value(reads: Any) -> 
 
 @pytest.mark.slow
 async def test_the_last_of_many_blind_writes_wins() -> None:
-    async with LocalCluster() as cluster, connect(cluster.seeds, **TIMEOUTS) as db:
+    async with LocalCluster() as cluster, connect(cluster.seeds) as db:
         session = db.table("session")
         for number in range(50):
             await session.put("alice", number)

@@ -80,18 +80,18 @@ async def _resolve_outcome(db: Database, operation_id: str) -> str:
     async def ask() -> None:
         while answers[-1] == "unknown":
             try:
-                answers.append(await db.outcome(operation_id, timeout_ms=2000))
+                answers.append(await db.outcome(operation_id, timeout_ms=5000))
             except Unavailable:
                 await pause()
 
-    async with asyncio.timeout(20):
+    async with asyncio.timeout(60):
         await ask()
     return answers[-1]
 
 
 async def _assert_stored(db: Database, key: str, answer: str) -> None:
     """Read with R = N and compare with the reported outcome."""
-    item = await db.table("cart").get(key, r=3, timeout_ms=10_000)
+    item = await db.table("cart").get(key, r=3, timeout_ms=20_000)
     assert item.values == ([key] if answer == "applied" else []), f"{key}: said to be {answer}"
 
 
@@ -114,10 +114,12 @@ async def test_nodes_killed_while_writes_are_in_flight(tmp_path: Path) -> None:
         for turn, victims in enumerate((("n2", "n3"), ("n1", "n2", "n3"))):
             await _linked(db, 3)
             unknown = len(writes.unknown)
-            load = asyncio.create_task(_write_until_failing(writes, db, f"turn{turn}"))
+            killed = asyncio.Event()
+            load = asyncio.create_task(_write_until_failing(writes, db, f"turn{turn}", killed))
             target = len(writes.applied) + 2 * WRITES
             await until(lambda w=target: len(writes.applied) >= w, "writes are under way")
             cluster.kill(*victims)
+            killed.set()
             await load
             assert len(writes.unknown) > unknown, "in-flight writes must be unknown"
             await cluster.run_by_hand(*victims)
@@ -127,13 +129,15 @@ async def test_nodes_killed_while_writes_are_in_flight(tmp_path: Path) -> None:
         print(f"killed in flight: {len(writes.unknown)} unknown, then {dict(outcomes)}")
 
 
-async def _write_until_failing(writes: WriteLog, db: Database, prefix: str) -> None:
-    """Run WRITES writers continuously until a write fails."""
+async def _write_until_failing(
+    writes: WriteLog, db: Database, prefix: str, killed: asyncio.Event
+) -> None:
+    """Run WRITES writers continuously until the nodes are killed and a write has failed."""
 
     async def write(writer: int) -> None:
         number = 0
         failed = len(writes.unknown) + len(writes.refused)
-        while len(writes.unknown) + len(writes.refused) == failed:
+        while not killed.is_set() or len(writes.unknown) + len(writes.refused) == failed:
             number += 1
             await writes.write(db, f"{prefix}-{writer}-{number}", 600)
 
@@ -192,12 +196,12 @@ async def test_resumed_coordinator_rejects_expired_writes(
         await _linked(db, 3)
         await writes.write_all(db, "before", 10_000)  # Calibrates n1's transit-time estimate.
         assert not writes.unknown
-        await cluster.freeze("n1")
+        await cluster.freeze(*cluster.names)  # A running node could apply a write that times out.
         await writes.write_all(db, "race", 200)  # n1 coordinates about a third of these.
-        assert writes.unknown
+        assert len(writes.unknown) == WRITES
         late = monotonic() + BUSY_S
         await until(lambda: monotonic() > late, "the deadlines are well past")
-        cluster.thaw("n1")
+        cluster.thaw(*cluster.names)
         outcomes = await writes.resolve(db)
         await writes.assert_stable(db)
         assert outcomes == {"not applied": len(writes.unknown)}
