@@ -10,6 +10,7 @@ import asyncio
 import shutil
 import signal
 from collections.abc import AsyncIterator
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 
@@ -21,6 +22,8 @@ from scraping import until_metrics
 from verified_load import wait_until_all_serve
 
 from dynamo.messages.kv import STATUS_REQUEST, GetResponse, PutResponse, StatusRequest
+from dynamo.storage.table.checkpoint import read_position
+from dynamo.storage.table.lmdb_table import LmdbTable
 from dynamo.storage.wal.segment import GROUP_HEADER_BYTES, encode_group, read_valid_groups
 from dynamo_client import connect
 
@@ -125,13 +128,17 @@ async def test_torn_log_tail_is_discarded(nodes: DamagedCluster) -> None:
 
 
 async def test_corrupt_log_triggers_a_rebuild(nodes: DamagedCluster) -> None:
-    for _ in range(20):  # a checkpoint may just have begun a new segment
-        await nodes.write()
-        if len(newest_groups(nodes.cluster.data / "n2")[2]) > 2:
-            break
     before = await nodes.actor("n2")
-    directory = await nodes.stop("n2", signal.SIGKILL)
-    file, data, groups = newest_groups(directory)
+    for _ in range(10):  # Replay skips the groups that a background checkpoint has covered.
+        for _ in range(4):
+            await nodes.write(KEYS // 4)
+        directory = await nodes.stop("n2", signal.SIGKILL)
+        file, data, groups = newest_groups(directory)
+        with closing(LmdbTable(str(directory / "table"))) as table:
+            covered = read_position(table).number
+        if len(groups := [group for group in groups if group.number > covered]) > 2:
+            break
+        await nodes.start("n2")
     middle = groups[len(groups) // 2 - 1].end + GROUP_HEADER_BYTES
     assert len(groups) > 2
     with file.open("r+b") as log:
