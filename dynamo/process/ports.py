@@ -1,4 +1,4 @@
-"""Check that ports are free before starting servers on them."""
+"""Find and check free ports before starting servers on them."""
 
 import socket
 from collections.abc import Iterable, Sequence
@@ -16,6 +16,17 @@ def probe_port(address: str, port: int) -> None:
         listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         listener.bind(endpoint)
         listener.listen(1)
+
+
+def reserve_port() -> int:
+    """Return a free loopback port that the kernel assigns to no other socket for about a minute.
+
+    The port is left in TIME_WAIT. It refuses connections until a server binds it with SO_REUSEADDR.
+    """
+    with socket.create_server(("127.0.0.1", 0)) as listener, socket.socket() as client:
+        client.connect(address := listener.getsockname())
+        listener.accept()[0].close()  # The end that closes first enters TIME_WAIT.
+    return int(address[1])
 
 
 def find_base_port(candidates: Iterable[int], offsets: Sequence[int], count: int) -> int | None:

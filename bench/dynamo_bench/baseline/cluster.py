@@ -4,12 +4,12 @@ import asyncio
 import itertools
 import os
 import shutil
-import socket
 import subprocess
 import sys
 import tempfile
 from pathlib import Path
 
+from dynamo.process.ports import reserve_port
 from dynamo_bench.baseline.wire import GET, PUT, Requester
 from dynamo_bench.harness.concurrency import for_each
 from dynamo_bench.harness.measure import LatencyStats, Operate, Progress, closed_loop
@@ -43,7 +43,7 @@ class BaselineCluster:
 
     async def __aenter__(self) -> "BaselineCluster":
         self._path = Path(tempfile.mkdtemp(prefix="yardstick-", dir=self._parent))
-        ports = _free_ports(NODES)
+        ports = [reserve_port() for _ in range(NODES)]
         try:
             self._nodes = [self._start(index, ports) for index in range(NODES)]
             for node in self._nodes:
@@ -109,12 +109,3 @@ def _wait_until_ready(node: subprocess.Popen[bytes]) -> None:
     assert node.stdout is not None, "started with a pipe"
     if node.stdout.readline() != b"ready\n":
         raise RuntimeError(f"a baseline node exited during startup with status {node.wait()}")
-
-
-def _free_ports(count: int) -> list[int]:
-    sockets = [socket.create_server(("127.0.0.1", 0)) for _ in range(count)]
-    try:
-        return [listener.getsockname()[1] for listener in sockets]
-    finally:
-        for listener in sockets:
-            listener.close()

@@ -13,10 +13,9 @@ import asyncio
 import logging
 import os
 import shutil
-import socket
 import tempfile
 import weakref
-from contextlib import AsyncExitStack, ExitStack
+from contextlib import AsyncExitStack
 from dataclasses import replace
 from pathlib import Path
 from types import TracebackType
@@ -25,6 +24,7 @@ from typing import Literal
 import structlog
 
 from dynamo.config import PRESETS, ClusterConfig, builtin
+from dynamo.process.ports import reserve_port
 from dynamo.wire.tls import Tls
 from dynamo_node.local.secure import certificate_path, create_secrets, secure_config
 from dynamo_node.runtime.assembly import running_node
@@ -147,13 +147,12 @@ class LocalCluster:
         self._running[name] = stack
 
     def _assign_ports_and_paths(self, config: ClusterConfig) -> ClusterConfig:
-        ports = iter(_find_free_ports(3 * len(config.nodes)))
         nodes = tuple(
             replace(
                 node,
-                port=next(ports),
-                grpc_port=next(ports),
-                metrics_port=next(ports),
+                port=reserve_port(),
+                grpc_port=reserve_port(),
+                metrics_port=reserve_port(),
                 address="127.0.0.1",
                 data=str((self._path or Path("memory")) / node.name),
                 durability="memory" if self._path is None else node.durability,
@@ -174,11 +173,3 @@ def _create_temporary_directory(owner: object) -> Path:
 def _remove_if_creator(path: str, pid: int) -> None:
     if os.getpid() == pid:  # not in a forked child
         shutil.rmtree(path, ignore_errors=True)
-
-
-def _find_free_ports(count: int) -> list[int]:
-    with ExitStack() as stack:
-        sockets = [stack.enter_context(socket.socket()) for _ in range(count)]
-        for probe in sockets:
-            probe.bind(("127.0.0.1", 0))
-        return [probe.getsockname()[1] for probe in sockets]
