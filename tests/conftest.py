@@ -3,6 +3,8 @@
 import gc
 import os
 
+import pytest
+import structlog
 from example_counts import scale_examples
 from hypothesis import HealthCheck, settings
 
@@ -26,6 +28,23 @@ for _name in ("OPENBLAS_NUM_THREADS", "OMP_NUM_THREADS"):
     os.environ.setdefault(_name, "1")
 
 gc.set_threshold(20_000)
+
+
+@pytest.fixture(scope="module", autouse=True)
+def default_logging():
+    """Keep one module's log settings from hiding the entries that a later one expects.
+
+    LocalCluster raises the level, and a cached logger would ignore all later settings.
+    """
+    configure = structlog.configure
+
+    def configure_uncached(**settings):
+        configure(**settings | {"cache_logger_on_first_use": False})
+
+    structlog.reset_defaults()
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(structlog, "configure", configure_uncached)
+        yield
 
 
 def pytest_collection_finish():
