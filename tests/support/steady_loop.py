@@ -3,7 +3,9 @@
 The clock advances while the loop waits, by at most the timeout, and by at most `ITERATION_S` for
 each iteration. Loopback data is readable as soon as it is sent, so with both ends on this loop a
 message precedes a timer however long the process is descheduled. The clock never runs faster than
-real time. Work in another thread or process still races with timers.
+real time. A wait counts in slices, so a pause of the whole process costs at most `SLICE_S` even if
+another thread is doing the work. A slow thread or process still races with timers, and gRPC
+deadlines and `time.monotonic()` stay real.
 """
 
 import asyncio
@@ -12,6 +14,7 @@ import time
 
 ITERATION_S = 0.000_05
 """Lets timers fire while a task polls with `sleep(0)`."""
+SLICE_S = 0.01
 
 
 class SteadyLoop(asyncio.SelectorEventLoop):
@@ -41,11 +44,10 @@ class _TimingSelector(selectors.DefaultSelector):
     def select(self, timeout: float | None = None) -> list[tuple[selectors.SelectorKey, int]]:
         ready, waited_s = super().select(0), 0.0
         if not ready and timeout != 0:
+            timeout = SLICE_S if timeout is None else min(timeout, SLICE_S)
             started_s = time.monotonic()
             ready = super().select(timeout)
-            waited_s = time.monotonic() - started_s
-        if timeout is not None:
-            waited_s = min(waited_s, timeout)
+            waited_s = min(time.monotonic() - started_s, timeout)
         previous_s, self._real_s = self._real_s, time.monotonic()
         self.now_s += min(waited_s + ITERATION_S, self._real_s - previous_s)
         return ready

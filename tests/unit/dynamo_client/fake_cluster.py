@@ -20,6 +20,7 @@ from dynamo.errors import Code, Failure
 from dynamo.messages.events import ClientGone, Disconnect, Received
 from dynamo.messages.kv import PUT, failed
 from dynamo.model.types import Instant, NodeId, TableId
+from dynamo.process.ports import reserve_port
 from dynamo.testing.cluster.in_memory import InMemoryCluster
 from dynamo.wire import Callbacks, Hello, Link, LinkSet
 from dynamo_client import Database
@@ -75,7 +76,7 @@ class FakeNode:
         self.engine = cluster.stores[name]
         callbacks = Callbacks(self._hello, self._opened, self._received, self._lost)
         self._set = LinkSet(callbacks)
-        self.port = 0
+        self.port = reserve_port()
         self.is_up = False
 
     def rule(self, kind: int, rule: Rule, times: int = 1 << 30) -> None:
@@ -90,10 +91,10 @@ class FakeNode:
         """Return the client requests of one kind."""
         return [message for message in self.asked if message[0] == kind]
 
-    async def start(self, port: int = 0) -> None:
+    async def start(self) -> None:
         """Accept clients. A restarted node stays cut off from its peers."""
         await self._set.__aenter__()
-        self.port = await self._set.listen(port=port or self.port)
+        await self._set.listen(port=self.port)
         self.is_up = True
 
     async def stop(self) -> None:

@@ -1,11 +1,11 @@
 """Progress reports of membership changes."""
 
 import asyncio
-import socket
 
 import pytest
 from cluster_process import until
 
+from dynamo.process.ports import reserve_port
 from dynamo_client import connect
 from dynamo_client.cli.member_change import commit, transfers
 from dynamo_client.cli.output import DONE
@@ -15,8 +15,7 @@ pytestmark = pytest.mark.slow
 
 
 async def test_unreachable_joining_node_is_reported(capsys: pytest.CaptureFixture[str]) -> None:
-    with socket.create_server(("127.0.0.1", 0)) as listener:
-        port = listener.getsockname()[1]
+    port = reserve_port()
     absent = f"  n4 at 127.0.0.1:{port} cannot be reached: connection refused"
     async with LocalCluster(3) as cluster, connect(cluster.seeds) as db:
         new_member = ("n4", "n4", "", 1.0, "127.0.0.1", port)

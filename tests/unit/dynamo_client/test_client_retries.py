@@ -382,14 +382,13 @@ async def test_uncertain_write_rejected_by_non_owners_waits_for_owners(failure: 
         writing = asyncio.ensure_future(db.table("cart").put("alice", 1, timeout_ms=20_000))
         while not first.requests(PUT):
             await asyncio.sleep(0)
-        port = first.port
         await first.stop()
         while not all(other.requests(PUT) for other in others):
             await asyncio.sleep(0)
         first.clear()
         assert not writing.done()
         first.rule(PUT, reply(PUT_RESPONSE, b"", 1))
-        await first.start(port)
+        await first.start()
         await writing
         assert retry_flags(cluster) == [False, True, True, True]
 

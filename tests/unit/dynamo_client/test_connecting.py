@@ -8,27 +8,22 @@ from fake_cluster import FakeCluster, fake_cluster, reply, silent
 
 from dynamo.errors import WrongCluster
 from dynamo.messages.kv import CLUSTER_REQUEST, CLUSTER_RESPONSE, PUT, REPLICA_GET
+from dynamo.process.ports import reserve_port
 from dynamo.wire import Callbacks, Hello, LinkSet
 from dynamo_client import InvalidRequest, NoNodeAnswered, ProtocolViolation, connect
 from dynamo_client._cluster.seeds import Seed, parse_seeds
 
 
-def closed_port() -> int:
-    with socket.create_server(("127.0.0.1", 0)) as listener:
-        port: int = listener.getsockname()[1]
-    return port
-
-
 async def test_one_answering_seed_is_enough() -> None:
     async with fake_cluster() as cluster:
-        seeds = (f"127.0.0.1:{closed_port()}", f"127.0.0.1:{cluster['n2'].port}")
+        seeds = (f"127.0.0.1:{reserve_port()}", f"127.0.0.1:{cluster['n2'].port}")
         async with connect(*seeds) as db:
             await db.table("cart").put("alice", 1)
             assert {member.node for member in db.ring().members} == set(cluster.nodes)
 
 
 async def test_error_lists_each_unreachable_seed() -> None:
-    one, other = closed_port(), closed_port()
+    one, other = reserve_port(), reserve_port()
     with pytest.raises(NoNodeAnswered) as error:
         async with connect(f"127.0.0.1:{one},127.0.0.1:{other}"):
             pass
@@ -50,7 +45,7 @@ async def test_silent_node_times_out() -> None:
                 pass
 
 
-async def test_silent_listener_differs_from_a_closed_port() -> None:
+async def test_silent_listener_differs_from_a_reserve_port() -> None:
     with socket.create_server(("127.0.0.1", 0)) as listener:
         port = listener.getsockname()[1]
         with pytest.raises(NoNodeAnswered, match="no handshake within 50 ms"):

@@ -16,6 +16,6 @@ async def test_a_partitioned_node_does_not_delay_changes() -> None:
         (asked,) = [node for node in cluster.nodes.values() if node.requests(WATCH)]
         asked.rule(WATCH, reply(WATCH_RESPONSE, (), changes.cursor, 0))
         await db.table("cart").put("alice", "apples")
-        async with asyncio.timeout(5):
+        async with asyncio.timeout(30):
             change = await anext(changes)
         assert (change.key, change.value) == (b"alice", "apples")

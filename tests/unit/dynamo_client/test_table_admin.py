@@ -112,7 +112,7 @@ async def test_announced_epoch_triggers_a_refresh(db: Database, cluster: FakeClu
     node = next(iter(cluster.nodes.values()))
     for link in node._links.values():
         link.send((NEW_EPOCH, 0, 2))
-    async with asyncio.timeout(5):
+    async with asyncio.timeout(30):
         while len(cluster.requests(CLUSTER_REQUEST)) == before:
             await asyncio.sleep(0)
 

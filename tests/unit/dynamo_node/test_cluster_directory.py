@@ -10,6 +10,7 @@ import pytest
 
 from dynamo.config import ClusterConfig, ConfigError, builtin
 from dynamo.model.types import TableId
+from dynamo.process.ports import reserve_port
 from dynamo_node.config.loader import load
 from dynamo_node.local.cluster_directory import ClusterDirectory
 from dynamo_node.local.ports import require_free
@@ -139,10 +140,7 @@ def test_an_address_of_another_machine_is_named() -> None:
 
 
 def test_free_ports_are_fine() -> None:
-    held = [socket.create_server(("127.0.0.1", 0)) for _ in range(3)]
-    frames, grpc, metrics = (listener.getsockname()[1] for listener in held)
-    for listener in held:
-        listener.close()
+    frames, grpc, metrics = (reserve_port() for _ in range(3))
     node = replace(builtin(1).nodes[0], port=frames, grpc_port=grpc, metrics_port=metrics)
     require_free([node])
 

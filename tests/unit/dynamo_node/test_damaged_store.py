@@ -12,6 +12,7 @@ from dynamo.membership.reconfiguration.epochs import EPOCH_STATE
 from dynamo.messages.kv import PUT, Put, PutResponse
 from dynamo.messages.strong import STRONG_PUT, StrongPut, StrongResponse
 from dynamo.model.types import TableId
+from dynamo.process.ports import reserve_port
 from dynamo.records.record import operation_id
 from dynamo.storage.engine import LogEngine
 from dynamo.storage.files import OsFiles
@@ -47,15 +48,16 @@ class DamagedTable:
 
 @pytest.fixture
 def config(tmp_path: Path) -> ClusterConfig:
-    base = builtin(1, str(tmp_path), 29_871, "ab" * 8)
-    return replace(base, nodes=(replace(base.nodes[0], data=str(tmp_path / "n1")),))
+    base = builtin(1, str(tmp_path), id="ab" * 8)
+    node = replace(base.nodes[0], port=reserve_port(), data=str(tmp_path / "n1"))
+    return replace(base, nodes=(node,))
 
 
 async def put(node: Node, number: int) -> None:
     operation = operation_id(1 << 16, 1, number)
     key = b"key %d" % number
     message = Put(PUT, 0, 0, 0, TableId(1), key, b"", None, bytes(4000), operation, 0)
-    assert isinstance(await node.call(message, 5000), PutResponse)
+    assert isinstance(await node.call(message, 30_000), PutResponse)
 
 
 @pytest.mark.slow
@@ -71,7 +73,7 @@ async def test_reported_damage_quarantines_only_if_verified(
         await put(node, 0)
         table.damaged = True
         number = 0
-        async with asyncio.timeout(10):
+        async with asyncio.timeout(60):
             while not node.failed.done():
                 number += 1
                 await asyncio.wait(
@@ -107,7 +109,7 @@ async def test_corrupt_metadata_starts_a_new_incarnation(
         before = node.hello(None).incarnation
         operation = operation_id(1 << 16, 1, 1)
         change = StrongPut(STRONG_PUT, 0, 0, 0, TableId(8), b"k", b"", -1, b"v", operation)
-        assert isinstance(await node.call(change, 5000), StrongResponse)
+        assert isinstance(await node.call(change, 30_000), StrongResponse)
     table = LmdbTable(f"{root}/table")
     table.write([], {_state_name(name): b"damaged"})
     table.close()

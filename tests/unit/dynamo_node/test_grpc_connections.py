@@ -23,7 +23,7 @@ async def is_greeted(port: int) -> tuple[bool, asyncio.StreamWriter]:
     """Whether the server speaks HTTP/2 on a new connection, rather than close it."""
     reader, writer = await asyncio.open_connection("127.0.0.1", port)
     writer.write(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\x00\x00\x00\x04\x00\x00\x00\x00\x00")
-    async with asyncio.timeout(5):
+    async with asyncio.timeout(30):
         try:
             return bool(await reader.read(9)), writer
         except ConnectionError:

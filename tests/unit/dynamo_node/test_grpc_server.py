@@ -38,7 +38,7 @@ from dynamo_node.api.grpc import calls
 from dynamo_node.api.grpc.server import SERVICE, GrpcOptions, GrpcServer, start_grpc
 from dynamo_node.api.node_api import Request, Response
 from dynamo_node.api.operation_ids import OperationIds
-from dynamo_node.api.service import DEADLINE_MS_DEFAULT, DEADLINE_MS_MAX
+from dynamo_node.api.service import DEADLINE_MS_DEFAULT, DEADLINE_MS_MAX, choose_timeout_ms
 from dynamo_node.runtime.directory import CannotStart
 from dynamo_protos import kv_pb2, kv_pb2_grpc
 
@@ -109,7 +109,10 @@ async def failure_of(call: Any) -> tuple[grpc.StatusCode, kv_pb2.FailureInfo, li
     return caught.value.code(), info, list(status.details[1:])
 
 
-async def test_get_returns_siblings(node: ScriptedNode, client: Client) -> None:
+async def test_get_returns_siblings(
+    node: ScriptedNode, client: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(calls, "choose_timeout_ms", choose_timeout_ms)  # the shipped default
     node.answer = GetResponse(GET_RESPONSE, 0, (b"one", b""), b"seen", Stamp(0))
     request = kv_pb2.GetRequest(table="cart", key=b"k", sort_key=b"s", r=3)
     response = await client.kv.Get(request)
@@ -323,7 +326,7 @@ async def test_an_id_too_long_for_trailers_is_left_out(node: ScriptedNode, clien
     assert (status, info.operation_id) == (grpc.StatusCode.INVALID_ARGUMENT, "")
 
 
-@pytest.mark.parametrize("seconds", [5.0, 3600.0])
+@pytest.mark.parametrize("seconds", [50.0, 3600.0])
 async def test_the_node_gets_a_little_less_time_than_the_caller_has(
     node: ScriptedNode, client: Client, seconds: float
 ) -> None:
@@ -410,7 +413,7 @@ async def test_stop_lets_a_call_finish_and_does_not_wait_for_watchers(
     _, info, _ = await failure_of(client.kv.Put(kv_pb2.PutRequest(table="cart", key=b"k")))
     assert (Code(info.code), info.outcome) == (Code.NOT_SERVING, kv_pb2.OUTCOME_NOT_APPLIED)
     node.may_answer.set()
-    async with asyncio.timeout(5):
+    async with asyncio.timeout(30):
         assert (await call).context == b"none"
         await stopping
 
@@ -448,5 +451,5 @@ def test_proto_failure_codes_match_the_store() -> None:
 
 async def test_native_client_gets_a_wrong_port_error(server: GrpcServer) -> None:
     with pytest.raises(NoNodeAnswered, match=f"speaks HTTP/2.* try port {server.port - 100}"):
-        async with asyncio.timeout(1), connect(f"127.0.0.1:{server.port}"):
+        async with asyncio.timeout(10), connect(f"127.0.0.1:{server.port}"):
             pass

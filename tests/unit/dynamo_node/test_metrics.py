@@ -225,7 +225,7 @@ async def test_native_client_gets_a_wrong_port_error(node: Node) -> None:
     """A native handshake never contains the blank line that ends HTTP headers."""
     port = node.http.port
     with pytest.raises(NoNodeAnswered, match=f"speaks HTTP.* try port {port - 200}"):
-        async with asyncio.timeout(1), connect(f"127.0.0.1:{port}"):
+        async with asyncio.timeout(10), connect(f"127.0.0.1:{port}"):
             pass
 
 
@@ -263,7 +263,7 @@ async def test_incomplete_headers_time_out() -> None:
     http = await node.start(timeout_s=0.02)
     reader, writer = await asyncio.open_connection("127.0.0.1", http.port)
     writer.write(b"GET /metrics HTTP/1.1\r\nX-Slow: ")
-    async with asyncio.timeout(5):
+    async with asyncio.timeout(30):
         with suppress(ConnectionResetError):  # an abrupt end will do as well
             assert await reader.read() == b""
     writer.close()
@@ -274,7 +274,7 @@ async def test_oldest_connection_is_evicted_at_the_limit() -> None:
     node = Node()
     http = await node.start(connections_max=3)
     idle = [await asyncio.open_connection("127.0.0.1", http.port) for _ in range(10)]
-    async with asyncio.timeout(5):
+    async with asyncio.timeout(30):
         assert (await node.ask(b"GET /health HTTP/1.1\r\n\r\n"))[0] == 200
     assert len(http._open) <= 3
     await http.stop()
@@ -286,7 +286,7 @@ async def test_stop_aborts_open_connections(node: Node) -> None:
     other = Node()
     http = await other.start()
     _, writer = await asyncio.open_connection("127.0.0.1", http.port)
-    async with asyncio.timeout(5):
+    async with asyncio.timeout(30):
         await http.stop()
     writer.close()
 

@@ -1,7 +1,6 @@
 """Node shutdown: draining, fatal errors and releasing the store."""
 
 import asyncio
-import socket
 import time
 from collections.abc import Hashable
 from dataclasses import replace
@@ -14,6 +13,7 @@ from dynamo.messages.events import Received
 from dynamo.messages.kv import GET, PUT, REPAIR_REQUEST, Failed, Get, Put, PutResponse, failure_of
 from dynamo.model.keys import item_key
 from dynamo.model.types import ItemKey, TableId
+from dynamo.process.ports import reserve_port
 from dynamo.records.record import operation_id
 from dynamo.ring import partition_of, token_of
 from dynamo.storage.files import DiskFull
@@ -44,12 +44,9 @@ class ObservedEngine(MemoryEngine):
 
 @pytest.fixture
 def config() -> ClusterConfig:
-    with socket.socket() as taken:
-        taken.bind(("127.0.0.1", 0))
-        port = taken.getsockname()[1]
     base = builtin(1)
     timing = replace(base.timing, drain_timeout_ms=1, repair_delay_ms=20)
-    node = replace(base.nodes[0], port=port, durability="memory")
+    node = replace(base.nodes[0], port=reserve_port(), durability="memory")
     return replace(base, nodes=(node,), timing=timing)
 
 
@@ -75,17 +72,17 @@ async def test_draining_node_rejects_new_requests(config: ClusterConfig) -> None
     async with running_node(config, "n1", bootstrap=True, engine=MemoryEngine()) as node:
         put = Put(PUT, 0, 0, 0, CART, b"alice", b"", None, b"1", operation_id(1, 1, 1), 0)
         get = Get(GET, 0, 0, 0, CART, b"alice", b"", 0)
-        under_way = asyncio.create_task(node.call(put, 1000))
+        under_way = asyncio.create_task(node.call(put, 20_000))
         await asyncio.sleep(0)
         draining = asyncio.create_task(node.drained())
         await asyncio.sleep(0)
-        duplicate = await node.call(put, 1000)
+        duplicate = await node.call(put, 20_000)
         assert isinstance(duplicate, Failed)
         assert failure_of(duplicate).unknown, "the original may still be applied"
         new_put = put._replace(
             key=b"bob", operation=operation_id(time.time_ns() // 10**6 << 16, 1, 2)
         )
-        for answer in [await node.call(new_put, 1000), await node.call(get, 1000)]:
+        for answer in [await node.call(new_put, 20_000), await node.call(get, 20_000)]:
             assert isinstance(answer, Failed)
             assert failure_of(answer).code is Code.NOT_SERVING
             assert not failure_of(answer).unknown

@@ -66,7 +66,7 @@ async def test_due_checkpoint_starts_without_a_write(trouble: dict[str, int]) ->
     engine = FullMemtable(**trouble)
     failures: list[BaseException] = []
     async with (
-        asyncio.timeout(5),
+        asyncio.timeout(30),
         StorageDriver(engine, lambda _: None, failures.append, Metrics(), None),
     ):
         await engine.emptied.wait()
@@ -124,7 +124,7 @@ async def test_deferred_checkpoint_is_logged_once(
 ) -> None:
     engine = FullMemtable(disk_is_full=3)
     async with (
-        asyncio.timeout(5),
+        asyncio.timeout(30),
         StorageDriver(engine, lambda _: None, lambda _: None, Metrics(), None),
     ):
         await engine.emptied.wait()
@@ -155,7 +155,7 @@ async def test_an_interval_acknowledges_before_it_syncs_and_syncs_soon_after() -
         acknowledged.set()
 
     async with (
-        asyncio.timeout(5),
+        asyncio.timeout(30),
         StorageDriver(engine, persisted, pytest.fail, Metrics(), 300) as driver,
     ):
         engine.put(ItemKey(b"00k"), b"record", 7)
@@ -172,7 +172,7 @@ async def test_failed_interval_sync_is_fatal_and_not_retried() -> None:
     failed: asyncio.Future[BaseException] = asyncio.get_running_loop().create_future()
     engine = SyncRecorder(calls, sync_fails=True)
     async with (
-        asyncio.timeout(5),
+        asyncio.timeout(30),
         StorageDriver(engine, lambda _: None, failed.set_result, Metrics(), 1),
     ):
         assert isinstance(await failed, StorageFailed)

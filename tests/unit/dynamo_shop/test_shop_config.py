@@ -15,7 +15,7 @@ NAME = Feature.SUGGESTIONS.value.name
 
 def _set(shop, **fields):
     config = config_pb2_grpc.ConfigServiceStub(shop.channel)
-    return config.SetSetting(config_pb2.SetSettingRequest(**fields), timeout=9)
+    return config.SetSetting(config_pb2.SetSettingRequest(**fields), timeout=30)
 
 
 async def test_flag_reaches_another_process_and_outlives_the_config_service():

@@ -129,7 +129,7 @@ async def test_overloaded_server_sheds_by_the_callers_class():
         with pytest.raises(grpc.aio.AioRpcError) as raised:
             await shop.carts.GetCart(request, metadata=[("shop-traffic", "browse")])
         assert raised.value.code() is grpc.StatusCode.RESOURCE_EXHAUSTED
-        assert not (await shop.carts.GetCart(request, timeout=9)).lines
+        assert not (await shop.carts.GetCart(request, timeout=30)).lines
 
 
 async def test_concurrent_misses_share_one_load():

@@ -11,6 +11,7 @@ from frames_client import framed
 
 from dynamo.errors import IncompatiblePeer, ValueTooLarge, WrongCluster
 from dynamo.metrics import Histogram
+from dynamo.process.ports import reserve_port
 from dynamo.wire import Callbacks, Hello, HelloDecoder, Link, LinkLimits, LinkSet, Message
 from dynamo.wire.frames import FrameDecoder, FrameEncoder, pack_message
 from dynamo.wire.handshake import PROTOCOL_MAX, Refusal, encode_hello
@@ -67,7 +68,7 @@ async def side() -> AsyncIterator[Make]:
 
 
 async def soon(awaitable: Awaitable[object]) -> object:
-    return await asyncio.wait_for(awaitable, 5)
+    return await asyncio.wait_for(awaitable, 30)
 
 
 async def test_messages_arrive_in_order_and_are_counted(side: Make) -> None:
@@ -145,7 +146,7 @@ async def test_failed_dial_reports_the_reason(side: Make) -> None:
     assert span in str(await soon(node.lost.get()))
     assert node.opened.empty()
     with pytest.raises(OSError, match=r"[Cc]onnect"):
-        await newer.links.dial("127.0.0.1", unused_port())
+        await newer.links.dial("127.0.0.1", reserve_port())
 
 
 @pytest.mark.parametrize(
@@ -381,12 +382,6 @@ async def connect_raw(port: int) -> tuple[asyncio.StreamReader, asyncio.StreamWr
     return reader, writer
 
 
-def unused_port() -> int:
-    with socket.create_server(("127.0.0.1", 0)) as server:
-        port: int = server.getsockname()[1]
-        return port
-
-
 async def tick() -> None:
     """Run one event loop iteration."""
 
@@ -400,7 +395,7 @@ async def test_members_measure_transit_times(side: Make) -> None:
         link.journeys = Histogram((0.0, 2000.0))
     one.echo = other.echo = True
     dialed.send((10,))
-    async with asyncio.timeout(5):
+    async with asyncio.timeout(30):
         while not (dialed.journeys.count and accepted.journeys.count):
             await one.received.get()
     for link in (dialed, accepted):

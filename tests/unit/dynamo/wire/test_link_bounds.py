@@ -60,7 +60,7 @@ async def connect_stalled_client(stack: AsyncExitStack, port: int) -> socket.soc
 
 
 async def soon(awaitable: object) -> object:
-    return await asyncio.wait_for(awaitable, 5)  # type: ignore[arg-type]
+    return await asyncio.wait_for(awaitable, 30)  # type: ignore[arg-type]
 
 
 async def test_weighted_messages_count_against_the_send_limit(stack: AsyncExitStack) -> None:

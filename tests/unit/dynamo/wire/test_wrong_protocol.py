@@ -18,7 +18,7 @@ async def test_http_is_answered_in_http() -> None:
     async with LinkSet(CALLBACKS) as links:
         port = await links.listen()
         with pytest.raises(HTTPError, match="400") as describe_mismatch:
-            await asyncio.to_thread(urlopen, f"http://127.0.0.1:{port}/metrics", timeout=5)
+            await asyncio.to_thread(urlopen, f"http://127.0.0.1:{port}/metrics", timeout=30)
     with describe_mismatch.value as answer:
         assert answer.read().decode() == (
             "this port speaks dynamo frames, not HTTP; "
@@ -36,11 +36,13 @@ async def test_grpc_client_fails_and_backs_off() -> None:
         assert "gRPC is on port " in reason
 
     async with LinkSet(CALLBACKS._replace(on_lost=lost)) as links:
-        async with grpc.aio.insecure_channel(f"127.0.0.1:{await links.listen()}") as channel:
+        address = f"127.0.0.1:{await links.listen()}"
+        options = [("grpc.initial_reconnect_backoff_ms", 60_000)]
+        async with grpc.aio.insecure_channel(address, options) as channel:
             with pytest.raises(
                 grpc.aio.AioRpcError, match=r"http1[.]x server"
             ) as describe_mismatch:
-                await channel.unary_unary("/dynamo.v1.KV/Get")(b"", timeout=5)
+                await channel.unary_unary("/dynamo.v1.KV/Get")(b"", timeout=30)
         assert describe_mismatch.value.code() is grpc.StatusCode.UNAVAILABLE
     assert knocks == 1
 

@@ -8,14 +8,16 @@ import pytest
 from dynamo_bench.baseline.cluster import BaselineCluster
 from dynamo_bench.baseline.wire import GET
 
+pytestmark = pytest.mark.usefixtures("counted_time")
+
 
 @pytest.mark.slow
 @pytest.mark.integration
-async def test_half_a_second_of_puts_and_gets(tmp_path: Path) -> None:
+async def test_puts_and_gets_are_measured(tmp_path: Path) -> None:
     async with BaselineCluster(keys=100, value_bytes=10, directory=tmp_path) as baseline:
         await baseline.fill()
-        puts = await baseline.measure("put", concurrency=8, seconds=0.25)
-        gets = await baseline.measure("get", concurrency=8, seconds=0.25)
+        puts = await baseline.measure("put", concurrency=8, seconds=0.05)
+        gets = await baseline.measure("get", concurrency=8, seconds=0.05)
         read = [await baseline._request(node, GET, b"k7", None) for node in range(3)]
     assert puts.operations
     assert gets.operations

@@ -5,6 +5,8 @@ from fake_table import FakeTable
 
 from dynamo_bench.baseline.load import Load
 
+pytestmark = pytest.mark.usefixtures("counted_time")
+
 SECONDS = 0.01
 
 

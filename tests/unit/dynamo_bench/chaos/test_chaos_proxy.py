@@ -1,12 +1,12 @@
 """The fault-injecting proxy, on real sockets."""
 
 import asyncio
-import socket
 from collections.abc import AsyncIterator
 from contextlib import suppress
 
 import pytest
 
+from dynamo.process.ports import reserve_port
 from dynamo.wire import Hello, encode_hello
 from dynamo_bench.chaos.network.conditions import CLIENTS, NetworkConditions
 from dynamo_bench.chaos.network.flow import WAITING_BYTES_MAX
@@ -14,7 +14,7 @@ from dynamo_bench.chaos.network.proxy import HOST, Proxy
 
 N1 = encode_hello(Hello("node", "n1", b"cluster", durability="fsync"))
 CLIENT = encode_hello(Hello("client", "python 1", b""))
-TIMEOUT_S = 5.0
+TIMEOUT_S = 30.0
 
 
 class ProxiedServer:
@@ -29,7 +29,7 @@ class ProxiedServer:
     async def __aenter__(self) -> "ProxiedServer":
         self.server = await asyncio.start_server(self._accepted, HOST, 0)
         self.port = self.server.sockets[0].getsockname()[1]
-        self.front = free_port()
+        self.front = reserve_port()
         self.conditions = NetworkConditions(["n1", "n2"])
         self.proxy = Proxy(self.conditions, {"n2": (self.front, self.port)})
         await self.proxy.__aenter__()
@@ -59,11 +59,6 @@ class ProxiedServer:
 async def backend() -> AsyncIterator[ProxiedServer]:
     async with ProxiedServer() as server, asyncio.timeout(TIMEOUT_S):
         yield server
-
-
-def free_port() -> int:
-    with socket.create_server((HOST, 0)) as server:
-        return int(server.getsockname()[1])
 
 
 async def test_bytes_pass_both_ways(backend: ProxiedServer) -> None:

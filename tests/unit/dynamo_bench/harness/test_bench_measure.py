@@ -9,6 +9,8 @@ from dynamo.errors import Code, Failure, Overloaded
 from dynamo_bench.harness.concurrency import for_each
 from dynamo_bench.harness.measure import closed_loop, compute_stats
 
+pytestmark = pytest.mark.usefixtures("counted_time")
+
 
 def test_percentiles() -> None:
     result = compute_stats([n / 1000 for n in range(1, 1001)], 2.0, Counter())

@@ -63,12 +63,12 @@ async def test_requests_are_spread_over_nodes() -> None:
     async with one.links, two.links:
         addresses = [f"127.0.0.1:{await node.links.listen()}" for node in (one, two)]
         async with RandomCoordinator(",".join(addresses), TableId(7)) as balancer:
-            for _ in range(50):
+            for _ in range(200):
                 await balancer.put(b"k", b"value")
             with pytest.raises(Overloaded):
                 await balancer.put(b"k", b"no")
-    assert sum(requests.values()) == 51
-    assert min(requests["n1"], requests["n2"]) >= 10
+    assert sum(requests.values()) == 201
+    assert min(requests["n1"], requests["n2"]) >= 50
 
 
 async def test_get_and_replace_pass_the_context() -> None:

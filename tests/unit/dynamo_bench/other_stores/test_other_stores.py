@@ -45,6 +45,7 @@ def peer(name: str, events: list[str]) -> StoreAdapter:
     return StoreAdapter(name, "it is on disk", "one", "nothing", get, put)
 
 
+@pytest.mark.usefixtures("counted_time")
 async def test_stores_are_measured_in_turn() -> None:
     events: list[str] = []
     steps: list[str] = []
@@ -59,6 +60,7 @@ async def test_stores_are_measured_in_turn() -> None:
         assert [len(by_workload[name][LoadShape(1, 2)]) for name in ("put", "get")] == [2, 2]
 
 
+@pytest.mark.usefixtures("counted_time")
 async def test_batches_count_every_operation_and_repeat_no_key() -> None:
     batches: list[Sequence[bytes]] = []
 

@@ -6,8 +6,11 @@ from typing import Any
 
 import grpc
 import grpc.aio
+import pytest
 
 from dynamo_bench.shop.carts import ADDITIONS, ADDITIONS_HOT, CartLoad, CartWorkload
+
+pytestmark = pytest.mark.usefixtures("counted_time")
 
 
 class FakeCartService:

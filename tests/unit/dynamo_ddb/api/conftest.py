@@ -18,7 +18,7 @@ def seeds() -> Iterator[str]:
 
 @pytest.fixture(scope="module")
 def endpoint(seeds: str) -> Iterator[str]:
-    with ThreadedGateway(seeds, connect_timeout_ms=10_000) as gateway:
+    with ThreadedGateway(seeds, timeout_ms=20_000) as gateway:
         yield gateway.endpoint
 
 

@@ -29,7 +29,7 @@ def build_cluster(**console: object) -> LocalCluster:
 )
 async def test_what_other_hosts_see(access: str, overview: int, keys: int) -> None:
     async with build_cluster(access=access) as cluster, serve_console(cluster) as console:
-        async with connect(cluster.seeds, timeout_ms=20_000, connect_timeout_ms=20_000) as db:
+        async with connect(cluster.seeds) as db:
             await db.table("cart").put("alice", "canary")
             while not (await db.status())["nodes"]["n1"]["hottest"]:
                 await db.table("cart").get("alice")

@@ -22,7 +22,6 @@ from dynamo_node.api.console.views.rendering import PAGES
 pytestmark = [pytest.mark.slow, pytest.mark.asyncio(loop_scope="module")]
 
 MARKUP = "<img src=x onerror=alert(1)>\"'</pre>{{7*7}}"
-TIMEOUTS = {"timeout_ms": 20_000, "connect_timeout_ms": 20_000}
 
 
 @pytest_asyncio.fixture(scope="module", loop_scope="module")
@@ -39,7 +38,7 @@ async def console(cluster: LocalCluster) -> AsyncIterator[ConsoleClient]:
 
 @pytest_asyncio.fixture(scope="module", loop_scope="module")
 async def db(cluster: LocalCluster) -> AsyncIterator[Database]:
-    async with connect(cluster.seeds, **TIMEOUTS) as db:
+    async with connect(cluster.seeds) as db:
         yield db
 
 
@@ -144,7 +143,7 @@ async def test_a_stopped_node_shows_on_every_page() -> None:
     async with (
         LocalCluster(nodes=4) as cluster,
         serve_console(cluster) as console,
-        connect(cluster.seeds, **TIMEOUTS) as db,
+        connect(cluster.seeds) as db,
     ):
         await cluster.stop("n3")
         await db.table("cart").put("alice", 1, w=3)  # n3 is one of its owners
@@ -166,11 +165,11 @@ async def test_replicas_are_read_after_a_ring_change() -> None:
     async with (
         LocalCluster(nodes=4) as cluster,
         serve_console(cluster) as console,
-        connect(cluster.seeds, **TIMEOUTS) as db,
+        connect(cluster.seeds) as db,
     ):
         await db.table("cart").put("alice", 1, w=3)
         await db.strong("ledger").put("seat", 1)
-        assert (await db.change_members("weight", "n2", 1.1, timeout_ms=20_000)).verdict == "won"
+        assert (await db.change_members("weight", "n2", 1.1)).verdict == "won"
         await until(lambda: cluster.node("n1").core.topology.target is None, "the change ends", 90)
         for query in ("cart&key=alice", "ledger&key=seat"):
             await console.get(

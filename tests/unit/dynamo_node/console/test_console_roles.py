@@ -34,8 +34,7 @@ async def console(cluster: LocalCluster) -> AsyncIterator[ConsoleClient]:
 @pytest_asyncio.fixture(scope="module", loop_scope="module")
 async def db(cluster: LocalCluster) -> AsyncIterator[Database]:
     """Root's connection. Ann may read the keys of `cart` that start with `ann`."""
-    timeouts = {"timeout_ms": 20_000, "connect_timeout_ms": 20_000}
-    async with connect(cluster.seeds, tls=cluster.tls, **timeouts) as db:
+    async with connect(cluster.seeds, tls=cluster.tls) as db:
         await db.security.create_role("own")
         await db.security.grant("own", "read", "cart", prefix="ann")
         await db.security.create_user("ann", roles=["own"])
