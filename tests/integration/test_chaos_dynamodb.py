@@ -2,16 +2,17 @@
 
 import asyncio
 import json
-import sys
+import os
 from collections.abc import Callable
 from pathlib import Path
 
 import pytest
 import uvloop
-from mutations import transactions as mutations
+from mutations import gateways as mutated
 from typer.testing import CliRunner
 
 from dynamo.model.keys import table_of_key
+from dynamo.process.child import python_command
 from dynamo_bench.chaos.dynamodb import gateways
 from dynamo_bench.chaos.dynamodb.run import DynamoDbRun
 from dynamo_bench.chaos.run import run_in_temporary_directory
@@ -26,21 +27,6 @@ pytestmark = [pytest.mark.integration, pytest.mark.slow, pytest.mark.long]
 
 SEEDS = range(6)
 """A seed does not repeat the timing, so a mutation gets several runs to show."""
-MUTATED_GATEWAY = """
-import runpy, sys
-sys.path.insert(0, {support!r})
-from mutations.mutation import apply_mutation
-from mutations.transactions import CASES
-with apply_mutation(CASES[{name!r}].mutation):
-    runpy.run_module("dynamo_ddb", run_name="__main__")
-"""
-GATEWAY_MUTATIONS = {
-    "one-pass read transaction": (checks.CONSERVED, checks.SERIALIZABLE),
-    "receipts are ignored": (checks.ONCE,),
-    "blind swap": (checks.LINEARIZABLE,),
-    "index rows after the item": (checks.INDEXED,),
-    "delete without its old image": (checks.LOGGED,),
-}
 
 
 def test_every_claim_holds(tmp_path: Path) -> None:
@@ -72,15 +58,15 @@ def require_detection(
     pytest.fail(f"the mutation was not detected: {seen}")
 
 
-@pytest.mark.parametrize("name", GATEWAY_MUTATIONS)
+@pytest.mark.parametrize("name", mutated.MUTATIONS)
 def test_a_mutated_gateway_is_detected(
     name: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    script = MUTATED_GATEWAY.format(support=str(Path(mutations.__file__).parents[1]), name=name)
+    monkeypatch.setenv("PYTHONPATH", str(Path(mutated.__file__).parents[1]), prepend=os.pathsep)
     monkeypatch.setattr(
-        gateways, "python_command", lambda _, *words: (sys.executable, "-c", script, *words)
+        gateways, "python_command", lambda _, *words: python_command(mutated.__name__, name, *words)
     )
-    require_detection(tmp_path, lambda broken: {*GATEWAY_MUTATIONS[name]} <= broken.keys())
+    require_detection(tmp_path, lambda broken: mutated.MUTATIONS[name][0] <= broken.keys())
 
 
 @pytest.mark.parametrize(

@@ -82,9 +82,8 @@ class GatewayProcess:
             await asyncio.sleep(seconds)
             await self.start()
         elif kind == "partition":
-            self._hold_links(is_held=True)
-            await asyncio.sleep(seconds)
-            self._hold_links(is_held=False)
+            with self._conditions.isolate(self.name):
+                await asyncio.sleep(seconds)
         else:
             process.signal(SIGSTOP)
             await asyncio.sleep(seconds)
@@ -102,11 +101,6 @@ class GatewayProcess:
     def _note_error(self, line: str) -> None:
         if "Traceback" in line:
             self.errors.append(line)
-
-    def _hold_links(self, *, is_held: bool) -> None:
-        for link in self._conditions.between(self.name, self._nodes.by_name):
-            link.held = is_held
-        self._conditions.changed()
 
 
 async def start_gateways(

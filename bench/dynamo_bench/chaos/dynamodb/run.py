@@ -68,7 +68,7 @@ class DynamoDbRun:
         names = [*node_names(NODES), *joining]
         offsets = (PROXY_OFFSET, LISTEN_OFFSET, GRPC, METRICS, GATEWAY_OFFSET)
         base = free_base_port(offsets, max(len(names), gateways))
-        # A node that is cut off from CLIENTS is cut off from only the first gateway.
+        # A node that is cut off from CLIENTS is cut off from the first gateway and the snapshots.
         gateway_names = [CLIENTS, *(f"g{number}" for number in range(2, gateways + 1))]
         conditions = NetworkConditions([*names, *gateway_names[1:]])
         addresses = assign_addresses(names, base + PROXY_OFFSET, base + LISTEN_OFFSET)
@@ -185,10 +185,12 @@ class DynamoDbRun:
 
     async def _inject_gateway_faults(self, gateway: GatewayProcess, workload: Workload) -> None:
         rng, kinds = Random(f"{self._schedule.seed} {gateway.name}"), list[str]()
+        # Ending a partition of CLIENTS would also end a node's partition from it.
+        choices = [kind for kind in DURATIONS_S if (gateway.name, kind) != (CLIENTS, "partition")]
         while True:
             await asyncio.sleep(rng.uniform(0.2, 1.0) * GATEWAY_GAP_S)
             if workload.is_stopping:
                 return
-            kinds = kinds or rng.sample([*DURATIONS_S], len(DURATIONS_S))
+            kinds = kinds or rng.sample(choices, len(choices))
             self._faults[f"gateway {(kind := kinds.pop())}"] += 1
             await gateway.suffer(kind, rng.uniform(*DURATIONS_S[kind]))

@@ -60,7 +60,7 @@ class SnapshotTaker:
                     manifest = await backups.snapshot(db, directory)
                     self.completed.append(Snapshot(directory, began, now(), fault))
             except Unavailable:
-                self.counts["failed"] += 1
+                self.counts["failed attempts"] += 1
                 self.request()
                 await asyncio.sleep(RETRY_S)
             else:

@@ -1,6 +1,7 @@
 """The injected state of every link. By default, all clients count as one endpoint, `clients`."""
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager
 
 from dynamo_bench.chaos.network.flow import LinkState
 
@@ -16,6 +17,7 @@ class NetworkConditions:
         self.changed: Callable[[], None] = lambda: None
         self.endpoints: dict[str, str] = {}
         """The endpoints of the clients that are exceptions, by the name in their handshake."""
+        self._isolated: set[str] = set()
 
     def link(self, sender: str, receiver: str) -> LinkState:
         """Return the state of one direction; links of unknown endpoints are always healthy."""
@@ -32,9 +34,26 @@ class NetworkConditions:
     def outbound(self, node: str, others: Iterable[str]) -> list[LinkState]:
         return [self.link(node, other) for other in others]
 
+    @contextmanager
+    def isolate(self, endpoint: str) -> Iterator[None]:
+        """Hold all links of an endpoint, even if `clear` ends other faults meanwhile."""
+        links = [link for pair, link in self._links.items() if endpoint in pair]
+        self._isolated.add(endpoint)
+        for link in links:
+            link.held = True
+        self.changed()
+        try:
+            yield
+        finally:
+            self._isolated.remove(endpoint)
+            for link in links:
+                link.held = False
+            self.changed()
+
     def clear(self) -> None:
-        for link in self._links.values():
-            link.clear()
+        for pair, link in self._links.items():
+            if self._isolated.isdisjoint(pair):
+                link.clear()
         self.changed()
 
     @property

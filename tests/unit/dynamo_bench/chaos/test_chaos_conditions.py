@@ -24,3 +24,13 @@ def test_clear_resets_links_and_notifies() -> None:
 def test_unknown_endpoints_have_healthy_links() -> None:
     conditions = NetworkConditions(["n1"])
     assert conditions.link("somebody", "n1").is_clear
+
+
+def test_an_isolation_outlasts_the_healing_of_other_faults() -> None:
+    conditions = NetworkConditions(["n1", "n2", "g2"])
+    with conditions.isolate("g2"):
+        conditions.link("n1", "n2").held = True
+        conditions.clear()
+        assert all(link.held for link in conditions.between("g2", ["n1", "n2"]))
+        assert not conditions.link("n1", "n2").held
+    assert conditions.is_clear
