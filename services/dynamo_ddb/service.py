@@ -23,6 +23,7 @@ from dynamo_ddb.http.messages import (
     Request,
     Response,
     build_error_response,
+    count_elements,
     decode_body,
     encode_json,
     estimate_request_bytes,
@@ -34,6 +35,7 @@ from dynamo_ddb.names import parse_table_name
 from dynamo_ddb.operations.context import Context, Members
 from dynamo_ddb.operations.failures import translate_error
 from dynamo_ddb.operations.registry import OPERATIONS, Operation
+from dynamo_ddb.pacing import DENSE_ELEMENTS, Pacer
 from dynamo_ddb.shapes.model import validate
 from dynamo_ddb.tables.catalog import Catalog
 from dynamo_ddb.tables.statistics import TableCounter
@@ -72,8 +74,7 @@ class Service:
             if len(request.body) <= SMALL_BODY_BYTES:
                 result = await self._run(operation, caller, request)
             else:
-                async with self._body_memory.reserve(estimate_request_bytes(request.body)):
-                    result = await self._run(operation, caller, request)
+                result = await self._run_large(operation, caller, request)
             response = Response(200, encode_json(result))
         except Exception as error:
             if isinstance(error, DeniedError) and self.authenticator is not None:
@@ -94,7 +95,25 @@ class Service:
         self._metrics.errors[operation, failure.code] += 1
         return build_error_response(failure)
 
-    async def _run(self, operation: Operation | None, caller: Caller, request: Request) -> Members:
+    async def _run_large(
+        self, operation: Operation | None, caller: Caller, request: Request
+    ) -> Members:
+        elements = count_elements(request.body)
+        async with self._body_memory.reserve(estimate_request_bytes(request.body, elements)):
+            pacer = Pacer() if elements > DENSE_ELEMENTS else None
+            try:
+                return await self._run(operation, caller, request, pacer)
+            finally:
+                if pacer is not None:  # The next large request starts when the reservation ends.
+                    await pacer.pause()
+
+    async def _run(
+        self,
+        operation: Operation | None,
+        caller: Caller,
+        request: Request,
+        pacer: Pacer | None = None,
+    ) -> Members:
         headers = request.headers
         if operation is None:
             target = headers.get(b"x-amz-target", b"")[:100].decode(errors="replace")
@@ -109,6 +128,9 @@ class Service:
             members["TableName"] = parse_table_name(table_name)
         validate(operation.shape, members)
         context = Context(self._catalog, self.counter, caller, headers.get(b"host", b""))
+        if pacer is not None:
+            context.pacer = pacer
+            await pacer.pause()
         try:
             return await operation.handler(context, members)
         except (*_STALE_TABLE_ERRORS, TransactionCanceledException) as error:

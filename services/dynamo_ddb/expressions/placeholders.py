@@ -15,7 +15,8 @@ from dynamo_ddb.expressions.tree import (
     Path,
     Placeholder,
 )
-from dynamo_ddb.values import Value, normalize_value, value_size
+from dynamo_ddb.values import Value, normalize_value
+from dynamo_ddb.values.size import SizeBudget, text_size
 from dynamo_ddb.values.validation import check_name, expect_type
 
 NAMES = "ExpressionAttributeNames"
@@ -23,6 +24,7 @@ VALUES = "ExpressionAttributeValues"
 MAX_PLACEHOLDER_BYTES = 255
 MAX_SUBSTITUTION_BYTES = 2 * 1024 * 1024
 
+_TOO_LARGE = f"{NAMES} and {VALUES} have exceeded the maximum allowed size of 2 MB"
 _KEY_PATTERNS = {NAMES: re.compile(r"#\w+", re.ASCII), VALUES: re.compile(r":\w+", re.ASCII)}
 _NEEDS_DISTINCT_OPERANDS = COMPARATORS | {"begins_with", "contains"}
 
@@ -34,19 +36,17 @@ class Placeholders:
         self._names: dict[str, str] = {}
         self._values: dict[str, Value] = {}
         self._used: set[str] = set()
-        size = 0
+        budget = SizeBudget(MAX_SUBSTITUTION_BYTES, _TOO_LARGE)
         for parameter, raw in ((NAMES, names), (VALUES, values)):
             for key, content in _check_keys(parameter, raw).items():
                 try:
-                    size += len(key) + self._define(key, content)
+                    self._define(key, content, budget)
                 except ValidationException as error:
+                    if budget.left < 0:
+                        raise
                     raise ValidationException(
                         f"{parameter} contains invalid value: {error.message} for key {key}"
                     ) from None
-        if size > MAX_SUBSTITUTION_BYTES:
-            raise ValidationException(
-                f"{NAMES} and {VALUES} have exceeded the maximum allowed size of 2 MB; size: {size}"
-            )
 
     def bind_path(self, path: Path) -> Path:
         return tuple(
@@ -82,13 +82,13 @@ class Placeholders:
                     f"Value provided in {parameter} unused in expressions: keys: {{{unused}}}"
                 )
 
-    def _define(self, key: str, content: object) -> int:
-        """Store one substitution and return its size in bytes."""
+    def _define(self, key: str, content: object, budget: SizeBudget) -> None:
+        budget.charge(len(key))
         if key[0] == "#":
             self._names[key] = name = check_name(expect_type(content, str))
-            return len(name.encode())
-        self._values[key] = value = normalize_value(content)
-        return value_size(value)
+            budget.charge(text_size(name))
+        else:
+            self._values[key] = normalize_value(content, 1, budget)
 
     def _bind(self, node: Node) -> Node:
         if isinstance(node, Attribute):

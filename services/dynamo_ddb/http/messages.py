@@ -12,9 +12,13 @@ import msgspec
 from dynamo_ddb.errors import DynamoDBError, SerializationException, ValidationException
 
 JSON_ELEMENTS_MAX = 600_000
-"""Objects, arrays and separators in one body; each takes about 100 bytes once decoded. The densest
-400 KB item has 400,000."""
+"""Objects, arrays and separators in one body; each takes about 100 bytes once decoded. A 400 KB
+list of booleans has 400,000."""
 
+_CHUNK_BYTES = 256 << 10
+_ROUGH_COUNT = 4096
+"""Up to this count, punctuation inside strings is not worth telling apart."""
+_UNMARKED = bytes([byte for byte in range(256) if byte not in b'"{[,'])
 _JSON = b"application/x-amz-json-1.0"
 _HEAD = (
     b"HTTP/1.1 %b\r\nContent-Type: %b\r\nContent-Length: %d\r\n"
@@ -62,10 +66,6 @@ def encode_head(response: Response, extra_headers: bytes) -> bytes:
 
 def decode_body(body: bytes) -> dict[str, Any]:
     """Parse a JSON object. Raises SerializationException or ValidationException."""
-    if len(body) > JSON_ELEMENTS_MAX and _has_too_many_elements(body):
-        raise ValidationException(
-            f"The request has more than {JSON_ELEMENTS_MAX} JSON elements; split it"
-        )
     try:
         decoded = _decode(body)
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
@@ -77,20 +77,31 @@ def decode_body(body: bytes) -> dict[str, Any]:
     return decoded
 
 
-def estimate_request_bytes(body: bytes) -> int:
+def count_elements(body: bytes) -> int:
+    """Return the objects, arrays and separators of a JSON body; a small count may be too high.
+
+    Raises ValidationException above JSON_ELEMENTS_MAX, before decoding could allocate them.
+    """
+    if len(body) <= _CHUNK_BYTES and (total := _count_marks(body)) <= _ROUGH_COUNT:
+        return total
+    unescaped = body.replace(b"\\\\", b"").replace(b'\\"', b"") if b"\\" in body else body
+    total = first_outside = 0
+    for start in range(0, len(unescaped), _CHUNK_BYTES):
+        marks = unescaped[start : start + _CHUNK_BYTES].translate(None, _UNMARKED)
+        parts = marks.replace(b'""', b"").split(b'"')
+        total += len(b"".join(parts[first_outside::2]))
+        first_outside = (first_outside + len(parts) - 1) % 2
+        if total > JSON_ELEMENTS_MAX:
+            raise ValidationException(
+                f"The request has more than {JSON_ELEMENTS_MAX} JSON elements; split it"
+            )
+    return total
+
+
+def estimate_request_bytes(body: bytes, elements: int) -> int:
     """Return the memory that a request may take: its values are copied on their way to a node."""
-    return 4 * len(body) + 250 * body.count(b'{"')
+    return 4 * len(body) + 125 * elements
 
 
-def _has_too_many_elements(body: bytes) -> bool:
-    if _count_elements(body) <= JSON_ELEMENTS_MAX:
-        return False
-    unescaped = body.replace(b"\\\\", b"").replace(b'\\"', b"")
-    if unescaped.count(b'"') > 4 * JSON_ELEMENTS_MAX:
-        return True
-    outside_strings = b"".join(unescaped.split(b'"')[::2])
-    return _count_elements(outside_strings) > JSON_ELEMENTS_MAX
-
-
-def _count_elements(text: bytes) -> int:
+def _count_marks(text: bytes) -> int:
     return text.count(b"{") + text.count(b"[") + text.count(b",")

@@ -10,9 +10,8 @@ from dynamo.inputs.json_files import read_objects
 from dynamo.inputs.source import open_source
 from dynamo_ddb.errors import DynamoDBError, SerializationException
 from dynamo_ddb.http.messages import encode_json
-from dynamo_ddb.operations.writes import parse_item
 from dynamo_ddb.tables.definition import TableDefinition, build_schema
-from dynamo_ddb.values import Item
+from dynamo_ddb.values import Item, normalize_item
 
 PROBLEMS_MAX = 20
 """The check stops after this many."""
@@ -35,7 +34,7 @@ class ImportedItem(NamedTuple):
     def parse(self) -> Item:
         """Return the normalized item. Raises InputError."""
         try:
-            return parse_item(self.raw)
+            return normalize_item(self.raw)
         except DynamoDBError as error:
             is_untyped = isinstance(error, SerializationException)
             hint = '; DynamoDB JSON looks like {"Item": {"id": {"N": "1"}}}' if is_untyped else ""

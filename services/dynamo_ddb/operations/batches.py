@@ -82,7 +82,11 @@ async def batch_write_item(context: Context, request: Members) -> Members:
     sources = [(name, entry) for name, entries in tables.items() for entry in entries]
     if len(sources) > WRITES_MAX:
         raise ValidationException("Too many items requested for the BatchWriteItem call")
-    builders = [(name, _parse_write(entry)) for name, entry in sources]
+    builders = []
+    for name, entry in sources:
+        builders.append((name, _parse_write(entry)))
+        if context.pacer is not None:
+            await context.pacer.pause()
     planned = [build(await context.open_table(name, "write")) for name, build in builders]
     _check_actions(context, planned)
 
@@ -123,7 +127,7 @@ def _parse_write(entry: Members) -> Callable[[Table], writes.Write]:
             "A WriteRequest must contain exactly one of PutRequest and DeleteRequest"
         )
     if "PutRequest" in entry:
-        return partial(writes.build_put, item=writes.parse_item(entry["PutRequest"]["Item"]))
+        return partial(writes.build_put, item=normalize_item(entry["PutRequest"]["Item"]))
     return partial(writes.build_delete, key=normalize_item(entry["DeleteRequest"]["Key"]))
 
 

@@ -5,6 +5,7 @@ from typing import Any
 from dynamo_ddb.auth.callers import Access, Caller
 from dynamo_ddb.errors import DeniedError, ResourceNotFoundException
 from dynamo_ddb.names import parse_table_name
+from dynamo_ddb.pacing import Pacer
 from dynamo_ddb.tables.catalog import Catalog
 from dynamo_ddb.tables.statistics import TableCounter
 from dynamo_ddb.tables.table import Table
@@ -16,20 +17,26 @@ Members = dict[str, Any]
 class Context:
     """One attempt at one request."""
 
-    __slots__ = ("caller", "catalog", "counter", "denials", "host", "tables", "uses_cache")
+    __slots__ = ("caller", "catalog", "counter", "denials", "host", "pacer", "tables", "uses_cache")
 
     def __init__(
         self, catalog: Catalog, counter: TableCounter, caller: Caller, host: bytes
     ) -> None:
         self.catalog, self.counter, self.caller, self.host = catalog, counter, caller, host
         self.uses_cache = True
+        self.pacer: Pacer | None = None
         self.denials: tuple[DeniedError, ...] = ()
         """Those that a handler reports inside its response instead of raising them."""
         self.tables: dict[str, Table] = {}
         """The tables opened so far, so that a request sees one version of each."""
 
     async def open_table(self, reference: str, access: Access) -> Table:
-        """Return an active table. The handler must still check the grants for its keys."""
+        """Return an active table. The handler must still check the grants for its keys.
+
+        A paced request pauses here, because handlers call this once per action, after parsing it.
+        """
+        if self.pacer is not None:
+            await self.pacer.pause()
         name = parse_table_name(reference)
         self.caller.require_any_key(access, name)
         table = self.tables.get(name) or await self.catalog.find(name, cached=self.uses_cache)

@@ -25,7 +25,7 @@ async def get_item(context: Context, request: Members) -> Members:
 
 
 async def put_item(context: Context, request: Members) -> Members:
-    item = writes.parse_item(request["Item"])
+    item = normalize_item(request["Item"])
     guard = _parse_guard("PutItem", request) if len(request) > 2 else None
     table = await context.open_table(request["TableName"], "write")
     return await _run(context, request, writes.build_put(table, item, guard))

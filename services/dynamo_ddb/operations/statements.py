@@ -135,7 +135,7 @@ def _build_action(source: PageSource, plan: partiql.Plan, entry: Members) -> Rea
             )
         return Read(table, table.encode_key(plan.key), partial(_select, source, plan))
     if isinstance(plan, partiql.InsertPlan):
-        return writes.build_put(table, writes.check_size(plan.item), _require_absent)
+        return writes.build_put(table, plan.item, _require_absent)
     guard = writes.build_guard(plan.condition, entry)
     if isinstance(plan, partiql.UpdatePlan):
         return writes.build_update(table, plan.key, plan.update, guard)

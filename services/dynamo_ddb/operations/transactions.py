@@ -20,33 +20,34 @@ from dynamo_ddb.operations.reads import Read, estimate_read_bytes, has_duplicate
 from dynamo_ddb.operations.writes import Write
 from dynamo_ddb.tables.table import Table
 from dynamo_ddb.values import Item, item_size, normalize_item
+from dynamo_ddb.values.size import SizeBudget
 
 TRANSACTION_BYTES_MAX = 4 << 20
+_TOO_LARGE = "Transaction payload size cannot exceed 4MB"
 
 ActionT = TypeVar("ActionT", Read, Write)
 
 
 async def transact_write_items(context: Context, request: Members) -> Members:
     builders: list[Callable[[], Write]] = []
-    size = 0
+    budget = SizeBudget(TRANSACTION_BYTES_MAX, _TOO_LARGE)
     for entry in request["TransactItems"]:
         if len(entry) != 1:
             raise ValidationException(
                 "TransactItems can only contain one of Check, Put, Update or Delete"
             )
         ((kind, action),) = entry.items()
-        item = writes.parse_item(action["Item"]) if kind == "Put" else normalize_item(action["Key"])
+        item = normalize_item(action["Item" if kind == "Put" else "Key"])
         expressions = parse_expressions("UpdateItem" if kind == "Update" else "DeleteItem", action)
         guard = writes.build_guard(expressions.condition, action)
         is_check = kind == "ConditionCheck"
         table = await context.open_table(action["TableName"], "read" if is_check else "write")
-        size += item_size(item)
+        budget.charge(item_size(item))
         if kind == "Update":
-            size += item_size(normalize_item(action.get("ExpressionAttributeValues", {})))
+            normalize_item(action.get("ExpressionAttributeValues", {}), budget)
             builders.append(partial(writes.build_update, table, item, expressions.update, guard))
         else:
             builders.append(partial(_BUILDERS[kind], table, item, guard))
-    check_transaction_size(size)
     return await write_atomically(context, request, _build_all(builders))
 
 
@@ -117,7 +118,7 @@ async def read_atomically(context: Context, request: Members, reads: Sequence[Re
 
 def check_transaction_size(size: int) -> None:
     if size > TRANSACTION_BYTES_MAX:
-        raise ValidationException("Transaction payload size cannot exceed 4MB")
+        raise ValidationException(_TOO_LARGE)
 
 
 _BUILDERS: dict[str, Callable[[Table, Item, writes.Guard | None], Write]] = {

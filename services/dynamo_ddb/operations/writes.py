@@ -10,7 +10,7 @@ from dynamo_ddb.expressions import Condition, Update, matches
 from dynamo_ddb.operations.capacity import ConsumedCapacity
 from dynamo_ddb.operations.context import Members
 from dynamo_ddb.tables.table import Table
-from dynamo_ddb.values import MAX_ITEM_BYTES, Item, item_size, items_equal, normalize_item
+from dynamo_ddb.values import MAX_ITEM_BYTES, Item, item_size, items_equal
 
 Guard = Callable[[Item | None], None]
 """Raises unless the write may replace this item."""
@@ -42,18 +42,6 @@ class Write(NamedTuple):
         if item is None or return_values.startswith("ALL"):
             return item
         return None if self.update is None else self.update.select(item)
-
-
-def parse_item(raw: object) -> Item:
-    """Validate an `Item` parameter."""
-    return check_size(normalize_item(raw))
-
-
-def check_size(item: Item) -> Item:
-    """Return the item unless it exceeds 400 KB."""
-    if item_size(item) > MAX_ITEM_BYTES:
-        raise ValidationException("Item size has exceeded the maximum allowed size")
-    return item
 
 
 def build_guard(condition: Condition | None, request: Members) -> Guard | None:

@@ -14,6 +14,9 @@ VIOLATIONS_MAX = 10
 """Violations listed in one message."""
 ECHOED_CHARS_MAX = 8192
 """Characters of an offending value that a message repeats."""
+ENTRIES_MAX = 10_000
+"""Entries of a list or map parameter; an item's own lists and maps are not parameters. An
+expression of 4 KB can use about a thousand names or values."""
 
 _JSON_TYPES = {
     str: "a string",
@@ -80,6 +83,8 @@ class ListOf(Shape):
 
     def check(self, value: list[Any], path: str, violations: list[str]) -> None:
         _check_length(value, self._min, self._max, path, violations)
+        if self._max is None:
+            _check_entries(value, path)
         for number, member in enumerate(value[: self._max], 1):
             _check_member(self._member, member, f"{path}.{number}.member", violations)
 
@@ -90,6 +95,7 @@ class MapOf(Shape):
         self._member = member
 
     def check(self, value: dict[str, Any], path: str, violations: list[str]) -> None:
+        _check_entries(value, path)
         for key, member in value.items():
             _check_member(self._member, member, f"{path}.{key[:255]}.member", violations)
 
@@ -173,6 +179,13 @@ def _check_member(shape: Shape, value: Any, path: str, violations: list[str]) ->
         add_violation(violations, None, path, _NOT_NULL)
     else:
         raise _wrong_type(shape, value, path)
+
+
+def _check_entries(value: Sized, path: str) -> None:
+    if len(value) > ENTRIES_MAX:
+        raise ValidationException(
+            f"The value at '{path}' has {len(value)} entries; the limit is {ENTRIES_MAX}"
+        )
 
 
 def _check_length(

@@ -1,15 +1,29 @@
 """DynamoDB's size rule, which governs the limits on items, pages and transactions."""
 
+from dynamo_ddb.errors import ValidationException
 from dynamo_ddb.values.model import Item, Value
 
 MAX_ITEM_BYTES = 400 * 1024
+
+
+class SizeBudget:
+    """The bytes that values may still have, so that validation stops at the first excess."""
+
+    def __init__(self, left: int, problem: str) -> None:
+        self.left, self._problem = left, problem
+
+    def charge(self, size: int) -> None:
+        """Subtract bytes. Raises ValidationException if there are too few."""
+        self.left -= size
+        if self.left < 0:
+            raise ValidationException(self._problem)
 
 
 def item_size(item: Item) -> int:
     """Return the bytes of all names and values."""
     size = 0
     for name, value in item.items():
-        size += (len(name) if name.isascii() else len(name.encode())) + value_size(value)
+        size += text_size(name) + value_size(value)
     return size
 
 
@@ -17,29 +31,39 @@ def value_size(value: Value) -> int:
     """Return the bytes of a normalized value."""
     ((kind, content),) = value.items()
     if kind == "S":
-        return len(content) if content.isascii() else len(content.encode())
+        return text_size(content)
     if kind == "N":
-        return _number_size(content)
+        return number_size(content)
     if kind == "M":
-        return 3 + len(content) + item_size(content)
+        return container_size(len(content)) + item_size(content)
     if kind == "L":
-        return 3 + len(content) + sum(map(value_size, content))
+        return container_size(len(content)) + sum(map(value_size, content))
     if kind == "B":
         return _binary_size(content)
     if kind == "SS":
         return len("".join(content).encode())
     if kind == "NS":
-        return sum(map(_number_size, content))
+        return sum(map(number_size, content))
     if kind == "BS":
         return sum(map(_binary_size, content))
     return 1
+
+
+def text_size(text: str) -> int:
+    """Return the bytes of a name or a string."""
+    return len(text) if text.isascii() else len(text.encode())
+
+
+def container_size(length: int) -> int:
+    """Return the bytes of a list or a map, without its names and values."""
+    return 3 + length
 
 
 def _binary_size(text: str) -> int:
     return len(text.rstrip("=")) * 3 // 4
 
 
-def _number_size(text: str) -> int:
+def number_size(text: str) -> int:
     """One byte, one for each pair of digits counted from the decimal point, and one for a minus."""
     whole, _, fraction = text.lstrip("-").partition(".")
     digits = (whole + fraction).rstrip("0")

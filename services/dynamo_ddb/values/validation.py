@@ -6,11 +6,25 @@ from typing import TypeVar
 from dynamo_ddb.errors import SerializationException, ValidationException, invalid_parameter
 from dynamo_ddb.values.model import ALL_TYPES, SET_TYPES, Item, Value
 from dynamo_ddb.values.numbers import normalize_number
+from dynamo_ddb.values.size import (
+    MAX_ITEM_BYTES,
+    SizeBudget,
+    container_size,
+    number_size,
+    text_size,
+    value_size,
+)
 
 MAX_DEPTH = 32
 """The most elements in the path of a value. A top-level attribute has depth 1."""
 MAX_NAME_BYTES = 65_535
+MAX_VALUE_BYTES = 2 * 1024 * 1024
+"""Of an operand, which may be larger than an item."""
 
+_ITEM_TOO_LARGE = "Item size has exceeded the maximum allowed size"
+_VALUE_TOO_LARGE = "A value has exceeded the maximum allowed size of 2 MB"
+_SET_STEP = 1024
+"""Members of a set that are normalized between two checks of the size."""
 _T = TypeVar("_T")
 _JSON_TYPES = {str: "string", bool: "boolean", list: "array", dict: "object"}
 _EMPTY_SET = {
@@ -20,47 +34,61 @@ _EMPTY_SET = {
 }
 
 
-def normalize_item(raw: object, depth: int = 1) -> Item:
-    """Return a normalized item or key. Its size is not checked.
+def normalize_item(raw: object, budget: SizeBudget | None = None) -> Item:
+    """Return a normalized item or key of at most 400 KB, or within `budget`.
 
     Raises SerializationException for a wrong JSON type, and otherwise ValidationException.
     """
+    budget = budget or SizeBudget(MAX_ITEM_BYTES, _ITEM_TOO_LARGE)
+    return _normalize_map(expect_type(raw, dict), 1, budget)
+
+
+def normalize_value(raw: object, depth: int = 1, budget: SizeBudget | None = None) -> Value:
+    """Return a normalized value for a path of `depth` elements. Raises as `normalize_item` does."""
+    return _normalize(raw, depth, budget or SizeBudget(MAX_VALUE_BYTES, _VALUE_TOO_LARGE))
+
+
+def _normalize_map(raw: dict[str, object], depth: int, budget: SizeBudget) -> Item:
     item = {}
-    for name, value in expect_type(raw, dict).items():
-        if not (0 < len(name) <= MAX_NAME_BYTES and name.isascii()):
-            check_name(name)
-        item[name] = normalize_value(value, depth)
+    for name, value in raw.items():
+        size = len(name)
+        if not (0 < size <= MAX_NAME_BYTES and name.isascii()):
+            size = text_size(check_name(name))
+        budget.left -= size  # The value's charge checks the sum.
+        item[name] = _normalize(value, depth, budget)
     return item
 
 
-def normalize_value(raw: object, depth: int = 1) -> Value:
-    """Return a normalized value for a path of `depth` elements. Raises as `normalize_item` does."""
+def _normalize(raw: object, depth: int, budget: SizeBudget) -> Value:
     if depth > MAX_DEPTH:
         raise ValidationException("Nesting Levels have exceeded supported limits")
     if type(raw) is not dict or len(raw) != 1:
         raw = _drop_unset_members(raw)
     ((kind, content),) = raw.items()
-    if type(content) is str:
-        if kind == "S":
-            if not content.isascii():
-                check_text(content)
-            return raw
-        if kind == "N":
-            number = normalize_number(content)
-            return raw if number is content else {"N": number}
+    if kind == "S" and type(content) is str:
+        budget.charge(len(content) if content.isascii() else text_size(check_text(content)))
+        return raw
+    if kind == "N" and type(content) is str:
+        number = normalize_number(content)
+        budget.charge(number_size(number))
+        return raw if number is content else {"N": number}
     if content is None or kind not in ALL_TYPES:
         raise _no_type()
     if kind == "M":
-        return {"M": normalize_item(content, depth + 1)}
+        budget.charge(container_size(len(expect_type(content, dict))))
+        return {"M": _normalize_map(content, depth + 1, budget)} if content else raw
     if kind == "L":
-        return {"L": [normalize_value(each, depth + 1) for each in expect_type(content, list)]}
+        budget.charge(container_size(len(expect_type(content, list))))
+        return {"L": [_normalize(each, depth + 1, budget) for each in content]} if content else raw
     if kind in SET_TYPES:
-        return {kind: _normalize_set(kind, expect_type(content, list))}
+        return {kind: _normalize_set(kind, expect_type(content, list), budget)}
     if kind in ("BOOL", "NULL"):
         if not expect_type(content, bool) and kind == "NULL":
             raise invalid_parameter("Null attribute value types must have the value of true")
-        return raw
-    return {kind: _NORMALIZE_SCALAR[kind](expect_type(content, str))}
+    else:
+        raw = {kind: _NORMALIZE_SCALAR[kind](expect_type(content, str))}
+    budget.charge(value_size(raw))
+    return raw
 
 
 def expect_type(raw: object, expected: type[_T]) -> _T:
@@ -92,11 +120,17 @@ def check_name(name: str) -> str:
 
 
 def _drop_unset_members(raw: object) -> Value:
-    """Some SDKs send the other types as null. DynamoDB ignores those, and unknown members."""
+    """Some SDKs send the other types as null."""
     members = {} if raw is None else expect_type(raw, dict)
     value = {kind: members[kind] for kind in ALL_TYPES if members.get(kind) is not None}
     if not value:
         raise _no_type()
+    for name, content in members.items():
+        if content is not None and name not in value:
+            raise ValidationException(
+                f"The member {name[:255]} of an AttributeValue is not supported by dynamo-kv; "
+                "remove it"
+            )
     if len(value) > 1:
         raise ValidationException(
             "Supplied AttributeValue has more than one datatypes set, must contain exactly one of "
@@ -125,11 +159,15 @@ def _normalize_binary(text: str) -> str:
 _NORMALIZE_SCALAR = {"S": check_text, "N": normalize_number, "B": _normalize_binary}
 
 
-def _normalize_set(kind: str, raw: list[object]) -> list[str]:
+def _normalize_set(kind: str, raw: list[object], budget: SizeBudget) -> list[str]:
     if not raw:
         raise invalid_parameter(_EMPTY_SET[kind])
     normalize = _NORMALIZE_SCALAR[kind[0]]
-    members = [normalize(expect_type(each, str)) for each in raw]
+    members: list[str] = []
+    for start in range(0, len(raw), _SET_STEP):
+        step = [normalize(expect_type(each, str)) for each in raw[start : start + _SET_STEP]]
+        budget.charge(value_size({kind: step}))
+        members += step
     if len(set(members)) == len(members):
         return members
     if kind == "NS":

@@ -91,5 +91,6 @@ DDB_OTHER_LIMITS = {
     "dynamo_ddb.migration.reader:PROBLEMS_MAX": "problems that an import reports",
     "dynamo_ddb.migration.reader:TRACKED_KEYS_MAX": "keys that an import checks for repeats",
     "dynamo_ddb.shapes.model:ECHOED_CHARS_MAX": "text of an error message",
+    "dynamo_ddb.shapes.model:ENTRIES_MAX": "entries of a list or map parameter",
     "dynamo_ddb.shapes.model:VIOLATIONS_MAX": "violations in an error message",
 }

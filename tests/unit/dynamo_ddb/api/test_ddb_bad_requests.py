@@ -1,5 +1,6 @@
 """Malformed requests get a 400 that names the problem, never a 500."""
 
+import asyncio
 import copy
 import json
 import re
@@ -13,7 +14,13 @@ from typing import Any
 import pytest
 from ddb_clients import Client, build_index, build_key_schema, build_types, create_table
 
-from dynamo_ddb.http.messages import JSON_ELEMENTS_MAX, decode_body
+from dynamo_ddb import pacing
+from dynamo_ddb.errors import ValidationException
+from dynamo_ddb.http.messages import JSON_ELEMENTS_MAX, count_elements
+from dynamo_ddb.operations import batches
+from dynamo_ddb.shapes.model import ENTRIES_MAX
+from dynamo_ddb.values import item_size, normalize_item
+from dynamo_ddb.values.size import SizeBudget
 
 pytestmark = pytest.mark.slow
 
@@ -57,8 +64,71 @@ def test_a_malformed_body_is_refused(connection: HTTPConnection, body: bytes, er
 
 
 def test_punctuation_inside_strings_does_not_count_as_elements() -> None:
-    value = {"text": '\\",{[' * JSON_ELEMENTS_MAX + "\\"}
-    assert decode_body(json.dumps(value).encode()) == value
+    value = {"text": '\\",{[' * JSON_ELEMENTS_MAX + "\\", "list": ["", ",", "a"] * 50_000}
+    assert count_elements(json.dumps(value).encode()) == 3 + 149_999
+
+
+@pytest.mark.parametrize(
+    "value",
+    [
+        {"L": [{"L": []}] * 80_000},
+        {"M": {f"{number:0500}": {"S": ""} for number in range(1000)}},
+        {"SS": [f"{number:0500}" for number in range(3000)]},
+    ],
+    ids=["list", "map", "set"],
+)
+def test_validation_stops_at_the_size_limit(connection: HTTPConnection, value: Any) -> None:
+    item = {"pad": {"S": "x" * 100_000}, "large": value, "unread": {"N": "invalid"}}
+    _, response = post(
+        connection, "PutItem", json.dumps({"TableName": "abc", "Item": item}).encode()
+    )
+    assert response["message"].startswith("Item size has exceeded")
+
+
+def test_validation_counts_exactly_the_size_of_an_item() -> None:
+    values = [{"S": "é"}, {"N": "-1.50e3"}, {"B": "AP8="}, {"BOOL": False}, {"NULL": True}]
+    values += [{"SS": ["é", "a"]}, {"NS": [*map(str, range(3000))]}, {"BS": ["AA=="]}, {"M": {}}]
+    raw = {"ü": {"L": values}, "map": {"M": {"ß": {"L": []}}}}
+    size = item_size(normalize_item(raw))
+    normalize_item(raw, SizeBudget(size, "too large"))
+    with pytest.raises(ValidationException, match="too large"):
+        normalize_item(raw, SizeBudget(size - 1, "too large"))
+
+
+def test_a_parameter_has_a_bounded_number_of_entries(connection: HTTPConnection) -> None:
+    names = [f"#{number}" for number in range(ENTRIES_MAX + 1)]
+    for more in (
+        {"AttributesToGet": names},
+        {"ExpressionAttributeNames": dict.fromkeys(names, "a")},
+    ):
+        body = json.dumps({"TableName": "abc", "Key": {}, **more}).encode()
+        assert f"the limit is {ENTRIES_MAX}" in post(connection, "GetItem", body)[1]["message"]
+
+
+def test_other_work_runs_between_the_items_of_a_dense_batch_only(
+    ddb: Client, connection: HTTPConnection, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    table, normalize, events = create_table(ddb), batches.normalize_item, []
+
+    def record(raw: object) -> Any:
+        events.append("item")
+        asyncio.get_running_loop().call_soon(events.append, "other")
+        return normalize(raw)
+
+    monkeypatch.setattr(batches, "normalize_item", record)
+    monkeypatch.setattr(pacing, "SLICE_S", 0)
+    for length, order in ((4000, "item other item other"), (1000, "item item other other")):
+        events.clear()
+        items = [{"pk": {"S": pk}, "list": {"L": [{"L": []}] * length}} for pk in "ab"]
+        request = {"RequestItems": {table: [{"PutRequest": {"Item": item}} for item in items]}}
+        assert post(connection, "BatchWriteItem", json.dumps(request).encode())[0] == 200
+        assert events == order.split()
+        assert ddb.get_item(TableName=table, Key={"pk": {"S": "b"}})["Item"] == items[1]
+
+
+def test_an_unknown_member_of_a_value_is_refused_by_name(connection: HTTPConnection) -> None:
+    body = b'{"TableName": "abc", "Key": {"pk": {"S": "a", "N": null, "Vector": [1]}}}'
+    assert "member Vector" in post(connection, "GetItem", body)[1]["message"]
 
 
 def mutate(value: Any) -> Iterator[Any]:
