@@ -21,7 +21,10 @@ async def create_table(context: Context, request: Members) -> Members:
     try:
         info = await context.catalog.transactions.create_table(name, **spec._asdict())
     except TableExists:
-        raise ResourceInUseException(f"Table already exists: {name}") from None
+        problem = f"Table already exists: {name}"
+        if await context.catalog.find(name) is None:
+            problem += "; `db.transactions` created it, and this API does not show such tables"
+        raise ResourceInUseException(problem) from None
     except InvalidRequest as error:
         if "tables is reached" in str(error):  # The cluster's refusals have no types.
             raise LimitExceededException(str(error)) from None

@@ -214,6 +214,15 @@ def test_grants_apply_to_every_way_of_reaching_an_item(
                 call()
 
 
+def test_a_grant_for_a_dynamodb_table_opens_no_table_of_the_store(secured: Secured) -> None:
+    key = secured.create_key("admin", TABLE)
+    with sync.connect(secured.cluster.seeds, tls=Tls(secured.ca), access_key=key) as db:
+        tables = [db.strong(name) for name in (f"tx.{TABLE}", "tx-catalog", "tx-commits")]
+        for table in (*tables, db.table("tx-tokens")):
+            with pytest.raises(AccessDenied):
+                table.put("0", "forged")
+
+
 def test_a_stream_needs_read_access_to_the_whole_table(secured: Secured) -> None:
     arn = f"arn:aws:dynamodb:eu-west-1:123456789012:table/{TABLE}/stream/2026"
     key = secured.create_key("write", TABLE, "eu/")

@@ -106,6 +106,8 @@ async def test_listing_pages_and_hides_native_tables(
     assert "LastEvaluatedTableName" not in rest
     with refused("ResourceNotFoundException"):
         ddb.delete_table(TableName="zz2")
+    with refused("ResourceInUseException", "db.transactions"):
+        create_table(ddb, TableName="zz2")
 
 
 def test_a_gateway_follows_a_table_that_another_recreated(ddb: Client, seeds: str) -> None:
