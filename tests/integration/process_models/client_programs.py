@@ -8,8 +8,9 @@ import sys
 import threading
 import traceback
 import warnings
-from collections.abc import Callable
+from collections.abc import Callable, Coroutine
 from importlib import import_module
+from typing import Any
 
 import dynamo_client
 from dynamo_client import Closed, Conflict, sync
@@ -72,7 +73,16 @@ def sync_fork() -> None:
 
 
 def asyncio_fork(loop_module: str) -> None:
-    run = import_module(loop_module).new_event_loop().run_until_complete
+    loop, lock = (
+        import_module(loop_module).new_event_loop(),
+        multiprocessing.get_context("fork").Lock(),
+    )
+
+    def run(coroutine: Coroutine[Any, Any, Any]) -> Any:
+        """The processes share the loop's io_uring, and libuv aborts if two use it at once."""
+        with lock:
+            return loop.run_until_complete(coroutine)
+
     db = run(dynamo_client.connect(SEEDS, **OPTIONS).__aenter__())
     client = dynamo_client.Client(SEEDS, **OPTIONS)
     table, lazy = db.table("session"), client.table("session")
