@@ -3,6 +3,7 @@
 import asyncio
 import ssl
 from collections.abc import Callable
+from contextlib import closing
 from http import HTTPStatus
 
 from prometheus_client.parser import text_string_to_metric_families
@@ -18,9 +19,9 @@ async def fetch_page(
     try:
         async with asyncio.timeout(TIMEOUT_S):
             reader, writer = await asyncio.open_connection(host, port, ssl=tls)
-            writer.write(f"GET {path} HTTP/1.0\r\n\r\n".encode())
-            answer = (await reader.read()).decode()
-            writer.close()
+            with closing(writer):
+                writer.write(f"GET {path} HTTP/1.0\r\n\r\n".encode())
+                answer = (await reader.read()).decode()
     except (OSError, TimeoutError):
         return None
     head, _, body = answer.partition("\r\n\r\n")
