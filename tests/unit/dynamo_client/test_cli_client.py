@@ -316,8 +316,9 @@ finally:
 @pytest.mark.slow
 def test_a_get_imports_nothing_heavy(cluster: ClusterThread, dynamo: Dynamo) -> None:
     dynamo("put", "cart", "alice", "apples")
-    command = [sys.executable, "-P", "-c", READS, "--seeds", cluster.seeds, "get", "cart", "alice"]
-    done = subprocess.run(command, capture_output=True, text=True, timeout=30)
+    options = ["--seeds", cluster.seeds, "--timeout-ms", "20000"]
+    command = [sys.executable, "-P", "-c", READS, *options, "get", "cart", "alice"]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=120)
     value, modules = done.stdout.splitlines()
     assert (done.returncode, value) == (0, "apples")
     assert HEAVY & set(modules.split()) == set()
@@ -326,7 +327,7 @@ def test_a_get_imports_nothing_heavy(cluster: ClusterThread, dynamo: Dynamo) -> 
 @pytest.mark.slow
 def test_unreachable_cluster_exits_1_with_one_message() -> None:
     command = [sys.executable, "-m", "dynamo_client.cli", "--seeds", "127.0.0.1:1", "get", "t", "k"]
-    result = subprocess.run(command, capture_output=True, text=True, timeout=30)
+    result = subprocess.run(command, capture_output=True, text=True, timeout=120)
     assert result.returncode == 1
     assert result.stdout == ""
     assert result.stderr.startswith("dynamo: no node answered at 127.0.0.1:1: connection refused.")

@@ -6,7 +6,7 @@ import re
 import subprocess
 import sys
 from collections.abc import AsyncIterator
-from contextlib import suppress
+from contextlib import AsyncExitStack, suppress
 from pathlib import Path
 from typing import Any
 
@@ -259,27 +259,26 @@ def test_a_node_starts_without_importing_aiohttp() -> None:
 
 
 async def test_incomplete_headers_time_out() -> None:
-    node = Node()
-    http = await node.start(timeout_s=0.02)
-    reader, writer = await asyncio.open_connection("127.0.0.1", http.port)
-    writer.write(b"GET /metrics HTTP/1.1\r\nX-Slow: ")
-    async with asyncio.timeout(30):
+    http = await Node().start(timeout_s=0.02)
+    async with AsyncExitStack() as stack, asyncio.timeout(30):
+        stack.push_async_callback(http.stop)
+        reader, writer = await asyncio.open_connection("127.0.0.1", http.port)
+        stack.callback(writer.close)
+        writer.write(b"GET /metrics HTTP/1.1\r\nX-Slow: ")
         with suppress(ConnectionResetError):  # an abrupt end will do as well
             assert await reader.read() == b""
-    writer.close()
-    await http.stop()
 
 
 async def test_oldest_connection_is_evicted_at_the_limit() -> None:
     node = Node()
     http = await node.start(connections_max=3)
-    idle = [await asyncio.open_connection("127.0.0.1", http.port) for _ in range(10)]
-    async with asyncio.timeout(30):
+    async with AsyncExitStack() as stack, asyncio.timeout(30):
+        for _ in range(10):
+            _, idle = await asyncio.open_connection("127.0.0.1", http.port)
+            stack.callback(idle.close)
+        stack.push_async_callback(http.stop)
         assert (await node.ask(b"GET /health HTTP/1.1\r\n\r\n"))[0] == 200
-    assert len(http._open) <= 3
-    await http.stop()
-    for _, writer in idle:
-        writer.close()
+        assert len(http._open) <= 3
 
 
 async def test_stop_aborts_open_connections(node: Node) -> None:

@@ -2,7 +2,7 @@
 
 import asyncio
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, closing
 from pathlib import Path
 from random import Random
 from typing import Any
@@ -159,7 +159,7 @@ async def whole_shop(ledger_file: Path) -> AsyncIterator[Shop]:
     mails = await asyncio.get_running_loop().create_server(lambda: SMTP(sink), "127.0.0.1", 0)
     port, tables = mails.sockets[0].getsockname()[1], FakeTables()
     tables.known.clear()
-    with Ledger(ledger_file) as ledger:
+    with closing(mails), Ledger(ledger_file) as ledger:
         provider = provider_service(ledger, ProviderFaults(), Random(1), True)
         async with (
             running_shop(
@@ -172,4 +172,3 @@ async def whole_shop(ledger_file: Path) -> AsyncIterator[Shop]:
         ):
             shop.mails = sink.mails
             yield shop
-    mails.close()
