@@ -141,6 +141,8 @@ async def test_fifty_calls_at_once_move_money_once(stack: PaymentStack) -> None:
 
 async def test_duplicated_and_reordered_callbacks(stack: PaymentStack) -> None:
     """Callbacks resolve lost responses and record disputes, and change nothing else."""
+    now_ms = stack.provider._wall_ms()
+    stack.provider._wall_ms = lambda: now_ms
     await stack.create("disputed")
     await stack.call("Authorize")
     stack.provider.behaviour = ProviderFaults(lost=1, duplicated=1, reordered=1)
