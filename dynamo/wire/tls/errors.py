@@ -27,7 +27,8 @@ _REASONS: Final = {
         "the node requires a client certificate; pass one with --tls-cert or Tls(ca, cert)"
     ),
     "PEER_DID_NOT_RETURN_A_CERTIFICATE": (
-        "the client sent no certificate; give it one, or set security.tls.client_certificates"
+        "the client sent no certificate; give it one (a node can waive that with "
+        "security.tls.client_certificates)"
     ),
     "TLSV1_ALERT_UNKNOWN_CA": f"{_REJECTED} {_UNKNOWN_CA}",
     "TLSV1_ALERT_DECRYPT_ERROR": f"{_REJECTED} {_UNKNOWN_CA}",
