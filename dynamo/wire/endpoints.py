@@ -162,14 +162,13 @@ class LinkSet:
     async def _connect(self, link: Link, host: str, port: int, wrap: Wrapper) -> None:
         """Resolve `host` anew and try its addresses in turn. Each gets a share of the timeout, so
         one that drops packets does not hide the others."""
-        loop = asyncio.get_running_loop()
         addresses = await _resolve(host, port)
         share_s = self.limits.handshake_timeout_ms / 1000 / len(addresses)
         failures: list[OSError] = []
         for address in addresses:
             try:
                 async with asyncio.timeout(share_s):
-                    await loop.create_connection(lambda: wrap(link), address, port)
+                    await self._open_socket(link, wrap(link), address, port)
                 return
             except OSError as error:
                 if link.address:  # it connected as the time ran out, and cannot be used twice
@@ -177,6 +176,18 @@ class LinkSet:
                 failures.append(error)
         refusals = [error for error in failures if isinstance(error, ConnectionRefusedError)]
         raise (refusals or failures)[0]  # a refusal says more than an unroutable IPv6 address
+
+    async def _open_socket(
+        self, link: Link, protocol: asyncio.Protocol, address: str, port: int
+    ) -> None:
+        loop = asyncio.get_running_loop()
+        try:
+            await loop.create_connection(lambda: protocol, address, port)
+        except asyncio.CancelledError:
+            # uvloop closes the socket without telling the protocol, even after `connection_made`.
+            if link in self.dialed:
+                loop.call_soon(protocol.connection_lost, None)
+            raise
 
     def _wrap_for_dial(
         self, callbacks: Callbacks, opened: "asyncio.Future[Link]", hello: Hello | None

@@ -252,6 +252,8 @@ class Link(Sender):
         self._begin_closing()
 
     def connection_lost(self, exc: Exception | None) -> None:
+        if self._state == LOST:  # after a cancelled dial, both the loop and `LinkSet` may report it
+            return
         self._begin_closing()
         self._state = LOST
         self._timer.cancel()

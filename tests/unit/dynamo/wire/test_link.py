@@ -7,6 +7,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AsyncExitStack
 
 import pytest
+import uvloop
 from frames_client import framed
 
 from dynamo.errors import IncompatiblePeer, ValueTooLarge, WrongCluster
@@ -229,6 +230,27 @@ async def test_slow_handshake_times_out(side: Make) -> None:
     assert await soon(node.lost.get()) == "no handshake within 20 ms"  # though it stays connected
     assert not node.links.accepted
     writer.close()
+
+
+def test_a_dial_cancelled_as_it_connects_leaves_no_link() -> None:
+    async def dial_and_cancel(port: int) -> None:
+        client, lost = Side(CLIENT), list[str | None]()
+
+        def cancel(_: Hello | None) -> Hello:
+            asyncio.get_running_loop().call_soon(dialing.cancel)
+            return CLIENT
+
+        callbacks = Callbacks(cancel, print, print, lambda _, reason: lost.append(reason))
+        await client.links.__aenter__()
+        dialing = asyncio.create_task(client.links.dial("127.0.0.1", port, callbacks=callbacks))
+        await asyncio.wait([dialing])
+        await soon(client.links.close("the test ends"))
+        await asyncio.sleep(0)
+        assert (len(lost), client.links.dialed) == (1, {})
+
+    with socket.create_server(("127.0.0.1", 0)) as mute:
+        for run in (asyncio.run, uvloop.run):
+            run(dial_and_cancel(mute.getsockname()[1]))
 
 
 async def test_dialing_a_silent_server_times_out(side: Make) -> None:
