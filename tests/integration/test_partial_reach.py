@@ -80,6 +80,7 @@ async def test_everything_works_through_one_port_forward(policy: Policy, tmp_pat
         await check_items(db)
         assert await states(db) == ["serving"] * 5
         assert all("in_sync" in node for node in (await db.repair()).values())
+        await db.transactions.create_table("held")  # its snapshot needs one relay for two rounds
         await backups.snapshot(db, tmp_path / "snapshot")
         await db.create_table("extra")
         assert "extra" in await db.tables()

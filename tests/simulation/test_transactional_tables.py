@@ -1,6 +1,7 @@
 """Transactional tables on simulated nodes: transfers under faults and during snapshots."""
 
 import asyncio
+from collections import Counter
 from functools import partial
 from pathlib import Path
 from random import Random
@@ -11,7 +12,7 @@ from transfer_workload import Bank, check_tables
 
 from dynamo.repair.backup.snapshot import SnapshotService
 from dynamo.testing.runner.scenario import ScenarioConfig
-from dynamo_client import CursorTooOld, Database, backups
+from dynamo_client import CursorTooOld, Database, Unavailable, backups
 from dynamo_client._cluster.connections import RECONNECT_MS_MAX
 from dynamo_client.backups.snapshot_writer import SnapshotSources
 
@@ -104,3 +105,29 @@ def test_snapshot_check_fails_without_the_hold(
 
     with pytest.raises((AssertionError, CursorTooOld)):
         check_seeds()
+
+
+@pytest.mark.parametrize(("round_", "is_held"), [(1, True), (2, False)])
+def test_a_new_link_fails_a_snapshot_only_between_its_rounds(
+    round_: int, is_held: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    begin, rounds = SnapshotSources.begin, Counter[str]()
+
+    async def scenario(simulation: Simulation, db: Database) -> None:
+        async def begin_on_new_link(sources: SnapshotSources, node: str, *more: float) -> object:
+            rounds[node] += 1
+            if node == "n2" and rounds[node] == round_:
+                peer = db._require_router().peer(node)
+                (old := peer.link).abort("the test broke it")
+                await simulation.until(lambda: peer.link not in (None, old))
+            return await begin(sources, node, *more)
+
+        await db.transactions.create_table("north")
+        monkeypatch.setattr(SnapshotSources, "begin", begin_on_new_link)
+        if is_held:
+            assert not (await backups.snapshot(db, tmp_path / "all")).lacking
+        else:
+            with pytest.raises(Unavailable, match="transactions resumed"):
+                await backups.snapshot(db, tmp_path / "all")
+
+    Simulation(0, CONFIG._replace(nodes=3, spares=0)).run(scenario)

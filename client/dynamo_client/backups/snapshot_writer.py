@@ -74,15 +74,19 @@ class SnapshotSources:
         router = self._db._require_router()
 
         def find_link(node: NodeId) -> object:
-            peer = router.peer(node)
+            peer = router.links.relayed.get(node) or router.peer(node)
             return peer and peer.link
 
-        started_ms = router.calls.now_ms()
-        links = {node: find_link(node) for node in nodes}
-        holding = await self.begin_all(nodes, HOLD_MS / 3)
-        pinned = await self.begin_all([*holding], HOLD_MS / 3)
+        async def hold(node: NodeId) -> None:
+            # The hold ends with the link that carried it, which may open only during the request.
+            if await self.begin(node, HOLD_MS / 3):
+                links[node] = find_link(node)
+
+        started_ms, links = router.calls.now_ms(), dict[NodeId, object]()
+        await asyncio.gather(*map(hold, nodes))
+        pinned = await self.begin_all([node for node in nodes if node in links], HOLD_MS / 3)
         is_late = router.calls.now_ms() - started_ms > 0.9 * HOLD_MS
-        if is_late or any(find_link(node) is not links[node] for node in pinned):
+        if is_late or any(not links[node] or find_link(node) is not links[node] for node in pinned):
             await asyncio.gather(*map(self.end, pinned))
             problem = "transactions resumed before every node had begun the snapshot; try again"
             raise Failure(Code.NOT_SERVING, problem).error()
