@@ -149,7 +149,7 @@ class DynamoDbRun:
             for gateway in self._gateways:
                 tasks.create_task(self._inject_gateway_faults(gateway, workload))
             tasks.create_task(workload.follow(0.2))
-            snapshots = tasks.create_task(self._snapshots.run())
+            tasks.create_task(self._snapshots.run())
             for round_ in count():
                 if node_faults.done():
                     break
@@ -159,7 +159,7 @@ class DynamoDbRun:
                     tasks.create_task(workload.work(Mix(), round_ % GROUPS, ROUND_S))
                 await asyncio.sleep(ROUND_S)
             workload.is_stopping = True
-            snapshots.cancel()
+            self._snapshots.stop()
 
     async def _inject_node_faults(self) -> None:
         for fault in self._schedule.faults:

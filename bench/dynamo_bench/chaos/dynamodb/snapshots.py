@@ -18,8 +18,8 @@ from dynamo_bench.chaos.nodes import GRPC, METRICS, NodeGroup
 from dynamo_bench.chaos.schedule import node_names
 from dynamo_bench.chaos.transactions.checks import RESTORED, check_history
 from dynamo_bench.chaos.transactions.history import TABLES, History
-from dynamo_bench.chaos.transactions.workload import RETRY_S, Workload
-from dynamo_bench.harness.cluster import free_base_port
+from dynamo_bench.chaos.transactions.workload import PATIENCE_S, RETRY_S, Workload
+from dynamo_bench.harness.cluster import CannotMeasure, free_base_port
 from dynamo_client import Database, Unavailable, backups, connect
 
 TIMEOUT_MS = 30_000
@@ -40,7 +40,7 @@ class Snapshot(NamedTuple):
 class SnapshotTaker:
     def __init__(self, nodes: NodeGroup) -> None:
         self._nodes, self._is_due = nodes, asyncio.Event()
-        self.fault = ""
+        self.fault, self._is_stopping = "", False
         self.completed: list[Snapshot] = []
         self.counts = Counter[str]()
 
@@ -48,17 +48,27 @@ class SnapshotTaker:
         """Have `run` try until one more snapshot is complete."""
         self._is_due.set()
 
+    def stop(self) -> None:
+        """Have `run` return after its current attempt."""
+        self._is_stopping = True
+        self._is_due.set()
+
     async def run(self) -> None:
-        """Take the requested snapshots until cancelled."""
+        """Take the requested snapshots. Raises CannotMeasure if an attempt hangs."""
         now = asyncio.get_running_loop().time
-        while await self._is_due.wait():
+        while await self._is_due.wait() and not self._is_stopping:
             self._is_due.clear()
             directory = self._nodes.directory / f"snapshot-{len(self.completed) + 1}"
             try:
-                async with connect(*self._nodes.seeds, tls=False) as db:
+                async with (
+                    asyncio.timeout(PATIENCE_S),
+                    connect(*self._nodes.seeds, tls=False) as db,
+                ):
                     began, fault = now(), self.fault
                     manifest = await backups.snapshot(db, directory)
                     self.completed.append(Snapshot(directory, began, now(), fault))
+            except TimeoutError:
+                raise CannotMeasure(f"a snapshot hung for {PATIENCE_S:g} s") from None
             except Unavailable:
                 self.counts["failed attempts"] += 1
                 self.request()
