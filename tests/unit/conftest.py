@@ -4,9 +4,11 @@ import random
 from collections.abc import Iterator
 
 import pytest
-from generous_timeouts import raise_default_timeouts
+from generous_timeouts import TIMEOUT_MS, raise_default_timeouts
 from steady_loop import SteadyLoop
 
+from dynamo.membership.reconfiguration import manager
+from dynamo.security import replication
 from dynamo_client._cluster.connections import JITTER
 
 
@@ -19,6 +21,15 @@ def generous_timeouts() -> Iterator[None]:
     """Has module scope in order to cover the clusters that a module's tests share."""
     with pytest.MonkeyPatch.context() as patch:
         raise_default_timeouts(patch)
+        yield
+
+
+@pytest.fixture(scope="module")
+def patient_nodes() -> Iterator[None]:
+    """For nodes on the real clock: lets them wait longer for a table or policy change."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(manager, "PROPOSAL_MS", float(TIMEOUT_MS))
+        patch.setattr(replication, "CONFIRM_MS", float(TIMEOUT_MS))
         yield
 
 

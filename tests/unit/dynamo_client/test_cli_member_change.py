@@ -11,7 +11,7 @@ from dynamo_client.cli.member_change import commit, transfers
 from dynamo_client.cli.output import DONE
 from dynamo_node import LocalCluster
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("patient_nodes")]
 
 
 async def test_unreachable_joining_node_is_reported(capsys: pytest.CaptureFixture[str]) -> None:

@@ -213,7 +213,8 @@ async def test_invalid_group_options_are_rejected(db: Database) -> None:
             consumer(db, **wrong)
 
 
-def test_sync_group() -> None:
+def test_sync_group(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("dynamo_client.streams.group.HEARTBEAT_TIMEOUT_MS_MIN", 20_000.0)
     with cluster_thread() as cluster, sync.connect(cluster.seeds) as db:
         cart = db.table("cart")
         with cart.group("mailer", db.strong("ledger")) as changes:

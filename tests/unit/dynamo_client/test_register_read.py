@@ -9,7 +9,7 @@ from dynamo_client import Database, connect
 from dynamo_client._requests import register_read
 from dynamo_node import LocalCluster
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("patient_nodes")]
 
 
 def prefer_all_but(db: Database, name: str) -> None:

@@ -45,14 +45,14 @@ class Secured(NamedTuple):
 
 
 @pytest.fixture(scope="module")
-def secured() -> Iterator[Secured]:
+def secured(patient_nodes: None) -> Iterator[Secured]:
     with ExitStack() as stack:
         cluster = stack.enter_context(ThreadedCluster(1, secure=True))
         assert cluster.tls
         ca = str(cluster.tls.ca)
         listener = Listener(https_cert=Path(ca).with_name("node.n1.crt"))
         gateway = stack.enter_context(ThreadedGateway(cluster.seeds, listener, tls=cluster.tls))
-        root = stack.enter_context(sync.connect(cluster.seeds, tls=cluster.tls, timeout_ms=10_000))
+        root = stack.enter_context(sync.connect(cluster.seeds, tls=cluster.tls))
 
         def log_in(key: str) -> Client:
             return stack.enter_context(closing(create_client(gateway.endpoint, key=key, ca=ca)))

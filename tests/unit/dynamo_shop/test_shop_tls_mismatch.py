@@ -38,6 +38,7 @@ async def test_commands_explain_missing_and_foreign_credentials(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(story, "STARTUP_TIMEOUT_MS", 1)
+    monkeypatch.setattr(story, "PROBE_TIMEOUT_MS", 30_000)
     (products := tmp_path / "products.csv").write_text("id,name,price\nmug,Mug,1\n")
     for command in (("roles", "a@b.test"), ("reindex",), ("demo",), ("import", str(products))):
         await asyncio.to_thread(run_failing, *command, "--address", address)

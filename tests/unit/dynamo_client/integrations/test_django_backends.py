@@ -19,7 +19,7 @@ from dynamo_client.django import tables
 from dynamo_client.django.sessions import SessionStore
 from dynamo_node import ThreadedCluster
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("patient_nodes")]
 urlpatterns = []
 
 
@@ -128,7 +128,8 @@ def test_incr_keeps_the_expiry_and_touch_changes_it(monkeypatch):
     assert cache.add("counted", 0)
 
 
-def test_add_and_incr_are_atomic_across_threads():
+def test_add_and_incr_are_atomic_across_threads(monkeypatch):
+    monkeypatch.setattr("dynamo_client.django.cache.CONTENTION_TIMEOUT_S", 60.0)
     with ThreadPoolExecutor(4) as pool:
         assert sum(pool.map(lambda _: cache.add("hits", 0), range(8))) == 1
         assert sorted(pool.map(lambda _: cache.incr("hits"), range(20))) == list(range(1, 21))

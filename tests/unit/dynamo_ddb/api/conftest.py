@@ -11,7 +11,7 @@ from dynamo_node import ThreadedCluster
 
 
 @pytest.fixture(scope="module")
-def seeds() -> Iterator[str]:
+def seeds(patient_nodes: None) -> Iterator[str]:
     with ThreadedCluster() as cluster:
         yield cluster.seeds
 

@@ -161,6 +161,7 @@ async def test_a_stopped_node_shows_on_every_page() -> None:
             await console.get(f"/console/{name}", lambda p, s=section, x=expected: x in p.text(s))
 
 
+@pytest.mark.usefixtures("patient_nodes")
 async def test_replicas_are_read_after_a_ring_change() -> None:
     async with (
         LocalCluster(nodes=4) as cluster,

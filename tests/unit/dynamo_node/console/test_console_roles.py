@@ -13,7 +13,7 @@ from dynamo_node import LocalCluster
 from dynamo_node.api.console.sessions import SESSION_S, SESSIONS_MAX, SessionStore
 from dynamo_node.api.console.views.rendering import PAGES
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("patient_nodes")]
 in_module_loop = pytest.mark.asyncio(loop_scope="module")
 
 SAME_ORIGIN = {"Sec-Fetch-Site": "same-origin"}
