@@ -1,6 +1,5 @@
 """`chaos-dynamodb` on real gateways and nodes: a short run, and mutations that it must detect."""
 
-import asyncio
 import json
 import os
 from collections.abc import Callable
@@ -18,6 +17,7 @@ from dynamo_bench.chaos.dynamodb.run import DynamoDbRun
 from dynamo_bench.chaos.run import run_in_temporary_directory
 from dynamo_bench.chaos.schedule import Fault, FaultSchedule
 from dynamo_bench.chaos.transactions import checks
+from dynamo_bench.chaos.transactions.history import ACCOUNTS, LATE
 from dynamo_bench.cli.commands import app
 from dynamo_client import Database, backups
 from dynamo_client.backups.manifest import Manifest, new_snapshot
@@ -27,6 +27,8 @@ pytestmark = [pytest.mark.integration, pytest.mark.slow, pytest.mark.long]
 
 SEEDS = range(6)
 """A seed does not repeat the timing, so a mutation gets several runs to show."""
+SCANS = 100
+"""How often to look for a transfer between the tables; the load may have ended."""
 
 
 def test_every_claim_holds(tmp_path: Path) -> None:
@@ -69,6 +71,11 @@ def test_a_mutated_gateway_is_detected(
     require_detection(tmp_path, lambda broken: mutated.MUTATIONS[name][0] <= broken.keys())
 
 
+async def sum_late_accounts(db: Database) -> int:
+    items = [record async for record in db.transactions.table(LATE).scan()]
+    return sum(int(it.value["balance"]["N"]) for it in items if chr(it.key[-1]) in ACCOUNTS)
+
+
 @pytest.mark.parametrize(
     ("table", "is_later", "claims"),
     [
@@ -89,7 +96,10 @@ def test_a_broken_snapshot_is_detected(
         async with read_snapshot(db) as (manifest, records):
             kept = [row async for row in records if table_of_key(row[0]) != id]
         if is_later:
-            await asyncio.sleep(1)
+            total = await sum_late_accounts(db)
+            for _ in range(SCANS):
+                if await sum_late_accounts(db) != total:
+                    break
             async with read_snapshot(db) as (_, records):
                 kept += [row async for row in records if table_of_key(row[0]) == id]
         with new_snapshot(str(directory), manifest) as writer:
