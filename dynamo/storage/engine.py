@@ -57,8 +57,9 @@ from dynamo.storage.table.checkpoint import (
 )
 from dynamo.storage.table.compaction import Compactor
 from dynamo.storage.table.port import CheckpointTable
+from dynamo.storage.table.rescue import release_ballast
 from dynamo.storage.values import ValueCodec, may_be_wrapped
-from dynamo.storage.wal.log import Log
+from dynamo.storage.wal.log import SMALL_SEGMENT_BYTES, Log
 from dynamo.storage.wal.recovery import Recovery, Replay
 from dynamo.storage.wal.segment import FORMAT, WRAPPED_FORMAT, Writes, encode_writes
 
@@ -468,6 +469,8 @@ class LogEngine:
             self._compactor.has_old_keys = True
             self._compactor.request()
         self._log.start(replay, position.generation, reuse=not has_old_keys)
+        if self._log.disk_full and self._files.free_bytes() < SMALL_SEGMENT_BYTES:
+            release_ballast(self._files)  # A node cannot start without logging its boot.
         if position.clean:
             generation, begun = self._log.first_needed(position.number)
             write_position(

@@ -31,6 +31,13 @@ def create_ballast(files: Files) -> int:
     return 0
 
 
+def release_ballast(files: Files) -> None:
+    """Blocking. Free the ballast's space; a later checkpoint creates it again if it fits."""
+    if BALLAST in files.list():
+        files.remove(BALLAST)
+        files.sync_directory()
+
+
 def apply_shrinking_writes(
     table: LmdbTable, files: Files, frozen: Writes, codec: ValueCodec
 ) -> Iterator[Slice]:
@@ -48,8 +55,6 @@ def apply_shrinking_writes(
 
 def _write(table: LmdbTable, files: Files, items: Items) -> int:
     if items:
-        if BALLAST in files.list():
-            files.remove(BALLAST)
-            files.sync_directory()
+        release_ballast(files)
         table.write(items, {})
     return 0

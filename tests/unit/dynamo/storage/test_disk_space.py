@@ -108,6 +108,29 @@ def test_log_uses_a_small_segment_when_a_full_one_does_not_fit(
     store.engine.close()
 
 
+def test_store_restarts_and_logs_on_a_disk_without_a_free_byte(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def used_bytes() -> int:
+        return sum(file.stat().st_size for file in tmp_path.iterdir() if file.is_file())
+
+    def create_if_it_fits(files: OsFiles, name: str, size: int, *, written: bool = True) -> None:
+        if size > files.free_bytes():
+            raise DiskFull(f"cannot create {name}")
+        create(files, name, size, written=written)
+
+    store = RealStore(tmp_path, OPTIONS._replace(segment_bytes=4 * MIB))
+    store.write({b"before": b"value"})
+    store.kill()
+    capacity_bytes, create = used_bytes(), OsFiles.create
+    monkeypatch.setattr(OsFiles, "free_bytes", lambda _: capacity_bytes - used_bytes())
+    monkeypatch.setattr(OsFiles, "create", create_if_it_fits)
+    store.reopen()
+    store.write({b"after": b"value"})
+    store.check()
+    store.engine.close()
+
+
 def test_full_memtable_on_a_full_disk_has_a_margin_for_deletes(tmp_path: Path) -> None:
     store = RealStore(tmp_path, OPTIONS._replace(memory_bytes_max=MIB, disk_reserve_bytes=1 << 60))
     store.write({b"a": bytes(MIB)})
