@@ -20,7 +20,8 @@ def test_a_table_is_restored_from_a_backup(seeds: str, ddb: Client, tmp_path: Pa
     items = [wire(pk="ü", sk=number, kind="book", raw=b"\xff") for number in (-1, int("9" * 38))]
     for item in items:
         ddb.put_item(TableName=name, Item=item)
-    assert dynamo("backup", "create", tmp_path).exit_code == 0
+    created = dynamo("backup", "create", tmp_path)
+    assert created.exit_code == 0, created.stderr
     ddb.delete_table(TableName=name)
 
     assert f"2 items in {name}" in dynamo("restore", tmp_path, "--table", name).stdout
