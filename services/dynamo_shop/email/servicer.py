@@ -55,7 +55,8 @@ class EmailService(email_pb2_grpc.EmailServiceServicer):
                 message = f"the mail server refuses the email: {error}"
                 structlog.get_logger().warning("email refused", why=str(error), **log_fields)
                 raise FailedPrecondition("MAIL_REFUSED", message) from None
-            message = f"cannot send through the mail server at {host}:{port}: {error}"
+            why = str(error) or "it did not answer in time"
+            message = f"cannot send through the mail server at {host}:{port}: {why}"
             raise PeerFailed("UNAVAILABLE", "MAIL_NOT_SENT", message, unknown=True) from None
 
 

@@ -40,7 +40,7 @@ class SmtpConnections:
             use_tls=settings.tls is SmtpTls.IMPLICIT,
             start_tls=settings.start_tls,
             cert_bundle=str(settings.ca_file) if settings.ca_file else None,
-            timeout=timeout_s,
+            timeout=None,
         )
         await self._send_on(connection, 0, mail, timeout_s)
 
@@ -48,9 +48,11 @@ class SmtpConnections:
         self, connection: aiosmtplib.SMTP, sent: int, mail: Message, timeout_s: float
     ) -> None:
         try:
-            if not sent:
-                await connection.connect()
-            await connection.sendmail(self._sender, [mail["To"]], bytes(mail), timeout=timeout_s)
+            # The library's own timeouts use `wait_for`, which can lose a cancellation in 3.11.
+            async with asyncio.timeout(timeout_s):
+                if not sent:
+                    await connection.connect()
+                await connection.sendmail(self._sender, [mail["To"]], bytes(mail))
         except BaseException:
             connection.close()
             raise

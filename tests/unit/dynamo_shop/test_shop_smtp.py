@@ -12,6 +12,7 @@ from typing import Any
 
 import pytest
 from aiosmtpd.smtp import SMTP, AuthResult
+from cluster_process import until
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
@@ -182,3 +183,25 @@ async def test_connections_are_reused_within_their_limits(monkeypatch):
         await send()
     assert (len(sessions), len(handler.mails)) == (4, 8)
     server.close()
+
+
+async def test_a_cancellation_at_any_step_ends_the_send(monkeypatch):
+    """A lost cancellation would keep a background task, and so its process, from stopping."""
+    monkeypatch.setattr(connections, "IDLE_CONNECTIONS_MAX", 0)
+    handler, sessions = MailServer(), []
+
+    def accept():
+        sessions.append(SMTP(handler, hostname="mail"))
+        return sessions[-1]
+
+    async with await asyncio.get_running_loop().create_server(accept, "127.0.0.1", 0) as server:
+        port = server.sockets[0].getsockname()[1]
+        for steps in range(40):
+            pool = connections.SmtpConnections(MailSettings())
+            sending = asyncio.create_task(pool.send("127.0.0.1", port, build(), 30))
+            for _ in range(steps):
+                await asyncio.sleep(0)
+            was_running = sending.cancel()
+            await asyncio.wait([sending])
+            assert sending.cancelled() == was_running, steps
+        await until(lambda: not any(each.transport for each in sessions), "all sessions end")
