@@ -24,35 +24,33 @@ class SmtpConnections:
 
     async def send(self, host: str, port: int, mail: Message, timeout_s: float) -> None:
         """Raises SMTPException or OSError."""
-        if self._idle:
-            connection, sent, timer = self._idle.pop()
-            timer.cancel()
-            with suppress(aiosmtplib.SMTPServerDisconnected):  # the server closed it meanwhile
-                await self._send_on(connection, sent, mail, timeout_s)
-                return
-        settings = self._settings
-        connection = aiosmtplib.SMTP(
-            hostname=host,
-            port=port,
-            local_hostname=domain_of(settings.sender),
-            username=settings.user or None,
-            password=settings.password or None,
-            use_tls=settings.tls is SmtpTls.IMPLICIT,
-            start_tls=settings.start_tls,
-            cert_bundle=str(settings.ca_file) if settings.ca_file else None,
-            timeout=None,
-        )
-        await self._send_on(connection, 0, mail, timeout_s)
+        # The library's own timeouts use `wait_for`, which can lose a cancellation in Python 3.11.
+        async with asyncio.timeout(timeout_s):
+            if self._idle:
+                connection, sent, timer = self._idle.pop()
+                timer.cancel()
+                with suppress(aiosmtplib.SMTPServerDisconnected):  # the server closed it meanwhile
+                    await self._send_on(connection, sent, mail)
+                    return
+            settings = self._settings
+            connection = aiosmtplib.SMTP(
+                hostname=host,
+                port=port,
+                local_hostname=domain_of(settings.sender),
+                username=settings.user or None,
+                password=settings.password or None,
+                use_tls=settings.tls is SmtpTls.IMPLICIT,
+                start_tls=settings.start_tls,
+                cert_bundle=str(settings.ca_file) if settings.ca_file else None,
+                timeout=None,
+            )
+            await self._send_on(connection, 0, mail)
 
-    async def _send_on(
-        self, connection: aiosmtplib.SMTP, sent: int, mail: Message, timeout_s: float
-    ) -> None:
+    async def _send_on(self, connection: aiosmtplib.SMTP, sent: int, mail: Message) -> None:
         try:
-            # The library's own timeouts use `wait_for`, which can lose a cancellation in 3.11.
-            async with asyncio.timeout(timeout_s):
-                if not sent:
-                    await connection.connect()
-                await connection.sendmail(self._sender, [mail["To"]], bytes(mail))
+            if not sent:
+                await connection.connect()
+            await connection.sendmail(self._sender, [mail["To"]], bytes(mail))
         except BaseException:
             connection.close()
             raise

@@ -81,7 +81,7 @@ def test_get_with_blocking_repair(dynamo: Dynamo, cluster: ClusterThread) -> Non
     assert dynamo("get", "cart", "carol", "--blocking-repair").stdout == "apples\n"
     asked: list[bool] = []
     cluster.do(lambda it: asked.extend(raw[-1] for raw in it.requests(GET)))
-    assert asked == [True]
+    assert set(asked) == {True}  # the client repeats a slow request at another node
 
 
 def test_siblings_are_printed_with_the_context_that_merges_them(dynamo: Dynamo) -> None:

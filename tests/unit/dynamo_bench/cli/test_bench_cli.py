@@ -115,6 +115,7 @@ def test_unreachable_cluster_prints_an_error(
 
 @pytest.mark.slow
 @pytest.mark.integration
+@pytest.mark.usefixtures("counted_time")
 def test_yardstick_measures_puts_and_gets(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
