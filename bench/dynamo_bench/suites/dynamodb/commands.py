@@ -26,7 +26,7 @@ MEMORY_TARGET_MB = 200
 
 def dynamodb(
     dynalite: Annotated[str, typer.Option(help="dynalite's command, from npm.")] = "dynalite",
-    rounds: Annotated[int, typer.Option(min=1, help="Rounds per measurement.")] = 4,
+    rounds: Annotated[int, typer.Option(min=1, help="Rounds per measurement.")] = 12,
     seconds: Annotated[float, typer.Option(min=0.1, help="Seconds per measurement.")] = 1.2,
     items: Annotated[int, typer.Option(min=ITEMS_MIN, help="Items to read and replace.")] = 5000,
     value_bytes: Annotated[int, typer.Option(min=1, max=400_000, help="Item size.")] = 1024,
