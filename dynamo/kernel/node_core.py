@@ -140,7 +140,8 @@ class NodeCore:
         peers = Peers(identity.node, lambda: self.topology.members, upgrades.versions)
         run = f"{identity.actor} {identity.epoch} {identity.started_ms}"
         self.policies = PolicyService(peers, run, store, config.security)
-        self.audit = AuditService(peers, store)
+        has_authorization = config.security.authorization != "disabled"
+        self.audit = AuditService(peers, store, has_authorization=has_authorization)
         self._transfers: Transfers | None = None
         self.diagnostics = DiagnosticsService()
         self.epoch = self.topology.epoch

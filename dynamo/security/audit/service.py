@@ -42,8 +42,8 @@ PAGE_ENTRIES_MAX: Final = 500
 class AuditService(Component):
     """One node's audit logs. It outlives the per-epoch kernels."""
 
-    def __init__(self, peers: Peers, store: RecordStore) -> None:
-        self._peers, self._store = peers, store
+    def __init__(self, peers: Peers, store: RecordStore, *, has_authorization: bool) -> None:
+        self._peers, self._store, self._has_authorization = peers, store, has_authorization
         self.on_entry: Callable[[str, AuditEntry], None] = lambda log, entry: None
         """Called with each new entry; `deadline` may have changed."""
         self._logs = {name: AuditLog(name, store) for name in LOGS}
@@ -100,6 +100,9 @@ class AuditService(Component):
 
     def _on_report(self, source: Source, report: DenialReport, now: Instant) -> list[Effect]:
         """The prefix keeps a reported denial from passing for one that the node saw."""
+        if not self._has_authorization:  # Any client could send the report.
+            reason = "this node records no denials: security.authorization is disabled"
+            return [Send(source, failed(report.id, Failure(Code.INVALID_REQUEST, reason)))]
         self._open_window(now)
         for user, address, operation, cause in report.denials[:DENIALS_PER_WINDOW]:
             action = f"dynamodb {operation[:64]}"

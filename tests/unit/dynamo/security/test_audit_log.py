@@ -6,6 +6,8 @@ import pytest
 from guarded_cluster import N1, GuardedCluster, login, make_key
 from msgspec.structs import replace
 
+from dynamo.errors import Code
+from dynamo.messages.kv import failure_of
 from dynamo.messages.membership import ADMIN_REQUEST, AdminRequest
 from dynamo.messages.security import AUDIT_REQUEST, DENIAL_REPORT, AuditRequest, DenialReport
 from dynamo.security.audit import log, service
@@ -165,6 +167,15 @@ def test_reported_denials_are_marked_and_bounded() -> None:
     assert [entry.action for entry in entries] == ["dynamodb Scan"] * service.DENIALS_PER_WINDOW
     assert max(len(encode_entry(entry)) for entry in entries) < 700
     assert summary.detail.startswith("15 more")
+
+
+def test_a_node_without_authorization_refuses_reported_denials() -> None:
+    cluster = GuardedCluster(1, mode="disabled")
+    report = DenialReport(DENIAL_REPORT, 0, (("ann", "10.0.0.1:5000", "Scan", "forged"),), 5)
+    response = cluster.request(login("anyone"), report)
+    cluster.elapse(service.WINDOW_MS)
+    assert not read(cluster, DENIALS)
+    assert failure_of(response).code is Code.INVALID_REQUEST
 
 
 def test_a_flood_of_denials_is_summarized_and_displaces_no_action(
