@@ -45,7 +45,7 @@ async def test_silent_node_times_out() -> None:
                 pass
 
 
-async def test_silent_listener_differs_from_a_reserve_port() -> None:
+async def test_silent_listener_differs_from_a_closed_port() -> None:
     with socket.create_server(("127.0.0.1", 0)) as listener:
         port = listener.getsockname()[1]
         with pytest.raises(NoNodeAnswered, match="no handshake within 50 ms"):

@@ -3,6 +3,7 @@
 import asyncio
 
 from fake_cluster import fake_cluster, linked, reply
+from generous_timeouts import TIMEOUT_MS
 
 from dynamo.messages.stream import WATCH, WATCH_RESPONSE
 from dynamo_client import connect
@@ -16,6 +17,6 @@ async def test_a_partitioned_node_does_not_delay_changes() -> None:
         (asked,) = [node for node in cluster.nodes.values() if node.requests(WATCH)]
         asked.rule(WATCH, reply(WATCH_RESPONSE, (), changes.cursor, 0))
         await db.table("cart").put("alice", "apples")
-        async with asyncio.timeout(30):
+        async with asyncio.timeout(TIMEOUT_MS / 2000):  # before a request could time out
             change = await anext(changes)
         assert (change.key, change.value) == (b"alice", "apples")

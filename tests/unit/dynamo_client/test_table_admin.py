@@ -10,6 +10,7 @@ from dynamo.errors import InvalidRequest, Unavailable, UnknownTable
 from dynamo.messages.kv import CLUSTER_REQUEST
 from dynamo.messages.membership import ADMIN_REQUEST, ADMIN_RESPONSE, NEW_EPOCH
 from dynamo_client import Database, connect
+from dynamo_client._cluster.router import REFRESH_S
 
 WON = reply(ADMIN_RESPONSE, "won", 1, "epoch 1 is decided")
 
@@ -112,7 +113,7 @@ async def test_announced_epoch_triggers_a_refresh(db: Database, cluster: FakeClu
     node = next(iter(cluster.nodes.values()))
     for link in node._links.values():
         link.send((NEW_EPOCH, 0, 2))
-    async with asyncio.timeout(30):
+    async with asyncio.timeout(REFRESH_S / 2):  # before the periodic refresh
         while len(cluster.requests(CLUSTER_REQUEST)) == before:
             await asyncio.sleep(0)
 

@@ -283,7 +283,7 @@ async def test_oldest_connection_is_evicted_at_the_limit() -> None:
 
 async def test_stop_aborts_open_connections(node: Node) -> None:
     other = Node()
-    http = await other.start()
+    http = await other.start(timeout_s=3600)
     _, writer = await asyncio.open_connection("127.0.0.1", http.port)
     async with asyncio.timeout(30):
         await http.stop()
