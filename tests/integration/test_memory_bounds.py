@@ -128,6 +128,26 @@ async def test_clients_that_never_read_are_cut_off(cluster: ClusterProcess, kind
     assert max(watch.growth().values()) < budget
 
 
+@pytest.mark.long
+async def test_waiting_reads_share_their_records(cluster: ClusterProcess) -> None:
+    """Both peers are frozen, so a thousand reads of eight large items wait for them."""
+    requests = [get(b"large %d" % (n % VALUES), r=2)._replace(id=n) for n in range(READS)]
+    async with MemorySampler(cluster, "n1") as watch:
+        with ExitStack() as stack:
+            await cluster.freeze("n2", "n3")
+            try:
+                send_without_reading(stack, cluster.port, frame_of(*requests))
+                await until_metrics(
+                    cluster.port, lambda m: m["dynamo_operations_in_flight"] >= 200, "they wait"
+                )
+                grown = rss_anon(cluster.pid("n1")) - watch.first["n1"]
+            finally:
+                cluster.thaw("n2", "n3")
+            await until_metrics(cluster.port, lambda m: m["dynamo_clients"] == 0, "it is cut off")
+    assert grown < SLACK
+    assert watch.growth()["n1"] < LINK_BYTES_MAX + COPIES * AT_ONCE + SLACK
+
+
 def _disconnect_reasons(cluster: ClusterProcess) -> list[str]:
     events = cluster.events("n1")
     reasons = [str(event["reason"]) for event in events if event["event"] == "client disconnected"]

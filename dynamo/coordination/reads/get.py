@@ -24,6 +24,7 @@ from dynamo.coordination.failures import (
     read_failure,
 )
 from dynamo.coordination.reads.quorum_read import QuorumRead
+from dynamo.coordination.reads.shared_records import SHARED_BYTES_MIN, SharedRecords
 from dynamo.coordination.request_ids import DURABLE_GETS, GETS, RequestIds
 from dynamo.coordination.state import TIMER_GRAIN_MS, CoordinatorState
 from dynamo.coordination.writes.non_owner import HintStore
@@ -65,6 +66,7 @@ class _PendingGet:
         "repair",
         "request_id",
         "sent_ms",
+        "shares_record",
         "sloppy",
         "source",
         "started_ms",
@@ -89,7 +91,7 @@ class _PendingGet:
         """Send times of the requests made after the start."""
         self.local: bytes | None = None
         self.candidates: list[NodeId] = []
-        self.hedged = self.damaged = self.fallbacks_added = False
+        self.hedged = self.damaged = self.fallbacks_added = self.shares_record = False
         self.sloppy = sloppy
         self.repair: _BlockingRepair | None = None
         """None for an ordinary read, and once the write-back has started."""
@@ -105,6 +107,7 @@ class GetCoordinator(Component):
         self._ids = RequestIds(GETS, state.identity.first_request())
         self._durable_ids = RequestIds(DURABLE_GETS, state.identity.first_request())
         self._open: dict[int, _PendingGet] = {}
+        self._shared = SharedRecords()
         self._deadlines: TimerWheel[int] = TimerWheel(TIMER_GRAIN_MS)
         self._hedges: TimerWheel[int] = TimerWheel(1.0)
 
@@ -246,6 +249,8 @@ class GetCoordinator(Component):
             get.read.refuse(state.me, CORRUPT)
             get.damaged = True
             return
+        if get.local is not None and len(get.local) >= SHARED_BYTES_MIN:
+            get.local, get.shares_record = self._shared.acquire(get.key, get.local), True
         get.read.answer(state.me, get.local)
 
     def _ask_more(self, id: int, get: _PendingGet, now_ms: float) -> list[Decision]:
@@ -324,8 +329,7 @@ class GetCoordinator(Component):
             holders = self._holders(get, behind)
             if len(holders) < get.repair.holders:
                 return self._write_back(id, get, get.repair, record, holders, now_ms)
-        del self._open[id]
-        state.admission.leave(get.source)
+        self._close(id, get)
         state.metrics.get_ok.observe(now_ms - get.started_ms)
         payloads = live_payloads(record, table.conflict_rule, get.wall_ms)
         state.metrics.siblings.observe(len(payloads))
@@ -378,6 +382,12 @@ class GetCoordinator(Component):
         put = ReplicaPut(REPLICA_PUT, id, get.key, get.local, b"")
         return [Broadcast(tuple(read.pending), put)]
 
+    def _close(self, id: int, get: _PendingGet) -> None:
+        del self._open[id]
+        self._state.admission.leave(get.source)
+        if get.shares_record:
+            self._shared.release(get.key)
+
     def _is_non_owner(self, get: _PendingGet) -> bool:
         table = self._state.tables[get.table]
         return self._state.me not in self._state.owners(partition_of_key(get.key), table)
@@ -385,7 +395,6 @@ class GetCoordinator(Component):
     def _fail(
         self, id: int, get: _PendingGet, code: Code, now_ms: float, message: str = ""
     ) -> list[Decision]:
-        del self._open[id]
-        self._state.admission.leave(get.source)
+        self._close(id, get)
         self._state.metrics.get_failed.observe(now_ms - get.started_ms)
         return [Send(get.source, failed(get.request_id, read_failure(get.read, code, message)))]
