@@ -24,6 +24,7 @@ from dynamo.limits import (
     check_name,
 )
 from dynamo.model.keys import TABLE_ID_MAX
+from dynamo.model.placements import REGIONS_MAX, Placement
 from dynamo.model.types import NodeId, TableId
 from dynamo.util.addresses import format_address
 from dynamo.util.durations import duration_ms
@@ -50,6 +51,7 @@ __all__ = [
 
 ConflictRule = Literal["siblings", "lww", "crdt", "strong"]
 Compression = Literal["none", "zstd"]
+QuorumScope = Literal["local", "global"]
 Durability = Literal["fsync", "interval", "memory"]
 
 LOCAL_ID = "local"
@@ -60,6 +62,9 @@ NODES_MAX = 100
 
 PARTITIONS_MAX = 1 << 16
 """Item keys hold a partition in two bytes."""
+
+N_LIMIT = 32
+"""The most replicas in one region: more only make every write slower."""
 
 HASH = "mmh3-x64-128"
 
@@ -98,12 +103,79 @@ class TableConfig:
     compression: Compression = "none"
     """`zstd` compresses each item on disk, which saves space on text and costs CPU time on reads.
     After a change, `dynamo compact` converts the existing items."""
+    regions: tuple[tuple[str, int], ...] = ()
+    """Replicas by region, such as `{eu: 3, us: 3}`; it replaces `n`. The first region is the
+    table's home. By default, a table is kept in one region."""
+    quorum: QuorumScope = "local"
+    """`local` applies R and W within the caller's region and replicates to the others afterwards;
+    each region needs the same number of replicas. `global` reads and writes a strict majority of
+    all replicas, and ignores R, W and `sloppy`. Strong tables are always global."""
 
     def __post_init__(self) -> None:
+        if self.regions != ():
+            self._apply_regions()
         self.validate()
         if self.is_strong:
             for letter in "rw":
                 object.__setattr__(self, letter, self.n // 2 + 1)
+
+    def _apply_regions(self) -> None:
+        """Derive N: the replicas of one region, or of all if the table is global."""
+        regions = parse_regions(f"tables.{self.name}.regions", self.regions)
+        object.__setattr__(self, "regions", regions)
+        if not regions:
+            return
+        counts = [count for _, count in regions]
+        derived: dict[str, object] = {"n": counts[0]}
+        if self.is_global:
+            majority = sum(counts) // 2 + 1
+            derived = {"n": sum(counts), "r": majority, "w": majority}
+            derived |= {} if self.is_strong else {"sloppy": False}
+        elif len(set(counts)) > 1:
+            raise ConfigError(
+                f"tables.{self.name}.regions",
+                f"{format_regions(regions)} has unequal counts, but R and W apply in each region; "
+                "give each the same number, or set quorum to global",
+            )
+        for name, value in derived.items():
+            object.__setattr__(self, name, value)
+
+    @cached_property
+    def is_global(self) -> bool:
+        """Whether its quorums are majorities of the owners in all regions."""
+        return self.conflict_rule == "strong" or self.quorum == "global"
+
+    @property
+    def is_settling(self) -> bool:
+        """Whether it was altered and its owners are not yet in sync."""
+        return False
+
+    # The tables of an epoch override these placements (dynamo.model.effective_tables).
+
+    @cached_property
+    def placement(self) -> Placement:
+        """All owners, in every region. Repair and garbage collection use them."""
+        return self.n
+
+    @cached_property
+    def serving(self) -> Placement:
+        """The N owners among which this region's requests find their quorum."""
+        return self.n
+
+    @cached_property
+    def established(self) -> Placement:
+        """The serving owners that a transition neither adds nor removes."""
+        return self.n
+
+    @cached_property
+    def sides(self) -> tuple[Placement, Placement]:
+        """All owners before and after a transition; the same if there is none."""
+        return self.n, self.n
+
+    @cached_property
+    def quorum_groups(self) -> tuple[Placement, ...]:
+        """The sets of owners that acknowledge writes on their own: one per region if local."""
+        return (self.n,)
 
     @cached_property
     def is_strong(self) -> bool:
@@ -139,6 +211,9 @@ class TableConfig:
         check_choice(f"{path}.conflict_rule", self.conflict_rule, get_args(ConflictRule))
         check_boolean(f"{path}.sloppy", self.sloppy)
         check_choice(f"{path}.compression", self.compression, get_args(Compression))
+        check_choice(f"{path}.quorum", self.quorum, get_args(QuorumScope))
+        if self.quorum == "global" and not self.regions:
+            raise ConfigError(f"{path}.quorum", "global needs `regions`, such as {eu: 2, us: 2}")
         for name in ("value_bytes_max", "siblings_max"):
             if getattr(self, name) is not None:
                 check_integer(f"{path}.{name}", getattr(self, name), 1)
@@ -226,6 +301,9 @@ class NodeConfig:
     shaping: Shaping = field(default_factory=Shaping)
     tracing: bool = False
     """Export OpenTelemetry traces. It needs the `tracing` extra."""
+    region: str = ""
+    """The region that the node belongs to, such as `eu`. Set it for all nodes or for none. It
+    applies when the node enters the ring."""
 
     def __post_init__(self) -> None:
         port = self.port if isinstance(self.port, int) else 0
@@ -247,6 +325,8 @@ class NodeConfig:
                 raise ConfigError(
                     f"{path}.{name}", f"{getattr(self, name)!r} must be text; use quotes"
                 )
+        if self.region != "":
+            check_name(f"{path}.region", self.region)
         if not isinstance(self.weight, int | float) or not 0 <= self.weight < 1e6:
             raise ConfigError(f"{path}.weight", f"{self.weight!r} must be a number from 0 to 1e6")
         check_choice(f"{path}.durability", self.durability, get_args(Durability))
@@ -410,6 +490,11 @@ class ClusterConfig:
         """Return each node's advertised host and port."""
         return {node.name: (node.address, node.port) for node in self.nodes}
 
+    @property
+    def regions(self) -> tuple[str, ...]:
+        """The nodes' regions, in the order of their first nodes."""
+        return tuple(dict.fromkeys(node.region for node in self.nodes if node.region))
+
     def table(self, name: str) -> TableConfig | None:
         """The table called `name`, if any."""
         return self._tables.get(name)
@@ -452,6 +537,7 @@ class ClusterConfig:
         self._validate_ring()
         self._validate_nodes()
         self._validate_tables()
+        self._validate_regions()
 
     def _validate_ring(self) -> None:
         path, members = "cluster.partitions", len(self.nodes)
@@ -511,6 +597,21 @@ class ClusterConfig:
                 if bound is not None and bound > maximum:
                     raise ConfigError(f"{path}.{name}", f"{bound} is above limits.{name}={maximum}")
 
+    def _validate_regions(self) -> None:
+        regions = self.regions
+        if len(regions) > REGIONS_MAX:
+            raise ConfigError("nodes", f"{len(regions)} regions are more than {REGIONS_MAX}")
+        holders = dict.fromkeys(regions, 0)
+        for node in self.nodes if regions else ():
+            if not node.region:
+                problem = (
+                    f"it is missing, but other nodes have one; choose from {', '.join(regions)}"
+                )
+                raise ConfigError(f"nodes.{node.name}.region", problem)
+            holders[node.region] += node.weight > 0
+        for table in self.tables:
+            check_table_regions(table.name, table.regions or _in_first(regions, table.n), holders)
+
 
 def builtin(
     nodes: int = 3, data: str = "data", port: int = 7400, id: str = LOCAL_ID
@@ -534,6 +635,59 @@ def builtin(
     )
     partitions = max(256, 1 << (4 * nodes - 1).bit_length())
     return ClusterConfig("local", id, members, tables, partitions, timing=PRESETS["local"])
+
+
+def parse_regions(path: str, value: object) -> tuple[tuple[str, int], ...]:
+    """Parse replicas by region: a mapping, pairs, or text such as `eu:3,us:3`.
+
+    Raises ConfigError.
+    """
+    entries: object = value
+    if isinstance(value, str):
+        parts = [part.partition(":") for part in value.split(",")]
+        entries = [(name.strip(), _as_count(count)) for name, _, count in parts]
+    elif isinstance(value, Mapping):
+        entries = list(value.items())
+    if not isinstance(entries, list | tuple) or not all(
+        isinstance(entry, list | tuple) and len(entry) == 2 and entry[1] != "" for entry in entries
+    ):
+        raise ConfigError(path, f"{value!r:.200} must give replicas by region, such as eu:3,us:3")
+    for name, count in entries:
+        check_name(path, name)
+        check_integer(f"{path}.{name}", count, 1, N_LIMIT)
+    _check_unique("region", ((path, name) for name, _ in entries))
+    return tuple((name, count) for name, count in entries)
+
+
+def format_regions(regions: Iterable[tuple[str, int]]) -> str:
+    """Return replicas by region as `parse_regions` reads them."""
+    return ",".join(f"{name}:{count}" for name, count in regions)
+
+
+def check_table_regions(
+    table: str, regions: Iterable[tuple[str, int]], holders: Mapping[str, int]
+) -> None:
+    """Raise ConfigError unless each region exists and has enough nodes that hold data."""
+    path = f"tables.{table}.regions"
+    for name, count in regions:
+        if name not in holders:
+            known = f"choose from {', '.join(holders)}" if holders else "the cluster has no regions"
+            raise ConfigError(path, f"unknown region {name}; {known}")
+        if count > holders[name]:
+            raise ConfigError(
+                path,
+                f"{count} replicas are more than the {holders[name]} nodes of {name} that hold "
+                "data; lower the number or add nodes",
+            )
+
+
+def _in_first(regions: tuple[str, ...], n: int) -> tuple[tuple[str, int], ...]:
+    return tuple((name, n) for name in regions[:1])
+
+
+def _as_count(text: str) -> int | str:
+    text = text.strip()
+    return int(text) if text.isascii() and text.isdigit() and len(text) < 10 else text
 
 
 def check_cluster_id(id: object, path: str = "cluster.id") -> None:

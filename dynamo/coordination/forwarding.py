@@ -58,9 +58,13 @@ class Forwarder(Component):
     ) -> bool:
         """Return whether to coordinate a sloppy put or get here because no owner is reachable.
 
-        Only a member may: hints on any other node would never be found (`writes.non_owner`).
+        Only a member of the owners' region may: hints on any other node would never be found
+        (`writes.non_owner`), or would take the table out of its regions.
         """
-        if self._state.me not in self._state.rings.members:
+        state = self._state
+        if state.me not in state.rings.members:
+            return False
+        if state.region is not None and state.region != state.rings.region_of(owners[0]):
             return False
         if not self._is_first_hop(source) or not self._state.peers.up.isdisjoint(owners):
             return False

@@ -17,14 +17,15 @@ from dynamo.errors import Code, Failure
 from dynamo.messages.kv import CLUSTER_RESPONSE, ClusterResponse
 from dynamo.metrics import Metrics
 from dynamo.model.cursors import OldMajorities
+from dynamo.model.effective_tables import table_as_value
 from dynamo.model.keys import item_key, parse_item_key, partition_of_key, table_of_key
-from dynamo.model.schema import table_as_value
 from dynamo.model.types import ItemKey, NodeId, PartitionId, TableId
 from dynamo.ports import RecordStore
 from dynamo.protocol import ProtocolVersions
 from dynamo.records.record import EMPTY_RECORD, Record, RetryWindow
 from dynamo.ring.hashing import partition_of, token_of
 from dynamo.ring.joint import Rings
+from dynamo.ring.ring import Region
 
 TIMER_GRAIN_MS: Final = 5.0
 DEADLINE_MS_MAX: Final = 60_000
@@ -66,6 +67,7 @@ class CoordinatorState:
         "metrics",
         "peers",
         "recent",
+        "region",
         "resized",
         "ring",
         "rings",
@@ -91,6 +93,8 @@ class CoordinatorState:
         self.config, self.identity, self.store = config, identity, store
         self.rings, self.ring = rings, rings.ring
         self.me, self.metrics, self._watermarks = identity.node, metrics, watermarks
+        self.region: Region | None = rings.region_of(self.me)
+        """This node's region; None if the cluster has none, or the node is no member."""
         limits, timing = config.node(self.me).limits, config.timing
         self.peers: Peers = (
             Peers(timing.hedge_delay_ms_min, timing.hedge_delay_ms_max, timing.hedge_budget)
@@ -133,13 +137,17 @@ class CoordinatorState:
         return EMPTY_RECORD._replace(floor=floor) if floor else EMPTY_RECORD
 
     def owners(self, partition: PartitionId, table: TableConfig) -> tuple[NodeId, ...]:
-        """Return the partition's N owners; during a ring change, both old and new ones."""
-        return self.rings.owners(partition, table.n)
+        """Return the partition's N owners that serve this region; in a ring change, old and new."""
+        return self.rings.owners(partition, table.serving)
+
+    def all_owners(self, partition: PartitionId, table: TableConfig) -> tuple[NodeId, ...]:
+        """Return the partition's owners in every region."""
+        return self.rings.owners(partition, table.placement)
 
     def owns(self, key: ItemKey) -> bool:
         """Return whether this node owns a replica of the item."""
         table = self.tables.get(table_of_key(key))
-        return table is not None and self.me in self.owners(partition_of_key(key), table)
+        return table is not None and self.me in self.all_owners(partition_of_key(key), table)
 
     def owns_untrusted(self, key: ItemKey) -> bool:
         """Like `owns`, for an untrusted key: also check its encoding and partition."""
@@ -151,7 +159,7 @@ class CoordinatorState:
 
     def needed(self, partition: PartitionId, table: TableConfig, quorum: int) -> int:
         """Return how many owners must respond to meet `quorum` before and after a change."""
-        return quorum + self.rings.extra(partition, table.n) + table.extra
+        return quorum + self.rings.extra(partition, table.serving) + table.extra
 
     def describe_cluster(
         self, id: int, addresses: dict[NodeId, tuple[str, int]], wall_ms: int
@@ -170,8 +178,8 @@ class CoordinatorState:
         )
 
     def fallbacks(self, partition: PartitionId, table: TableConfig) -> tuple[NodeId, ...]:
-        """Return the non-owner members in fallback order."""
-        return self.rings.fallbacks(partition, table.n)
+        """Return the non-owner members of the serving regions, in fallback order."""
+        return self.rings.fallbacks(partition, table.serving)
 
     def timeout_ms(self, deadline_ms: int) -> int:
         """Return a request's effective timeout; 0 selects the configured default."""

@@ -19,7 +19,7 @@ Invariants:
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
-from dynamo.config import ClusterConfig
+from dynamo.config import ClusterConfig, TableConfig
 from dynamo.coordination.deadlines import AGE_CHECK_MIN_MS, reject_late
 from dynamo.coordination.identity import Identity
 from dynamo.coordination.request_ids import RequestIds
@@ -44,6 +44,7 @@ from dynamo.messages.kv import REPLICA_REFUSED, ReplicaRefused
 from dynamo.messages.registry import SPECS
 from dynamo.messages.validation import list_tables
 from dynamo.metrics import Metrics
+from dynamo.model.placements import includes
 from dynamo.model.schema import founding_schema
 from dynamo.model.types import Instant, NodeId, PartitionId
 from dynamo.ports import BEHIND, RecordStore
@@ -91,7 +92,7 @@ def build_initial_topology(ring: Ring, config: ClusterConfig) -> Topology:
     """Build a cluster's first epoch from its configuration."""
     addresses = tuple((name, *at) for name, at in sorted(config.addresses().items()))
     return initial_topology(ring)._replace(
-        addresses=addresses, schema=founding_schema(config.tables)
+        addresses=addresses, schema=founding_schema(config.tables, ring.slots)
     )
 
 
@@ -134,7 +135,7 @@ class NodeCore:
         if membership.state.founder and not store.get_meta(WAS_MEMBER):
             upgrades.bootstrap()
         self._waits_for_vote = self.reconfiguration.waits_for_vote
-        self.config = config.with_tables(self.topology.schema.effective_tables())
+        self.config = config.with_tables(self._list_tables())
         """The configuration with the current epoch's tables."""
         if membership.state.founder or self.topology.since(identity.node):
             self._note_membership()
@@ -243,7 +244,7 @@ class NodeCore:
         if was_member or since:
             self._note_membership()
         effects = before.fail_in_flight(now)
-        owned = frozenset(ring.primaries_of(me, ring.n_max))
+        owned = frozenset(ring.primaries_of(me, ring.widest))
         missing = owned - self._find_readable(before, ring)
         has_strong = any(table.is_strong for table in before.state.tables.values())
         if self._waits_for_vote and not self.reconfiguration.waits_for_vote and has_strong:
@@ -254,7 +255,7 @@ class NodeCore:
         self._store.put_meta(MISSING, encode_partitions(tuple(sorted(missing))))
         tables = self.topology.schema.effective_tables()
         before.components.repair.stable_vectors.regroup(
-            {table.id: table.n for table in tables}, ring.partitions
+            {table.id: table.placement for table in tables}, ring.partitions
         )
         self._persist_epoch(keep)
         self._identity.renew()
@@ -266,8 +267,12 @@ class NodeCore:
     def _persist_epoch(self, keep: PersistState) -> None:
         announcements = self.reconfiguration.keep(keep)
         assert not announcements, "an epoch was announced before it was durable"
-        self.config = self.config.with_tables(self.topology.schema.effective_tables())
+        self.config = self.config.with_tables(self._list_tables())
         self.epoch = self.topology.epoch
+
+    def _list_tables(self) -> tuple[TableConfig, ...]:
+        """Return the current tables as this node's region uses them."""
+        return self.topology.schema.effective_tables(self.topology.region_of(self._identity.node))
 
     def _note_membership(self) -> None:
         """Must be called before anything is written as a member."""
@@ -277,7 +282,7 @@ class NodeCore:
     def _find_readable(self, kernel: Kernel, after: Ring) -> frozenset[PartitionId]:
         """Return the partitions that count for reads once `after` is the current ring."""
         ring, transfers = kernel.state.ring, self._transfers
-        owned = ring.primaries_of(self._identity.node, ring.n_max)
+        owned = ring.primaries_of(self._identity.node, ring.widest)
         readable = self._find_widened(kernel, after).union(owned).difference(kernel.missing())
         if transfers is None or transfers.only_tables or after.owners == ring.owners:
             return readable
@@ -297,11 +302,11 @@ class NodeCore:
         They count immediately, because quorums stay enlarged until this node reports that it is in
         sync. That does not hold after disk loss: the previous incarnation may have reported it.
         """
-        me, n = self._identity.node, kernel.state.ring.n_max
+        me, n = self._identity.node, kernel.state.ring.widest
         has_history = me in kernel.state.rings.members and not self._waits_for_vote
-        if after.n_max <= n or not has_history:
+        if includes(n, after.widest) or not has_history:
             return frozenset()
-        return frozenset(after.primaries_of(me, after.n_max)).difference(after.primaries_of(me, n))
+        return frozenset(after.primaries_of(me, after.widest)).difference(after.primaries_of(me, n))
 
     def _build_kernel(
         self,

@@ -37,6 +37,7 @@ from dynamo.messages.kv import (
 )
 from dynamo.messages.registry import Message
 from dynamo.model.keys import table_of_key
+from dynamo.model.placements import count_in
 from dynamo.model.types import Instant, NodeId
 from dynamo.ports import UNKNOWN_TABLE
 from dynamo.protocol import PROTOCOL_MIN
@@ -65,7 +66,12 @@ class ReplicaService(Component):
 
     def tables_changed(self) -> None:
         state = self._state
-        self._narrow = {id for id, table in state.tables.items() if table.n < state.ring.n_max}
+        slot, widest = state.region.slot if state.region else 0, state.ring.widest
+        self._narrow = {
+            id
+            for id, table in state.tables.items()
+            if count_in(table.placement, slot) < count_in(widest, slot)
+        }
 
     def handlers(self) -> dict[type[Any], Handler]:
         return {

@@ -68,9 +68,11 @@ class RequestRouter:
     def tables_changed(self) -> None:
         """Find the tables of which this node owns every partition."""
         state = self._state
-        factors = {table.n for table in state.tables.values()}
+        factors = {table.serving for table in state.tables.values()}
         whole = {n for n in factors if state.rings.owns_all(state.me, n)}
-        self._owning_all = frozenset(id for id, table in state.tables.items() if table.n in whole)
+        self._owning_all = frozenset(
+            id for id, table in state.tables.items() if table.serving in whole
+        )
 
     def handlers(self) -> dict[type[Any], Handler]:
         return {Put: self._put, Get: self._get, OutcomeRequest: self._look_up_outcome}

@@ -49,7 +49,8 @@ from dynamo.metrics import Metrics
 from dynamo.model.keys import (
     table_of_key,
 )
-from dynamo.model.schema import Schema, get_sizes
+from dynamo.model.placements import count_owners
+from dynamo.model.schema import Schema
 from dynamo.model.system_tables import INDEX_PREFIX, LOG
 from dynamo.model.tombstone_runs import TombstoneRuns
 from dynamo.model.types import Instant, ItemKey, PartitionId, TableId
@@ -139,7 +140,7 @@ class Components:
         state.versions, state.epoch = reconfiguration.upgrades.versions, epoch.number
         state.resized = epoch.schema.list_old_majorities()
         self.state: CoordinatorState = state
-        self.owned = epoch.rings.of(identity.node, ring.n_max)
+        self.owned = epoch.rings.of(identity.node, ring.widest)
         may_be_rolled_back = identity.epoch > 1 and previous is None and len(ring.members) > 1
         self.readable = ReadablePartitions(self.owned - epoch.missing, may_be_rolled_back)
         self._strong_tables = {table.id for table in config.tables if table.is_strong}
@@ -350,8 +351,9 @@ class Components:
         predecessor. It counts only if the requester must copy from all other owners anyway.
         """
         return self._epoch.reconfiguration.is_voter or all(
-            len({*self.state.ring.preference_list(partition, n)} - {requester}) <= n - n // 2
-            for n in {get_sizes(table)[0] for table in self.state.config.tables if table.is_strong}
+            len({*self.state.ring.preference_list(partition, n)} - {requester})
+            <= (count_owners(n) + 1) // 2
+            for n in {table.sides[0] for table in self.state.config.tables if table.is_strong}
         )
 
     def _build_abstention_check(self) -> Callable[[PartitionId], str]:

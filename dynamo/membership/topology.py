@@ -20,10 +20,13 @@ from typing import Any, NamedTuple
 
 import msgpack
 
+from dynamo.config import check_table_regions, format_regions
 from dynamo.errors import InvalidRequest
+from dynamo.limits import ConfigError
 from dynamo.membership.reconfiguration.paxos import Voter
+from dynamo.model.placements import Placement, includes, list_counts, unite
 from dynamo.model.schema import NO_SCHEMA, Schema
-from dynamo.model.types import NodeId
+from dynamo.model.types import NodeId, PartitionId
 from dynamo.ring.ring import Ring
 
 FORMAT_VERSION = 5
@@ -104,12 +107,23 @@ class Topology(NamedTuple):
         """Return the epoch in which a node last joined; 0 for a founder."""
         return dict(self.entered).get(node, 0)
 
-    def owners(self, partition: int, n: int) -> tuple[tuple[NodeId, ...], tuple[NodeId, ...]]:
-        """Return the first n owners of a partition in the old and in the new ring."""
-        old = self.ring.owners[partition][: min(n, self.ring.holders)]
-        if self.target is None:
-            return old, old
-        return old, self.target.owners[partition][: min(n, self.target.holders)]
+    def owners(self, partition: int, n: Placement) -> tuple[tuple[NodeId, ...], tuple[NodeId, ...]]:
+        """Return a partition's owners for an N or a placement, in the old and in the new ring."""
+        old = self.ring.preference_list(PartitionId(partition), n)
+        return old, (self.target or self.ring).preference_list(PartitionId(partition), n)
+
+    def region_of(self, node: NodeId) -> str:
+        """Return the name of a member's region; empty for another node, or without regions."""
+        region = self.ring.region_of(node) or (self.target or self.ring).region_of(node)
+        return region.name if region else ""
+
+    def group_voters(self) -> list[tuple[Voter, ...]]:
+        """Return the voters by region, oldest region first; one group without regions."""
+        groups = [
+            tuple(voter for voter in self.voters if voter.node in region.members)
+            for region in self.ring.regions
+        ]
+        return [group for group in groups if group] or [self.voters]
 
     def encoded(self) -> bytes:
         """Encode for Paxos and the store. Equal topologies have equal bytes."""
@@ -206,14 +220,19 @@ def with_schema(before: Topology, schema: Schema, change: str) -> Topology:
     """Return the next epoch with a new schema.
 
     The ring's n_max follows the largest N. Lowering an N creates former owners. The epoch is joint
-    if the schema has resizes.
+    if the schema has resizes. Raises InvalidRequest if a region cannot hold its tables.
     """
     assert not before.is_changing_ring, "schema change during a ring change"
     epoch = before.epoch + 1
-    schema = schema._replace(version=epoch)
-    copies = {table.id: table.n for table in schema.effective_tables()}
-    fewer = any(copies.get(t.id, t.n) < t.n for t in before.schema.effective_tables())
-    ring, is_resizing = before.ring.at(epoch, max(copies.values(), default=1)), bool(schema.resizes)
+    schema = schema._replace(version=epoch, slots=before.ring.slots)
+    _check_regions(schema, before.ring)
+    copies = {table.id: table.placement for table in schema.effective_tables()}
+    fewer = not all(
+        includes(copies.get(table.id, table.placement), table.placement)
+        for table in before.schema.effective_tables()
+    )
+    widest = unite(*copies.values()) if schema.slots else max(copies.values(), default=1)
+    ring, is_resizing = before.ring.at(epoch, widest), bool(schema.resizes)
     return before._replace(
         ring=ring,
         target=ring if is_resizing else None,
@@ -222,6 +241,17 @@ def with_schema(before: Topology, schema: Schema, change: str) -> Topology:
         schema=schema,
         revision=0,
     )
+
+
+def _check_regions(schema: Schema, ring: Ring) -> None:
+    holders = ring.count_holders()
+    for table in schema.tables:
+        if holders and not table.regions:
+            raise InvalidRequest(f"{table.name} needs `regions`; choose from {', '.join(holders)}")
+        try:
+            check_table_regions(table.name, table.regions, holders)
+        except ConfigError as error:
+            raise InvalidRequest(str(error)) from error
 
 
 def as_revision(before: Topology, after: Topology) -> Topology:
@@ -237,6 +267,7 @@ def has_same_quorums(before: Topology, after: Topology) -> bool:
     return (
         not (before.is_joint or after.is_joint)
         and (old.members, old.owners, old.n_max) == (new.members, new.owners, new.n_max)
+        and old.regions == new.regions
         and (before.voters, before.given_up) == (after.voters, after.given_up)
         and before.schema.has_same_quorums(after.schema)
     )
@@ -271,8 +302,16 @@ def without_resizes(topology: Topology) -> Topology:
 
 def describe_change(topology: Topology) -> str:
     """Summarize the change under way. Table commands during a resize replace `change`."""
+    names = {slot: name for name, slot in topology.schema.slots}
+
+    def describe(placement: Placement) -> str:
+        if not names:
+            return str(placement)
+        return format_regions((names[slot], count) for slot, count in list_counts(placement))
+
+    what = "regions" if names else "N"
     resizes = [
-        f"N of {each.name} from {each.n_before} to {each.n_after}"
+        f"{what} of {each.name} from {describe(each.before)} to {describe(each.after)}"
         for each in topology.schema.resizes
     ]
     return ", ".join(resizes) or topology.change
@@ -304,7 +343,7 @@ def is_valid_successor(before: Topology, after: Topology) -> bool:
             return False
         if after.is_changing_ring and not before.is_resizing:
             return False
-        rings, n_max = [before.ring], after.ring.n_max
+        rings, n_max = [before.ring], after.ring.widest
     return any(ring is not None and after.ring == ring.at(after.epoch, n_max) for ring in rings)
 
 

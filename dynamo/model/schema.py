@@ -4,9 +4,7 @@
     alter  ─▶ the stricter of the old and new quorums ─▶ owners in sync ─▶ the new quorums
     drop   ─▶ the id is retired, and requests for it are refused
 
-Invariant: during a transition from N to N', a quorum of k out of N becomes k + max(N, N') - N, and
-likewise for N'. It is then a quorum of both the old and the new owners, so requests under either
-definition overlap.
+`dynamo.model.effective_tables` derives the stricter quorums.
 
 Anti-entropy does not cover strong tables, so a change of their N is a *resize*: a joint epoch in
 which every new and remaining owner copies the table (decision 216).
@@ -15,15 +13,24 @@ cluster.yml defines the tables of the first epoch only; admin commands make all 
 """
 
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass, fields, replace
+from dataclasses import fields, replace
 from functools import lru_cache
 from typing import Any, NamedTuple, TypeAlias
 
-from dynamo.config import TableConfig
+from dynamo.config import TableConfig, format_regions, parse_regions
 from dynamo.errors import InvalidRequest
 from dynamo.limits import ConfigError, Limits
 from dynamo.model.cursors import OldMajorities
+from dynamo.model.effective_tables import (
+    find_placement,
+    get_settings,
+    place_table,
+    stricter,
+    table_as_value,
+    table_from,
+)
 from dynamo.model.keys import TABLE_ID_MAX
+from dynamo.model.placements import Placement, count_majority
 from dynamo.model.restores import NO_RESTORES, Restores
 from dynamo.model.types import TableId
 
@@ -36,33 +43,17 @@ drop values from existing records."""
 
 Options: TypeAlias = Mapping[str, Any]
 """Fields of a `TableConfig` by name."""
-
-
-@dataclass(frozen=True, kw_only=True)
-class TransitionalTable(TableConfig):
-    """An altered table with the stricter of its old and new quorums, until owners are in sync."""
-
-    extra: int = 0
-    w_least: int = 0
-    n_before: int = 0
-
-    def __post_init__(self) -> None:
-        """Keep R and W for a strong table too: with `extra`, they include both majorities."""
-        self.validate()
+Slots: TypeAlias = tuple[tuple[str, int], ...]
+"""Each region's name and slot (dynamo.model.placements)."""
 
 
 class Resize(NamedTuple):
-    """A change of a strong table's N that is in progress."""
+    """A change of a strong table's N or regions that is in progress."""
 
     table: TableId
     name: str
-    n_before: int
-    n_after: int
-
-
-_FIELD_NAMES = {
-    kind: [field.name for field in fields(kind)] for kind in (TableConfig, TransitionalTable)
-}
+    before: Placement
+    after: Placement
 
 
 class Schema(NamedTuple):
@@ -83,20 +74,25 @@ class Schema(NamedTuple):
     majority since an epoch, so an entry is kept only while no later one has as small a majority."""
     restores: Restores = NO_RESTORES
     """Needs protocol 11."""
+    slots: Slots = ()
+    """The ring's regions when the schema last changed. If there are any, each table names some."""
 
     @property
     def resizes(self) -> tuple[Resize, ...]:
-        """The strong tables whose N is changing."""
-        previous = {table.id: table.n for table in self.before if table.is_strong}
+        """The strong tables whose N or regions are changing."""
+        previous = {table.id: table for table in self.before if table.is_strong}
         return tuple(
-            Resize(table.id, table.name, previous[table.id], table.n)
+            Resize(table.id, table.name, self._place(previous[table.id]), self._place(table))
             for table in (self.tables if previous else ())
-            if previous.get(table.id, table.n) != table.n
+            if _owners(previous.get(table.id, table)) != _owners(table)
         )
 
-    def effective_tables(self) -> tuple[TableConfig, ...]:
-        """Return the definitions that requests must use now."""
-        return _effective_tables(self.tables, self.before)
+    def _place(self, table: TableConfig) -> Placement:
+        return find_placement(table, dict(self.slots))
+
+    def effective_tables(self, region: str = "") -> tuple[TableConfig, ...]:
+        """Return the definitions that requests in `region` must use now."""
+        return _effective_tables(self.tables, self.before, self.slots, region)
 
     def is_dropped(self, id: int) -> bool:
         return any(first <= id <= last for first, last in self.dropped)
@@ -122,7 +118,12 @@ class Schema(NamedTuple):
             raise InvalidRequest("all table ids are used up; reuse a table or start a new cluster")
         if "id" in options or "name" in options:
             raise InvalidRequest("id and name are not table options; remove them")
-        n = options.get("n", min(3, holders))
+        options = _resolve_size(options, None)
+        n = (
+            options["regions"][0][1]
+            if options.get("regions")
+            else options.get("n", min(3, holders))
+        )
         majority = n // 2 + 1 if type(n) is int else 1
         settings = {"n": n, "r": majority, "w": majority, **options}
         table = _build_table({"name": name, "id": self.next_id, **settings}, holders, limits)
@@ -141,11 +142,13 @@ class Schema(NamedTuple):
                     "create another table and copy the data"
                 )
         derived = {"r": 1, "w": 1} if old.is_strong else {}
-        table = _build_table({**_fields_of(old), **derived, **options}, holders, limits)
+        options = _resolve_size(options, old)
+        table = _build_table({**get_settings(old), **derived, **options}, holders, limits)
         if table == old:
             raise InvalidRequest(f"{name} already has these settings")
         tables = tuple(table if each.id == old.id else each for each in self.tables)
         previous = next((each for each in self.before if each.id == old.id), old)
+        _check_move(previous, table)
         before = [each for each in self.before if each.id != old.id]
         if _quorums(previous) != _quorums(table):
             before.append(previous)
@@ -170,11 +173,11 @@ class Schema(NamedTuple):
         )
 
     def has_same_quorums(self, other: "Schema") -> bool:
-        """Return whether both use the same values of N, and common tables the same quorums."""
+        """Return whether both use the same placements, and common tables the same quorums."""
         quorums = {table.id: _quorums(table) for table in self.tables}
         return (
             not (self.before or other.before)
-            and {table.n for table in self.tables} == {table.n for table in other.tables}
+            and set(map(_owners, self.tables)) == set(map(_owners, other.tables))
             and all(quorums.get(each.id) in (None, _quorums(each)) for each in other.tables)
         )
 
@@ -184,7 +187,7 @@ class Schema(NamedTuple):
 
     def finish_resizes(self, epoch: int) -> "Schema":
         """Return the schema of the epoch in which the resized tables switch to their new N."""
-        old: dict[int, int] = {each.table: each.n_before // 2 + 1 for each in self.resizes}
+        old: dict[int, int] = {each.table: count_majority(each.before) for each in self.resizes}
         kept = [each for each in self.resized if each[0] not in old or each[2] < old[each[0]]]
         return self._replace(
             before=tuple(table for table in self.before if table.id not in old),
@@ -199,11 +202,14 @@ class Schema(NamedTuple):
         return found
 
     def cancel_resizes(self) -> "Schema":
-        """Return the schema in which the resized tables have their old N again."""
-        old = {resize.table: resize.n_before for resize in self.resizes}
+        """Return the schema in which the resized tables have their old owners again."""
+        resized = {resize.table for resize in self.resizes}
+        old = {table.id: table for table in self.before if table.id in resized}
         return self._replace(
             tables=tuple(
-                replace(table, n=old[table.id], r=1, w=1) if table.id in old else table
+                replace(table, n=old[table.id].n, regions=old[table.id].regions, r=1, w=1)
+                if table.id in old
+                else table
                 for table in self.tables
             ),
             before=tuple(table for table in self.before if table.id not in old),
@@ -213,6 +219,8 @@ class Schema(NamedTuple):
         """Convert to plain values for msgpack."""
         tables, before = ([table_as_value(t) for t in each] for each in (self.tables, self.before))
         value = self.version, tables, before, self.next_id, self.dropped
+        if self.slots:
+            return *value, self.resized, self.restores, self.slots
         if self.restores != NO_RESTORES:
             return *value, self.resized, self.restores
         return (*value, self.resized) if self.resized else value
@@ -233,7 +241,8 @@ class Schema(NamedTuple):
                     for each in more[:1]
                     for id, epoch, size in each
                 ),
-                *map(Restores.from_value, more[1:]),
+                Restores.from_value(more[1]) if len(more) > 1 else NO_RESTORES,
+                tuple((str(name), int(slot)) for each in more[2:3] for name, slot in each),
             )
         except (TypeError, ValueError) as error:
             raise InvalidRequest(f"malformed schema: {error}") from error
@@ -243,68 +252,69 @@ NO_SCHEMA = Schema(0)
 """The schema of a stored epoch that has none."""
 
 
-def founding_schema(tables: Iterable[TableConfig]) -> Schema:
-    """Return the first epoch's schema, given the tables of cluster.yml."""
-    listed = _sorted(tables)
-    return Schema(1, listed, next_id=max((table.id for table in listed), default=0) + 1)
+def founding_schema(tables: Iterable[TableConfig], slots: Slots = ()) -> Schema:
+    """Return the first epoch's schema, given the tables of cluster.yml and the ring's regions."""
+    listed = _sorted(with_region(table, slots[0][0]) if slots else table for table in tables)
+    next_id = max((table.id for table in listed), default=0) + 1
+    return Schema(1, listed, next_id=next_id, slots=slots)
 
 
-def stricter(before: TableConfig, after: TableConfig) -> TransitionalTable:
-    """Return a table whose quorums satisfy both definitions."""
-    n, least = max(before.n, after.n), min(before.n, after.n)
-    stricter = {
-        letter: max(getattr(table, letter) - (table.n - least) for table in (before, after))
-        for letter in "rw"
-    }
-    sloppy = before.sloppy and after.sloppy
-    values = {**_fields_of(after), "n": n, "sloppy": sloppy, **stricter}
-    return TransitionalTable(**values, extra=n - least, w_least=before.w, n_before=before.n)
+def with_region(table: TableConfig, region: str) -> TableConfig:
+    """Return a table that is kept in `region`, unless it names its regions."""
+    return table if table.regions else replace(table, regions=((region, table.n),))
 
 
-def get_sizes(table: TableConfig) -> tuple[int, int]:
-    """Return an effective table's N before and after its transition; the same if there is none."""
-    if not isinstance(table, TransitionalTable) or not table.extra:
-        return table.n, table.n
-    least = table.n - table.extra
-    return (least, table.n) if table.n_before == least else (table.n, least)
-
-
-def table_as_value(table: TableConfig) -> dict[str, Any]:
-    value = {name: getattr(table, name) for name in _FIELD_NAMES[type(table)]}
-    if table.compression == "none":  # keeps an epoch's bytes equal to those of protocol 9
-        del value["compression"]
-    return value
-
-
-def table_from(value: Any) -> TableConfig:
-    """Parse a table, ignoring fields added by later versions. Raises InvalidRequest."""
-    if not isinstance(value, Mapping):
-        raise InvalidRequest(f"a table must be a mapping, got {type(value).__name__}")
-    kind = TransitionalTable if "extra" in value else TableConfig
-    known = _FIELD_NAMES[kind]
-    try:
-        return _intern_table(kind, **{name: each for name, each in value.items() if name in known})
-    except (ConfigError, TypeError) as error:
-        raise InvalidRequest(str(error)) from error
-
-
-@lru_cache(maxsize=2 * TABLES_MAX, typed=True)
-def _intern_table(kind: type[TableConfig], /, **settings: Any) -> TableConfig:
-    """Validate each table once, although every epoch and every view repeats all tables."""
-    return kind(**settings)
-
-
-@lru_cache(maxsize=4)
+@lru_cache(maxsize=16)
 def _effective_tables(
-    tables: tuple[TableConfig, ...], before: tuple[TableConfig, ...]
+    tables: tuple[TableConfig, ...], before: tuple[TableConfig, ...], slots: Slots, region: str
 ) -> tuple[TableConfig, ...]:
     previous = {table.id: table for table in before}
+    if slots:
+        return tuple(place_table(previous.get(t.id), t, dict(slots), region) for t in tables)
     return tuple(stricter(previous[t.id], t) if t.id in previous else t for t in tables)
 
 
-def _quorums(table: TableConfig) -> tuple[int, int, int, bool]:
+def _owners(table: TableConfig) -> object:
+    """Return a value that is equal for tables with the same owners."""
+    return frozenset(table.regions) or table.n
+
+
+def _quorums(table: TableConfig) -> tuple[object, int, int, bool, bool]:
     """Return the settings whose change needs a transition."""
-    return table.n, table.r, table.w, table.sloppy
+    return _owners(table), table.r, table.w, table.sloppy, table.is_global
+
+
+def _resolve_size(options: Options, old: TableConfig | None) -> dict[str, Any]:
+    """Make `n` and `regions` agree where the options give only one. Raises InvalidRequest."""
+    if "regions" in options:
+        try:
+            regions = parse_regions("regions", options["regions"])
+        except ConfigError as error:
+            raise InvalidRequest(str(error)) from error
+        return {**options, "regions": regions}
+    if old is None or not old.regions or options.get("n", old.n) == old.n:
+        return dict(options)
+    if old.is_global and len(old.regions) > 1:
+        raise InvalidRequest(
+            f"{old.name} is a global table in {format_regions(old.regions)}; change its `regions` "
+            "instead of its N"
+        )
+    return {**options, "regions": tuple((name, options["n"]) for name, _ in old.regions)}
+
+
+def _check_move(before: TableConfig, after: TableConfig) -> None:
+    """Raise InvalidRequest unless one transition can lead from `before` to `after`."""
+    old, new = ({name for name, _ in table.regions} for table in (before, after))
+    if before.is_global != after.is_global and len(old | new) > 1:
+        raise InvalidRequest(
+            f"the quorum of {after.name} can change only while it stays in one region; alter it "
+            "first, and add the other regions once it has settled"
+        )
+    if old and not after.is_global and old.isdisjoint(new):
+        raise InvalidRequest(
+            f"{after.name} would keep none of its regions ({format_regions(before.regions)}); add "
+            "the new ones first, and remove the others once it has settled"
+        )
 
 
 def _build_table(settings: dict[str, Any], holders: int, limits: Limits) -> TableConfig:
@@ -324,10 +334,6 @@ def _build_table(settings: dict[str, Any], holders: int, limits: Limits) -> Tabl
     if table.n > holders:
         raise InvalidRequest(f"N={table.n} is above the {holders} nodes that hold data; lower N")
     return table
-
-
-def _fields_of(table: TableConfig) -> dict[str, Any]:
-    return {field.name: getattr(table, field.name) for field in fields(TableConfig)}
 
 
 def _sorted(tables: Iterable[TableConfig]) -> tuple[TableConfig, ...]:

@@ -125,7 +125,7 @@ class Replica:
             stale.known,
             is_valid_source,
         )
-        self._replication_factors = sorted({table.n for table in tables.values()})
+        self._replication_factors = sorted({table.placement for table in tables.values()})
         self._declined_scans: dict[PartitionId, int] = {}
         """Protocol 9 scans declined because of corrupt records, by partition."""
         self.damaged: list[ItemKey] = []

@@ -13,8 +13,9 @@ During a change, nodes use old, joint or new quorums. Old and new are never in u
 from collections.abc import Collection
 from typing import NamedTuple
 
+from dynamo.model.placements import Placement
 from dynamo.model.types import NodeId, PartitionId
-from dynamo.ring.ring import Ring
+from dynamo.ring.ring import Region, Ring
 
 
 class Owners(NamedTuple):
@@ -70,16 +71,8 @@ class Rings:
         self.given_up = frozenset(given_up)
         self.never_changed = target is None and not (ring.epoch > 1 if moved is None else moved)
         """Whether every partition still has its original owners."""
-        self._moving: dict[tuple[PartitionId, int], Owners] = {}
-        if target is not None:
-            self._moving = {
-                (partition, n): joint_owners(old, new)
-                for n in range(1, ring.n_max + 1)
-                for partition in map(PartitionId, range(ring.partitions))
-                if (old := ring.preference_list(partition, n))
-                != (new := target.preference_list(partition, n))
-                and set(old) != set(new)
-            }
+        self._moving: dict[Placement, dict[PartitionId, Owners]] = {}
+        """The partitions whose owners change, for each placement that was looked up."""
 
     @property
     def epoch(self) -> int:
@@ -97,23 +90,40 @@ class Rings:
         new = [member.node for member in self.target.members] if self.target else []
         return (*old, *(node for node in new if node not in old))
 
-    def owners(self, partition: PartitionId, n: int) -> tuple[NodeId, ...]:
-        """Return the nodes to read and write for a table with this N."""
-        moving = self._moving.get((partition, n)) if self._moving else None
+    def region_of(self, node: NodeId) -> Region | None:
+        """Return the region of a member, even a joining one; None without regions."""
+        return self.ring.region_of(node) or (self.target.region_of(node) if self.target else None)
+
+    def owners(self, partition: PartitionId, n: Placement) -> tuple[NodeId, ...]:
+        """Return the nodes to read and write for a table with this N or placement."""
+        moving = None if self.target is None else self._find_moving(partition, n)
         return self.ring.preference_list(partition, n) if moving is None else moving.nodes
 
-    def extra(self, partition: PartitionId, n: int) -> int:
+    def extra(self, partition: PartitionId, n: Placement) -> int:
         """Return the responses needed in addition to R or W."""
-        moving = self._moving.get((partition, n)) if self._moving else None
+        moving = None if self.target is None else self._find_moving(partition, n)
         return 0 if moving is None else moving.extra
 
-    def fallbacks(self, partition: PartitionId, n: int) -> tuple[NodeId, ...]:
-        """Return the non-owners in fallback order, with joining members last."""
-        moving = self._moving.get((partition, n)) if self._moving else None
-        if moving is None:
-            return self.ring.fallbacks(partition, n)
-        order = dict.fromkeys((*self.ring.owners[partition], *self.members))
+    def fallbacks(self, partition: PartitionId, n: Placement) -> tuple[NodeId, ...]:
+        """Return the non-owners of the placement's regions in fallback order, joining ones last."""
+        target, fallbacks = self.target, self.ring.fallbacks(partition, n)
+        moving = None if target is None else self._find_moving(partition, n)
+        if target is None or moving is None:
+            return fallbacks
+        new = target.fallbacks(partition, n)
+        order = dict.fromkeys((*fallbacks, *[node for node in self.members if node in new]))
         return tuple(node for node in order if node not in moving.nodes)
+
+    def _find_moving(self, partition: PartitionId, n: Placement) -> Owners | None:
+        moving, ring, target = self._moving.get(n), self.ring, self.target
+        assert target is not None, "no change is under way"
+        if moving is None:
+            moving = self._moving[n] = {}
+            for each in map(PartitionId, range(ring.partitions)):
+                old, new = ring.preference_list(each, n), target.preference_list(each, n)
+                if set(old) != set(new):
+                    moving[each] = joint_owners(old, new)
+        return moving.get(partition)
 
     def owns_all(self, node: NodeId, n: int) -> bool:
         """Whether `node` is one of the first n of every partition."""

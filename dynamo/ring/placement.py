@@ -17,11 +17,12 @@ from typing import NamedTuple
 
 import mmh3
 
+from dynamo.config import N_LIMIT
 from dynamo.errors import InvalidRequest
 from dynamo.model.types import NodeId, PartitionId
 from dynamo.ring.hashing import PARTITIONS_MAX, partitions_are_legal
 from dynamo.ring.prefixes import choose_prefixes
-from dynamo.ring.ring import N_LIMIT, Member, Ring, check_members
+from dynamo.ring.ring import Member, Ring, check_members
 from dynamo.ring.shares import fair_shares, spread
 
 PARTITIONS_PER_MEMBER_MIN = 4

@@ -6,6 +6,11 @@
 Invariant: members at the same epoch have the same ring, and each partition lists every member once.
 A table's primaries are the first N, so one ring serves every N <= n_max. Members of weight 0 are
 being drained: they come last and are never primaries.
+
+With regions, a partition's list is the concatenation of one such list per region, and a placement
+(`dynamo.model.placements`) takes a prefix of each:
+
+    owners[partition] = eu3 eu1 eu2 │ us2 us1 us3       {eu: 2, us: 1} = eu3 eu1 us2
 """
 
 import hashlib
@@ -16,18 +21,24 @@ from dataclasses import dataclass, field
 from functools import lru_cache
 from typing import NamedTuple
 
+from dynamo.config import N_LIMIT
 from dynamo.errors import InvalidRequest
+from dynamo.model.placements import REGIONS_MAX, Placement, build_placement, count_in, intersect
 from dynamo.model.types import NodeId, PartitionId
 from dynamo.ring.hashing import PARTITIONS_MAX, partitions_are_legal
 
 FORMAT_VERSION = 1
 """The first field of a serialized ring."""
+REGIONS_FORMAT = 2
+"""Used only by a ring with regions, which needs protocol 11."""
+
+PLACEMENTS_CACHED_MAX = 256
+"""Placements whose preference lists a ring keeps; the others are sliced again."""
+
+_Lists = tuple[tuple[NodeId, ...], ...]
 
 MEMBERS_MAX = 1024
 """Bounds the size of the ring that nodes and clients exchange."""
-
-N_LIMIT = 32
-"""The largest n_max: beyond it more replicas only make every write slower."""
 
 
 class Member(NamedTuple):
@@ -40,6 +51,26 @@ class Member(NamedTuple):
     """Replicas avoid a shared zone (a rack, a data centre) before they avoid a host."""
     weight: float
     """The node's relative share of the data; 0 stores nothing."""
+
+
+class Region(NamedTuple):
+    """Members that reach each other at local latency, and may be lost together."""
+
+    name: str
+    slot: int
+    """Its position in a placement. It never changes, and is reused only after the region left."""
+    n_max: int
+    """The most replicas that a table has here; 0 if it stores none."""
+    members: tuple[NodeId, ...]
+
+
+class _Span(NamedTuple):
+    """Where a region's members are in each partition's list."""
+
+    slot: int
+    start: int
+    end: int
+    holders: int
 
 
 class Move(NamedTuple):
@@ -60,75 +91,154 @@ class Ring:
     owners: tuple[tuple[NodeId, ...], ...]
     """Per partition all members: the replica set of n_max first, then the fallback order."""
     n_max: int
-    """The largest n that a table may have on this ring."""
-    _primaries: tuple[tuple[tuple[NodeId, ...], ...], ...] = field(
-        init=False, repr=False, compare=False
-    )
+    """The largest n that a table may have on this ring; with regions, in any one of them."""
+    regions: tuple[Region, ...] = ()
+    """Oldest first. Each partition lists their members in this order too."""
+    _primaries: dict[Placement, _Lists] = field(init=False, repr=False, compare=False)
 
     def __post_init__(self) -> None:
-        # Sliced once here, because every request looks its preference list up.
-        table = _slice_primaries(self.owners, self.holders, self.n_max)
-        object.__setattr__(self, "_primaries", table)
+        # Sliced once per placement, because every request looks its preference list up.
+        object.__setattr__(self, "_primaries", _share_primaries(self.owners, self._list_spans()))
 
     def __reduce__(self) -> tuple[object, ...]:
         # Through the constructor, so that pickling does not depend on how the class is compiled.
-        return Ring, (self.epoch, self.partitions, self.members, self.owners, self.n_max)
+        fields = self.epoch, self.partitions, self.members, self.owners, self.n_max, self.regions
+        return Ring, fields
 
     @property
     def holders(self) -> int:
         """How many members may hold data: those of positive weight."""
         return sum(member.weight > 0 for member in self.members)
 
-    def preference_list(self, partition: PartitionId, n: int) -> tuple[NodeId, ...]:
-        """The primaries of a partition, 1 <= n <= n_max; shorter than n if holders are fewer."""
-        return self._primaries[n][partition]
+    @property
+    def widest(self) -> Placement:
+        """The placement that includes the owners of every table; n_max without regions."""
+        if not self.regions:
+            return self.n_max
+        return build_placement([(region.slot, region.n_max) for region in self.regions])
 
-    def fallbacks(self, partition: PartitionId, n: int) -> tuple[NodeId, ...]:
-        """Return the non-primaries in fallback order."""
-        return self.owners[partition][len(self._primaries[n][partition]) :]
+    @property
+    def slots(self) -> tuple[tuple[str, int], ...]:
+        """Each region's name and slot."""
+        return tuple([(region.name, region.slot) for region in self.regions])
 
-    def primaries_of(self, node: NodeId, n: int) -> tuple[PartitionId, ...]:
-        """The partitions of which `node` is one of the first n, ascending."""
-        lists = enumerate(self._primaries[n])
+    def count_holders(self) -> dict[str, int]:
+        """Return, by region, how many members may hold data."""
+        spans = self._list_spans()
+        return {region.name: spans[at].holders for at, region in enumerate(self.regions)}
+
+    def region_of(self, node: NodeId) -> Region | None:
+        """Return a member's region; None for another node, or if the ring has no regions."""
+        for region in self.regions:
+            if node in region.members:
+                return region
+        return None
+
+    def of_region(self, name: str) -> "Ring":
+        """Return one region's part as a ring without regions. Raises KeyError."""
+        at = {region.name: at for at, region in enumerate(self.regions)}[name]
+        region, span = self.regions[at], self._list_spans()[at]
+        members = tuple([each for each in self.members if each.node in region.members])
+        owners = tuple([nodes[span.start : span.end] for nodes in self.owners])
+        return Ring(self.epoch, self.partitions, members, owners, region.n_max or 1)
+
+    def preference_list(self, partition: PartitionId, n: Placement) -> tuple[NodeId, ...]:
+        """The primaries of a partition for an N or a placement; fewer if holders are fewer."""
+        lists = self._primaries.get(n)
+        return (self._slice_primaries(n) if lists is None else lists)[partition]
+
+    def fallbacks(self, partition: PartitionId, n: Placement) -> tuple[NodeId, ...]:
+        """Return the non-primaries of the placement's regions, in fallback order."""
+        nodes, primaries = self.owners[partition], self.preference_list(partition, n)
+        if not self.regions:
+            return nodes[len(primaries) :]
+        found: list[NodeId] = []
+        start = 0
+        for region in self.regions:
+            end = start + len(region.members)
+            if count_in(n, region.slot):
+                found += [node for node in nodes[start:end] if node not in primaries]
+            start = end
+        return tuple(found)
+
+    def primaries_of(self, node: NodeId, n: Placement) -> tuple[PartitionId, ...]:
+        """The partitions of which `node` is a primary for an N or a placement, ascending."""
+        lists = enumerate(self._slice_primaries(n))
         return tuple([PartitionId(partition) for partition, owners in lists if node in owners])
 
-    def at(self, epoch: int, n_max: int | None = None) -> "Ring":
-        """Return the same placement under another epoch and, optionally, another `n_max`."""
-        return Ring(epoch, self.partitions, self.members, self.owners, n_max or self.n_max)
+    def at(self, epoch: int, n_max: Placement | None = None) -> "Ring":
+        """Return the same owners under another epoch and, optionally, another `widest`."""
+        regions, largest = self.regions, n_max or self.n_max
+        if regions and n_max is not None:
+            regions = tuple([each._replace(n_max=count_in(n_max, each.slot)) for each in regions])
+            largest = max([1, *[each.n_max for each in regions]])
+        return Ring(epoch, self.partitions, self.members, self.owners, largest, regions)
 
-    def gains(self, before: "Ring", n: int) -> tuple[Move, ...]:
-        """Return the replicas, for N = n, that are new since `before` and need a transfer."""
+    def gains(self, before: "Ring", n: Placement) -> tuple[Move, ...]:
+        """Return the replicas of a placement that are new since `before` and need a transfer."""
+        old = before._slice_primaries(intersect(n, before.widest))
         return tuple(
             Move(PartitionId(partition), node)
-            for partition, (was, now) in enumerate(
-                zip(before._primaries[min(n, before.n_max)], self._primaries[n], strict=True)
-            )
+            for partition, (was, now) in enumerate(zip(old, self._slice_primaries(n), strict=True))
             for node in now
             if node not in was
         )
+
+    def _list_spans(self) -> tuple[_Span, ...]:
+        if not self.regions:
+            return (_Span(0, 0, len(self.members), self.holders),)
+        holding = {member.node for member in self.members if member.weight > 0}
+        spans: list[_Span] = []
+        for region in self.regions:
+            start, holders = spans[-1].end if spans else 0, holding.intersection(region.members)
+            spans.append(_Span(region.slot, start, start + len(region.members), len(holders)))
+        return tuple(spans)
+
+    def _slice_primaries(self, n: Placement) -> _Lists:
+        lists = self._primaries.get(n)
+        if lists is None:
+            places = [
+                at
+                for slot, start, _, holders in self._list_spans()
+                for at in range(start, start + min(count_in(n, slot), holders))
+            ]
+            lists = tuple([tuple([nodes[at] for at in places]) for nodes in self.owners])
+            if len(self._primaries) >= PLACEMENTS_CACHED_MAX:
+                self._primaries.clear()
+            self._primaries[n] = lists
+        return lists
 
     def as_value(self) -> tuple[object, ...]:
         """The ring as nested tuples that msgpack can carry; owners are indexes into members.
 
         (format version, epoch, Q, n_max, ((node, host, zone, weight), …), ((index, …), …))
+
+        With regions, ((name, slot, n_max, (index, …)), …) follows.
         """
         index_of = {member.node: index for index, member in enumerate(self.members)}
         members = tuple((*member[:3], float(member.weight)) for member in self.members)
         owners = tuple([tuple([index_of[node] for node in nodes]) for nodes in self.owners])
-        return (FORMAT_VERSION, self.epoch, self.partitions, self.n_max, members, owners)
+        fields = self.epoch, self.partitions, self.n_max, members, owners
+        if not self.regions:
+            return (FORMAT_VERSION, *fields)
+        regions = [(*each[:3], tuple([index_of[n] for n in each.members])) for each in self.regions]
+        return (REGIONS_FORMAT, *fields, tuple(regions))
 
     @staticmethod
     def from_value(value: object) -> "Ring":
         """Parse the result of `as_value`, as lists or tuples. Raises InvalidRequest."""
         match value:
-            case [int(version), int(epoch), int(partitions), int(n_max), members, owners]:
-                _require(version == FORMAT_VERSION, f"ring format {version} is unknown")
+            case [int(version), int(epoch), int(partitions), int(n_max), members, owners, *more]:
+                _require(
+                    version in (FORMAT_VERSION, REGIONS_FORMAT), f"ring format {version} is unknown"
+                )
+                is_whole = len(more) == (version == REGIONS_FORMAT)
+                _require(is_whole, "a ring must be a list of six fields, or seven with regions")
                 _require(partitions_are_legal(partitions), _partitions_error(partitions))
                 listed = _parse_members(members)
                 named = _parse_owners(owners, listed)
-                # Checked first, because the constructor builds n_max lookup tables.
-                _require(1 <= n_max <= N_LIMIT, f"n_max = {n_max} is out of range")
-                ring = Ring(epoch, partitions, listed, named, n_max)
+                regions = _parse_regions(more[0], listed) if more else ()
+                ring = Ring(epoch, partitions, listed, named, n_max, regions)
             case _:
                 raise InvalidRequest(
                     "a ring must be a list of six fields, starting with four integers"
@@ -149,7 +259,10 @@ class Ring:
         check_members(self.members)
         listed = len(self.owners)
         _require(listed == self.partitions, f"{listed} owner lists for {self.partitions}")
-        _check_owners(self.members, self.owners)
+        if self.regions:
+            _check_regions(self)
+        else:
+            _check_owners(self.members, self.owners)
 
 
 def check_members(members: Sequence[Member]) -> None:
@@ -190,16 +303,12 @@ def _parse_members(value: object) -> tuple[Member, ...]:
 # These two are cached because each table change is a new ring with the same owners, which every
 # node and client builds several times while it serves requests.
 @lru_cache(maxsize=4)
-def _slice_primaries(
-    lists: tuple[tuple[NodeId, ...], ...], holders: int, n_max: int
-) -> tuple[tuple[tuple[NodeId, ...], ...], ...]:
-    return tuple(
-        tuple(owners[: min(n, holders)] for owners in lists) if n else () for n in range(n_max + 1)
-    )
+def _share_primaries(lists: _Lists, spans: tuple[_Span, ...]) -> dict[Placement, _Lists]:
+    return {}
 
 
-@lru_cache(maxsize=4)
-def _check_owners(members: tuple[Member, ...], lists: tuple[tuple[NodeId, ...], ...]) -> None:
+@lru_cache(maxsize=2 * REGIONS_MAX)
+def _check_owners(members: tuple[Member, ...], lists: _Lists) -> None:
     everyone = frozenset(member.node for member in members)
     drained = frozenset(member.node for member in members if member.weight == 0)
     holders = len(members) - len(drained)
@@ -212,6 +321,38 @@ def _check_owners(members: tuple[Member, ...], lists: tuple[tuple[NodeId, ...], 
         )
         holding = drained.isdisjoint(owners[:holders])
         _require(holding, f"{where} has a member of weight 0 before one that holds data")
+
+
+def _check_regions(ring: Ring) -> None:
+    """Raise InvalidRequest unless the regions divide the members, each into a valid ring."""
+    regions = ring.regions
+    for values in ({each.name for each in regions}, {each.slot for each in regions}):
+        _require(len(values) == len(regions), "two regions have the same name or slot")
+    listed = sorted([node for each in regions for node in each.members])
+    everyone = sorted([member.node for member in ring.members])
+    _require(listed == everyone, "each member must be in exactly one region")
+    is_whole = all(len(owners) == len(everyone) for owners in ring.owners)
+    _require(is_whole, "a partition does not list every member once")
+    for name, slot, n_max, _ in regions:
+        is_legal = bool(name) and 0 <= slot < REGIONS_MAX and 0 <= n_max <= ring.n_max
+        _require(is_legal, f"region {name!r} has the slot {slot} and n_max = {n_max}")
+        part = ring.of_region(name)
+        _require(part.holders > 0, f"no member of region {name} has a weight above 0")
+        _check_owners(part.members, part.owners)
+
+
+def _parse_regions(value: object, members: tuple[Member, ...]) -> tuple[Region, ...]:
+    """Parse untrusted regions."""
+    _require(isinstance(value, list | tuple), "the ring's regions are not a list")
+    assert isinstance(value, list | tuple)
+    regions: list[Region] = []
+    for entry in value:
+        match entry:
+            case [str(name), int(slot), int(n_max), indexes]:
+                regions.append(Region(name, slot, n_max, _parse_owners([indexes], members)[0]))
+            case _:
+                raise InvalidRequest("a region must be a list of name, slot, n_max and members")
+    return tuple(regions)
 
 
 def _parse_owners(value: object, members: tuple[Member, ...]) -> tuple[tuple[NodeId, ...], ...]:

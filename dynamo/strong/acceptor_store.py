@@ -54,7 +54,6 @@ from dynamo.messages.versions import (
     ReplicaVersionsResponse,
 )
 from dynamo.model.keys import partition_of_key, register_key, table_of_key
-from dynamo.model.schema import get_sizes
 from dynamo.model.types import Actor, Instant, ItemKey, NodeId, PartitionId, TableId
 from dynamo.ports import BARRIER, BEHIND, COPIED, CORRUPT, DISK_FULL, MEMORY_FULL, RecordStore
 from dynamo.protocol import PROTOCOL_10
@@ -180,7 +179,7 @@ class AcceptorStore(Component):
         rings = self._state.rings
         if rings.target is None or state.accepted.epoch == self._epoch:
             return False
-        n, _ = get_sizes(self._state.tables[table_of_key(key)])
+        n, _ = self._state.tables[table_of_key(key)].sides
         return self._state.me not in rings.ring.preference_list(partition_of_key(key), n)
 
     def _on_prepare(self, source: Source, message: PrepareRequest, now: Instant) -> list[Decision]:

@@ -30,7 +30,6 @@ from dynamo.messages.strong import (
     PrepareRequest,
 )
 from dynamo.model.keys import partition_of_key, table_of_key
-from dynamo.model.schema import get_sizes
 from dynamo.model.types import ItemKey, NodeId, PartitionId
 from dynamo.ports import BEHIND, DISK_FULL
 from dynamo.protocol import PROTOCOL_11
@@ -125,7 +124,7 @@ class Proposer:
         self.counter = 0
 
     def voter_set(self, key: ItemKey) -> VoterSet:
-        rings, sizes = self._state.rings, get_sizes(self._state.tables[table_of_key(key)])
+        rings, sizes = self._state.rings, self._state.tables[table_of_key(key)].sides
         partition = partition_of_key(key)
         known = self._voter_sets.get((partition, sizes))
         if known is None:

@@ -9,7 +9,8 @@ from hypothesis import strategies as st
 from dynamo.config import TableConfig
 from dynamo.errors import InvalidRequest
 from dynamo.limits import Limits
-from dynamo.model.schema import TABLES_MAX, Schema, founding_schema, stricter
+from dynamo.model.effective_tables import stricter
+from dynamo.model.schema import TABLES_MAX, Schema, founding_schema
 from dynamo.model.types import TableId
 
 N_MAX = 5

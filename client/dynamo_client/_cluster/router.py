@@ -6,6 +6,7 @@ from contextlib import suppress
 
 from dynamo.errors import DynamoError, Failure
 from dynamo.messages.kv import CLUSTER_REQUEST, CLUSTER_RESPONSE, ClusterResponse
+from dynamo.model.placements import intersect
 from dynamo.model.types import NodeId, PartitionId
 from dynamo.ring.hashing import PARTITIONS_MAX
 from dynamo.wire import Hello
@@ -69,7 +70,8 @@ class Router:
         owners = self._owners.get(cache_key)
         if owners is None:
             # The caller's table settings may predate a reduction of N.
-            nodes = self.view.rings.owners(partition, min(n, self.view.ring.n_max))
+            widest = self.view.ring.widest
+            nodes = self.view.rings.owners(partition, intersect(n, widest) or widest)
             owners = tuple(self._connect_peer(node) for node in nodes)
             self._owners[cache_key] = owners
         return owners

@@ -7,8 +7,8 @@ from typing import NamedTuple
 from dynamo.config import ConfigError, Limits, TableConfig
 from dynamo.errors import Code, Failure, InvalidRequest, ProtocolViolation, UnknownTable
 from dynamo.messages.kv import ClusterResponse
+from dynamo.model.effective_tables import table_from
 from dynamo.model.restores import RESTORED_FLAG, RESTORING_FLAG
-from dynamo.model.schema import table_from
 from dynamo.model.system_tables import map_visible_names
 from dynamo.model.types import NodeId, TableId
 from dynamo.records.record import RetryWindow

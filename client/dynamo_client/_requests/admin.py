@@ -5,11 +5,11 @@ the nodes announce it to other clients.
 """
 
 import asyncio
-from dataclasses import asdict
 from typing import Any
 
 from dynamo.errors import Code, Failure, InvalidRequest, Unavailable
 from dynamo.messages.membership import ADMIN_REQUEST, ADMIN_RESPONSE, AdminResponse
+from dynamo.model.effective_tables import get_settings
 from dynamo.ring.ring import Member
 from dynamo.wire.frames import pack_message
 from dynamo_client._cluster.router import Router
@@ -122,9 +122,8 @@ def describe_tables(router: Router) -> dict[str, dict[str, Any]]:
     """Return each table's settings by name, and whether it is in a quorum transition."""
     tables = {}
     for table in router.view.tables.values():
-        value = asdict(table)
-        settles = value.pop("extra", None) is not None
-        value.pop("w_least", None)
-        value.pop("n_before", None)
-        tables[str(value.pop("name"))] = {**value, "settling": settles}
+        value = {**get_settings(table), "regions": dict(table.regions)}
+        if not table.regions:
+            del value["regions"], value["quorum"]
+        tables[str(value.pop("name"))] = {**value, "settling": table.is_settling}
     return tables

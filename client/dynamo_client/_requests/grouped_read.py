@@ -207,10 +207,10 @@ class ReadCoalescer:
             return None  # while data moves, the quorum differs by partition
         if not self._count and not self._begin_iteration():
             return None
-        name = table.id, quorum, self._router.owner_set(partition, table.n)
+        name = table.id, quorum, self._router.owner_set(partition, table.serving)
         group = self._groups.get(name)
         if group is None:
-            group = GroupedRead(self._router, key, table.n, quorum, deadline_ms)
+            group = GroupedRead(self._router, key, table.serving, quorum, deadline_ms)
             self._groups[name] = group
         elif not 0 <= deadline_ms - group.first_deadline_ms <= DEADLINE_SPREAD_MS:
             self._groups.pop(name).begin(self._calls.now_ms())

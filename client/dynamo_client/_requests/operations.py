@@ -188,7 +188,9 @@ class Operations:
         else:
             calls = self._calls
             calls.hedging.budget.earn()
-            read = ReplicaRead(self._router, stored_key, partition, table.n, quorum, deadline_ms)
+            read = ReplicaRead(
+                self._router, stored_key, partition, table.serving, quorum, deadline_ms
+            )
             calls.begin(read, calls.now_ms())
             try:
                 response = await read.future
@@ -495,7 +497,17 @@ class Operations:
         wire_w = 0 if w is None else quorum
         body = (table.id, key, sort_key, covered, payload, operation, wire_w, strict)
         call = CoordinatedCall(
-            router, PUT, body, partition, table.n, until_ms, quorum, True, once, is_open, (ttl_ms,)
+            router,
+            PUT,
+            body,
+            partition,
+            table.serving,
+            until_ms,
+            quorum,
+            True,
+            once,
+            is_open,
+            (ttl_ms,),
         )
         self._calls.begin(call, now_ms)
         return call, operation
@@ -531,7 +543,7 @@ class Operations:
     async def _request_coordinator(
         self, kind: int, body: tuple[Any, ...], place: ItemLocation, needed: int, deadline_ms: float
     ) -> Any:
-        n, partition = place.table.n, place.partition
+        n, partition = place.table.serving, place.partition
         call = CoordinatedCall(self._router, kind, body, partition, n, deadline_ms, needed)
         response = await self._calls.run(call, self._calls.now_ms())
         if type(response) is Failure:
@@ -539,7 +551,7 @@ class Operations:
         return response
 
     def _request_read_repair(self, place: ItemLocation, key: ItemKey) -> None:
-        for peer in self._router.owners(place.partition, place.table.n):
+        for peer in self._router.owners(place.partition, place.table.serving):
             if peer.link is not None:
                 peer.link.send((REPAIR_REQUEST, key))
                 return
@@ -550,7 +562,7 @@ class Operations:
             return None
         table, key, sort_key, partition, _ = place
         stored_key = item_key(partition, table.id, key, sort_key)
-        read = RegisterRead(self._router, stored_key, partition, table.n, deadline_ms)
+        read = RegisterRead(self._router, stored_key, partition, table.serving, deadline_ms)
         register = await self._calls.run(read, self._calls.now_ms())
         return register if type(register) is Register else None
 
@@ -572,7 +584,7 @@ class Operations:
             kind,
             fields,
             partition,
-            table.n,
+            table.serving,
             deadline_ms,
             needed=table.w,
             is_write=is_write,

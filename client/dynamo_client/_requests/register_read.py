@@ -11,6 +11,7 @@ from operator import attrgetter
 from dynamo.errors import CorruptData, ProtocolViolation
 from dynamo.messages.kv import REPLICA_REFUSED
 from dynamo.messages.strong import ACCEPTOR_STATE_REQUEST, ACCEPTOR_STATE_RESPONSE, is_ballot
+from dynamo.model.placements import count_owners
 from dynamo.model.types import ItemKey, NodeId, PartitionId
 from dynamo.strong.acceptor import NO_BALLOT
 from dynamo.strong.ballot_round import ReadRound, VoterSet
@@ -55,7 +56,11 @@ class RegisterRead:
             if peer.link and peer.in_flight < IN_FLIGHT_MAX and not peer.is_suspect(now_ms)
         ]
         majority = len(owners) // 2 + 1
-        if rings.target is not None or len(owners) != self._n or len(usable) < majority:
+        if (
+            rings.target is not None
+            or len(owners) != count_owners(self._n)
+            or len(usable) < majority
+        ):
             router.calls.finish(self, None)
             return
         usable.sort(key=_score)

@@ -23,8 +23,8 @@ from dynamo.messages.snapshot import (
     OCCUPANCY_RESPONSE,
     RESTORED,
 )
+from dynamo.model.effective_tables import table_as_value
 from dynamo.model.restores import RESTORING_FLAG, Restore, Restores
-from dynamo.model.schema import table_as_value
 from dynamo.model.system_tables import INDEX_PREFIX, ITEMS_PREFIX
 from dynamo.model.types import NodeId
 from dynamo_client._cluster.view import View

@@ -5,7 +5,6 @@ from typing import Any
 
 from dynamo.config import TableConfig
 from dynamo.inputs.errors import warn
-from dynamo.model.schema import TransitionalTable
 from dynamo.model.system_tables import is_auxiliary
 from dynamo_client._cluster.view import View
 from dynamo_client.backups.restore_control import fetch_topology
@@ -20,7 +19,7 @@ async def fetch_targets(db: Database, view: View) -> list[TableConfig]:
     The R and W that a view shows during a transition overlap only together with `extra`.
     """
     tables = list(view.tables.values())
-    if not any(isinstance(table, TransitionalTable) for table in tables):
+    if not any(table.is_settling for table in tables):
         return tables
     targets = {table.id: table for table in (await fetch_topology(db)).schema.tables}
     return [targets.get(table.id, table) for table in tables]

@@ -122,7 +122,7 @@ class NodeTransport:
         peer = None
         if item and table:
             token = token_of(table.id, shorten_key(item.key))
-            owners = router.owners(partition_of(token, router.view.ring.partitions), table.n)
+            owners = router.owners(partition_of(token, router.view.ring.partitions), table.serving)
             peer = pick_available(owners, tried, router.calls.now_ms(), to_write=False)
         peer = peer or router.pick_any(tried)
         is_usable = peer and peer.link and peer.link.version >= PROTOCOL_11

@@ -44,7 +44,7 @@ async def read_live_values(db: Database, table: TableConfig, key: ItemKey) -> Li
     while True:
         table = router.view.table_by_id(table.id)
         quorum = table.r + table.extra
-        read = ReplicaRead(router, key, partition_of_key(key), table.n, quorum, deadline_ms)
+        read = ReplicaRead(router, key, partition_of_key(key), table.serving, quorum, deadline_ms)
         answer = await calls.run(read, calls.now_ms())
         if isinstance(answer, QuorumRead):
             break
@@ -77,7 +77,7 @@ async def read_strong_expiry(
 
     Return None if it was replaced, or if no majority of the owners can report it.
     """
-    owners = db._require_router().owners(partition_of_key(key), table.n)
+    owners = db._require_router().owners(partition_of_key(key), table.serving)
     body = (key, db.ring().epoch, tuple(NO_BALLOT))
     requests = [
         asyncio.create_task(

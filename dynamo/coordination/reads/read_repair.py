@@ -153,7 +153,7 @@ class ReadRepair(Component):
         state = self._state
         table = state.tables[table_of_key(key)]
         # A joining owner answers before it has copied the partition, so it does not count.
-        sources = set(state.ring.preference_list(partition_of_key(key), table.n)) - {state.me}
+        sources = set(state.ring.preference_list(partition_of_key(key), table.serving)) - {state.me}
         answered = sources.intersection([node for node, _ in read.answers])
         enough = len(answered) >= min(table.n - table.w_least + 1, len(sources))
         if is_damaged and not enough:

@@ -272,7 +272,9 @@ def _merge_changes(answers: Iterable[ChangesResponse]) -> dict[ItemKey, BallotFi
 
 def _build_ownership(ring: Ring, table: TableConfig) -> TableOwnership:
     """Summarize a table's replica sets; many partitions share the same one."""
-    lists = [ring.preference_list(PartitionId(each), table.n) for each in range(ring.partitions)]
+    lists = [
+        ring.preference_list(PartitionId(each), table.serving) for each in range(ring.partitions)
+    ]
     groups = set(map(frozenset, lists))
 
     def fewest(nodes: AbstractSet[NodeId]) -> int:

@@ -31,7 +31,7 @@ def find_fence_holders(
     if not state.peers.up and (request.w or table.w) > 1:
         return ()  # it fails for lack of a quorum before anything is written
     partition, key = state.place(request.table, request.key, request.sort_key)
-    established = state.ring.preference_list(partition, table.n - table.extra)
+    established = state.ring.preference_list(partition, table.established)
     if state.me in established and partition in ready:
         return ()
     skew_ms = state.timing.skew_ms_max

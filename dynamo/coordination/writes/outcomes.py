@@ -127,7 +127,8 @@ class OutcomeCoordinator(Component):
         partition, key = state.place(request.table, request.key, request.sort_key)
         state.fenced.note(key, now.wall_ms)
         table = state.tables[request.table]
-        owners, others = state.owners(partition, table), state.fallbacks(partition, table)
+        owners = state.all_owners(partition, table)
+        others = state.rings.fallbacks(partition, table.placement)
         lookup = _PendingLookup(source, request, partition, key, owners, others)
         lookup.started_ms = now.monotonic_ms
         # Nodes without the fence recognize fenced ids by their age, which a future id lacks.

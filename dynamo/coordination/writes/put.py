@@ -466,7 +466,9 @@ class PutCoordinator(Component):
         """After the last replica responds or fails, request read repair or gap compaction."""
         self._answered.pop(id, None)
         if put.built.counted and put.whole and not put.causes:
-            self._state.confirmations.confirm(put.key, put.built.counted)
+            table = self._state.tables[table_of_key(put.key)]
+            if table.serving == table.placement:  # else another region may count it again
+                self._state.confirmations.confirm(put.key, put.built.counted)
         if put.differs:
             return [NeedsRepair(put.key)]
         if put.built.gaps >= GAPS_MAX and put.whole and not put.causes:

@@ -29,6 +29,7 @@ from dynamo.membership.topology import (
     finish_change,
     force_epoch,
 )
+from dynamo.model.placements import Placement, count_majority, count_owners
 from dynamo.model.types import NodeId, PartitionId
 from dynamo.ring.joint import leaving, must_copy
 
@@ -40,25 +41,29 @@ block the change longer; lowering it lets a mere restart cost writes one copy.""
 
 
 class Quorum(NamedTuple):
-    n: int
+    n: Placement
     r: int
     w: int
-    n_after: int = 0
-    """The new N of a table that is being resized."""
+    n_after: Placement = 0
+    """The new placement of a table that is being resized."""
 
     @property
     def min_quorum(self) -> int:
         """The smallest quorum of old owners that the barrier must rule out."""
-        return min(self.r, self.w) if self.r + self.w > self.n else self.w
+        return min(self.r, self.w) if self.r + self.w > count_owners(self.n) else self.w
 
 
 def list_quorums(topology: Topology) -> list[Quorum]:
     """Return the quorums that a joint epoch must protect."""
     resizes = topology.schema.resizes
     if resizes:
-        sizes = {(each.n_before, each.n_after) for each in resizes}
-        return [Quorum(n, n // 2 + 1, n // 2 + 1, n_after) for n, n_after in sizes]
-    return [Quorum(t.n, t.r + t.extra, t.w + t.extra) for t in topology.schema.effective_tables()]
+        sizes = {(each.before, each.after) for each in resizes}
+        return [Quorum(n, count_majority(n), count_majority(n), n_after) for n, n_after in sizes]
+    return [
+        Quorum(group, table.r + table.extra, table.w + table.extra)
+        for table in topology.schema.effective_tables()
+        for group in table.quorum_groups
+    ]
 
 
 class ProgressReport(NamedTuple):

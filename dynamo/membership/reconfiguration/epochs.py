@@ -242,7 +242,8 @@ class EpochPaxos:
         self._counter = max(self._counter, self._state.acceptor.promised.counter) + 1
         ballot = Ballot(self._counter, *self._me)
         epoch = self.topology.epoch + 1
-        self._proposer = Proposer(epoch, ballot, proposal.value, voters)
+        groups = self.topology.group_voters()
+        self._proposer = Proposer(epoch, ballot, proposal.value, voters, groups)
         timeout_ms = ATTEMPT_MS * (1 + self._rank()) * 2 ** min(proposal.attempt, DOUBLINGS)
         self._proposal = proposal._replace(
             attempt=proposal.attempt + 1, retry_ms=now_ms + timeout_ms

@@ -5,9 +5,12 @@ higher ballot.
 
 Voters are incarnations. A node that lost its disk has forgotten its promises; it restarts as a new
 incarnation, which has no vote.
+
+With regions, a majority is a majority of the regions, each by a majority of its voters. The oldest
+region breaks ties. Losing a large region then blocks no more than losing a small one.
 """
 
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable, Sequence
 from typing import NamedTuple, TypeAlias
 
 from dynamo.model.types import NodeId
@@ -116,14 +119,29 @@ class Acceptor(NamedTuple):
         return Acceptor(message.ballot, message.ballot, message.value), response
 
 
+def is_majority(groups: Sequence[Collection[Voter]], voters: Collection[Voter]) -> bool:
+    """Return whether `voters` may decide. `groups` has each region's voters, oldest first."""
+    won = [2 * sum(voter in voters for voter in group) > len(group) for group in groups]
+    return 2 * sum(won) + won[0] > len(groups)
+
+
 class Proposer:
     """One attempt to have a value decided, under one ballot."""
 
-    __slots__ = ("_accepted", "_promises", "_voters", "ballot", "epoch", "value")
+    __slots__ = ("_accepted", "_groups", "_promises", "_voters", "ballot", "epoch", "value")
 
-    def __init__(self, epoch: int, ballot: Ballot, value: bytes, voters: Iterable[Voter]) -> None:
+    def __init__(
+        self,
+        epoch: int,
+        ballot: Ballot,
+        value: bytes,
+        voters: Iterable[Voter],
+        groups: Sequence[Collection[Voter]] = (),
+    ) -> None:
+        """`groups` divides the voters by region."""
         self.epoch, self.ballot, self.value = epoch, ballot, value
         self._voters = tuple(voters)
+        self._groups = groups or [self._voters]
         self._promises: dict[Voter, tuple[Ballot, bytes]] = {}
         self._accepted: set[Voter] = set()
 
@@ -146,10 +164,10 @@ class Proposer:
     def proves_undecided(self) -> bool:
         """Return whether the epoch was certainly undecided when this attempt began.
 
-        That holds if half the voters had accepted nothing: they intersect every majority.
+        That holds if the voters that had accepted nothing intersect every majority.
         """
-        free = sum(ballot == NO_BALLOT for ballot, _ in self._promises.values())
-        return 2 * free >= len(self._voters)
+        free = {voter for voter, (ballot, _) in self._promises.items() if ballot == NO_BALLOT}
+        return not self._has_majority(set(self._voters) - free)
 
     def accepted(self, message: Accepted) -> Decided | None:
         """Count an acceptance. Return the decision if it completes a majority."""
@@ -164,4 +182,4 @@ class Proposer:
         return [voter for voter in voters if voter in self._voters]
 
     def _has_majority(self, voters: Iterable[Voter]) -> bool:
-        return 2 * len(set(voters)) > len(self._voters)
+        return is_majority(self._groups, set(voters))

@@ -18,7 +18,8 @@ from dynamo.membership.reconfiguration.system_replication import (
 )
 from dynamo.membership.topology import Topology, as_revision, with_schema
 from dynamo.messages.membership import AdminRequest
-from dynamo.model.schema import Options, Schema, get_sizes
+from dynamo.model.placements import count_owners
+from dynamo.model.schema import Options, Schema
 from dynamo.model.system_tables import CATALOG, INDEX_PREFIX, ITEMS_PREFIX
 from dynamo.protocol import PROTOCOL_10, PROTOCOL_11, PROTOCOL_MAX
 
@@ -82,7 +83,7 @@ def _apply_with_system_tables(
 def _check_system_tables(schema: Schema, n: int) -> None:
     """Raise Unavailable if a new table's definition would be stored on fewer nodes than it is."""
     for table in schema.effective_tables():
-        if table.name == CATALOG and min(get_sizes(table)) < n:
+        if table.name == CATALOG and min(map(count_owners, table.sides)) < n:
             reason = (
                 f"{CATALOG} has fewer than {n} replicas yet; it gains them while all members are "
                 "up, so retry"

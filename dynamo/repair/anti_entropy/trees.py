@@ -1,6 +1,6 @@
 """A store wrapper that keeps the node's Merkle trees up to date (paper, section 4.7).
 
-There is one tree per owned (partition, N), because tables with the same N have the same owners.
+There is one tree per owned (partition, placement), because such tables have the same owners.
 Records carry their own hash, so a put adds only three key hashes and an XOR.
 
 The trees belong to the store's `Forest`, so they survive epochs and restarts. Only the tables that
@@ -31,7 +31,7 @@ messages per partition."""
 SCAN_ROWS: Final = 8
 """The fixed cost of starting a scan, in rows."""
 TreeName = tuple[PartitionId, int]
-"""A partition and an N."""
+"""A partition and a placement, which is N without regions."""
 
 _NO_KEY: Final = ItemKey(b"")
 
@@ -83,10 +83,10 @@ class MerkleStore:
         self.lost: Callable[[PartitionId], None] = lambda _: None
         """Called with the partition when a record is found corrupt or missing."""
         self.copies: dict[TableId, int] = {}
-        """N by table."""
+        """The placement of each table."""
         self.tombstone_runs = TombstoneRuns()
         """For range reads. They are kept here because every write of an item passes through."""
-        factors = sorted({table.n for table in tables})
+        factors = sorted({table.placement for table in tables})
         self._names = {(each, n): None for n in factors for each in ring.primaries_of(me, n)}
         self._hashed = {
             n: {*ring.primaries_of(me, n), *(target or ring).primaries_of(me, n)} for n in factors
@@ -172,10 +172,10 @@ class MerkleStore:
     def set_tables(self, tables: tuple[TableConfig, ...]) -> None:
         """Schedule the scans that make the trees cover these tables, whose N must have trees."""
         self.copies.clear()
-        self.copies.update({table.id: table.n for table in tables})
+        self.copies.update({table.id: table.placement for table in tables})
         self._layouts = {}
         for n, partitions in self._hashed.items():
-            layout = {table.id: n for table in tables if table.n == n}
+            layout = {table.id: n for table in tables if table.placement == n}
             for partition in partitions:
                 self._layouts.setdefault(partition, {}).update(layout)
         for partition in self.forest.partitions():

@@ -69,7 +69,7 @@ class GapCompaction(Component):
     def begin(self, key: ItemKey, record: bytes) -> list[Broadcast]:
         """Start a check for a record that all owners were seen to have."""
         table, rings = self._tables[table_of_key(key)], self._rings
-        owners = set(rings.owners(partition_of_key(key), table.n))
+        owners = set(rings.owners(partition_of_key(key), table.placement))
         others = set(rings.members) - owners
         if rings.never_changed and not (table.sloppy and others):
             self._close_gaps(key, record)  # no hint or former owner can exist

@@ -52,7 +52,7 @@ class GcSafetyCheck:
 
     def tables_changed(self) -> None:
         """Find the values of N for which hints can exist."""
-        self._sloppy = {table.n for table in self._tables.values() if table.sloppy}
+        self._sloppy = {table.placement for table in self._tables.values() if table.sloppy}
 
     def of(self, name: TreeName) -> list[NodeId]:
         """Return the members that must confirm; none if no hint or former owner can exist."""

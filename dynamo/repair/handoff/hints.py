@@ -285,8 +285,8 @@ class HintStore:
         if table is None:  # it was dropped: `dynamo.repair.gc.dropped_tables` removes it
             return
         rings, partition = self._rings, partition_of_key(hint.key)
-        current = rings.owners(partition, table.n)
-        final = (rings.target or rings.ring).preference_list(partition, table.n)
+        current = rings.owners(partition, table.placement)
+        final = (rings.target or rings.ring).preference_list(partition, table.placement)
         if hint.owner in final:
             return
         for owner in final if hint.owner in current else current:
@@ -302,7 +302,7 @@ class HintStore:
         table, partition = self._tables.get(table_of_key(key)), partition_of_key(key)
         if table is None or partition >= self._rings.ring.partitions:
             return None
-        return self._rings.owners(partition, table.n)
+        return self._rings.owners(partition, table.placement)
 
     def validate(self) -> None:
         """Assert that the usage matches the store. Reads every hint."""

@@ -15,6 +15,7 @@ from dynamo.component import Decision, OnDurable
 from dynamo.config import TableConfig
 from dynamo.messages.kv import REGISTER_SCAN, RegisterScan
 from dynamo.messages.registry import Message
+from dynamo.model.placements import count_majority
 from dynamo.model.schema import Resize
 from dynamo.model.system_tables import SHARED_REGISTERS
 from dynamo.model.types import ItemKey, NodeId, PartitionId
@@ -51,10 +52,10 @@ class Transfers(Rebuild):
         self.only_tables = tuple(resize.table for resize in resizes)
         """The strong tables to copy; empty for the whole partition."""
         self._moves = sorted(
-            {(each.n_before, each.n_after, each.n_before // 2 + 1) for each in resizes}
-            or {(table.n, table.n, table.w_least) for table in tables}
+            {(each.before, each.after, count_majority(each.before)) for each in resizes}
+            or {(group, group, table.w_least) for table in tables for group in table.quorum_groups}
         )
-        """The old N, the new N and the old W."""
+        """The old placement, the new one and the old W."""
         self.gained = frozenset(
             partition
             for n, n_after, _ in self._moves

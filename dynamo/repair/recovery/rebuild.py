@@ -21,6 +21,7 @@ from dynamo.config import TableConfig
 from dynamo.messages.events import Send, Source
 from dynamo.messages.kv import REPLICA_PARTIAL_PAGE, REPLICA_SCAN, ReplicaPage, ReplicaScan
 from dynamo.messages.registry import Message
+from dynamo.model.placements import count_owners
 from dynamo.model.types import ItemKey, NodeId, PartitionId
 from dynamo.ring.ring import Ring
 
@@ -84,7 +85,9 @@ class Rebuild(Component):
         incomplete. `holds` returns whether a node has persisted this epoch, after which it casts no
         strong-table vote of an older epoch that the copy could miss."""
         self._me, self._ring = me, ring
-        self._quorums = sorted({(table.n, table.w_least) for table in tables})
+        self._quorums = sorted(
+            {(group, table.w_least) for table in tables for group in table.quorum_groups}
+        )
         self._next_id, self._has_room, self._given_up = next_id, has_room, given_up
         self._holds_epoch = holds
         self._copied: dict[PartitionId, set[NodeId]] = {p: set() for p in sorted(missing)}
@@ -196,7 +199,7 @@ class Rebuild(Component):
         """Yield, for each N and W, the possible sources and how many are required."""
         for n, w in self._quorums:
             owners = self._co_owners(partition, n)
-            yield owners, min(n - w + 1, len(owners))
+            yield owners, min(max(count_owners(n) - w + 1, 1), len(owners))
 
     def _co_owners(self, partition: PartitionId, n: int) -> list[NodeId]:
         """Return the other owners, or [] if this node is not among the first n."""

@@ -18,7 +18,6 @@ from dynamo.model.keys import (
     register_bounds,
     table_of_key,
 )
-from dynamo.model.schema import get_sizes
 from dynamo.model.types import ItemKey, NodeId, PartitionId, TableId
 from dynamo.ports import RecordStore
 from dynamo.strong.acceptor import NO_BALLOT, Acceptor
@@ -96,7 +95,7 @@ class RegisterCopies:
         table, rings = self._state.tables.get(table_of_key(key)), self._state.rings
         if table is None:
             return rings.members
-        return rings.ring.preference_list(partition, get_sizes(table)[0])
+        return rings.ring.preference_list(partition, table.sides[0])
 
     def _is_below_floor(self, key: ItemKey, held: Acceptor) -> bool:
         return NO_BALLOT < held.accepted <= self._acceptors.floors.of(table_of_key(key)).promised

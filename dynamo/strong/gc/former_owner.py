@@ -30,7 +30,7 @@ class RegisterCleanup(Component):
             (PartitionId(partition), table.id)
             for partition in range(rings.ring.partitions)
             for table in tables
-            if table.is_strong and me not in rings.owners(PartitionId(partition), table.n)
+            if table.is_strong and me not in rings.owners(PartitionId(partition), table.placement)
         ]
         """(partition, table) pairs still to clean, as a stack."""
         if rings.never_changed or rings.target is not None:

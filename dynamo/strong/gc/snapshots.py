@@ -8,7 +8,6 @@ elsewhere, and are blanked; a majority of the owners has every decided value.
 from collections.abc import Set as AbstractSet
 
 from dynamo.model.keys import is_register_key, item_of_register, partition_of_key, table_of_key
-from dynamo.model.schema import get_sizes
 from dynamo.model.types import ItemKey, PartitionId
 from dynamo.ports import Pinned
 from dynamo.strong.acceptor import INITIAL_ACCEPTOR
@@ -48,5 +47,5 @@ class PinnedRegisters:
         partition, table = partition_of_key(key), state.tables.get(table_of_key(key))
         if table is None:  # dropped since the view was opened, or ignored by the reader
             return False
-        owners = state.rings.ring.preference_list(partition, get_sizes(table)[0])
+        owners = state.rings.ring.preference_list(partition, table.sides[0])
         return partition not in self._ready or state.me not in owners

@@ -109,7 +109,7 @@ class RegisterSweep(Component):
         for partition in map(PartitionId, range(first[0], state.rings.ring.partitions)):
             start = bisect_left(self._tables, first[1]) if partition == first[0] else 0
             for table in islice(self._tables, start, None):
-                if state.me in state.rings.owners(partition, state.tables[table].n):
+                if state.me in state.rings.owners(partition, state.tables[table].placement):
                     self._position = partition, table
                     return True
         return False
@@ -117,7 +117,7 @@ class RegisterSweep(Component):
     def _scan(self, up: set[NodeId], now_ms: float, effects: list[Effect]) -> int:
         """Check the next registers of the current range and return their number."""
         state, (partition, table) = self._state, self._position
-        owners = state.rings.owners(partition, state.tables[table].n)
+        owners = state.rings.owners(partition, state.tables[table].placement)
         is_first = up.isdisjoint(owners[: owners.index(state.me)])
         collects = self._may_collect() and all(node in up or node == state.me for node in owners)
         rows: list[tuple[ItemKey, bytes]] = []

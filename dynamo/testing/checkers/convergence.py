@@ -38,7 +38,7 @@ def check_trees(cluster: Cluster) -> None:
 
 def _read_fingerprints(cluster: Cluster, items: Iterable[ItemKey]) -> Iterator[list[int]]:
     for item in items:
-        n = cluster.table(table_of_key(item)).n
+        n = cluster.table(table_of_key(item)).placement
         owners = cluster.topology.ring.preference_list(partition_of_key(item), n)
         processes = [cluster.machines[owner].process for owner in owners]
         yield [

@@ -14,6 +14,7 @@ from dynamo.repair.recovery.boot import IDENTITY, decode_identity
 from dynamo.repair.recovery.rebuild import MISSING
 from dynamo.ring.hashing import partition_of, token_of
 from dynamo.ring.placement import plan
+from dynamo.ring.regions import plan_first_ring
 from dynamo.ring.ring import Member, Ring
 from dynamo.storage.files import DiskFull
 from dynamo.storage.port import EngineOptions
@@ -84,7 +85,7 @@ class Machine:
         kernel = None if self.process is None else self.process.kernel
         assert kernel is not None, "only a process that runs removes hints"
         table = kernel.state.tables.get(table_of_key(key))
-        return () if table is None else kernel.state.owners(partition_of_key(key), table)
+        return () if table is None else kernel.state.all_owners(partition_of_key(key), table)
 
     def is_table_dropped(self, key: ItemKey) -> bool:
         """Return whether this node knows that the item's table was dropped."""
@@ -217,11 +218,8 @@ class Cluster:
             options,
         )
         self.network = Network(world, base_ms=0.3)
-        self.ring = _build_ring(
-            len(config.nodes) - spares,
-            config.partitions,
-            max(table.n for table in config.tables),
-        )
+        self.network.regions = {node.name: node.region for node in config.nodes if node.region}
+        self.ring = build_first_ring(config, len(config.nodes) - spares)
         """The initial ring."""
         self.topology = build_initial_topology(self.ring, config)
         """The newest topology that any node has adopted."""
@@ -295,9 +293,16 @@ def _is_idle(machine: Machine) -> bool:
     return idle and not status["hints"]
 
 
+def build_first_ring(config: ClusterConfig, founders: int) -> Ring:
+    """Return the ring of the first `founders` nodes, each on a host of its own."""
+    members = tuple(Member(node.name, node.name, "", 1.0) for node in config.nodes[:founders])
+    if config.regions:
+        return plan_first_ring(members, config)
+    return _plan_ring(members, config.partitions, max(table.n for table in config.tables))
+
+
 @lru_cache
-def _build_ring(nodes: int, partitions: int, n_max: int) -> Ring:
-    members = tuple(Member(NodeId(f"n{i + 1}"), f"n{i + 1}", "", 1.0) for i in range(nodes))
+def _plan_ring(members: tuple[Member, ...], partitions: int, n_max: int) -> Ring:
     return plan(members, partitions, n_max).ring
 
 

@@ -6,7 +6,6 @@ Subclasses override `send`, `receive`, `respond` and `persist_node` to observe o
 """
 
 from dataclasses import replace
-from functools import cache
 from itertools import combinations, count
 from typing import Any, NamedTuple
 
@@ -34,10 +33,9 @@ from dynamo.model.keys import item_key
 from dynamo.model.types import Instant, ItemKey, NodeId, PartitionId, TableId
 from dynamo.protocol import PROTOCOL_MAX
 from dynamo.ring.hashing import partition_of, token_of
-from dynamo.ring.placement import plan
-from dynamo.ring.ring import Member, Ring
 from dynamo.storage.memory.engine import MemoryEngine
 from dynamo.storage.port import Engine
+from dynamo.testing.cluster.cluster import build_first_ring
 
 WALL_MS = 1_700_000_000_000
 """The default wall-clock time at monotonic time zero."""
@@ -61,8 +59,7 @@ class InMemoryCluster:
     def __init__(self, config: ClusterConfig, *, validate: bool = False) -> None:
         """With `validate`, a node's invariants are asserted after every event."""
         self.config = config
-        names = tuple(node.name for node in config.nodes)
-        self.ring = _plan_ring(names, config.partitions, max(table.n for table in config.tables))
+        self.ring = build_first_ring(config, len(config.nodes))
         self.first = build_initial_topology(self.ring, config)
         """The topology of epoch 1, which has `ring`."""
         self.cores: dict[NodeId, NodeCore] = {}
@@ -262,9 +259,3 @@ class InMemoryCluster:
 def address_of(name: NodeId) -> tuple[str, int]:
     """Return the nominal address of node n1, n2, ... Nothing listens there."""
     return "127.0.0.1", 7399 + int(name[1:])
-
-
-@cache
-def _plan_ring(names: tuple[NodeId, ...], partitions: int, n: int) -> Ring:
-    """Cached, because planning takes longer than most tests."""
-    return plan([Member(name, name, "", 1.0) for name in names], partitions, n).ring

@@ -21,6 +21,7 @@ from dynamo.testing.cluster.world import World
 Messages = tuple[Any, ...]
 
 DIALER, ACCEPTOR = 0, 1
+WAN_MS = 40.0
 
 _pack = Packer().pack
 """Shared, because creating a packer costs more than packing a message."""
@@ -49,10 +50,13 @@ class Route:
         "reorder",
         "rng",
         "silent",
+        "wan_ms",
     )
 
-    def __init__(self, rng: Random) -> None:
+    def __init__(self, rng: Random, wan_ms: float = 0.0) -> None:
         self.rng = rng
+        self.wan_ms = wan_ms
+        """The constant delay between two regions."""
         self.delay_ms = 0.0
         """Mean extra delay."""
         self.duplicate = self.reorder = 0.0
@@ -74,6 +78,10 @@ class Network:
         """`base_ms` is the mean one-way latency without faults."""
         self.world, self._base_ms = world, base_ms
         self._routes: dict[tuple[str, str], Route] = {}
+        self.regions: dict[str, str] = {}
+        """The region of each machine. Set it before the machine sends anything."""
+        self.wan_ms = WAN_MS
+        """The one-way delay between regions, likewise."""
         self.connections: dict[Connection, None] = {}
         self.counts: Counter[str] = Counter()
         """Messages that were duplicated, reordered or lost."""
@@ -82,8 +90,9 @@ class Network:
         """The one-way path between two machines."""
         route = self._routes.get((sender, receiver))
         if route is None:
+            is_wan = self.regions.get(sender) != self.regions.get(receiver)
             route = self._routes[sender, receiver] = Route(
-                self.world.rng(f"route {sender} {receiver}")
+                self.world.rng(f"route {sender} {receiver}"), self.wan_ms if is_wan else 0.0
             )
         return route
 
@@ -109,10 +118,10 @@ class Network:
 
     def latency_ms(self, route: Route) -> float:
         """Draw the latency of one message."""
-        jitter = route.rng.random()
+        latency_ms = self._base_ms * (0.5 + route.rng.random()) + route.wan_ms
         if route.delay_ms:
-            return self._base_ms * (0.5 + jitter) + route.delay_ms * 2 * route.rng.random()
-        return self._base_ms * (0.5 + jitter)
+            return latency_ms + route.delay_ms * 2 * route.rng.random()
+        return latency_ms
 
     def connect(self, names: tuple[str, str], ends: tuple[Endpoint, Endpoint]) -> "Connection":
         """Open a connection. Any handshake is up to the endpoints."""

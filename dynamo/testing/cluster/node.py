@@ -169,7 +169,7 @@ class Process:
             engine.get_meta, first, bootstrap or not (disk_state.fresh or lost)
         )
         ring = membership.state.topology.ring
-        partitions = ring.primaries_of(self.name, ring.n_max)
+        partitions = ring.primaries_of(self.name, ring.widest)
         self.boot = decided = boot(disk_state, partitions, bootstrap, self.clock.wall_ms())
         if lost:
             membership = membership.for_new_incarnation()

@@ -146,7 +146,7 @@ class DiskFaults:
             key = item_of_register(key)
         if self._cluster.is_dropped(key):
             return False
-        n = self._cluster.table(table_of_key(key)).n
+        n = self._cluster.table(table_of_key(key)).placement
         return machine.name in self._cluster.topology.ring.preference_list(partition_of_key(key), n)
 
     def _is_rollback_detectable(self, machine: Machine, image: Image) -> bool:

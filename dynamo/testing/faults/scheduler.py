@@ -19,6 +19,7 @@ from dynamo.testing.faults.disk import DiskFaults
 from dynamo.testing.faults.machine import MachineFaults
 from dynamo.testing.faults.membership import MemberFaults
 from dynamo.testing.faults.network import Episode, Heal, NetworkFaults
+from dynamo.testing.faults.regions import RegionFaults
 from dynamo.testing.runner.script import PlannedFault
 
 KINDS: tuple[str, ...] = (
@@ -30,7 +31,7 @@ KINDS: tuple[str, ...] = (
 GAP_MS = 60.0
 DEATH_MS = 1500.0
 """The longest delay before the next permanent node loss, if all disks are intact."""
-Injector = NetworkFaults | MachineFaults | DiskFaults | MemberFaults | DeadNodes
+Injector = NetworkFaults | MachineFaults | DiskFaults | MemberFaults | DeadNodes | RegionFaults
 
 
 class FaultScheduler:
@@ -58,6 +59,7 @@ class FaultScheduler:
             self._disks,
             members,
             dead,
+            RegionFaults(cluster),
         )
         self._injectors = {kind: injector for injector in injectors for kind in injector.KINDS}
         self._running: dict[int, tuple[str, Heal]] = {}

@@ -120,6 +120,8 @@ class ScenarioConfig(NamedTuple):
     """The longest time for which clients leave a deleted strong item alone, so it is collected."""
     limit_ms: float = LIMIT_MS
     """Virtual time after which an unfinished run fails."""
+    regions: tuple[str, ...] = ()
+    """The nodes, then the spares, are dealt to these regions in turn: eu1, us1, eu2 and so on."""
 
 
 DEFAULT = ScenarioConfig()
@@ -375,12 +377,14 @@ def _build_ttl_clients(
 
 def build_cluster_config(config: ScenarioConfig, nodes: int) -> ClusterConfig:
     """Build the cluster configuration for `nodes` machines, including spares."""
+    regions = config.regions or ("",)
     members = tuple(
         NodeConfig(
-            NodeId(f"n{i + 1}"),
+            NodeId(f"{regions[i % len(regions)] or 'n'}{i // len(regions) + 1}"),
             7400 + i,
             durability=config.options.durability,
             limits=config.node_limits,
+            region=regions[i % len(regions)],
         )
         for i in range(nodes)
     )

@@ -79,10 +79,7 @@ def render(config: ClusterConfig) -> str:
     node_defaults = _common_settings(config.nodes, _NODE_SHARED, _NODE_SHOWN)
     table_defaults = _common_settings(config.tables, ("sloppy",), ("sloppy",))
     nodes = {str(node.name): _node_settings(node, node_defaults) for node in config.nodes}
-    tables = {
-        table.name: _differences(table, TableConfig, table_defaults, _TABLE_FIRST)
-        for table in config.tables
-    }
+    tables = {table.name: _table_settings(table, table_defaults) for table in config.tables}
     security = _nested_settings(config.security)
     # Older releases reject the key `security`, so an empty section is left out.
     return (_TEMPLATE + (_SECURITY if security else "")).format(
@@ -114,6 +111,15 @@ def _node_settings(node: NodeConfig, defaults: dict[str, Any]) -> dict[str, Any]
     for name, kind in (("limits", NodeLimits), ("shaping", Shaping)):
         if name in values:
             values[name] = _differences(values[name], kind, {})
+    return values
+
+
+def _table_settings(table: TableConfig, defaults: dict[str, Any]) -> dict[str, Any]:
+    values = _differences(table, TableConfig, defaults, _TABLE_FIRST)
+    if table.regions:
+        values["regions"] = dict(table.regions)
+        for name in ("n", "r", "w") if table.is_global else ("n",):
+            del values[name]
     return values
 
 

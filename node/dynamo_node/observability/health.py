@@ -38,8 +38,8 @@ def is_table_available(table: TableConfig, rings: Rings, up: Set[NodeId]) -> boo
     if table.sloppy and not table.is_strong:
         return sum(member in up for member in rings.members) >= quorum
     available = sum(
-        sum(owner in up for owner in rings.owners(partition, table.n))
-        >= quorum + rings.extra(partition, table.n)
+        sum(owner in up for owner in rings.owners(partition, table.serving))
+        >= quorum + rings.extra(partition, table.serving)
         for partition in map(PartitionId, range(rings.ring.partitions))
     )
     return 2 * available >= rings.ring.partitions

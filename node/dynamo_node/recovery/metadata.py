@@ -41,7 +41,7 @@ class NodeMetadata(NamedTuple):
     def owned(self) -> Partitions:
         """Return the partitions that the node owns."""
         ring = self.topology.ring
-        return frozenset(ring.primaries_of(self.node, ring.n_max))
+        return frozenset(ring.primaries_of(self.node, ring.widest))
 
     def votes_in(self, topology: Topology) -> bool:
         """Return whether this incarnation is a voter of `topology`."""
@@ -132,8 +132,9 @@ def merge_watermarks(current: GetMeta, old: GetMeta, topology: Topology) -> dict
         merged[FENCE] = max(fences, key=msgpack.unpackb)
     if collected := merge_floors(*(decode_floors(meta(FLOORS) or b"") for meta in (current, old))):
         merged[FLOORS] = encode_floors(collected)
+    placements = {table.placement for table in topology.schema.effective_tables()}
     for partition in range(topology.ring.partitions):
-        for n in range(1, topology.ring.n_max + 1):
+        for n in sorted(placements.union(range(1, topology.ring.n_max + 1))):
             name = f"settled {partition} {n}"
             floors = [msgpack.unpackb(value)[2] for value in (current(name), old(name)) if value]
             if floors:  # a stable version vector would classify the recovered values as stale

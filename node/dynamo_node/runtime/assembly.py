@@ -41,7 +41,7 @@ from dynamo.repair.recovery.boot import (
 )
 from dynamo.repair.recovery.rebuild import MISSING
 from dynamo.ring.hosts import assign_hosts
-from dynamo.ring.placement import plan
+from dynamo.ring.regions import plan_first_ring
 from dynamo.ring.ring import Member, Ring
 from dynamo.storage.files import DiskFull
 from dynamo.storage.port import Engine, ValueFormats
@@ -97,8 +97,7 @@ def build_initial_ring(config: ClusterConfig) -> Ring:
         ],
         {node.name: node.address for node in config.nodes},
     )
-    n = max((table.n for table in config.tables), default=1)
-    return plan(members, config.partitions, n).ring
+    return plan_first_ring(members, config)
 
 
 @asynccontextmanager
@@ -231,7 +230,7 @@ def _persist_boot(
         read_boot_history(engine.get_meta),
     )
     ring = stored.state.topology.ring
-    owned = ring.primaries_of(me, ring.n_max)
+    owned = ring.primaries_of(me, ring.widest)
     this_boot = boot(disk, owned, bootstrap, time.time_ns() // 1_000_000)
     if lost_data:
         stored = stored.for_new_incarnation()

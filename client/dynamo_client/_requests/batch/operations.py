@@ -175,7 +175,7 @@ class BatchOperations(Operations):
         for_digests: dict[Peer, list[int]] = {}
         router, places, missing = self._router, batch.places, batch.missing
         table = router.view.table_by_id(batch.handle.table)  # it may have been altered since
-        n, quorum = table.n, as_quorum("R", batch.r, table) + table.extra
+        n, quorum = table.serving, as_quorum("R", batch.r, table) + table.extra
         doubtful = self._suspect_peers() | batch.refusing
         # With R = 1, read the first owner: it receives single writes before the others.
         for group in self._group_by_owners(places, pending, n, quorum > 1):
@@ -348,7 +348,10 @@ class BatchOperations(Operations):
         """Whether a coordinator was lost or silent, or is full while another one may have room."""
         if failure.code is not Code.OVERLOADED:
             return failure.code in (Code.NOT_SERVING, Code.DEADLINE_EXCEEDED)
-        owners, now_ms = self._router.owners(place.partition, place.table.n), self._calls.now_ms()
+        owners, now_ms = (
+            self._router.owners(place.partition, place.table.serving),
+            self._calls.now_ms(),
+        )
         return any(peer.link is not None and not peer.rejects_writes(now_ms) for peer in owners)
 
     def _take_contexts(
@@ -448,8 +451,8 @@ class BatchOperations(Operations):
         table, to_write = places.table, kind == BATCH_PUT
         # Without overlapping quorums, write through the first owner, which readers prefer.
         any_owner = to_write and table.r + (options[0] or table.w) > table.n
-        for group in self._group_by_owners(places, pending, table.n, any_owner):
-            owners = [*router.owners(places.partitions[group[0]], table.n)]
+        for group in self._group_by_owners(places, pending, table.serving, any_owner):
+            owners = [*router.owners(places.partitions[group[0]], table.serving)]
             if any_owner and router.view.rings.target is None:
                 owners.sort(key=lambda each: (len(by_peer.get(each, ())), each.in_flight))
             peer = pick_available(owners, (), now_ms, to_write=to_write)

@@ -1,7 +1,6 @@
 """The servicer of `dynamo.v1.Tables`; `dynamo.model.schema` validates the commands."""
 
 from dynamo.config import TableConfig
-from dynamo.model.schema import TransitionalTable
 from dynamo_node.api.grpc.calls import unary
 from dynamo_node.api.service import ApiService
 from dynamo_protos import tables_pb2, tables_pb2_grpc
@@ -63,5 +62,5 @@ def _parse_command(request: tables_pb2.TableOrder) -> tuple[str, dict[str, objec
 def _render_table(table: TableConfig) -> tables_pb2.Table:
     names = tables_pb2.TableFields.DESCRIPTOR.fields_by_name
     fields = tables_pb2.TableFields(**{name: getattr(table, name) for name in names})
-    settling = isinstance(table, TransitionalTable)
+    settling = table.is_settling
     return tables_pb2.Table(name=table.name, id=table.id, fields=fields, settling=settling)

@@ -2,6 +2,7 @@
 
 import pytest
 
+from dynamo.config import N_LIMIT
 from dynamo.errors import InvalidRequest
 from dynamo.limits import Limits
 from dynamo.membership.reconfiguration.table_commands import plan_table_command
@@ -9,7 +10,7 @@ from dynamo.membership.topology import Topology, initial_topology
 from dynamo.messages.membership import ADMIN_REQUEST, AdminRequest
 from dynamo.model.schema import founding_schema
 from dynamo.model.types import NodeId
-from dynamo.ring.ring import N_LIMIT, Member, Ring
+from dynamo.ring.ring import Member, Ring
 
 THREE = tuple(NodeId(f"n{number}") for number in range(3))
 

@@ -1,0 +1,195 @@
+"""Tables as requests use them: with the quorums of a transition, and the owners in each region.
+
+Invariant: during a transition, a quorum of k out of N becomes k + U - N, where U is the number of
+old and new owners together. It is then a quorum of both, so requests under either definition
+overlap.
+
+A local table has one such quorum per region. While it moves, only the regions that it has both
+before and after serve requests; the others are owners for repair alone (decision 250).
+"""
+
+from collections.abc import Mapping
+from dataclasses import dataclass, fields, replace
+from functools import cached_property, lru_cache
+from typing import Any
+
+from dynamo.config import TableConfig
+from dynamo.errors import InvalidRequest
+from dynamo.limits import ConfigError
+from dynamo.model.placements import (
+    Placement,
+    build_placement,
+    count_owners,
+    intersect,
+    list_counts,
+    restrict,
+    unite,
+)
+
+NO_SLOT = -1
+_INTERNED_MAX = 2048
+
+
+@dataclass(frozen=True, kw_only=True)
+class TransitionalTable(TableConfig):
+    """An altered table with the stricter of its old and new quorums, until owners are in sync."""
+
+    extra: int = 0
+    w_least: int = 0
+    n_before: int = 0
+
+    def __post_init__(self) -> None:
+        """Keep R and W for a strong table too: with `extra`, they include both majorities."""
+        self.validate()
+
+    @property
+    def is_settling(self) -> bool:
+        return True
+
+    @cached_property
+    def sides(self) -> tuple[Placement, Placement]:
+        least = self.n - self.extra
+        return (least, self.n) if self.n_before == least else (self.n, least)
+
+    @cached_property
+    def established(self) -> Placement:
+        return self.n - self.extra
+
+
+@dataclass(frozen=True, kw_only=True)
+class RegionalTable(TransitionalTable):
+    """A table of a cluster with regions, as seen from one of them. `regions` is its target."""
+
+    settling: bool = False
+    placement_before: Placement = 0
+    placement_after: Placement = 0
+    slots: tuple[int, ...] = ()
+    """The slots of `regions`, home first."""
+    seen_from: int = NO_SLOT
+    """The slot of the region whose nodes or clients use this value."""
+
+    @property
+    def is_settling(self) -> bool:
+        return self.settling
+
+    @cached_property
+    def sides(self) -> tuple[Placement, Placement]:
+        return self.placement_before, self.placement_after
+
+    @cached_property
+    def placement(self) -> Placement:
+        return unite(*self.sides)
+
+    @cached_property
+    def serving_slots(self) -> tuple[int, ...]:
+        """The regions that coordinate requests, home first."""
+        kept = intersect(*self.sides)
+        return tuple(slot for slot in self.slots if self.is_global or restrict(kept, slot))
+
+    @cached_property
+    def serving(self) -> Placement:
+        if self.is_global:
+            return self.placement
+        slots = self.serving_slots
+        return restrict(self.placement, self.seen_from if self.seen_from in slots else slots[0])
+
+    @cached_property
+    def established(self) -> Placement:
+        return intersect(self.serving, intersect(*self.sides)) or self.placement_before
+
+    @cached_property
+    def quorum_groups(self) -> tuple[Placement, ...]:
+        if self.is_global:
+            return (self.placement,)
+        return tuple(build_placement([each]) for each in list_counts(self.placement))
+
+
+_FIELD_NAMES = {
+    kind: [field.name for field in fields(kind)]
+    for kind in (TableConfig, TransitionalTable, RegionalTable)
+}
+_OMITTED_DEFAULTS = {"compression": "none", "regions": (), "quorum": "local"}
+"""Omitting them keeps an epoch's bytes equal to those of protocol 9."""
+
+
+def get_settings(table: TableConfig) -> dict[str, Any]:
+    """Return the fields that define a table."""
+    return {name: getattr(table, name) for name in _FIELD_NAMES[TableConfig]}
+
+
+def find_placement(table: TableConfig, slots: Mapping[str, int]) -> Placement:
+    """Return the placement of a table's definition, given the slot of each region."""
+    return build_placement((slots[name], count) for name, count in table.regions) or table.n
+
+
+def stricter(before: TableConfig, after: TableConfig) -> TransitionalTable:
+    """Return a table whose quorums satisfy both definitions."""
+    return TransitionalTable(**_combine(before, after, max(before.n, after.n)))
+
+
+def place_table(
+    before: TableConfig | None, after: TableConfig, slots: Mapping[str, int], region: str
+) -> RegionalTable:
+    """Return a table as `region` uses it. `before` is its definition before a transition."""
+    old = before or after
+    sides = find_placement(old, slots), find_placement(after, slots)
+    n = count_owners(unite(*sides)) if after.is_global else max(old.n, after.n)
+    return RegionalTable(
+        **_combine(old, after, n),
+        settling=before is not None,
+        placement_before=sides[0],
+        placement_after=sides[1],
+        slots=tuple(slots[name] for name, _ in after.regions),
+        seen_from=slots.get(region, NO_SLOT),
+    )
+
+
+def see_from(table: TableConfig, slot: int) -> TableConfig:
+    """Return an effective table as another region uses it."""
+    return replace(table, seen_from=slot) if isinstance(table, RegionalTable) else table
+
+
+def table_as_value(table: TableConfig) -> dict[str, Any]:
+    value = {name: getattr(table, name) for name in _FIELD_NAMES[type(table)]}
+    for name, default in _OMITTED_DEFAULTS.items():
+        if value[name] == default:
+            del value[name]
+    return value
+
+
+def table_from(value: Any) -> TableConfig:
+    """Parse a table, ignoring fields added by later versions. Raises InvalidRequest."""
+    if not isinstance(value, Mapping):
+        raise InvalidRequest(f"a table must be a mapping, got {type(value).__name__}")
+    kind = TransitionalTable if "extra" in value else TableConfig
+    kind = RegionalTable if "slots" in value else kind
+    known = _FIELD_NAMES[kind]
+    settings = {name: _freeze(each) for name, each in value.items() if name in known}
+    try:
+        return _intern_table(kind, **settings)
+    except (ConfigError, TypeError) as error:
+        raise InvalidRequest(str(error)) from error
+
+
+def _combine(before: TableConfig, after: TableConfig, n: int) -> dict[str, Any]:
+    """Return the fields of a table whose quorums among `n` owners satisfy both definitions."""
+    least = min(before.n, after.n)
+    quorums = {
+        letter: max(getattr(table, letter) - (table.n - least) for table in (before, after))
+        for letter in "rw"
+    }
+    transition = {"extra": n - least, "w_least": before.w, "n_before": before.n}
+    sloppy = before.sloppy and after.sloppy
+    return {**get_settings(after), "n": n, "sloppy": sloppy, **quorums, **transition}
+
+
+def _freeze(value: Any) -> Any:
+    if isinstance(value, Mapping):
+        return tuple(value.items())
+    return tuple(map(_freeze, value)) if isinstance(value, list | tuple) else value
+
+
+@lru_cache(maxsize=_INTERNED_MAX, typed=True)
+def _intern_table(kind: type[TableConfig], /, **settings: Any) -> TableConfig:
+    """Validate each table once, although every epoch and every view repeats all tables."""
+    return kind(**settings)
