@@ -76,7 +76,7 @@ class AdminRequest(NamedTuple):
     """An admin command. Ring commands apply to `epoch`, table commands to the current epoch.
     The fields depend on the action:
 
-    join     node, host, zone, weight, address, port
+    join     node, host, zone, weight, address, port, and optionally its region
     leave    node
     replace  dead node, then as for join
     weight   node, weight

@@ -144,6 +144,8 @@ class RingChange:
         """
         if any(node in up and not self._has_epoch(node) for node in self._leaving):
             return False
+        if self._list_silent_joiners():
+            return False
         return not any(self._undelivered_hints()) and all(
             self.partition_status(partition).phase == "ready" for partition in self._moving
         )
@@ -186,8 +188,16 @@ class RingChange:
         waiting |= {
             f"{node} leaves and hands over its hints": n for node, n in self._undelivered_hints()
         }
+        if not waiting:
+            waiting = {f"{node} has not joined yet": 1 for node in self._list_silent_joiners()}
         ready = sum(status.phase == "ready" for status in statuses)
         return {"partitions": len(statuses), "ready": ready, "waiting": waiting}
+
+    def _list_silent_joiners(self) -> list[NodeId]:
+        """In a region without tables they copy nothing, but need a report to become voters."""
+        ring, target = self.topology.ring, self.topology.target
+        joining = leaving(target, ring) if target is not None and ring.regions else ()
+        return [node for node in joining if not self._has_epoch(node)]
 
     def _undelivered_hints(self) -> Iterator[tuple[NodeId, int]]:
         """Yield each leaving member that still has hints, with their number."""

@@ -55,7 +55,7 @@ def plan_command(command: AdminRequest, context: CommandContext) -> Topology | P
     if topology.schema.version == 1:  # clients may remember the ids of a lost cluster
         topology = topology._replace(schema=skip_ids(topology.schema, context.draw_id_gap()))
     if command.action in TABLE_COMMANDS:
-        return plan_table_command(command, topology, limits, protocol)
+        return plan_table_command(command, topology, limits, protocol, context.me.node)
     return plan_restore_command(command, topology, limits, protocol, context.draw_id_gap())
 
 

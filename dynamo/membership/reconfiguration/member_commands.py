@@ -7,6 +7,7 @@ cancel                         the old ring
 force                          the final ring at once, or the same ring with fewer voters
 """
 
+from collections.abc import Iterable
 from typing import Any
 
 from dynamo.errors import InvalidRequest
@@ -57,23 +58,30 @@ def plan_member_command(
         if change is None:
             raise InvalidRequest("no change is under way, so there is nothing to cancel")
         return cancel_change(topology, change.incarnations())
-    requested, known = _parse_change(command), dict(addresses)
+    command, region = _split_region(command)
+    requested, known = _parse_change(command, region), dict(addresses)
     if topology.is_joint and not isinstance(requested, Replace):
         raise InvalidRequest(f"a change is under way ({topology.change}); cancel it, or wait")
     if isinstance(requested, Join | Replace):
-        known[requested.member.node] = address = _parse_address(command.fields[-2:])
+        known[requested.member.node] = address = parse_address(command.fields[-2:])
         rings = [ring for ring in (topology.ring, topology.target) if ring is not None]
         requested = with_default_host(requested, rings, known)
         replaced = requested.dead if isinstance(requested, Replace) else requested.member.node
-        for node in topology.members:
-            if known.get(node) == address and node not in (replaced, requested.member.node):
-                raise InvalidRequest(
-                    f"{node} already uses {address[0]}:{address[1]}; use another port"
-                )
+        others = [
+            each for each in topology.members if each not in (replaced, requested.member.node)
+        ]
+        require_unused(address, others, known)
     listed = tuple((node, *known[node]) for node in sorted(known))
     target = plan_change(requested, topology.ring, topology.target).target
     build = retarget_change if topology.is_joint else begin_change
     return build(topology, target, describe_difference(topology.ring, target), listed)
+
+
+def require_unused(address: tuple[str, int], nodes: Iterable[NodeId], known: Addresses) -> None:
+    """Raise InvalidRequest if one of the nodes has this address."""
+    for node in nodes:
+        if known.get(node) == address:
+            raise InvalidRequest(f"{node} already uses {address[0]}:{address[1]}; use another port")
 
 
 def _plan_forced(
@@ -91,12 +99,20 @@ def _plan_forced(
     return force_epoch(topology._replace(change=description), lost, proposer)
 
 
-def _parse_change(command: AdminRequest) -> MemberChange:
+def _split_region(command: AdminRequest) -> tuple[AdminRequest, str]:
+    """Separate the optional last field of a command that adds a node."""
+    match command.action, command.fields:
+        case "join" | "replace", [*fields, str(), int(), str(region)] if fields:
+            return command._replace(fields=command.fields[:-1]), region
+    return command, ""
+
+
+def _parse_change(command: AdminRequest, region: str) -> MemberChange:
     match command.action, command.fields:
         case "join", [*fields, _, _]:
-            return Join(_parse_member(fields))
+            return Join(parse_member(fields), region)
         case "replace", [str(dead), *fields, _, _]:
-            return Replace(NodeId(dead), _parse_member(fields))
+            return Replace(NodeId(dead), parse_member(fields), region)
         case "leave", [str(node)]:
             return Leave(NodeId(node))
         case "weight", [str(node), int() | float() as weight]:
@@ -107,7 +123,7 @@ def _parse_change(command: AdminRequest) -> MemberChange:
     raise InvalidRequest(f"unknown command {command.action!r} with {len(command.fields)} fields")
 
 
-def _parse_member(fields: list[Any]) -> Member:
+def parse_member(fields: list[Any]) -> Member:
     match fields:
         case [str(node), str(host), str(zone), int() | float() as weight]:
             try:
@@ -125,7 +141,7 @@ def _parse_location(fields: tuple[Any, ...]) -> Location:
     raise InvalidRequest("`hosts` takes a name, a host and a zone or None for each member")
 
 
-def _parse_address(fields: tuple[Any, ...]) -> tuple[str, int]:
+def parse_address(fields: tuple[Any, ...]) -> tuple[str, int]:
     match fields:
         case [str(host), int(port)] if host and 0 < port < 1 << 16:
             return host, port

@@ -2,17 +2,19 @@
 
 The target ring is spread over zones and hosts, is balanced within one slot, and moves the fewest
 replicas among such rings. Replacing a node that died while joining gives the same ring as if the
-replacement had joined in the first place.
+replacement had joined in the first place. With regions, only the member's region is planned again.
 """
 
 from collections.abc import Iterator, Mapping, Sequence
 from typing import NamedTuple, TypeAlias, assert_never
 
 from dynamo.errors import InvalidRequest
+from dynamo.model.placements import count_owners
 from dynamo.model.types import NodeId, PartitionId
 from dynamo.ring.hosts import Location, place_joining
-from dynamo.ring.placement import plan, slots_of
-from dynamo.ring.ring import Member, Ring
+from dynamo.ring.placement import Plan, plan, slots_of
+from dynamo.ring.regions import plan_regions
+from dynamo.ring.ring import Member, Region, Ring
 
 LABEL_CHARS_MAX = 253
 """The length of a DNS name."""
@@ -22,6 +24,8 @@ class Join(NamedTuple):
     """Add a member."""
 
     member: Member
+    region: str = ""
+    """It may be omitted unless the ring has several."""
 
 
 class Leave(NamedTuple):
@@ -35,6 +39,8 @@ class Replace(NamedTuple):
 
     dead: NodeId
     member: Member
+    region: str = ""
+    """If given, it must be that of the dead member."""
 
 
 class Weight(NamedTuple):
@@ -89,7 +95,7 @@ class ChangePlan(NamedTuple):
 
     def show(self) -> list[str]:
         """Format the plan for an operator."""
-        slots = len(self.before.owners) * min(self.before.n_max, self.before.holders)
+        slots = len(self.before.owners) * min(count_owners(self.before.widest), self.before.holders)
         return [
             f"{describe_change(self.change)}: {self.copies} of {slots} copies move, "
             f"in {sum(bool(move.gaining) for move in self.moves)} of {self.before.partitions} "
@@ -99,7 +105,7 @@ class ChangePlan(NamedTuple):
         ]
 
     def _format_shares(self) -> Iterator[str]:
-        old, new = (slots_of(ring, ring.n_max) for ring in (self.before, self.target))
+        old, new = (slots_of(ring, ring.widest) for ring in (self.before, self.target))
         takes = [node for move in self.moves for node in move.gaining]
         gives = [node for move in self.moves for node in move.losing]
         for node in sorted(old.keys() | new.keys()):
@@ -116,16 +122,15 @@ def plan_change(change: MemberChange, ring: Ring, target: Ring | None = None) ->
     """
     if target is not None and isinstance(change, Replace):
         _require_new_name(change.member, ring.members)
-        members = _members_after(change, target.members)
+        placement = _place(change, target, ring)
     else:
-        members = _members_after(change, ring.members)
-    placement = plan(members, ring.partitions, ring.n_max, ring)
+        placement = _place(change, ring, ring)
     if (placement.ring.members, placement.ring.owners) == (ring.members, ring.owners) and (
         isinstance(change, Hosts)
     ):
         raise InvalidRequest("the members have these hosts already, and their replicas are spread")
     holders = placement.ring.holders
-    if holders < ring.n_max <= ring.holders:
+    if not ring.regions and holders < ring.n_max <= ring.holders:
         raise InvalidRequest(
             f"{describe_change(change)} leaves {holders} members that hold data, "
             f"fewer than the {ring.n_max} that a table's N needs; add a node first, "
@@ -153,16 +158,16 @@ def moves_between(before: Ring, after: Ring) -> tuple[PartitionMove, ...]:
     return tuple(
         PartitionMove(PartitionId(partition), old, new)
         for partition in range(before.partitions)
-        if (old := before.preference_list(PartitionId(partition), before.n_max))
-        != (new := after.preference_list(PartitionId(partition), after.n_max))
+        if (old := before.preference_list(PartitionId(partition), before.widest))
+        != (new := after.preference_list(PartitionId(partition), after.widest))
     )
 
 
 def describe_change(change: MemberChange) -> str:
     """Return a summary such as `leave n4`."""
     match change:
-        case Join(member):
-            return f"join {_describe_member(member)}"
+        case Join(member, region):
+            return f"join {_describe_member(member)}" + (f" in {region}" if region else "")
         case Leave(node):
             return f"leave {node}"
         case Replace(dead, member):
@@ -182,7 +187,9 @@ def describe_difference(ring: Ring, target: Ring) -> str:
     added = [member for node, member in after.items() if node not in before]
     replacements = min(len(removed), len(added))
     changes: list[MemberChange] = [*map(Replace, removed[:replacements], added[:replacements])]
-    changes += [*map(Leave, removed[replacements:]), *map(Join, added[replacements:])]
+    changes += map(Leave, removed[replacements:])
+    regions = {node: region.name for region in target.regions for node in region.members}
+    changes += [Join(member, regions.get(member.node, "")) for member in added[replacements:]]
     changes += [
         Weight(node, member.weight)
         for node, member in after.items()
@@ -196,6 +203,72 @@ def describe_difference(ring: Ring, target: Ring) -> str:
     if relocated:
         changes.append(Hosts(relocated))
     return ", ".join(map(describe_change, changes)) or "spread the replicas"
+
+
+def _place(change: MemberChange, changed: Ring, ring: Ring) -> Plan:
+    """Apply a change to the members of `changed`, and move as little as possible from `ring`."""
+    members = _members_after(change, changed.members)
+    joined = _choose_region(change, changed) if isinstance(change, Join | Replace) else None
+    if not changed.regions:
+        return plan(members, ring.partitions, ring.n_max, ring)
+    known, regions = {member.node for member in changed.members}, list[Region]()
+    for region in changed.regions:
+        inside = [
+            member
+            for member in members
+            if member.node in region.members or (region == joined and member.node not in known)
+        ]
+        _require_holders(change, region, sum(member.weight > 0 for member in inside))
+        regions.append(region._replace(members=tuple(member.node for member in inside)))
+    return plan_regions(members, regions, ring.partitions, ring)
+
+
+def _choose_region(change: Join | Replace, ring: Ring) -> Region | None:
+    """Return the region of the new member; None if the ring has none."""
+    regions = {region.name: region for region in ring.regions}
+    if not regions:
+        if change.region:
+            raise InvalidRequest(
+                f"{change.member.node} names the region {change.region}, but the cluster has no "
+                "regions; run `dynamo region init` first"
+            )
+        return None
+    if isinstance(change, Replace):
+        region = ring.region_of(change.dead)
+        assert region is not None, "the member was found"
+        if change.region not in ("", region.name):
+            raise InvalidRequest(
+                f"{change.dead} is in {region.name}, not {change.region}; replace it within its "
+                "region"
+            )
+        return region
+    if change.region in regions:
+        return regions[change.region]
+    if change.region:
+        raise InvalidRequest(
+            f"unknown region {change.region}; choose from {', '.join(regions)}, or add it with "
+            "`dynamo region add`"
+        )
+    if len(regions) > 1:
+        raise InvalidRequest(
+            f"{change.member.node} needs a region; choose from {', '.join(regions)}, with --region "
+            "or in its cluster.yml"
+        )
+    return ring.regions[0]
+
+
+def _require_holders(change: MemberChange, region: Region, holders: int) -> None:
+    if holders < region.n_max:
+        raise InvalidRequest(
+            f"{describe_change(change)} leaves {holders} members of {region.name} that hold data, "
+            f"fewer than the {region.n_max} replicas that a table has there; add a node first, "
+            "or change the `regions` of those tables with `dynamo table alter`"
+        )
+    if not holders:
+        raise InvalidRequest(
+            f"{describe_change(change)} leaves {region.name} without a member that holds data; "
+            f"use `dynamo region remove {region.name}`"
+        )
 
 
 def _describe_member(member: Member) -> str:

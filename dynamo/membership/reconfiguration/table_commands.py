@@ -18,16 +18,24 @@ from dynamo.membership.reconfiguration.system_replication import (
 )
 from dynamo.membership.topology import Topology, as_revision, with_schema
 from dynamo.messages.membership import AdminRequest
-from dynamo.model.placements import count_owners
+from dynamo.model.placements import count_in, count_owners
 from dynamo.model.schema import Options, Schema
 from dynamo.model.system_tables import CATALOG, INDEX_PREFIX, ITEMS_PREFIX
+from dynamo.model.types import NodeId
 from dynamo.protocol import PROTOCOL_10, PROTOCOL_11, PROTOCOL_MAX
 
 
 def plan_table_command(
-    command: AdminRequest, topology: Topology, limits: Limits, protocol: int = PROTOCOL_MAX
+    command: AdminRequest,
+    topology: Topology,
+    limits: Limits,
+    protocol: int = PROTOCOL_MAX,
+    receiver: NodeId | None = None,
 ) -> Topology:
-    """Return the next topology. Raises InvalidRequest, or Unavailable during a ring change."""
+    """Return the next topology. Raises InvalidRequest, or Unavailable during a ring change.
+
+    A new table that names no regions is kept in that of `receiver`.
+    """
     if topology.is_changing_ring:
         reason = (
             f"a membership change is under way ({topology.change}); retry when it has finished, "
@@ -35,6 +43,8 @@ def plan_table_command(
         )
         raise Failure(Code.NOT_SERVING, reason).error()
     name, options = _parse(command)
+    if command.action == "create table" and topology.ring.regions:
+        options = _with_default_region(options, topology, receiver)
     if options.get("compression", "none") != "none" and protocol < PROTOCOL_10:
         raise InvalidRequest("compression needs protocol 10; run `dynamo upgrade finalize` first")
     if protocol >= PROTOCOL_11:
@@ -46,8 +56,35 @@ def plan_table_command(
                 f"changing the N of {name} needs protocol 11; run `dynamo upgrade finalize` first"
             )
     planned = with_schema(topology, schema, f"{command.action} {name}")
+    _require_votes(topology, planned)
     planned.ring.validate()  # peers disconnect a node that proposes an invalid ring
     return as_revision(topology, planned) if protocol >= PROTOCOL_10 else planned
+
+
+def _with_default_region(
+    options: dict[str, Any], topology: Topology, receiver: NodeId | None
+) -> dict[str, Any]:
+    if options.get("regions"):
+        return options
+    ring = topology.ring
+    region = (receiver and topology.region_of(receiver)) or ring.regions[0].name
+    n = options.get("n", min(DEFAULT_N, ring.count_holders()[region]))
+    return {**options, "regions": {region: n}}
+
+
+def _require_votes(before: Topology, after: Topology) -> None:
+    """Raise Unavailable if a table gains owners that cannot vote yet, and so would stall it."""
+    voters = {voter.node for voter in before.voters}
+    old = {table.id: table.placement for table in before.schema.effective_tables()}
+    for name, slot, _, members in before.ring.regions:
+        waiting = [node for node in members if node not in voters]
+        for table in after.schema.effective_tables() if waiting else ():
+            if count_in(table.placement, slot) > count_in(old.get(table.id, 0), slot):
+                reason = (
+                    f"{table.name} cannot gain replicas in {name} until {', '.join(waiting)} can "
+                    "vote; start these nodes, and retry"
+                )
+                raise Failure(Code.NOT_SERVING, reason).error()
 
 
 def _apply_with_system_tables(

@@ -6,7 +6,7 @@ from typing import ClassVar
 from dynamo.model.types import NodeId
 from dynamo.testing.cluster.cluster import Cluster
 from dynamo.testing.faults.disk import DiskFaults
-from dynamo.testing.faults.membership import MemberFaults
+from dynamo.testing.faults.membership import MemberFaults, can_shrink
 from dynamo.testing.faults.network import Episode
 
 OPERATOR_DELAY_MS = (0.0, 1500.0)
@@ -37,7 +37,7 @@ class DeadNodes:
         members = self._cluster.topology.members
         if dead not in members:
             return
-        if self._is_needed():
+        if self._is_needed(dead):
             machine = self._cluster.machines[dead]
             machine.is_dead = False
             machine.start()
@@ -50,7 +50,7 @@ class DeadNodes:
         next_ring = topology.target or topology.ring
         if all(member.node != dead for member in next_ring.members):
             return
-        spares = self._members.list_spares(topology)
+        spares = self._members.list_spares(topology, topology.region_of(dead))
         if spares:
             self._members.send_command(
                 operator, "replace", dead, *self._members.describe_joiner(spares[0])
@@ -60,8 +60,8 @@ class DeadNodes:
         else:
             self._members.send_command(operator, "leave", dead)
 
-    def _is_needed(self) -> bool:
+    def _is_needed(self, dead: NodeId) -> bool:
         """Return whether the ring is at its minimum size and no spare is left."""
         topology = self._cluster.topology
-        is_tight = not topology.is_joint and topology.ring.holders <= topology.ring.n_max
-        return is_tight and not self._members.list_spares(topology)
+        is_tight = not topology.is_joint and not can_shrink(topology.ring, dead)
+        return is_tight and not self._members.list_spares(topology, topology.region_of(dead))

@@ -4,13 +4,16 @@ Each admin command goes to a random member and its response is ignored. It may f
 another change, a crash or a missing majority.
 """
 
+from functools import partial
 from random import Random
 from typing import Any, ClassVar
 
+from dynamo.config import TableConfig
 from dynamo.membership.topology import Topology
 from dynamo.messages.events import Received
 from dynamo.messages.membership import ADMIN_REQUEST, AdminRequest
 from dynamo.model.types import NodeId
+from dynamo.ring.ring import Ring
 from dynamo.testing.cluster.cluster import Cluster
 from dynamo.testing.cluster.node import Process
 from dynamo.testing.faults.network import Episode
@@ -22,9 +25,18 @@ OPERATOR = 0
 """The client number for admin commands. It has no connection, so responses are dropped."""
 
 
+def can_shrink(ring: Ring, node: NodeId) -> bool:
+    """Return whether the member's region, or a ring without regions, has a holder to spare."""
+    region = ring.region_of(node)
+    if region is None:
+        return ring.holders > ring.n_max
+    return ring.count_holders()[region.name] > max(region.n_max, 1)
+
+
 class MemberFaults:
-    OPTIONAL: ClassVar = ("resize", "resize to few", "new table")
-    """For the strong scenario. One or two replicas do not survive every disk fault."""
+    OPTIONAL: ClassVar = ("resize", "resize to few", "new table", "table move", "undone move")
+    """For the strong scenario, and the last two for regions. One or two replicas do not survive
+    every disk fault."""
     KINDS: ClassVar = ("join", "leave", "weight", "cancelled change", *OPTIONAL)
 
     def __init__(self, cluster: Cluster) -> None:
@@ -49,9 +61,10 @@ class MemberFaults:
         if operator is None or operator.core is None:
             return None
         ring = operator.core.topology.ring
-        if ring.holders <= ring.n_max:
+        removable = [each.node for each in ring.members if can_shrink(ring, each.node)]
+        if not removable:
             return None
-        self.send_command(operator, "leave", self.rng.choice(ring.members).node)
+        self.send_command(operator, "leave", self.rng.choice(removable))
         return self.rng.uniform(*CHANGE_MS), lambda: None
 
     def weight(self) -> Episode | None:
@@ -96,19 +109,62 @@ class MemberFaults:
         self.send_command(operator, "create table", name, {})
         return self.rng.uniform(*CHANGE_MS), lambda: None
 
+    def table_move(self) -> Episode | None:
+        """Give a table of several regions one region more or less, or another home."""
+        return self._move(undo=False)
+
+    def undone_move(self) -> Episode | None:
+        """Start a move, and shortly afterwards cancel it or alter the table back."""
+        return self._move(undo=True)
+
+    def _move(self, *, undo: bool) -> Episode | None:
+        operator = self._choose_member()
+        if operator is None or operator.core is None:
+            return None
+        topology = operator.core.topology
+        tables = [each for each in topology.schema.tables if len(each.regions) > 1]
+        if not tables:
+            return None
+        table = self.rng.choice(tables)
+        self._alter_regions(table.name, self._draw_regions(table, topology.ring))
+        if not undo:
+            return self.rng.uniform(*CHANGE_MS), lambda: None
+        reverse = partial(self._alter_regions, table.name, dict(table.regions))
+        return self.rng.uniform(*CANCEL_MS), self.rng.choice((self._cancel, reverse))
+
+    def _draw_regions(self, table: TableConfig, ring: Ring) -> dict[str, int]:
+        """Keep two regions and three replicas at least, so that the disk faults stay tolerable."""
+        holders = ring.count_holders()
+        names = self.rng.sample([*holders], self.rng.randint(min(2, len(holders)), len(holders)))
+        if not table.is_global:
+            return dict.fromkeys(names, table.n)
+        counts = [self.rng.randint(2 if at == 0 else 1, 2) for at in range(len(names))]
+        return {name: min(count, holders[name]) for name, count in zip(names, counts, strict=True)}
+
+    def _alter_regions(self, table: str, regions: dict[str, int]) -> None:
+        operator = self._choose_member()
+        if operator is not None:
+            self.send_command(operator, "alter table", table, {"regions": regions})
+
     def _cancel(self) -> None:
         operator = self._choose_member()
         if operator is not None:
             self.send_command(operator, "cancel")
 
-    def list_spares(self, topology: Topology) -> list[NodeId]:
-        machines = self._cluster.machines.items()
-        members = topology.members
-        return [name for name, each in machines if name not in members and not each.is_dead]
+    def list_spares(self, topology: Topology, region: str = "") -> list[NodeId]:
+        """Return the machines that can join, in one region or in any."""
+        members, config = topology.members, self._cluster.config
+        return [
+            name
+            for name, machine in self._cluster.machines.items()
+            if name not in members and not machine.is_dead
+            if region in ("", config.node(name).region)
+        ]
 
     def describe_joiner(self, name: NodeId) -> tuple[Any, ...]:
-        """Return a joining node's name, host, zone, weight and addresses."""
-        return name, "", "", 1.0, *self._cluster.config.addresses()[name]
+        """Return a joining node's name, host, zone, weight, address and any region."""
+        node = self._cluster.config.node(name)
+        return name, "", "", 1.0, node.address, node.port, *([node.region] if node.region else [])
 
     def _choose_member(self) -> Process | None:
         name: NodeId = self.rng.choice(self._cluster.topology.members)

@@ -103,7 +103,8 @@ class AutoStart:
         """Ask the members to add this node, until it is one. Only one change can run at a time."""
         me = self._me
         host = self._host or me.configured_host
-        fields = (me.name, host, self._zone, me.weight, me.address, me.port)
+        region = (me.region,) if me.region else ()
+        fields = (me.name, host, self._zone, me.weight, me.address, me.port, *region)
         while me.name not in node.core.topology.members:
             hellos, failures = await self._survey(node.core.members())
             reason = "; ".join(failures) or "no member is running"

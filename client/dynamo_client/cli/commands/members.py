@@ -59,6 +59,9 @@ Host = Annotated[
     ),
 ]
 Zone = Annotated[str, typer.Option(metavar="Z", help="Zone for replica placement.")]
+RegionOption = Annotated[
+    str, typer.Option(metavar="R", help="The joining node's region, if the cluster has several.")
+]
 WeightOption = Annotated[
     float, typer.Option(metavar="X", help="Share of the data relative to others.")
 ]
@@ -91,9 +94,10 @@ def plan_join(
     zone: Zone = "",
     weight: WeightOption = 1.0,
     address: PlannedAddress = "",
+    region: RegionOption = "",
 ) -> None:
     """Plan adding a node."""
-    _show_plan(context, Join(_build_member(node, host, zone, weight)), address)
+    _show_plan(context, Join(_build_member(node, host, zone, weight), region), address)
 
 
 @plan.command(name="leave")
@@ -138,9 +142,10 @@ def commit_join(
     weight: WeightOption = 1.0,
     epoch: OnEpoch = None,
     wait: Wait = False,
+    region: RegionOption = "",
 ) -> None:
     """Add a node. Start it with `dynamo-node run --join` first."""
-    fields = (node, host, zone, weight, *_parse_address(address))
+    fields = (node, host, zone, weight, *_parse_address(address), *([region] if region else []))
     run(context, lambda db: member_change.commit(db, "join", fields, epoch, wait))
 
 
@@ -272,7 +277,7 @@ def _show_plan(context: typer.Context, change: MemberChange, address: str = "") 
             addresses = {**view.addresses, change.member.node: (joins_at, 0)}
             placed = with_default_host(change, view.rings.both, addresses)
         ring, notes = view.ring, list[str]()
-        if n := _find_lowered_n(change, view):
+        if not ring.regions and (n := _find_lowered_n(change, view)):
             ring = ring.at(ring.epoch, n)
             notes.append(f"the system tables first drop to N={n}")
         change_plan = plan_change(placed, ring, db.target())

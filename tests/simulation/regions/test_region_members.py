@@ -1,0 +1,41 @@
+"""Membership changes and new tables in a cluster with regions."""
+
+import pytest
+from simulated_regions import CART, STOCK, THREE_REGIONS, RegionSimulation
+
+from dynamo.testing.faults.membership import MemberFaults
+from dynamo_client import Database
+
+pytestmark = pytest.mark.slow
+
+WITH_SPARES = THREE_REGIONS._replace(spares=3, tables=(CART, STOCK))
+
+
+def test_a_member_joins_and_leaves_within_its_region() -> None:
+    async def scenario(simulation: RegionSimulation, db: Database) -> None:
+        cluster, keys = simulation.cluster, [f"k{i}" for i in range(8)]
+        for key in keys:
+            await db.strong("stock").put(key, key)
+        before, joiner = cluster.topology.ring, MemberFaults(cluster).describe_joiner("us4")
+        for fields in joiner[:-1], (*joiner[:-1], "mars"):
+            assert (await db.change_members("join", *fields)).verdict == "refused"
+        refused = await db.change_members("leave", "us1")
+        assert (refused.verdict, "2 members of us" in refused.text) == ("refused", True)
+        for command in ("join", *joiner), ("leave", "us1"):
+            assert (await db.change_members(*command)).verdict == "won"
+            await simulation.until(cluster.is_quiet)
+            await db.tables()
+        after = cluster.topology.ring
+        assert after.region_of("us4").members == ("us2", "us3", "us4")
+        for name in "eu", "ap":
+            assert after.of_region(name).owners == before.of_region(name).owners
+        simulation.regions.destroy("ap")
+        await simulation.passing(1000)
+        for key in keys:
+            assert (await db.strong("stock").get(key, timeout_ms=5000)).value == key
+
+        us = await simulation.connect_in("us")
+        await us.create_table("notes", n=2)
+        assert (await us.tables())["notes"]["regions"] == {"us": 2}
+
+    RegionSimulation(shape=WITH_SPARES).run(scenario)
