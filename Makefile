@@ -94,9 +94,9 @@ virtual: $(INSTALLED)
 	$(NICE) $(BIN)/pytest -q -m 'not long' -n 2 --dist worksteal -p no:cacheprovider $(VIRTUAL)
 
 # 5,000 runs take over an hour on two cores. Options: SEEDS=150, or SEED=42 with SHRINK=1 to
-# minimize a failure.
+# minimize a failure. REGIONS=1 gives each cluster two or three regions.
 sim: $(INSTALLED)
-	$(BIN)/python -m dynamo.testing $(if $(SEED),--seed $(SEED) $(if $(SHRINK),--shrink),--seeds $(SEEDS) --jobs 2)
+	$(BIN)/python -m dynamo.testing $(if $(REGIONS),--regions) $(if $(SEED),--seed $(SEED) $(if $(SHRINK),--shrink),--seeds $(SEEDS) --jobs 2)
 
 # Coverage-guided fuzzing of the handshake, the frames, a node's connection and the DynamoDB parsers, in one process.
 FUZZ_SECONDS ?= 30

@@ -133,7 +133,7 @@ class FinalChecks:
     def records(self, history: KeyHistory, item: ItemKey) -> dict[NodeId, Record]:
         """Return each owner's record."""
         records = {}
-        for node in self._clients[0].owners(history):
+        for node in self._clients[0].all_owners(history):
             process = self._cluster.machines[node].process
             assert process is not None, "every node is up"
             data = process.store.engine.get(item)
@@ -156,7 +156,7 @@ class FinalChecks:
 
     def _empty_records(self, history: KeyHistory, item: ItemKey) -> Iterator[Record]:
         """Yield the record that each owner assumes for the item when it stores none."""
-        for node in self._clients[0].owners(history):
+        for node in self._clients[0].all_owners(history):
             process = self._cluster.machines[node].process
             assert process is not None, "every node is up"
             assert process.kernel is not None, "every node has started"

@@ -7,6 +7,9 @@ Writes are numbered per key, and a set of writes is an integer bit mask. A conte
     after a put with context S     S and the put
 
 `Write.replaces` is the set that its context covered, so it is transitively closed.
+
+A read of a local table is bound only by the writes that its own region acknowledged. Methods take
+that `region`; it is empty for all other tables, and for the checks after convergence.
 """
 
 from collections.abc import Iterable
@@ -132,6 +135,8 @@ class KeyHistory:
         """Writes replaced by any delete, whether or not it was applied."""
         self.latest = (0, b"")
         """The highest `lww_order` of an acknowledged write."""
+        self._by_region: dict[str, tuple[int, int]] = {}
+        """The parts of `acknowledged` and `forbidden` that are due to each region."""
 
     def invoke(
         self, operation: OperationId, payload: bytes | None, context: Context, now: float
@@ -145,13 +150,17 @@ class KeyHistory:
             self.by_payload[write.visible_payload] = write
         return write
 
-    def acknowledge(self, write: Write, now: float) -> None:
+    def acknowledge(self, write: Write, now: float, region: str = "") -> None:
         """Record that the write was reported as applied."""
         write.status, write.returned_ms = "acknowledged", now
         self.latest = max(self.latest, write.lww_order)
         self.forbidden |= write.replaces
         if write.visible_payload is not None:
             self.acknowledged |= write.bit
+        if region:
+            acknowledged, forbidden = self._by_region.get(region, (0, 0))
+            acknowledged |= self.acknowledged & write.bit
+            self._by_region[region] = acknowledged, forbidden | write.replaces
 
     def deny(self, write: Write, now: float) -> None:
         """Record that the write was reported as not applied."""
@@ -162,8 +171,10 @@ class KeyHistory:
         """Record that the write's outcome is unknown."""
         write.status, write.returned_ms = "unknown", now
 
-    def begin_read(self, now: float) -> Read:
+    def begin_read(self, now: float, region: str = "") -> Read:
         """What a read that begins now must and must not return."""
+        if region:
+            return Read(now, *self._by_region.get(region, (0, 0)), self.denied, 0, 0)
         acknowledged, forbidden = self.acknowledged | self.observed, self.forbidden | self.gone
         return Read(now, acknowledged, forbidden, self.denied, self.observed, self.gone)
 

@@ -221,7 +221,7 @@ class Cluster:
         self.network.regions = {node.name: node.region for node in config.nodes if node.region}
         self.ring = build_first_ring(config, len(config.nodes) - spares)
         """The initial ring."""
-        self.topology = build_initial_topology(self.ring, config)
+        self.first = self.topology = build_initial_topology(self.ring, config)
         """The newest topology that any node has adopted."""
         self._decided = {1: self.topology.encoded()}
         self.machines = {node.name: Machine(self, node.name) for node in config.nodes}
@@ -238,6 +238,12 @@ class Cluster:
             raise Violation(f"there are two rings of epoch {topology.epoch}")
         if topology.epoch > self.topology.epoch:
             self.topology = topology
+
+    def locate(self, client: str) -> None:
+        """Put a client machine in the next region, if there are regions and it is in none."""
+        located, regions = self.network.regions, self.config.regions
+        if regions:
+            located.setdefault(client, regions[len(located) % len(regions)])
 
     def members(self) -> list[Machine]:
         """The machines of the newest epoch."""

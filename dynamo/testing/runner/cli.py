@@ -7,8 +7,9 @@ from typing import Annotated
 
 import typer
 
+from dynamo.testing.runner.region_swarm import draw_region_config
 from dynamo.testing.runner.runs import RunSummary, run_seeds
-from dynamo.testing.runner.scenario import Scenario
+from dynamo.testing.runner.scenario import Scenario, ScenarioConfig
 from dynamo.testing.runner.shrink import format_transcript, shrink
 from dynamo.testing.runner.swarm import describe_config, draw_config
 
@@ -25,17 +26,19 @@ def simulate(
     shortest: Annotated[
         bool, typer.Option("--shrink", help="With --seed, minimize a failing run and print it.")
     ] = False,
+    regions: Annotated[bool, typer.Option(help="Give each cluster two or three regions.")] = False,
 ) -> None:
     """Simulate clusters under faults and check the guarantees."""
-    summary = RunSummary()
+    summary = RunSummary(" --regions" if regions else "")
+    draw = draw_region_config if regions else draw_config
     if seed is not None and shortest:
-        _print_shortest(seed)
+        _print_shortest(seed, draw(seed))
     if seed is not None:
-        config = draw_config(seed)
+        config = draw(seed)
         print(f"seed {seed}: {describe_config(config)}")
         summary.add(Scenario(seed, config, print if trace else None).run())
     else:
-        for result in run_seeds(range(first, first + seeds), jobs):
+        for result in run_seeds(range(first, first + seeds), jobs, draw):
             summary.add(result)
             if result.violation:
                 print(f"seed {result.seed}: {result.violation}", flush=True)
@@ -44,8 +47,8 @@ def simulate(
     raise typer.Exit(1 if summary.failed else 0)
 
 
-def _print_shortest(seed: int) -> None:
-    shrunk = shrink(seed, draw_config(seed))
+def _print_shortest(seed: int, config: ScenarioConfig) -> None:
+    shrunk = shrink(seed, config)
     if shrunk is None:
         return
     for line in format_transcript(seed, shrunk):

@@ -2,12 +2,13 @@
 
 import gc
 from collections import Counter
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
+from functools import partial
 from itertools import count
 from multiprocessing import get_context
 
 from dynamo.testing.faults.scheduler import KINDS
-from dynamo.testing.runner.scenario import RunResult, Scenario
+from dynamo.testing.runner.scenario import RunResult, Scenario, ScenarioConfig
 from dynamo.testing.runner.swarm import draw_config
 
 RUNS_PER_GC = 8
@@ -15,31 +16,36 @@ RUNS_PER_GC = 8
 _runs = count(1)
 COMMAND = "python -m dynamo.testing --seed {seed}"
 
+Draw = Callable[[int], ScenarioConfig]
 
-def run_seed(seed: int) -> RunResult:
+
+def run_seed(seed: int, draw: Draw = draw_config) -> RunResult:
     """Run one seed with the garbage collector off, which saves a sixth of the time."""
     gc.disable()
     try:
-        return Scenario(seed, draw_config(seed)).run()
+        return Scenario(seed, draw(seed)).run()
     finally:
         gc.enable()
         if next(_runs) % RUNS_PER_GC == 0:
             gc.collect()
 
 
-def run_seeds(seeds: Iterable[int], jobs: int) -> Iterator[RunResult]:
+def run_seeds(seeds: Iterable[int], jobs: int, draw: Draw = draw_config) -> Iterator[RunResult]:
     """Yield results in completion order."""
+    run = partial(run_seed, draw=draw)
     if jobs == 1:
-        yield from map(run_seed, seeds)
+        yield from map(run, seeds)
         return
     with get_context("spawn").Pool(jobs) as pool:
-        yield from pool.imap_unordered(run_seed, seeds)
+        yield from pool.imap_unordered(run, seeds)
 
 
 class RunSummary:
     """Totals over many runs."""
 
-    def __init__(self) -> None:
+    def __init__(self, flags: str = "") -> None:
+        """`flags` are those that repeating a run needs."""
+        self._flags = flags
         self.seeds = self.operations = self.events = 0
         self.faults: Counter[str] = Counter(dict.fromkeys(KINDS, 0))
         self.outcomes: Counter[str] = Counter()
@@ -65,7 +71,7 @@ class RunSummary:
         yield "operations  " + _format_counts(self.outcomes)
         for result in sorted(self.failed):
             yield f"FAILED seed {result.seed}: {result.violation}"
-            command = COMMAND.format(seed=result.seed)
+            command = COMMAND.format(seed=result.seed) + self._flags
             yield f"  repeat with: {command} --trace"
             yield f"  shorten with: {command} --shrink"
         yield self.verdict()

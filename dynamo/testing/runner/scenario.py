@@ -6,6 +6,7 @@ final checks run.
 
 from collections import Counter
 from collections.abc import Callable
+from dataclasses import replace
 from traceback import walk_tb
 from typing import NamedTuple
 
@@ -21,6 +22,7 @@ from dynamo.testing.checkers.final import FinalChecks
 from dynamo.testing.checkers.guarantees import check_durable, check_fenced, check_gone
 from dynamo.testing.checkers.history import KeyHistory
 from dynamo.testing.cluster.cluster import Cluster
+from dynamo.testing.cluster.network import WAN_MS
 from dynamo.testing.cluster.store import OPTIONS, Violation
 from dynamo.testing.cluster.world import Trace, World
 from dynamo.testing.faults.scheduler import GAP_MS, KINDS, FaultScheduler
@@ -122,6 +124,8 @@ class ScenarioConfig(NamedTuple):
     """Virtual time after which an unfinished run fails."""
     regions: tuple[str, ...] = ()
     """The nodes, then the spares, are dealt to these regions in turn: eu1, us1, eu2 and so on."""
+    wan_ms: float = WAN_MS
+    """The one-way delay between regions."""
 
 
 DEFAULT = ScenarioConfig()
@@ -158,6 +162,7 @@ class Scenario:
         nodes = config.nodes or rng.choice((3, 3, 4, 5))
         cluster_config = build_cluster_config(config, nodes + config.spares)
         self.cluster = Cluster(self.world, cluster_config, self, config.options, config.spares)
+        self.cluster.network.wan_ms = config.wan_ms
         self.counts: Counter[str] = Counter()
         self.histories = [
             KeyHistory(
@@ -260,7 +265,7 @@ class Scenario:
         key, machines = self.item(history), self.cluster.machines
         node, table, partition = state.me, state.tables[request.table], partition_of_key(key)
         for ring in state.rings.both:
-            owners = ring.preference_list(partition, table.n)
+            owners = ring.preference_list(partition, table.placement)
             if applied:
                 copies = (
                     machine.disk.copies_since(key, owners, write.invoked_ms)
@@ -375,6 +380,15 @@ def _build_ttl_clients(
     return [*values, *crdts]
 
 
+def _spread_table(table: TableConfig, regions: tuple[str, ...]) -> TableConfig:
+    """Put a workload's table in every region. The checks of expiry need fresh reads."""
+    if table.regions:
+        return table
+    if table in (TTL_TABLE, DOCUMENT_TTL_TABLE):
+        return replace(table, regions=tuple((region, 2) for region in regions), quorum="global")
+    return replace(table, regions=tuple((region, table.n) for region in regions))
+
+
 def build_cluster_config(config: ScenarioConfig, nodes: int) -> ClusterConfig:
     """Build the cluster configuration for `nodes` machines, including spares."""
     regions = config.regions or ("",)
@@ -392,6 +406,8 @@ def build_cluster_config(config: ScenarioConfig, nodes: int) -> ClusterConfig:
     tables += ((TTL_TABLE,) if config.ttl_clients else ()) + (
         (DOCUMENT_TTL_TABLE,) if config.document_ttl_clients else ()
     )
+    if config.regions:
+        tables = tuple(_spread_table(table, config.regions) for table in tables)
     return ClusterConfig(
         "simulated",
         "local",

@@ -86,6 +86,7 @@ class StrongScenario:
         cluster_config = build_cluster_config(config, nodes + config.spares)
         self._world.has_cold_disks = config.cold_disks
         self._cluster = Cluster(self._world, cluster_config, self, config.options, config.spares)
+        self._cluster.network.wan_ms = config.wan_ms
         self.histories = [
             ItemHistory(LEDGER, b"k%d" % number, config.rest_ms) for number in range(config.keys)
         ]

@@ -9,7 +9,7 @@ Draw a new setting from its own RNG stream, so that the other settings of each s
 from dataclasses import replace
 from random import Random
 
-from dynamo.config import TableConfig
+from dynamo.config import TableConfig, format_regions
 from dynamo.limits import Limits, NodeLimits, Timing
 from dynamo.storage.port import EngineOptions
 from dynamo.testing.cluster.store import OPTIONS
@@ -66,7 +66,9 @@ def draw_config(seed: int, base: ScenarioConfig = DEFAULT) -> ScenarioConfig:
 
 def describe_config(config: ScenarioConfig) -> str:
     """Summarize a configuration in one line."""
-    tables = ", ".join(f"{t.name} {t.n}/{t.r}/{t.w}" for t in config.tables)
+    tables = ", ".join(
+        f"{t.name} {t.n}/{t.r}/{t.w} {format_regions(t.regions)}".strip() for t in config.tables
+    )
     deaths = f" {config.deaths} of them die," if config.deaths else ""
     return (
         f"{config.nodes} nodes,{deaths} {config.clients} clients, "

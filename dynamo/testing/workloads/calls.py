@@ -24,6 +24,7 @@ from dynamo.testing.workloads.batches import (
 class Calls:
     def __init__(self, cluster: Cluster, name: str) -> None:
         self._cluster, self.name = cluster, name
+        cluster.locate(name)
         self._world = cluster.world
         self._connections: dict[NodeId, Connection] = {}
         self._pending: dict[int, tuple[Then, NodeId]] = {}

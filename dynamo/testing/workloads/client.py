@@ -33,8 +33,10 @@ from dynamo.messages.kv import (
 )
 from dynamo.messages.query import QUERY, QUERY_RESPONSE, Query, QueryResponse
 from dynamo.messages.stream import WATCH, WATCH_RESPONSE, Watch, WatchResponse
+from dynamo.model.effective_tables import see_from
 from dynamo.model.hlc import HybridClock
 from dynamo.model.keys import partition_of_key
+from dynamo.model.placements import list_counts
 from dynamo.model.ranges import KeyRange
 from dynamo.model.types import ItemKey, NodeId, OperationId, TableId
 from dynamo.records.codec import encode_context, live_payloads
@@ -92,7 +94,8 @@ class Client:
         self._calls = Calls(cluster, self.name)
         self._session, self._sequence, self._early_outcomes = number, 0, early_outcomes
         self._rings = Rings(cluster.ring)
-        self._tables = {table.id: table for table in cluster.config.tables}
+        self._region = cluster.network.regions.get(self.name, "")
+        self._tables = {t.id: t for t in cluster.first.schema.effective_tables(self._region)}
         self.counts = counts
         """Operations by their outcome, shared by all clients."""
         limits = cluster.config.limits
@@ -186,10 +189,11 @@ class Client:
         put = self._build_put(write, context, retried=write.uncertain > 0)
         write.attempts += 1
         write.uncertain += 1
+        region = self._find_serving_region(history, node)
 
         def on_response(response: Any) -> None:
             if response not in (LOST, UNREACHABLE) and response.kind == PUT_RESPONSE:
-                self._acknowledged(write, response, then)
+                self._acknowledged(write, response, then, region)
                 return
             if self._is_definite_failure(response):
                 write.uncertain -= 1
@@ -205,11 +209,11 @@ class Client:
         self._calls.call(node, put, on_response, timeout_ms)
 
     def _acknowledged(
-        self, write: Write, response: Any, then: Callable[[Context | None], None]
+        self, write: Write, response: Any, then: Callable[[Context | None], None], region: str
     ) -> None:
         self._hybrid.observe(response.stamp, self.clock.wall_ms())
         write.client_notified = True
-        write.key.acknowledge(write, self.world.now)
+        write.key.acknowledge(write, self.world.now, region)
         self._count(write, "acknowledged")
         self.world.note(self.name, "completes", write)
         then(Context(response.context, write.replaces | write.bit, response.stamp))
@@ -283,7 +287,8 @@ class Client:
         blocking: bool = False,
     ) -> None:
         """Read through a coordinator. `then` gets the context, or None on failure."""
-        read = history.begin_read(self.world.now)
+        node = node or self._choose_coordinator(history, "")
+        read = history.begin_read(self.world.now, self._find_serving_region(history, node))
         get = Get(
             GET,
             self._calls.next_id(),
@@ -308,13 +313,12 @@ class Client:
             seen = response.payloads, response.stamp, response.context
             then(self.verify_read(history, read, *seen, blocking=blocking))
 
-        self._calls.call(
-            node or self._choose_coordinator(history, ""), get, on_response, TIMEOUT_MS
-        )
+        self._calls.call(node, get, on_response, TIMEOUT_MS)
 
     def read_replicas(self, history: KeyHistory, then: Callable[[Context | None], None]) -> None:
         """Read from the replicas directly, as the real client does."""
-        read = history.begin_read(self.world.now)
+        region = self._find_serving_region(history, self.owners(history)[0])
+        read = history.begin_read(self.world.now, region)
         key = self.item(history)
 
         def done(quorum: QuorumRead | None) -> None:
@@ -336,7 +340,7 @@ class Client:
         owners = list(self.owners(history))
         self.rng.shuffle(owners)
         table, epoch = self._tables[TableId(history.table)], self._rings.epoch
-        r = table.r + table.extra + self._rings.extra(partition_of_key(key), table.n)
+        r = table.r + table.extra + self._rings.extra(partition_of_key(key), table.serving)
         ReplicaRead(
             self.world,
             self._calls,
@@ -398,7 +402,7 @@ class Client:
             return
         if topology.epoch > self._rings.epoch:
             self._rings = Rings(topology.ring, topology.target)
-            self._tables = {table.id: table for table in topology.schema.effective_tables()}
+            self._tables = {t.id: t for t in topology.schema.effective_tables(self._region)}
             self._calls.announce_epoch(topology.epoch)
 
     def _maybe_refresh_ring(self, response: Any) -> None:
@@ -438,9 +442,22 @@ class Client:
         return history.context_of_read(token, found, read, stamp)
 
     def owners(self, history: KeyHistory) -> tuple[NodeId, ...]:
-        """Return the item's owners according to this client's ring."""
-        n = self._tables[TableId(history.table)].n
-        return self._rings.owners(partition_of_key(self.item(history)), n)
+        """Return the item's owners that serve this client, according to its ring."""
+        placement = self._tables[TableId(history.table)].serving
+        return self._rings.owners(partition_of_key(self.item(history)), placement)
+
+    def all_owners(self, history: KeyHistory) -> tuple[NodeId, ...]:
+        """Return the item's owners in every region."""
+        placement = self._tables[TableId(history.table)].placement
+        return self._rings.owners(partition_of_key(self.item(history)), placement)
+
+    def _find_serving_region(self, history: KeyHistory, node: NodeId) -> str:
+        """Return the region that serves a local table's requests to `node`; otherwise ""."""
+        table, region = self._tables[TableId(history.table)], self._rings.region_of(node)
+        if region is None or table.is_global:
+            return ""
+        ((slot, _),) = list_counts(see_from(table, region.slot).serving)
+        return next(each.name for each in self._rings.ring.regions if each.slot == slot)
 
     def item(self, history: KeyHistory) -> ItemKey:
         """Return the item's storage key."""

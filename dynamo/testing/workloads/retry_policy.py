@@ -79,7 +79,8 @@ class RetryPolicyClient(Client):
             return
         if isinstance(response, PutResponse):
             pending.done = True
-            self._acknowledged(pending.write, response, pending.then)
+            region = self._find_serving_region(pending.write.key, node)
+            self._acknowledged(pending.write, response, pending.then, region)
             return
         if self._is_definite_failure(response):
             pending.write.uncertain -= 1
