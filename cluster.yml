@@ -21,7 +21,7 @@ defaults:
   table: {sloppy: true}
 
 # port: native protocol, for peers and Python clients. metrics_port: Prometheus and /health.
-# Optional: address, host and zone (failure domains), weight, durability, interval_ms, limits;
+# Optional: address; host, zone and region (failure domains); weight, durability, limits;
 # listen_address and listen_port when they differ from the advertised ones (containers, NAT).
 nodes:
   n1: {port: 7400, grpc_port: 7500, metrics_port: 7600, data: data/n1}

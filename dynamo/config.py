@@ -5,7 +5,8 @@ is compared in the handshake. Field docstrings generate docs/reference/configura
 """
 
 import re
-from collections.abc import Iterable, Mapping
+from collections import Counter
+from collections.abc import Iterable, Mapping, Sequence
 from copy import copy
 from dataclasses import astuple, dataclass, field
 from functools import cached_property
@@ -237,7 +238,8 @@ class Shaping:
     """Artificial delays on a node's outgoing frames, for experiments."""
 
     delays_ms: Mapping[str, float] = field(default_factory=dict, hash=False)
-    """One-way delay by node or client name, such as `{n2: 35}`."""
+    """One-way delay by node or client name, such as `{n2: 35}`. A region's name stands for the
+    clients that prefer that region."""
     clients_ms: float = 0
     """Delay to all other clients. Clients add none, so this is their round-trip time."""
     scatter_ms: float = 0
@@ -614,27 +616,63 @@ class ClusterConfig:
 
 
 def builtin(
-    nodes: int = 3, data: str = "data", port: int = 7400, id: str = LOCAL_ID
+    nodes: int = 3,
+    data: str = "data",
+    port: int = 7400,
+    id: str = LOCAL_ID,
+    regions: str | Sequence[str] = (),
 ) -> ClusterConfig:
     """Return the built-in cluster: n1, n2, … on loopback, with example tables.
 
     Node i listens on port+i-1 (gRPC +100, metrics +200) and stores data in DATA/ni. N, R and W are
     capped at the number of nodes. Above 64 nodes, Q grows to stay at least 4 x that number.
+
+    With `regions`, such as "eu,us", each has `nodes` nodes (eu1, eu2, …) and replicas of every
+    local table. Raises ConfigError.
     """
     check_integer("nodes", nodes, 1, NODES_MAX)
+    names = parse_region_names("regions", regions)
+    if len(names) * nodes > NODES_MAX:
+        problem = f"{len(names)} regions of {nodes} nodes are more than {NODES_MAX}; use fewer"
+        raise ConfigError("nodes", problem)
+    places = [(_name_node(at, i + 1), at) for at in names or ("",) for i in range(nodes)]
     members = tuple(
-        NodeConfig(NodeId(f"n{i + 1}"), port + i, data=f"{data}/n{i + 1}") for i in range(nodes)
+        NodeConfig(name, port + i, data=f"{data}/{name}", region=region)
+        for i, (name, region) in enumerate(places)
     )
     n, quorum = min(3, nodes), min(2, nodes)
+    each = tuple((name, n) for name in names)
+    majority = _spread_majority(names, nodes) if len(names) > 1 else each
     tables = (
-        TableConfig("cart", TableId(1), n, quorum, quorum, "siblings"),
-        TableConfig("session", TableId(2), n, quorum, quorum, "lww"),
-        TableConfig("catalog", TableId(3), n, 1, quorum, "lww"),
-        TableConfig("document", TableId(7), n, quorum, quorum, "crdt"),
-        TableConfig("ledger", TableId(8), n, quorum, quorum, "strong"),
+        TableConfig("cart", TableId(1), n, quorum, quorum, "siblings", regions=each),
+        TableConfig("session", TableId(2), n, quorum, quorum, "lww", regions=each),
+        TableConfig("catalog", TableId(3), n, 1, quorum, "lww", regions=each),
+        TableConfig("document", TableId(7), n, quorum, quorum, "crdt", regions=each),
+        TableConfig("ledger", TableId(8), n, quorum, quorum, "strong", regions=majority),
     )
-    partitions = max(256, 1 << (4 * nodes - 1).bit_length())
+    partitions = max(256, 1 << (4 * len(members) - 1).bit_length())
     return ClusterConfig("local", id, members, tables, partitions, timing=PRESETS["local"])
+
+
+def _name_node(region: str, number: int) -> NodeId:
+    separator = "-" if region[-1:].isdigit() else ""
+    return NodeId(f"{region or 'n'}{separator}{number}")
+
+
+def _spread_majority(regions: Sequence[str], nodes: int) -> tuple[tuple[str, int], ...]:
+    """Return up to five replicas, at most two in a region, so that no region has a majority."""
+    return tuple(Counter((list(regions) * min(2, nodes))[:5]).items())
+
+
+def parse_region_names(path: str, value: str | Sequence[str]) -> tuple[str, ...]:
+    """Parse distinct names, given as a sequence or as text such as `eu,us`. Raises ConfigError."""
+    names = [name.strip() for name in value.split(",")] if isinstance(value, str) else value
+    for name in names:
+        check_name(path, name)
+    _check_unique("region", ((path, name) for name in names))
+    if len(names) > REGIONS_MAX:
+        raise ConfigError(path, f"{len(names)} regions are more than {REGIONS_MAX}; use fewer")
+    return tuple(names)
 
 
 def parse_regions(path: str, value: object) -> tuple[tuple[str, int], ...]:

@@ -85,6 +85,8 @@ class Hello(NamedTuple):
     """Like `zone`, for a starting node."""
     votes: bool = False
     """Whether `epoch` names the node's incarnation as a voter, so it has not lost its disk."""
+    region: str = ""
+    """From a client: the region that it prefers, for artificial delays (dynamo.wire.shaping)."""
 
     def __repr__(self) -> str:
         return f"Hello({self._replace(access_key=self.access_key and '***')._asdict()})"
@@ -218,6 +220,7 @@ def _decode(body: bytes) -> Hello | Refusal:
         zone=_read_optional(fields, "zone", _Text),
         host=_read_optional(fields, "host", _Text),
         roster=_read_optional(fields, "roster", _Text),
+        region=_read_optional(fields, "region", _Text),
     )
     if hello.version_min > hello.version_max:
         raise ProtocolViolation(f"a hello offers protocol {_format_versions(hello)}")

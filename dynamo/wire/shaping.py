@@ -39,7 +39,8 @@ class Shape(NamedTuple):
 def shape_to(other: Hello, shaping: Shaping) -> Shape | None:
     """Return the shape for the link to a peer, or None if it is unshaped."""
     if other.role == "client":
-        shape = Shape(shaping.delays_ms.get(other.name, shaping.clients_ms))
+        default_ms = shaping.delays_ms.get(other.region, shaping.clients_ms)
+        shape = Shape(shaping.delays_ms.get(other.name, default_ms))
     else:
         shape = Shape(shaping.delays_ms.get(other.name, 0), shaping.scatter_ms, shaping.lost_share)
     return shape if any(shape) else None

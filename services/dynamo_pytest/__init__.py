@@ -4,7 +4,7 @@ pytest loads this plugin wherever dynamo-kv is installed, so it imports the stor
 fixture is used.
 """
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -24,7 +24,8 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 def pytest_configure(config: pytest.Config) -> None:
     config.addinivalue_line(
-        "markers", "dynamo(nodes=3, config=None): the cluster of this test's dynamo fixtures"
+        "markers",
+        "dynamo(nodes=3, config=None, regions=()): the cluster of this test's dynamo fixtures",
     )
 
 
@@ -33,8 +34,10 @@ def dynamo_cluster(request: pytest.FixtureRequest) -> Iterator["ThreadedCluster"
     """An empty cluster in memory, with `seeds`, `stop(name)` and `start(name)`."""
     marker = request.node.get_closest_marker("dynamo")
     arguments, options = (marker.args, marker.kwargs) if marker else ((), {})
-    if unknown := options.keys() - {"nodes", "config"}:
-        raise pytest.UsageError(f"the dynamo marker takes nodes or config, not {min(unknown)}")
+    if unknown := options.keys() - {"nodes", "config", "regions"}:
+        raise pytest.UsageError(
+            f"the dynamo marker takes nodes, regions or config, not {min(unknown)}"
+        )
     with _build_cluster(request.config, *arguments, **options) as cluster:
         yield cluster
 
@@ -74,13 +77,18 @@ def dynamodb_endpoint(dynamo_url: str) -> Iterator[str]:
 
 
 def _build_cluster(
-    settings: pytest.Config, nodes: int | None = None, config: str | Path | None = None
+    settings: pytest.Config,
+    nodes: int | None = None,
+    config: str | Path | None = None,
+    regions: str | Sequence[str] = (),
 ) -> "ThreadedCluster":
     from dynamo_node import ThreadedCluster
 
     if nodes is not None and config is not None:
         raise pytest.UsageError("pass nodes or config to the dynamo marker, not both")
-    if nodes is not None:
-        return ThreadedCluster(nodes)
+    if regions and config is not None:
+        raise pytest.UsageError("pass regions or config to the dynamo marker, not both")
+    if nodes is not None or regions:
+        return ThreadedCluster(3 if nodes is None else nodes, regions=regions)
     file = config or settings.getini("dynamo_config")
     return ThreadedCluster(config=settings.rootpath / file if file else None)

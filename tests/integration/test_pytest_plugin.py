@@ -60,5 +60,5 @@ def test_fixtures_in_a_users_project(tmp_path):
     command = [sys.executable, "-m", "pytest", "-q", "-Werror", "--strict-markers", "--tb=short"]
     done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=120)
     assert "4 passed, 2 errors" in done.stdout, done.stdout + done.stderr
-    assert "takes nodes or config, not node" in done.stdout
+    assert "takes nodes, regions or config, not node" in done.stdout
     assert "ConfigError: missing.yml" in done.stdout.replace(f"{tmp_path}/", "")

@@ -6,7 +6,7 @@ from typing import Annotated
 
 import typer
 
-from dynamo.config import NODES_MAX, ClusterConfig, SecurityConfig, builtin
+from dynamo.config import NODES_MAX, ClusterConfig, SecurityConfig, builtin, parse_region_names
 from dynamo.terminal.help import group_commands
 from dynamo.wire.version import version_of
 from dynamo_node.cli.certs import certs_app
@@ -16,6 +16,7 @@ from dynamo_node.config.renderer import render
 from dynamo_node.local.secure import secure_config
 from dynamo_node.local.up import UpOptions
 from dynamo_node.local.up import up as run_cluster
+from dynamo_node.local.wan import add_wan_delay
 from dynamo_node.observability.logs import LogFormat, LogLevel
 from dynamo_node.recovery.commands import recover, verify
 from dynamo_node.runtime.join import add_joining_node
@@ -98,7 +99,9 @@ def options(
 def up(
     nodes: Annotated[
         int | None,
-        typer.Option(min=1, max=NODES_MAX, help="Number of nodes, named n1, n2, … [default: 3]"),
+        typer.Option(
+            min=1, max=NODES_MAX, help="Number of nodes (per region), named n1, n2, … [default: 3]"
+        ),
     ] = None,
     data: Annotated[
         Path, typer.Option(help="Data directory, with one subdirectory per node.")
@@ -112,7 +115,8 @@ def up(
         ),
     ] = None,
     config: Annotated[
-        Path | None, typer.Option(help="Configuration file; replaces --nodes and --port.")
+        Path | None,
+        typer.Option(help="Configuration file; replaces --nodes, --regions and --port."),
     ] = None,
     ready_file: Annotated[
         Path | None,
@@ -137,12 +141,26 @@ def up(
     print_config: Annotated[
         bool, typer.Option("--print-config", help="Print the configuration and exit.")
     ] = False,
+    regions: Annotated[
+        str | None,
+        typer.Option(
+            metavar="NAME[,…]",
+            help="Run these regions, such as eu,us,ap, with nodes named eu1, eu2, … and the "
+            "tables replicated across them.",
+        ),
+    ] = None,
+    wan_ms: Annotated[
+        float | None,
+        typer.Option(metavar="RTT", help="Add this round-trip time between regions, in ms."),
+    ] = None,
 ) -> None:
     """Run a cluster on this machine until Ctrl-C or SIGTERM.
 
     Data is kept between runs. Exit status: 0 clean stop, 1 failure, 2 invalid usage.
     """
-    cluster = _choose_config(nodes, data, port, config)
+    cluster = _choose_config(nodes, regions, data, port, config)
+    if wan_ms is not None:
+        cluster = add_wan_delay(cluster, wan_ms)
     if secure:
         if cluster.security != SecurityConfig():
             raise typer.BadParameter(f"{config} has its own `security`", param_hint="--secure")
@@ -222,13 +240,14 @@ app.add_typer(keys_app)
 
 
 def _choose_config(
-    nodes: int | None, data: Path, port: int | None, config: Path | None
+    nodes: int | None, regions: str | None, data: Path, port: int | None, config: Path | None
 ) -> ClusterConfig:
     if config is None:
-        return builtin(3 if nodes is None else nodes, str(data), 7400 if port is None else port)
-    if nodes is not None or port is not None:
+        names = () if regions is None else parse_region_names("--regions", regions)
+        return builtin(nodes or 3, str(data), port or 7400, regions=names)
+    if (nodes, regions, port) != (None, None, None):
         raise typer.BadParameter(
-            "cannot be combined with --nodes or --port; set those in the file",
+            "cannot be combined with --nodes, --regions or --port; set those in the file",
             param_hint="--config",
         )
     return load(config)

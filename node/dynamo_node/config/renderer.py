@@ -24,7 +24,7 @@ _TEMPLATE = """\
 # dynamo-kv cluster configuration. All settings: docs/reference/configuration.md.
 #
 #   dynamo-node up --config cluster.yml                all nodes on this machine, data in ./data
-#   dynamo-node run --config cluster.yml --name n1     one node, in the foreground
+#   dynamo-node run --config cluster.yml --name {first:<6} one node, in the foreground
 #
 # For several hosts: set a unique id (openssl rand -hex 16) and each node's address, then copy this
 # file to every host. On a network that you do not trust, see docs/operate/security.md.
@@ -44,7 +44,7 @@ defaults:
   table: {table_defaults}
 
 # port: native protocol, for peers and Python clients. metrics_port: Prometheus and /health.
-# Optional: address, host and zone (failure domains), weight, durability, interval_ms, limits;
+# Optional: address; host, zone and region (failure domains); weight, durability, limits;
 # listen_address and listen_port when they differ from the advertised ones (containers, NAT).
 nodes:
 {nodes}
@@ -83,6 +83,7 @@ def render(config: ClusterConfig) -> str:
     security = _nested_settings(config.security)
     # Older releases reject the key `security`, so an empty section is left out.
     return (_TEMPLATE + (_SECURITY if security else "")).format(
+        first=config.nodes[0].name,
         name=_flow(config.name),
         id=_flow(config.id),
         partitions=config.partitions,

@@ -15,6 +15,7 @@ import os
 import shutil
 import tempfile
 import weakref
+from collections.abc import Sequence
 from contextlib import AsyncExitStack
 from dataclasses import replace
 from pathlib import Path
@@ -44,14 +45,18 @@ class LocalCluster:
         config: ClusterConfig | None = None,
         *,
         secure: bool = False,
+        regions: str | Sequence[str] = (),
     ) -> None:
         """Store data under `path`, or in memory if it is None.
 
         `config` replaces the built-in configuration; its ports and directories are ignored.
         `secure` does what `dynamo-node up --secure` does; connect with `tls=cluster.tls`.
+        `regions`, such as "eu,us", gives the built-in cluster `nodes` nodes in each.
         """
+        if regions and config is not None:
+            raise ValueError("pass regions or config, not both")
         self._path = None if path is None else Path(path)
-        self.config = self._assign_ports_and_paths(config or builtin(nodes))
+        self.config = self._assign_ports_and_paths(config or builtin(nodes, regions=regions))
         self._secrets: Path | None = None
         if secure:
             self._secrets = self._path or _create_temporary_directory(self)
@@ -67,7 +72,7 @@ class LocalCluster:
 
     @property
     def names(self) -> list[str]:
-        """The nodes' names: n1, n2, …"""
+        """The nodes' names: n1, n2, … or, with regions, eu1, eu2, …"""
         return [node.name for node in self.config.nodes]
 
     @property

@@ -107,10 +107,15 @@ def require_same_cluster(saved: ClusterConfig, requested: ClusterConfig, directo
     before = [node.name for node in saved.nodes]
     after = [node.name for node in requested.nodes]
     if sorted(before) != sorted(after):
+        remedy = "change members with `dynamo member`"
+        if saved.regions:
+            remedy = f"start it with --config {directory / 'cluster.yml'}"
+        elif requested.regions:
+            remedy = "add regions with `dynamo region`"
         raise ConfigError(
             "nodes",
             f"{directory} holds a cluster of {_summarize(before)}, not of {_summarize(after)}; "
-            "change members with `dynamo member`, or choose another --data",
+            f"{remedy}, or choose another --data",
         )
     if (saved.partitions, saved.hash) != (requested.partitions, requested.hash):
         raise ConfigError(

@@ -113,6 +113,7 @@ class StatusReporter(Reporter):
                     "metrics_port": node.metrics_port,
                     "pid": pids[node.name],
                     "data": node.data,
+                    **({"region": node.region} if node.region else {}),
                 }
                 for node in nodes
             ],
@@ -156,6 +157,8 @@ class StatusReporter(Reporter):
                 )
             )
             show(Text.assemble("     ", (f"{self._client_command()} get {table} alice", "bold")))
+        if config.regions:
+            show(Text.assemble("     ", (f"{self._client_command()} region status", "bold")))
         show(Text("Press Ctrl-C to stop."))
 
     def _print_membership_changes(self) -> None:

@@ -1,5 +1,6 @@
 """A `LocalCluster` on a background thread, for tests that block or run event loops of their own."""
 
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Self
 
@@ -19,10 +20,11 @@ class ThreadedCluster:
         config: ClusterConfig | Path | None = None,
         *,
         secure: bool = False,
+        regions: str | Sequence[str] = (),
     ) -> None:
         """Take the arguments of `LocalCluster`; `config` may also be a file. Raises ConfigError."""
         loaded = load(config) if isinstance(config, Path) else config
-        self._cluster = LocalCluster(nodes, path, loaded, secure=secure)
+        self._cluster = LocalCluster(nodes, path, loaded, secure=secure, regions=regions)
         self.tls = self._cluster.tls
         """The `tls` argument of `connect`."""
         self._background = BackgroundContext("dynamo-cluster", lambda: self._cluster)
