@@ -7,6 +7,7 @@ compiled code keeps the interpreter lock until it returns.
 """
 
 import asyncio
+import threading
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextvars import ContextVar
@@ -21,7 +22,14 @@ LOOP_BYTES_MAX = 256 << 10
 _WORKER = ThreadPoolExecutor(1, "large-values")
 """One thread, because the loop waits for each at every turn. It has a job per open request."""
 _is_enabled = ContextVar("offload_is_enabled", default=False)
-_bytes_left = ContextVar[int | None]("offload_bytes_left", default=None)
+
+
+class _Budget(threading.local):
+    bytes_left: int | None = None
+    """None outside `compute`."""
+
+
+_budget = _Budget()
 
 
 class _TooLargeForLoop(BaseException):
@@ -35,23 +43,23 @@ def enable() -> None:
 
 def charge(size: int) -> None:
     """Announce work on this many bytes. Within `compute`, it may not return."""
-    if (left := _bytes_left.get()) is not None:
+    if (left := _budget.bytes_left) is not None:
         if size > left:
             raise _TooLargeForLoop
-        _bytes_left.set(left - size)
+        _budget.bytes_left = left - size
 
 
 async def compute(function: Callable[[*Arguments], T], *arguments: *Arguments) -> T:
     """Call a function, in a thread if that is enabled and its values turn out to be large."""
     if not _is_enabled.get():
         return function(*arguments)
-    outer = _bytes_left.set(LOOP_BYTES_MAX)
+    outer, _budget.bytes_left = _budget.bytes_left, LOOP_BYTES_MAX
     try:
         return function(*arguments)
     except _TooLargeForLoop:
         pass
     finally:
-        _bytes_left.reset(outer)
+        _budget.bytes_left = outer
     return await run_aside(function, *arguments)
 
 

@@ -33,6 +33,13 @@ def is_keyed(operation: bytes) -> bool:
     return operation.endswith(_MARKER)
 
 
+def list_unkeyed(operations: list[OperationId]) -> list[OperationId]:
+    """Return the ids that are not keyed, which may be the same list."""
+    if _MARKER not in b"".join(operations):  # one search instead of a test for each
+        return operations
+    return [operation for operation in operations if not is_keyed(operation)]
+
+
 def flag_increment(operation: OperationId) -> OperationId:
     """Flag a keyed id as a counter increment's, so that merges need not decode its payload."""
     if not is_keyed(operation):

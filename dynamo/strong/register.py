@@ -21,7 +21,7 @@ from typing import Final, NamedTuple
 from dynamo.errors import CorruptData
 from dynamo.messages.strong import BallotFields
 from dynamo.model.types import OperationId
-from dynamo.records.idempotency import is_keyed, write_identity
+from dynamo.records.idempotency import is_keyed, list_unkeyed, write_identity
 from dynamo.records.record import RETRIED_MAX, RETRIED_MS, RetryWindow, operation_stamp
 from dynamo.records.restamping import restamp
 from dynamo.strong.formats import UNPACK_ERRORS, pack, unpack_register
@@ -200,7 +200,7 @@ def _record_outcome(
     if len(outcomes) > 1 and operation < outcomes[-2][0]:
         outcomes.sort()
     newest_ms = operation_stamp(outcomes[-1][0]) >> _LOGICAL_BITS
-    plain = [known for known, _ in outcomes if not is_keyed(known)]
+    plain = list_unkeyed([known for known, _ in outcomes])
     dropped = _outdated(plain, newest_ms, window)
     if len(plain) < len(outcomes):
         keyed = [known for known, _ in outcomes if is_keyed(known)]

@@ -38,19 +38,19 @@ class EngineTables:
     """Keys must be valid. `dynamo_client.Transactions` documents the methods."""
 
     def __init__(self, engine: Engine) -> None:
-        self._engine = engine
+        self.engine = engine
 
     async def get(self, target: Target, deadline_ms: float) -> Any:
-        engine, (ref, key, sort_key) = self._engine, target
+        engine, (ref, key, sort_key) = self.engine, target
         image = await engine.catalog.run(
             ref, deadline_ms, lambda each: engine.items.get(each.locate(key, sort_key), deadline_ms)
         )
         return await load_image(image)
 
     async def update(self, target: Target, fn: Update, deadline_ms: float) -> Written:
-        items, (ref, key, sort_key) = self._engine.items, target
+        items, (ref, key, sort_key) = self.engine.items, target
         try:
-            return await self._engine.catalog.run(
+            return await self.engine.catalog.run(
                 ref,
                 deadline_ms,
                 lambda table: items.write(table.locate(key, sort_key), fn, deadline_ms),
@@ -60,10 +60,10 @@ class EngineTables:
         raise cause
 
     async def write(self, request: CommitRequest, deadline_ms: float) -> list[Written] | None:
-        return await run_transaction(self._engine, request, deadline_ms)
+        return await run_transaction(self.engine, request, deadline_ms)
 
     async def read(self, targets: Sequence[Target], deadline_ms: float) -> list[Any]:
-        return await read_together(self._engine, targets, deadline_ms)
+        return await read_together(self.engine, targets, deadline_ms)
 
     async def read_page(
         self,
@@ -74,16 +74,16 @@ class EngineTables:
         deadline_ms: float,
     ) -> RecordPage:
         async def read(table: OpenTable) -> RecordPage:
-            first = await open_range(self._engine, table, selection, after, deadline_ms)
+            first = await open_range(self.engine, table, selection, after, deadline_ms)
             return await first(size, deadline_ms)
 
-        return await self._engine.catalog.run(ref, deadline_ms, read)
+        return await self.engine.catalog.run(ref, deadline_ms, read)
 
     async def create(self, name: str, spec: TableSpec) -> TableInfo:
-        return await TableLifecycle(self._engine).create(name, spec)
+        return await TableLifecycle(self.engine).create(name, spec)
 
     async def describe(self, name: str, cached: bool, deadline_ms: float) -> TableInfo:
-        catalog = self._engine.catalog
+        catalog = self.engine.catalog
         if cached and isinstance(name, str) and name:
             with suppress(UnknownTable):
                 return (await catalog.open(TableRef(name), deadline_ms)).info
@@ -94,7 +94,7 @@ class EngineTables:
         return definition.describe(name)
 
     async def list_names(self, deadline_ms: float) -> list[str]:
-        store = self._engine.store
+        store = self.engine.store
         if await store.find_table(layout.CATALOG) is None:
             return []
         restoring = store.list_restoring()
@@ -102,15 +102,15 @@ class EngineTables:
         names = [name.removeprefix(ITEMS_PREFIX) for name in items]
         if layout.CATALOG in restoring and not any(map(is_shortened, names)):
             return sorted(names)
-        tables = await self._engine.catalog.read_all(deadline_ms)
+        tables = await self.engine.catalog.read_all(deadline_ms)
         return [name for name, definition in tables.items() if definition.state != "deleted"]
 
     async def alter(self, name: str, change: Callable[[TableSpec], TableSpec]) -> TableInfo:
-        return await TableLifecycle(self._engine).alter(name, change)
+        return await TableLifecycle(self.engine).alter(name, change)
 
     async def fill(self, info: TableInfo, *, wait: bool) -> None:
         """Run the backfill that an alteration needs, unless the nodes do."""
-        engine, ref = self._engine, TableRef(info.name, info.id)
+        engine, ref = self.engine, TableRef(info.name, info.id)
         if await engine.store.has_node_upkeep():
             if wait:
                 await wait_for_backfill(engine, ref, info.generation)
@@ -123,15 +123,15 @@ class EngineTables:
         info = await self.describe(name, False, deadline_ms)
         if not needs_backfill(info):
             return None
-        return await read_progress(self._engine, info, deadline_ms)
+        return await read_progress(self.engine, info, deadline_ms)
 
     async def drop(
         self, name: str, check: Callable[[TableInfo], None] | None, readers: bytes
     ) -> TableInfo:
-        return await TableLifecycle(self._engine).drop(name, check, readers)
+        return await TableLifecycle(self.engine).drop(name, check, readers)
 
     async def list_logs(self, table: str | None, deadline_ms: float) -> list[LogInfo]:
-        catalog, wall_ms = self._engine.catalog, self._engine.store.wall_ms()
+        catalog, wall_ms = self.engine.catalog, self.engine.store.wall_ms()
         if table is None:
             tables = await catalog.read_all(deadline_ms)
         else:
@@ -146,13 +146,13 @@ class EngineTables:
     async def read_log(
         self, log: LogInfo, shard: int, after: int | None, limit: int, deadline_ms: float
     ) -> LogPage:
-        return await self._engine.logs.read(log, shard, after, limit, deadline_ms)
+        return await self.engine.logs.read(log, shard, after, limit, deadline_ms)
 
     async def find_log_end(self, log: LogInfo, shard: int, deadline_ms: float) -> int:
-        return (await self._engine.logs.read_head(log, shard, deadline_ms)).end - 1
+        return (await self.engine.logs.read_head(log, shard, deadline_ms)).end - 1
 
     async def sweep(self, name: str) -> None:
-        engine, ref = self._engine, TableRef(name)
+        engine, ref = self.engine, TableRef(name)
         await backfill(engine, ref)
         await sweep_items(engine, COMMITS)
         await sweep_items(engine, ref)

@@ -11,7 +11,7 @@ from memory_registers import MemoryCluster, MemoryStore
 from dynamo.transactions.engine.wiring import Engine
 from dynamo.transactions.storage.port import ABSENT, Slot
 from dynamo.transactions.upkeep.node_upkeep import NodeUpkeep
-from dynamo.transactions.upkeep.replicas import LocalReplicas
+from dynamo.transactions.upkeep.replicas import Changes, LocalReplicas
 
 
 class MemoryNode(LocalReplicas):
@@ -54,12 +54,13 @@ class MemoryNode(LocalReplicas):
         before = (nodes[(partition + at) % len(nodes)].is_up for at in range(place))
         return sum(before) if place < 3 else None
 
-    def read_changes(self):
+    def read_changes(self, tables):
         position, self._position = self._position, len(self._cluster.swapped)
         if position is None:
             return None
         slots = dict.fromkeys(self._cluster.swapped[position:])
-        return [s for s in slots if self.find_rank(0, self.find_partition(s)) is not None], False
+        own = [s for s in slots if self.find_rank(0, self.find_partition(s)) is not None]
+        return Changes([s for s in own if s.table in tables], {s.table for s in own}, False)
 
     async def read(self, slot):
         return self._cluster.tables.get(slot.table, {}).get(slot, ABSENT).payload

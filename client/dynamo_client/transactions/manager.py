@@ -67,6 +67,7 @@ class Transactions:
         self._transport = transport
         self._remote = None if transport is None else RemoteTables(transport, store)
         self._uses_nodes = False
+        self._local = EngineTables(self._latest_engine)
 
     async def _choose_tables(self) -> EngineTables | RemoteTables:
         """Return the nodes' service for a restricted user, and otherwise this client's engine."""
@@ -76,7 +77,17 @@ class Transactions:
             and (self._uses_nodes or await self._transport.is_needed())
         ):
             return self._remote
-        return EngineTables(self._engine)
+        return self._local if self._engine is self._local.engine else self._renew_local()
+
+    def _find_local(self) -> EngineTables | None:
+        """Return this client's engine if that is the choice for certain. It saves an await."""
+        if self._uses_nodes or (self._transport and self._transport.has_tls):
+            return None
+        return self._local if self._engine is self._local.engine else None
+
+    def _renew_local(self) -> EngineTables:
+        self._local = EngineTables(self._engine)
+        return self._local
 
     @property
     def _engine(self) -> Engine:
@@ -112,6 +123,9 @@ class Transactions:
 
     async def describe_table(self, name: str, *, cached: bool = False) -> TableInfo:
         """Return a table's entry; with `cached`, one up to 1 s old. Raises UnknownTable."""
+        local = self._find_local() if cached and isinstance(name, str) else None
+        if local and (table := local.engine.catalog.recall(name)):
+            return table.info
         return await (await self._choose_tables()).describe(name, cached, self._start())
 
     async def list_tables(self) -> list[str]:

@@ -40,7 +40,8 @@ class TransactionalTable:
     async def get(self, key: Key, *, sort_key: Key = b"", timeout_ms: float | None = None) -> Any:
         """Return an item's latest value, or None if it is missing."""
         target, deadline_ms = Target(self._ref, *parse_keys(key, sort_key)), self._start(timeout_ms)
-        return await (await self._transactions._choose_tables()).get(target, deadline_ms)
+        tables = self._transactions._find_local() or await self._transactions._choose_tables()
+        return await tables.get(target, deadline_ms)
 
     async def put(
         self,
@@ -87,7 +88,8 @@ class TransactionalTable:
         quick and have no side effects. It may return KEEP, or raise to refuse the current value.
         """
         target, deadline_ms = Target(self._ref, *parse_keys(key, sort_key)), self._start(timeout_ms)
-        return await (await self._transactions._choose_tables()).update(target, fn, deadline_ms)
+        tables = self._transactions._find_local() or await self._transactions._choose_tables()
+        return await tables.update(target, fn, deadline_ms)
 
     def query(
         self,

@@ -77,6 +77,11 @@ class Catalog:
         self._open: dict[str, OpenTable] = {}
         self._loading: dict[str, asyncio.Event] = {}
 
+    def recall(self, name: str) -> OpenTable | None:
+        """Return a definition whose lease still holds, without a request."""
+        table = self._open.get(name)
+        return table if table and self._store.now_ms() < table.valid_until_ms else None
+
     async def open(self, ref: TableRef, deadline_ms: float) -> OpenTable:
         """Return a definition that was current less than a lease ago. Raises UnknownTable."""
         called_ms = self._store.now_ms()

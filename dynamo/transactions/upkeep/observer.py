@@ -13,7 +13,7 @@ from dynamo.transactions.upkeep.directory import Directory
 from dynamo.transactions.upkeep.due_items import POLL_S, TAKE_ITEMS, DueItems
 from dynamo.transactions.upkeep.failures import FailureLog
 from dynamo.transactions.upkeep.pacing import LOCAL_SCAN, Pacer
-from dynamo.transactions.upkeep.replicas import LocalReplicas
+from dynamo.transactions.upkeep.replicas import Changes, LocalReplicas
 
 
 class ReplicaObserver:
@@ -47,14 +47,14 @@ class ReplicaObserver:
 
     async def follow_writes(self) -> None:
         while True:
-            changes, placement = self._replicas.read_changes(), self._replicas.placement
+            catalog, placement = self._replicas.find_table(layout.CATALOG), self._replicas.placement
+            changes = self._replicas.read_changes({catalog or 0, *self._settings})
             if changes is None or placement != self._placement:
                 self._placement, self._settings = placement, {}
                 self.follow_directory()
-            slots, has_more = changes or ([], False)
-            catalog = self._replicas.find_table(layout.CATALOG)
+            slots, tables, has_more = changes or Changes([], set(), False)
+            self.written |= tables
             for at, slot in enumerate(slots, 1):
-                self.written.add(slot.table)
                 if slot.table == catalog:
                     self._directory.record_write(slot)
                 elif slot.table in self._settings:

@@ -3,10 +3,19 @@
 A local register may be stale or undecided. It tells where to look, and never what to write.
 """
 
-from collections.abc import AsyncIterator, Hashable
-from typing import Protocol
+from collections.abc import AsyncIterator, Collection, Hashable
+from typing import NamedTuple, Protocol
 
 from dynamo.transactions.storage.port import Slot
+
+
+class Changes(NamedTuple):
+    """A page of a node's writes to registers."""
+
+    slots: list[Slot]
+    tables: set[int]
+    """All tables written, including those that were not asked for."""
+    has_more: bool
 
 
 class LocalReplicas(Protocol):
@@ -37,8 +46,8 @@ class LocalReplicas(Protocol):
     def find_rank(self, table: int, partition: int) -> int | None:
         """Return how many reachable owners precede this node, or None if it is no owner."""
 
-    def read_changes(self) -> tuple[list[Slot], bool] | None:
-        """Return the next registers written here and whether more follow; None after a gap."""
+    def read_changes(self, tables: Collection[int]) -> Changes | None:
+        """Return the next writes here, naming the registers of `tables`; None after a gap."""
 
     async def read(self, slot: Slot) -> bytes | None:
         """Return the payload of the local register."""

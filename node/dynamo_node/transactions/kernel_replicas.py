@@ -1,7 +1,7 @@
 """`LocalReplicas` on a node's kernel, in the daemon and in the simulator."""
 
 import asyncio
-from collections.abc import AsyncIterator, Callable, Hashable
+from collections.abc import AsyncIterator, Callable, Collection, Hashable
 
 from dynamo.errors import CorruptData
 from dynamo.kernel.kernel import Kernel
@@ -19,10 +19,12 @@ from dynamo.replica.change_reader import CHANGES_AT_ONCE, FOREIGN_POSITION
 from dynamo.strong.stored import read_register
 from dynamo.transactions.storage.layout import name_items
 from dynamo.transactions.storage.port import Slot
-from dynamo.transactions.upkeep.replicas import LocalReplicas
+from dynamo.transactions.upkeep.replicas import Changes, LocalReplicas
 
 ROWS_AT_ONCE = 16
 """Registers per local read. Raising it speeds up scans but lengthens event loop pauses."""
+_TABLE_BYTES = slice(len(REGISTERS[0]) + 2, len(REGISTERS[0]) + 6)
+"""Where a register's key has its table, after the partition."""
 
 
 class KernelReplicas(LocalReplicas):
@@ -69,13 +71,16 @@ class KernelReplicas(LocalReplicas):
         before, peers = owners[: owners.index(state.me)], state.peers
         return sum(node in peers.up and node not in peers.silent for node in before)
 
-    def read_changes(self) -> tuple[list[Slot], bool] | None:
+    def read_changes(self, tables: Collection[int]) -> Changes | None:
         page = self._get_kernel().state.store.changed(self._position, CHANGES_AT_ONCE)
         self._position, (after, until) = page.upto, REGISTERS
         if not page.reaches:
             return None
-        keys = dict.fromkeys(key for key in page.keys if after < key < until)
-        return [_parse_slot(key) for key in keys], page.left > 0
+        # Most tables need no upkeep, so their keys are not parsed.
+        table_of = {key: key[_TABLE_BYTES] for key in page.keys if after < key < until}
+        ids = {packed: int.from_bytes(packed, "big") for packed in set(table_of.values())}
+        slots = [_parse_slot(key) for key, packed in table_of.items() if ids[packed] in tables]
+        return Changes(slots, set(ids.values()), page.left > 0)
 
     async def read(self, slot: Slot) -> bytes | None:
         store, key = self._get_kernel().state.store, register_key(self._place(slot)[1])

@@ -9,6 +9,10 @@ from dynamo_ddb.operations import writes
 from dynamo_ddb.operations.capacity import ConsumedCapacity
 from dynamo_ddb.operations.context import Context, Members
 
+_RETURN_OPTIONS = frozenset(
+    ("ReturnValues", "ReturnConsumedCapacity", "ReturnItemCollectionMetrics")
+)
+
 
 async def get_item(context: Context, request: Members) -> Members:
     key = await context.compute(normalize_item, request["Key"])
@@ -58,7 +62,10 @@ def _parse_guard(operation: str, request: Members) -> writes.Guard | None:
 
 async def _run(context: Context, request: Members, write: writes.Write) -> Members:
     write.authorize(context.caller)
-    return await offload.compute(_describe_write, request, write, await write.run())
+    written = await write.run()
+    if _RETURN_OPTIONS.isdisjoint(request):
+        return {}
+    return await offload.compute(_describe_write, request, write, written)
 
 
 def _describe_write(request: Members, write: writes.Write, written: Written) -> Members:
