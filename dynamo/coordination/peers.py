@@ -3,13 +3,16 @@
 This local view only routes requests; it never moves data. A peer that has sent nothing for
 `SUSPECT_AFTER_MS` with a request outstanding is *suspect*: reads prefer other replicas. After
 `SILENT_AFTER_MS`, or when it misses SWIM probes, it is *silent* until its next message: writes
-still go to it, and on sloppy tables to a fallback as well.
+still go to it, and on sloppy tables to a fallback as well. For a peer in another region, both
+thresholds are longer by the round trip.
 """
 
 from typing import Final
 
+from dynamo.metrics import LatencyHistogram
 from dynamo.model.types import NodeId
 from dynamo.util.clock_skew import ClockSkew
+from dynamo.util.round_trips import RoundTrips
 
 SUSPECT_AFTER_MS: Final = 150.0
 """Raising it: a stalled peer delays reads longer; lowering it: brief pauses look like failures."""
@@ -39,13 +42,21 @@ class Peers:
         "clocks",
         "held",
         "recent_senders",
+        "remote",
+        "round_trips",
         "silent",
         "up",
+        "wan_latencies",
     )
 
     def __init__(self, hedge_ms_min: float, hedge_ms_max: float, hedge_share: float) -> None:
         self.up: set[NodeId] = set()
         self.clocks = ClockSkew()
+        self.round_trips = RoundTrips()
+        self.remote: set[NodeId] = set()
+        """The members in other regions."""
+        self.wan_latencies = LatencyHistogram()
+        """The successful gets and puts that crossed regions, which the throttle ignores."""
         self.recent_senders: set[NodeId] = set()
         """Peers heard from since the failure detector last checked."""
         self.silent: set[NodeId] = set()
@@ -58,6 +69,11 @@ class Peers:
         self._share = hedge_share
         self._tokens = HEDGE_BURST if hedge_share else 0.0
         self._quantile = hedge_ms_min
+
+    def locate(self, remote: dict[NodeId, str]) -> None:
+        """Set the members in other regions, each with its region's name."""
+        self.remote = set(remote)
+        self.round_trips.locate(remote)
 
     def linked(self, node: NodeId) -> None:
         """Mark the peer as connected."""
@@ -82,8 +98,12 @@ class Peers:
             self.silent.discard(node)
 
     def answered(self, node: NodeId, took_ms: float) -> None:
-        """Update the peer's mean read latency and the quantile estimate across peers."""
+        """Update the peer's mean read latency and the quantile estimate across local peers."""
         mean = self._latency.get(node, 0.0)
+        if node in self.remote:  # its mean is the time beyond the round trip
+            took_ms = max(took_ms - self.round_trips.to_node_ms(node), 0.0)
+            self._latency[node] = mean + LATENCY_WEIGHT * (took_ms - mean)
+            return
         self._latency[node] = mean + LATENCY_WEIGHT * (took_ms - mean)
         step = 0.05 * max(self._quantile, 0.1)
         self._quantile += step * (QUANTILE if took_ms > self._quantile else QUANTILE - 1)
@@ -97,12 +117,14 @@ class Peers:
         if node in self.silent:
             return True
         since = self._waiting_since.get(node)
-        return since is not None and now_ms - since > SUSPECT_AFTER_MS
+        if since is None or now_ms - since <= SUSPECT_AFTER_MS:
+            return False
+        return now_ms - since > SUSPECT_AFTER_MS + self.round_trips.to_node_ms(node)
 
     def note_slow_write(self, node: NodeId, now_ms: float) -> None:
         """Record that a write has waited at least `NOTICED_AFTER_MS` for the peer."""
         since = self._waiting_since.setdefault(node, now_ms - NOTICED_AFTER_MS)
-        if now_ms - since >= SILENT_AFTER_MS:
+        if now_ms - since >= SILENT_AFTER_MS + self.round_trips.to_node_ms(node):
             self.silent.add(node)
 
     def by_preference(self, nodes: list[NodeId], now_ms: float) -> list[NodeId]:
@@ -110,6 +132,8 @@ class Peers:
         linked = [node for node in nodes if node in self.up]
         if len(linked) > 1:
             latency = self._latency
+            if self.remote and not self.remote.isdisjoint(linked):
+                latency = {n: latency[n] + self.round_trips.to_node_ms(n) for n in linked}
             linked.sort(key=lambda node: (self.is_suspect(node, now_ms), latency[node]))
         return linked
 

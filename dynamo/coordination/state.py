@@ -19,6 +19,7 @@ from dynamo.metrics import Metrics
 from dynamo.model.cursors import OldMajorities
 from dynamo.model.effective_tables import table_as_value
 from dynamo.model.keys import item_key, parse_item_key, partition_of_key, table_of_key
+from dynamo.model.placements import restrict
 from dynamo.model.types import ItemKey, NodeId, PartitionId, TableId
 from dynamo.ports import RecordStore
 from dynamo.protocol import ProtocolVersions
@@ -101,6 +102,7 @@ class CoordinatorState:
             if previous is None
             else previous.peers
         )
+        self.peers.locate(_list_remote_members(rings, self.region))
         self.admission: AdmissionControl = (
             AdmissionControl(
                 limits.operations_in_flight_max, limits.operations_per_client_max, self.me
@@ -181,6 +183,19 @@ class CoordinatorState:
         """Return the non-owner members of the serving regions, in fallback order."""
         return self.rings.fallbacks(partition, table.serving)
 
+    def crosses_regions(self, table: TableId) -> bool:
+        """Return whether this node's requests for a table wait for another region."""
+        region = self.region
+        config = None if region is None else self.tables.get(table)
+        if region is None or config is None:
+            return False
+        return restrict(config.serving, region.slot) != config.serving
+
+    def note_latency(self, table: TableId, took_ms: float, times: int = 1) -> None:
+        """Keep a successful get or put from the throttle, if it waited for another region."""
+        if self.crosses_regions(table):
+            self.peers.wan_latencies.observe(took_ms, times)
+
     def timeout_ms(self, deadline_ms: int) -> int:
         """Return a request's effective timeout; 0 selects the configured default."""
         return min(deadline_ms, DEADLINE_MS_MAX) or self.timing.request_timeout_ms
@@ -238,3 +253,10 @@ class CoordinatorState:
         if not 0 <= quorum <= n:
             return Failure(Code.INVALID_QUORUM, f"a quorum of {quorum} is not within 1 to N={n}")
         return None
+
+
+def _list_remote_members(rings: Rings, own: Region | None) -> dict[NodeId, str]:
+    """Return the region of each member outside `own`."""
+    others = [each for ring in rings.both for each in ring.regions]
+    name = "" if own is None else own.name
+    return {node: each.name for each in others if each.name != name for node in each.members}

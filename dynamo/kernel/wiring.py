@@ -140,6 +140,7 @@ class Components:
         state.versions, state.epoch = reconfiguration.upgrades.versions, epoch.number
         state.resized = epoch.schema.list_old_majorities()
         self.state: CoordinatorState = state
+        reconfiguration.use_round_trips(state.peers.round_trips)
         self.owned = epoch.rings.of(identity.node, ring.widest)
         may_be_rolled_back = identity.epoch > 1 and previous is None and len(ring.members) > 1
         self.readable = ReadablePartitions(self.owned - epoch.missing, may_be_rolled_back)
@@ -408,6 +409,7 @@ class Components:
             state.timing,
             state.metrics,
             peers.clocks,
+            peers.round_trips,
         )
 
     def _build_strong(self) -> StrongCoordinator:
@@ -554,6 +556,7 @@ class Components:
             state.config.node(state.me).limits.background_share_min,
             {kind: component.share_min for kind, component in paced.items()},
             (metrics.replica_put_ok, metrics.replica_get_ok, metrics.replica_get_failed),
+            state.peers.wan_latencies,
         )
         for copying in filter(None, (self.rebuild, self._epoch.transfers)):
             copying.is_idle = lambda: throttle.is_idle

@@ -50,10 +50,13 @@ class BackgroundThrottle(Component):
         share_min: float,
         least: Mapping[str, float] | None = None,
         served: Sequence[Histogram] = (),
+        distant: Histogram | None = None,
     ) -> None:
         """`latencies` are those of client operations. `works` and their minimum shares, `least`,
         are keyed by kind. `share_min` is `NodeLimits.background_share_min`. `served` count the
-        operations that this node takes part in as a replica."""
+        operations that this node takes part in as a replica. `distant` repeats the `latencies` that
+        include a round trip to another region, which would hide a rise of the others."""
+        self._distant, self._distant_count = distant, distant.count if distant else 0
         self._latencies, self._in_flight, self._works = tuple(latencies), in_flight, dict(works)
         self._minimums = dict(least or {})
         self._share_min = share_min
@@ -75,6 +78,8 @@ class BackgroundThrottle(Component):
         self.is_idle = operations == self._operations and not self._in_flight()
         self._operations = operations
         counts = self._counts()
+        distant_before = self._distant_count
+        self._distant_count = self._distant.count if self._distant else 0
         completed = sum(counts) - sum(self._previous_counts)
         if completed >= SAMPLES_MIN:
             p99_ms = quantile(
@@ -84,7 +89,8 @@ class BackgroundThrottle(Component):
             degraded = self._is_degraded(p99_ms)
             self._update_baseline(p99_ms)
         else:
-            degraded = not completed and self._in_flight() > 0
+            is_stalled = not completed and self._distant_count == distant_before
+            degraded = is_stalled and self._in_flight() > 0
         self._adjust_share(degraded)
         return []
 
@@ -126,9 +132,12 @@ class BackgroundThrottle(Component):
             self.baseline_ms += WORSE_WEIGHT * (p99_ms - self.baseline_ms)
 
     def _counts(self) -> list[int]:
-        """Return the bucket counts since startup, summed over all histograms."""
+        """Return the bucket counts since startup, summed over all histograms, less `distant`."""
         columns = zip(*(each.counts for each in self._latencies), strict=True)
-        return [sum(column) for column in columns]
+        counts = [sum(column) for column in columns]
+        if self._distant is None:
+            return counts
+        return [every - far for every, far in zip(counts, self._distant.counts, strict=True)]
 
 
 def quantile(counts: Sequence[int], share: float = QUANTILE) -> float:

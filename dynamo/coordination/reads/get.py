@@ -14,7 +14,7 @@ With blocking repair (Attiya, Bar-Noy and Dolev, "Sharing memory robustly", 1995
       -> otherwise write the merge to the other owners and respond once W hold it
 """
 
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from dynamo.component import Component, Decision, NeedsRepair
 from dynamo.coordination.failures import (
@@ -46,6 +46,9 @@ from dynamo.ports import CORRUPT
 from dynamo.records.codec import DIGEST_BYTES, encode_context, encode_record, live_payloads
 from dynamo.records.record import Record, reader_context
 from dynamo.util.timers import TimerWheel
+
+ROUND_TRIPS_BEFORE_HEDGE: Final = 1.25
+"""Added to the hedge delay for another region. Lowering it hedges on the link's jitter."""
 
 
 class _BlockingRepair(NamedTuple):
@@ -301,6 +304,9 @@ class GetCoordinator(Component):
         An overdue candidate would be no faster, so it is used only to replace a suspect.
         """
         peers = self._state.peers
+        if peers.remote and (due_ms := self._find_remote_due_ms(get)) > now_ms:
+            self._hedges.add(due_ms, id)
+            return []
         suspect = any(peers.is_suspect(node, now_ms) for node in get.read.pending)
         if suspect and not get.candidates:
             self._add_fallbacks(get, now_ms)
@@ -318,6 +324,19 @@ class GetCoordinator(Component):
         self._state.metrics.hedges += 1
         return [self._ask(id, get, get.candidates.pop(0), now_ms)]
 
+    def _find_remote_due_ms(self, get: _PendingGet) -> float:
+        """Return when the first pending response is late, or 0 if one is from this region."""
+        peers, pending = self._state.peers, get.read.pending
+        if not peers.remote.issuperset(pending):
+            return 0.0
+        return peers.hedge_delay_ms() + min(
+            [
+                get.sent_ms.get(node, get.started_ms)
+                + ROUND_TRIPS_BEFORE_HEDGE * peers.round_trips.to_node_ms(node)
+                for node in pending
+            ]
+        )
+
     def _respond(self, id: int, get: _PendingGet, now_ms: float) -> list[Decision]:
         """Merge the R records, respond, and request read repair if they differ."""
         state, table = self._state, self._state.tables[get.table]
@@ -331,6 +350,8 @@ class GetCoordinator(Component):
                 return self._write_back(id, get, get.repair, record, holders, now_ms)
         self._close(id, get)
         state.metrics.get_ok.observe(now_ms - get.started_ms)
+        if state.region is not None:
+            state.note_latency(get.table, now_ms - get.started_ms)
         payloads = live_payloads(record, table.conflict_rule, get.wall_ms)
         state.metrics.siblings.observe(len(payloads))
         seen = reader_context(record)

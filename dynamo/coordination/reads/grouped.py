@@ -170,7 +170,9 @@ class GroupedGets(Component):
         id = state.shared_ids.next()
         self._open[id] = group
         timeout_ms = state.timeout_ms(group.request.deadline_ms)
-        self._timers.add(now_ms + min(float(state.timing.hedge_delay_ms_max), timeout_ms / 4), id)
+        wait_ms = min(float(state.timing.hedge_delay_ms_max), timeout_ms / 4)
+        wait_ms += state.peers.round_trips.to_farthest_ms(group.pending)
+        self._timers.add(now_ms + wait_ms, id)
         keys = tuple([key for _, key, _ in group.items])
         for node in group.pending:
             state.peers.record_request(node, now_ms)
@@ -221,6 +223,7 @@ class GroupedGets(Component):
                 answered += 1
                 decisions += self._answer(group.batch, index, response)
         state.metrics.get_ok.observe(took_ms, answered)
+        state.note_latency(group.request.table, took_ms, answered)
         return decisions
 
     def _render(self, group: _Group, key: ItemKey, data: bytes | None) -> GetResponse | None:

@@ -129,7 +129,7 @@ class QueryCoordinator(Component):
         self._open[id] = query = self._prepare(source, request, now)
         query.deadline_ms = now_ms + state.timeout_ms(request.deadline_ms)
         self._timers.add(query.deadline_ms, id)
-        self._timers.add(now_ms + SUSPECT_AFTER_MS, id)
+        self._schedule_hedge(id, query.candidates[: query.read.needed], now_ms)
         return self._ask_more(id, query, now_ms)
 
     def same(self, node: NodeId, id: int, now_ms: float) -> list[Decision]:
@@ -170,7 +170,7 @@ class QueryCoordinator(Component):
             elif now_ms >= query.deadline_ms:
                 decisions += self._fail(id, Code.DEADLINE_EXCEEDED, now_ms)
             elif query.candidates:
-                self._timers.add(now_ms + SUSPECT_AFTER_MS, id)
+                self._schedule_hedge(id, query.candidates[:1], now_ms)
                 decisions.append(self._ask(id, query, now_ms))
         return decisions
 
@@ -185,6 +185,10 @@ class QueryCoordinator(Component):
             is_tiebreak = query.tiebreak_until_ms is not None
             assert query.read.reached == is_tiebreak, "a page with R answers was not answered"
             assert query.read.pending, "a page has no pending replica"
+
+    def _schedule_hedge(self, id: int, asked: list[NodeId], now_ms: float) -> None:
+        round_trip_ms = self._state.peers.round_trips.to_farthest_ms(asked)
+        self._timers.add(now_ms + SUSPECT_AFTER_MS + round_trip_ms, id)
 
     def _check_request(self, request: Query, strong: bool) -> Failure | None:
         if (

@@ -50,7 +50,7 @@ LINGER_MS = 10.0
 """Wait for other members after the first reports a change. Raising it: later, larger pages;
 lowering it: more keys are reported twice."""
 ANSWER_MS = 100
-"""Timeout for a member that was asked to respond immediately."""
+"""Timeout for a member that was asked to respond immediately, beyond the round trip."""
 UNMARKED = (0, 0, "")
 """Placeholder ballot for items of tables that are not strong."""
 WATCHES_MAX = 1024
@@ -120,9 +120,10 @@ class WatchCoordinator(Component):
             node for node in state.rings.members if node in responsive or node == state.me
         }
         waits = cursor.numbers and cursor.epoch <= state.ring.epoch
-        wait_ms = max(0, state.timeout_ms(request.deadline_ms) - 2 * ANSWER_MS) if waits else 0
+        answer_ms = self._compute_answer_ms(watch)
+        wait_ms = max(0, state.timeout_ms(request.deadline_ms) - 2 * answer_ms) if waits else 0
         watch.until_ms = now_ms + wait_ms
-        self._set_timer(id, watch, watch.until_ms + ANSWER_MS)
+        self._set_timer(id, watch, watch.until_ms + answer_ms)
         return self._ask(id, watch, wait_ms) if watch.pending else self._finish(id, watch)
 
     def lost(self, node: NodeId, reason: str, now_ms: float) -> list[Decision]:
@@ -150,7 +151,7 @@ class WatchCoordinator(Component):
                 continue
             if watch.lingers and not watch.asked_all:
                 watch.asked_all = True
-                self._set_timer(id, watch, now_ms + ANSWER_MS)
+                self._set_timer(id, watch, now_ms + self._compute_answer_ms(watch))
                 decisions += self._ask(id, watch, 0)
             else:
                 decisions += self._finish(id, watch)
@@ -162,6 +163,12 @@ class WatchCoordinator(Component):
     def validate(self) -> None:
         for watch in self._open.values():
             assert watch.pending or watch.answers, "a page has no pending replica"
+
+    def _compute_answer_ms(self, watch: _PendingWatch) -> int:
+        state = self._state
+        if not state.crosses_regions(watch.request.table):
+            return ANSWER_MS
+        return ANSWER_MS + int(state.peers.round_trips.to_farthest_ms(watch.pending))
 
     def _check_request(self, request: Watch) -> Failure | None:
         if request.deadline_ms < 0:

@@ -372,6 +372,8 @@ class GroupedPuts:
         if items:
             state.admission.leave(self._payer(group.batch), len(items))
         state.metrics.put_ok.observe(now_ms - group.started_ms, len(items))
+        if items:
+            state.note_latency(items[0].put.table, now_ms - group.started_ms, len(items))
         self._in_flight -= len(items)
 
     def _settle(self, id: int, group: _Group, results: list[GroupResult]) -> None:

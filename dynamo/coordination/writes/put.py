@@ -440,6 +440,8 @@ class PutCoordinator(Component):
         del self._open[id]
         self._state.admission.leave(put.source)
         self._state.metrics.put_ok.observe(now_ms - put.started_ms)
+        if self._state.region is not None:
+            self._state.note_latency(table_of_key(put.key), now_ms - put.started_ms)
         response = put_response(put.request_id, put.built.context, put.built.stamp)
         decisions: list[Decision] = [send(put.source, response)]
         for node, cause in put.causes:

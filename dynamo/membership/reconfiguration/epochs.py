@@ -38,12 +38,15 @@ from dynamo.membership.reconfiguration.paxos import (
 )
 from dynamo.membership.topology import Topology, is_valid_successor, with_voter
 from dynamo.model.types import NodeId
+from dynamo.util.round_trips import RoundTrips
 
 EPOCH_STATE = "epochs"
 """Metadata name of the persisted `EpochState`."""
 ATTEMPT_MS = 200.0
 """Timeout of the first voter's first attempt. Raising it makes a lost message cost more time;
 lowering it makes proposers interrupt each other more."""
+ATTEMPT_ROUND_TRIPS = 2.5
+"""Added to an attempt in a cluster with regions: one for each phase, and a margin."""
 RECOVERY_MS = 2000.0
 """Delay before, and duration of, a recovery proposal. Raising it leaves a crashed proposer's change
 undecided longer; lowering it causes more competing proposals."""
@@ -132,6 +135,7 @@ class EpochPaxos:
     ) -> None:
         """`may_follow(before, after)` checks that a topology is a valid successor."""
         self._me, self._state, self._may_follow = me, state, may_follow
+        self.round_trips = RoundTrips()
         self._proposal: _Proposal | None = None
         self._proposer: Proposer | None = None
         self._counter = state.acceptor.promised.counter
@@ -245,6 +249,7 @@ class EpochPaxos:
         groups = self.topology.group_voters()
         self._proposer = Proposer(epoch, ballot, proposal.value, voters, groups)
         timeout_ms = ATTEMPT_MS * (1 + self._rank()) * 2 ** min(proposal.attempt, DOUBLINGS)
+        timeout_ms += ATTEMPT_ROUND_TRIPS * self.round_trips.longest_ms
         self._proposal = proposal._replace(
             attempt=proposal.attempt + 1, retry_ms=now_ms + timeout_ms
         )

@@ -62,6 +62,7 @@ from dynamo.messages.membership import (
 from dynamo.model.types import Instant, NodeId, PartitionId
 from dynamo.ports import RecordStore
 from dynamo.protocol import PROTOCOL_11, PROTOCOL_MAX
+from dynamo.util.round_trips import RoundTrips
 
 REPORT_MS = 100.0
 """Interval of progress reports. Raising it ends changes later; lowering it sends more messages, of
@@ -179,6 +180,10 @@ class ReconfigurationManager(Component):
         then = partial(self._on_persisted, epoch, keep.then)
         self._store.put_meta(EPOCH_STATE, keep.state.encoded(), OnDurable(then))
         return []
+
+    def use_round_trips(self, round_trips: RoundTrips) -> None:
+        """Lengthen Paxos attempts by the measured distance to other regions."""
+        self._epochs.round_trips = round_trips
 
     def handlers(self) -> dict[type[Any], Handler]:
         return {

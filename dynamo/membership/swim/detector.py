@@ -9,6 +9,9 @@ busy peers are not probed. Only an unanswered probe raises suspicion, and time d
 node was paused is discounted. A probe carries the sender's view of the target, which can refute it
 in the response. A flapping peer stays suspect twice as long after each return, up to a limit.
 
+A probe of another region waits longer by the round trip, and has a budget of its own, so it never
+delays a probe within this region. Relays are in the target's region if possible.
+
 Invariants: an unresponsive peer is in `silent` until it sends a message; a node never considers
 itself suspect or dead; between checks, a message costs one set insertion.
 """
@@ -42,6 +45,7 @@ from dynamo.messages.gossip import (
 from dynamo.metrics import Metrics
 from dynamo.model.types import NodeId
 from dynamo.util.rng import SeededRng
+from dynamo.util.round_trips import RoundTrips
 
 CHECKS_PER_INTERVAL = 5
 """Raising it detects failures sooner; lowering it wakes an idle node less often."""
@@ -72,7 +76,9 @@ class FailureDetector:
         rng: SeededRng,
         metrics: Metrics,
         first_id: int = 0,
+        round_trips: RoundTrips | None = None,
     ) -> None:
+        self._round_trips = round_trips or RoundTrips()
         self._me, self._states, self._signals = me, states, signals
         self._timing, self._rng, self._metrics = timing, rng, metrics
         self._interval_ms = float(timing.probe_interval_ms)
@@ -83,7 +89,7 @@ class FailureDetector:
         self._relayed: dict[int, tuple[NodeId, int]] = {}
         self._last_id = first_id
         self._due_ms = -inf
-        self._probe_budget = PROBES_BURST
+        self._local_budget = self._remote_budget = PROBES_BURST
         self._leaving = False
 
     def linked(self, node: NodeId, now_ms: float) -> None:
@@ -121,7 +127,7 @@ class FailureDetector:
         self._states.merge(source, MemberState(message.incarnation, ALIVE))
         peer = self._peers.get(source)
         if peer is not None and peer.probe_id and peer.probe_id == message.id:
-            peer.timeout.learn(now_ms - peer.probe_ms)
+            self.learn(source, now_ms - peer.probe_ms)
             peer.probe_id = 0
         relayed = self._relayed.pop(message.id, None)
         if relayed is None:
@@ -180,10 +186,11 @@ class FailureDetector:
         self._states.merge(self._me, MemberState(self._states.of(self._me).incarnation, LEFT))
 
     def learn(self, node: NodeId, rtt_ms: float) -> None:
-        """Add a round-trip sample from a message other than a probe."""
+        """Add a round-trip sample. The adaptive timeout covers the part beyond the distance."""
         peer = self._peers.get(node)
         if peer is not None:
-            peer.timeout.learn(rtt_ms)
+            self._round_trips.learn(node, rtt_ms)
+            peer.timeout.learn(max(rtt_ms - self._round_trips.to_node_ms(node), 0.0))
 
     def advance(self, now_ms: float) -> list[Send]:
         """Check every peer if a check is due."""
@@ -203,11 +210,11 @@ class FailureDetector:
             if peer.status != LEFT:
                 self._check_peer(node, peer, now_ms, idle, effects)
         self._signals.recent_senders.clear()
-        self._probe_budget = min(self._probe_budget + PROBES_PER_CHECK, PROBES_BURST)
-        for _, node in nsmallest(self._probe_budget, idle):
-            self._probe_budget -= 1
-            self._peers[node].awaited_ms = now_ms
-            self._probe(node, self._peers[node], now_ms, effects)
+        if remote := self._round_trips.remote:
+            distant = [each for each in idle if each[1] in remote]
+            idle = [each for each in idle if each[1] not in remote]
+            self._remote_budget = self._probe_idle(distant, self._remote_budget, now_ms, effects)
+        self._local_budget = self._probe_idle(idle, self._local_budget, now_ms, effects)
         return effects
 
     def deadline(self) -> float | None:
@@ -251,6 +258,28 @@ class FailureDetector:
             self._signals.silent.discard(node)
             self._signals.held.discard(node)
 
+    def _probe_idle(
+        self, idle: list[tuple[float, NodeId]], budget: int, now_ms: float, effects: list[Send]
+    ) -> int:
+        """Refill a budget, spend it on the peers that are idle longest, and return the rest."""
+        budget = min(budget + PROBES_PER_CHECK, PROBES_BURST)
+        for _, node in nsmallest(budget, idle):
+            budget -= 1
+            self._peers[node].awaited_ms = now_ms
+            self._probe(node, self._peers[node], now_ms, effects)
+        return budget
+
+    def _compute_timeout_ms(self, node: NodeId, peer: PeerHealth) -> float:
+        return peer.timeout.ms() + self._round_trips.to_node_ms(node)
+
+    def _choose_relays(self, target: NodeId) -> list[NodeId]:
+        others = [other for other in self.reachable() if other != target]
+        region_of = self._round_trips.remote.get
+        near = [other for other in others if region_of(other) == region_of(target)]
+        relays = self._rng.sample(near, RELAYS)
+        far = [other for other in others if region_of(other) != region_of(target)]
+        return relays + self._rng.sample(far, RELAYS - len(relays))
+
     def _new_peer(self, node: NodeId, now_ms: float) -> PeerHealth:
         timing = self._timing
         timeout = AdaptiveTimeout(timing.patience_ms_min, timing.patience_ms_max)
@@ -290,7 +319,7 @@ class FailureDetector:
                 idle.append((-inf if suspected else peer.heard_ms, node))
         elif not peer.reached:
             self._escalate(node, peer, now_ms, effects)
-        elif now_ms - peer.awaited_ms > peer.timeout.ms():
+        elif now_ms - peer.awaited_ms > self._compute_timeout_ms(node, peer):
             self._suspect(node, peer, now_ms, effects)
 
     def _suspect(self, node: NodeId, peer: PeerHealth, now_ms: float, effects: list[Send]) -> None:
@@ -306,7 +335,7 @@ class FailureDetector:
         """Keep probing an unresponsive peer, and move it toward DEAD."""
         if now_ms - peer.probed_ms >= self._interval_ms:
             self._probe(node, peer, now_ms, effects)
-        timeout_ms = 2 * peer.timeout.ms()
+        timeout_ms = 2 * self._compute_timeout_ms(node, peer)
         incarnation = self._states.of(node).incarnation
         if peer.status == ALIVE:
             if now_ms - peer.relayed_ms > timeout_ms + self._interval_ms:
@@ -328,8 +357,7 @@ class FailureDetector:
             effects.append(Send(node, Probe(PROBE, peer.probe_id, *self._states.of(node))))
         if peer.reached or peer.status == DEAD:
             return
-        others = [other for other in self.reachable() if other != node]
-        for other in self._rng.sample(others, RELAYS):
+        for other in self._choose_relays(node):
             self._metrics.probes += 1
             effects.append(Send(other, ProbeFor(PROBE_FOR, self._next_id(), node)))
 

@@ -56,6 +56,10 @@ class Gossip:
             return []
         return [self._push(self._rng.one_of(peers), now_ms)]
 
+    def is_awaiting(self, peer: NodeId) -> bool:
+        """Return whether a push to the peer is unanswered."""
+        return peer in self._pushed
+
     def push_to_all(self, now_ms: float, peers: Sequence[NodeId]) -> list[Send]:
         """Push to every peer, before a graceful shutdown."""
         return [self._push(peer, now_ms) for peer in peers]

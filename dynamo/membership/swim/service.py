@@ -22,8 +22,12 @@ from dynamo.metrics import Metrics
 from dynamo.model.types import Instant, NodeId
 from dynamo.util.clock_skew import ClockSkew
 from dynamo.util.rng import SeededRng
+from dynamo.util.round_trips import RoundTrips
 
 MS_PER_S = 1000
+CLOCK_DELAY_MS_MAX = 100.0
+"""A response from another region that is later than this, beyond the round trip, does not replace
+the estimate of that peer's clock: half of the delay would count as skew."""
 
 
 class SwimService(Component):
@@ -40,15 +44,19 @@ class SwimService(Component):
         timing: Timing,
         metrics: Metrics,
         clocks: ClockSkew | None = None,
+        round_trips: RoundTrips | None = None,
     ) -> None:
         """`start` is the boot count. `seed` determines random choices and probe ids. `clocks`
-        receives the peers' wall-clock samples."""
+        receives the peers' wall-clock samples, and `round_trips` those of the distance."""
+        self._round_trips = round_trips or RoundTrips()
         self._me, self._clocks = me, clocks or ClockSkew()
         states, rng = MemberStates(members), SeededRng(seed)
         states.merge(me, MemberState(first_incarnation(start), ALIVE))
         interval_ms = float(timing.probe_interval_ms)
         self._states = states
-        self._detector = FailureDetector(me, states, signs, timing, rng, metrics, first_id=seed)
+        self._detector = FailureDetector(
+            me, states, signs, timing, rng, metrics, seed, self._round_trips
+        )
         self._gossip = Gossip(me, states, ring_epoch, rng, interval_ms)
         self._up: set[NodeId] = set()
         self._now_ms = 0.0
@@ -76,6 +84,8 @@ class SwimService(Component):
         if self._leaving:
             self._leaving = False
             return effects + self._gossip.push_to_all(now_ms, peers)
+        if remote := self._round_trips.remote:  # a response could be matched with a later push
+            peers = [n for n in peers if n not in remote or not self._gossip.is_awaiting(n)]
         return effects + self._gossip.advance(now_ms, peers)
 
     def lost(self, node: NodeId, reason: str, now_ms: float) -> list[Effect]:
@@ -123,6 +133,10 @@ class SwimService(Component):
         }
         return {"members": members, "ring_epoch_newest": self._gossip.newest[0]}
 
+    def _is_delayed(self, node: NodeId, took_ms: float) -> bool:
+        trips = self._round_trips
+        return node in trips.remote and took_ms > trips.to_node_ms(node) + CLOCK_DELAY_MS_MAX
+
     def _on_probe_response(
         self, source: NodeId, message: ProbeResponse, now: Instant
     ) -> list[Send]:
@@ -138,7 +152,8 @@ class SwimService(Component):
         result = self._gossip.handle(source, message, *now)
         if result.took_ms is not None and type(message) is GossipPull:
             self._detector.learn(source, result.took_ms)
-            self._clocks.learn(source, message.wall_ms, result.took_ms, now.wall_ms)
+            if not self._is_delayed(source, result.took_ms) or source not in self._clocks.ahead_ms:
+                self._clocks.learn(source, message.wall_ms, result.took_ms, now.wall_ms)
         for node, state in result.changed:
             self._detector.on_gossip(node, state, now.monotonic_ms)
         return result.effects
