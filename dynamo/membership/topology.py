@@ -224,7 +224,7 @@ def with_schema(before: Topology, schema: Schema, change: str) -> Topology:
     """
     assert not before.is_changing_ring, "schema change during a ring change"
     epoch = before.epoch + 1
-    schema = schema._replace(version=epoch, slots=before.ring.slots)
+    schema = schema._replace(version=epoch, slots=before.ring.slots).with_vacated(before.schema)
     _check_regions(schema, before.ring)
     copies = {table.id: table.placement for table in schema.effective_tables()}
     fewer = not all(

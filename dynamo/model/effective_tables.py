@@ -8,7 +8,7 @@ A local table has one such quorum per region. While it moves, only the regions t
 before and after serve requests; the others are owners for repair alone (decision 250).
 """
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, fields, replace
 from functools import cached_property, lru_cache
 from typing import Any
@@ -67,6 +67,8 @@ class RegionalTable(TransitionalTable):
     """The slots of `regions`, home first."""
     seen_from: int = NO_SLOT
     """The slot of the region whose nodes or clients use this value."""
+    vacated_slots: tuple[int, ...] = ()
+    """The slots of the regions that the table has left."""
 
     @property
     def is_settling(self) -> bool:
@@ -128,7 +130,11 @@ def stricter(before: TableConfig, after: TableConfig) -> TransitionalTable:
 
 
 def place_table(
-    before: TableConfig | None, after: TableConfig, slots: Mapping[str, int], region: str
+    before: TableConfig | None,
+    after: TableConfig,
+    slots: Mapping[str, int],
+    region: str,
+    vacated: Iterable[str] = (),
 ) -> RegionalTable:
     """Return a table as `region` uses it. `before` is its definition before a transition."""
     old = before or after
@@ -141,12 +147,26 @@ def place_table(
         placement_after=sides[1],
         slots=tuple(slots[name] for name, _ in after.regions),
         seen_from=slots.get(region, NO_SLOT),
+        vacated_slots=tuple(slots[name] for name in vacated if name in slots),
     )
 
 
 def see_from(table: TableConfig, slot: int) -> TableConfig:
     """Return an effective table as another region uses it."""
     return replace(table, seen_from=slot) if isinstance(table, RegionalTable) else table
+
+
+def list_holding_slots(table: TableConfig) -> frozenset[int]:
+    """Return the slots of the regions that hold or once held an effective table."""
+    vacated = table.vacated_slots if isinstance(table, RegionalTable) else ()
+    return frozenset([*vacated, *(slot for slot, _ in list_counts(table.placement))])
+
+
+def find_nearest_owners(table: TableConfig) -> Placement:
+    """Return the owners to which this region hands off its stray copies of an effective table."""
+    if isinstance(table, RegionalTable) and not table.is_global and table.seen_from != NO_SLOT:
+        return restrict(table.placement, table.seen_from) or table.serving
+    return table.serving
 
 
 def table_as_value(table: TableConfig) -> dict[str, Any]:

@@ -76,6 +76,8 @@ class Schema(NamedTuple):
     """Needs protocol 11."""
     slots: Slots = ()
     """The ring's regions when the schema last changed. If there are any, each table names some."""
+    vacated: tuple[tuple[int, str], ...] = ()
+    """Sorted (id, region) for each region that a table has left, where copies may remain."""
 
     @property
     def resizes(self) -> tuple[Resize, ...]:
@@ -92,7 +94,15 @@ class Schema(NamedTuple):
 
     def effective_tables(self, region: str = "") -> tuple[TableConfig, ...]:
         """Return the definitions that requests in `region` must use now."""
-        return _effective_tables(self.tables, self.before, self.slots, region)
+        return _effective_tables(self.tables, self.before, self.slots, self.vacated, region)
+
+    def with_vacated(self, previous: "Schema") -> "Schema":
+        """Return the schema with the regions that its tables have left, up to `previous`."""
+        held = {(table.id, name) for table in previous.tables for name, _ in table.regions}
+        held.update(previous.vacated)
+        possible = {(table.id, name) for table in self.tables for name, _ in self.slots}
+        current = {(table.id, name) for table in self.tables for name, _ in table.regions}
+        return self._replace(vacated=tuple(sorted((held & possible) - current)))
 
     def is_dropped(self, id: int) -> bool:
         return any(first <= id <= last for first, last in self.dropped)
@@ -220,7 +230,7 @@ class Schema(NamedTuple):
         tables, before = ([table_as_value(t) for t in each] for each in (self.tables, self.before))
         value = self.version, tables, before, self.next_id, self.dropped
         if self.slots:
-            return *value, self.resized, self.restores, self.slots
+            return *value, self.resized, self.restores, self.slots, self.vacated
         if self.restores != NO_RESTORES:
             return *value, self.resized, self.restores
         return (*value, self.resized) if self.resized else value
@@ -243,6 +253,7 @@ class Schema(NamedTuple):
                 ),
                 Restores.from_value(more[1]) if len(more) > 1 else NO_RESTORES,
                 tuple((str(name), int(slot)) for each in more[2:3] for name, slot in each),
+                tuple((int(id), str(name)) for each in more[3:4] for id, name in each),
             )
         except (TypeError, ValueError) as error:
             raise InvalidRequest(f"malformed schema: {error}") from error
@@ -266,11 +277,21 @@ def with_region(table: TableConfig, region: str) -> TableConfig:
 
 @lru_cache(maxsize=16)
 def _effective_tables(
-    tables: tuple[TableConfig, ...], before: tuple[TableConfig, ...], slots: Slots, region: str
+    tables: tuple[TableConfig, ...],
+    before: tuple[TableConfig, ...],
+    slots: Slots,
+    vacated: tuple[tuple[int, str], ...],
+    region: str,
 ) -> tuple[TableConfig, ...]:
     previous = {table.id: table for table in before}
     if slots:
-        return tuple(place_table(previous.get(t.id), t, dict(slots), region) for t in tables)
+        left: dict[int, list[str]] = {}
+        for id, name in vacated:
+            left.setdefault(id, []).append(name)
+        return tuple(
+            place_table(previous.get(t.id), t, dict(slots), region, left.get(t.id, ()))
+            for t in tables
+        )
     return tuple(stricter(previous[t.id], t) if t.id in previous else t for t in tables)
 
 

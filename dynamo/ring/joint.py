@@ -94,6 +94,11 @@ class Rings:
         """Return the region of a member, even a joining one; None without regions."""
         return self.ring.region_of(node) or (self.target.region_of(node) if self.target else None)
 
+    def members_in(self, slots: Collection[int]) -> tuple[NodeId, ...]:
+        """Return the members of some regions; all members if the cluster has none."""
+        found = ((node, self.region_of(node)) for node in self.members)
+        return tuple(node for node, region in found if region is None or region.slot in slots)
+
     def owners(self, partition: PartitionId, n: Placement) -> tuple[NodeId, ...]:
         """Return the nodes to read and write for a table with this N or placement."""
         moving = None if self.target is None else self._find_moving(partition, n)
