@@ -4,7 +4,6 @@ from dataclasses import replace
 from random import Random
 
 from dynamo.config import TableConfig
-from dynamo.testing.faults.membership import MemberFaults
 from dynamo.testing.faults.regions import RegionFaults
 from dynamo.testing.runner.scenario import TABLES, ScenarioConfig
 from dynamo.testing.runner.strong_scenario import draw_collection_config, draw_strong_config
@@ -15,6 +14,7 @@ OPERATIONS = 600
 """Fewer than without regions, because each takes longer and has more replicas."""
 WAN_MS = (4.0, 12.0, 20.0)
 """One-way delays. They are short because simulated clients wait a third as long as real ones."""
+MOVES = ("table move", "table move", "undone move")
 SHAPES = ((2, 3), (2, 4), (3, 3))
 """Regions, and nodes in each."""
 MAJORITIES = {2: ((2, 2), (2, 1), (3, 2)), 3: ((2, 2, 1), (1, 1, 1))}
@@ -41,13 +41,13 @@ def draw_strong_region_config(seed: int) -> ScenarioConfig:
 def _add_regions(seed: int, config: ScenarioConfig) -> ScenarioConfig:
     rng = Random(f"{seed} regions")
     regions, nodes = rng.choice(SHAPES)
-    kinds = [kind for kind in config.kinds if kind not in MemberFaults.KINDS]
+    kinds = [*config.kinds, *(MOVES if rng.random() < 0.5 else ())]
     return config._replace(
         regions=NAMES[:regions],
         wan_ms=rng.choice(WAN_MS),
         nodes=regions * nodes,
-        spares=0,
-        deaths=0,
+        spares=regions,
+        deaths=min(config.deaths, 1),
         schema_changes=0,
         partitions=64,
         tracks=rng.choice((1, 2, 3)),
