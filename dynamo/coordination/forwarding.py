@@ -98,13 +98,18 @@ class Forwarder(Component):
             full = Failure(Code.OVERLOADED, f"{limit} requests are being forwarded; retry later")
             state.count_refusal(full)
             return [Send(source, failed(request.id, full))]
-        self._last = id = self._last + 1
+        id = self.next_id()
         self._open[id] = _Forward(source, request.id, linked[0], isinstance(request, Put))
         self._requests.add((source, request.id))
         timeout_ms = state.timeout_ms(request.deadline_ms)
         self._timers.add(now_ms + timeout_ms + GRACE_MS, id)
         state.metrics.forwards += 1
         return [Send(linked[0], request._replace(id=id))]
+
+    def next_id(self) -> int:
+        """Return an id for a forwarded request. All share it, because `Failed` answers any."""
+        self._last += 1
+        return self._last
 
     def answer(self, node: NodeId, answer: ForwardedResponse) -> list[Effect]:
         """Relay the owner's response under the client's original request id."""

@@ -53,6 +53,7 @@ from dynamo.messages.kv import (
 )
 from dynamo.messages.membership import AdminRequest
 from dynamo.messages.registry import SPECS, Message, parse
+from dynamo.messages.strong import StrongResponse
 from dynamo.metrics import Metrics
 from dynamo.model.keys import (
     is_register_key,
@@ -245,6 +246,9 @@ class Kernel:
         for component in self._all:
             handlers.update(component.handlers())
         handlers[AdminRequest] = components.admit_command
+        if self.state.ring.regions:
+            handlers[StrongResponse] = components.route_strong_responses(handlers[StrongResponse])
+            handlers[Failed] = components.route_strong_responses(handlers[Failed])
         for spec in SPECS.values():
             if spec.message_type not in handlers:
                 assert not spec.from_clients, f"{spec.message_type.__name__} has no handler"

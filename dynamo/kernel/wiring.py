@@ -1,9 +1,9 @@
 """Construction of a node's components for one epoch. Register new ones in `Components`."""
 
 from collections.abc import Callable, Sequence
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
-from dynamo.component import Component, Decision
+from dynamo.component import Component, Decision, Handler
 from dynamo.config import ClusterConfig
 from dynamo.coordination.batch import BatchCoordinator
 from dynamo.coordination.forwarding import Forwarder
@@ -53,7 +53,7 @@ from dynamo.model.placements import count_owners
 from dynamo.model.schema import Schema
 from dynamo.model.system_tables import INDEX_PREFIX, LOG
 from dynamo.model.tombstone_runs import TombstoneRuns
-from dynamo.model.types import Instant, ItemKey, PartitionId, TableId
+from dynamo.model.types import Instant, ItemKey, NodeId, PartitionId, TableId
 from dynamo.ports import RecordStore
 from dynamo.protocol import PROTOCOL_10, PROTOCOL_11
 from dynamo.repair.anti_entropy.service import AntiEntropy
@@ -329,6 +329,14 @@ class Components:
         """Handle an admin command, unless it would damage a transactional table."""
         return self.scheduler.wake(self._table_protection).admit(source, command, now)
 
+    def route_strong_responses(self, otherwise: Handler) -> Handler:
+        """Return a handler that first looks for a forwarded request to a strong table."""
+
+        def handle(source: NodeId, response: Any, now: Instant) -> Sequence[Decision]:
+            return self.scheduler.wake(self.strong).take_forwarded(otherwise, source, response, now)
+
+        return handle
+
     def _propose_command(
         self, source: Source, command: AdminRequest, now: Instant
     ) -> Sequence[Decision]:
@@ -423,6 +431,7 @@ class Components:
             SeededRng(self._first_id).below,
             state.window,
             self._earliest_wall_ms,
+            self.forwarder.next_id,
         )
 
     def _build_register_gc(self, restore: RestoreService) -> list[Component]:

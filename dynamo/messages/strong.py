@@ -6,6 +6,8 @@
     AcceptRequest ────────────────────────▶ Accepted
     TombstoneCheck ───────────────────────▶ TombstonesHeld, and then RemoveTombstones
 
+With regions, a node forwards the client's requests to an owner, which first sends StrongReceived.
+
 An acceptor may instead respond with BallotRejected or ReplicaRefused. A ballot is encoded as (ring
 epoch, counter, proposer).
 """
@@ -144,6 +146,16 @@ class StrongResponse(NamedTuple):
 
 
 STRONG_RESPONSE = declare(StrongResponse, 92)
+
+
+class StrongReceived(NamedTuple):
+    """A forwarded request has arrived, and its response will follow. Protocol 11."""
+
+    kind: int
+    id: int
+
+
+STRONG_RECEIVED = declare(StrongReceived, 255)
 
 
 class PrepareRequest(NamedTuple):

@@ -49,16 +49,19 @@ from dynamo.strong.register import (
 )
 from dynamo.strong.requests import CoordinatorView, RequestTracker, StrongRequest, read
 from dynamo.strong.reserve import NO_ROOM, adds_data, surely_adds_data
+from dynamo.util.round_trips import RoundTrips
 from dynamo.util.timers import TimerWheel
 from dynamo.util.tuples import new_tuple
 
 GRAIN_MS = 1.0
 ROUND_MS = 1000.0
-"""Timeout of a round. Raising it lets a lost response block an item longer; lowering it causes
-needless rounds on slow disks."""
+"""Timeout of a phase, beyond the round trip to other regions. Raising it lets a lost response block
+an item longer; lowering it causes needless rounds on slow disks."""
 BACKOFF_MS, BACKOFF_DOUBLINGS = 4.0, 5
 """Base of the backoff after a rejected ballot. Raising it slows contended items; lowering it wastes
 more rounds."""
+BACKOFF_ROUND_TRIPS = 4
+"""Each rejection widens the backoff by a round trip to other regions, up to this many."""
 PREPARED_MAX = 10_000
 """Items whose next ballot is cached. The others need a prepare phase."""
 
@@ -115,6 +118,7 @@ class Proposer:
             window,
             expiry_clock_ms,
         )
+        self._round_trips: RoundTrips = state.peers.round_trips
         self._items: dict[ItemKey, _ItemQueue] = {}
         self._by_request_id: dict[int, _ItemQueue] = {}
         self._phase_timers: TimerWheel[int] = TimerWheel(GRAIN_MS)
@@ -191,9 +195,13 @@ class Proposer:
         """Count a refusal. `counter` is that of a competing ballot, if any."""
         self.counter = max(self.counter, counter)
         item = self._by_request_id.get(id)
-        if item is None or item.round is None or not item.round.refused(node, cause, counter):
+        if item is None or item.round is None:
             return []
-        return self._on_round_lost(item, item.round, now_ms)
+        is_lost, peers = item.round.refused(node, cause, counter), self._state.peers
+        if counter and peers.remote:  # without a region, one rejection can leave no majority
+            for voter in item.voter_set.nodes:
+                is_lost |= voter in peers.silent and item.round.refused(voter, "is silent")
+        return self._on_round_lost(item, item.round, now_ms) if is_lost else []
 
     def on_link_lost(self, node: NodeId, now_ms: float) -> list[Effect]:
         effects: list[Effect] = []
@@ -305,7 +313,7 @@ class Proposer:
         self._by_request_id.pop(item.request_id, None)
         item.request_id = id = self._next_id()
         self._by_request_id[id] = item
-        self._phase_timers.add(now_ms + ROUND_MS, id)
+        self._phase_timers.add(now_ms + ROUND_MS + self._round_trips.longest_ms, id)
         reachable = self.reachable(item.voter_set)
         for node in item.voter_set.nodes:
             if node not in reachable:
@@ -325,6 +333,7 @@ class Proposer:
         if item.rejections == 1 and not rejected.is_proposed:
             return self._start_round(item, now_ms)  # probably just a stale counter
         range_ms = BACKOFF_MS * (1 << min(item.rejections, BACKOFF_DOUBLINGS))
+        range_ms += self._round_trips.longest_ms * min(item.rejections, BACKOFF_ROUND_TRIPS)
         pause_ms = range_ms * self._random_below(1000) / 1000
         item.round = rejected
         self._timers.add(now_ms + pause_ms, partial(self._resume, item))

@@ -20,6 +20,7 @@ from dynamo.messages.ttl import validate_touch_ttl, validate_ttl
 from dynamo.messages.versions import StrongVersions
 from dynamo.metrics import Histogram, Metrics
 from dynamo.model.cursors import OldMajorities
+from dynamo.model.keys import table_of_key
 from dynamo.model.types import Instant, ItemKey, NodeId, PartitionId, TableId
 from dynamo.ports import RecordStore
 from dynamo.protocol import PROTOCOL_10
@@ -35,7 +36,8 @@ INTERNAL_SOURCE = -1
 """The source of repair and expiry rounds, which have no client."""
 
 
-StrongMessage: TypeAlias = StrongPut | StrongGet | StrongCount | StrongTouch | StrongVersions
+ItemMessage: TypeAlias = StrongPut | StrongGet | StrongCount | StrongTouch
+StrongMessage: TypeAlias = ItemMessage | StrongVersions
 
 
 class CoordinatorView(Protocol):
@@ -43,6 +45,7 @@ class CoordinatorView(Protocol):
 
     me: NodeId
     rings: Rings
+    epoch: int
     limits: Limits
     timing: Timing
     tables: dict[TableId, TableConfig]
@@ -58,6 +61,9 @@ class CoordinatorView(Protocol):
 
     def place(self, table: TableId, key: bytes, sort_key: bytes) -> tuple[PartitionId, ItemKey]:
         """Return an item's partition and store key."""
+
+    def note_latency(self, table: TableId, took_ms: float, times: int = 1) -> None:
+        """Keep a successful get or put from the throttle, if it waited for another region."""
 
     def timeout_ms(self, deadline_ms: int) -> int:
         """Return the effective timeout of a request."""
@@ -84,9 +90,11 @@ class StrongRequest:
         "is_open",
         "key",
         "mark_ms",
+        "message",
         "source",
         "started_ms",
         "tried",
+        "until_ms",
     )
 
     def __init__(
@@ -101,6 +109,9 @@ class StrongRequest:
         self.mark_ms = 0
         """If set, the wall-clock time with which to mark the item if it is deleted."""
         self.counts_deletes = False
+        self.message: ItemMessage | None = None
+        """Set if the request may be forwarded, along with its deadline."""
+        self.until_ms = now_ms
 
 
 class RequestTracker:
@@ -143,8 +154,15 @@ class RequestTracker:
         histogram, _, _ = self._histograms(request.change)
         if not self._close(request):
             return []
-        histogram.observe(now_ms - request.started_ms)
+        took_ms, state = now_ms - request.started_ms, self._state
+        histogram.observe(took_ms)
+        if state.peers.remote and histogram is not state.metrics.touch_ok:
+            state.note_latency(table_of_key(request.key), took_ms)
         return [new_tuple(Send, (request.source, response))]
+
+    def relay(self, request: StrongRequest, response: Message) -> list[Effect]:
+        """Send the response of another node, which has counted it in its own metrics."""
+        return [Send(request.source, response)] if self._close(request) else []
 
     def fail(self, request: StrongRequest, failure: Failure, now_ms: float) -> list[Effect]:
         """Send a failure, marked unknown if the change may have been applied."""
@@ -198,7 +216,7 @@ class RequestTracker:
         """
         if not request.is_open:
             return False
-        request.is_open, request.change = False, None
+        request.is_open, request.change, request.message = False, None, None
         if request.source == INTERNAL_SOURCE:
             return False
         self.in_flight -= 1

@@ -3,17 +3,22 @@
 StrongPut, StrongTouch ─▶ a write round (`proposers`)
 StrongGet ─▶ a read round; a write round if the owners disagree or the value has expired
 StrongVersions ─▶ the item's version history (`versions`)
+
+With regions, write rounds run at one owner in the table's home region (`routing`).
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any, Final
 
-from dynamo.component import Component, Handler
+from dynamo.component import Component, Decision, Handler
 from dynamo.errors import Code, CorruptData, Failure
-from dynamo.messages.events import Broadcast, Effect, Source
+from dynamo.messages.events import Broadcast, Effect, Send, Source
+from dynamo.messages.kv import Failed
 from dynamo.messages.strong import (
     ACCEPTOR_STATE_REQUEST,
+    STRONG_GET,
+    STRONG_RECEIVED,
     Accepted,
     AcceptorStateRequest,
     AcceptorStateResponse,
@@ -21,10 +26,12 @@ from dynamo.messages.strong import (
     StrongCount,
     StrongGet,
     StrongPut,
+    StrongReceived,
+    StrongResponse,
     StrongTouch,
 )
 from dynamo.messages.versions import ReplicaVersionsResponse, StrongVersions
-from dynamo.model.keys import table_of_key
+from dynamo.model.keys import parse_item_key, table_of_key
 from dynamo.model.types import Instant, ItemKey, NodeId
 from dynamo.records.record import RetryWindow
 from dynamo.strong.acceptor import NO_BALLOT, Acceptor, Ballot
@@ -35,11 +42,13 @@ from dynamo.strong.register import apply_expiry, decode_register
 from dynamo.strong.requests import (
     INTERNAL_SOURCE,
     CoordinatorView,
+    ItemMessage,
     RequestTracker,
     StrongMessage,
     StrongRequest,
     read,
 )
+from dynamo.strong.routing import HomeRouter
 from dynamo.strong.versions import VersionReader
 from dynamo.util.timers import TimerWheel
 
@@ -50,6 +59,8 @@ time again. Raising it slows contended reads if an owner hangs; lowering it make
 REPAIR_DELAY_MS = 50.0
 """Delay before a repair round. Raising it leaves a corrupt register without a vote longer; lowering
 it wastes rounds while there is no quorum."""
+NOOP_ROUND_TRIPS = 3
+"""Added to the timeout of a no-op round across regions: a stale ballot, and both phases."""
 REPAIRS_MAX = 128
 """Pending repairs. Others are dropped and rediscovered later."""
 
@@ -80,8 +91,9 @@ class StrongCoordinator(Component):
         below: Callable[[int], int],
         window: RetryWindow,
         expiry_clock_ms: Callable[[], int],
+        next_forward_id: Callable[[], int],
     ) -> None:
-        """`tag` is that of the ids from `next_id`. The rest is passed to the proposer."""
+        """`tag` is that of the ids from `next_id`. The rest is for the proposer and the router."""
         self.tag: int | None = tag
         self._next_id = next_id
         self._state, self._held, self._expiry_clock_ms = state, held, expiry_clock_ms
@@ -101,18 +113,30 @@ class StrongCoordinator(Component):
             window,
             expiry_clock_ms,
         )
+        self._router: HomeRouter | None = None
+        if state.rings.ring.regions:
+            self._router = HomeRouter(
+                state, self._requests, self._proposer, self._timers, next_forward_id
+            )
+        self._propose = self._proposer.add if self._router is None else self._router.route
         self._versions = VersionReader(
-            state, self._requests, self._proposer, self._timers, next_id, self._propose_noop
+            state, self._requests, self._proposer, self._timers, next_id, self._settle
         )
         self._reads: dict[int, _PendingRead] = {}
         self._repairs: set[ItemKey] = set()
 
     def handlers(self) -> dict[type[Any], Handler]:
+        on_change: Handler = self._on_change
+        on_get: Handler = self._on_get
+        if self._router is not None:
+            on_change = partial(self._on_routed, on_change)
+            on_get = partial(self._on_routed, on_get)
         return {
-            StrongPut: self._on_change,
-            StrongTouch: self._on_change,
-            StrongGet: self._on_get,
-            StrongCount: self._on_get,
+            StrongPut: on_change,
+            StrongTouch: on_change,
+            StrongGet: on_get,
+            StrongCount: on_get,
+            StrongReceived: self._on_receipt,
             AcceptorStateResponse: self._on_acceptor_state,
             Accepted: lambda s, m, now: self._proposer.accepted(s, m.id, now.monotonic_ms),
             BallotRejected: self._on_ballot_rejected,
@@ -121,6 +145,14 @@ class StrongCoordinator(Component):
                 s, m, now.monotonic_ms
             ),
         }
+
+    def take_forwarded(
+        self, otherwise: Handler, source: NodeId, response: StrongResponse | Failed, now: Instant
+    ) -> Sequence[Decision]:
+        """Handle the response to a request that this component forwarded; pass on any other."""
+        if self._router is not None and self._router.is_awaiting(source, response.id):
+            return self._router.on_response(response, now.monotonic_ms)
+        return otherwise(source, response, now)
 
     def advance(self, up: set[NodeId], now_ms: float) -> list[Effect]:
         effects: list[Effect] = []
@@ -147,6 +179,8 @@ class StrongCoordinator(Component):
         effects = self._proposer.on_link_lost(node, now_ms) + self._versions.lost(node, now_ms)
         for id in list(self._reads):
             effects += self._on_read_refused(node, id, now_ms)
+        if self._router is not None:
+            effects += self._router.on_link_lost(node, now_ms)
         return effects
 
     def refused(self, node: NodeId, id: int, cause: str, now_ms: float) -> list[Effect]:
@@ -163,6 +197,8 @@ class StrongCoordinator(Component):
         for pending in self._reads.values():
             effects += self._requests.fail(pending.request, changed, now_ms)
         self._reads.clear()
+        for request in self._router.abandon() if self._router is not None else ():
+            effects += self._requests.fail(request, changed, now_ms)
         return effects
 
     def continue_from(self, previous: "StrongCoordinator") -> None:
@@ -182,14 +218,24 @@ class StrongCoordinator(Component):
         self._repairs.discard(key)
         if table_of_key(key) not in self._state.tables:
             return []  # the key itself is damaged
-        return self._propose_noop(key, now_ms, mark_ms)
-
-    def _propose_noop(self, key: ItemKey, now_ms: float, mark_ms: int = 0) -> list[Effect]:
-        """Have a quorum accept the newest value under a new ballot."""
-        request = StrongRequest(INTERNAL_SOURCE, 0, key, None, now_ms)
+        request = self._begin_noop(key, now_ms)
         request.mark_ms = mark_ms
-        self._request_timers.add(now_ms + self._state.timeout_ms(0), request)
         return self._proposer.add(request, now_ms)
+
+    def _settle(self, key: ItemKey, now_ms: float) -> list[Effect]:
+        """Decide an item's newest value for a change stream, without competing with its writers."""
+        request = self._begin_noop(key, now_ms)
+        if self._router is not None:
+            request.message = StrongGet(STRONG_GET, 0, 0, 0, *parse_item_key(key)[1:])
+        return self._propose(request, now_ms)
+
+    def _begin_noop(self, key: ItemKey, now_ms: float) -> StrongRequest:
+        """Return a request that has a quorum accept the newest value under a new ballot."""
+        request = StrongRequest(INTERNAL_SOURCE, 0, key, None, now_ms)
+        request.until_ms = now_ms + self._state.timeout_ms(0)
+        request.until_ms += NOOP_ROUND_TRIPS * self._state.peers.round_trips.longest_ms
+        self._request_timers.add(request.until_ms, request)
+        return request
 
     def admitted(self) -> int:
         return self._requests.in_flight
@@ -197,13 +243,31 @@ class StrongCoordinator(Component):
     def validate(self) -> None:
         self._proposer.validate()
 
+    def _on_routed(
+        self, from_client: Handler, source: Source, message: ItemMessage, now: Instant
+    ) -> Sequence[Decision]:
+        """Propose what a peer has forwarded. If it is a read, that has found no agreement."""
+        if isinstance(source, int) or source == self._state.me:
+            return from_client(source, message, now)
+        request = self._admit(source, message, now)
+        if isinstance(request, list):
+            return request
+        request.message, request.counts_deletes = None, type(message) is StrongCount
+        receipt = Send(source, StrongReceived(STRONG_RECEIVED, message.id))
+        return [receipt, *self._proposer.add(request, now.monotonic_ms)]
+
+    def _on_receipt(self, node: NodeId, message: StrongReceived, now: Instant) -> list[Effect]:
+        if self._router is not None:
+            self._router.on_receipt(node, message.id)
+        return []
+
     def _on_change(
         self, source: Source, message: StrongPut | StrongTouch, now: Instant
     ) -> list[Effect]:
         request = self._admit(source, message, now)
         if isinstance(request, list):
             return request
-        return self._proposer.add(request, now.monotonic_ms)
+        return self._propose(request, now.monotonic_ms)
 
     def _on_get(
         self, source: Source, message: StrongGet | StrongCount, now: Instant
@@ -228,7 +292,7 @@ class StrongCoordinator(Component):
                 read_round.refused(node)
         id, epoch = self._next_id(), self._state.rings.epoch
         self._reads[id] = _PendingRead(request, read_round)
-        self._read_timers.add(now_ms + ROUND_MS, id)
+        self._read_timers.add(now_ms + ROUND_MS + self._state.peers.round_trips.longest_ms, id)
         return [
             Broadcast(nodes, AcceptorStateRequest(ACCEPTOR_STATE_REQUEST, id, key, epoch, known[:]))
         ]
@@ -244,8 +308,10 @@ class StrongCoordinator(Component):
     ) -> StrongRequest | list[Effect]:
         request = self._requests.enter(source, message, now)
         if isinstance(request, StrongRequest):
-            timeout_ms = self._state.timeout_ms(message.deadline_ms)
-            self._request_timers.add(now.monotonic_ms + timeout_ms, request)
+            request.until_ms = now.monotonic_ms + self._state.timeout_ms(message.deadline_ms)
+            self._request_timers.add(request.until_ms, request)
+            if self._router is not None and not isinstance(message, StrongVersions):
+                request.message = message
         return request
 
     def _expire(self, request: StrongRequest, now_ms: float) -> list[Effect]:
@@ -268,7 +334,7 @@ class StrongCoordinator(Component):
             failure = Failure(Code.CORRUPT_DATA, str(error))
             return self._requests.fail(pending.request, failure, now_ms)
         if apply_expiry(register, self._expiry_clock_ms) is not register:
-            return self._proposer.add(pending.request, now_ms)  # decide the expiry first
+            return self._propose(pending.request, now_ms)  # decide the expiry first
         outcome = read(pending.request, register)
         return self._requests.complete(pending.request, outcome, now_ms)
 
@@ -303,4 +369,4 @@ class StrongCoordinator(Component):
         pending = self._reads.pop(id, None)
         if pending is None or not pending.request.is_open:
             return []
-        return self._proposer.add(pending.request, now_ms)
+        return self._propose(pending.request, now_ms)

@@ -125,7 +125,8 @@ class VersionReader:
         query.answered.clear()
         id = self._next_id()
         self._open[id] = query
-        self._timers.add(now_ms + RESPONSE_GRACE_MS, partial(self._on_timeout, id))
+        grace_ms = RESPONSE_GRACE_MS + state.peers.round_trips.to_farthest_ms(query.pending)
+        self._timers.add(now_ms + grace_ms, partial(self._on_timeout, id))
         return [
             Send(
                 node,
@@ -173,7 +174,8 @@ class VersionReader:
         if query.chain.is_open and reachable:
             retry_id = self._next_id()
             self._open[retry_id] = query
-            self._timers.add(now_ms + query.pause_ms, partial(self._retry, retry_id))
+            pause_ms = query.pause_ms + self._state.peers.round_trips.longest_ms
+            self._timers.add(now_ms + pause_ms, partial(self._retry, retry_id))
             query.pause_ms *= 2
             return self._settle(query.request.key, now_ms)
         failure = quorum_failure(voter_set, dict.fromkeys(sorted(query.pending), "is silent"))

@@ -25,6 +25,7 @@ from dynamo.records.idempotency import is_keyed
 from dynamo.records.record import RETRIED_MS
 from dynamo.strong.acceptor import Acceptor
 from dynamo.strong.gc.removal import TombstoneRemoval
+from dynamo.strong.home import list_home_first
 from dynamo.strong.register import apply_expiry, decode_register
 from dynamo.strong.requests import CoordinatorView
 
@@ -117,7 +118,7 @@ class RegisterSweep(Component):
     def _scan(self, up: set[NodeId], now_ms: float, effects: list[Effect]) -> int:
         """Check the next registers of the current range and return their number."""
         state, (partition, table) = self._state, self._position
-        owners = state.rings.owners(partition, state.tables[table].placement)
+        owners = list_home_first(state.rings, partition, state.tables[table])
         is_first = up.isdisjoint(owners[: owners.index(state.me)])
         collects = self._may_collect() and all(node in up or node == state.me for node in owners)
         rows: list[tuple[ItemKey, bytes]] = []
