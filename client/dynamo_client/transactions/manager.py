@@ -81,7 +81,7 @@ class Transactions:
 
     def _find_local(self) -> EngineTables | None:
         """Return this client's engine if that is the choice for certain. It saves an await."""
-        if self._uses_nodes or (self._transport and self._transport.has_tls):
+        if self._uses_nodes or (self._transport and self._transport.may_be_needed):
             return None
         return self._local if self._engine is self._local.engine else None
 

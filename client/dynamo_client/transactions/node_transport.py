@@ -33,7 +33,7 @@ BODY_BYTES_MAX = 12 << 20
 class NodeTransport:
     def __init__(self, router: Router, *, has_tls: bool) -> None:
         """A connection without TLS has no user."""
-        self._router, self.has_tls = router, has_tls
+        self._router, self.may_be_needed = router, has_tls
         self._is_restricted, self._identified_until_ms = True, 0.0
         self._is_finalized: bool | None = None
         """Whether protocol 11 is active, which the service needs; None until a node has said."""
@@ -43,7 +43,7 @@ class NodeTransport:
 
     async def is_needed(self) -> bool:
         """Return whether the user is restricted, and the nodes have the service."""
-        if not self.has_tls:
+        if not self.may_be_needed:
             return False
         calls = self._router.calls
         if calls.now_ms() >= self._identified_until_ms:

@@ -49,6 +49,8 @@ _NO_ETAG = b"none"
 
 
 class Transport(Protocol):
+    may_be_needed: bool
+    """False if `is_needed` never holds."""
     is_authenticated: bool
     """Whether the last `is_needed` found that the connection has a user."""
 

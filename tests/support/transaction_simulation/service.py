@@ -41,7 +41,7 @@ class Administrator:
 class EncodingTransport:
     """Passes requests and replies to a service on the host's engine, in their wire format."""
 
-    is_authenticated = False
+    is_authenticated, may_be_needed = False, True
 
     def __init__(self, host: Transactions) -> None:
         self._host, self._service = host, TransactionService(lambda: host._engine)
