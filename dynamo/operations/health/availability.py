@@ -3,8 +3,9 @@
 from collections.abc import Iterator
 
 from dynamo.operations.health.findings import ClusterReport, Finding
-from dynamo.operations.health.loss_summary import format_names
+from dynamo.operations.health.loss_summary import name_tables
 from dynamo.operations.health.losses import LossModel
+from dynamo.operations.health.regions import list_states
 from dynamo.util.quantities import format_bytes, format_count, format_elapsed
 
 IN_SYNC_AGE_WARNING_MS = 600_000
@@ -15,7 +16,12 @@ HINTS_WARNING_SHARE = 0.8
 
 def check_nodes(cluster: ClusterReport) -> Iterator[Finding]:
     """Find members that are down, rebuilding, flapping or cut off from each other."""
+    regions = list_states(cluster)  # `check_regions` reports what concerns a whole region
+    away = {node for region in regions if region.state == "away" for node in region.nodes}
+    cut_from = {node: region.cut_from for region in regions for node in region.nodes}
     for name, node in cluster.nodes.items():
+        if name in away:
+            continue
         if not node.is_reachable:
             yield _describe_unreachable(cluster, name)
         elif missing := node.status.partitions_missing:
@@ -30,6 +36,7 @@ def check_nodes(cluster: ClusterReport) -> Iterator[Finding]:
     statuses = dict(cluster.statuses())
     for name, status in statuses.items():
         cut = [peer for peer in statuses if peer > name and status.peers.get(peer) == "down"]
+        cut = [peer for peer in cut if cluster.region_of(peer) not in cut_from.get(name, ())]
         if cut:
             yield Finding(
                 "warning",
@@ -83,12 +90,13 @@ def check_quorums(cluster: ClusterReport) -> Iterator[Finding]:
         yield Finding(
             "critical",
             f"No quorum for {what} in {count} of {cluster.rings.ring.partitions} partitions "
-            f"of {'table' if len(names) == 1 else 'tables'} {format_names(names)}",
+            f"of {name_tables(names)}",
             remedy,
         )
     if cluster.blocks_changes(down):
         voters = cluster.list_voters()
         up = f"{len(set(voters).difference(down))} of {len(voters)} members with a vote are up"
+        up += ", not enough in a majority of the regions" if cluster.regions else ""
         yield Finding("critical", f"Only {up}: ring and table changes fail", remedy)
 
 

@@ -3,11 +3,19 @@
 from collections.abc import Callable, Iterator
 from typing import Literal, NamedTuple, get_args
 
-from dynamo.operations.health import availability, grants, hosts, redundancy, restores
+from dynamo.operations.health import (
+    availability,
+    grants,
+    hosts,
+    redundancy,
+    region_checks,
+    restores,
+)
 from dynamo.operations.health.findings import ClusterReport, Finding, Severity
 
 CHECKS: dict[str, Callable[[ClusterReport], Iterator[Finding]]] = {
     "nodes": availability.check_nodes,
+    "regions": region_checks.check_regions,
     "restores": restores.check_restores,
     "quorums": availability.check_quorums,
     "replication": availability.check_replication,
@@ -25,6 +33,8 @@ class Diagnosis(NamedTuple):
     """Pairs of a check's name and a finding, the most severe first."""
 
     findings: tuple[tuple[str, Finding], ...]
+    checks: tuple[str, ...] = ()
+    """The names of the checks that were run."""
 
     def verdict(self, check: str | None = None) -> Literal["ok", "warning", "critical"]:
         """Return the worst result of one check or of all. Notes count as `ok`."""
@@ -35,7 +45,8 @@ class Diagnosis(NamedTuple):
 
 
 def diagnose(cluster: ClusterReport) -> Diagnosis:
-    """Run all `CHECKS`."""
-    found = [(name, finding) for name, check in CHECKS.items() for finding in check(cluster)]
+    """Run the `CHECKS` that apply to the cluster."""
+    names = tuple(name for name in CHECKS if name != "regions" or cluster.regions)
+    found = [(name, finding) for name in names for finding in CHECKS[name](cluster)]
     found.sort(key=lambda pair: get_args(Severity).index(pair[1].severity))
-    return Diagnosis(tuple(found))
+    return Diagnosis(tuple(found), names)

@@ -5,6 +5,8 @@ from types import MappingProxyType
 from typing import Literal, NamedTuple, TypeAlias
 
 from dynamo.config import TableConfig
+from dynamo.membership.reconfiguration.paxos import Voter, is_majority
+from dynamo.model.types import NodeId
 from dynamo.operations.health.reports import HostFacts, NodeReport, NodeStatus
 from dynamo.ring.joint import Rings
 from dynamo.ring.ring import Member
@@ -42,6 +44,19 @@ class ClusterReport(NamedTuple):
         """The members of both rings, with the host and zone that they have after any change."""
         return [*{each.node: each for ring in self.rings.both for each in ring.members}.values()]
 
+    @property
+    def regions(self) -> dict[str, tuple[str, ...]]:
+        """Each region's members in both rings, oldest region first."""
+        found: dict[str, tuple[str, ...]] = {}
+        for region in (region for ring in self.rings.both for region in ring.regions):
+            found[region.name] = tuple(sorted({*found.get(region.name, ()), *region.members}))
+        return found
+
+    def region_of(self, member: str) -> str:
+        """Return the name of a member's region; empty without regions."""
+        region = self.rings.region_of(NodeId(member))
+        return region.name if region else ""
+
     def list_down(self) -> list[str]:
         """Return the members that neither respond nor are linked to one that does."""
         nodes = self.nodes.items()
@@ -56,9 +71,11 @@ class ClusterReport(NamedTuple):
         return self.voters or [member.node for member in self.rings.ring.members]
 
     def blocks_changes(self, absent: Collection[str]) -> bool:
-        """Return whether no majority of the voters remains without these members."""
-        voters = self.list_voters()
-        return 2 * sum(voter not in absent for voter in voters) <= len(voters)
+        """Return whether the voters cannot decide an epoch without these members."""
+        voters = [Voter(NodeId(name), "") for name in self.list_voters()]
+        groups = [[at for at in voters if at.node in nodes] for nodes in self.regions.values()]
+        present = {voter for voter in voters if voter.node not in absent}
+        return not is_majority([*filter(None, groups)] or [voters], present)
 
     def statuses(self) -> Iterator[tuple[str, NodeStatus]]:
         """Yield the status of each reachable member."""

@@ -54,6 +54,11 @@ def format_names(names: Sequence[str], limit: int = NAMES_SHOWN, last: str = "")
     return ", ".join(names)
 
 
+def name_tables(names: Sequence[str]) -> str:
+    """Return text such as `tables a, b`."""
+    return f"{'table' if len(names) == 1 else 'tables'} {format_names(names)}"
+
+
 def summarize_losses(losses: Sequence[Loss]) -> list[Scenario]:
     """Merge the domains with equal effects. A host that is just one node is left out."""
     merged: dict[object, Scenario] = {}

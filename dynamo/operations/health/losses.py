@@ -1,7 +1,10 @@
-"""What the loss of each node, host and zone would do to each table (decision 207).
+"""What the loss of each node, host, zone and region would do to each table (decision 207).
 
 A set of partitions is an integer with one bit for each, so the cost depends on the number of
 distinct quorums and hardly on the number of tables or partitions.
+
+A local table has one quorum in each of its regions. It is available while any of them is, because
+clients fail over, and a write is at risk in the region that acknowledged it.
 """
 
 from collections.abc import Collection, Mapping
@@ -9,7 +12,10 @@ from functools import lru_cache
 from typing import Literal, NamedTuple
 
 from dynamo.config import TableConfig
+from dynamo.model.effective_tables import RegionalTable
+from dynamo.model.placements import Placement, count_in, intersect, restrict
 from dynamo.model.system_tables import INDEX_PREFIX, ITEMS_PREFIX, SHARED
+from dynamo.model.types import PartitionId
 from dynamo.operations.health.findings import ClusterReport
 from dynamo.operations.health.machines import find_unknown_machines, is_loopback_only
 from dynamo.ring.ring import Ring
@@ -21,7 +27,7 @@ INDEXES = "indexes"
 class Domain(NamedTuple):
     """Members that can fail together."""
 
-    kind: Literal["node", "host", "zone"]
+    kind: Literal["node", "host", "zone", "region"]
     name: str
     nodes: tuple[str, ...]
 
@@ -66,8 +72,10 @@ class UserTable(NamedTuple):
 
 
 class _Quorums(NamedTuple):
-    n: int
-    extra: int
+    groups: tuple[Placement, ...]
+    """The sets of owners that serve requests on their own."""
+    established: Placement
+    """The owners that are sure to have the data, even during a change."""
     r: int
     w: int
     w_least: int
@@ -91,12 +99,14 @@ def list_user_tables(cluster: ClusterReport) -> list[UserTable]:
 
 
 def list_domains(cluster: ClusterReport) -> list[Domain]:
-    """Return every node, host and zone. Machines count as hosts, even if the ring lacks them."""
+    """Return every node, host, zone and region. Machines are hosts, even if the ring lacks them."""
     hosts: dict[str, tuple[str, ...]] = {}
     zones: dict[str, tuple[str, ...]] = {}
     for member in cluster.members:
         hosts[member.host] = (*hosts.get(member.host, ()), member.node)
-        zones[member.zone] = (*zones.get(member.zone, ()), member.node)
+        region = cluster.region_of(member.node)
+        zone = f"{region}/{member.zone}" if region and member.zone else member.zone
+        zones[zone] = (*zones.get(zone, ()), member.node)
     machines = [Domain("host", each.host, each.nodes) for each in find_unknown_machines(cluster)]
     machines += [
         Domain("host", name, nodes)
@@ -110,6 +120,7 @@ def list_domains(cluster: ClusterReport) -> list[Domain]:
         *(Domain("node", name, (name,)) for name in everyone),
         *sorted(machines),
         *sorted(Domain("zone", name, nodes) for name, nodes in zones.items() if name),
+        *(Domain("region", name, nodes) for name, nodes in cluster.regions.items()),
     ]
 
 
@@ -125,12 +136,21 @@ def predict_losses(cluster: ClusterReport) -> list[Loss]:
 class LossModel:
     """The placement and the tables of one cluster, prepared for many assessments."""
 
-    def __init__(self, cluster: ClusterReport) -> None:
-        self._rings = [(ring, _index_owners(ring)) for ring in cluster.rings.both]
+    def __init__(self, cluster: ClusterReport, region: str = "") -> None:
+        """With `region`, consider only the local tables that it serves, and no failover."""
+        self._rings = cluster.rings.both
+        self._owners: dict[tuple[int, Placement], _Ownership] = {}
         self._tables: dict[tuple[tuple[str, _Quorums], ...], list[str]] = {}
+        slot = dict(cluster.rings.ring.slots).get(region)
         for table in list_user_tables(cluster):
             parts = {"": table.items, **table.dependencies}
             key = tuple((name, _read_quorums(part)) for name, part in parts.items())
+            if region:
+                quorums = key[0][1]
+                own = tuple(at for at in quorums.groups if slot is not None and count_in(at, slot))
+                if table.items.is_global or not own:
+                    continue
+                key = (("", quorums._replace(groups=own)),)
             self._tables.setdefault(key, []).append(table.name)
 
     def assess(self, lost: Collection[str], down: Collection[str] = ()) -> tuple[TableImpact, ...]:
@@ -147,55 +167,81 @@ class LossModel:
         found = [TableImpact(tuple(sorted(names)), *key) for key, names in groups.items()]
         return tuple(sorted(found, key=lambda each: each.impact[::-1], reverse=True))
 
-    def count_concentrated(self, nodes: Collection[str], n: int, replicas: int) -> int:
+    def count_concentrated(self, nodes: Collection[str], n: Placement, replicas: int) -> int:
         """Count the partitions with at least `replicas` of their N on `nodes`, after any change."""
-        return _select(self._rings[-1][1], n, nodes, replicas).bit_count()
+        return _select(self._find_owners(-1, n), nodes, replicas).bit_count()
 
     def _measure(self, quorums: _Quorums, lost: set[str], absent: set[str]) -> Impact:
-        unreadable = unwritable = 0
-        for ring, owned in self._rings:
-            n, everything = min(quorums.n, ring.holders), (1 << ring.partitions) - 1
-            live = sum(member.node not in absent for member in ring.members)
-            if quorums.uses_fallbacks:  # they have none of the existing data
-                unreadable |= everything if live < quorums.r else _select(owned, n, absent, n)
-                unwritable |= everything if live < quorums.w else 0
-            else:
-                unreadable |= _select(owned, n, absent, n - quorums.r + 1)
-                unwritable |= _select(owned, n, absent, n - quorums.w + 1)
+        unreadable = unwritable = (1 << self._rings[0].partitions) - 1
         # Until a change ends, only the old owners and the smaller N are sure to have the data.
-        ring, owned = self._rings[0]
-        n = min(quorums.n - quorums.extra, ring.holders)
-        at_risk, destroyed = (_select(owned, n, lost, k) for k in (min(quorums.w_least, n), n))
+        everywhere = self._find_owners(0, quorums.established)
+        at_risk = destroyed = _select(everywhere, lost, everywhere.n)
+        for group in quorums.groups:
+            reads, writes = self._find_unavailable(quorums, group, absent)
+            unreadable, unwritable = unreadable & reads, unwritable & writes
+            owners = self._find_owners(0, intersect(group, quorums.established) or group)
+            at_risk |= _select(owners, lost, min(quorums.w_least, owners.n))
         return Impact(*(each.bit_count() for each in (unreadable, unwritable, at_risk, destroyed)))
+
+    def _find_unavailable(
+        self, quorums: _Quorums, group: Placement, absent: set[str]
+    ) -> tuple[int, int]:
+        """Return the partitions in which one group of owners has no read and no write quorum."""
+        unreadable = unwritable = 0
+        for index, ring in enumerate(self._rings):
+            owners = self._find_owners(index, group)
+            if quorums.uses_fallbacks:  # they have none of the existing data
+                live = sum(node not in absent for node in list_candidates(ring, group))
+                unreadable |= _select(owners, absent, 0 if live < quorums.r else owners.n)
+                unwritable |= owners.everything if live < quorums.w else 0
+            else:
+                unreadable |= _select(owners, absent, owners.n - quorums.r + 1)
+                unwritable |= _select(owners, absent, owners.n - quorums.w + 1)
+        return unreadable, unwritable
+
+    def _find_owners(self, ring: int, placement: Placement) -> "_Ownership":
+        if (ring, placement) not in self._owners:  # hashing a ring takes as long as Q is large
+            self._owners[ring, placement] = _index_owners(self._rings[ring], placement)
+        return self._owners[ring, placement]
+
+
+def list_candidates(ring: Ring, placement: Placement) -> list[str]:
+    """Return the members that may be owners or fallback nodes for a placement."""
+    if not ring.regions:
+        return [member.node for member in ring.members]
+    return [node for at in ring.regions if count_in(placement, at.slot) for node in at.members]
 
 
 class _Ownership(NamedTuple):
     everything: int
-    by_length: tuple[Mapping[str, int], ...]
-    """by_length[n - 1][node]: the partitions in which the node is among the first n owners."""
+    n: int
+    owned: Mapping[str, int]
+    """The partitions of which each node is one of the `n` owners."""
 
 
 def _read_quorums(table: TableConfig) -> _Quorums:
-    r, w, uses_fallbacks = table.r, table.w, table.sloppy and not table.is_strong
-    extra = table.extra
-    return _Quorums(table.n, extra, r + extra, w + extra, table.w_least, uses_fallbacks)
+    groups = table.quorum_groups
+    if isinstance(table, RegionalTable) and not table.is_global:
+        groups = tuple(restrict(table.placement, slot) for slot in sorted(table.serving_slots))
+    established = intersect(*table.sides) or table.sides[0]
+    r, w = table.r + table.extra, table.w + table.extra
+    return _Quorums(groups, established, r, w, table.w_least, table.sloppy and not table.is_strong)
 
 
-@lru_cache(maxsize=2)
-def _index_owners(ring: Ring) -> _Ownership:
-    by_length, owned = list[dict[str, int]](), dict[str, int]()
-    for position in range(min(ring.n_max, ring.holders)):
-        for partition, node in enumerate([owners[position] for owners in ring.owners]):
+@lru_cache(maxsize=32)
+def _index_owners(ring: Ring, placement: Placement) -> _Ownership:
+    lists = [ring.preference_list(PartitionId(at), placement) for at in range(ring.partitions)]
+    owned: dict[str, int] = {}
+    for partition, owners in enumerate(lists):
+        for node in owners:
             owned[node] = owned.get(node, 0) | 1 << partition
-        by_length.append(dict(owned))
-    return _Ownership((1 << ring.partitions) - 1, tuple(by_length))
+    return _Ownership((1 << ring.partitions) - 1, len(lists[0]), owned)
 
 
-def _select(ownership: _Ownership, n: int, nodes: Collection[str], count: int) -> int:
-    """Return the partitions in which at least `count` of the first n owners are among `nodes`."""
-    owned = ownership.by_length[min(n, len(ownership.by_length)) - 1]
+def _select(ownership: _Ownership, nodes: Collection[str], count: int) -> int:
+    """Return the partitions in which at least `count` of the owners are among `nodes`."""
     at_least = [ownership.everything] + [0] * max(count, 0)
     for node in nodes:
         for k in range(count, 0, -1):
-            at_least[k] |= at_least[k - 1] & owned.get(node, 0)
+            at_least[k] |= at_least[k - 1] & ownership.owned.get(node, 0)
     return at_least[-1]

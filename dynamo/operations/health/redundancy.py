@@ -3,14 +3,17 @@
 import shlex
 from collections.abc import Iterator, Sequence
 
+from dynamo.config import TableConfig
+from dynamo.model.placements import Placement, count_owners
 from dynamo.model.system_tables import SHARED
 from dynamo.operations.health.findings import ClusterReport, Finding
-from dynamo.operations.health.loss_summary import format_names
+from dynamo.operations.health.loss_summary import format_names, name_tables
 from dynamo.operations.health.losses import (
     INDEXES,
     Domain,
     LossModel,
     UserTable,
+    list_candidates,
     list_domains,
     list_user_tables,
 )
@@ -28,8 +31,8 @@ def check_redundancy(cluster: ClusterReport) -> Iterator[Finding]:
     tables, model = list_user_tables(cluster), LossModel(cluster)
     yield from _check_sizes(cluster, tables)
     unknown = find_unknown_machines(cluster)
-    n = max((table.n for table in cluster.tables), default=1)
-    shared = [machine for machine in unknown if model.count_concentrated(machine.nodes, n, 2)]
+    groups = {group for table in cluster.tables for group in table.quorum_groups}
+    shared = [at for at in unknown if any(model.count_concentrated(at.nodes, n, 2) for n in groups)]
     if shared:
         yield _describe_shared(shared, unknown)
     domains = list_domains(cluster)
@@ -40,27 +43,36 @@ def check_redundancy(cluster: ClusterReport) -> Iterator[Finding]:
 
 def _check_sizes(cluster: ClusterReport, tables: Sequence[UserTable]) -> Iterator[Finding]:
     holders = min(ring.holders for ring in cluster.rings.both)
-    wanted = min(N_RECOMMENDED, holders)
+    by_region = cluster.rings.ring.count_holders()
+
+    def recommend_n(table: TableConfig) -> int:
+        if table.is_global and len(table.regions) > 1:
+            return table.n  # `check_regions` judges these
+        return min(N_RECOMMENDED, holders, *(by_region.get(at, 0) for at, _ in table.regions))
+
     is_finalized = all(status.protocol.active >= PROTOCOL_11 for _, status in cluster.statuses())
-    groups: dict[tuple[int, bool], list[str]] = {}
+    groups: dict[tuple[int, int, bool, bool], list[str]] = {}
     for name, items, _ in tables:
-        if items.n < wanted and name not in SHARED:
-            groups.setdefault((items.n, items.is_strong), []).append(name)
-    for (n, is_strong), names in sorted(groups.items()):
+        if items.n < (wanted := recommend_n(items)) and name not in SHARED:
+            key = items.n, wanted, items.is_strong, len(items.regions) > 1
+            groups.setdefault(key, []).append(name)
+    for (n, wanted, is_strong, is_shipped), names in sorted(groups.items()):
         settings = f"n={wanted}" if is_strong else f"n={wanted} r=2 w=2"
         command = f"`dynamo table alter {names[0] if len(names) == 1 else 'NAME'} {settings}`"
         first = "`dynamo upgrade finalize`, then " if is_strong and not is_finalized else ""
         yield Finding(
             "warning",
-            f"N is {n} for {_name_tables(names)}, although {holders} nodes hold data: "
-            + _describe_risk(n),
+            f"N is {n} for {name_tables(names)}, although {holders} nodes hold data: "
+            + ("one lost disk loses writes" if is_shipped and n == 1 else _describe_risk(n)),
             f"Run {first}{command}{'' if len(names) == 1 else ' for each'}.",
         )
-    low = [table for table in cluster.tables if table.name in SHARED and table.n < wanted]
+    low = [
+        table for table in cluster.tables if table.name in SHARED and table.n < recommend_n(table)
+    ]
     low += [
         rows
         for _, items, dependencies in tables
-        if (rows := dependencies.get(INDEXES)) and rows.n < min(items.n, wanted)
+        if (rows := dependencies.get(INDEXES)) and rows.n < min(items.n, recommend_n(rows))
     ]
     if low:
         n, names = min(table.n for table in low), [table.name for table in low]
@@ -69,7 +81,7 @@ def _check_sizes(cluster: ClusterReport, tables: Sequence[UserTable]) -> Iterato
             for table in tables
             if not {part.name for part in table.dependencies.values()}.isdisjoint(names)
         ]
-        users = _name_tables(dependent) if dependent else "future transactional tables"
+        users = name_tables(dependent) if dependent else "future transactional tables"
         yield Finding(
             "warning",
             f"N is {n} for {format_names(names)}, needed by {users}, although {holders} nodes "
@@ -118,12 +130,14 @@ def _check_spread(
             f"All replicas are on the host {whole[0].name}, whose loss destroys every table",
             "For production, run the nodes on three hosts or more.",
         )
+    regions = [holders.intersection(nodes) for nodes in cluster.regions.values()]
+    whole += [at for at in domains if at.kind == "zone" and holders & {*at.nodes} in regions]
     domains = [domain for domain in domains if domain not in whole]
     crowded = {
         (n, domain.name)
-        for n in {table.n for table in cluster.tables}
+        for n in {group for table in cluster.tables for group in table.quorum_groups}
         for domain in domains
-        if model.count_concentrated(domain.nodes, n, max(2, (n + 1) // 2))
+        if model.count_concentrated(domain.nodes, n, max(2, (count_owners(n) + 1) // 2))
     }
     if not crowded:
         return
@@ -131,19 +145,25 @@ def _check_spread(
     names = [
         name
         for name, items, dependencies in tables
-        if any(part.n in sizes for part in (items, *dependencies.values()))
+        if any(sizes.intersection(part.quorum_groups) for part in (items, *dependencies.values()))
     ]
-    can_spread = len(domains) >= max(sizes)
+    # The placement that is shortest of domains decides the remedy.
+    available, needed = min(
+        ((_count_domains(cluster, domains, n), count_owners(n)) for n in sizes),
+        key=lambda each: each[0] - each[1],
+    )
+    can_spread = available >= needed
     yield Finding(
         "warning" if kind == "host" or can_spread else "note",
         f"The loss of {kind} {format_names(sorted({name for _, name in crowded}), last='or')} "
-        f"leaves no majority of the replicas of {_name_tables(names)}",
+        f"leaves no majority of the replicas of {name_tables(names)}",
         "Run `dynamo member commit hosts` to spread the replicas."
         if can_spread
-        else f"Add nodes in other {kind}s: the data is in {format_count(len(domains), kind)}, "
-        f"and N={max(sizes)}.",
+        else f"Add nodes in other {kind}s: the data is in {format_count(available, kind)}, "
+        f"and N={needed}.",
     )
 
 
-def _name_tables(names: Sequence[str]) -> str:
-    return f"{'table' if len(names) == 1 else 'tables'} {format_names(names)}"
+def _count_domains(cluster: ClusterReport, domains: list[Domain], placement: Placement) -> int:
+    nodes = set(list_candidates(cluster.rings.both[-1], placement))
+    return sum(not nodes.isdisjoint(domain.nodes) for domain in domains)

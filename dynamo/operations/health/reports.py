@@ -94,6 +94,15 @@ class HotKey(Struct, frozen=True):
     per_second: int = 0
 
 
+class RegionView(Struct, frozen=True):
+    """The replication between a node's region and another one."""
+
+    lag_ms: int = 0
+    """From the other region to this one."""
+    unshipped: int = 0
+    """This node's writes that the other region has not confirmed."""
+
+
 class NodeStatus(Struct, frozen=True):
     """The part of `dynamo status` that is diagnosed or displayed."""
 
@@ -118,6 +127,7 @@ class NodeStatus(Struct, frozen=True):
     change: RingChange | None = None
     restores: tuple[OpenRestore, ...] = ()
     hottest: tuple[HotKey, ...] = ()
+    regions: dict[str, RegionView] = {}
 
     @property
     def hint_count(self) -> int:

@@ -9,10 +9,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from dynamo.errors import DynamoError
-from dynamo.messages.membership import TOPOLOGY_REQUEST, TOPOLOGY_RESPONSE
-from dynamo.model.system_tables import CATALOG, ITEMS_PREFIX, is_shortened, shorten_name
-from dynamo.model.types import NodeId
-from dynamo.util.addresses import format_address
+from dynamo.model.system_tables import CATALOG
 from dynamo.util.quantities import format_count
 from dynamo_client.cli.application import app
 from dynamo_client.cli.output import DONE, NOT_APPLIED, format_columns
@@ -35,32 +32,13 @@ def doctor(
         bool, typer.Option("--all", help="Name every table and node that a loss would affect.")
     ] = False,
 ) -> None:
-    """Check nodes, quorums, redundancy, clocks, limits, disks, versions, certificates and grants.
+    """Check nodes, regions, quorums, redundancy, clocks, disks, versions, certificates and more.
 
-    Prints what the loss of each node, host and zone would do, and a remedy for each finding. Exits
-    with 0 if the cluster is healthy, 5 if there are only warnings, and 1 if a finding is critical
-    or no node responds.
+    Prints what the loss of each node, host, zone and region would do, and a remedy for each
+    finding. Exits with 0 if the cluster is healthy, 5 if there are only warnings, and 1 if a
+    finding is critical or no node responds.
     """
     run(context, partial(_examine, shows_all=shows_all))
-
-
-async def _fetch_cluster(db: Database) -> "ClusterReport":
-    # Imported late, like the checks: other commands should not pay for them.
-    from dynamo.operations.health.findings import ClusterReport
-    from dynamo.operations.health.reports import fetch_report
-
-    view = db.view()
-    names = [name for name in view.rings.members if name in view.addresses]
-    reports = await asyncio.gather(
-        *(fetch_report(partial(db.ask, at), format_address(*view.addresses[at])) for at in names)
-    )
-    nodes = {str(name): report for name, report in zip(names, reports, strict=True)}
-    addresses = {str(name): view.addresses[name][0] for name in names}
-    cluster = ClusterReport(view.rings, list(view.tables.values()), nodes, addresses)
-    voters, long_names, roles = await asyncio.gather(
-        _fetch_voters(db, cluster), _fetch_long_names(db, cluster), _fetch_direct_roles(db)
-    )
-    return cluster._replace(voters=voters, long_names=long_names, direct_roles=roles)
 
 
 async def _fetch_direct_roles(db: Database) -> list[str]:
@@ -69,26 +47,6 @@ async def _fetch_direct_roles(db: Database) -> list[str]:
         with suppress(DynamoError):
             return [each.role for each in await db.transactions.convert_grants(dry_run=True)]
     return []
-
-
-async def _fetch_voters(db: Database, cluster: "ClusterReport") -> list[str]:
-    """Ask the member with the newest epoch. Return none if it does not reply."""
-    from dynamo.membership.topology import Topology
-
-    for name, _ in sorted(cluster.statuses(), key=lambda pair: -pair[1].ring_epoch)[:1]:
-        with suppress(DynamoError):
-            response = await db.ask(NodeId(name), TOPOLOGY_REQUEST, TOPOLOGY_RESPONSE)
-            return [voter.node for voter in Topology.decoded(response.topology).voters]
-    return []
-
-
-async def _fetch_long_names(db: Database, cluster: "ClusterReport") -> dict[str, str]:
-    """Only the catalog has the full names, and it may be unavailable or forbidden."""
-    items = [table.name for table in cluster.tables if table.name.startswith(ITEMS_PREFIX)]
-    if any(is_shortened(name.removeprefix(ITEMS_PREFIX)) for name in items):
-        with suppress(DynamoError):
-            return {shorten_name(name): name for name in await db.transactions.list_tables()}
-    return {}
 
 
 def _format_losses(cluster: "ClusterReport", losses: "list[Loss]", shows_all: bool) -> list[str]:
@@ -120,12 +78,15 @@ def _loss_as_json(loss: "Loss") -> dict[str, Any]:
 
 
 async def _examine(db: Database, shows_all: bool) -> CommandResult:
-    from dynamo.operations.health.diagnosis import CHECKS, diagnose
+    # Imported late: other commands should not pay for the checks.
+    from dynamo.operations.health.diagnosis import diagnose
     from dynamo.operations.health.losses import predict_losses
+    from dynamo_client.cli.cluster_report import fetch_cluster
 
-    cluster = await _fetch_cluster(db)
+    cluster, roles = await asyncio.gather(fetch_cluster(db), _fetch_direct_roles(db))
+    cluster = cluster._replace(direct_roles=roles)
     diagnosis, losses = diagnose(cluster), predict_losses(cluster)
-    checks = {name: diagnosis.verdict(name) for name in CHECKS}
+    checks = {name: diagnosis.verdict(name) for name in diagnosis.checks}
     unchecked = [name for name, node in cluster.nodes.items() if node.host is None]
     report = {
         "verdict": diagnosis.verdict(),

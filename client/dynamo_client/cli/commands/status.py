@@ -1,14 +1,19 @@
 """`dynamo status`, `hints` and `ring`."""
 
+from collections.abc import Sequence
 from typing import Any
 
 import msgspec
 import typer
 
 from dynamo.codecs.json_view import format_value
+from dynamo.config import format_regions
+from dynamo.model.placements import build_placement
 from dynamo.model.system_tables import map_visible_names
+from dynamo.model.types import NodeId, PartitionId
 from dynamo.operations.health.reports import OpenRestore
 from dynamo.operations.health.restores import describe_restore
+from dynamo.ring.joint import Rings
 from dynamo_client.cli.application import app
 from dynamo_client.cli.output import DONE, format_columns
 from dynamo_client.cli.result import CommandResult
@@ -39,6 +44,7 @@ def ring(context: typer.Context) -> None:
 
 async def _report_status(db: Database) -> CommandResult:
     report = await db.status()
+    rows: list[tuple[str, ...]]
     rows = [("node", "address", "state", "peers", "seen as", "in flight", "to rebuild", "build")]
     for name, node in report["nodes"].items():
         peers = node.get("peers", {})
@@ -55,6 +61,7 @@ async def _report_status(db: Database) -> CommandResult:
                 node.get("build", ""),
             )
         )
+    rows = _add_regions(rows, db.view().rings)
     tables = [
         _describe_table(name, report["tables"][stored], is_transactional=name != stored)
         for name, stored in map_visible_names(report["tables"]).items()
@@ -65,8 +72,20 @@ async def _report_status(db: Database) -> CommandResult:
     return CommandResult(DONE, report, [head, "", *format_columns(rows), "", *tables, *remarks])
 
 
+def _add_regions(rows: Sequence[tuple[str, ...]], rings: Rings) -> list[tuple[str, ...]]:
+    """Insert a column after the nodes' names, if the cluster has regions."""
+    if not rings.ring.regions:
+        return list(rows)
+    regions = [rings.region_of(NodeId(row[0])) for row in rows[1:]]
+    column = ["region", *(region.name if region else "" for region in regions)]
+    return [(row[0], cell, *row[1:]) for row, cell in zip(rows, column, strict=True)]
+
+
 def _describe_table(name: str, table: dict[str, Any], is_transactional: bool) -> str:
     quorums = f"table {name}: N/R/W {table['n']}/{table['r']}/{table['w']}"
+    if regions := table.get("regions"):
+        is_global = table["quorum"] == "global" or table["conflict_rule"] == "strong"
+        quorums += f", {'global' if is_global else 'local'} in {format_regions(regions.items())}"
     if is_transactional:
         return f"{quorums}, transactional"
     ttl = f", ttl {table['ttl']}" if table["ttl"] else ""
@@ -154,10 +173,13 @@ async def _report_ring(db: Database) -> CommandResult:
     current = db.ring()
     n = current.n_max
     rows = [("node", "host", "zone", "weight", "first", f"of the first {n}")]
+    if current.regions:
+        rows = [(*rows[0][:4], "first in region", "owns")]
+    firsts = build_placement((region.slot, 1) for region in current.regions) or 1
     members = []
     for member in current.members:
-        first = len(current.primaries_of(member.node, 1))
-        replicas = len(current.primaries_of(member.node, n))
+        first = len(current.primaries_of(member.node, firsts))
+        replicas = len(current.primaries_of(member.node, current.widest))
         rows.append(
             (
                 member.node,
@@ -169,12 +191,18 @@ async def _report_ring(db: Database) -> CommandResult:
             )
         )
         members.append({**member._asdict(), "first": first, "replica": replicas})
+        if region := current.region_of(member.node):
+            members[-1]["region"] = region.name
     report = {
         "epoch": current.epoch,
         "partitions": current.partitions,
         "n_max": n,
         "members": members,
-        "preference_lists": [list(owners[:n]) for owners in current.owners],
+        "preference_lists": [
+            list(current.preference_list(PartitionId(at), current.widest))
+            for at in range(current.partitions)
+        ],
     }
     head = f"ring epoch {current.epoch}, {current.partitions} partitions"
-    return CommandResult(DONE, report, [head, "", *format_columns(rows)])
+    lines = format_columns(_add_regions(rows, Rings(current)))
+    return CommandResult(DONE, report, [head, "", *lines])

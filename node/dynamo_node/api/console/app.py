@@ -21,7 +21,7 @@ from dynamo_node.api.console.data.grants import DirectRoles
 from dynamo_node.api.console.data.long_names import LongNames
 from dynamo_node.api.console.data.members import LINKS_MAX, Connect, MemberDialer
 from dynamo_node.api.console.data.monitor import Monitor, read_wall_ms
-from dynamo_node.api.console.data.predictions import Predictor
+from dynamo_node.api.console.data.predictions import Predictor, select_region
 from dynamo_node.api.console.data.table_list import TableList
 from dynamo_node.api.console.data.transactions import TransactionReader
 from dynamo_node.api.console.sessions import SessionStore
@@ -70,6 +70,7 @@ class Console:
         self._renderer = ThreadPoolExecutor(1, "console")
         self._loaders: dict[str, Loader] = {
             "failures": self._load_failures,
+            "regions": self._load_failures,
             "keys": self._load_keys,
             "quorums": self._load_quorums,
             "tables": self._load_tables,
@@ -186,9 +187,12 @@ class Console:
     async def _load_quorums(self, connect: Connect, viewer: Viewer, query: Query) -> Context:
         context = await self._load_cluster(connect, viewer, query, with_delays=True)
         cluster = context["cluster"]
+        if region := cluster.rings.region_of(self._node.status.me):
+            cluster = select_region(cluster, region.name)
         sizes = sorted({table.n for table in cluster.tables}) or [cluster.rings.ring.n_max]
         n = next((size for size in sizes if query.get("n") == b"%d" % size), sizes[-1])
-        return {**context, "sizes": sizes, "n": n, "forecast": self._predictor.predict(cluster, n)}
+        forecast = self._predictor.predict(cluster, n)
+        return context | {"sizes": sizes, "n": n, "forecast": forecast, "predicted": cluster.tables}
 
     async def _load_keys(self, connect: Connect, viewer: Viewer, query: Query) -> Context:
         context = await self._load_cluster(connect, viewer, query)

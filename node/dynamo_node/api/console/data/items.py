@@ -94,13 +94,14 @@ class ItemReader:
         """Read every replica directly, as it is before this page's other reads repair it."""
         rings, partition = self._node.status.rings, self._locate(table, key, sort_key)
         stored_key = item_key(partition, table.id, key, sort_key)
-        nodes = owners = rings.owners(partition, table.serving)
+        nodes = owners = rings.owners(partition, table.placement)
         request: ReplicaGet | AcceptorStateRequest = ReplicaGet(REPLICA_GET, 0, stored_key, None)
         if table.is_strong:
             epoch = rings.ring.epoch
             request = AcceptorStateRequest(ACCEPTOR_STATE_REQUEST, 0, stored_key, epoch, (0, 0, ""))
         elif table.sloppy:
-            nodes += rings.fallbacks(partition, table.serving)[: table.n]
+            for group in table.quorum_groups:
+                nodes += rings.fallbacks(partition, group)[: table.n]
         # Each replica checks again, but would report a denial as its own refusal.
         if (failure := self._node.guard.check(self._session, request)) is not None:
             raise failure.error()

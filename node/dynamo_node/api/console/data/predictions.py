@@ -16,6 +16,7 @@ from msgspec import Struct
 from dynamo.model.types import PartitionId
 from dynamo.operations.health.findings import ClusterReport
 from dynamo.process.child import describe_exit, python_command
+from dynamo.ring.joint import Rings
 
 WORKER = python_command("dynamo.staleness.worker")
 TIMEOUT_S = 60.0
@@ -47,6 +48,18 @@ class Forecast(Struct, frozen=True):
     trials: int = 0
     ages_ms: tuple[float, ...] = ()
     quorums: tuple[QuorumPrediction, ...] = ()
+
+
+def select_region(cluster: ClusterReport, region: str) -> ClusterReport:
+    """Return one region as a cluster of its own, with the tables whose quorums lie within it."""
+    ring = next(at for at in cluster.rings.both if region in dict(at.slots)).of_region(region)
+    tables = [
+        table
+        for table in cluster.tables
+        if region in dict(table.regions) and (len(table.regions) == 1 or not table.is_global)
+    ]
+    nodes = {str(member.node): cluster.nodes[member.node] for member in ring.members}
+    return ClusterReport(Rings(ring), tables, nodes)
 
 
 class Predictor:

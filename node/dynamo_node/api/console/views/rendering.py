@@ -9,9 +9,10 @@ from jinja2 import Environment, FileSystemLoader, StrictUndefined
 from markupsafe import Markup, escape
 
 from dynamo.model.keys import parse_item_key
-from dynamo.operations.health.diagnosis import CHECKS, diagnose
+from dynamo.operations.health.diagnosis import diagnose
 from dynamo.operations.health.loss_summary import format_names, summarize_losses
 from dynamo.operations.health.losses import predict_losses
+from dynamo.operations.health.regions import format_lag, report_regions
 from dynamo.terminal import escape_controls
 from dynamo.util.quantities import format_bytes, format_count, format_elapsed
 from dynamo_node.api.console.views import charts, numbers, records, replicas, ring, values
@@ -19,6 +20,7 @@ from dynamo_node.api.console.views import charts, numbers, records, replicas, ri
 PAGES = {
     "overview": "Overview",
     "ring": "Ring",
+    "regions": "Regions",
     "replication": "Replication",
     "failures": "Failures",
     "storage": "Storage",
@@ -84,14 +86,15 @@ _ENVIRONMENT = Environment(
 )
 _ENVIRONMENT.globals.update(
     PAGES=PAGES,
-    CHECKS=CHECKS,
     url=_locate_page,
     static=_locate_static,
     charts=charts,
     records=records,
     predict_losses=predict_losses,
     summarize_losses=summarize_losses,
+    report_regions=report_regions,
     count_coverage=ring.count_coverage,
+    count_first=ring.count_first,
     draw_ring=ring.draw_ring,
     compare_replicas=replicas.compare_replicas,
     preview_item=values.preview_item,
@@ -100,6 +103,7 @@ _ENVIRONMENT.filters.update(
     bytes=format_bytes,
     elapsed=format_elapsed,
     names=format_names,
+    lag=format_lag,
     counted=format_count,
     number=numbers.format_number,
     ms=numbers.format_ms,

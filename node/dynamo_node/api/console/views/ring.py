@@ -4,6 +4,7 @@ import math
 from collections import Counter
 from itertools import groupby
 
+from dynamo.model.placements import build_placement
 from dynamo.model.types import NodeId, PartitionId
 from dynamo.operations.health.findings import ClusterReport
 from dynamo.ring.ring import Ring
@@ -16,7 +17,7 @@ OUTER_RADIUS, TRACKS_WIDTH = 98.0, 42.0
 def draw_ring(ring: Ring) -> tuple[float, dict[NodeId, str]]:
     """Return the stroke width and each member's SVG path, around the origin."""
     shown = range(0, ring.partitions, max(1, ring.partitions // ARCS_PER_TRACK))
-    lists = [ring.preference_list(PartitionId(at), ring.n_max) for at in shown]
+    lists = [ring.preference_list(PartitionId(at), ring.widest) for at in shown]
     pitch = TRACKS_WIDTH / max(len(lists[0]), 2)
     paths = {member.node: "" for member in ring.members}
     for track, owners in enumerate(zip(*lists, strict=True)):
@@ -28,10 +29,16 @@ def draw_ring(ring: Ring) -> tuple[float, dict[NodeId, str]]:
     return round(0.85 * pitch, 1), paths
 
 
+def count_first(ring: Ring, member: NodeId) -> int:
+    """Count the partitions in which a member is the first owner of its region."""
+    firsts = build_placement((region.slot, 1) for region in ring.regions) or 1
+    return len(ring.primaries_of(member, firsts))
+
+
 def count_coverage(cluster: ClusterReport) -> list[tuple[tuple[int, int], int]]:
     """Count the partitions by (reachable owners, owners), the best covered first."""
     ring, up = cluster.rings.ring, {name for name, _ in cluster.statuses()}
-    lists = [ring.preference_list(PartitionId(at), ring.n_max) for at in range(ring.partitions)]
+    lists = [ring.preference_list(PartitionId(at), ring.widest) for at in range(ring.partitions)]
     counts = Counter((len(up.intersection(owners)), len(owners)) for owners in lists)
     return sorted(counts.items(), reverse=True)
 
