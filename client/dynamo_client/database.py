@@ -7,7 +7,7 @@ async with connect("127.0.0.1:7400") as db:
 
 import asyncio
 import os
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import AsyncExitStack
 from types import TracebackType
 from typing import Any, Literal, TypeVar
@@ -29,6 +29,8 @@ from dynamo_client._cluster.calls import CLOSED, Calls
 from dynamo_client._cluster.clock import ClusterClock
 from dynamo_client._cluster.connections import ConnectionPool
 from dynamo_client._cluster.discovery import fetch_first_view, wait_for_dials
+from dynamo_client._cluster.failover import RegionMonitor
+from dynamo_client._cluster.regions import Regions, parse_regions
 from dynamo_client._cluster.router import Router
 from dynamo_client._cluster.seeds import Seed, parse_seeds
 from dynamo_client._cluster.table_lookup import TableLookup
@@ -65,6 +67,7 @@ def connect(
     tls: Tls | Literal[False] | None = None,
     access_key: str | AccessKey | None = None,
     tracing: bool = False,
+    regions: str | Sequence[str] | None = None,
 ) -> "Database":
     """Return a database to open with `async with`. One reachable seed is enough.
 
@@ -79,9 +82,11 @@ def connect(
     `access_key`: `ID:SECRET`, by default DYNAMO_ACCESS_KEY. It needs TLS. If it is empty, the
     client certificate names the user.
     `tracing`: record reads and writes with the application's OpenTelemetry tracer provider.
+    `regions`: the regions to use, in failover order; by default DYNAMO_REGIONS. Without any, the
+    client prefers the region of the first seed that answers, and fails over to the nearest other.
 
     Opening raises NoNodeAnswered, WrongCluster, IncompatiblePeer, TlsFailed, InvalidCertificate,
-    Unauthenticated or, for a bad token, InvalidRequest.
+    Unauthenticated or, for a bad token or an unknown region, InvalidRequest.
     """
     if url := find_url(seeds):
         seeds, tls = (url.seeds,), url.select_tls(tls)
@@ -90,6 +95,7 @@ def connect(
         connect_timeout_ms = url.options.get("connect_timeout_ms", connect_timeout_ms)
         cluster = url.options.get("cluster", cluster)
         access_key = url.options.get("access_key", access_key)
+        regions = url.options.get("regions", regions)
     if reads not in READS:
         raise InvalidRequest(f"reads={reads!r} must be 'client' or 'server'")
     if not (tls is None or tls is False or isinstance(tls, Tls)):
@@ -110,6 +116,7 @@ def connect(
         tls=files,
         access_key=_parse_access_key(access_key, has_tls=files is not None),
         tracing=tracing,
+        regions=parse_regions(regions),
     )
 
 
@@ -128,7 +135,9 @@ class Database:
         tls: Tls | None = None,
         access_key: AccessKey | None = None,
         tracing: bool = False,
+        regions: tuple[str, ...] = (),
     ) -> None:
+        self._regions = regions
         self._tls, self._access_key, self._tracing = tls, access_key, tracing
         self._seeds, self._reads, self._codec, self._cluster = seeds, reads, codec, cluster
         self._timeout_ms, self._connect_timeout_ms = timeout_ms, connect_timeout_ms
@@ -177,6 +186,11 @@ class Database:
         return self._codec
 
     @property
+    def region(self) -> str | None:
+        """The region that serves this client now; None if the cluster has no regions."""
+        return self._require_router().regions.current or None
+
+    @property
     def security(self) -> Security:
         """Users, roles, access keys, rate limits and the audit log."""
         return Security(self, self._require_router())
@@ -210,6 +224,7 @@ class Database:
             tls=self._tls,
             tracing=self._tracing,
             access_key=self._access_key,
+            regions=self._regions,
         )
 
     async def require_table(self, name: str) -> None:
@@ -423,7 +438,12 @@ class Database:
         calls, clock = Calls(), ClusterClock()
         credentials = None if self._tls is None else Credentials(self._tls)
         links = ConnectionPool(
-            calls, self._cluster, self._connect_timeout_ms, credentials, self._access_key
+            calls,
+            self._cluster,
+            self._connect_timeout_ms,
+            credentials,
+            self._access_key,
+            next(iter(self._regions), ""),
         )
         if self._tracing:
             from dynamo_client._cluster.tracing import CallTracer
@@ -434,11 +454,16 @@ class Database:
         await self._stack.enter_async_context(links)
         self._stack.callback(calls.stop, CLOSED)
         view = await fetch_first_view(self._seeds, links, calls, clock, self._connect_timeout_ms)
-        router = Router(calls, links, clock, view)
+        regions = Regions(self._regions)
+        regions.require_known(view)
+        router = Router(calls, links, clock, view, regions)
         self._stack.push_async_callback(router.close)
         freshness = asyncio.get_running_loop().create_task(router.keep_fresh(), name="freshness")
         self._stack.push_async_callback(_cancel_and_wait, freshness)
-        await wait_for_dials(links)
+        monitor = RegionMonitor(router)
+        self._stack.push_async_callback(monitor.close)
+        await monitor.open()
+        await wait_for_dials(links, router.list_local_peers())
         return router
 
     async def _request_all(self, kind: int, timeout_ms: float | None) -> dict[str, Any]:

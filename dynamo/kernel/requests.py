@@ -11,6 +11,7 @@ from typing import Any, Final
 from dynamo.component import Decision, Handler
 from dynamo.coordination.forwarding import Forwarder
 from dynamo.coordination.reads.get import GetCoordinator
+from dynamo.coordination.region_health import describe_health
 from dynamo.coordination.state import CoordinatorState
 from dynamo.coordination.writes.fence_guard import build_fence_rejection, find_fence_holders
 from dynamo.coordination.writes.keyed_puts import KeyedPuts
@@ -19,6 +20,7 @@ from dynamo.coordination.writes.put import PutCoordinator
 from dynamo.errors import Code, Failure
 from dynamo.messages.events import Send, Source
 from dynamo.messages.kv import Get, OutcomeRequest, Put, failed
+from dynamo.messages.region_health import RegionProbe
 from dynamo.model.types import Instant, PartitionId
 from dynamo.protocol import PROTOCOL_10
 from dynamo.records.idempotency import KEYS_NEED_UPGRADE, is_keyed
@@ -75,7 +77,12 @@ class RequestRouter:
         )
 
     def handlers(self) -> dict[type[Any], Handler]:
-        return {Put: self._put, Get: self._get, OutcomeRequest: self._look_up_outcome}
+        return {
+            Put: self._put,
+            Get: self._get,
+            OutcomeRequest: self._look_up_outcome,
+            RegionProbe: self._probe,
+        }
 
     def is_recovering(self) -> bool:
         """Return whether some local partitions do not count yet, after a restart or disk loss."""
@@ -113,6 +120,9 @@ class RequestRouter:
         if (decisions := self._reject_or_forward(source, message, now)) is not None:
             return decisions
         return self._outcomes.begin(source, message, now, self._is_readable(message))
+
+    def _probe(self, source: Source, message: RegionProbe, now: Instant) -> list[Decision]:
+        return [Send(source, describe_health(self._state, message, not self.is_recovering()))]
 
     def _is_readable(self, message: Get | OutcomeRequest) -> bool:
         """Return whether the local copy of the item counts for reads."""

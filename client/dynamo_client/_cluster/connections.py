@@ -61,8 +61,10 @@ class ConnectionPool:
         dial_timeout_ms: int,
         credentials: Credentials | None = None,
         access_key: AccessKey | None = None,
+        region: str = "",
     ) -> None:
-        """`cluster` is the expected fingerprint; if empty, the first node's is adopted."""
+        """`cluster` is the expected fingerprint; if empty, the first node's is adopted. `region`
+        is where the client says that it runs."""
         self.cluster, self.credentials, self.access_key = cluster, credentials, access_key
         self.peers: dict[NodeId, Peer] = {}
         self.relayed: dict[NodeId, Peer] = {}
@@ -82,7 +84,10 @@ class ConnectionPool:
         """Members whose first dial since `keep`, or since their link was lost, has not ended."""
         limits = LinkLimits(handshake_timeout_ms=dial_timeout_ms, goodbye_timeout_ms=200)
         callbacks = Callbacks(
-            lambda _: client_hello(access_key), self._on_open, self._on_messages, self._on_lost
+            lambda _: client_hello(access_key)._replace(region=region),
+            self._on_open,
+            self._on_messages,
+            self._on_lost,
         )
         self._set = LinkSet(callbacks, limits, credentials)
 

@@ -15,6 +15,7 @@ from dynamo.wire import reason_of
 from dynamo_client._cluster.calls import Calls
 from dynamo_client._cluster.clock import ClusterClock
 from dynamo_client._cluster.connections import ConnectionPool
+from dynamo_client._cluster.peer import Peer
 from dynamo_client._cluster.router import fetch_view
 from dynamo_client._cluster.seeds import Seed
 from dynamo_client._cluster.view import View
@@ -64,9 +65,9 @@ async def fetch_first_view(
     raise _combine_errors(seeds, errors) from next(foreign, None)
 
 
-async def wait_for_dials(links: ConnectionPool) -> None:
-    """Wait up to SETTLE_S for the pending dials to succeed or fail."""
-    undecided = [peer for peer in links.peers.values() if peer.is_undecided]
+async def wait_for_dials(links: ConnectionPool, peers: list[Peer]) -> None:
+    """Wait up to SETTLE_S for these peers' pending dials to succeed or fail."""
+    undecided = [peer for peer in peers if peer.is_undecided]
     if undecided:
         with suppress(TimeoutError):
             async with asyncio.timeout(SETTLE_S):

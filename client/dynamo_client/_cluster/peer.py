@@ -15,7 +15,7 @@ IN_FLIGHT_MAX = 1024
 """Requests in flight on one link; more wait for a slot. A node refuses more than that."""
 
 SUSPECT_AFTER_MS: Final = 150.0
-"""A node with pending requests that sends nothing for this long is tried last."""
+"""A node that leaves requests unanswered for this long, plus its round trip, is tried last."""
 
 LATENCY_WEIGHT: Final = 0.1
 """The newest sample's weight in the moving average."""
@@ -44,7 +44,9 @@ class Peer:
         "refusal_ms",
         "refuses_until_ms",
         "route",
+        "rtt_ms",
         "score",
+        "suspect_after_ms",
         "waiting_since_ms",
     )
 
@@ -63,6 +65,15 @@ class Peer:
         self.has_new_sample = False
         self.waiting_since_ms = 0.0
         self.refusal_ms = self.refuses_until_ms = 0.0
+        self.rtt_ms = 0.0
+        """The round trip to its region; 0 for a nearby one, and without regions."""
+        self.suspect_after_ms = SUSPECT_AFTER_MS
+
+    def set_round_trip(self, rtt_ms: float) -> None:
+        """Allow for the distance to the node, in its timeouts and as its lowest latency."""
+        self.rtt_ms, self.suspect_after_ms = rtt_ms, SUSPECT_AFTER_MS + rtt_ms
+        self.latency_ms = max(self.latency_ms, rtt_ms)
+        self.score = (self.in_flight + 1) * self.latency_ms
 
     def record_request(self, now_ms: float) -> None:
         self.in_flight = in_flight = self.in_flight + 1
@@ -104,14 +115,14 @@ class Peer:
     def decay_latency(self) -> None:
         """Decay the mean latency if there was no sample since the last call."""
         if not self.has_new_sample:
-            self.latency_ms = max(self.latency_ms * LATENCY_DECAY, LATENCY_MS_MIN)
+            self.latency_ms = max(self.latency_ms * LATENCY_DECAY, LATENCY_MS_MIN, self.rtt_ms)
             self.score = (self.in_flight + 1) * self.latency_ms
         self.has_new_sample = False
 
     def is_suspect(self, now_ms: float) -> bool:
         """Return whether the node has been silent too long with requests pending."""
         since = self.waiting_since_ms
-        return since > 0 and now_ms - since > SUSPECT_AFTER_MS
+        return since > 0 and now_ms - since > self.suspect_after_ms
 
     @property
     def is_undecided(self) -> bool:

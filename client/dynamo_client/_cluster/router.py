@@ -1,27 +1,30 @@
 """Routes requests to nodes and keeps the cluster view up to date."""
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 
+from dynamo.config import TableConfig
 from dynamo.errors import DynamoError, Failure
 from dynamo.messages.kv import CLUSTER_REQUEST, CLUSTER_RESPONSE, ClusterResponse
-from dynamo.model.placements import intersect
+from dynamo.model.placements import count_in, intersect
 from dynamo.model.types import NodeId, PartitionId
 from dynamo.ring.hashing import PARTITIONS_MAX
+from dynamo.ring.ring import Region
 from dynamo.wire import Hello
 from dynamo_client._cluster.calls import Calls
 from dynamo_client._cluster.clock import NODES_COMPARED, ClusterClock
 from dynamo_client._cluster.connections import ConnectionPool
 from dynamo_client._cluster.peer import IN_FLIGHT_MAX, Peer
 from dynamo_client._cluster.rediscovery import rediscover
+from dynamo_client._cluster.regions import Regions
 from dynamo_client._cluster.relays import Relays
 from dynamo_client._cluster.table_history import TableHistory
 from dynamo_client._cluster.view import View, parse_view
 from dynamo_client._requests.single import DirectCall
 
 EAGER_MAX = 16
-"""Rings up to this size are fully connected at once; larger ones on demand."""
+"""A ring or local region up to this size is fully connected at once; a larger one on demand."""
 
 REFRESH_S = 30.0
 """How often the ring and clock are refreshed. Raising it lets an idle client's view and clock drift
@@ -32,16 +35,22 @@ REFRESH_ATTEMPTS, STALE_VIEW_PAUSE_S = 20, 0.02
 """Retries, and the pause between them, when a node does not have an announced epoch yet."""
 REFRESH_PAUSE_MS = 1000.0
 """The minimum interval between refreshes that rejections trigger."""
+WAN_ROUND_TRIPS = 3
+"""The most that a request needs without faults: to its coordinator, and two phases from there."""
 
 
 class Router:
     """Maps partitions to peers."""
 
     def __init__(
-        self, calls: Calls, links: ConnectionPool, clock: ClusterClock, view: View
+        self, calls: Calls, links: ConnectionPool, clock: ClusterClock, view: View, regions: Regions
     ) -> None:
         self.calls, self.links, self.clock = calls, links, clock
-        self.view = view
+        self.view, self.regions = view, regions
+        self.generation = 0
+        """Counts the changes of the epoch and of the region in use, either of which reroutes."""
+        self.on_regions: Callable[[], None] = lambda: None
+        """Called for each view that has regions."""
         self.relays = Relays(links, calls)
         self._owners: dict[int, tuple[Peer, ...]] = {}
         """Keyed by N and partition packed into an int, which hashes faster than a tuple."""
@@ -76,6 +85,25 @@ class Router:
             self._owners[cache_key] = owners
         return owners
 
+    def coordinators(self, table: TableConfig, partition: PartitionId) -> tuple[Peer, ...]:
+        """Return the owners that may coordinate a table's requests, in the order for writes."""
+        owners = self.owners(partition, table.serving)
+        if self.regions.nodes is None or table.is_strong or not table.is_global:
+            return owners
+        return tuple(sorted(owners, key=self.regions.is_local, reverse=True))
+
+    def allow_for_wan_ms(self, table: TableConfig, *, spans_regions: bool = False) -> float:
+        """Return the time that distance may add to a coordinated request.
+
+        `spans_regions`: the coordinator consults every region, even for a local table.
+        """
+        if self.regions.nodes is None:
+            return 0.0
+        placement, known = table.placement if spans_regions else table.serving, self.regions.rtt_ms
+        names = [name for name, slot in self.view.ring.slots if count_in(placement, slot)]
+        rtt_ms = max([known.get(name, 0.0) for name in names], default=0.0)
+        return rtt_ms * (WAN_ROUND_TRIPS if spans_regions or table.is_global else 1)
+
     def owner_set(self, partition: PartitionId, n: int) -> frozenset[Peer]:
         """Return the partition's owners in a form that ignores their order."""
         cache_key = n * PARTITIONS_MAX + partition
@@ -94,9 +122,42 @@ class Router:
         """Return how many responses beyond R a read needs while the partition moves."""
         return self.view.rings.extra(partition, n)
 
+    def list_local_peers(self) -> list[Peer]:
+        """Return the nodes of the region in use; all nodes, without regions."""
+        return [peer for peer in self.links.peers.values() if self.regions.is_local(peer)]
+
     def pick_any(self, excluded: Sequence[NodeId] = ()) -> Peer | None:
-        """Return the least busy connected node. Any node can forward a request to the owners."""
-        peers = self.links.peers.values()
+        """Return the least busy connected node of the region in use. Any can forward a request."""
+        return self._pick_among(self.list_local_peers(), excluded)
+
+    def use_region(self, name: str) -> None:
+        """Send new requests, and the next attempts of those in flight, to another region."""
+        self.regions.current = name
+        self.view = self.regions.follow(self.view)
+        self.generation += 1
+        self._connect_members()
+        self.calls.retry_parked()
+
+    def may_fail_over(self) -> bool:
+        """Return whether no local node is linked but another region is; if so, probe at once."""
+        regions, ring = self.regions, self.view.ring
+        if regions.nodes is None or self.pick_any() is not None:
+            return False
+        regions.needs_probe.set()
+        ranked = regions.rank(self.view)
+        usable = {node for each in ring.regions if each.name in ranked for node in each.members}
+        return any(
+            peer.link is not None for peer in self.links.peers.values() if peer.node in usable
+        )
+
+    def set_round_trip(self, region: Region, rtt_ms: float) -> None:
+        """Record the distance to a region."""
+        self.regions.rtt_ms[region.name] = rtt_ms
+        for node in region.members:
+            if (peer := self.links.peers.get(node)) is not None:
+                peer.set_round_trip(rtt_ms)
+
+    def _pick_among(self, peers: list[Peer], excluded: Sequence[NodeId]) -> Peer | None:
         linked = [peer for peer in peers if peer.link is not None and peer.node not in excluded]
         now_ms = self.calls.now_ms()
         responsive = [peer for peer in linked if not peer.is_suspect(now_ms)]
@@ -202,7 +263,7 @@ class Router:
         self._announced_epoch = 0
 
     async def _refresh_once(self) -> None:
-        peer = self.pick_any()
+        peer = self.pick_any() or self._pick_among([*self.links.peers.values()], ())
         if peer is None:
             return
         try:
@@ -247,7 +308,10 @@ class Router:
         if not view.restored <= self.view.restored:
             self.restored.set()
             self.restored = asyncio.Event()
-        self.view = self._history.link(view, is_new_cluster=is_new_cluster)
+        before = self.view
+        self.view = self.regions.follow(self._history.link(view, is_new_cluster=is_new_cluster))
+        if (before.ring.epoch, before.region) != (view.ring.epoch, self.view.region):
+            self.generation += 1
         self._is_doubtful = False
         for peer in self.links.peers.values():
             if peer.link is not None and peer.link.their_hello is not None:
@@ -258,15 +322,29 @@ class Router:
         members = {node for node in view.rings.members if node in view.addresses}
         self.links.announce_epoch(view.ring.epoch)
         self.links.drop(node for node in list(self.links.peers) if node not in members)
+        self._connect_members()
+        if view.ring.regions:
+            self.on_regions()
+
+    def _connect_members(self) -> None:
+        view, local = self.view, self.regions.nodes or frozenset()
+        members = {node for node in view.rings.members if node in view.addresses}
         for node in sorted(members):
-            if len(members) <= EAGER_MAX or node in self.links.peers:
+            is_eager = len(local if node in local else members) <= EAGER_MAX
+            if is_eager or node in self.links.peers:
                 self.links.keep(node, view.addresses[node])
 
     def _connect_peer(self, node: NodeId) -> Peer:
         peer = self.links.peers.get(node)
         if peer is not None and self.links.is_kept(node):
             return peer
-        return self.links.keep(node, self.view.addresses[node])
+        peer, region = (
+            self.links.keep(node, self.view.addresses[node]),
+            self.view.ring.region_of(node),
+        )
+        if region is not None:
+            peer.set_round_trip(self.regions.rtt_ms.get(region.name, 0.0))
+        return peer
 
 
 async def fetch_view(calls: Calls, clock: ClusterClock, peer: Peer, timeout_ms: float) -> View:
@@ -278,7 +356,9 @@ async def fetch_view(calls: Calls, clock: ClusterClock, peer: Peer, timeout_ms: 
         raise response.error()
     assert isinstance(response, ClusterResponse), "expected a ClusterResponse"
     clock.learn(peer.node, response.wall_ms, sent_ms, calls.now_ms())
-    return parse_view(response)
+    view = parse_view(response)
+    region = view.ring.region_of(peer.node)
+    return view if region is None else view._replace(region=region.name)
 
 
 def pick_available(

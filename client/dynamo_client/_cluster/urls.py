@@ -34,6 +34,7 @@ _OPTIONS: dict[str, Callable[[str], object]] = {
     "connect_timeout_ms": _parse_milliseconds,
     "codec": _parse_codec,
     "cluster": str,
+    "regions": str,
     "tls_ca": str,
     "tls_cert": str,
     "tls_key": str,

@@ -7,7 +7,7 @@ from typing import NamedTuple
 from dynamo.config import ConfigError, Limits, TableConfig
 from dynamo.errors import Code, Failure, InvalidRequest, ProtocolViolation, UnknownTable
 from dynamo.messages.kv import ClusterResponse
-from dynamo.model.effective_tables import table_from
+from dynamo.model.effective_tables import NO_SLOT, see_from, table_from
 from dynamo.model.restores import RESTORED_FLAG, RESTORING_FLAG
 from dynamo.model.system_tables import map_visible_names
 from dynamo.model.types import NodeId, TableId
@@ -38,6 +38,21 @@ class View(NamedTuple):
     """By their earlier ids, the tables that a restore has replaced (`table_history`)."""
     lost: Mapping[TableId, str] = MappingProxyType({})
     """The names of the tables that were lost with the cluster and have not come back."""
+    region: str = ""
+    """The region from which the tables are seen; empty if the cluster has no regions."""
+
+    def see_from(self, region: str) -> "View":
+        """Return the view with the owners that serve a region's requests."""
+        if region == self.region:
+            return self
+        slot = dict(self.ring.slots).get(region, NO_SLOT)
+        tables = {id: see_from(table, slot) for id, table in self.tables.items()}
+        return self._replace(
+            tables=tables,
+            by_name={table.name: table for table in tables.values()},
+            successors={id: tables[table.id] for id, table in self.successors.items()},
+            region=region,
+        )
 
     def table(self, name: str) -> TableConfig:
         """Look up a table by name. Raises UnknownTable."""

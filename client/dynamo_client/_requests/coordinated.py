@@ -8,9 +8,10 @@ list, so that one node orders a key's writes; reads prefer the least busy one.
 from math import inf
 from typing import Any, Final
 
+from dynamo.config import TableConfig
 from dynamo.coordination.writes.write_window import LARGE_WRITE_BYTES
 from dynamo.errors import Code, Failure
-from dynamo.messages.kv import FAILED, Failed, failure_of
+from dynamo.messages.kv import FAILED, OUTCOME_REQUEST, Failed, failure_of
 from dynamo.messages.registry import parse
 from dynamo.messages.strong import STRONG_RESPONSE
 from dynamo.model.hlc import STAMP_AHEAD
@@ -49,9 +50,9 @@ class CoordinatedCall:
         "_calls",
         "_epoch",
         "_failover_at_ms",
+        "_generation",
         "_has_refreshed_ring",
         "_kind",
-        "_n",
         "_needed",
         "_once",
         "_owners",
@@ -60,8 +61,10 @@ class CoordinatedCall:
         "_resume_ms",
         "_router",
         "_sent_ms",
+        "_table",
         "_trailer",
         "_view",
+        "_wan_ms",
         "deadline_ms",
         "future",
         "id",
@@ -73,7 +76,7 @@ class CoordinatedCall:
         kind: int,
         body: tuple[Any, ...],
         partition: PartitionId,
-        n: int,
+        table: TableConfig,
         deadline_ms: float,
         needed: int,
         is_write: bool = False,
@@ -90,14 +93,17 @@ class CoordinatedCall:
         self._router, self._calls = router, router.calls
         self.future: Future = self._calls.future()
         self._kind, self._body = kind, body
-        self._partition, self._n, self.deadline_ms = partition, n, deadline_ms
+        self._partition, self._table, self.deadline_ms = partition, table, deadline_ms
         self._needed, self._once = needed, once
         self._trailer = trailer
         self._attempts = Attempts(is_write, is_open)
         self._sent_ms: dict[Peer, float] = {}
-        self._owners = router.owners(partition, n)
         self._view = router.view
-        self._epoch = router.view.ring.epoch
+        self._epoch, self._generation, self._wan_ms = router.view.ring.epoch, router.generation, 0.0
+        if router.regions.nodes is None:
+            self._owners = router.owners(partition, table.serving)
+        else:
+            self._route()
         self._failover_at_ms = self._resume_ms = inf
         self._has_refreshed_ring = False
         self._backoff: OverloadBackoff | None = None
@@ -111,9 +117,8 @@ class CoordinatedCall:
         if self._attempts.is_write and not self._reserve_bytes():
             self._calls.park(self)
             return
-        if self._epoch != self._router.view.ring.epoch:
-            self._owners = self._router.owners(self._partition, self._n)
-            self._epoch = self._router.view.ring.epoch
+        if self._generation != self._router.generation:
+            self._route()
         peer = self._choose_coordinator(now_ms)
         if peer is None:
             self._handle_no_coordinator(now_ms)
@@ -142,7 +147,7 @@ class CoordinatedCall:
                 peer.record_write_success()
             if self._backoff is not None:
                 self._calls.retries.record_recovery()
-            self._calls.record_coordinator_latency(now_ms - sent_ms)
+            self._calls.record_coordinator_latency(max(now_ms - sent_ms - self._wan_ms, 0.0))
             self._calls.finish(self, parsed)
             return
         assert isinstance(parsed, Failed)
@@ -198,6 +203,15 @@ class CoordinatedCall:
         self._sent_ms.clear()
         self._calls.large_write_bytes -= self._reserved_bytes
 
+    def _route(self) -> None:
+        """Find the coordinators in the current view, whose region may have changed."""
+        router, table = self._router, self._table
+        if router.view.region:
+            table = router.view.tables.get(table.id, table)
+        self._owners = router.coordinators(table, self._partition)
+        self._wan_ms = router.allow_for_wan_ms(table, spans_regions=self._kind == OUTCOME_REQUEST)
+        self._epoch, self._generation = router.view.ring.epoch, router.generation
+
     def _reserve_bytes(self) -> bool:
         """Count a large value as in flight; return False if it has to wait."""
         payload = self._body[_PAYLOAD_FIELD]
@@ -246,7 +260,7 @@ class CoordinatedCall:
         self._arm_failover(now_ms)
 
     def _arm_failover(self, now_ms: float) -> None:
-        self._failover_at_ms = now_ms + self._calls.failover_timeout_ms
+        self._failover_at_ms = now_ms + self._calls.failover_timeout_ms + self._wan_ms
         self._calls.wake(self, min(self._failover_at_ms, self.deadline_ms))
 
     def _await_pending(self, now_ms: float) -> None:
@@ -330,7 +344,8 @@ class CoordinatedCall:
         if peer is not None:
             self._send(peer, now_ms)
             return
-        if attempts.is_open or self._router.links.is_reconnecting():
+        router = self._router
+        if router.may_fail_over() or attempts.is_open or router.links.is_reconnecting():
             self._calls.park(self)  # a node may reconnect before the deadline
             return
         if attempts.failure is not None and attempts.failure.code in REJECTION_CODES:

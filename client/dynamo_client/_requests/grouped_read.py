@@ -100,7 +100,7 @@ class GroupedRead(ReplicaRead):
         (self._digests if peer in self._digest_peers else self._records).append(response.found)
         self._refused.update(response.refused)
         if self._read.answer(peer.node, None):
-            self._calls.hedging.record_response(took_ms)
+            self._calls.hedging.record_response(took_ms - peer.rtt_ms)
             self._calls.finish(self, self._read)
 
     def release(self) -> None:
@@ -157,7 +157,7 @@ class GroupedRead(ReplicaRead):
         read = ReplicaRead(
             self._router, key, partition, self._n, self._quorum, self.deadline_ms, future
         )
-        read._epoch = self._epoch  # N and R are those of the group's ring
+        read._generation = self._generation  # N and R are those of the group's ring
         calls.hedging.budget.earn()
         calls.begin(read, now_ms)
 

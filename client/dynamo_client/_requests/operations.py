@@ -200,7 +200,7 @@ class Operations:
         if type(response) is QuorumRead:
             return self._resolve_read(place, handle.codec, stored_key, response)
         if response.code is Code.WRONG_RING:
-            # The ring changed during the read; repeat it on the new ring.
+            # The ring or the region changed during the read; repeat it there.
             return await self.get(handle, raw_key, raw_sort_key, r, TimeLimit(0.0, deadline_ms))
         if response.code is Code.QUORUM_NOT_REACHED and self._router.may_reach_any():
             # This client cannot reach R owners; perhaps a node can.
@@ -501,7 +501,7 @@ class Operations:
             PUT,
             body,
             partition,
-            table.serving,
+            table,
             until_ms,
             quorum,
             True,
@@ -543,15 +543,15 @@ class Operations:
     async def _request_coordinator(
         self, kind: int, body: tuple[Any, ...], place: ItemLocation, needed: int, deadline_ms: float
     ) -> Any:
-        n, partition = place.table.serving, place.partition
-        call = CoordinatedCall(self._router, kind, body, partition, n, deadline_ms, needed)
+        table, partition = place.table, place.partition
+        call = CoordinatedCall(self._router, kind, body, partition, table, deadline_ms, needed)
         response = await self._calls.run(call, self._calls.now_ms())
         if type(response) is Failure:
             raise response.error()
         return response
 
     def _request_read_repair(self, place: ItemLocation, key: ItemKey) -> None:
-        for peer in self._router.owners(place.partition, place.table.serving):
+        for peer in self._router.coordinators(place.table, place.partition):
             if peer.link is not None:
                 peer.link.send((REPAIR_REQUEST, key))
                 return
@@ -584,7 +584,7 @@ class Operations:
             kind,
             fields,
             partition,
-            table.serving,
+            table,
             deadline_ms,
             needed=table.w,
             is_write=is_write,

@@ -23,7 +23,7 @@ from dynamo.messages.kv import (
 from dynamo.messages.registry import parse
 from dynamo.model.types import ItemKey, PartitionId
 from dynamo.wire import Message
-from dynamo_client._cluster.peer import IN_FLIGHT_MAX, SUSPECT_AFTER_MS, Peer
+from dynamo_client._cluster.peer import IN_FLIGHT_MAX, Peer
 from dynamo_client._cluster.router import Router, describe_unreachable
 from dynamo_client._cluster.scheduler import Future
 
@@ -40,7 +40,7 @@ class ReplicaRead:
     __slots__ = (
         "_calls",
         "_digest_peers",
-        "_epoch",
+        "_generation",
         "_hedge_ms",
         "_hedged",
         "_n",
@@ -69,7 +69,7 @@ class ReplicaRead:
         self.future: Future = self._calls.future() if future is None else future
         self.key, self._partition, self._n, self.deadline_ms = key, partition, n, deadline_ms
         self._read = QuorumRead(r + router.extra(partition, n))
-        self._epoch = router.view.ring.epoch
+        self._generation = router.generation
         self._sent_ms: dict[Peer, float] = {}
         self._digest_peers: list[Peer] = []
         self._hedge_ms = inf
@@ -77,7 +77,7 @@ class ReplicaRead:
 
     def advance(self, now_ms: float) -> None:
         """Send to as many more owners as the quorum needs, best first."""
-        if self._epoch != self._router.view.ring.epoch:
+        if self._generation != self._router.generation:
             self._fail(Code.WRONG_RING, "the ring has changed", ())
             return
         read = self._read
@@ -87,17 +87,19 @@ class ReplicaRead:
             self._park_or_fail()
             return
         known = None
-        is_first_round = not read.asked
+        is_first_round, rtt_ms = not read.asked, 0.0
         for peer in best[:missing]:
+            if peer.rtt_ms > rtt_ms:
+                rtt_ms = peer.rtt_ms
             self._ask(peer, now_ms, known)
             if known is not None:
                 self._digest_peers.append(peer)
             if is_first_round:
                 known = DIGEST_ONLY
         if missing < len(best):
-            self._hedge_ms = now_ms + self._calls.hedging.delay_ms
+            self._hedge_ms = now_ms + rtt_ms + self._calls.hedging.delay_ms
         else:
-            self._hedge_ms = now_ms + SILENT_MS
+            self._hedge_ms = now_ms + rtt_ms + SILENT_MS
         self._calls.wake(self, min(self._hedge_ms, self.deadline_ms))
 
     def on_response(self, peer: Peer, message: Message, now_ms: float) -> None:
@@ -123,7 +125,7 @@ class ReplicaRead:
             self._digest_peers.remove(peer)
             complete = read.answer_digest(peer.node, data)
         if complete:
-            self._calls.hedging.record_response(took_ms)
+            self._calls.hedging.record_response(took_ms - peer.rtt_ms)
             self._compare_digests(now_ms)
 
     def on_link_lost(self, peer: Peer, reason: str, now_ms: float) -> None:
@@ -163,7 +165,7 @@ class ReplicaRead:
         ]
         best.sort(key=_score)
         for peer in best:
-            if peer.waiting_since_ms and now_ms - peer.waiting_since_ms > SUSPECT_AFTER_MS:
+            if peer.waiting_since_ms and peer.is_suspect(now_ms):
                 best.sort(key=lambda peer: (peer.is_suspect(now_ms), peer.score))
                 break
         return best
@@ -185,7 +187,7 @@ class ReplicaRead:
         if read.reached:
             self._calls.finish(self, read)
             return
-        if self._epoch != self._router.view.ring.epoch:
+        if self._generation != self._router.generation:
             self._fail(Code.WRONG_RING, "the ring has changed", ())
             return
         peers = self._router.links.peers
@@ -212,7 +214,7 @@ class ReplicaRead:
 
         Never hedge after a ring change: responses from two rings form a quorum of neither.
         """
-        if self._epoch != self._router.view.ring.epoch:
+        if self._generation != self._router.generation:
             self._hedge_ms = inf
             return
         hedging, best = self._calls.hedging, self._rank_owners(now_ms)
@@ -232,7 +234,9 @@ class ReplicaRead:
         if not (self._sent_ms and (self._read.answers or self._read.digests)):
             return False
         since_ms = now_ms - SILENT_MS
-        all_silent = all(0 < peer.waiting_since_ms <= since_ms for peer in self._sent_ms)
+        all_silent = all(
+            0 < peer.waiting_since_ms <= since_ms - peer.rtt_ms for peer in self._sent_ms
+        )
         return all_silent and not self._rank_owners(now_ms)
 
     def _park_or_fail(self) -> None:

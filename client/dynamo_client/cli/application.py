@@ -52,6 +52,14 @@ def options(
         str,
         typer.Option(envvar="DYNAMO_SEEDS", metavar="HOST:PORT[,…]", help="Nodes to connect to."),
     ] = "127.0.0.1:7400",
+    region: Annotated[
+        str | None,
+        typer.Option(
+            envvar="DYNAMO_REGIONS",
+            metavar="NAME[,…]",
+            help="Regions to use, in failover order. Default: that of the first seed to answer.",
+        ),
+    ] = None,
     as_json: Annotated[bool, typer.Option("--json", help="Print the result as JSON.")] = False,
     timeout_ms: Annotated[
         float, typer.Option(min=1, metavar="MS", help="Timeout of each operation.")
@@ -88,5 +96,5 @@ def options(
     unknown.
     """
     context.obj = GlobalOptions(
-        seeds, as_json, timeout_ms, session, (tls_ca, tls_cert, tls_key), access_key_file
+        seeds, as_json, timeout_ms, session, (tls_ca, tls_cert, tls_key), access_key_file, region
     )

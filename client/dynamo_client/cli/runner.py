@@ -36,6 +36,7 @@ class GlobalOptions:
     tls_files: tuple[str | None, str | None, str | None] = (None, None, None)
     """The CA, certificate and key."""
     access_key_file: Path | None = None
+    regions: str | None = None
 
 
 def run(
@@ -57,6 +58,7 @@ def run(
             session=session,
             tls=Tls.from_options(*options.tls_files) or False,
             access_key=_read_access_key(options.access_key_file),
+            regions=options.regions,
         ) as db:
             if is_write:
                 refuse_direct_write(context.params.get("table"), db.view().by_name)

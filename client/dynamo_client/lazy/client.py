@@ -1,6 +1,7 @@
 """A client that can be created at import time and keeps one connection per event loop."""
 
 import asyncio
+from collections.abc import Sequence
 from functools import partial
 from typing import Literal, Self, TypedDict, Unpack
 
@@ -26,6 +27,7 @@ class ClientOptions(TypedDict, total=False):
     tracing: bool
     tls: Tls | Literal[False] | None
     access_key: str | AccessKey | None
+    regions: str | Sequence[str] | None
 
 
 class Client:

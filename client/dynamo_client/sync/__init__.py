@@ -9,7 +9,7 @@ is the same without `with`: it connects on first use.
 """
 
 import asyncio
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Sequence
 from concurrent.futures import Future
 from functools import partial
 from types import TracebackType
@@ -189,6 +189,7 @@ def connect(
     tls: Tls | Literal[False] | None = None,
     access_key: str | AccessKey | None = None,
     tracing: bool = False,
+    regions: str | Sequence[str] | None = None,
 ) -> "Database":
     """Return a database to open with `with`. See `dynamo_client.connect` for the arguments."""
     return Database(
@@ -203,6 +204,7 @@ def connect(
             tls=tls,
             tracing=tracing,
             access_key=access_key,
+            regions=regions,
         )
     )
 
@@ -252,6 +254,11 @@ class Database:
     def session(self, token: bytes = b"") -> "Session":
         """Start a session, or resume one from its token. Raises InvalidRequest."""
         return Session(self._connector, token, self._codec)
+
+    @property
+    def region(self) -> str | None:
+        """The region that serves this client now; None if the cluster has no regions."""
+        return self._database.region
 
     @property
     def security(self) -> Security:

@@ -34,7 +34,7 @@ from dynamo.operations.overload import OverloadBackoff, is_transient_overload
 from dynamo.operations.retries import MARGIN_MS
 from dynamo.ring import partition_of, token_of
 from dynamo.util.tuples import has_types
-from dynamo_client._cluster.peer import SUSPECT_AFTER_MS, Peer
+from dynamo_client._cluster.peer import Peer
 from dynamo_client._cluster.router import Router, pick_available
 from dynamo_client._requests.arguments import as_context, as_flag, as_key, as_quorum
 from dynamo_client._requests.batch.fan_out import check_count, check_size
@@ -184,6 +184,8 @@ class BatchOperations(Operations):
             owners = [peer for peer in router.owners(partition, n) if peer.link is not None]
             if len(owners) < needed:
                 continue
+            if table.is_global and router.regions.nodes is not None:
+                owners.sort(key=lambda peer: peer.rtt_ms)
             owners.sort(key=doubtful.__contains__)
             for index, peer in enumerate(owners[:needed]):
                 (for_digests if index else for_records).setdefault(peer, []).extend(group)
@@ -244,7 +246,9 @@ class BatchOperations(Operations):
             body = (min(max(len(for_digests) - first, 0), len(chunk)), keys)
             kinds = (REPLICA_GETS, REPLICA_RECORDS)
             sub_batches.append(
-                SubBatch(self._calls, peer, kinds, body, chunk, batch.deadline_ms, SUSPECT_AFTER_MS)
+                SubBatch(
+                    self._calls, peer, kinds, body, chunk, batch.deadline_ms, peer.suspect_after_ms
+                )
             )
         return sub_batches
 
@@ -449,12 +453,22 @@ class BatchOperations(Operations):
         calls, router, now_ms = self._calls, self._router, self._calls.now_ms()
         by_peer: dict[Peer, list[int]] = {}
         table, to_write = places.table, kind == BATCH_PUT
+        if router.view.region:  # the region may have changed since the first attempt
+            table = router.view.tables.get(table.id, table)
+        silence_ms = calls.failover_timeout_ms + router.allow_for_wan_ms(table)
+        is_local = router.regions.is_local
         # Without overlapping quorums, write through the first owner, which readers prefer.
         any_owner = to_write and table.r + (options[0] or table.w) > table.n
         for group in self._group_by_owners(places, pending, table.serving, any_owner):
-            owners = [*router.owners(places.partitions[group[0]], table.serving)]
+            owners = [*router.coordinators(table, places.partitions[group[0]])]
             if any_owner and router.view.rings.target is None:
-                owners.sort(key=lambda each: (len(by_peer.get(each, ())), each.in_flight))
+                owners.sort(
+                    key=lambda each: (
+                        not is_local(each),
+                        len(by_peer.get(each, ())),
+                        each.in_flight,
+                    )
+                )
             peer = pick_available(owners, (), now_ms, to_write=to_write)
             if peer is not None:
                 by_peer.setdefault(peer, []).extend(group)
@@ -467,9 +481,7 @@ class BatchOperations(Operations):
                 body = (*head, tuple([items[index] for index in chunk]), *options)
                 kinds = (kind, BATCH_RESPONSE)
                 sub_batches.append(
-                    SubBatch(
-                        calls, peer, kinds, body, chunk, deadline_ms, calls.failover_timeout_ms
-                    )
+                    SubBatch(calls, peer, kinds, body, chunk, deadline_ms, silence_ms)
                 )
         return sub_batches
 

@@ -72,6 +72,7 @@ ALLOWED: dict[str, set[str]] = {
     "ClusterRequest": USERS,
     "TopologyRequest": USERS,
     "ConfirmEpoch": USERS,
+    "RegionProbe": USERS,
     "StatusRequest": USERS,
     "WhoAmI": USERS,
     "DiagnosticsRequest": USERS,

@@ -15,6 +15,7 @@ from dynamo.messages import gossip as d
 from dynamo.messages import kv as m
 from dynamo.messages import membership as c
 from dynamo.messages import query as q
+from dynamo.messages import region_health as health
 from dynamo.messages import security as a
 from dynamo.messages import snapshot as s
 from dynamo.messages import stream as w
@@ -102,6 +103,8 @@ SAMPLES: list[Any] = [
     c.AdminRequest(c.ADMIN_REQUEST, 24, "leave", 1, ("n1",)),
     c.AdminResponse(c.ADMIN_RESPONSE, 24, "won", 2, "epoch 2 is decided: leave n1"),
     c.TopologyRequest(c.TOPOLOGY_REQUEST, 25),
+    health.RegionProbe(health.REGION_PROBE, 25),
+    health.RegionHealth(health.REGION_HEALTH, 25, 3, True, (0, 1700)),
     c.ConfirmEpoch(c.CONFIRM_EPOCH, 25),
     c.EpochConfirmed(c.EPOCH_CONFIRMED, 25),
     c.EpochQuery(c.EPOCH_QUERY, 25),
