@@ -138,6 +138,24 @@ groups:
           summary: "A membership change of {{ $labels.job }} has not finished in six hours"
           runbook: docs/operate/runbook.md#dynamoringchangestuck
 
+  # The label `region` names the other region, so give the scrape targets no label of that name.
+  - name: dynamo-regions
+    rules:
+      - alert: DynamoRegionUnreachable
+        expr: max by (namespace, job, region) (dynamo_region_members_reachable) == 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "No node of {{ $labels.job }} reaches region {{ $labels.region }}"
+          runbook: docs/operate/runbook.md#dynamoregionunreachable
+      - alert: DynamoRegionLagHigh
+        expr: max by (namespace, job, region) (dynamo_region_lag_seconds) > 60
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Writes from region {{ $labels.region }} reach {{ $labels.job }} over a minute late"
+          runbook: docs/operate/runbook.md#dynamoregionlaghigh
+
   - name: dynamo-data
     rules:
       - alert: DynamoWritesBlocked

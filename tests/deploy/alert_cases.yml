@@ -177,3 +177,19 @@
     shop_call_seconds_count{method="POST /checkout/payment",code="503"}: 0+60x20
     shop_call_seconds_bucket{method="POST /checkout/payment",code="503",le="0.5"}: 0+60x20
   firing: [ShopCheckoutSlow]
+
+- name: a region is away
+  minutes: 10
+  series:
+    dynamo_region_members_reachable{region="us"}: 3 0x9
+    dynamo_region_members_reachable{region="ap"}: 3x10
+    dynamo_region_lag_seconds{region="us"}: 0+60x10
+  firing: [DynamoRegionUnreachable, DynamoRegionLagHigh]
+
+- name: one node lacks a link to a region, whose lag is high only briefly
+  minutes: 10
+  series:
+    dynamo_region_members_reachable{region="us"}: 0x10
+    dynamo_region_members_reachable{region="us",instance="n2"}: 3x10
+    dynamo_region_lag_seconds{region="us"}: 0x7 90x2
+  firing: []

@@ -112,6 +112,8 @@ async def test_dashboard_has_data_and_a_killed_node_is_reported(engine: Engine) 
 
     variables = {"$namespace": ".*", "$job": "dynamo", "$__rate_interval": "1m"}
     for expression in read_dashboard_queries():
+        if "dynamo_region_" in expression:
+            continue  # This cluster has no regions; test_regions_on_processes.py scrapes these.
         for variable, value in variables.items():
             expression = expression.replace(variable, value)
         await eventually(lambda e=expression: has_data(e), expression)

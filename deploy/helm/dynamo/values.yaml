@@ -16,6 +16,10 @@ cluster:
   # Set it once the cluster holds data. The pods then never found a cluster, even if every volume is lost.
   existing: false
 
+# One release per region; see values-regions.yaml. `region` is this release's, and `regions` lists all.
+region: ""
+regions: []
+
 # Sections of cluster.yml (docs/reference/configuration.md). Tables are created at the first start only.
 tables: {}
 timing: {}

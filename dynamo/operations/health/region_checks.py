@@ -19,10 +19,11 @@ def check_regions(cluster: ClusterReport) -> Iterator[Finding]:
     away = {each.name for each in states if each.state == "away"}
     for lag in list_lags(cluster):
         if lag.is_high and lag[:2] not in apart and away.isdisjoint(lag[:2]):
+            cause = f", waiting for {format_names(lag.waits_for)}" if lag.waits_for else ""
             yield Finding(
                 "warning",
-                f"Region {lag.target} is {format_lag(lag.lag_ms)} behind {lag.source}; the loss of "
-                f"{lag.source} could lose the writes to local tables of that time",
+                f"Region {lag.target} is {format_lag(lag.lag_ms)} behind {lag.source}{cause}; the "
+                f"loss of {lag.source} could lose the writes to local tables of that time",
                 "Start any stopped nodes of both regions, and check the bandwidth between them. "
                 "After an outage, the lag falls by itself.",
             )

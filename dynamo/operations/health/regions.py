@@ -34,6 +34,7 @@ class Lag(NamedTuple):
     lag_ms: int | None
     """Every write that `source` acknowledged longer ago than this is on disk in `target`."""
     unshipped: int | None
+    waits_for: tuple[str, ...]
 
     @property
     def is_high(self) -> bool:
@@ -156,9 +157,10 @@ def list_lags(cluster: ClusterReport) -> list[Lag]:
                 ]
                 for here, there in ((target, source), (source, target))
             )
-            lag_ms = max((each.lag_ms for each in inbound), default=None)
+            lag_ms = max((each.lag_ms for each in inbound if each.watermark_ms), default=None)
             unshipped = sum(each.unshipped for each in outbound) if outbound else None
-            lags.append(Lag(source, target, lag_ms, unshipped))
+            waits_for = sorted({node for each in outbound for node in each.waits_for})
+            lags.append(Lag(source, target, lag_ms, unshipped, tuple(waits_for)))
     return lags
 
 

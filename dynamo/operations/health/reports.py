@@ -101,6 +101,10 @@ class RegionView(Struct, frozen=True):
     """From the other region to this one."""
     unshipped: int = 0
     """This node's writes that the other region has not confirmed."""
+    watermark_ms: int = 0
+    """0 while the lag is unknown, as after a start."""
+    waits_for: tuple[str, ...] = ()
+    """The nodes that hold back the watermark of this node's writes."""
 
 
 class NodeStatus(Struct, frozen=True):

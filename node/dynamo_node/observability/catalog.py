@@ -231,6 +231,28 @@ CATALOG: dict[str, list[MetricSpec]] = {
             old_name="members_unsteady",
         ),
     ],
+    "Regions": [
+        MetricSpec(
+            "gauge",
+            "region_lag_seconds",
+            "Every write to a local table that the other `region` acknowledged longer ago is on "
+            "disk in this node's region. It grows while that region is away, and is +Inf until a "
+            "node that has just started learns it.",
+            labels=("region",),
+        ),
+        MetricSpec(
+            "gauge",
+            "region_unshipped_writes",
+            "This node's writes that the other `region` has not confirmed.",
+            labels=("region",),
+        ),
+        MetricSpec(
+            "gauge",
+            "region_members_reachable",
+            "Members of the other `region` that answer this node.",
+            labels=("region",),
+        ),
+    ],
     "Storage": [
         MetricSpec(
             "histogram", "fsync_seconds", "Time to commit one log group.", source="fsync_ms"

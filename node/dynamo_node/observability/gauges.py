@@ -1,5 +1,6 @@
 """The gauges of a running node."""
 
+import math
 import shutil
 from collections.abc import Iterator
 
@@ -24,6 +25,13 @@ class NodeGauges:
     def node(self) -> NodeState:
         """Return the kernel's gauges."""
         status = self._node.kernel.status()
+        regions, members = status.get("regions", {}).items(), status["members"]
+        answering = {name for name, view in members.items() if view["answers"]}
+        reachable = tuple(
+            (region.name, len(answering.intersection(region.members)))
+            for region in self._node.kernel.state.rings.ring.regions
+            if self._me.name not in region.members
+        )
         return NodeState(
             status["operations_in_flight"],
             status["repairs_queued"],
@@ -38,6 +46,12 @@ class NodeGauges:
             max((key["share"] for key in status["hottest"]), default=0.0),
             ring_change_running=status["change"] is not None,
             build_info=((self._me.name, self._version, status["build"], 1),),
+            region_lag_seconds=tuple(
+                (name, each["lag_ms"] / 1000 if each["watermark_ms"] else math.inf)
+                for name, each in regions
+            ),
+            region_unshipped_writes=tuple((name, each["unshipped"]) for name, each in regions),
+            region_members_reachable=reachable,
         )
 
     def engine(self) -> EngineState:

@@ -44,6 +44,9 @@ class NodeState(NamedTuple):
     hottest_key_share: float = 0.0
     ring_change_running: bool = False
     build_info: tuple[tuple[str, str, str, int], ...] = ()
+    region_lag_seconds: tuple[tuple[str, float], ...] = ()
+    region_unshipped_writes: tuple[tuple[str, int], ...] = ()
+    region_members_reachable: tuple[tuple[str, int], ...] = ()
 
 
 class EngineState(NamedTuple):

@@ -67,7 +67,7 @@ def _format_tables(found: "RegionsReport") -> list[str]:
         listed = [f"{node} (not serving)" if node in impaired else node for node in nodes]
         regions.append((name, state + note, ", ".join(nodes if state == "away" else listed)))
     lags = [("from", "to", "lag", "unshipped writes")]
-    for source, target, lag_ms, unshipped in found.lags:
+    for source, target, lag_ms, unshipped, _ in found.lags:
         count = "unknown" if unshipped is None else str(unshipped)
         lags.append((source, target, format_lag(lag_ms), count))
     tables = [("table", "quorum", "replicas")]

@@ -38,7 +38,7 @@ def build_cluster(*tables, regions="eu,us,ap", down="", isolated="", lags=None, 
         linked = [at for at in running if (at.region == isolated) == (me.region == isolated)]
         peers = {at.name: "up" if at in linked else "down" for at in config.nodes if at != me}
         views = {
-            other: RegionView((lags or {}).get((other, me.region), 200), 1)
+            other: RegionView((lags or {}).get((other, me.region), 200), 1, 1)
             for other in config.regions
             if other != me.region
         }
@@ -81,6 +81,13 @@ def test_a_region_that_is_away_is_one_finding_and_counts_in_other_losses():
     assert [each.state for each in found.regions] == ["up", "away", "up"]
     assert {lag[:2] for lag in found.lags if lag.lag_ms is None} == {("eu", "us"), ("ap", "us")}
     assert (found.losses[0].stopped, found.losses[0].blocks_changes) == (("stock",), True)
+
+
+def test_a_node_that_has_no_watermark_yet_reports_no_lag():
+    cluster = build_cluster(CART, STOCK)
+    for name in cluster.regions["us"]:
+        cluster.nodes[name].status.regions["eu"] = RegionView(lag_ms=1_800_000_000_000)
+    assert report_regions(cluster).lags[0][:3] == ("eu", "us", None)
 
 
 def test_a_partition_is_reported_by_region():
