@@ -10,6 +10,10 @@ ITEMS_PREFIX: Final = "tx."
 """Followed by a transactional table's name: the strong table that holds its items."""
 INDEX_PREFIX: Final = "tx-index."
 """Likewise, the table that holds its index rows."""
+LOG_PREFIX: Final = "tx-log."
+HEADS_PREFIX: Final = "tx-heads."
+"""Likewise, the two tables of the change logs that were started in a cluster with regions."""
+COMPANION_PREFIXES: Final = (INDEX_PREFIX, LOG_PREFIX, HEADS_PREFIX)
 
 CATALOG: Final = "tx-catalog"
 HEADS: Final = "tx-heads"
@@ -26,13 +30,18 @@ _SHORT_NAME_CHARS: Final = 53
 
 
 def is_auxiliary(table: str) -> bool:
-    """Return whether a table of the store is a shared one, or holds index rows."""
-    return table in SHARED or table.startswith(INDEX_PREFIX)
+    """Return whether a table of the store is a shared one, or holds index rows or a log."""
+    return table in SHARED or table.startswith(COMPANION_PREFIXES)
 
 
 def is_transactional(table: str) -> bool:
     """Return whether a strong table belongs to `dynamo.transactions`."""
-    return table.startswith(ITEMS_PREFIX) or table in SHARED_REGISTERS
+    return table.startswith((ITEMS_PREFIX, HEADS_PREFIX)) or table in SHARED_REGISTERS
+
+
+def find_shared_name(table: str) -> str:
+    """Return `tx-log` for `tx-log.NAME` and `tx-heads` for `tx-heads.NAME`; else the name."""
+    return table.partition(".")[0] if table.startswith((LOG_PREFIX, HEADS_PREFIX)) else table
 
 
 def is_internal(table: str) -> bool:

@@ -6,7 +6,10 @@ from collections.abc import Sequence
 from decimal import Decimal
 from typing import Any, Literal, NamedTuple, get_args
 
+from dynamo.config import parse_regions
 from dynamo.errors import Failure, InvalidRequest
+from dynamo.limits import ConfigError
+from dynamo.model.transactional_regions import Regions
 
 INDEXES_MAX = 32
 """Indexes per table. Raising it makes each item larger and each insert write more rows."""
@@ -119,6 +122,17 @@ def normalize_spec(spec: TableSpec) -> TableSpec:
     if expiry is not None and expiry.type != "number":
         raise InvalidRequest(f'expiry must be Field(path, "number"), not {spec.expiry!r}')
     return spec._replace(indexes=indexes, expiry=expiry)
+
+
+def normalize_regions(regions: object) -> Regions:
+    """Parse a mapping, pairs, or text such as `eu:2,us:2,ap:1`. Raises InvalidRequest."""
+    try:
+        parsed = parse_regions("regions", regions)
+    except ConfigError as error:
+        raise InvalidRequest(str(error)) from None
+    if not parsed:
+        raise InvalidRequest("regions is empty; give replicas by region, such as eu:2,us:2,ap:1")
+    return parsed
 
 
 def extract_field(value: Any, field: Field) -> Any:

@@ -10,6 +10,7 @@ from typing import Any
 
 from dynamo.errors import UnknownTable
 from dynamo.model.system_tables import ITEMS_PREFIX, is_shortened
+from dynamo.model.transactional_regions import Regions, TableRegions
 from dynamo.transactions.engine.catalog import COMMITS, OpenTable, TableRef, unknown_table
 from dynamo.transactions.engine.commit import CommitRequest, Target, run_transaction
 from dynamo.transactions.engine.edits import UpdateRejected
@@ -22,6 +23,7 @@ from dynamo.transactions.storage import layout
 from dynamo.transactions.storage.envelope import load_image
 from dynamo.transactions.upkeep.backfill import read_progress, wait_for_backfill
 from dynamo.transactions.upkeep.lifecycle import TableLifecycle
+from dynamo.transactions.upkeep.residency import describe_regions
 from dynamo.transactions.upkeep.sweep import backfill, sweep_items, sweep_rows
 from dynamo.transactions.values import LogPage, Record, Update, Written
 
@@ -79,8 +81,18 @@ class EngineTables:
 
         return await self.engine.catalog.run(ref, deadline_ms, read)
 
-    async def create(self, name: str, spec: TableSpec) -> TableInfo:
-        return await TableLifecycle(self.engine).create(name, spec)
+    async def create(self, name: str, spec: TableSpec, regions: Regions = ()) -> TableInfo:
+        return await TableLifecycle(self.engine).create(name, spec, regions)
+
+    async def move(self, name: str, regions: Regions) -> TableInfo:
+        return await TableLifecycle(self.engine).move(name, regions)
+
+    async def describe_regions(self, name: str, deadline_ms: float) -> TableRegions:
+        await self.describe(name, True, deadline_ms)
+        store = self.engine.store
+        if store.has_regions:
+            await store.find_table(layout.name_items(name), refresh=True)
+        return describe_regions(store.list_tables(), name)
 
     async def describe(self, name: str, cached: bool, deadline_ms: float) -> TableInfo:
         catalog = self.engine.catalog

@@ -924,6 +924,8 @@ class TxTable(_message.Message):
     BUILDING_FIELD_NUMBER: _builtins.int
     LOGS_FIELD_NUMBER: _builtins.int
     ETAG_FIELD_NUMBER: _builtins.int
+    REGIONS_FIELD_NUMBER: _builtins.int
+    IS_MOVING_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     id: _builtins.str
     """Differs each time a table of this name is created."""
@@ -932,6 +934,7 @@ class TxTable(_message.Message):
     created_ms: _builtins.int
     etag: _builtins.bytes
     """Identifies the table and its spec."""
+    is_moving: _builtins.bool
     @_builtins.property
     def spec(self) -> Global___TxTableSpec: ...
     @_builtins.property
@@ -941,6 +944,10 @@ class TxTable(_message.Message):
     @_builtins.property
     def logs(self) -> _containers.RepeatedCompositeFieldContainer[Global___TxLog]:
         """Oldest first."""
+
+    @_builtins.property
+    def regions(self) -> _containers.RepeatedCompositeFieldContainer[Global___TxRegion]:
+        """Home first; during a move, its destination. Empty in a cluster without regions."""
 
     def __init__(
         self,
@@ -953,14 +960,40 @@ class TxTable(_message.Message):
         building: _abc.Iterable[_builtins.str] | None = ...,
         logs: _abc.Iterable[Global___TxLog] | None = ...,
         etag: _builtins.bytes = ...,
+        regions: _abc.Iterable[Global___TxRegion] | None = ...,
+        is_moving: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["spec", b"spec"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["building", b"building", "created_ms", b"created_ms", "etag", b"etag", "id", b"id", "logs", b"logs", "name", b"name", "spec", b"spec", "state", b"state"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["building", b"building", "created_ms", b"created_ms", "etag", b"etag", "id", b"id", "is_moving", b"is_moving", "logs", b"logs", "name", b"name", "regions", b"regions", "spec", b"spec", "state", b"state"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___TxTable: _TypeAlias = TxTable  # noqa: Y015
+
+@_typing.final
+class TxRegion(_message.Message):
+    """A table's replicas in one region."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NAME_FIELD_NUMBER: _builtins.int
+    REPLICAS_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
+    replicas: _builtins.int
+    def __init__(
+        self,
+        *,
+        name: _builtins.str = ...,
+        replicas: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["name", b"name", "replicas", b"replicas"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___TxRegion: _TypeAlias = TxRegion  # noqa: Y015
 
 @_typing.final
 class TxListTablesRequest(_message.Message):
@@ -1022,18 +1055,24 @@ class TxCreateTableRequest(_message.Message):
 
     TABLE_FIELD_NUMBER: _builtins.int
     SPEC_FIELD_NUMBER: _builtins.int
+    REGIONS_FIELD_NUMBER: _builtins.int
     table: _builtins.str
     @_builtins.property
     def spec(self) -> Global___TxTableSpec: ...
+    @_builtins.property
+    def regions(self) -> _containers.RepeatedCompositeFieldContainer[Global___TxRegion]:
+        """Home first. By default, the table is kept in the region of the node."""
+
     def __init__(
         self,
         *,
         table: _builtins.str = ...,
         spec: Global___TxTableSpec | None = ...,
+        regions: _abc.Iterable[Global___TxRegion] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["spec", b"spec"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["spec", b"spec", "table", b"table"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["regions", b"regions", "spec", b"spec", "table", b"table"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1046,12 +1085,17 @@ class TxAlterTableRequest(_message.Message):
     TABLE_FIELD_NUMBER: _builtins.int
     SPEC_FIELD_NUMBER: _builtins.int
     IF_ETAG_FIELD_NUMBER: _builtins.int
+    REGIONS_FIELD_NUMBER: _builtins.int
     table: _builtins.str
     if_etag: _builtins.bytes
     """Fails with "table changed" unless this is still the table's etag."""
     @_builtins.property
     def spec(self) -> Global___TxTableSpec:
-        """Required: the whole new spec. An index that it lacks is dropped."""
+        """The whole new spec; an index that it lacks is dropped. Send either this or regions."""
+
+    @_builtins.property
+    def regions(self) -> _containers.RepeatedCompositeFieldContainer[Global___TxRegion]:
+        """Moves the table; DescribeTable shows when it has arrived."""
 
     def __init__(
         self,
@@ -1059,10 +1103,11 @@ class TxAlterTableRequest(_message.Message):
         table: _builtins.str = ...,
         spec: Global___TxTableSpec | None = ...,
         if_etag: _builtins.bytes | None = ...,
+        regions: _abc.Iterable[Global___TxRegion] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_if_etag", b"_if_etag", "if_etag", b"if_etag", "spec", b"spec"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_if_etag", b"_if_etag", "if_etag", b"if_etag", "spec", b"spec", "table", b"table"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_if_etag", b"_if_etag", "if_etag", b"if_etag", "regions", b"regions", "spec", b"spec", "table", b"table"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__if_etag: _TypeAlias = _typing.Literal["if_etag"]  # noqa: Y015
     _WhichOneofArgType__if_etag: _TypeAlias = _typing.Literal["_if_etag", b"_if_etag"]  # noqa: Y015

@@ -169,7 +169,8 @@ class TransactionsServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def AlterTable(self, request, context):
-        """Replaces a table's spec. New indexes and logs are filled in the background.
+        """Replaces a table's spec or regions. New indexes and logs are filled, and the table is moved,
+        in the background.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

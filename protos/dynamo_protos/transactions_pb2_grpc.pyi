@@ -56,7 +56,9 @@ class TransactionsStub:
     DescribeTable: _grpc.UnaryUnaryMultiCallable[_transactions_pb2.TxDescribeTableRequest, _transactions_pb2.TxTable]
     CreateTable: _grpc.UnaryUnaryMultiCallable[_transactions_pb2.TxCreateTableRequest, _transactions_pb2.TxTable]
     AlterTable: _grpc.UnaryUnaryMultiCallable[_transactions_pb2.TxAlterTableRequest, _transactions_pb2.TxTable]
-    """Replaces a table's spec. New indexes and logs are filled in the background."""
+    """Replaces a table's spec or regions. New indexes and logs are filled, and the table is moved,
+    in the background.
+    """
     DropTable: _grpc.UnaryUnaryMultiCallable[_transactions_pb2.TxDropTableRequest, _transactions_pb2.TxTable]
 
 @_typing.type_check_only
@@ -83,7 +85,9 @@ class TransactionsAsyncStub(TransactionsStub):
     DescribeTable: _aio.UnaryUnaryMultiCallable[_transactions_pb2.TxDescribeTableRequest, _transactions_pb2.TxTable]  # type: ignore[assignment]
     CreateTable: _aio.UnaryUnaryMultiCallable[_transactions_pb2.TxCreateTableRequest, _transactions_pb2.TxTable]  # type: ignore[assignment]
     AlterTable: _aio.UnaryUnaryMultiCallable[_transactions_pb2.TxAlterTableRequest, _transactions_pb2.TxTable]  # type: ignore[assignment]
-    """Replaces a table's spec. New indexes and logs are filled in the background."""
+    """Replaces a table's spec or regions. New indexes and logs are filled, and the table is moved,
+    in the background.
+    """
     DropTable: _aio.UnaryUnaryMultiCallable[_transactions_pb2.TxDropTableRequest, _transactions_pb2.TxTable]  # type: ignore[assignment]
 
 class TransactionsServicer(metaclass=_abc_1.ABCMeta):
@@ -173,7 +177,9 @@ class TransactionsServicer(metaclass=_abc_1.ABCMeta):
         request: _transactions_pb2.TxAlterTableRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_transactions_pb2.TxTable, _abc.Awaitable[_transactions_pb2.TxTable]]:
-        """Replaces a table's spec. New indexes and logs are filled in the background."""
+        """Replaces a table's spec or regions. New indexes and logs are filled, and the table is moved,
+        in the background.
+        """
 
     @_abc_1.abstractmethod
     def DropTable(

@@ -85,7 +85,7 @@ class MemoryStore(Store):
     async def find_table(self, name: str, *, refresh: bool = False) -> int | None:
         return self._cluster.ids.get(name)
 
-    async def create_table(self, name: str, *, strong: bool) -> None:
+    async def create_table(self, name: str, *, strong: bool, regions: tuple = ()) -> None:
         await self._travel("create", 0)
         cluster = self._cluster
         if name not in cluster.ids:

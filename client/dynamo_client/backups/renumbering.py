@@ -13,6 +13,7 @@ from datetime import datetime
 from msgspec.structs import replace
 
 from dynamo.model.keys import item_key, parse_item_key
+from dynamo.model.system_tables import find_shared_name
 from dynamo.model.types import ItemKey, PartitionId, TableId
 from dynamo.strong.acceptor import FIRST_BALLOT, Acceptor
 from dynamo.strong.register import Register, encode_register
@@ -47,19 +48,21 @@ class Renumbering:
         ids = {table["name"]: table["id"] for table in manifest.tables}
         self._gap = gap
         self._strong = {t["id"] for t in manifest.tables if t["conflict_rule"] == "strong"}
-        self._catalog, self._heads, self._log = (
-            ids.get(name) if layout.CATALOG in ids else None
-            for name in (layout.CATALOG, layout.HEADS, layout.LOG)
+        self._ids: dict[str, int] = ids if layout.CATALOG in ids else {}
+        self._catalog = ids.get(layout.CATALOG)
+        self._heads, self._logs = (
+            {id for name, id in self._ids.items() if find_shared_name(name) == shared}
+            for shared in (layout.HEADS, layout.LOG)
         )
-        self._shards: set[bytes] = set()
-        self._shards_with_head: set[bytes] = set()
+        self._shards: set[tuple[int, bytes]] = set()
+        self._shards_with_head: set[tuple[int, bytes]] = set()
 
     def apply(self, stored_key: ItemKey, record: bytes) -> Row:
         """Return a record as it is to be restored. Raises CorruptData."""
         if not self._gap:
             return stored_key, record
         partition, table, key, sort_key = parse_item_key(stored_key)
-        if table == self._log and len(sort_key) == SEQUENCE_BYTES:
+        if table in self._logs and len(sort_key) == SEQUENCE_BYTES:
             sequence = (int.from_bytes(sort_key) + self._gap).to_bytes(SEQUENCE_BYTES)
             return item_key(partition, table, key, sequence), record
         if table not in self._strong:
@@ -69,8 +72,8 @@ class Renumbering:
         with suppress(CannotDecode, UnicodeDecodeError):  # a user's own table of that name
             if payload is not None and table == self._catalog:
                 self._note_shards(key[:-1].decode(), unpack(payload, Definition))
-            elif table == self._heads and key.count(b"/") == 2:  # not a lease
-                self._shards_with_head.add(key)
+            elif table in self._heads and key.count(b"/") == 2:  # not a lease
+                self._shards_with_head.add((table, key))
                 payload = None if payload is None else self._move_head(unpack(payload, Head))
         outcomes = tuple((id, version and version + self._gap) for id, version in register.outcomes)
         register = register._replace(
@@ -80,18 +83,18 @@ class Renumbering:
 
     def build_missing_heads(self) -> list[Row]:
         """After the last record, return the heads of the shards that had no change yet."""
-        if self._heads is None:
-            return []
         register = Register(self._gap + 1, self._move_head(Head()))
         record = Acceptor(FIRST_BALLOT, FIRST_BALLOT, encode_register(register)).encoded()
         return [
-            (item_key(PartitionId(0), TableId(self._heads), key, b""), record)
-            for key in sorted(self._shards - self._shards_with_head)
+            (item_key(PartitionId(0), TableId(heads), key, b""), record)
+            for heads, key in sorted(self._shards - self._shards_with_head)
         ]
 
     def _note_shards(self, table: str, definition: Definition) -> None:
         for log in definition.logs:
-            self._shards.update(build_shard_key(table, log.id, at) for at in range(log.shards))
+            if heads := self._ids.get(layout.locate_log(table, log.id).heads):
+                keys = (build_shard_key(table, log.id, at) for at in range(log.shards))
+                self._shards.update((heads, key) for key in keys)
 
     def _move_head(self, head: Head) -> bytes:
         return pack(replace(head, first=head.first + self._gap))

@@ -25,7 +25,7 @@ from dynamo.messages.snapshot import (
 )
 from dynamo.model.effective_tables import table_as_value
 from dynamo.model.restores import RESTORING_FLAG, Restore, Restores
-from dynamo.model.system_tables import INDEX_PREFIX, ITEMS_PREFIX
+from dynamo.model.system_tables import COMPANION_PREFIXES, ITEMS_PREFIX
 from dynamo.model.types import NodeId
 from dynamo_client._cluster.view import View
 from dynamo_client.backups.manifest import Manifest
@@ -227,7 +227,7 @@ def _plan_tables(topology: Topology, manifest: Manifest, discards: bool) -> list
         if name in saved:
             is_kept = table.conflict_rule == saved[name]["conflict_rule"]
         else:  # the restored catalog would not list it
-            is_kept = not (discards and name.startswith((ITEMS_PREFIX, INDEX_PREFIX)))
+            is_kept = not (discards and name.startswith((ITEMS_PREFIX, *COMPANION_PREFIXES)))
         if is_kept and not (running and name in running.created):
             tables[name] = table_as_value(table)
     for name, each in saved.items():

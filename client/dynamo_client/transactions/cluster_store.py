@@ -15,6 +15,7 @@ from dynamo.model.ranges import KeyRange
 from dynamo.model.types import TableId
 from dynamo.operations.strong_pages import resolve_page
 from dynamo.protocol import PROTOCOL_10, PROTOCOL_MAX, PROTOCOL_MIN
+from dynamo.ring.ring import Ring
 from dynamo.transactions.storage.port import (
     ABSENT,
     Slot,
@@ -122,6 +123,10 @@ class ClusterStore(RetryingStore):
                 raise Failure(Code.NOT_SERVING, problem).error()
         return self._find_current_id(name)
 
+    def list_tables(self) -> Sequence[TableConfig]:
+        view = self._router.view
+        return list(view.tables.values()) if view.ring.regions else ()
+
     async def is_cluster_restoring(self) -> bool:
         if not self._router.view.restoring:
             return False
@@ -159,6 +164,9 @@ class ClusterStore(RetryingStore):
     def _require_usable(self) -> None:
         self._router.calls.require_usable()
 
+    def _get_ring(self) -> Ring:
+        return self._router.view.ring
+
     def _find_id(self, name: str) -> int | None:
         table = self._router.view.by_name.get(name)
         return None if table is None else table.id
@@ -168,6 +176,9 @@ class ClusterStore(RetryingStore):
 
     async def _create_table(self, name: str, options: dict[str, object]) -> None:
         await self._db.create_table(name, timeout_ms=TABLE_CHANGE_TIMEOUT_MS, **options)
+
+    async def _alter_table(self, name: str, options: dict[str, object]) -> None:
+        await admin.change_table(self._router, "alter", name, options, TABLE_CHANGE_TIMEOUT_MS)
 
     async def _drop_table(self, name: str, id: int) -> None:
         await admin.change_table(self._router, "drop", name, {"id": id}, TABLE_CHANGE_TIMEOUT_MS)

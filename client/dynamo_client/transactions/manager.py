@@ -1,12 +1,13 @@
 """`db.transactions`: the catalog, transactions, change logs and maintenance."""
 
 import asyncio
-from collections.abc import Awaitable, Callable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from typing import Any, TypeVar, get_args
 
 from dynamo.errors import AccessDenied, InvalidRequest
 from dynamo.model.system_tables import ITEMS_PREFIX, is_internal
+from dynamo.model.transactional_regions import TableRegions
 from dynamo.protocol import PROTOCOL_11
 from dynamo.security.transactional import QUALIFIER, list_names, list_readers, qualify
 from dynamo.transactions.engine.catalog import TableRef
@@ -22,6 +23,7 @@ from dynamo.transactions.schema import (
     TableInfo,
     TableSpec,
     check_name,
+    normalize_regions,
 )
 from dynamo.transactions.storage import layout
 from dynamo.transactions.storage.port import Store
@@ -48,6 +50,7 @@ TIMEOUT_MS = 5000.0
 """The least default timeout: a write may have to wait until a dead client's intent is overdue."""
 CLOSE_TIMEOUT_MS = 2000.0
 """How long closing waits for background work."""
+MOVE_POLL_S = 0.25
 
 ItemName = tuple[TransactionalTable, Key] | tuple[TransactionalTable, Key, Key]
 
@@ -116,10 +119,35 @@ class Transactions:
         change_log: bool = False,
         expiry: Field | None = None,
         metadata: Any = None,
+        regions: Mapping[str, int] | str | None = None,
     ) -> TableInfo:
-        """Create a table that is ready for use; see `TableSpec`. Raises TableExists."""
+        """Create a table that is ready for use; see `TableSpec`. Raises TableExists.
+
+        `regions` gives the replicas by region, home first, such as `{"eu": 2, "us": 2, "ap": 1}`.
+        By default, the table is kept in this connection's region.
+        """
         spec = TableSpec(tuple(indexes), change_log, expiry, metadata)
-        return await (await self._choose_tables()).create(name, spec)
+        placed = () if regions is None else normalize_regions(regions)
+        return await (await self._choose_tables()).create(name, spec, placed)
+
+    async def move_table(
+        self, name: str, regions: Mapping[str, int] | str, *, wait: bool = True
+    ) -> TableRegions:
+        """Change a table's regions while it is in use, with its indexes and its change log.
+
+        The nodes complete the move, while all of them are up. Without `wait`, the call returns
+        when it has begun. Raises InvalidRequest if the cluster cannot hold the table there.
+        """
+        check_name(name)
+        await (await self._choose_tables()).move(name, normalize_regions(regions))
+        while (found := await self.describe_regions(name)).is_moving and wait:
+            await asyncio.sleep(MOVE_POLL_S)
+        return found
+
+    async def describe_regions(self, name: str) -> TableRegions:
+        """Return where a table is kept, and whether it is moving. Raises UnknownTable."""
+        check_name(name)
+        return await (await self._choose_tables()).describe_regions(name, self._start())
 
     async def describe_table(self, name: str, *, cached: bool = False) -> TableInfo:
         """Return a table's entry; with `cached`, one up to 1 s old. Raises UnknownTable."""

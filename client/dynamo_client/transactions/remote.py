@@ -12,6 +12,7 @@ from typing import Any, NamedTuple, Protocol
 
 from dynamo.codecs.values import MSGPACK, encode_value
 from dynamo.errors import InvalidRequest, Unavailable
+from dynamo.model.transactional_regions import Regions, TableRegions
 from dynamo.operations.key_locks import KeyLocks
 from dynamo.transactions.engine.background import run_all
 from dynamo.transactions.engine.catalog import TableRef
@@ -146,9 +147,17 @@ class RemoteTables:
         last = after and requests.Row(after.key, after.sort_key, value)
         return await read(last, size, deadline_ms)
 
-    async def create(self, name: str, spec: TableSpec) -> TableInfo:
+    async def create(self, name: str, spec: TableSpec, regions: Regions = ()) -> TableInfo:
         check_name(name)
-        return await self._change_table(requests.Create(name, _encode_spec(spec)))
+        return await self._change_table(requests.Create(name, _encode_spec(spec), regions))
+
+    async def move(self, name: str, regions: Regions) -> TableInfo:
+        return await self._change_table(requests.Move(name, regions))
+
+    async def describe_regions(self, name: str, deadline_ms: float) -> TableRegions:
+        request = requests.DescribeRegions(name)
+        found: TableRegions = await self._call(request, TableRegions, deadline_ms)
+        return found
 
     async def describe(self, name: str, cached: bool, deadline_ms: float) -> TableInfo:
         return requests.convert_info(await self._describe(name, cached, deadline_ms), decode)

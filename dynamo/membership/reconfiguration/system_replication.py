@@ -4,13 +4,15 @@
     index rows            N >= that of their table's items
 
 The nodes raise these values of N unasked. They lower them only so that a member can leave, and then
-wait a while for that command to be repeated.
+wait a while for that command to be repeated. In a cluster with regions, the rules of
+`system_regions` apply instead.
 """
 
 from collections.abc import Iterable
 
 from dynamo.config import TableConfig
 from dynamo.limits import Limits
+from dynamo.membership.reconfiguration.system_regions import advance_moves, list_spare_regions
 from dynamo.membership.topology import Topology, with_schema
 from dynamo.messages.membership import AdminRequest
 from dynamo.model.schema import Options, Schema
@@ -61,6 +63,8 @@ def find_holders_after(command: AdminRequest, topology: Topology) -> int | None:
 
 def find_holders_without(node: str, ring: Ring, tables: Iterable[TableConfig]) -> int | None:
     """Return how many other members hold data, if only system tables need more than that."""
+    if ring.regions:
+        return None
     holders = sum(each.weight > 0 and each.node != node for each in ring.members)
     larger = [table.name for table in tables if table.n > holders]
     return holders if holders and larger and all(map(is_auxiliary, larger)) else None
@@ -91,11 +95,17 @@ class SystemReplication:
         self._held_at_holders = 0
         """The number of holders while a lowered N must stay; otherwise 0."""
         self._held_until_ms: float | None = None
+        self._vacated: set[str] = set()
+        """The regions that the shared tables have just left, perhaps for a `region remove`."""
+        self._planned = topology.schema
         self.follow(topology)
 
     def follow(self, topology: Topology) -> None:
         """Take note of a newly adopted epoch."""
         before, self._topology = self._topology, topology
+        if topology.ring.regions:
+            self._follow_regions(before)
+            return
         sizes = {table.id: table.n for table in before.schema.tables if table.name in SHARED}
         if any(table.n < sizes.get(table.id, 0) for table in topology.schema.tables):
             self._held_at_holders, self._held_until_ms = topology.ring.holders, None
@@ -112,6 +122,8 @@ class SystemReplication:
         """Return the epoch to propose now, if any."""
         self._due_ms = now_ms + CHECK_MS
         topology = self._topology
+        if topology.ring.regions:
+            return self._plan_moves(may_propose, now_ms)
         if self._held_at_holders:
             if self._held_until_ms is None or topology.schema.before:
                 self._held_until_ms = now_ms + HOLD_MS
@@ -122,6 +134,38 @@ class SystemReplication:
             return None
         schema = raise_sizes(topology.schema, topology.ring.holders, self._limits)
         return with_schema(topology, schema, "raise the N of the system tables")
+
+    def _follow_regions(self, before: Topology) -> None:
+        topology = self._topology
+        if vacated := _list_shared_regions(before) - _list_shared_regions(topology):
+            self._vacated, self._held_until_ms = vacated, None
+        self._planned = self._advance_moves()
+        is_due = self._vacated or self._planned != topology.schema
+        self._due_ms = 0.0 if is_due and not topology.is_joint else None
+
+    def _plan_moves(self, may_propose: bool, now_ms: float) -> Topology | None:
+        topology = self._topology
+        if self._vacated:
+            if self._held_until_ms is None or topology.schema.before:
+                self._held_until_ms = now_ms + HOLD_MS
+            if now_ms >= self._held_until_ms:
+                self._vacated = set()
+                self._follow_regions(topology)
+        if not may_propose or self._planned == topology.schema:
+            return None
+        return with_schema(topology, self._planned, "move transactional tables")
+
+    def _advance_moves(self) -> Schema:
+        topology = self._topology
+        if topology.is_joint:
+            return topology.schema
+        spare = [name for name in list_spare_regions(topology) if name not in self._vacated]
+        return advance_moves(topology.schema, spare, topology.ring.holders, self._limits)
+
+
+def _list_shared_regions(topology: Topology) -> set[str]:
+    tables = topology.schema.tables
+    return {name for table in tables if table.name in SHARED for name, _ in table.regions}
 
 
 def _list_shortfalls(schema: Schema, holders: int) -> list[tuple[TableConfig, int]]:

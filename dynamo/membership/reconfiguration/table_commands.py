@@ -10,6 +10,7 @@ from typing import Any
 
 from dynamo.errors import Code, Failure, InvalidRequest
 from dynamo.limits import Limits
+from dynamo.membership.reconfiguration.system_regions import apply_internal_command
 from dynamo.membership.reconfiguration.system_replication import (
     DEFAULT_N,
     build_majority_options,
@@ -20,7 +21,7 @@ from dynamo.membership.topology import Topology, as_revision, with_schema
 from dynamo.messages.membership import AdminRequest
 from dynamo.model.placements import count_in, count_owners
 from dynamo.model.schema import Options, Schema
-from dynamo.model.system_tables import CATALOG, INDEX_PREFIX, ITEMS_PREFIX
+from dynamo.model.system_tables import CATALOG, INDEX_PREFIX, ITEMS_PREFIX, is_internal
 from dynamo.model.types import NodeId
 from dynamo.protocol import PROTOCOL_10, PROTOCOL_11, PROTOCOL_MAX
 
@@ -43,11 +44,11 @@ def plan_table_command(
         )
         raise Failure(Code.NOT_SERVING, reason).error()
     name, options = _parse(command)
-    if command.action == "create table" and topology.ring.regions:
-        options = _with_default_region(options, topology, receiver)
     if options.get("compression", "none") != "none" and protocol < PROTOCOL_10:
         raise InvalidRequest("compression needs protocol 10; run `dynamo upgrade finalize` first")
-    if protocol >= PROTOCOL_11:
+    if topology.ring.regions:
+        schema = _apply_in_regions(command.action, name, options, topology, limits, receiver)
+    elif protocol >= PROTOCOL_11:
         schema = _apply_with_system_tables(command.action, name, options, topology, limits)
     else:
         schema = _apply(command.action, name, options, topology, limits)
@@ -59,6 +60,20 @@ def plan_table_command(
     _require_votes(topology, planned)
     planned.ring.validate()  # peers disconnect a node that proposes an invalid ring
     return as_revision(topology, planned) if protocol >= PROTOCOL_10 else planned
+
+
+def _apply_in_regions(
+    action: str,
+    name: str,
+    options: dict[str, Any],
+    topology: Topology,
+    limits: Limits,
+    receiver: NodeId | None,
+) -> Schema:
+    placed = _with_default_region(options, topology, receiver)
+    if is_internal(name) and action != "drop table":
+        return apply_internal_command(action, name, options, topology, limits, placed)
+    return _apply(action, name, placed if action == "create table" else options, topology, limits)
 
 
 def _with_default_region(

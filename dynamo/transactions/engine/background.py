@@ -2,7 +2,7 @@
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Coroutine, Iterable
+from collections.abc import Awaitable, Callable, Coroutine, Iterable
 from contextlib import suppress
 from typing import Any, TypeVar
 
@@ -22,6 +22,7 @@ logger = logging.getLogger("dynamo.transactions")
 class BackgroundTasks:
     def __init__(self) -> None:
         self._tasks: dict[asyncio.Task[object], None] = {}
+        self._timers: dict[str, asyncio.TimerHandle] = {}
         self._flushing = 0
         self._hurry = asyncio.Event()
 
@@ -33,6 +34,19 @@ class BackgroundTasks:
         task = asyncio.get_running_loop().create_task(work)
         self._tasks[task] = None
         task.add_done_callback(self._on_done)
+
+    def start_later(
+        self, name: str, pause_ms: float, work: Callable[[], Coroutine[Any, Any, object]]
+    ) -> None:
+        """Schedule work that `flush` does not wait for. It replaces waiting work of this name."""
+
+        def begin() -> None:
+            del self._timers[name]
+            self.start(work())
+
+        if name in self._timers:
+            self._timers[name].cancel()
+        self._timers[name] = asyncio.get_running_loop().call_later(pause_ms / 1000, begin)
 
     async def delay(self, pause_ms: float) -> None:
         """Wait for more work to batch, unless a caller is waiting in `flush`."""
@@ -60,6 +74,8 @@ class BackgroundTasks:
             for task in tasks:
                 task.cancel()
             await asyncio.wait(tasks)
+        while self._timers:
+            self._timers.popitem()[1].cancel()
 
     def _on_done(self, task: "asyncio.Task[object]") -> None:
         del self._tasks[task]

@@ -7,9 +7,11 @@ so either it finds the item, or the operation learns of the generation and updat
 
 import asyncio
 from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import NamedTuple, TypeVar
 
 from dynamo.errors import Code, Failure, UnknownTable
+from dynamo.transactions.engine.background import BackgroundTasks
 from dynamo.transactions.schema import check_name
 from dynamo.transactions.storage import layout
 from dynamo.transactions.storage.definition import Definition, load_field
@@ -23,6 +25,10 @@ LEASE_MS = 1000.0
 """How long a definition is used. Raising it delays backfills; lowering it adds catalog reads."""
 FENCE_MS = 1.25 * LEASE_MS
 """The margin is for clocks that run at different rates."""
+RENEWAL_MS = LEASE_MS / 2
+"""With regions: the age at which a lease is renewed, so that no request waits for the WAN."""
+IDLE_MS = 30_000.0
+"""How long after a table's last use its renewals go on. Raising it adds catalog reads."""
 PAGE_ITEMS = 256
 
 
@@ -45,7 +51,10 @@ class OpenTable:
             for index in definition.indexes
         }
         self.log = definition.log.created_ms if definition.log else 0
-        self.valid_until_ms = 0.0
+        self.valid_until_ms = self.used_ms = 0.0
+        self.renewed_until_ms = 0.0
+        """The end of a lease that no request has used yet."""
+        self.expirations = 0
         self.expects_inserts = True
         """Whether the last write of an item that was not remembered found it missing."""
 
@@ -70,9 +79,11 @@ COMMITS = TableRef("", "")
 
 
 class Catalog:
-    def __init__(self, store: Store, *, opens_deleting: bool = False) -> None:
+    def __init__(
+        self, store: Store, background: BackgroundTasks, *, opens_deleting: bool = False
+    ) -> None:
         """`opens_deleting` is for the last sweep of a table that is being dropped."""
-        self._store = store
+        self._store, self._background = store, background
         self._open_states = ("active", "deleting") if opens_deleting else ("active",)
         self._open: dict[str, OpenTable] = {}
         self._loading: dict[str, asyncio.Event] = {}
@@ -89,6 +100,9 @@ class Catalog:
             table = self._open.get(ref.name)
             if table and called_ms < table.valid_until_ms and ref.id in (None, table.id):
                 return table
+            if table and table.valid_until_ms < table.renewed_until_ms:
+                table.valid_until_ms, table.used_ms = table.renewed_until_ms, called_ms
+                continue
             loading = self._loading.get(ref.name)
             if loading is None or self._store.now_ms() >= deadline_ms:
                 return await self.reload(ref, deadline_ms)
@@ -130,7 +144,8 @@ class Catalog:
         """End the lease on a cached definition that differs from the current one."""
         table = self._open.get(name)
         if table is not None and table.definition != current:
-            table.valid_until_ms = 0.0
+            table.valid_until_ms = table.renewed_until_ms = 0.0
+            table.expirations += 1
 
     async def find_shared(self, name: str) -> int:
         """Return the id of one of the shared tables. Raises UnknownTable."""
@@ -207,7 +222,31 @@ class Catalog:
         cached = self._open.get(name)
         if cached is None or cached.valid_until_ms <= known.valid_until_ms:
             self._open[name] = known
+            if self._store.has_regions:
+                known.used_ms = started_ms
+                self._schedule_renewal(known, started_ms)
         return known
+
+    def _schedule_renewal(self, table: OpenTable, started_ms: float) -> None:
+        pause_ms = started_ms + RENEWAL_MS - self._store.now_ms()
+        renew = partial(self._renew, table, table.expirations)
+        self._background.start_later(table.name, max(pause_ms, RENEWAL_MS / 5), renew)
+
+    async def _renew(self, table: OpenTable, expirations: int) -> None:
+        """Extend a lease. After a failure, the next request reads the catalog itself."""
+
+        def is_wanted() -> bool:
+            return self._open.get(table.name) is table and table.expirations == expirations
+
+        started_ms = self._store.now_ms()
+        if not is_wanted() or started_ms > table.used_ms + IDLE_MS:
+            return
+        definition = await self.read(table.name, started_ms + LEASE_MS)
+        if is_wanted() and definition == table.definition:
+            table.renewed_until_ms = started_ms + LEASE_MS
+            self._schedule_renewal(table, started_ms)
+        elif is_wanted():
+            await self._load(table.name, started_ms + 2 * LEASE_MS)
 
     async def _bind(self, name: str, definition: Definition, deadline_ms: float) -> OpenTable:
         items = await self._store.find_table(layout.name_items(name), refresh=True)

@@ -61,6 +61,7 @@ class Head(Struct, array_like=True, frozen=True):
 class _Shard(NamedTuple):
     key: bytes
     log: int
+    tables: layout.LogTables
 
 
 def build_shard_key(table: str, log_id: str, shard: int) -> bytes:
@@ -86,7 +87,8 @@ class ChangePublisher:
         for log in item.table.definition.logs:
             if log.created_ms in wanted:
                 number = int.from_bytes(layout.compute_digest(item.slot.key, 4)) % log.shards
-                shard = _Shard(build_shard_key(name, log.id, number), log.created_ms)
+                key = build_shard_key(name, log.id, number)
+                shard = _Shard(key, log.created_ms, layout.locate_log(name, log.id))
                 if shard not in self._unpublished:
                     self._unpublished[shard] = {}
                     self._background.start(self._publish(item.table, shard))
@@ -143,7 +145,7 @@ class ChangePublisher:
 
     async def _publish_batches(self, table: OpenTable, shard: _Shard) -> None:
         store, waiting = self._store, self._unpublished[shard]
-        slot = Slot(await self._catalog.find_shared(layout.HEADS), shard.key)
+        slot = Slot(await self._catalog.find_shared(shard.tables.heads), shard.key)
         stored = await store.read(slot, store.now_ms() + TIMEOUT_MS)
         while True:
             head, deadline_ms = _decode_head(stored), store.now_ms() + TIMEOUT_MS
@@ -185,7 +187,7 @@ class ChangePublisher:
     async def _archive(
         self, table: OpenTable, shard: _Shard, head: Head, deadline_ms: float
     ) -> None:
-        log = await self._catalog.find_shared(layout.LOG)
+        log = await self._catalog.find_shared(shard.tables.rows)
         rows = [
             (Slot(log, shard.key, _encode_sequence(sequence)), pack(change))
             for sequence, change in enumerate(head.batch, head.first)
@@ -203,7 +205,7 @@ class LogReader:
     async def read_head(self, log: LogInfo, shard: int, deadline_ms: float) -> Head:
         if type(shard) is not int or not 0 <= shard < log.shards:
             raise InvalidRequest(f"shard must be from 0 to {log.shards - 1}, not {shard!r}")
-        heads = await self._catalog.find_shared(layout.HEADS)
+        heads = await self._catalog.find_shared(layout.locate_log(log.table, log.id).heads)
         slot = Slot(heads, build_shard_key(log.table, log.id, shard))
         return _decode_head(await self._store.read(slot, deadline_ms))
 
@@ -238,7 +240,7 @@ class LogReader:
     ) -> list[tuple[int, Change]]:
         key = build_shard_key(log.table, log.id, shard)
         selection = SortRange(key, _encode_sequence(after + 1), _encode_sequence(end))
-        table = await self._catalog.find_shared(layout.LOG)
+        table = await self._catalog.find_shared(layout.locate_log(log.table, log.id).rows)
         page = await self._store.read_page(table, selection, None, limit, deadline_ms)
         return [
             (int.from_bytes(slot.sort_key), unpack(stored.payload or b"", Change))

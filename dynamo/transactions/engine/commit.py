@@ -26,7 +26,7 @@ from dynamo.transactions.engine.catalog import COMMITS, ItemLocation, TableRef
 from dynamo.transactions.engine.edits import BlockedByIntent, UpdateRejected
 from dynamo.transactions.engine.items import as_not_applied
 from dynamo.transactions.engine.receipts import Receipt
-from dynamo.transactions.engine.recovery import CommitStatus
+from dynamo.transactions.engine.recovery import CommitStatus, conceal, is_concealed
 from dynamo.transactions.engine.registers import Backoff, EnvelopeFull
 from dynamo.transactions.engine.wiring import Engine
 from dynamo.transactions.errors import (
@@ -171,7 +171,10 @@ class _Attempt:
                 raise as_not_applied(error) from None
             raise
         engine, request = self._engine, self._request
-        secondaries = tuple([self._items[at].address for at in self._prepares])
+        if self._primary.table.name or not engine.store.has_regions:
+            secondaries = tuple([self._items[at].address for at in self._prepares])
+        else:
+            secondaries = conceal(engine.store, [self._items[at] for at in self._prepares])
         time_ms = max(intent.started_ms, _find_newest_creation_ms(self._items))  # despite skew
         mark = Mark(self._id, time_ms, secondaries, request.token, request.fingerprint)
         engine.recovery.in_progress.add(self._id)
@@ -292,7 +295,7 @@ class _Attempt:
             engine.registers.mark_finished(self._id)
             primary = engine.registers.recall(self._primary.slot)
             is_garbage = primary is not None and primary.image is None and not primary.is_reserved
-            if is_garbage or len(mark.secondaries) > SECONDARIES_KEPT:
+            if is_garbage or len(mark.secondaries) > SECONDARIES_KEPT or is_concealed(mark):
                 deadline_ms = engine.store.now_ms() + TIMEOUT_MS
                 await engine.recovery.remove_marks(self._primary, {self._id}, deadline_ms)
         finally:

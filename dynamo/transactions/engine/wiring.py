@@ -16,7 +16,7 @@ class Engine:
     def __init__(self, store: Store, *, opens_deleting: bool = False) -> None:
         self.store, self.locks = store, KeyLocks()
         self.background = background = BackgroundTasks()
-        self.catalog = catalog = Catalog(store, opens_deleting=opens_deleting)
+        self.catalog = catalog = Catalog(store, background, opens_deleting=opens_deleting)
         self.indexes = IndexWriter(store, background)
         self.registers = registers = Registers(store, catalog, self.indexes, background)
         self.receipts = Receipts(store, catalog, background)

@@ -10,6 +10,7 @@ from typing import Any, Literal, TypeAlias
 from msgspec import Struct
 
 from dynamo.codecs.values import MSGPACK, decode_value, encode_value
+from dynamo.model.transactional_regions import Regions
 from dynamo.transactions.schema import Field, LogInfo, TableInfo, TableSpec
 from dynamo.transactions.storage.envelope import pack
 
@@ -142,7 +143,7 @@ class ListTables(_Request, frozen=True):
 
 
 class Describe(_Request, frozen=True):
-    """Replies with a TableInfo, as do the three table changes."""
+    """Replies with a TableInfo, as do the table changes."""
 
     table: str
     cached: bool = False
@@ -154,9 +155,21 @@ class MeasureBackfill(_Request, frozen=True):
     table: str
 
 
+class DescribeRegions(_Request, frozen=True):
+    """Replies with a TableRegions."""
+
+    table: str
+
+
 class Create(_Request, frozen=True):
     table: str
     spec: TableSpec
+    regions: Regions = ()
+
+
+class Move(_Request, frozen=True):
+    table: str
+    regions: Regions
 
 
 class Alter(_Request, frozen=True):
@@ -181,7 +194,7 @@ class Flush(_Request, frozen=True):
     """Waits, at most until the deadline, for the node to publish the changes that it made."""
 
 
-TableChange: TypeAlias = Create | Alter | Drop
+TableChange: TypeAlias = Create | Alter | Move | Drop
 Mutation: TypeAlias = Write | TableChange
 """The requests whose outcome is unknown if their reply is lost."""
 Request: TypeAlias = (
@@ -192,6 +205,7 @@ Request: TypeAlias = (
     | ReadLog
     | ListTables
     | Describe
+    | DescribeRegions
     | MeasureBackfill
     | Sweep
     | Flush

@@ -39,6 +39,7 @@ from dynamo.transactions.schema import (
     TableSpec,
     check_name,
     keep_fields,
+    normalize_regions,
 )
 from dynamo.transactions.service import requests
 from dynamo.transactions.service.conditions import build_update, explain, parse_value
@@ -166,6 +167,9 @@ class _Call:
                 self._admit_table("describe table", Access.READ, table, key=None)
                 info = await tables.describe(table, cached, deadline_ms)
                 return requests.convert_info(info, encode)
+            case requests.DescribeRegions(table):
+                self._admit_table("describe table", Access.READ, table, key=None)
+                return await tables.describe_regions(table, deadline_ms)
             case requests.MeasureBackfill(table):
                 self._admit_table("describe table", Access.READ, table, key=None)
                 return await tables.measure_backfill(table, deadline_ms)
@@ -332,9 +336,12 @@ class _Call:
             return await tables.drop(
                 name, lambda info: _check_etag(request.etag, info.spec, info.id), readers
             )
+        if isinstance(request, requests.Move):
+            return await tables.move(name, normalize_regions(request.regions))
         spec = requests.convert_spec(request.spec, partial(parse_value, field="spec.metadata"))
         if isinstance(request, requests.Create):
-            return await tables.create(name, spec)
+            regions = request.regions and normalize_regions(request.regions)
+            return await tables.create(name, spec, regions)
         table_id = (await tables.describe(name, False, self._deadline_ms)).id
 
         def replace(current: TableSpec) -> TableSpec:

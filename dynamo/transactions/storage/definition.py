@@ -6,9 +6,10 @@ generation that a backfill has brought every item up to.
 
 from typing import Literal
 
-from msgspec import Struct
+from msgspec import UNSET, Struct, UnsetType
 
 from dynamo.codecs.values import MSGPACK, decode_value
+from dynamo.model.transactional_regions import Regions
 from dynamo.transactions.schema import (
     Field,
     FieldType,
@@ -62,6 +63,8 @@ class Definition(Struct, frozen=True):
     """Oldest first, including those of earlier tables of this name."""
     expiry: StoredField | None = None
     metadata: bytes = b"\xc0"
+    regions: Regions | UnsetType = UNSET
+    """While the table is being created, where it is to be kept. Later, only the schema knows."""
 
     @property
     def log(self) -> LogDefinition | None:

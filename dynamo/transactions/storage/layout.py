@@ -8,16 +8,26 @@
     tx-commits     strong   the primaries of transactions that span tables
     tx-tokens      rows     a receipt for each committed token
 
+In a cluster with regions, new logs use `tx-log.NAME` and `tx-heads.NAME`, which stay in the table's
+own regions (decision 260).
+
 Keys in shared tables start with `NAME/`, so that a grant can cover one table's part.
 """
 
 from collections.abc import Container
 from hashlib import blake2b
+from typing import NamedTuple
 
 from dynamo.codecs.keys import as_key
 from dynamo.errors import KeyTooLarge
 from dynamo.model import system_tables
-from dynamo.model.system_tables import INDEX_PREFIX, ITEMS_PREFIX, shorten_name
+from dynamo.model.system_tables import (
+    HEADS_PREFIX,
+    INDEX_PREFIX,
+    ITEMS_PREFIX,
+    LOG_PREFIX,
+    shorten_name,
+)
 
 CATALOG, HEADS, COMMITS = system_tables.CATALOG, system_tables.HEADS, system_tables.COMMITS
 LOG, TOKENS = system_tables.LOG, system_tables.TOKENS
@@ -25,7 +35,17 @@ is_auxiliary = system_tables.is_auxiliary
 
 KEY_BYTES_MAX, SORT_KEY_BYTES_MAX = 2048, 1024
 
+OWN_LOG_MARKER = "r"
+"""Ends the id of a log that is not in the shared tables. Other ids are hexadecimal."""
+
 _LONG_KEY_BYTES = 256
+
+
+class LogTables(NamedTuple):
+    """The names of the tables that hold a change log."""
+
+    heads: str
+    rows: str
 
 
 def name_items(table: str) -> str:
@@ -36,6 +56,18 @@ def name_items(table: str) -> str:
 def name_rows(table: str) -> str:
     """Return the name of the table that holds its index rows."""
     return INDEX_PREFIX + shorten_name(table)
+
+
+def name_own_log(table: str) -> LogTables:
+    return LogTables(HEADS_PREFIX + shorten_name(table), LOG_PREFIX + shorten_name(table))
+
+
+def is_own_log(log_id: str) -> bool:
+    return log_id.endswith(OWN_LOG_MARKER)
+
+
+def locate_log(table: str, log_id: str) -> LogTables:
+    return name_own_log(table) if is_own_log(log_id) else LogTables(HEADS, LOG)
 
 
 def find_store_name(name: str, tables: Container[str]) -> str:

@@ -9,6 +9,9 @@ from collections.abc import Sequence
 from random import Random
 from typing import NamedTuple, Protocol
 
+from dynamo.config import TableConfig
+from dynamo.model.transactional_regions import Regions
+
 
 class Slot(NamedTuple):
     """The place of a register or row."""
@@ -65,6 +68,11 @@ class Store(Protocol):
     def protocol(self) -> int:
         """The cluster's active version is at least this."""
 
+    @property
+    def has_regions(self) -> bool:
+        """Whether the cluster has regions. It may be False until the catalog exists."""
+        return False
+
     def now_ms(self) -> float:
         """Return a monotonic time."""
 
@@ -101,8 +109,27 @@ class Store(Protocol):
     async def find_table(self, name: str, *, refresh: bool = False) -> int | None:
         """Return a table's id, or None. A known name is looked up again only with `refresh`."""
 
-    async def create_table(self, name: str, *, strong: bool) -> None:
-        """Create a table unless it exists."""
+    def list_tables(self) -> Sequence[TableConfig]:
+        """Return the store's tables as of the last `find_table`, if the cluster has regions."""
+        return ()
+
+    def count_holders(self) -> dict[str, int]:
+        """Return, by region, how many nodes hold data."""
+        return {}
+
+    def choose_default_regions(self) -> Regions:
+        """Return the regions of a new table that names none: the caller's own."""
+        return ()
+
+    def find_segment(self, slot: Slot) -> Segment:
+        """Return the smallest segment that contains a slot."""
+        return Segment()
+
+    async def create_table(self, name: str, *, strong: bool, regions: Regions = ()) -> None:
+        """Create a table unless it exists. By default, the nodes choose its regions."""
+
+    async def move_table(self, name: str, regions: Regions) -> None:
+        """Have the nodes move a table of items, and those that it depends on."""
 
     async def drop_table(self, name: str, id: int) -> None:
         """Drop the table if it still has this id."""

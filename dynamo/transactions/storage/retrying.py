@@ -16,6 +16,7 @@ from dynamo.errors import (
     Unavailable,
 )
 from dynamo.messages.query import QueryResponse
+from dynamo.model.effective_tables import RegionalTable
 from dynamo.model.keys import (
     escape_key,
     item_key,
@@ -31,12 +32,14 @@ from dynamo.model.ranges import (
     build_scan_range,
     encode_cursor,
 )
+from dynamo.model.transactional_regions import Regions, find_targets
 from dynamo.model.types import ItemKey, PartitionId, TableId
 from dynamo.operations.backoff import Backoff
 from dynamo.operations.overload import is_disk_full
 from dynamo.operations.scheduler import ASYNCIO
 from dynamo.protocol import PROTOCOL_11
 from dynamo.ring.hashing import partition_of, token_of
+from dynamo.ring.ring import Ring
 from dynamo.transactions.storage.layout import CATALOG, find_prefix_end
 from dynamo.transactions.storage.port import ABSENT, Page, Segment, Slot, SortRange, Store, Stored
 
@@ -48,6 +51,7 @@ ATTEMPT_MS = 1000.0
 """The time, doubling, after which an unanswered write is fenced and sent anew."""
 TABLE_CHANGE_TIMEOUT_MS = 30_000.0
 """Table changes are decided one at a time, so concurrent ones queue."""
+DEFAULT_N = 3
 SEEKS_AT_ONCE = 16
 """Partitions searched for a prefix. Raising it saves round trips in sparse indexes."""
 _UNKNOWN_VERSION = 1 << 62
@@ -67,6 +71,9 @@ class RetryingStore(Store):
     def partitions(self) -> int: ...
 
     @abstractmethod
+    def _get_ring(self) -> Ring: ...
+
+    @abstractmethod
     def _find_id(self, name: str) -> int | None:
         """Look a table up among those that this process knows."""
 
@@ -77,6 +84,10 @@ class RetryingStore(Store):
     @abstractmethod
     async def _create_table(self, name: str, options: dict[str, object]) -> None:
         """Raises InvalidRequest if the table exists."""
+
+    @abstractmethod
+    async def _alter_table(self, name: str, options: dict[str, object]) -> None:
+        """Raises InvalidRequest if the table has these settings."""
 
     @abstractmethod
     async def _drop_table(self, name: str, id: int) -> None:
@@ -118,11 +129,40 @@ class RetryingStore(Store):
             raise _SUPERSEDED.error()
         return self._find_id(name)
 
-    async def create_table(self, name: str, *, strong: bool) -> None:
+    @property
+    def has_regions(self) -> bool:
+        id = self._find_id(CATALOG)
+        return id is not None and bool(self._get_table(id).regions)
+
+    def count_holders(self) -> dict[str, int]:
+        return self._get_ring().count_holders()
+
+    def choose_default_regions(self) -> Regions:
+        regions, catalog = self._get_ring().regions, self._get_table(self._find_id(CATALOG) or 0)
+        slot = catalog.seen_from if isinstance(catalog, RegionalTable) else None
+        name = next((each.name for each in regions if each.slot == slot), catalog.regions[0][0])
+        return ((name, min(DEFAULT_N, self.count_holders()[name])),)
+
+    def find_segment(self, slot: Slot) -> Segment:
+        count = self.partitions
+        return Segment(partition_of(token_of(TableId(slot.table), slot.key), count), count)
+
+    async def move_table(self, name: str, regions: Regions) -> None:
+        try:
+            await self._alter_table(name, {"regions": dict(regions)})
+        except InvalidRequest:
+            await self.find_table(name, refresh=True)
+            if find_targets(self.list_tables()).get(name.partition(".")[2]) != regions:
+                raise
+
+    async def create_table(self, name: str, *, strong: bool, regions: Regions = ()) -> None:
         rule = "strong" if strong else "lww"
+        options: dict[str, object] = {"conflict_rule": rule, "sloppy": False}
+        if regions:
+            options["regions"] = dict(regions)
         if (id := await self.find_table(name, refresh=True)) is None:
             try:
-                await self._create_table(name, {"conflict_rule": rule, "sloppy": False})
+                await self._create_table(name, options)
             except InvalidRequest:
                 if await self.find_table(name) is None:
                     raise

@@ -7,11 +7,14 @@ The catalog records the intention first, so that any client can finish the store
 
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 
+from msgspec import UNSET
 from msgspec.structs import replace
 
 from dynamo.codecs.values import MSGPACK, encode_value
 from dynamo.errors import InvalidRequest, Unavailable, UnknownTable, ValueTooLarge
+from dynamo.model.transactional_regions import Regions
 from dynamo.operations.overload import is_disk_full
 from dynamo.protocol import PROTOCOL_11
 from dynamo.transactions.engine.background import TIMEOUT_MS, logger
@@ -29,6 +32,7 @@ from dynamo.transactions.storage.definition import (
 )
 from dynamo.transactions.storage.port import Segment, Slot, SortRange
 from dynamo.transactions.upkeep.pacing import Pacer
+from dynamo.transactions.upkeep.residency import prepare_regions
 from dynamo.transactions.upkeep.sweep import PAGE_ITEMS, sweep_items
 
 LOGS_MAX = 32
@@ -49,22 +53,26 @@ class TableLifecycle:
         self._pacer = pacer
         self._engine, self._store, self._catalog = engine, engine.store, engine.catalog
 
-    async def create_shared(self) -> None:
+    async def create_shared(self, regions: Regions = ()) -> None:
         """Create the shared tables. The catalog comes last, so it shows that all exist."""
         await self._store.require_support()
         for name in (layout.LOG, layout.TOKENS, layout.HEADS, layout.COMMITS, layout.CATALOG):
             if await self._store.find_table(layout.CATALOG) and await self._store.find_table(name):
                 continue
-            await self._store.create_table(name, strong=name not in (layout.LOG, layout.TOKENS))
+            is_strong = name not in (layout.LOG, layout.TOKENS)
+            await self._store.create_table(name, strong=is_strong, regions=regions)
 
-    async def create(self, name: str, spec: TableSpec) -> TableInfo:
+    async def create(self, name: str, spec: TableSpec, regions: Regions = ()) -> TableInfo:
         check_name(name)
         spec = normalize_spec(spec)
         empty = Definition(
             self._store.random.randbytes(16).hex(), "creating", self._store.wall_ms()
         )
         self._apply_spec(empty, spec)
-        await self.create_shared()
+        await self.create_shared(regions)
+        if regions or self._store.has_regions:
+            regions = await self._choose_regions(name, regions)
+            empty = replace(empty, regions=regions)
 
         def begin(current: Definition | None) -> Definition | None:
             if current is not None and current.state != "deleted":
@@ -87,22 +95,34 @@ class TableLifecycle:
             if definition.state != "deleting":
                 raise TableExists(f"the table {name} exists already; choose another name")
 
+    async def move(self, name: str, regions: Regions) -> TableInfo:
+        """Begin a move, which the nodes complete. Raises InvalidRequest."""
+        current = _require_active(name, await self._catalog.read(name, self._deadline_ms()))
+        await prepare_regions(self._engine, name, regions)
+        await self._store.move_table(layout.name_items(name), regions)
+        return current.describe(name)
+
     async def alter(self, name: str, change: Callable[[TableSpec], TableSpec]) -> TableInfo:
         def edit(current: Definition | None) -> Definition:
             current = _require_active(name, current)
             spec = normalize_spec(change(current.describe(name).spec))
             if spec.indexes and not (current.indexes or has_rows_table):
                 raise _RowsTableNeeded()
+            if spec.change_log and self._store.has_regions and not (current.log or has_log_tables):
+                raise _LogTablesNeeded()
             return self._apply_spec(current, spec)
 
         _require_active(name, await self._catalog.read(name, self._deadline_ms()))
-        has_rows_table = False
+        has_rows_table = has_log_tables = False
         while True:
             try:
                 altered = await self._catalog.change(name, edit, self._deadline_ms())
             except _RowsTableNeeded:
                 await self._store.create_table(layout.name_rows(name), strong=False)
                 has_rows_table = True
+            except _LogTablesNeeded:
+                await self._create_log_tables(name)
+                has_log_tables = True
             else:
                 return _require_active(name, altered).describe(name)
 
@@ -139,10 +159,15 @@ class TableLifecycle:
     async def finish(self, name: str, definition: Definition) -> None:
         """Complete a creation or a drop, if one has begun."""
         if definition.state == "creating":
+            if definition.regions:  # the index table tells the nodes where all tables belong
+                rows = layout.name_rows(name)
+                await self._store.create_table(rows, strong=False, regions=definition.regions)
+            if definition.log and layout.is_own_log(definition.log.id):
+                await self._create_log_tables(name)
             await self._store.create_table(layout.name_items(name), strong=True)
             if definition.indexes:
                 await self._store.create_table(layout.name_rows(name), strong=False)
-            await self._advance(name, definition, lambda each: replace(each, state="active"))
+            await self._advance(name, definition, partial(replace, state="active", regions=UNSET))
         elif definition.state == "deleting":
             await self._publish_changes(name, definition)
             await self._remove_tables(name, definition)
@@ -160,11 +185,30 @@ class TableLifecycle:
             if not former:
                 return
             logger.warning("erasing the change log of the dropped table %s", name)
-            rows = await self._catalog.find_shared(layout.LOG)
             for log in former:
+                rows = await self._catalog.find_shared(layout.locate_log(name, log.id).rows)
                 for shard in range(log.shards):
                     await self._delete_rows(rows, build_shard_key(name, log.id, shard))
             await self._remove_logs(name, definition, former)
+
+    async def _choose_regions(self, name: str, regions: Regions) -> Regions:
+        """Return a new table's regions, after making sure that it can have them."""
+        current = await self._catalog.read(name, self._deadline_ms())
+        regions = regions or self._store.choose_default_regions()
+        if current is not None and current.state != "deleted":
+            return regions
+        await prepare_regions(self._engine, name, regions)
+        # The log tables of a dropped table of this name follow the new one.
+        log = layout.name_own_log(name).rows
+        kept = [dict(table.regions) for table in self._store.list_tables() if table.name == log]
+        if kept and not dict(regions).keys() <= kept[0].keys():
+            await self.erase_former_logs(name)
+        return regions
+
+    async def _create_log_tables(self, name: str) -> None:
+        heads, rows = layout.name_own_log(name)
+        await self._store.create_table(rows, strong=False)
+        await self._store.create_table(heads, strong=True)
 
     async def _delete_rows(self, table: int, key: bytes) -> None:
         cursor = None
@@ -181,17 +225,29 @@ class TableLifecycle:
     ) -> None:
         for log in expired:
             for shard in range(log.shards):
-                await self._delete_head(build_shard_key(name, log.id, shard))
+                heads = layout.locate_log(name, log.id).heads
+                await self._delete_head(build_shard_key(name, log.id, shard), heads)
+        has_tables = any(layout.is_own_log(log.id) for log in expired)
 
         def remove(current: Definition) -> Definition | None:
             logs = tuple(log for log in current.logs if log not in expired)
-            return replace(current, logs=logs) if logs or current.state != "deleted" else None
+            if logs or current.state != "deleted":
+                return replace(current, logs=logs)
+            # `deleting` keeps a new table of this name from adopting the tables of the logs.
+            return replace(current, logs=(), state="deleting") if has_tables else None
 
         if expired:
             await self._advance(name, definition, remove)
+        if has_tables and definition.state == "deleted":
+            current = await self._catalog.read(name, self._deadline_ms())
+            if current is not None and current.state == "deleting":
+                await self.finish(name, current)
 
     async def _remove_tables(self, name: str, definition: Definition) -> None:
-        for table in (layout.name_items(name), layout.name_rows(name)):
+        tables = [layout.name_items(name), layout.name_rows(name)]
+        if self._store.has_regions and not any(layout.is_own_log(a.id) for a in definition.logs):
+            tables += layout.name_own_log(name)
+        for table in tables:
             id = await self._store.find_table(table, refresh=True)
             # If the entry is still the same, the id is not that of a newer table of this name.
             current = await self._catalog.read(name, self._deadline_ms())
@@ -277,6 +333,8 @@ class TableLifecycle:
             return (*logs[:-1], replace(logs[-1], closed_generation=generation, closed_ms=now_ms))
         created_ms = max([now_ms, *(log.created_ms + 1 for log in logs)])
         id = self._store.random.randbytes(16).hex()
+        if self._store.has_regions:
+            id = id[:-1] + layout.OWN_LOG_MARKER
         log = LogDefinition(id, current.id, created_ms, generation, SHARDS, metadata)
         return (*logs, log)[-LOGS_MAX:]
 
@@ -298,7 +356,7 @@ class TableLifecycle:
 
     async def _abandon(self, name: str, creating: Definition) -> None:
         """Undo a creation that the cluster refused, so that no maintainer completes it later."""
-        await self._advance(name, creating, lambda each: replace(each, state="deleting"))
+        await self._advance(name, creating, partial(replace, state="deleting"))
         current = await self._catalog.read(name, self._deadline_ms())
         if current is not None and current.state == "deleting":
             await self.finish(name, current)
@@ -320,8 +378,10 @@ class TableLifecycle:
                         "drop it or choose another name"
                     )
 
-    async def _delete_head(self, key: bytes) -> None:
-        slot = Slot(await self._catalog.find_shared(layout.HEADS), key)
+    async def _delete_head(self, key: bytes, heads: str = layout.HEADS) -> None:
+        if heads != layout.HEADS and not await self._store.find_table(heads):
+            return  # the table's creation was abandoned
+        slot = Slot(await self._catalog.find_shared(heads), key)
         stored = await self._store.read(slot, self._deadline_ms())
         if stored.payload is not None:
             await self._store.swap(slot, None, stored.version, self._deadline_ms())
@@ -332,6 +392,10 @@ class TableLifecycle:
 
 class _RowsTableNeeded(Exception):
     """The table's first index must not be published before there is a table for its rows."""
+
+
+class _LogTablesNeeded(Exception):
+    """Likewise for a log in a cluster with regions."""
 
 
 def _require_active(name: str, definition: Definition | None) -> Definition:

@@ -68,6 +68,11 @@ class KernelReplicas(LocalReplicas):
         owners = () if config is None else state.owners(PartitionId(partition), config)
         if state.me not in owners:
             return None
+        if config is not None and len(config.regions) > 1:
+            order = {name: at for at, (name, _) in enumerate(config.regions)}  # home first
+            regions = state.ring.regions
+            ranks = {node: order.get(at.name, len(order)) for at in regions for node in at.members}
+            owners = tuple(sorted(owners, key=lambda node: ranks.get(node, len(order))))
         before, peers = owners[: owners.index(state.me)], state.peers
         return sum(node in peers.up and node not in peers.silent for node in before)
 

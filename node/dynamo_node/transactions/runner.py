@@ -44,7 +44,7 @@ async def run_engine(node: Node) -> AsyncIterator[NodeEngine]:
     skew_ms_max = node.config.timing.skew_ms_max
     ids = OperationIds(secrets.randbits(64), skew_ms_max, lambda: time.time_ns() // 1_000_000)
     api = ApiService(TrustedNode(node), ids, calls_max=1)
-    engine = NodeEngine(api, lambda: node.kernel.state.protocol)
+    engine = NodeEngine(api, lambda: node.kernel.state.protocol, lambda: node.kernel.state.ring)
     task = asyncio.create_task(_maintain(node, engine), name="transactional upkeep")
     task.add_done_callback(node.fail_on_error)
     try:

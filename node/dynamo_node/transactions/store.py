@@ -17,6 +17,7 @@ from dynamo.model.ranges import KeyRange
 from dynamo.model.types import TableId
 from dynamo.operations.scheduler import ASYNCIO
 from dynamo.records.operation_token import decode_operation
+from dynamo.ring.ring import Ring
 from dynamo.strong.register import Verdict
 from dynamo.transactions.engine.wiring import Engine
 from dynamo.transactions.storage.port import ABSENT, Slot, Stored
@@ -37,7 +38,9 @@ _READ, _WRITE = ReadOptions(strict=True), WriteOptions(strict=True)
 
 
 class NodeStore(RetryingStore):
-    def __init__(self, api: ApiService, get_protocol: Callable[[], int]) -> None:
+    def __init__(
+        self, api: ApiService, get_protocol: Callable[[], int], get_ring: Callable[[], Ring]
+    ) -> None:
         """`api` must be on a node interface that skips the guard."""
         self._api, self._strong, self._batches = api, StrongService(api), BatchService(api)
         config, self._get_protocol = api.node.config, get_protocol
@@ -45,7 +48,7 @@ class NodeStore(RetryingStore):
         self.register_bytes = config.limits.value_bytes_max
         self.deletions_kept_ms = config.limits.retry_window_ms
         self.sort_key_bytes = config.limits.sort_key_bytes_max
-        self._is_supported = False
+        self._is_supported, self._find_ring = False, get_ring
 
     def now_ms(self) -> float:
         return ASYNCIO.now_ms()
@@ -62,7 +65,7 @@ class NodeStore(RetryingStore):
         return self._get_protocol()
 
     def renew(self) -> "NodeStore":
-        return NodeStore(self._api, self._get_protocol)
+        return NodeStore(self._api, self._get_protocol, self._find_ring)
 
     async def require_support(self) -> None:
         if not self._is_supported:
@@ -73,6 +76,9 @@ class NodeStore(RetryingStore):
         if refresh or self._find_id(name) is None:
             await self._confirm_tables()
         return self._find_current_id(name)
+
+    def list_tables(self) -> Sequence[TableConfig]:
+        return [table for table in self._api.node.tables() if table.regions]
 
     async def get_row(self, slot: Slot, deadline_ms: float) -> bytes | None:
         async def get() -> bytes | None:
@@ -93,6 +99,9 @@ class NodeStore(RetryingStore):
     async def delete_row(self, slot: Slot, deadline_ms: float) -> None:
         write = partial(self._write_rows, slot.table, [ItemWrite(*slot[1:], None)], deadline_ms)
         await self._retry(lambda: _translate(write()), deadline_ms)
+
+    def _get_ring(self) -> Ring:
+        return self._find_ring()
 
     def _find_id(self, name: str) -> int | None:
         table = self._api.node.table_by_name(name)
@@ -117,6 +126,9 @@ class NodeStore(RetryingStore):
 
     async def _create_table(self, name: str, options: dict[str, object]) -> None:
         await self._change_table("create table", name, options)
+
+    async def _alter_table(self, name: str, options: dict[str, object]) -> None:
+        await self._change_table("alter table", name, options)
 
     async def _drop_table(self, name: str, id: int) -> None:
         await self._change_table("drop table", name, id)
@@ -179,8 +191,10 @@ class NodeStore(RetryingStore):
 class NodeEngine:
     """Holds the engine, and replaces it after a restore, which voids all that it remembers."""
 
-    def __init__(self, api: ApiService, get_protocol: Callable[[], int]) -> None:
-        self._engine = Engine(NodeStore(api, get_protocol))
+    def __init__(
+        self, api: ApiService, get_protocol: Callable[[], int], get_ring: Callable[[], Ring]
+    ) -> None:
+        self._engine = Engine(NodeStore(api, get_protocol, get_ring))
         self.upkeep: NodeUpkeep | None = None
         """Set while the node maintains transactional tables."""
 

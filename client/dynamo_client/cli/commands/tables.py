@@ -9,7 +9,8 @@ import typer
 
 from dynamo.config import TableConfig
 from dynamo.errors import AccessDenied, DynamoError, InvalidRequest, Unavailable
-from dynamo.model.system_tables import CATALOG, INDEX_PREFIX, ITEMS_PREFIX, SHARED, is_internal
+from dynamo.model.system_tables import CATALOG, INDEX_PREFIX, ITEMS_PREFIX, is_internal
+from dynamo.model.transactional_regions import list_dependencies
 from dynamo.security.transactional import QUALIFIER, name_items, qualify
 from dynamo.table_model import Description
 from dynamo.transactions.schema import TableSpec, normalize_spec
@@ -63,7 +64,7 @@ def create(
     name: TableName,
     fields: Fields = None,
     kind: Annotated[
-        Kind, typer.Option(help="A plain table takes FIELD=VALUE; the others, the options below.")
+        Kind, typer.Option(help="Only a plain table takes FIELD=VALUE, apart from `regions`.")
     ] = Kind.PLAIN,
     key: Annotated[
         str | None,
@@ -88,11 +89,12 @@ def create(
             if not changes.is_empty:
                 raise InvalidRequest(f"{_SPEC_OPTIONS} need --kind transactional or dynamodb")
             await db.create_table(name, **_parse_fields(fields))
-        elif fields:
-            raise InvalidRequest(f"omit {fields[0]}, and set it with `dynamo table alter`")
+        elif others := [each for each in fields or () if not each.startswith("regions=")]:
+            raise InvalidRequest(f"omit {others[0]}, and set it with `dynamo table alter`")
         else:
             spec = define_dynamodb(name, key, sort_key) if kind is Kind.DYNAMODB else TableSpec()
-            await db.transactions.create_table(name, **changes.apply(spec)._asdict())
+            options = changes.apply(spec)._asdict() | _parse_fields(fields)
+            await db.transactions.create_table(name, **options)
         result = await _describe_table(db, name if kind is Kind.PLAIN else QUALIFIER + name)
         notes = [*result.notes, *await _list_rules(db, name)]
         if {CATALOG, name, name_items(name)} <= db.view().by_name.keys():
@@ -128,7 +130,8 @@ def alter(
 
     Until the owners are in sync, the stricter of the old and new N, R, W and sloppy apply.
 
-    Transactional and DynamoDB tables take n=N, and have indexes, a stream and a TTL field.
+    Transactional and DynamoDB tables take n=N or regions=eu:2,us:2,ap:1, and have indexes, a
+    stream and a TTL field.
     """
 
     async def action(db: Database) -> CommandResult:
@@ -223,9 +226,13 @@ def _build_row(name: str, settings: dict[str, Any], kind: str) -> tuple[str, ...
 
 def _is_settling(name: str, tables: dict[str, dict[str, Any]]) -> bool:
     """For a transactional table, also check the tables that it depends on."""
-    related = [name]
+    related, suffix = [name], name.removeprefix(ITEMS_PREFIX)
     if name.startswith(ITEMS_PREFIX):
-        related += [INDEX_PREFIX + name.removeprefix(ITEMS_PREFIX), *SHARED]
+        related += list_dependencies(suffix)
+        if tables.get(INDEX_PREFIX + suffix, tables[name]).get("regions") != tables[name].get(
+            "regions"
+        ):
+            return True
     return any(tables[each]["settling"] for each in related if each in tables)
 
 

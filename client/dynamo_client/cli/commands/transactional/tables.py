@@ -4,6 +4,7 @@ import asyncio
 from contextlib import suppress
 from typing import Any
 
+from dynamo.config import format_regions
 from dynamo.errors import AccessDenied, InvalidRequest, PermissionDenied, UnknownTable
 from dynamo.security.transactional import name_items, qualify
 from dynamo.table_model import Description, DynamoDBModel, TableModel, build_model, summarize
@@ -21,6 +22,10 @@ async def describe(db: Database, name: str, tables: dict[str, dict[str, Any]]) -
     """`tables` has the settings of the table that stores the items."""
     description, settings = await _fetch_description(db, name), tables.get(name_items(name), {})
     rows = summarize(description)
+    if settings.get("regions"):
+        regions, is_moving = await db.transactions.describe_regions(name)
+        settings = {**settings, "regions": regions, "settling": is_moving}
+        rows.append(("regions", format_regions(regions.items())))
     rows += [(key, str(settings[key])) for key in _SHOWN_SETTINGS if key in settings]
     return CommandResult(DONE, {"table": name, **settings, **description}, format_columns(rows))
 
@@ -44,8 +49,12 @@ async def alter_settings(db: Database, model: TableModel, settings: dict[str, An
     name = model.info.name
     if settings.get("ttl"):
         raise InvalidRequest(f"items of {name} expire by a field; omit ttl and use --ttl-field")
+    if "regions" in settings:
+        settings = dict(settings)
+        await db.transactions.move_table(name, settings.pop("regions"), wait=False)
     try:
-        await db.alter_table(name_items(name), **settings)
+        if settings:
+            await db.alter_table(name_items(name), **settings)
     except PermissionDenied:
         needed = qualify(name, db.view().by_name) if [*settings] == ["n"] else "all tables (`*`)"
         raise PermissionDenied(

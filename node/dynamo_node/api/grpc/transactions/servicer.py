@@ -117,25 +117,40 @@ class TransactionsServicer(transactions_pb2_grpc.TransactionsServicer):
     async def DescribeTable(
         self, request: pb.TxDescribeTableRequest, timeout_ms: int
     ) -> pb.TxTable:
-        return await render_table(await self._serve(requests.Describe(request.table), timeout_ms))
+        return await self._describe(requests.Describe(request.table), timeout_ms)
 
     @unary(is_write=True, default_ms=DEADLINE_MS_MAX)
     async def CreateTable(self, request: pb.TxCreateTableRequest, timeout_ms: int) -> pb.TxTable:
-        create = requests.Create(request.table, await parse_spec(request.spec))
-        return await render_table(await self._serve(create, timeout_ms))
+        regions = tuple((each.name, each.replicas) for each in request.regions)
+        create = requests.Create(request.table, await parse_spec(request.spec), regions)
+        return await self._describe(create, timeout_ms)
 
     @unary(is_write=True, default_ms=DEADLINE_MS_MAX)
     async def AlterTable(self, request: pb.TxAlterTableRequest, timeout_ms: int) -> pb.TxTable:
+        if regions := tuple((each.name, each.replicas) for each in request.regions):
+            if request.HasField("spec") or request.HasField("if_etag"):
+                raise InvalidRequest("regions excludes spec and if_etag; send them in another call")
+            return await self._describe(requests.Move(request.table, regions), timeout_ms)
         if not request.HasField("spec"):
             raise InvalidRequest("spec is missing; send the table's whole new spec")
         etag = get_optional(request, "if_etag")
         alter = requests.Alter(request.table, await parse_spec(request.spec), etag)
-        return await render_table(await self._serve(alter, timeout_ms))
+        return await self._describe(alter, timeout_ms)
 
     @unary(is_write=True, default_ms=DEADLINE_MS_MAX)
     async def DropTable(self, request: pb.TxDropTableRequest, timeout_ms: int) -> pb.TxTable:
         drop = requests.Drop(request.table, get_optional(request, "if_etag"))
         return await render_table(await self._serve(drop, timeout_ms))
+
+    async def _describe(self, request: requests.Request, timeout_ms: int) -> pb.TxTable:
+        """Serve a request that replies with a table, and add the table's regions."""
+        table = await render_table(await self._serve(request, timeout_ms))
+        if any(each.regions for each in self.api.node.tables()):
+            regions, table.is_moving = await self._serve(
+                requests.DescribeRegions(table.name), timeout_ms
+            )
+            table.regions.extend(pb.TxRegion(name=at, replicas=n) for at, n in regions.items())
+        return table
 
     async def _select(
         self, request: pb.TxQueryRequest | pb.TxScanRequest, timeout_ms: int, **fields: Any

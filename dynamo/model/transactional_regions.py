@@ -1,0 +1,82 @@
+"""In which regions transactional tables and the tables behind them belong (decision 259).
+
+A table's *target* is the `regions` of its index table, to which its other tables move. The shared
+`tx-` tables must survive the loss of every region that some transactional table survives.
+"""
+
+from collections.abc import Iterable, Sequence
+from typing import NamedTuple, TypeAlias
+
+from dynamo.config import TableConfig
+from dynamo.model.system_tables import (
+    COMPANION_PREFIXES,
+    INDEX_PREFIX,
+    ITEMS_PREFIX,
+    SHARED,
+)
+
+Regions: TypeAlias = tuple[tuple[str, int], ...]
+"""Replicas by region, home first."""
+
+
+class TableRegions(NamedTuple):
+    """Where a transactional table is kept."""
+
+    regions: dict[str, int]
+    """Replicas by region, home first; during a move, its destination. Empty without regions."""
+    is_moving: bool
+    """Whether the table, or one that it depends on, has yet to reach its regions."""
+
+
+def find_targets(tables: Iterable[TableConfig]) -> dict[str, Regions]:
+    """Return each transactional table's target, by what follows the prefix in its tables' names."""
+    targets: dict[str, Regions] = {}
+    for table in tables:
+        if table.name.startswith(INDEX_PREFIX) and not table.is_strong:
+            targets[table.name.removeprefix(INDEX_PREFIX)] = table.regions
+        elif holds_items(table):
+            targets.setdefault(table.name.removeprefix(ITEMS_PREFIX), table.regions)
+    return targets
+
+
+def holds_items(table: TableConfig) -> bool:
+    return table.is_strong and table.name.startswith(ITEMS_PREFIX)
+
+
+def list_dependencies(suffix: str) -> tuple[str, ...]:
+    """Return the names of the tables that move before `tx.SUFFIX` does. Some may not exist."""
+    return (*SHARED, *(prefix + suffix for prefix in COMPANION_PREFIXES))
+
+
+def choose_shared_regions(tables: Sequence[Regions], spare: Sequence[str]) -> Regions:
+    """Return the regions of the shared tables, given those of the transactional ones.
+
+    One of the `spare` regions is added if two regions cannot protect all tables. No region gets
+    more replicas than some table has there, so the shared tables never keep a member from leaving.
+    """
+    most: dict[str, int] = {}
+    for regions in tables:
+        for name, count in regions:
+            most[name] = max(most.get(name, 0), count)
+    for widest in sorted(tables, key=lambda regions: (-len(regions), -_count(regions))):
+        if all(protects(widest, regions) for regions in tables):
+            return widest
+    names = [*most, *(name for name in spare if name not in most)][: max(len(most), 3)]
+    pairs = {2: 2, 3: 2, 4: 1}.get(len(names), 0)
+    doubled = [name for name in most if most[name] > 1][:pairs]
+    return tuple((name, 2 if name in doubled and len(doubled) == pairs else 1) for name in names)
+
+
+def protects(shared: Regions, table: Regions) -> bool:
+    """Return whether the loss of any one region harms `shared` no more than it harms `table`."""
+    return all(_rate_loss(shared, name) <= _rate_loss(table, name) for name, _ in shared)
+
+
+def _rate_loss(regions: Regions, lost: str) -> int:
+    """Return 0 if a majority remains, 1 if only every write does, and otherwise 2."""
+    twice, total = 2 * dict(regions).get(lost, 0), _count(regions)
+    return (twice >= total) + (twice > total)
+
+
+def _count(regions: Regions) -> int:
+    return sum(count for _, count in regions)

@@ -1,0 +1,64 @@
+"""Reports a table's regions, and keeps a move from taking another table's data along."""
+
+from collections.abc import Sequence
+
+from dynamo.config import TableConfig, check_table_regions
+from dynamo.errors import InvalidRequest
+from dynamo.limits import ConfigError
+from dynamo.model.system_tables import shorten_name
+from dynamo.model.transactional_regions import (
+    Regions,
+    TableRegions,
+    choose_shared_regions,
+    find_targets,
+    holds_items,
+    list_dependencies,
+)
+from dynamo.transactions.engine.background import TIMEOUT_MS
+from dynamo.transactions.engine.catalog import COMMITS
+from dynamo.transactions.engine.wiring import Engine
+from dynamo.transactions.storage import layout
+from dynamo.transactions.upkeep.sweep import sweep_items
+
+
+def describe_regions(tables: Sequence[TableConfig], name: str) -> TableRegions:
+    """Return a transactional table's regions, given the store's tables."""
+    by_name, suffix = {table.name: table for table in tables}, shorten_name(name)
+    target, items = find_targets(tables).get(suffix, ()), by_name.get(layout.name_items(name))
+    if not target or items is None:
+        return TableRegions(dict(target), bool(target))
+    related = [items, *(by_name[each] for each in list_dependencies(suffix) if each in by_name)]
+    is_moving = items.regions != target or any(table.is_settling for table in related)
+    return TableRegions(dict(target), is_moving)
+
+
+async def prepare_regions(engine: Engine, name: str, regions: Regions) -> None:
+    """Make sure that the shared tables hold no keys that must not follow a table to `regions`.
+
+    Only what was written before the cluster had regions can have any. Raises InvalidRequest.
+    """
+    store = engine.store
+    await store.find_table(layout.CATALOG, refresh=True)
+    tables = store.list_tables()
+    if not tables:
+        raise InvalidRequest("the cluster has no regions; name its first with `dynamo region init`")
+    holders = store.count_holders()
+    try:
+        check_table_regions(name, regions, holders)
+    except ConfigError as error:
+        raise InvalidRequest(str(error)) from None
+    targets = find_targets(tables) | {shorten_name(name): regions}
+    placements = [*targets.values(), *(table.regions for table in tables if holds_items(table))]
+    present = {at for table in tables if table.name == layout.LOG for at, _ in table.regions}
+    spare = sorted((at for at in holders if holders[at]), key=lambda at: at not in present)
+    if not (gained := dict(choose_shared_regions(placements, spare)).keys() - present):
+        return
+    for other, definition in (await engine.catalog.read_all(store.now_ms() + TIMEOUT_MS)).items():
+        foreign = gained - dict(targets.get(shorten_name(other), ())).keys()
+        if foreign and not all(layout.is_own_log(log.id) for log in definition.logs):
+            raise InvalidRequest(
+                f"this would copy the change log of {other} to {', '.join(sorted(foreign))}: it "
+                "began before the cluster had regions, so it is in the shared tx-log; switch that "
+                "log off, and on again if you need it, and retry after a day, when it has expired"
+            )
+    await sweep_items(engine, COMMITS)
