@@ -8,7 +8,7 @@ from dynamo_client import Action, Database, Index, InvalidRequest
 
 pytestmark = pytest.mark.slow
 
-SHAPE = THREE_REGIONS._replace(tables=(CART,), partitions=16, limit_ms=300_000.0)
+SHAPE = THREE_REGIONS._replace(tables=(CART,), limit_ms=300_000.0)
 GLOBAL, EU = dict(MAJORITY), {"eu": 3}
 
 
@@ -47,7 +47,7 @@ def test_a_table_moves_after_those_it_depends_on_and_then_survives_its_home() ->
         simulation.regions.destroy("eu")
         await simulation.passing(3000)
         orders = us.transactions.table("orders")
-        assert [each.key async for each in orders.query("ann", index="by-user")] == [b"a"]
+        assert [each.key async for each in orders.index("by-user").query("ann")] == [b"a"]
         await orders.put("c", {"user": "cy"})
         await put_together(us, ("orders", "a", {"user": "ann"}), ("orders", "b", {"user": "bo"}))
         assert sorted(each["user"] for each in await read_changes(us, "orders")) == [
