@@ -47,6 +47,7 @@ from dynamo.transactions.schema import (
     Index,
     LogInfo,
     TableInfo,
+    TableRegions,
     TableSpec,
     encode_number,
 )
@@ -140,6 +141,7 @@ __all__ = [
     "TableExists",
     "TableInfo",
     "TableNotReady",
+    "TableRegions",
     "TableSpec",
     "Tls",
     "TlsFailed",

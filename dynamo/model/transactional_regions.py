@@ -5,7 +5,7 @@ A table's *target* is the `regions` of its index table, to which its other table
 """
 
 from collections.abc import Iterable, Sequence
-from typing import NamedTuple, TypeAlias
+from typing import TypeAlias
 
 from dynamo.config import TableConfig
 from dynamo.model.system_tables import (
@@ -17,15 +17,6 @@ from dynamo.model.system_tables import (
 
 Regions: TypeAlias = tuple[tuple[str, int], ...]
 """Replicas by region, home first."""
-
-
-class TableRegions(NamedTuple):
-    """Where a transactional table is kept."""
-
-    regions: dict[str, int]
-    """Replicas by region, home first; during a move, its destination. Empty without regions."""
-    is_moving: bool
-    """Whether the table, or one that it depends on, has yet to reach its regions."""
 
 
 def find_targets(tables: Iterable[TableConfig]) -> dict[str, Regions]:

@@ -91,6 +91,15 @@ class TableInfo(NamedTuple):
         return self.logs[-1] if self.spec.change_log else None
 
 
+class TableRegions(NamedTuple):
+    """Where a transactional table is kept."""
+
+    regions: dict[str, int]
+    """Replicas by region, home first; during a move, its destination. Empty without regions."""
+    is_moving: bool
+    """Whether the table, or one that it depends on, has yet to reach its regions."""
+
+
 class BackfillProgress(NamedTuple):
     """How many of a table's partitions its current backfill has finished."""
 

@@ -10,7 +10,7 @@ from typing import Any
 
 from dynamo.errors import UnknownTable
 from dynamo.model.system_tables import ITEMS_PREFIX, is_shortened
-from dynamo.model.transactional_regions import Regions, TableRegions
+from dynamo.model.transactional_regions import Regions
 from dynamo.transactions.engine.catalog import COMMITS, OpenTable, TableRef, unknown_table
 from dynamo.transactions.engine.commit import CommitRequest, Target, run_transaction
 from dynamo.transactions.engine.edits import UpdateRejected
@@ -18,7 +18,7 @@ from dynamo.transactions.engine.ranges import RecordPage
 from dynamo.transactions.engine.selection import Query, Scan, open_range
 from dynamo.transactions.engine.snapshot_read import read_together
 from dynamo.transactions.engine.wiring import Engine
-from dynamo.transactions.schema import BackfillProgress, LogInfo, TableInfo, TableSpec
+from dynamo.transactions.schema import BackfillProgress, LogInfo, TableInfo, TableRegions, TableSpec
 from dynamo.transactions.storage import layout
 from dynamo.transactions.storage.envelope import load_image
 from dynamo.transactions.upkeep.backfill import read_progress, wait_for_backfill

@@ -57,6 +57,7 @@ from dynamo.transactions.schema import (
     Index,
     LogInfo,
     TableInfo,
+    TableRegions,
     TableSpec,
     encode_number,
 )
@@ -151,6 +152,7 @@ __all__ = [
     "TableExists",
     "TableInfo",
     "TableNotReady",
+    "TableRegions",
     "TableSpec",
     "Tls",
     "TlsFailed",

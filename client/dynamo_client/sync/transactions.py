@@ -1,11 +1,19 @@
 """The blocking interface to `dynamo_client.transactions`."""
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from typing import Any, NamedTuple, TypeVar
 
 from dynamo.errors import InvalidRequest
 from dynamo.transactions.errors import TransactionConflict
-from dynamo.transactions.schema import BackfillProgress, Field, Index, LogInfo, TableInfo, TableSpec
+from dynamo.transactions.schema import (
+    BackfillProgress,
+    Field,
+    Index,
+    LogInfo,
+    TableInfo,
+    TableRegions,
+    TableSpec,
+)
 from dynamo.transactions.values import LogPage, Update, Written
 from dynamo_client._runtime.connector import Connector
 from dynamo_client.security import AccessLevel
@@ -110,13 +118,29 @@ class Transactions:
         change_log: bool = False,
         expiry: Field | None = None,
         metadata: Any = None,
+        regions: Mapping[str, int] | str | None = None,
     ) -> TableInfo:
         """Create a table that is ready for use; see `TableSpec`. Raises TableExists."""
         return self._connector.wait(
             lambda: self._manager.create_table(
-                name, indexes=list(indexes), change_log=change_log, expiry=expiry, metadata=metadata
+                name,
+                indexes=list(indexes),
+                change_log=change_log,
+                expiry=expiry,
+                metadata=metadata,
+                regions=regions,
             )
         )
+
+    def move_table(
+        self, name: str, regions: Mapping[str, int] | str, *, wait: bool = True
+    ) -> TableRegions:
+        """Change a table's regions while it is in use, with its indexes and its change log."""
+        return self._connector.wait(lambda: self._manager.move_table(name, regions, wait=wait))
+
+    def describe_regions(self, name: str) -> TableRegions:
+        """Return where a table is kept, and whether it is moving. Raises UnknownTable."""
+        return self._connector.wait(lambda: self._manager.describe_regions(name))
 
     def describe_table(self, name: str, *, cached: bool = False) -> TableInfo:
         """Return a table's entry; with `cached`, one up to 1 s old. Raises UnknownTable."""

@@ -7,7 +7,6 @@ from typing import Any, TypeVar, get_args
 
 from dynamo.errors import AccessDenied, InvalidRequest
 from dynamo.model.system_tables import ITEMS_PREFIX, is_internal
-from dynamo.model.transactional_regions import TableRegions
 from dynamo.protocol import PROTOCOL_11
 from dynamo.security.transactional import QUALIFIER, list_names, list_readers, qualify
 from dynamo.transactions.engine.catalog import TableRef
@@ -21,6 +20,7 @@ from dynamo.transactions.schema import (
     Index,
     LogInfo,
     TableInfo,
+    TableRegions,
     TableSpec,
     check_name,
     normalize_regions,

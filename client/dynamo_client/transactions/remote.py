@@ -12,7 +12,7 @@ from typing import Any, NamedTuple, Protocol
 
 from dynamo.codecs.values import MSGPACK, encode_value
 from dynamo.errors import InvalidRequest, Unavailable
-from dynamo.model.transactional_regions import Regions, TableRegions
+from dynamo.model.transactional_regions import Regions
 from dynamo.operations.key_locks import KeyLocks
 from dynamo.transactions.engine.background import run_all
 from dynamo.transactions.engine.catalog import TableRef
@@ -30,6 +30,7 @@ from dynamo.transactions.schema import (
     BackfillProgress,
     LogInfo,
     TableInfo,
+    TableRegions,
     TableSpec,
     check_name,
     normalize_spec,

@@ -8,7 +8,6 @@ from dynamo.limits import ConfigError
 from dynamo.model.system_tables import shorten_name
 from dynamo.model.transactional_regions import (
     Regions,
-    TableRegions,
     choose_shared_regions,
     find_targets,
     holds_items,
@@ -17,6 +16,7 @@ from dynamo.model.transactional_regions import (
 from dynamo.transactions.engine.background import TIMEOUT_MS
 from dynamo.transactions.engine.catalog import COMMITS
 from dynamo.transactions.engine.wiring import Engine
+from dynamo.transactions.schema import TableRegions
 from dynamo.transactions.storage import layout
 from dynamo.transactions.upkeep.sweep import sweep_items
 

@@ -47,7 +47,7 @@ def test_a_table_moves_after_those_it_depends_on_and_then_survives_its_home() ->
         simulation.regions.destroy("eu")
         await simulation.passing(3000)
         orders = us.transactions.table("orders")
-        assert [each.key async for each in orders.index("by-user").query("ann")] == [b"a"]
+        assert [each.key async for each in orders.query_index("by-user", "ann")] == [b"a"]
         await orders.put("c", {"user": "cy"})
         await put_together(us, ("orders", "a", {"user": "ann"}), ("orders", "b", {"user": "bo"}))
         assert sorted(each["user"] for each in await read_changes(us, "orders")) == [
