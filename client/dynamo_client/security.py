@@ -6,6 +6,7 @@ await db.security.create_user("alice", roles=["shop"])
 key = await db.security.create_key("alice")      # connect(..., access_key=key.reveal())
 """
 
+import asyncio
 import secrets
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Literal, NamedTuple, Protocol
@@ -173,7 +174,9 @@ class Security:
         """
         heads = dict(map(_parse_anchor, anchors))
         members = dict.fromkeys((*self._router.view.rings.members, *(node for node, _ in heads)))
-        return [await self._verify(node, log, heads) for node in members for log in LOGS]
+        # All at once: a region that is away would otherwise cost a timeout for each of its logs.
+        checks = [self._verify(node, log, heads) for node in members for log in LOGS]
+        return await asyncio.gather(*checks)
 
     async def _verify(
         self, node: str, log: str, anchors: Mapping[tuple[str, str], Head]

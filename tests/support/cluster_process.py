@@ -93,13 +93,15 @@ class ClusterProcess:
         *options: str,
         idle_timeout_ms: int | None = None,
         command: tuple[str, ...] = SMALL_NODE,
+        regions: tuple[str, ...] = (),
     ) -> None:
         """Run `command up` with the extra `options`.
 
         `idle_timeout_ms` sets how long peers keep their links to a frozen node.
         """
         self.data = data
-        self.names = [f"n{number}" for number in range(1, nodes + 1)]
+        self.names = [f"{at}{number + 1}" for at in regions or "n" for number in range(nodes)]
+        self._nodes, self._regions = nodes, regions
         self.ready_file = data.with_name(f"{data.name}.ready")
         self.port = 0
         self._options, self._idle_timeout_ms = options, idle_timeout_ms
@@ -251,8 +253,9 @@ class ClusterProcess:
 
     def _cluster_options(self) -> tuple[str, ...]:
         if self._idle_timeout_ms is None:
-            return ("--nodes", str(len(self.names)), "--port", str(self.port))
-        config = builtin(len(self.names), str(self.data), self.port)
+            regions = ("--regions", ",".join(self._regions)) if self._regions else ()
+            return ("--nodes", str(self._nodes), "--port", str(self.port), *regions)
+        config = builtin(self._nodes, str(self.data), self.port, regions=self._regions)
         timing = replace(config.timing, idle_timeout_ms=self._idle_timeout_ms)
         file = self.data.with_name(f"{self.data.name}.yml")
         file.write_text(render(replace(config, timing=timing)))

@@ -13,6 +13,7 @@ region breaks ties. Losing a large region then blocks no more than losing a smal
 from collections.abc import Collection, Iterable, Sequence
 from typing import NamedTuple, TypeAlias
 
+from dynamo.model.majorities import is_majority
 from dynamo.model.types import NodeId
 
 
@@ -117,12 +118,6 @@ class Acceptor(NamedTuple):
             return self, BallotRejected(message.epoch, message.ballot, self.promised)
         response = Accepted(message.epoch, message.ballot, voters)
         return Acceptor(message.ballot, message.ballot, message.value), response
-
-
-def is_majority(groups: Sequence[Collection[Voter]], voters: Collection[Voter]) -> bool:
-    """Return whether `voters` may decide. `groups` has each region's voters, oldest first."""
-    won = [2 * sum(voter in voters for voter in group) > len(group) for group in groups]
-    return 2 * sum(won) + won[0] > len(groups)
 
 
 class Proposer:

@@ -5,7 +5,7 @@ from types import MappingProxyType
 from typing import Literal, NamedTuple, TypeAlias
 
 from dynamo.config import TableConfig
-from dynamo.membership.reconfiguration.paxos import Voter, is_majority
+from dynamo.model.majorities import is_majority
 from dynamo.model.types import NodeId
 from dynamo.operations.health.reports import HostFacts, NodeReport, NodeStatus
 from dynamo.ring.joint import Rings
@@ -72,10 +72,9 @@ class ClusterReport(NamedTuple):
 
     def blocks_changes(self, absent: Collection[str]) -> bool:
         """Return whether the voters cannot decide an epoch without these members."""
-        voters = [Voter(NodeId(name), "") for name in self.list_voters()]
-        groups = [[at for at in voters if at.node in nodes] for nodes in self.regions.values()]
-        present = {voter for voter in voters if voter.node not in absent}
-        return not is_majority([*filter(None, groups)] or [voters], present)
+        voters = self.list_voters()
+        groups = [[at for at in voters if at in nodes] for nodes in self.regions.values()]
+        return not is_majority([*filter(None, groups)] or [voters], {*voters}.difference(absent))
 
     def statuses(self) -> Iterator[tuple[str, NodeStatus]]:
         """Yield the status of each reachable member."""

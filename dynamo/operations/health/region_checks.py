@@ -31,12 +31,16 @@ def check_regions(cluster: ClusterReport) -> Iterator[Finding]:
 
 
 def _check_outages(cluster: ClusterReport, states: list[RegionState]) -> Iterator[Finding]:
+    is_minority = cluster.blocks_changes(cluster.list_down())
     for name, state, nodes, _, cut_from in states:
         if state == "away":
             yield Finding(
                 "warning",
                 f"Region {name} is away: {format_names(nodes)} cannot be reached from here",
-                "Restore its nodes or its network; it catches up by itself. If it is gone for "
+                "Check it from another network before any eviction: the nodes that answer here "
+                "have no majority, and may be the ones that are cut off."
+                if is_minority
+                else "Restore its nodes or its network; it catches up by itself. If it is gone for "
                 f"good, see `dynamo region status`, then run `dynamo region evict {name}`.",
             )
         elif state == "degraded":

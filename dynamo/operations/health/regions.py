@@ -78,15 +78,20 @@ class RegionLoss(NamedTuple):
         recent = "recent writes lost"
         if self.unshipped_ms is not None:
             recent = f"up to {format_lag(self.unshipped_ms)} of writes lost"
+        stop = (
+            "stopped, with no majority to evict it"
+            if self.blocks_changes
+            else "stopped until eviction"
+        )
         lines = [
             Consequence("critical", "all data lost", format_names(self.lost, limit)),
             Consequence(
                 "critical", "acknowledged writes at risk", format_names(self.at_risk, limit)
             ),
-            Consequence("warning", "stopped until eviction", format_names(self.stopped, limit)),
+            Consequence("warning", stop, format_names(self.stopped, limit)),
             Consequence("warning", recent, format_names(self.unshipped, limit)),
             Consequence("ok", "still served", format_names(self.serving, limit)),
-            Consequence("warning", "stopped until eviction", "table and member changes")
+            Consequence("warning", "stopped", "table and member changes")
             if self.blocks_changes
             else Consequence("ok", "still possible", "table and member changes"),
         ]

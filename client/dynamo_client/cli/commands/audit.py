@@ -1,5 +1,6 @@
 """`dynamo audit show|verify`."""
 
+import asyncio
 from datetime import UTC, datetime
 from enum import StrEnum
 from typing import Annotated, Any
@@ -43,16 +44,20 @@ def show(
             raise InvalidRequest(f"unknown node {node!r}; the members are {', '.join(members)}")
         entries: list[dict[str, Any]] = []
         unreachable: dict[str, str] = {}
-        for name in [node] if node else members:
+
+        async def read(name: str) -> None:
             try:
                 for each in [log.value] if log else LOGS:
                     found = await db.security.read_audit(name, each, last=last or None)
-                    entries += [
+                    entries.extend(
                         {"node": name, "log": each, **msgspec.to_builtins(e)} for e in found
-                    ]
+                    )
             except Unavailable as error:
                 unreachable[name] = str(error)
-        entries = sorted(entries, key=lambda entry: entry["time_ms"])[-last:]
+
+        await asyncio.gather(*map(read, [node] if node else members))
+        unreachable = dict(sorted(unreachable.items()))
+        entries = sorted(entries, key=lambda entry: (entry["time_ms"], entry["node"]))[-last:]
         notes = [f"{name} is missing here: {reason}" for name, reason in unreachable.items()]
         return CommandResult(
             NOT_APPLIED if unreachable else DONE,

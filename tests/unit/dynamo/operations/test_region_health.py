@@ -83,6 +83,12 @@ def test_a_region_that_is_away_is_one_finding_and_counts_in_other_losses():
     assert (found.losses[0].stopped, found.losses[0].blocks_changes) == (("stock",), True)
 
 
+def test_an_isolated_region_is_not_told_to_evict_the_others():
+    findings = [each for _, each in diagnose(build_cluster(CART, down="us ap")).findings]
+    assert [each.severity for each in findings] == ["critical", "warning", "warning"]
+    assert not any("region evict" in each.remedy for each in findings)
+
+
 def test_a_node_that_has_no_watermark_yet_reports_no_lag():
     cluster = build_cluster(CART, STOCK)
     for name in cluster.regions["us"]:
