@@ -7,16 +7,22 @@ async with connect("127.0.0.1:7400") as db:
 
 import asyncio
 import os
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import AsyncExitStack
 from types import TracebackType
 from typing import Any, Literal, TypeVar
 
-from dynamo.config import TableConfig
+from dynamo.config import NodeConfig, TableConfig
 from dynamo.errors import Code, Failure, InvalidRequest, Unavailable
 from dynamo.messages.anti_entropy import ANTI_ENTROPY_REQUEST
 from dynamo.messages.kv import STATUS_REQUEST, STATUS_RESPONSE
-from dynamo.messages.membership import AdminResponse
+from dynamo.messages.membership import (
+    ADD_REGION,
+    EVICT_REGION,
+    INIT_REGION,
+    REMOVE_REGION,
+    AdminResponse,
+)
 from dynamo.model.types import NodeId
 from dynamo.records.operation_token import decode_operation
 from dynamo.ring import Ring
@@ -40,6 +46,7 @@ from dynamo_client._requests import admin
 from dynamo_client._requests.batch.operations import BatchOperations
 from dynamo_client._requests.item_operations import ItemOperations
 from dynamo_client._requests.operations import READS, Reads
+from dynamo_client._requests.region_admin import change_regions, describe_nodes, require_unreachable
 from dynamo_client._requests.single import DirectCall
 from dynamo_client._runtime.forks import ForkGuard
 from dynamo_client.codecs import MSGPACK, Codec
@@ -337,10 +344,42 @@ class Database:
             return await admin.change_members(router, action, fields, timeout_ms)
         return await admin.send_command(router, action, fields, epoch, timeout_ms)
 
+    async def init_region(self, name: str, *, timeout_ms: float = 5000) -> str:
+        """Make the nodes of a cluster without regions its first region. No data moves.
+
+        Like the other region commands, it returns the decision as text. It raises InvalidRequest
+        if the cluster refuses, and Unavailable without a majority.
+        """
+        return await change_regions(self._router_for_request(), INIT_REGION, (name,), timeout_ms)
+
+    async def add_region(
+        self, name: str, nodes: Iterable[NodeConfig], *, timeout_ms: float = 5000
+    ) -> str:
+        """Add a region of nodes that wait to join. They are members once `target()` is None."""
+        fields = (name, *describe_nodes(name, nodes))
+        return await change_regions(self._router_for_request(), ADD_REGION, fields, timeout_ms)
+
+    async def remove_region(self, name: str, *, timeout_ms: float = 5000) -> str:
+        """Remove a region that stores no table. Stop its nodes once `target()` is None."""
+        return await change_regions(self._router_for_request(), REMOVE_REGION, (name,), timeout_ms)
+
+    async def evict_region(
+        self, name: str, force: bool = False, *, accept_loss: bool = False, timeout_ms: float = 5000
+    ) -> str:
+        """Permanently remove a lost region, with its members and its replicas of every table.
+
+        `force` allows evicting the older of two regions, and drops the tables that no other region
+        stores. `accept_loss` allows a global table to lose writes that only this region had.
+        """
+        require_unreachable(name, self.view().rings, (await self.status())["nodes"])
+        fields = name, force, accept_loss
+        return await change_regions(self._router_for_request(), EVICT_REGION, fields, timeout_ms)
+
     async def create_table(self, /, name: str, *, timeout_ms: float = 5000, **fields: Any) -> None:
         """Create a table; `fields` are the table settings of cluster.yml.
 
-        The defaults are N = 3 and R = W = 2, capped at the number of nodes. Raises InvalidRequest
+        The defaults are N = 3 and R = W = 2, capped at the number of nodes. Without `regions`, it
+        is kept in the region of the node that receives the command. Raises InvalidRequest
         if the cluster rejects the table, Unavailable without a majority.
         """
         await self._change_table("create", name, fields, timeout_ms)
@@ -353,7 +392,7 @@ class Database:
         """
         if type(name) is str and name not in self.view().by_name:
             name = find_store_name(name, await self.tables())
-        await self._require_room(name, fields.get("n"))
+        await self._require_room(name, fields)
         await self._change_table("alter", name, fields, timeout_ms)
 
     async def drop_table(self, name: str, *, timeout_ms: float = 5000) -> None:
@@ -389,15 +428,17 @@ class Database:
         """Return the target ring of the membership change in progress, or None."""
         return self._require_router().view.rings.target
 
-    async def _require_room(self, name: object, n: object) -> None:
-        """Refuse to raise a strong table's N onto full disks, where its reads would fail too."""
+    async def _require_room(self, name: object, fields: dict[str, Any]) -> None:
+        """Refuse to spread a strong table onto full disks, where its reads would fail too."""
         table = self.view().by_name.get(name) if type(name) is str else None
-        if table is None or not table.is_strong or type(n) is not int or n <= table.n:
+        if table is None or not table.is_strong:
             return
-        nodes = (await self.status())["nodes"]
-        if full := [node for node, status in nodes.items() if status["state"] == "full"]:
+        gaining = admin.list_gaining_nodes(table, fields, self.view().rings)
+        nodes = (await self.status())["nodes"] if gaining else {}
+        if full := [node for node in nodes if node in gaining and nodes[node]["state"] == "full"]:
+            change = "move" if fields.get("regions") else "raise the N of"
             raise InvalidRequest(
-                f"cannot raise the N of {name}: {', '.join(full)} cannot store more; make room"
+                f"cannot {change} {name}: {', '.join(full)} cannot store more; make room"
             )
 
     async def _change_table(

@@ -14,6 +14,8 @@ Invariants:
 - With strong tables, a node that lost its disk copies everything again when it becomes a voter.
 - A former member rejoins with an empty store (`RejoinRequired`). While it was out, outcome lookups
   and tombstone GC did not consult it, and all its dots were assumed to be known.
+- An evicted member is neither linked nor heard, whatever epoch it claims: it may have evicted this
+  node in turn. If it learns of its eviction, it restarts with an empty store.
 """
 
 from collections.abc import Callable
@@ -64,9 +66,9 @@ WAS_MEMBER = "was a member"
 
 
 class RejoinRequired(DynamoError):
-    """A former member has joined again and must restart on an empty store, as a new incarnation.
+    """A former member was evicted or has joined again, and must restart on an empty store.
 
-    The epoch that readmits it is not persisted.
+    The epoch that evicts or readmits it is not persisted.
     """
 
     kind = "joins anew"
@@ -169,7 +171,8 @@ class NodeCore:
         After disk loss, every member this node knows of may have left. Only nodes it does not know
         can then tell it the current ring.
         """
-        return node in self.topology.members or epoch > self.topology.epoch
+        topology = self.topology
+        return node in topology.members or (epoch > topology.epoch and node not in topology.evicted)
 
     def handle(self, event: Event, now: Instant) -> list[Effect]:
         """Process one event and return its effects in order. Raises RejoinRequired."""
@@ -197,6 +200,8 @@ class NodeCore:
     def _filter_requests(self, event: Received) -> tuple[Received, list[Effect]]:
         """Apply the epoch check and the recovery guard. A stale peer is sent the current epoch."""
         source, schema = event.source, self.topology.schema
+        if self.topology.is_evicted(source):
+            return Received(source, []), []
         is_behind = self.reconfiguration.is_behind_barrier(source)
         sloppy = frozenset(table.id for table in self.config.tables if table.sloppy)
         accepted: list[tuple[Any, ...]] = []
@@ -238,10 +243,14 @@ class NodeCore:
             return []
         before, ring, me = self.kernel, self.topology.ring, self._identity.node
         since, was_member = self.topology.since(me), me in before.state.rings.members
+        is_newly_evicted = self.topology.is_evicted(me) and not previous.is_evicted(me)
         if since > before.state.epoch and self._store.get_meta(WAS_MEMBER):
             # `dynamo-node recover` matches this text in quarantined directories.
             raise RejoinRequired(f"{me} is a member since epoch {since}, and was one before")
-        if was_member or since:
+        if is_newly_evicted and self._store.get_meta(WAS_MEMBER):
+            # Matched likewise. Adopting the epoch would delete the tables that it names as lost.
+            raise RejoinRequired(f"{me} was evicted with its region by epoch {self.topology.epoch}")
+        if (was_member or since) and not is_newly_evicted:
             self._note_membership()
         effects = before.fail_in_flight(now)
         owned = frozenset(ring.primaries_of(me, ring.widest))
@@ -284,9 +293,16 @@ class NodeCore:
         ring, transfers = kernel.state.ring, self._transfers
         owned = ring.primaries_of(self._identity.node, ring.widest)
         readable = self._find_widened(kernel, after).union(owned).difference(kernel.missing())
-        if transfers is None or transfers.only_tables or after.owners == ring.owners:
+        if transfers is None or transfers.only_tables or self._keeps_place(ring, after):
             return readable
         return (readable | transfers.gained).difference(transfers.lacking())
+
+    def _keeps_place(self, ring: Ring, after: Ring) -> bool:
+        """Return whether this node's region, or a ring without regions, has the same owners."""
+        old, new = ring.region_of(self._identity.node), after.region_of(self._identity.node)
+        if old is None or new is None:
+            return ring.owners == after.owners
+        return ring.of_region(old.name).owners == after.of_region(new.name).owners
 
     def _find_still_copied(self, previous: Topology) -> frozenset[PartitionId]:
         """Return a resize's progress if the new epoch only changes other tables."""
@@ -330,7 +346,8 @@ class NodeCore:
             (self.policies, self.audit),
         )
         kernel = Kernel(self.config, self._identity, self._store, self._metrics, epoch, before)
-        self.reconfiguration.hints = kernel.hints.owed
+        hints, former_owner = kernel.hints, kernel.components.former_owner
+        self.reconfiguration.hints = lambda: hints.owed() + former_owner.owed()
         self.reconfiguration.in_sync_since = kernel.components.anti_entropy.in_sync_since
         return kernel
 

@@ -239,6 +239,7 @@ class Components:
         )
         self.change_reader = self._build_change_reader()
         self._table_protection = TableProtection(state, self._propose_command)
+        self.former_owner: FormerOwnerHandoff = self._build_former_owner_handoff()
         scheduled = self.list_scheduled()
         self.scheduler: Scheduler = Scheduler([*scheduled, self._build_throttle(scheduled)])
         self.responses = ResponseRouter(
@@ -276,7 +277,7 @@ class Components:
             self.anti_entropy,
             self._build_tombstone_gc(restore, expiry_check),
             expiry_check,
-            self._build_former_owner_handoff(),
+            self.former_owner,
             self.gap_compaction,
             self.swim,
             ranges,

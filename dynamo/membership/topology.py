@@ -15,6 +15,7 @@ A *revision* is an epoch that changes no owner, voter or quorum, such as a new t
 in place, and keep working with each other under the last other epoch, the *base* (decision 092).
 """
 
+from collections.abc import Iterable
 from functools import lru_cache
 from typing import Any, NamedTuple
 
@@ -27,13 +28,18 @@ from dynamo.membership.reconfiguration.paxos import Voter
 from dynamo.model.placements import Placement, includes, list_counts, unite
 from dynamo.model.schema import NO_SCHEMA, Schema
 from dynamo.model.types import NodeId, PartitionId
-from dynamo.ring.ring import Ring
+from dynamo.ring.regions import name_ring, without_region
+from dynamo.ring.ring import MEMBERS_MAX, Ring
 
 FORMAT_VERSION = 5
 REVISION_FORMAT = 6
 """Used only by revisions, which need protocol 10."""
 RESIZE_FORMAT = 7
 """Used only during and after a resize, which needs protocol 11."""
+DEPARTURE_FORMAT = 8
+"""Used only once a region has left."""
+FORMER_REGIONS_MAX = 16
+"""Names of former regions that are kept; the oldest is forgotten first."""
 FOUNDED = "founded"
 _EXTENSION_TYPES: dict[object, list[type]] = {
     1: [],
@@ -43,6 +49,7 @@ _EXTENSION_TYPES: dict[object, list[type]] = {
     FORMAT_VERSION: [bool, list, list, list],
     REVISION_FORMAT: [bool, list, list, list, int],
     RESIZE_FORMAT: [bool, list, list, list, int],
+    DEPARTURE_FORMAT: [bool, list, list, list, int, list, list],
 }
 """Types of the fields after `addresses`, by format version. Older formats remain readable."""
 FORCED_STEP = 1000
@@ -72,6 +79,10 @@ class Topology(NamedTuple):
     schema: Schema = NO_SCHEMA
     revision: int = 0
     """The number of revisions since the base epoch."""
+    evicted: tuple[NodeId, ...] = ()
+    """The members of evicted regions, until they have joined again."""
+    former_regions: tuple[str, ...] = ()
+    """The regions that were removed or evicted. Clients may still name them."""
 
     @property
     def base_epoch(self) -> int:
@@ -102,6 +113,15 @@ class Topology(NamedTuple):
         old = [member.node for member in self.ring.members]
         new = [member.node for member in self.target.members] if self.target else []
         return (*old, *(node for node in new if node not in old))
+
+    @property
+    def is_recopying(self) -> bool:
+        """Whether strong tables are regaining the copies that an eviction removed."""
+        return any(resize.is_recopy for resize in self.schema.resizes)
+
+    def is_evicted(self, node: object) -> bool:
+        """Return whether a node was evicted, and is not joining again."""
+        return node in self.evicted and node not in self.members
 
     def since(self, node: NodeId) -> int:
         """Return the epoch in which a node last joined; 0 for a founder."""
@@ -152,6 +172,8 @@ class Topology(NamedTuple):
                 ),
                 Schema.from_value(extensions[3]) if len(extensions) > 3 else NO_SCHEMA,
                 extensions[4] if len(extensions) > 4 else 0,
+                tuple(NodeId(str(node)) for nodes in extensions[5:6] for node in nodes),
+                tuple(str(name) for names in extensions[6:7] for name in names),
             )
         except (ValueError, TypeError, msgpack.UnpackException) as error:
             raise InvalidRequest(f"malformed topology: {error}") from error
@@ -188,7 +210,10 @@ def _encode(topology: Topology) -> bytes:
     )
     extensions = (topology.moved, topology.given_up, topology.entered, topology.schema.as_value())
     value: tuple[object, ...] = (FORMAT_VERSION, *fields, *extensions)
-    if topology.schema.resized or topology.is_resizing:
+    if topology.evicted or topology.former_regions:
+        departures = topology.evicted, topology.former_regions
+        value = (DEPARTURE_FORMAT, *fields, *extensions, topology.revision, *departures)
+    elif topology.schema.resized or topology.is_resizing:
         value = (RESIZE_FORMAT, *fields, *extensions, topology.revision)
     elif topology.revision:
         value = (REVISION_FORMAT, *fields, *extensions, topology.revision)
@@ -213,7 +238,12 @@ def begin_change(
     topology = Topology(*rings, before.voters, change, listed, True, before.given_up)
     new = {node: epoch for node in topology.members if node not in before.members}
     entered = {node: at for node, at in before.entered if node in topology.members} | new
-    return topology._replace(entered=tuple(sorted(entered.items())), schema=before.schema)
+    return topology._replace(
+        entered=tuple(sorted(entered.items())),
+        schema=before.schema,
+        evicted=before.evicted,
+        former_regions=before.former_regions,
+    )
 
 
 def with_schema(before: Topology, schema: Schema, change: str) -> Topology:
@@ -294,6 +324,13 @@ def cancel_change(before: Topology, incarnations: dict[NodeId, str]) -> Topology
     return _end_change(before, before.ring, incarnations, f"cancelled: {before.change}")
 
 
+def evict_members(before: Topology, ring: Ring, evicted: Iterable[NodeId], epoch: int) -> Topology:
+    """Return the topology of `ring` at `epoch`, without any change that was under way."""
+    topology = _end_change(before, ring, {}, before.change)
+    listed = tuple(dict.fromkeys((*topology.evicted, *evicted)))
+    return topology._replace(ring=ring.at(epoch), evicted=listed[-MEMBERS_MAX:])
+
+
 def without_resizes(topology: Topology) -> Topology:
     """Return a resize's epoch as if it had been cancelled, to plan a ring change in its place."""
     cancelled = cancel_change(topology, {})
@@ -311,7 +348,9 @@ def describe_change(topology: Topology) -> str:
 
     what = "regions" if names else "N"
     resizes = [
-        f"{what} of {each.name} from {describe(each.before)} to {describe(each.after)}"
+        f"recopy {each.name} in {describe(each.after)}"
+        if each.before == each.after
+        else f"{what} of {each.name} from {describe(each.before)} to {describe(each.after)}"
         for each in topology.schema.resizes
     ]
     return ", ".join(resizes) or topology.change
@@ -333,18 +372,31 @@ def is_valid_successor(before: Topology, after: Topology) -> bool:
 
     The ring may change only to the target of a joint epoch, and the schema only outside a ring
     change, or as one replaces a resize. This stops a node with a stale cluster.yml from
-    overwriting the topology.
+    overwriting the topology. The exceptions are naming the ring, and evicting a region.
     """
     if after.revision and after != as_revision(before, after._replace(revision=0)):
         return False
     rings, n_max = [before.ring] if after.is_joint else [before.ring, before.target], None
-    if after.schema != before.schema:
+    if after.schema != before.schema and after.ring.slots != before.ring.slots:
+        rings, n_max = _list_regrouped(before, after), after.ring.widest
+    elif after.schema != before.schema:
         if after.schema.version != after.epoch or before.is_changing_ring:
             return False
         if after.is_changing_ring and not before.is_resizing:
             return False
         rings, n_max = [before.ring], after.ring.widest
     return any(ring is not None and after.ring == ring.at(after.epoch, n_max) for ring in rings)
+
+
+def _list_regrouped(before: Topology, after: Topology) -> list[Ring | None]:
+    """Return the ring that `after` must have if it names the first region, or evicts one."""
+    old, new = dict(before.ring.slots), dict(after.ring.slots)
+    if after.schema.version != after.epoch or after.is_changing_ring or not new:
+        return []
+    if not old:
+        return [] if before.is_changing_ring else [name_ring(before.ring, next(iter(new)))]
+    gone = [name for name in old if name not in new]
+    return [without_region(before.ring, gone[0])] if len(gone) == 1 < len(old) else []
 
 
 def with_voter(before: Topology, voter: Voter) -> Topology:
@@ -374,8 +426,10 @@ def force_epoch(before: Topology, lost: frozenset[NodeId], proposer: Voter) -> T
     `proposer` becomes the only voter if no other remains.
     """
     voters = tuple(voter for voter in before.voters if voter.node not in lost) or (proposer,)
+    ring = before.ring.at(before.epoch + FORCED_STEP)
     return before._replace(
-        ring=before.ring.at(before.epoch + FORCED_STEP),
+        ring=ring,
+        target=ring if before.is_resizing else None,
         voters=voters,
         change=f"forced: {before.change.removeprefix('forced: ')}",
         given_up=tuple(sorted({*before.given_up, *lost})),
@@ -400,7 +454,13 @@ def _end_change(
     given_up = tuple(node for node in before.given_up if node in names)
     entered = tuple(entry for entry in before.entered if entry[0] in names)
     topology = Topology(final_ring, None, tuple(voters), change, addresses, True, given_up, entered)
-    return topology._replace(schema=before.schema)
+    regions = dict.fromkeys((*before.former_regions, *dict(before.ring.slots)))
+    former = tuple(name for name in regions if name not in dict(ring.slots))
+    return topology._replace(
+        schema=before.schema,
+        evicted=tuple(node for node in before.evicted if node not in names),
+        former_regions=former[-FORMER_REGIONS_MAX:],
+    )
 
 
 def _decode_voter(node: Any, incarnation: Any) -> Voter:

@@ -7,6 +7,9 @@ from dynamo.messages.registry import declare
 
 FINALIZE_UPGRADE = "finalize upgrade"
 TABLE_COMMANDS = ("create table", "alter table", "drop table")
+INIT_REGION, ADD_REGION = "init region", "add region"
+REMOVE_REGION, EVICT_REGION = "remove region", "evict region"
+REGION_COMMANDS = (INIT_REGION, ADD_REGION, REMOVE_REGION, EVICT_REGION)
 TABLE_RESTORE_COMMANDS = ("begin table restore", "end table restore")
 RESTORE_COMMANDS = (
     "begin restore",
@@ -83,6 +86,11 @@ class AdminRequest(NamedTuple):
     hosts    for each member to change: node, host, zone or None
     cancel
     force    nodes that are permanently lost
+
+    init region    name (protocol 11)
+    add region     name, then for each node: as for join
+    remove region  name
+    evict region   name, whether to force it, whether to accept lost writes
 
     create table   name, fields by name (dynamo.model.schema)
     alter table    the same

@@ -124,6 +124,21 @@ def find_placement(table: TableConfig, slots: Mapping[str, int]) -> Placement:
     return build_placement((slots[name], count) for name, count in table.regions) or table.n
 
 
+def with_copies(table: TableConfig, copies: int) -> TableConfig | None:
+    """Return the old side of a transition in which a write may be on only `copies` owners.
+
+    None if there is nothing to restore: the table is local, or they are a majority.
+    """
+    if not table.is_global or 2 * copies > table.n:
+        return None
+    return TransitionalTable(**{**get_settings(table), "r": table.n - copies + 1, "w": copies})
+
+
+def lacks_copies(before: TableConfig) -> bool:
+    """Return whether an eviction has left a global table's writes on less than a majority."""
+    return before.is_global and 2 * before.w <= before.n
+
+
 def stricter(before: TableConfig, after: TableConfig) -> TransitionalTable:
     """Return a table whose quorums satisfy both definitions."""
     return TransitionalTable(**_combine(before, after, max(before.n, after.n)))

@@ -24,6 +24,7 @@ from dynamo.model.cursors import OldMajorities
 from dynamo.model.effective_tables import (
     find_placement,
     get_settings,
+    lacks_copies,
     place_table,
     stricter,
     table_as_value,
@@ -54,6 +55,14 @@ class Resize(NamedTuple):
     name: str
     before: Placement
     after: Placement
+    w: int
+    """The least number of old owners that have a decided value: a majority, unless some were
+    evicted."""
+
+    @property
+    def is_recopy(self) -> bool:
+        """Whether the owners must copy from each other even if they stay the same."""
+        return self.w < count_majority(self.before)
 
 
 class Schema(NamedTuple):
@@ -81,12 +90,13 @@ class Schema(NamedTuple):
 
     @property
     def resizes(self) -> tuple[Resize, ...]:
-        """The strong tables whose N or regions are changing."""
+        """The strong tables whose N or regions are changing, or that an eviction has weakened."""
         previous = {table.id: table for table in self.before if table.is_strong}
         return tuple(
-            Resize(table.id, table.name, self._place(previous[table.id]), self._place(table))
+            Resize(table.id, table.name, self._place(old), self._place(table), old.w)
             for table in (self.tables if previous else ())
-            if _owners(previous.get(table.id, table)) != _owners(table)
+            if (old := previous.get(table.id)) is not None
+            and (_owners(old) != _owners(table) or lacks_copies(old))
         )
 
     def _place(self, table: TableConfig) -> Placement:
@@ -197,7 +207,7 @@ class Schema(NamedTuple):
 
     def finish_resizes(self, epoch: int) -> "Schema":
         """Return the schema of the epoch in which the resized tables switch to their new N."""
-        old: dict[int, int] = {each.table: count_majority(each.before) for each in self.resizes}
+        old: dict[int, int] = {each.table: each.w for each in self.resizes}
         kept = [each for each in self.resized if each[0] not in old or each[2] < old[each[0]]]
         return self._replace(
             before=tuple(table for table in self.before if table.id not in old),
@@ -213,16 +223,23 @@ class Schema(NamedTuple):
 
     def cancel_resizes(self) -> "Schema":
         """Return the schema in which the resized tables have their old owners again."""
-        resized = {resize.table for resize in self.resizes}
-        old = {table.id: table for table in self.before if table.id in resized}
+        return self._revert({resize.table for resize in self.resizes})
+
+    def list_moves(self) -> list[tuple[TableConfig, TableConfig]]:
+        """Return the old and new definition of each table whose regions are changing."""
+        tables = {table.id: table for table in self.tables}
+        pairs = [(old, tables[old.id]) for old in self.before if old.regions]
+        return [(old, new) for old, new in pairs if _owners(old) != _owners(new)]
+
+    def cancel_moves(self) -> "Schema":
+        """Return the schema in which the moving tables have their old regions again."""
+        return self._revert({old.id for old, _ in self.list_moves()})
+
+    def _revert(self, ids: set[TableId]) -> "Schema":
+        old = {table.id: table for table in self.before if table.id in ids}
         return self._replace(
-            tables=tuple(
-                replace(table, n=old[table.id].n, regions=old[table.id].regions, r=1, w=1)
-                if table.id in old
-                else table
-                for table in self.tables
-            ),
-            before=tuple(table for table in self.before if table.id not in old),
+            tables=tuple(revert_table(t, old[t.id]) if t.id in old else t for t in self.tables),
+            before=tuple(t for t in self.before if t.id not in old or lacks_copies(t)),
         )
 
     def as_value(self) -> tuple[Any, ...]:
@@ -268,6 +285,12 @@ def founding_schema(tables: Iterable[TableConfig], slots: Slots = ()) -> Schema:
     listed = _sorted(with_region(table, slots[0][0]) if slots else table for table in tables)
     next_id = max((table.id for table in listed), default=0) + 1
     return Schema(1, listed, next_id=next_id, slots=slots)
+
+
+def revert_table(table: TableConfig, old: TableConfig) -> TableConfig:
+    """Return a table with the owners and quorums of `old`, and its other settings unchanged."""
+    names = ("n", "r", "w", "regions", "quorum", *(() if old.is_strong else ("sloppy",)))
+    return replace(table, **{name: getattr(old, name) for name in names})
 
 
 def with_region(table: TableConfig, region: str) -> TableConfig:

@@ -33,13 +33,16 @@ def joint_owners(old: tuple[NodeId, ...], new: tuple[NodeId, ...]) -> Owners:
     return Owners(nodes, len(nodes) - min(len(old), len(new)))
 
 
-def must_copy(node: NodeId, old: Collection[NodeId], new: Collection[NodeId]) -> bool:
+def must_copy(
+    node: NodeId, old: Collection[NodeId], new: Collection[NodeId], is_recopy: bool = False
+) -> bool:
     """Return whether a node must copy a partition before its `new` owners take over.
 
     If their number changes, all of them must. Otherwise, going from five owners to three, the two
-    that missed a write could stay and form a majority.
+    that missed a write could stay and form a majority. The same holds if `is_recopy`: after an
+    eviction, a minority of the old owners may have a write.
     """
-    return node in new and (node not in old or len(old) != len(new))
+    return node in new and (is_recopy or node not in old or len(old) != len(new))
 
 
 def leaving(ring: Ring, target: Ring | None) -> tuple[NodeId, ...]:
@@ -98,6 +101,11 @@ class Rings:
         """Return the members of some regions; all members if the cluster has none."""
         found = ((node, self.region_of(node)) for node in self.members)
         return tuple(node for node, region in found if region is None or region.slot in slots)
+
+    def removes(self, node: NodeId) -> bool:
+        """Return whether the change under way removes a member's whole region."""
+        region, target = self.ring.region_of(node), self.target
+        return region is not None and target is not None and region.name not in dict(target.slots)
 
     def owners(self, partition: PartitionId, n: Placement) -> tuple[NodeId, ...]:
         """Return the nodes to read and write for a table with this N or placement."""

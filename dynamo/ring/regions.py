@@ -55,6 +55,20 @@ def plan_regions(
     return Plan(ring, (), tuple(unsatisfied))
 
 
+def name_ring(ring: Ring, name: str) -> Ring:
+    """Return a ring without regions as a ring of one region, with the same placements."""
+    region = Region(name, 0, ring.n_max, tuple(sorted(member.node for member in ring.members)))
+    return Ring(ring.epoch, ring.partitions, ring.members, ring.owners, ring.n_max, (region,))
+
+
+def without_region(ring: Ring, name: str) -> Ring:
+    """Return the ring of the other regions, whose preference lists stay the same."""
+    regions = [region for region in ring.regions if region.name != name]
+    staying = {node for region in regions for node in region.members}
+    members = [member for member in ring.members if member.node in staying]
+    return plan_regions(members, regions, ring.partitions, ring).ring
+
+
 def plan_first_ring(members: Sequence[Member], config: ClusterConfig) -> Ring:
     """Return the ring of a cluster's first epoch. Regions are ordered by their first node."""
     slots = {name: slot for slot, name in enumerate(config.regions)}

@@ -1,7 +1,8 @@
 """Vote counting for one write round or one read of a register.
 
 A quorum is a majority of the owners. During a ring change or a resize it is a majority of the old
-owners and a majority of the new ones.
+owners and a majority of the new ones. After an eviction it needs more of the old owners, until they
+have copied the table from each other.
 """
 
 from collections.abc import Collection, Iterable
@@ -13,33 +14,40 @@ from dynamo.strong.acceptor import NO_BALLOT, Ballot
 class VoterSet:
     """The owners of a partition."""
 
-    __slots__ = ("_sides", "nodes")
+    __slots__ = ("_copies", "_sides", "nodes")
 
-    def __init__(self, sides: Iterable[tuple[NodeId, ...]]) -> None:
-        """`sides` has the owners in each active ring."""
-        self._sides = tuple(dict.fromkeys(sides))
+    def __init__(self, sides: Iterable[tuple[NodeId, ...]], copies: int = 0) -> None:
+        """`sides` has the owners in each active ring. `copies` is how many of the first side
+        certainly have a decided value; by default a majority."""
+        distinct = tuple(dict.fromkeys(sides))
+        sizes = [len(side) // 2 + 1 for side in distinct]
+        self._copies = min(copies or sizes[0], sizes[0])
+        sizes[0] = max(sizes[0], len(distinct[0]) - self._copies + 1)
+        self._sides: tuple[tuple[tuple[NodeId, ...], int], ...] = tuple(
+            [(side, sizes[at]) for at, side in enumerate(distinct)]
+        )
         self.nodes: tuple[NodeId, ...] = tuple(
-            dict.fromkeys(node for side in self._sides for node in side)
+            dict.fromkeys(node for side in distinct for node in side)
         )
 
     @property
     def needed(self) -> int:
         """The largest majority size among the rings."""
-        return max(len(side) // 2 + 1 for side in self._sides)
+        return max(size for _, size in self._sides)
 
     @property
     def fewest(self) -> int:
         """The smallest majority size among the rings."""
-        return min(len(side) // 2 + 1 for side in self._sides)
+        return min(self._copies, min(size for _, size in self._sides))
 
     def is_quorum(self, nodes: Collection[NodeId]) -> bool:
         """Return whether the nodes include a majority in every ring."""
-        for side in self._sides:  # hot path: plain loops take a third of the time
+        for side, size in self._sides:  # hot path: plain loops take a third of the time
             count = 0
             for node in side:
                 if node in nodes:
                     count += 1
-            if 2 * count <= len(side):
+            if count < size:
                 return False
         return True
 

@@ -124,17 +124,17 @@ class Proposer:
         self._phase_timers: TimerWheel[int] = TimerWheel(GRAIN_MS)
         self._prepared: OrderedDict[ItemKey, tuple[Ballot, Ballot]] = OrderedDict()
         """(promised next ballot, accepted ballot) of the last round won, by item."""
-        self._voter_sets: dict[tuple[PartitionId, tuple[int, int]], VoterSet] = {}
+        self._voter_sets: dict[tuple[PartitionId, tuple[int, int], int], VoterSet] = {}
         self.counter = 0
 
     def voter_set(self, key: ItemKey) -> VoterSet:
-        rings, sizes = self._state.rings, self._state.tables[table_of_key(key)].sides
-        partition = partition_of_key(key)
-        known = self._voter_sets.get((partition, sizes))
+        rings, table = self._state.rings, self._state.tables[table_of_key(key)]
+        partition, sizes, copies = partition_of_key(key), table.sides, table.w_least
+        known = self._voter_sets.get((partition, sizes, copies))
         if known is None:
             sides = zip(rings.both, sizes, strict=False)
-            known = VoterSet([ring.preference_list(partition, n) for ring, n in sides])
-            self._voter_sets[partition, sizes] = known
+            known = VoterSet([ring.preference_list(partition, n) for ring, n in sides], copies)
+            self._voter_sets[partition, sizes, copies] = known
         return known
 
     def reachable(self, voter_set: VoterSet) -> tuple[NodeId, ...]:

@@ -5,12 +5,16 @@ the nodes announce it to other clients.
 """
 
 import asyncio
+from contextlib import suppress
 from typing import Any
 
+from dynamo.config import ConfigError, TableConfig, parse_regions
 from dynamo.errors import Code, Failure, InvalidRequest, Unavailable
 from dynamo.messages.membership import ADMIN_REQUEST, ADMIN_RESPONSE, AdminResponse
 from dynamo.model.effective_tables import get_settings
-from dynamo.ring.ring import Member
+from dynamo.model.placements import count_in
+from dynamo.ring.joint import Rings
+from dynamo.ring.ring import Member, Ring
 from dynamo.wire.frames import pack_message
 from dynamo_client._cluster.router import Router
 from dynamo_client._requests.single import DirectCall
@@ -107,6 +111,18 @@ async def change_table(
         await asyncio.sleep(RETRY_PAUSE_S)
 
 
+def list_gaining_nodes(table: TableConfig, options: dict[str, Any], rings: Rings) -> set[str]:
+    """Return the members on which an alteration may put new replicas of a table."""
+    if not options.get("regions"):
+        return {*rings.members} if type(n := options.get("n")) is int and n > table.n else set()
+    try:
+        wanted, held = dict(parse_regions("regions", options["regions"])), dict(table.regions)
+    except ConfigError:
+        return set()  # the nodes explain it
+    regions = [r for r in rings.ring.regions if wanted.get(r.name, 0) > held.get(r.name, 0)]
+    return {node for region in regions for node in region.members}
+
+
 def _is_done(router: Router, action: str, name: str, options: dict[str, Any]) -> bool:
     """Return whether the view shows the effect of a command whose response was lost."""
     table = describe_tables(router).get(name)
@@ -114,6 +130,9 @@ def _is_done(router: Router, action: str, name: str, options: dict[str, Any]) ->
         return table is None or bool(table["id"] != options.get("id", table["id"]))
     if table is None:
         return False
+    if options.get("regions"):
+        with suppress(ConfigError):
+            options = {**options, "regions": dict(parse_regions("regions", options["regions"]))}
     same = all(table.get(field) == value for field, value in options.items())
     return same or (action == "alter" and bool(table["settling"]))
 
@@ -125,5 +144,14 @@ def describe_tables(router: Router) -> dict[str, dict[str, Any]]:
         value = {**get_settings(table), "regions": dict(table.regions)}
         if not table.regions:
             del value["regions"], value["quorum"]
+        elif previous := _find_previous_regions(table, router.view.ring):
+            value["moving_from"] = previous
         tables[str(value.pop("name"))] = {**value, "settling": table.is_settling}
     return tables
+
+
+def _find_previous_regions(table: TableConfig, ring: Ring) -> dict[str, int]:
+    """Return the replicas by region from which a table is moving; none if it is not."""
+    before, after = table.sides
+    counts = {name: count_in(before, slot) for name, slot in ring.slots if before != after}
+    return {name: count for name, count in counts.items() if count}

@@ -17,6 +17,7 @@ from dynamo_client.cli.commands import (  # noqa: F401 (importing a module regis
     items,
     members,
     query,
+    regions,
     repair,
     snapshot,
     status,

@@ -16,7 +16,7 @@ SECTIONS = {
     "Tables and backups": ("table", "export", "import", "snapshot", "backup", "restore"),
     "Monitoring": ("status", "doctor", "ring", "hints", "transfers"),
     "Security": ("user", "role", "limit", "audit"),
-    "Maintenance": ("member", "repair", "compact", "upgrade"),
+    "Maintenance": ("member", "region", "repair", "compact", "upgrade"),
 }
 
 app = typer.Typer(

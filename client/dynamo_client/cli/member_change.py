@@ -28,7 +28,7 @@ async def commit(
     if response.verdict != "won":
         return CommandResult(NOT_APPLIED, report, [], (f"{response.verdict}: {response.text}",))
     if wait:
-        await _wait_for_completion(db)
+        await wait_for_completion(db)
         report["epoch"] = db.ring().epoch
         return CommandResult(DONE, report, [response.text])
     notes = _format_unreachable(await _fetch_nodes(db))
@@ -86,7 +86,7 @@ async def force(db: Database, lost: Sequence[str], yes: bool) -> CommandResult:
 async def transfers(db: Database, wait: bool) -> CommandResult:
     """Report the progress of the current change."""
     if wait:
-        await _wait_for_completion(db)
+        await wait_for_completion(db)
     nodes = await _fetch_nodes(db)
     change = _current_change(nodes)
     copying = {name: node["transfers"] for name, node in nodes.items() if "transfers" in node}
@@ -105,7 +105,7 @@ async def transfers(db: Database, wait: bool) -> CommandResult:
     return CommandResult(DONE, report, lines)
 
 
-async def _wait_for_completion(db: Database) -> None:
+async def wait_for_completion(db: Database) -> None:
     """Show a progress bar, or periodic lines, until no change is in progress."""
     # Imported late: Rich would add a fifth to the run time of `dynamo get`.
     from rich.progress import BarColumn, Progress, TaskProgressColumn, TextColumn

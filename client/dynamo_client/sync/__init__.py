@@ -9,12 +9,13 @@ is the same without `with`: it connects on first use.
 """
 
 import asyncio
-from collections.abc import Callable, Coroutine, Sequence
+from collections.abc import Callable, Coroutine, Iterable, Sequence
 from concurrent.futures import Future
 from functools import partial
 from types import TracebackType
 from typing import Any, Literal, Self, TypeVar, Unpack
 
+from dynamo.config import NodeConfig
 from dynamo.errors import (
     AccessDenied,
     CorruptData,
@@ -315,6 +316,34 @@ class Database:
     def repair(self, *, timeout_ms: float | None = None) -> dict[str, Any]:
         """Start anti-entropy on every node, without waiting for it to finish."""
         return self._connector.wait(lambda: self._database.repair(timeout_ms=timeout_ms))
+
+    def init_region(self, name: str, *, timeout_ms: float = 5000) -> str:
+        """Make the nodes of a cluster without regions its first region. No data moves."""
+        return self._connector.wait(lambda: self._database.init_region(name, timeout_ms=timeout_ms))
+
+    def add_region(
+        self, name: str, nodes: Iterable[NodeConfig], *, timeout_ms: float = 5000
+    ) -> str:
+        """Add a region of nodes that wait to join. They are members once `target()` is None."""
+        return self._connector.wait(
+            lambda: self._database.add_region(name, list(nodes), timeout_ms=timeout_ms)
+        )
+
+    def remove_region(self, name: str, *, timeout_ms: float = 5000) -> str:
+        """Remove a region that stores no table. Stop its nodes once `target()` is None."""
+        return self._connector.wait(
+            lambda: self._database.remove_region(name, timeout_ms=timeout_ms)
+        )
+
+    def evict_region(
+        self, name: str, force: bool = False, *, accept_loss: bool = False, timeout_ms: float = 5000
+    ) -> str:
+        """Permanently remove a lost region, with its members and its replicas of every table."""
+        return self._connector.wait(
+            lambda: self._database.evict_region(
+                name, force, accept_loss=accept_loss, timeout_ms=timeout_ms
+            )
+        )
 
     def create_table(self, /, name: str, *, timeout_ms: float = 5000, **fields: Any) -> None:
         """Create a table; `fields` are the table settings of cluster.yml."""

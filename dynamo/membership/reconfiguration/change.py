@@ -48,6 +48,11 @@ class Quorum(NamedTuple):
     """The new placement of a table that is being resized."""
 
     @property
+    def is_recopy(self) -> bool:
+        """Whether a resize must restore the copies that an eviction has removed."""
+        return bool(self.n_after) and self.w < count_majority(self.n)
+
+    @property
     def min_quorum(self) -> int:
         """The smallest quorum of old owners that the barrier must rule out."""
         return min(self.r, self.w) if self.r + self.w > count_owners(self.n) else self.w
@@ -57,8 +62,11 @@ def list_quorums(topology: Topology) -> list[Quorum]:
     """Return the quorums that a joint epoch must protect."""
     resizes = topology.schema.resizes
     if resizes:
-        sizes = {(each.before, each.after) for each in resizes}
-        return [Quorum(n, count_majority(n), count_majority(n), n_after) for n, n_after in sizes]
+        sizes = {(each.before, each.w, each.after) for each in resizes}
+        return [
+            Quorum(n, max(count_majority(n), count_owners(n) - w + 1), w, n_after)
+            for n, w, n_after in sizes
+        ]
     return [
         Quorum(group, table.r + table.extra, table.w + table.extra)
         for table in topology.schema.effective_tables()
@@ -131,8 +139,8 @@ class RingChange:
         for old, _, quorum in self._owner_changes(partition):
             if (reason := self._barrier_blocker(old, quorum)) is not None:
                 return PartitionProgress("holding", reason)
-        for old, new, _ in self._owner_changes(partition):
-            for node in sorted(node for node in new if must_copy(node, old, new)):
+        for old, new, quorum in self._owner_changes(partition):
+            for node in sorted(each for each in new if must_copy(each, old, new, quorum.is_recopy)):
                 if (reason := self._copy_blocker(node, partition)) is not None:
                     return PartitionProgress("copying", reason)
         return PartitionProgress("ready", "")
@@ -185,8 +193,9 @@ class RingChange:
         for status in statuses:
             if status.reason:
                 waiting[status.reason] = waiting.get(status.reason, 0) + 1
+        owed = "hints and records" if self.topology.ring.regions else "hints"
         waiting |= {
-            f"{node} leaves and hands over its hints": n for node, n in self._undelivered_hints()
+            f"{node} leaves and hands over its {owed}": n for node, n in self._undelivered_hints()
         }
         if not waiting:
             waiting = {f"{node} has not joined yet": 1 for node in self._list_silent_joiners()}
@@ -213,7 +222,7 @@ class RingChange:
             old, new = self.topology.owners(partition, quorum.n)
             if quorum.n_after:
                 _, new = self.topology.owners(partition, quorum.n_after)
-            if set(old) != set(new):
+            if set(old) != set(new) or quorum.is_recopy:
                 yield frozenset(old), frozenset(new), quorum
 
     def _barrier_blocker(self, old: frozenset[NodeId], quorum: Quorum) -> str | None:

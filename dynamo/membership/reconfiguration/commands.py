@@ -7,8 +7,14 @@ from typing import NamedTuple
 from dynamo.errors import Code, Failure, InvalidRequest
 from dynamo.limits import Limits
 from dynamo.membership.reconfiguration.change import RingChange
-from dynamo.membership.reconfiguration.member_commands import Addresses, plan_member_command
+from dynamo.membership.reconfiguration.eviction import plan_eviction
+from dynamo.membership.reconfiguration.member_commands import (
+    Addresses,
+    plan_member_command,
+    require_current_epoch,
+)
 from dynamo.membership.reconfiguration.paxos import Voter
+from dynamo.membership.reconfiguration.region_commands import plan_region_command
 from dynamo.membership.reconfiguration.restore_commands import plan_restore_command, skip_ids
 from dynamo.membership.reconfiguration.system_replication import (
     find_holders_after,
@@ -17,7 +23,14 @@ from dynamo.membership.reconfiguration.system_replication import (
 )
 from dynamo.membership.reconfiguration.table_commands import plan_table_command
 from dynamo.membership.topology import Topology, describe_change, without_resizes
-from dynamo.messages.membership import RESTORE_COMMANDS, TABLE_COMMANDS, AdminRequest
+from dynamo.messages.membership import (
+    EVICT_REGION,
+    INIT_REGION,
+    REGION_COMMANDS,
+    RESTORE_COMMANDS,
+    TABLE_COMMANDS,
+    AdminRequest,
+)
 from dynamo.model.types import NodeId
 from dynamo.protocol import PROTOCOL_11
 
@@ -34,6 +47,8 @@ class CommandContext(NamedTuple):
     limits: Limits
     protocol: int
     draw_id_gap: Callable[[], int]
+    in_step: AbstractSet[NodeId] = frozenset()
+    """The members that have announced exactly this epoch."""
 
 
 class Postponed(NamedTuple):
@@ -46,6 +61,8 @@ class Postponed(NamedTuple):
 
 def plan_command(command: AdminRequest, context: CommandContext) -> Topology | Postponed:
     """Raises InvalidRequest, or Unavailable if the command may succeed later."""
+    if command.action in REGION_COMMANDS:
+        return _plan_regions(command, context)
     if command.action not in (*TABLE_COMMANDS, *RESTORE_COMMANDS):
         return _make_room(command, context) or _plan_membership(command, context)
     if not context.is_voter:
@@ -62,11 +79,30 @@ def plan_command(command: AdminRequest, context: CommandContext) -> Topology | P
 def _plan_membership(command: AdminRequest, context: CommandContext) -> Topology:
     topology, change = context.topology, context.change
     if topology.is_resizing and command.action not in ("cancel", "force"):
-        if not is_automatic_resize(topology):
-            what = describe_change(topology)
-            raise InvalidRequest(f"a change is under way ({what}); cancel it, or wait")
-        topology, change = without_resizes(topology), None  # it starts again afterwards
+        topology, change = _interrupt_resize(topology), None
     return plan_member_command(command, topology, change, context.addresses, context.me)
+
+
+def _plan_regions(command: AdminRequest, context: CommandContext) -> Topology:
+    topology, me = context.topology, context.me.node
+    if context.protocol < PROTOCOL_11:
+        raise InvalidRequest("regions need protocol 11; run `dynamo upgrade finalize` first")
+    require_current_epoch(command, topology)
+    if topology.schema.version == 1 and command.action == INIT_REGION:
+        topology = topology._replace(schema=skip_ids(topology.schema, context.draw_id_gap()))
+    if command.action == EVICT_REGION:
+        return plan_eviction(command, topology, me, context.up, context.in_step)
+    if topology.is_resizing:
+        topology = _interrupt_resize(topology)
+    return plan_region_command(command, topology, context.addresses, frozenset({me, *context.up}))
+
+
+def _interrupt_resize(topology: Topology) -> Topology:
+    """Return the topology without its automatic resize, which starts again afterwards."""
+    if topology.is_recopying or not is_automatic_resize(topology):
+        remedy = "wait for it" if topology.is_recopying else "cancel it, or wait"
+        raise InvalidRequest(f"a change is under way ({describe_change(topology)}); {remedy}")
+    return without_resizes(topology)
 
 
 def _make_room(command: AdminRequest, context: CommandContext) -> Postponed | None:

@@ -40,7 +40,7 @@ from dynamo.membership.reconfiguration.quorum_transition import QuorumTransition
 from dynamo.membership.reconfiguration.system_replication import (
     SystemReplication,
 )
-from dynamo.membership.topology import Topology, describe_change, with_schema
+from dynamo.membership.topology import FORCED_STEP, Topology, describe_change, with_schema
 from dynamo.membership.upgrade import UpgradeManager
 from dynamo.messages.events import Broadcast, Disconnect, Effect, Send, Source
 from dynamo.messages.membership import (
@@ -439,7 +439,7 @@ class ReconfigurationManager(Component):
             return [Send(source, busy), *self._propose(plan.preparation, now_ms)]
         ticket = next(self._tickets)
         self._pending_commands[ticket] = (source, message.id)
-        if message.action == "force":
+        if plan.epoch >= self.topology.epoch + FORCED_STEP:
             return self._apply(self._epochs.force(ticket, plan))
         return self._apply(self._epochs.propose(ticket, plan, now_ms + PROPOSAL_MS, now_ms))
 
@@ -454,6 +454,7 @@ class ReconfigurationManager(Component):
             self._limits,
             self.upgrades.versions.active,
             self.draw_id_gap,
+            {node for node in self._up if self._announced_epochs.get(node) == self.topology.epoch},
         )
 
     def _reply(self, result: ProposalResult) -> list[Effect]:

@@ -3,7 +3,7 @@
 join, leave, replace, weight   a joint epoch
 hosts                          the same
 replace, during a change       a new joint epoch from the same old ring
-cancel                         the old ring
+cancel                         the old ring, or the old regions of tables that are moving
 force                          the final ring at once, or the same ring with fewer voters
 """
 
@@ -31,6 +31,7 @@ from dynamo.membership.topology import (
     cancel_change,
     force_epoch,
     retarget_change,
+    with_schema,
 )
 from dynamo.messages.membership import AdminRequest
 from dynamo.model.types import NodeId
@@ -48,16 +49,11 @@ def plan_member_command(
     proposer: Voter,
 ) -> Topology:
     """Return the next topology. Raises InvalidRequest if the command is invalid or stale."""
-    if command.epoch != topology.epoch:
-        raise InvalidRequest(
-            f"planned on epoch {command.epoch}, but {topology.epoch} is current; plan again"
-        )
+    require_current_epoch(command, topology)
     if command.action == "force":
         return _plan_forced(frozenset(_parse_names(command.fields)), topology, change, proposer)
     if command.action == "cancel":
-        if change is None:
-            raise InvalidRequest("no change is under way, so there is nothing to cancel")
-        return cancel_change(topology, change.incarnations())
+        return _plan_cancel(topology, change)
     command, region = _split_region(command)
     requested, known = _parse_change(command, region), dict(addresses)
     if topology.is_joint and not isinstance(requested, Replace):
@@ -77,11 +73,30 @@ def plan_member_command(
     return build(topology, target, describe_difference(topology.ring, target), listed)
 
 
+def require_current_epoch(command: AdminRequest, topology: Topology) -> None:
+    """Raise InvalidRequest if the command was planned on another epoch."""
+    if command.epoch != topology.epoch:
+        raise InvalidRequest(
+            f"planned on epoch {command.epoch}, but {topology.epoch} is current; plan again"
+        )
+
+
 def require_unused(address: tuple[str, int], nodes: Iterable[NodeId], known: Addresses) -> None:
     """Raise InvalidRequest if one of the nodes has this address."""
     for node in nodes:
         if known.get(node) == address:
             raise InvalidRequest(f"{node} already uses {address[0]}:{address[1]}; use another port")
+
+
+def _plan_cancel(topology: Topology, change: RingChange | None) -> Topology:
+    if not topology.is_changing_ring and (moves := topology.schema.list_moves()):
+        names = ", ".join(table.name for table, _ in moves)
+        return with_schema(topology, topology.schema.cancel_moves(), f"cancelled: move of {names}")
+    if change is None:
+        raise InvalidRequest("no change is under way, so there is nothing to cancel")
+    if topology.is_recopying:
+        raise InvalidRequest("strong tables are being recopied after an eviction; wait for that")
+    return cancel_change(topology, change.incarnations())
 
 
 def _plan_forced(

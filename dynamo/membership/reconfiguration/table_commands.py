@@ -8,8 +8,9 @@ again. They also work during a resize, which they can retarget or end.
 
 from typing import Any
 
+from dynamo.config import check_table_regions, format_regions, parse_regions
 from dynamo.errors import Code, Failure, InvalidRequest
-from dynamo.limits import Limits
+from dynamo.limits import ConfigError, Limits
 from dynamo.membership.reconfiguration.system_regions import apply_internal_command
 from dynamo.membership.reconfiguration.system_replication import (
     DEFAULT_N,
@@ -24,6 +25,7 @@ from dynamo.model.schema import Options, Schema
 from dynamo.model.system_tables import CATALOG, INDEX_PREFIX, ITEMS_PREFIX, is_internal
 from dynamo.model.types import NodeId
 from dynamo.protocol import PROTOCOL_10, PROTOCOL_11, PROTOCOL_MAX
+from dynamo.ring.ring import Ring
 
 
 def plan_table_command(
@@ -44,6 +46,8 @@ def plan_table_command(
         )
         raise Failure(Code.NOT_SERVING, reason).error()
     name, options = _parse(command)
+    _check_regions(name, options, topology.ring)
+    topology = topology._replace(schema=topology.schema._replace(slots=topology.ring.slots))
     if options.get("compression", "none") != "none" and protocol < PROTOCOL_10:
         raise InvalidRequest("compression needs protocol 10; run `dynamo upgrade finalize` first")
     if topology.ring.regions:
@@ -85,6 +89,19 @@ def _with_default_region(
     region = (receiver and topology.region_of(receiver)) or ring.regions[0].name
     n = options.get("n", min(DEFAULT_N, ring.count_holders()[region]))
     return {**options, "regions": {region: n}}
+
+
+def _check_regions(name: str, options: Options, ring: Ring) -> None:
+    if not options.get("regions"):
+        return
+    try:
+        regions = parse_regions(f"tables.{name}.regions", options["regions"])
+        check_table_regions(name, regions, ring.count_holders())
+    except ConfigError as error:
+        raise InvalidRequest(str(error)) from error
+    counts = [count for _, count in regions]
+    if not is_internal(name) and options.get("n", counts[0]) not in (counts[0], sum(counts)):
+        raise InvalidRequest(f"n={options['n']!r} contradicts {format_regions(regions)}; omit n")
 
 
 def _require_votes(before: Topology, after: Topology) -> None:

@@ -1,8 +1,8 @@
 """Hands records that this node no longer owns to their owners, then deletes them (decision 016).
 
 This frees space, like Cassandra's `cleanup`. It also protects sloppy writes whose only copies are
-on a fallback and a former owner. It runs only between ring changes. For each page of records and
-each owner in turn:
+on a fallback and a former owner. It runs only between ring changes, and while this node's region is
+being removed. For each page of records and each owner in turn:
 
   1. Compare digests, and send the records that differ.
   2. Send the last record as a barrier. The owner's log is ordered, so its acknowledgement proves
@@ -79,7 +79,8 @@ class FormerOwnerHandoff(Component):
         self._me, self._rings, self._trees = me, rings, trees
         self._next_id, self._interval_ms, self._metrics = next_id, interval_ms, metrics
         self._forget = forget
-        self._idle = rings.never_changed or rings.target is not None
+        self._idle = rings.never_changed or (rings.target is not None and not rings.removes(me))
+        self._has_passed = False
         self._ranges = [] if self._idle else self._unowned_ranges()
         self._remaining: list[TableRange] = []
         """Ranges left in this pass, as a stack."""
@@ -92,6 +93,11 @@ class FormerOwnerHandoff(Component):
     def pace(self, share: float) -> None:
         assert 0 < share <= 1, "share out of range"
         self._pause_ms = PAUSE_MS / share
+
+    def owed(self) -> int:
+        """Return the number of ranges that a node of a leaving region has yet to hand off."""
+        is_done = self._has_passed or not self._rings.removes(self._me)
+        return 0 if is_done else len(self._remaining)
 
     def advance(self, up: set[NodeId], now_ms: float) -> list[Effect]:
         """Start the next page, or abort one that has timed out."""
@@ -159,6 +165,7 @@ class FormerOwnerHandoff(Component):
             return []
         for _ in range(RANGES_AT_ONCE):
             if not self._remaining:
+                self._has_passed = True
                 self._begin_pass()
                 self._due_ms = now_ms + self._interval_ms
                 return []

@@ -15,7 +15,6 @@ from dynamo.component import Decision, OnDurable
 from dynamo.config import TableConfig
 from dynamo.messages.kv import REGISTER_SCAN, RegisterScan
 from dynamo.messages.registry import Message
-from dynamo.model.placements import count_majority
 from dynamo.model.schema import Resize
 from dynamo.model.system_tables import SHARED_REGISTERS
 from dynamo.model.types import ItemKey, NodeId, PartitionId
@@ -52,16 +51,17 @@ class Transfers(Rebuild):
         self.only_tables = tuple(resize.table for resize in resizes)
         """The strong tables to copy; empty for the whole partition."""
         self._moves = sorted(
-            {(each.before, each.after, count_majority(each.before)) for each in resizes}
+            {(each.before, each.after, each.w) for each in resizes}
             or {(group, group, table.w_least) for table in tables for group in table.quorum_groups}
         )
         """The old placement, the new one and the old W."""
+        self._recopied = {each.before for each in resizes if each.is_recopy}
         self.gained = frozenset(
             partition
             for n, n_after, _ in self._moves
             for partition in new.primaries_of(me, n_after)
             if (owners := old.preference_list(partition, n)) != (me,)
-            and must_copy(me, owners, new.preference_list(partition, n_after))
+            and must_copy(me, owners, new.preference_list(partition, n_after), n in self._recopied)
         )
         missing = self.gained - copied
         # A full disk admits these small tables: no node frees space while their resize lasts.
@@ -106,7 +106,7 @@ class Transfers(Rebuild):
         for n, n_after, w in self._moves:
             old = self._ring.preference_list(partition, n)
             new = self._new.preference_list(partition, n_after)
-            if must_copy(self._me, old, new):
+            if must_copy(self._me, old, new, n in self._recopied):
                 # Departing owners first: their data will soon be unavailable.
                 others = sorted((node for node in old if node != self._me), key=new.__contains__)
                 yield others, min(max(len(old) - w + 1, 1), len(others))

@@ -13,7 +13,7 @@ from typing import Any, Protocol
 
 from dynamo.config import ClusterConfig
 from dynamo.kernel.node_core import NodeCore
-from dynamo.messages.events import ClientGone, Event, PeerDown, PeerUp, Source
+from dynamo.messages.events import ClientGone, Event, PeerDown, PeerUp, Received, Source
 from dynamo.model.types import NodeId
 from dynamo.repair.recovery.boot import ROLLED_BACK, Boot
 from dynamo.repair.recovery.rollback_detection import (
@@ -216,6 +216,15 @@ class Links:
             is_rolled_back = peer in self._rolled_back_peers
             self._rolled_back_peers.discard(peer)
             other.links.accept_peer(connection, owner.name, owner.boot, is_rolled_back)
+        elif other.core is not None and other.core.topology.is_evicted(owner.name):
+            self._learn_eviction(peer, other.core)
+
+    def _learn_eviction(self, peer: NodeId, theirs: NodeCore) -> None:
+        """Like the daemon, a peer sends its epoch before it closes the connection."""
+        owner = self._owner
+        if self._network.reaches(peer, owner.name) and owner.admits(peer, theirs.topology.epoch):
+            message = tuple(theirs.reconfiguration.current_epoch_message())
+            owner.post(owner.feed, Received(peer, (message,)))
 
     def _open(
         self,

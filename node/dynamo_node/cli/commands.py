@@ -64,6 +64,14 @@ Host = Annotated[
         help="With --auto: the host with which this node enters the ring.",
     ),
 ]
+JoinRegion = Annotated[
+    str,
+    typer.Option(
+        metavar="R",
+        envvar="DYNAMO_NODE_REGION",
+        help="With --join: the region of a node for which --config names none.",
+    ),
+]
 JoinSeed = Annotated[
     str | None,
     typer.Option(
@@ -182,6 +190,7 @@ def run(
     address: NodeAddress = "",
     zone: Zone = "",
     host: Host = "",
+    region: JoinRegion = "",
     data: Annotated[Path | None, typer.Option(help="Override the node's data directory.")] = None,
     cluster_id: Annotated[
         str | None, typer.Option(metavar="HEX", help="Override the cluster id.")
@@ -205,9 +214,11 @@ def run(
         raise typer.BadParameter("cannot be combined with --auto", param_hint="--bootstrap")
     if (zone or host) and not auto:
         raise typer.BadParameter("needs --auto", param_hint="--zone" if zone else "--host")
+    if region and join is None:
+        raise typer.BadParameter("needs --join", param_hint="--region")
     cluster = load(config)
     if join is not None:
-        cluster = add_joining_node(cluster, name, address)
+        cluster = add_joining_node(cluster, name, address, region=region)
 
     # Imported late: only this command needs the servers.
     from dynamo_node.runtime.auto_start import AutoOptions, check_options
@@ -227,7 +238,7 @@ def run(
         join=None if auto else join,
     )
     if auto:
-        how = AutoOptions(join or "", zone, host)
+        how = AutoOptions(join or "", zone, host, region)
         check_options(how)
         raise typer.Exit(run_node(options, partial(serve, auto=how)))
     raise typer.Exit(run_node(options, partial(serve, join=join)))

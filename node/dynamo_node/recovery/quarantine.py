@@ -17,8 +17,8 @@ from dynamo.storage.offline import verify_store
 SUSPECT_MARKER = "damaged"
 _STAGING = "quarantining"
 _STORE_NAME = re.compile(r"(damaged|recovered)-[0-9]+")
-_REJOINED = re.compile(r"is a member since epoch \d+, and was one before")
-"""The message of `RejoinRequired`. Markers of every release hold it, so it is a storage value."""
+_REJOINED = re.compile(r"is a member since epoch \d+, and was one before|evicted with its region")
+"""The messages of `RejoinRequired`. Markers of every release hold them: storage values."""
 
 
 def confirm_marker(root: Path, keyring: Keyring | None) -> str | None:
@@ -37,7 +37,7 @@ def confirm_marker(root: Path, keyring: Keyring | None) -> str | None:
 
 
 def is_from_ended_membership(store: Path) -> bool:
-    """Return whether the store was retired because its node left the cluster and rejoined."""
+    """Return whether the store was retired because its node was evicted, or left and rejoined."""
     return _REJOINED.search(_read_marker(store)) is not None
 
 

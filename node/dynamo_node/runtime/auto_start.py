@@ -47,6 +47,8 @@ class AutoOptions(NamedTuple):
     """Overrides the zone in cluster.yml."""
     host: str = ""
     """Overrides the host in cluster.yml."""
+    region: str = ""
+    """The region to join, if cluster.yml names none."""
 
 
 class StoppedWhileWaiting(Exception):
@@ -61,7 +63,7 @@ class AutoStart:
     ) -> None:
         self._config, self._me, self._stop = config, config.node(name), stop
         self._zone = options.zone or self._me.zone
-        self._host = options.host
+        self._host, self._region = options.host, options.region or self._me.region
         self._seeds = [seed.strip() for seed in options.seeds.split(",") if options.seeds]
         self._tls = NodeTls.load(config.security, name)
         self._caller = ""
@@ -103,7 +105,7 @@ class AutoStart:
         """Ask the members to add this node, until it is one. Only one change can run at a time."""
         me = self._me
         host = self._host or me.configured_host
-        region = (me.region,) if me.region else ()
+        region = (self._region,) if self._region else ()
         fields = (me.name, host, self._zone, me.weight, me.address, me.port, *region)
         while me.name not in node.core.topology.members:
             hellos, failures = await self._survey(node.core.members())

@@ -12,6 +12,7 @@ from typing import TypeVar
 
 from dynamo.config import ClusterConfig, ConfigError, NodeConfig
 from dynamo.errors import InvalidRequest, ProtocolViolation, WrongCluster
+from dynamo.limits import check_name
 from dynamo.membership.topology import Topology
 from dynamo.messages.membership import TOPOLOGY_REQUEST, TopologyResponse
 from dynamo.messages.registry import parse
@@ -28,15 +29,24 @@ Response = TypeVar("Response")
 
 
 def add_joining_node(
-    config: ClusterConfig, name: str, address: str, data: str = ""
+    config: ClusterConfig, name: str, address: str, data: str = "", region: str = ""
 ) -> ClusterConfig:
     """Add node `name` at HOST:PORT unless it is already configured. Raises ConfigError."""
+    if region:
+        check_name("--region", region)
     if any(node.name == name for node in config.nodes):
+        if region and (listed := config.node(name).region) not in ("", region):
+            raise ConfigError("--region", f"{name} is listed in {listed}, not {region}; omit it")
         return config
     if not address:
         raise ConfigError("nodes", f"{name} is not listed; pass --address HOST:PORT")
     host, port = parse_address(address)
-    joining = NodeConfig(NodeId(name), port, address=host, data=data)
+    if len(config.regions) > 1 and not region:
+        raise ConfigError(
+            "nodes", f"{name} is not listed; pass --region, such as {config.regions[0]}"
+        )
+    region = (region or config.regions[0]) if config.regions else ""  # all nodes have one, or none
+    joining = NodeConfig(NodeId(name), port, address=host, data=data, region=region)
     return replace(config, nodes=(*config.nodes, joining))
 
 

@@ -1,0 +1,115 @@
+"""`dynamo region init|add|remove|evict`."""
+
+from collections.abc import Awaitable, Callable
+from pathlib import Path
+from typing import Annotated
+
+import typer
+
+from dynamo_client.cli import member_change
+from dynamo_client.cli.application import app
+from dynamo_client.cli.commands.region_status import status
+from dynamo_client.cli.output import DONE, NOT_APPLIED
+from dynamo_client.cli.result import CommandResult
+from dynamo_client.cli.runner import run
+from dynamo_client.database import Database
+
+region = typer.Typer(help="Show, add, remove and evict regions.", no_args_is_help=True)
+app.add_typer(region, name="region")
+region.command()(status)
+
+Name = Annotated[str, typer.Argument(metavar="NAME", help="The region's name, such as eu.")]
+Wait = Annotated[bool, typer.Option("--wait/--no-wait", help="Wait until the change has finished.")]
+
+
+@region.command()
+def init(context: typer.Context, name: Name) -> None:
+    """Make the cluster's nodes its first region. No data moves, and it cannot be undone."""
+    _submit(context, name, lambda db: db.init_region(name), exists=True, wait=False)
+
+
+@region.command()
+def add(
+    context: typer.Context,
+    name: Name,
+    config: Annotated[
+        Path, typer.Option(metavar="FILE", help="A cluster.yml that lists the region's nodes.")
+    ],
+    wait: Wait = True,
+) -> None:
+    """Add a region. Start its nodes with `dynamo-node run --join` first.
+
+    No data moves until `dynamo table alter TABLE regions=…` names the region.
+    """
+    # Imported late: no other command needs the YAML parser.
+    from dynamo_client.cli.region_file import read_region_nodes
+
+    def submit(db: Database) -> Awaitable[str]:
+        return db.add_region(name, read_region_nodes(config, name))
+
+    _submit(context, name, submit, exists=True, wait=wait)
+
+
+@region.command()
+def remove(context: typer.Context, name: Name, wait: Wait = True) -> None:
+    """Remove a region whose tables have moved. Stop its nodes once this has finished."""
+    _submit(context, name, lambda db: db.remove_region(name), exists=False, wait=wait)
+
+
+@region.command()
+def evict(
+    context: typer.Context,
+    name: Name,
+    force: Annotated[
+        bool,
+        typer.Option(
+            "--force",
+            help="Evict the older of two regions, and drop tables that only NAME stored.",
+        ),
+    ] = False,
+    accept_loss: Annotated[
+        bool,
+        typer.Option(
+            "--accept-loss", help="Continue although global tables may lose acknowledged writes."
+        ),
+    ] = False,
+    wait: Wait = False,
+) -> None:
+    """Permanently remove a lost region, so that the others resume full service.
+
+    Stop its nodes first: writes that they accept are never merged. Local tables lose what the
+    region had not replicated (see `dynamo region status`). Global tables lose nothing, and serve
+    requests while they are recopied.
+    """
+
+    def submit(db: Database) -> Awaitable[str]:
+        return db.evict_region(name, force=force, accept_loss=accept_loss)
+
+    _submit(context, name, submit, exists=False, wait=wait)
+
+
+def _submit(
+    context: typer.Context,
+    name: str,
+    submit: Callable[[Database], Awaitable[str]],
+    *,
+    exists: bool,
+    wait: bool,
+) -> None:
+    """`exists` says whether the ring has the region once the change has finished."""
+
+    async def action(db: Database) -> CommandResult:
+        text = await submit(db)
+        if wait:
+            await member_change.wait_for_completion(db)
+            await db.tables()
+        regions = [each.name for each in db.ring().regions]
+        report = {"verdict": "won", "epoch": db.ring().epoch, "text": text, "regions": regions}
+        if db.target() is not None:
+            note = "the change is under way; follow it with `dynamo transfers --wait`"
+            return CommandResult(DONE, report, [text], (note,))
+        if (name in regions) != exists:
+            return CommandResult(NOT_APPLIED, report, [], ("the change was cancelled",))
+        return CommandResult(DONE, report, [text])
+
+    run(context, action)

@@ -1,0 +1,50 @@
+"""Read a new region's nodes from its cluster.yml."""
+
+from pathlib import Path
+from typing import Any
+
+from dynamo.config import ConfigError, NodeConfig
+from dynamo.errors import InvalidRequest
+from dynamo.inputs.errors import InputError
+from dynamo.inputs.source import read_text
+from dynamo.inputs.yaml_files import parse_yaml
+from dynamo.model.types import NodeId
+
+_RING_KEYS = ("port", "address", "host", "zone", "weight", "region")
+"""The settings that the other members need. The nodes themselves check the rest of the file."""
+
+
+def read_region_nodes(file: Path, region: str) -> list[NodeConfig]:
+    """Return the file's nodes of a region; all of them if none names one. Raises InvalidRequest."""
+    try:
+        root = parse_yaml(read_text(file), str(file), lambda path: path.endswith(".weight")).value
+    except OSError as error:
+        raise InvalidRequest(f"{file} cannot be read: {error.strerror}") from error
+    except InputError as error:
+        raise InvalidRequest(str(error)) from error
+    defaults, nodes = _find_section(file, root, "defaults", "node"), []
+    for name in _find_section(file, root, "nodes"):
+        settings = {**defaults, **_find_section(file, root, "nodes", name)}
+        if "port" not in settings:
+            raise InvalidRequest(f"{file}: nodes.{name} needs a port")
+        try:
+            known = {key: settings[key] for key in _RING_KEYS if key in settings}
+            nodes.append(NodeConfig(NodeId(name), **known))
+        except ConfigError as error:
+            raise InvalidRequest(f"{file}: {error}") from error
+    if any(node.region for node in nodes):
+        nodes = [node for node in nodes if node.region == region]
+    if not nodes:
+        raise InvalidRequest(f"{file} has no node with `region: {region}`; list them under `nodes`")
+    return nodes
+
+
+def _find_section(file: Path, root: Any, *path: str) -> dict[str, Any]:
+    section = root
+    for key in path:
+        section = (section.get(key) or {}) if isinstance(section, dict) else None
+    if not isinstance(section, dict):
+        raise InvalidRequest(
+            f"{file} must be a cluster.yml, in which {'.'.join(path)} is a mapping"
+        )
+    return section

@@ -1,0 +1,138 @@
+"""Split a table's move into the alterations that the nodes accept one at a time, and follow it."""
+
+import asyncio
+import time
+from collections.abc import Callable, Mapping
+from typing import Any
+
+from dynamo.config import (
+    ConfigError,
+    TableConfig,
+    check_table_regions,
+    format_regions,
+    parse_regions,
+)
+from dynamo.errors import InvalidRequest
+from dynamo.model.system_tables import INDEX_PREFIX, ITEMS_PREFIX, SHARED
+from dynamo.model.types import TableId
+from dynamo_client.database import Database
+
+POLL_S = 0.25
+REPORT_INTERVAL_S = 5.0
+REASONS_SHOWN = 3
+
+Settings = dict[str, Any]
+
+
+def plan_steps(
+    name: str, current: Settings, changes: Settings, holders: Mapping[str, int]
+) -> list[Settings]:
+    """Return the alterations that lead to `changes`; each must settle before the next.
+
+    A local table keeps a region in every step, and a quorum changes within one region. Raises
+    InvalidRequest if the last step would be refused, so that a mistake moves nothing.
+    """
+    if not changes.get("regions") or "regions" not in current:
+        return [changes]
+    target = _build_target(name, current, changes, holders)
+    if target.is_strong:
+        return [changes]
+    old: dict[str, int] = current.get("moving_from") or current["regions"]
+    new, steps = dict(target.regions), list[Settings]()
+    if current["quorum"] != target.quorum:
+        if len({*old, *new}) == 1 or min(len(old), len(new)) > 1:
+            return [changes]
+        if len(old) > 1 and current["quorum"] == "global":
+            return [{"regions": new}, changes]
+        if len(old) > 1:
+            return [*plan_steps(name, current, _keep_local(target, changes), holders), changes]
+        steps.append({"quorum": target.quorum})
+    if not target.is_global and new.keys().isdisjoint(old):
+        n = min(current["n"], target.n)
+        quorums = {letter: min(current[letter], n) for letter in "rw"}
+        steps.append({"regions": dict.fromkeys((*old, *new), n), **quorums})
+        changes = {"r": target.r, "w": target.w, **changes}
+    return [*steps, changes]
+
+
+async def alter_in_steps(
+    db: Database, name: str, changes: Settings, report: Callable[[str], None]
+) -> None:
+    """Alter a plain table. Repeating an interrupted call resumes it."""
+    current = (await db.tables()).get(name, {}) if changes.get("regions") else {}
+    *steps, last = plan_steps(name, current, changes, db.ring().count_holders())
+    for number, step in enumerate(steps, 1):
+        what = describe_regions(step) if "regions" in step else f"quorum {step['quorum']}"
+        report(f"step {number} of {len(steps) + 1}: {what}; if interrupted, repeat the command")
+        if step.get("regions") != current["regions"]:
+            await db.alter_table(name, **step)
+        await wait_until_settled(db, name, report)
+        current = (await db.tables()).get(name, {})
+        if current.get("regions") != step.get("regions", current.get("regions")):
+            raise InvalidRequest(f"the move of {name} was cancelled; repeat the command to retry")
+    await db.alter_table(name, **last)
+
+
+async def wait_until_settled(db: Database, name: str, report: Callable[[str], None]) -> None:
+    """Wait for a table's alteration, and report now and then what a move waits for."""
+    reported_s = time.monotonic()
+    while _is_settling(name, tables := await db.tables()):
+        if "regions" in tables.get(name, {}) and time.monotonic() - reported_s >= REPORT_INTERVAL_S:
+            reported_s = time.monotonic()
+            report(f"{name}: {describe_regions(tables[name])}; {await _describe_progress(db)}")
+        await asyncio.sleep(POLL_S)
+
+
+def describe_regions(settings: Settings) -> str:
+    """Return a table's regions, such as `eu:3` or `eu:3 -> eu:3,us:3`."""
+    sides = [settings[key] for key in ("moving_from", "regions") if key in settings]
+    return " -> ".join(format_regions(side.items()) for side in sides) or "-"
+
+
+def describe_quorum(settings: Settings) -> str:
+    """Return `local` or `global`."""
+    return "global" if settings.get("conflict_rule") == "strong" else settings.get("quorum", "-")
+
+
+async def fetch_newest_status(db: Database) -> dict[str, Any]:
+    """Return the status of the member with the newest epoch."""
+    nodes: dict[str, dict[str, Any]] = (await db.status())["nodes"]
+    return max(nodes.values(), key=lambda node: node.get("ring_epoch", 0))
+
+
+async def _describe_progress(db: Database) -> str:
+    status = await fetch_newest_status(db)
+    change, reasons = status.get("change"), status.get("tables_wait_for", [])
+    parts = [f"{change['ready']} of {change['partitions']} partitions are ready"] if change else []
+    more = [f"and {len(reasons) - REASONS_SHOWN} more"] if len(reasons) > REASONS_SHOWN else []
+    return "; ".join([*parts, *reasons[:REASONS_SHOWN], *more]) or "finishing"
+
+
+def _is_settling(name: str, tables: dict[str, Settings]) -> bool:
+    """For a transactional table, also check the tables that it depends on."""
+    related = [name]
+    if name.startswith(ITEMS_PREFIX):
+        related += [INDEX_PREFIX + name.removeprefix(ITEMS_PREFIX), *SHARED]
+    return any(tables[each]["settling"] for each in related if each in tables)
+
+
+def _keep_local(target: TableConfig, changes: Settings) -> Settings:
+    """Return the move of a local table to the one region in which it will become global."""
+    return {"regions": changes["regions"], "r": target.r, "w": target.w}
+
+
+def _build_target(
+    name: str, current: Settings, changes: Settings, holders: Mapping[str, int]
+) -> TableConfig:
+    settings = {**current, **changes, "name": name, "id": TableId(1)}
+    for derived in "settling", "moving_from":
+        settings.pop(derived, None)
+    try:
+        regions = parse_regions(f"tables.{name}.regions", changes["regions"])
+        check_table_regions(name, regions, holders)
+        return TableConfig(**settings)
+    except ConfigError as error:
+        raise InvalidRequest(str(error)) from error
+    except TypeError:
+        unknown = ", ".join(sorted(changes.keys() - current.keys()))
+        raise InvalidRequest(f"unknown table option {unknown}") from None

@@ -1,0 +1,175 @@
+"""Plans the eviction of a lost region: one epoch without its members and replicas (decision 263).
+
+    stock {eu: 2, us: 2, ap: 1}, W = 3     evict eu      {us: 2, ap: 1}, 3 - 2 = 1 certain copy
+
+Invariant: every quorum of a global table intersects every earlier one. A write is on at least
+W - lost of the remaining owners, so requests need all but W - lost - 1 of them until the owners
+have copied the table from each other.
+
+A ring change is cancelled, and a move that involves the region is undone, because only the old
+owners are certain to have every write.
+"""
+
+from collections.abc import Set as AbstractSet
+from dataclasses import replace
+from typing import NamedTuple
+
+from dynamo.config import TableConfig, format_regions
+from dynamo.errors import Code, Failure, InvalidRequest
+from dynamo.membership.reconfiguration.paxos import is_majority
+from dynamo.membership.reconfiguration.region_commands import find_region
+from dynamo.membership.reconfiguration.restore_commands import skip_ids
+from dynamo.membership.topology import FORCED_STEP, Topology, evict_members, with_schema
+from dynamo.messages.membership import AdminRequest
+from dynamo.model.effective_tables import with_copies
+from dynamo.model.schema import Schema, revert_table
+from dynamo.model.types import NodeId
+from dynamo.ring.regions import without_region
+
+
+class _Remainder(NamedTuple):
+    """What is left of a table."""
+
+    table: TableConfig | None
+    """None if it had no other region."""
+    before: TableConfig | None = None
+    may_lose_writes: bool = False
+
+
+def plan_eviction(
+    command: AdminRequest,
+    topology: Topology,
+    me: NodeId,
+    up: AbstractSet[NodeId],
+    in_step: AbstractSet[NodeId],
+) -> Topology:
+    """Return the epoch to propose or, if it skips numbers, to adopt without consensus.
+
+    `in_step` are the peers that have announced exactly this epoch. Raises InvalidRequest, or
+    Unavailable if the command may succeed later.
+    """
+    name, force, accepts_loss = _parse(command)
+    rings = [ring for ring in (topology.ring, topology.target) if ring is not None]
+    find_region(name, next((ring for ring in rings if name in dict(ring.slots)), topology.ring))
+    evicted = [node for node in topology.members if topology.region_of(node) == name]
+    if alive := [node for node in evicted if node == me or node in up]:
+        raise InvalidRequest(
+            f"{name} is still reachable ({', '.join(alive)}); use `dynamo region remove`, or stop "
+            "its nodes first"
+        )
+    is_forced = _needs_force(name, topology, {me, *up})
+    if is_forced:
+        _check_force(name, topology, force, {me, *in_step})
+    change = f"evict region {name}"
+    if name not in dict(topology.ring.slots):  # it was being added
+        cancelled = evict_members(topology, topology.ring, evicted, topology.epoch + 1)
+        return cancelled._replace(change=change)
+
+    schema, lost, at_risk = _strip_tables(topology.schema, name, is_forced=is_forced)
+    if at_risk and not accepts_loss:
+        raise InvalidRequest(
+            f"only {name} may have acknowledged writes of {', '.join(at_risk)}, because it holds a "
+            "majority of the replicas or the only complete ones; bring it back, or add "
+            "--accept-loss to keep what the other regions have"
+        )
+    if lost and not (force or accepts_loss):
+        raise InvalidRequest(
+            f"evicting {name} loses {', '.join(lost)}, which no other region stores; bring it "
+            "back, or add --force to drop them"
+        )
+    change += f"; lost: {', '.join(lost)}" if lost else ""
+    change += f"; may have lost writes: {', '.join(at_risk)}" if at_risk else ""
+    base = topology.epoch
+    if is_forced:  # the region may have decided further epochs, and created tables in them
+        base, schema = base + FORCED_STEP, skip_ids(schema, FORCED_STEP)
+    remaining = evict_members(topology, without_region(topology.ring, name), evicted, base)
+    return with_schema(remaining, schema, f"forced: {change}" if is_forced else change)
+
+
+def _parse(command: AdminRequest) -> tuple[str, bool, bool]:
+    match command.fields:
+        case [str(name), bool(force), bool(accepts_loss)]:
+            return name, force, accepts_loss
+    raise InvalidRequest(f"`{command.action}` takes a name and two booleans")
+
+
+def _needs_force(name: str, topology: Topology, reachable: AbstractSet[NodeId]) -> bool:
+    """Return whether the other regions could never decide an epoch. Raises if they cannot now."""
+    groups = topology.group_voters()
+    others = [voter for voter in topology.voters if topology.region_of(voter.node) != name]
+    if not is_majority(groups, others):
+        return True
+    if not is_majority(groups, [voter for voter in others if voter.node in reachable]):
+        absent = ", ".join(voter.node for voter in others if voter.node not in reachable)
+        raise InvalidRequest(
+            f"without {name}, the reachable members are no majority of the regions, so this side "
+            f"may be the one that is cut off; restart or reconnect {absent}"
+        )
+    return False
+
+
+def _check_force(name: str, topology: Topology, force: bool, in_step: AbstractSet[NodeId]) -> None:
+    """Every survivor must have this epoch: one with a later one may have voted under it."""
+    if not force:
+        raise InvalidRequest(
+            f"{name} is the oldest region, so the others cannot decide an epoch without it; make "
+            "sure that its nodes are stopped for good, and add --force"
+        )
+    survivors = [each.node for each in topology.ring.members]
+    if absent := [n for n in survivors if topology.region_of(n) != name and n not in in_step]:
+        reason = (
+            f"a forced eviction needs every other member, but {', '.join(absent)} has not reported "
+            f"epoch {topology.epoch}; start it, on an empty disk if necessary"
+        )
+        raise Failure(Code.NOT_SERVING, reason).error()
+
+
+def _strip_tables(
+    schema: Schema, region: str, *, is_forced: bool
+) -> tuple[Schema, list[str], list[str]]:
+    """Return the schema without a region, the tables that it lost, and those that lose writes."""
+    previous = {table.id: table for table in schema.before}
+    remainders = {
+        table: _strip_table(table, previous.get(table.id), region, is_forced=is_forced)
+        for table in schema.tables
+    }
+    lost = [table.name for table, left in remainders.items() if left.table is None]
+    for name in lost:
+        schema = schema.without(name)
+    schema = schema._replace(
+        tables=tuple(left.table for left in remainders.values() if left.table),
+        before=tuple(left.before for left in remainders.values() if left.before),
+    )
+    at_risk = [
+        f"{table.name} ({format_regions(previous.get(table.id, table).regions)})"
+        for table, left in remainders.items()
+        if left.may_lose_writes
+    ]
+    return schema, lost, at_risk
+
+
+def _strip_table(
+    table: TableConfig, before: TableConfig | None, region: str, *, is_forced: bool
+) -> _Remainder:
+    old = before or table
+    lost, lost_after = (dict(each.regions).get(region, 0) for each in (old, table))
+    if not (lost or lost_after):
+        return _Remainder(table, before)
+    kept = _without(revert_table(table, old), region)
+    if kept is None:  # at best, a move has copied a part
+        partial = _without(table, region)
+        return _Remainder(partial, partial and with_copies(partial, 1), partial is not None)
+    if not old.is_global:
+        is_moving = dict(old.regions).keys() != dict(table.regions).keys()
+        if before is None or is_moving:
+            return _Remainder(kept)
+        return _Remainder(_without(table, region), kept)
+    # The region may have decided the end of the move alone, and then written without the others.
+    may_have_moved = is_forced and lost_after >= table.w
+    copies = old.w - lost
+    return _Remainder(kept, with_copies(kept, max(copies, 1)), copies < 1 or may_have_moved)
+
+
+def _without(table: TableConfig, region: str) -> TableConfig | None:
+    regions = tuple(each for each in table.regions if each[0] != region)
+    return replace(table, regions=regions) if regions else None
