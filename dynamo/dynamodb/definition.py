@@ -27,6 +27,15 @@ class IndexDefinition(msgspec.Struct, frozen=True):
     throughput: Throughput | None = None
 
 
+class Replication(msgspec.Struct, frozen=True):
+    """What the cluster's schema does not say about a global table's regions."""
+
+    witness: str | None = None
+    """It counts only while the table is in that region, or leaving it."""
+    overrides: dict[str, dict[str, Any]] = {}
+    """By region, members of its `ReplicaDescription`."""
+
+
 class TableDefinition(msgspec.Struct, frozen=True, tag_field="api", tag="dynamodb"):
     """Field names are a storage format."""
 
@@ -44,6 +53,7 @@ class TableDefinition(msgspec.Struct, frozen=True, tag_field="api", tag="dynamod
     """By index name; the empty name is the table."""
     switched_ms: int = 0
     """When UpdateTable last set billing per request, or 0."""
+    replication: Replication | msgspec.UnsetType = msgspec.UNSET
 
     @property
     def attribute_types(self) -> dict[str, str]:

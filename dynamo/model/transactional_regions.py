@@ -4,7 +4,7 @@ A table's *target* is the `regions` of its index table, to which its other table
 `tx-` tables must survive the loss of every region that some transactional table survives.
 """
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import TypeAlias
 
 from dynamo.config import TableConfig
@@ -52,10 +52,20 @@ def choose_shared_regions(tables: Sequence[Regions], spare: Sequence[str]) -> Re
     for widest in sorted(tables, key=lambda regions: (-len(regions), -_count(regions))):
         if all(protects(widest, regions) for regions in tables):
             return widest
-    names = [*most, *(name for name in spare if name not in most)][: max(len(most), 3)]
-    pairs = {2: 2, 3: 2, 4: 1}.get(len(names), 0)
+    added = [name for name in spare if name not in most][: max(3 - len(most), 0)]
+    return spread_replicas(most | dict.fromkeys(added, 1))
+
+
+def spread_replicas(most: Mapping[str, int]) -> Regions:
+    """Return replicas for these regions, at most as many as given: 3, 2+2, 2+2+1 or 2+1+1+1.
+
+    If the regions are too small for that, or more than four, each gets one.
+    """
+    if len(most) == 1:
+        return tuple((name, min(count, 3)) for name, count in most.items())
+    pairs = {2: 2, 3: 2, 4: 1}.get(len(most), 0)
     doubled = [name for name in most if most[name] > 1][:pairs]
-    return tuple((name, 2 if name in doubled and len(doubled) == pairs else 1) for name in names)
+    return tuple((name, 2 if name in doubled and len(doubled) == pairs else 1) for name in most)
 
 
 def protects(shared: Regions, table: Regions) -> bool:

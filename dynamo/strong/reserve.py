@@ -13,7 +13,7 @@ from msgspec import Raw, Struct
 from msgspec.msgpack import Decoder
 
 from dynamo.errors import Code, CorruptData, Failure
-from dynamo.model.system_tables import ITEMS_PREFIX, SHARED_REGISTERS
+from dynamo.model.system_tables import ITEMS_PREFIX, SHARED_REGISTERS, find_shared_name
 from dynamo.ports import DISK_FULL
 from dynamo.strong.formats import UNPACK_ERRORS
 from dynamo.strong.register import ANY_VERSION, NO_VALUE, RegisterChange, decode_register
@@ -60,7 +60,7 @@ _decode_envelope: Final = Decoder(_Envelope).decode
 
 def adds_data(table: str, before: bytes | None, after: bytes | None) -> bool:
     """Return whether replacing a register's payload stores a new user value."""
-    if after is None or after == before or table in SHARED_REGISTERS:
+    if after is None or after == before or find_shared_name(table) in SHARED_REGISTERS:
         return False
     if not table.startswith(ITEMS_PREFIX):
         return True

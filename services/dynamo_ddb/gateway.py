@@ -18,6 +18,7 @@ from dynamo_ddb.health import find_health_problem
 from dynamo_ddb.http.server import HttpServer
 from dynamo_ddb.http.tls import ServerCertificate
 from dynamo_ddb.service import Service
+from dynamo_ddb.tables.replicas import ReplicaOptions
 
 TIMEOUT_MS = 5000
 """For each request to the cluster."""
@@ -46,13 +47,15 @@ class Gateway(NamedTuple):
 
 
 @asynccontextmanager
-async def running_gateway(database: Database, listener: Listener) -> AsyncIterator[Gateway]:
+async def running_gateway(
+    database: Database, listener: Listener, replicas: ReplicaOptions | None = None
+) -> AsyncIterator[Gateway]:
     """Serve the DynamoDB API on an open connection, and drain on exit.
 
     Raises InvalidRequest for an unsafe listener, AccessDenied unless the connection's user is an
     administrator, and OSError.
     """
-    service = Service(database)
+    service = Service(database, replicas)
     identity = await database.security.whoami()
     if identity["authorization"] != "disabled":
         if not Caller("", identity["grants"]).is_unrestricted:

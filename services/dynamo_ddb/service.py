@@ -41,6 +41,7 @@ from dynamo_ddb.operations.registry import OPERATIONS, Operation
 from dynamo_ddb.pacing import DENSE_ELEMENTS, Pacer
 from dynamo_ddb.shapes.model import validate
 from dynamo_ddb.tables.catalog import Catalog
+from dynamo_ddb.tables.replicas import ReplicaOptions
 from dynamo_ddb.tables.statistics import TableCounter
 
 _TEXT = b"text/plain; charset=utf-8"
@@ -52,8 +53,8 @@ _STALE_TABLE_ERRORS = InvalidRequest, ValidationException, ResourceNotFoundExcep
 class Service:
     """The API of one gateway."""
 
-    def __init__(self, database: Database) -> None:
-        self._catalog = Catalog(database.transactions)
+    def __init__(self, database: Database, replicas: ReplicaOptions | None = None) -> None:
+        self._catalog = Catalog(database, replicas)
         self._security = database.security
         self._metrics = GatewayMetrics()
         self._body_memory = MemoryBudget()

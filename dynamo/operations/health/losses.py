@@ -14,7 +14,7 @@ from typing import Literal, NamedTuple
 from dynamo.config import TableConfig
 from dynamo.model.effective_tables import RegionalTable
 from dynamo.model.placements import Placement, count_in, intersect, restrict
-from dynamo.model.system_tables import INDEX_PREFIX, ITEMS_PREFIX, SHARED
+from dynamo.model.system_tables import HEADS_PREFIX, INDEX_PREFIX, ITEMS_PREFIX, LOG_PREFIX, SHARED
 from dynamo.model.types import PartitionId
 from dynamo.operations.health.findings import ClusterReport
 from dynamo.operations.health.machines import find_unknown_machines, is_loopback_only
@@ -68,7 +68,7 @@ class UserTable(NamedTuple):
     name: str
     items: TableConfig
     dependencies: Mapping[str, TableConfig]
-    """By the name of a shared table, or `INDEXES`."""
+    """By the name of a shared or log table, or `INDEXES`."""
 
 
 class _Quorums(NamedTuple):
@@ -92,7 +92,11 @@ def list_user_tables(cluster: ClusterReport) -> list[UserTable]:
             short = table.name.removeprefix(ITEMS_PREFIX)
             rows = stored.get(INDEX_PREFIX + short)
             name = table.name if short in stored else cluster.long_names.get(short, short)
-            found[table.name] = UserTable(name, table, ({INDEXES: rows} if rows else {}) | shared)
+            logs = {
+                at: stored[at] for at in (LOG_PREFIX + short, HEADS_PREFIX + short) if at in stored
+            }
+            needed = ({INDEXES: rows} if rows else {}) | shared | logs
+            found[table.name] = UserTable(name, table, needed)
     used = {each.name for table in found.values() for each in table.dependencies.values()}
     plain = [UserTable(name, stored[name], {}) for name in stored.keys() - used - found.keys()]
     return sorted([*found.values(), *plain], key=lambda table: table.name)

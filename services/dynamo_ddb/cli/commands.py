@@ -18,11 +18,19 @@ from dynamo.terminal import escape_controls
 from dynamo_client import Database, Tls, connect
 from dynamo_ddb.gateway import TIMEOUT_MS, Listener, running_gateway
 from dynamo_ddb.migration.importer import import_items
+from dynamo_ddb.tables.replicas import ReplicaOptions
 
 DEFAULT_SEEDS = "127.0.0.1:7400"
 
 Seeds = Annotated[
     str, typer.Option(envvar="DYNAMO_SEEDS", help="Nodes to connect to, as HOST:PORT[,...].")
+]
+Regions = Annotated[
+    str | None,
+    typer.Option(
+        metavar="NAME[,...]",
+        help="Its own region, then those to fail over to. [env: DYNAMO_REGIONS]",
+    ),
 ]
 TlsCa = Annotated[
     str | None, typer.Option(metavar="FILE", help="The cluster's CA. [env: DYNAMO_TLS_CA]")
@@ -78,6 +86,14 @@ def serve(
         ),
     ] = None,
     tls_key: TlsKey = None,
+    regions: Regions = None,
+    eventual_as_strong: Annotated[
+        bool,
+        typer.Option(
+            "--eventual-as-strong",
+            help="Create a strongly consistent global table when asked for an EVENTUAL one.",
+        ),
+    ] = False,
     ignore_environment: Annotated[bool, typer.Option(hidden=True)] = False,
     lifeline_fd: Annotated[int | None, typer.Option(hidden=True)] = None,
 ) -> None:
@@ -92,9 +108,12 @@ def serve(
     supervisor = None if lifeline_fd is None else ReadinessSocket(lifeline_fd)
     log_as_json()
     _return_large_buffers()
-    database = _connect(seeds, tls_ca, tls_cert, tls_key, ignore_environment)
+    if regions is None:
+        regions = "" if ignore_environment else os.getenv("DYNAMO_REGIONS", "")
+    database = _connect(seeds, tls_ca, tls_cert, tls_key, regions, ignore_environment)
+    replicas = ReplicaOptions(regions.split(",")[0].strip() or None, eventual_as_strong)
     listener = Listener(host, port, https_cert, https_key, allow_http)
-    uvloop.run(_serve(database, listener, supervisor))
+    uvloop.run(_serve(database, listener, replicas, supervisor))
 
 
 @app.command("import")
@@ -118,6 +137,7 @@ def import_(
         str | None, typer.Option(metavar="FILE", help="Client certificate. [env: DYNAMO_TLS_CERT]")
     ] = None,
     tls_key: TlsKey = None,
+    regions: Regions = None,
 ) -> None:
     """Import DynamoDB JSON, keeping every type and digit. It needs no gateway.
 
@@ -131,7 +151,7 @@ def import_(
     key_names = [name for name in (key, sort_key) if name is not None]
 
     async def run() -> int:
-        async with _connect(seeds, tls_ca, tls_cert, tls_key) as database:
+        async with _connect(seeds, tls_ca, tls_cert, tls_key, regions) as database:
             return await import_items(database, table, paths, definition, key_names)
 
     count = uvloop.run(run())
@@ -139,7 +159,12 @@ def import_(
 
 
 def _connect(
-    seeds: str, ca: str | None, cert: str | None, key: str | None, ignore_environment: bool = False
+    seeds: str,
+    ca: str | None,
+    cert: str | None,
+    key: str | None,
+    regions: str | None,
+    ignore_environment: bool = False,
 ) -> Database:
     files = {"CA": ca, "CERT": cert, "KEY": key}
     if not ignore_environment:
@@ -149,13 +174,17 @@ def _connect(
         timeout_ms=TIMEOUT_MS,
         tls=Tls.from_options(*files.values()) or False,
         access_key="" if ignore_environment else None,
+        regions=regions,
     )
 
 
 async def _serve(
-    database: Database, listener: Listener, supervisor: ReadinessSocket | None
+    database: Database,
+    listener: Listener,
+    replicas: ReplicaOptions,
+    supervisor: ReadinessSocket | None,
 ) -> None:
-    async with database, running_gateway(database, listener) as gateway:
+    async with database, running_gateway(database, listener, replicas) as gateway:
         stop = stop_signal()
         # Requests allocate many short-lived containers and almost no cycles.
         gc.freeze()

@@ -45,7 +45,7 @@ async def import_items(
     A missing table is created from `definition_file` or `key_names`. Raises ImportRefused,
     InputError, DynamoDBError for a bad name, DynamoError or OSError.
     """
-    name, files, catalog = parse_table_name(name), find_files(paths), Catalog(database.transactions)
+    name, files, catalog = parse_table_name(name), find_files(paths), Catalog(database)
     table, definition = await catalog.find(name), None
     if definition_file is not None:
         definition = read_definition(definition_file)

@@ -8,7 +8,7 @@ from dynamo_ddb.auth.stream_readers import list_readers
 from dynamo_ddb.errors import LimitExceededException, ResourceInUseException, ValidationException
 from dynamo_ddb.names import parse_table_arn
 from dynamo_ddb.operations.context import Context, Members
-from dynamo_ddb.tables import description, rules
+from dynamo_ddb.tables import description, replicas, rules
 from dynamo_ddb.tables.catalog import build_not_found
 
 
@@ -37,14 +37,34 @@ async def describe_table(context: Context, request: Members) -> Members:
     context.caller.require_any_key("read", request["TableName"])
     table = await context.catalog.require(request["TableName"])
     context.counter.request(table)
-    return {"Table": description.describe_table(table.info)}
+    return {"Table": await _describe(context, table.info)}
 
 
 async def update_table(context: Context, request: Members) -> Members:
     name = request["TableName"]
     context.caller.require("admin", name)
-    info = await context.catalog.change(name, lambda old: rules.change_table(old, request))
-    return {"TableDescription": description.describe_table(info)}
+    if replicas.PARAMETERS.isdisjoint(request):
+        info = await context.catalog.change(name, lambda old: rules.change_table(old, request))
+    else:
+        info = await _update_replicas(context, name, request)
+    return {"TableDescription": await _describe(context, info)}
+
+
+async def _update_replicas(context: Context, name: str, request: Members) -> TableInfo:
+    """Record the witness before the move, which makes it count, so that a failure shows none."""
+    catalog = context.catalog
+    regions, replication = await catalog.replicas.plan((await catalog.require(name)).info, request)
+    info = await catalog.change(name, lambda table: replace(table, replication=replication))
+    if regions:
+        await catalog.transactions.move_table(name, dict(regions), wait=False)
+    return info
+
+
+async def _describe(context: Context, info: TableInfo) -> Members:
+    try:
+        return description.describe_table(info) | await context.catalog.replicas.describe(info)
+    except UnknownTable:
+        raise build_not_found(info.name) from None
 
 
 async def delete_table(context: Context, request: Members) -> Members:
@@ -64,6 +84,7 @@ async def delete_table(context: Context, request: Members) -> Members:
         list_readers(await context.security.describe(), name) if context.caller.key_id else b""
     )
     try:
+        await context.catalog.replicas.check_deletable(name)
         info = await context.catalog.transactions.drop_table(name, check=check, readers=readers)
     except UnknownTable:
         raise build_not_found(name) from None

@@ -31,6 +31,18 @@ _TAGS = ListOf(Structure("Key", "Value", Key=_TAG_KEY, Value=Text(0, 256)))
 _ARN = Text(1, 1283)
 _STREAM_ARN = Text(37, 1024)
 _SHARD_ID = Text(28, 65)
+_TABLE_CLASS = Choice("STANDARD", "STANDARD_INFREQUENT_ACCESS")
+_REGION = Structure("RegionName", RegionName=Text(1, 64))
+_READS = Structure(ReadCapacityUnits=Integer(1))
+_REPLICA = Structure(
+    "RegionName",
+    RegionName=Text(1, 64),
+    ProvisionedThroughputOverride=_READS,
+    GlobalSecondaryIndexes=ListOf(
+        Structure("IndexName", IndexName=NAME, ProvisionedThroughputOverride=_READS), 1, 20
+    ),
+    TableClassOverride=_TABLE_CLASS,
+)
 _SETTINGS: dict[str, Shape] = {
     "TableName": TABLE_REFERENCE,
     "AttributeDefinitions": ListOf(
@@ -49,7 +61,7 @@ _SETTINGS: dict[str, Shape] = {
         StreamViewType=Choice("NEW_IMAGE", "OLD_IMAGE", "NEW_AND_OLD_IMAGES", "KEYS_ONLY"),
     ),
     "SSESpecification": Structure(Enabled=BOOLEAN),
-    "TableClass": Choice("STANDARD", "STANDARD_INFREQUENT_ACCESS"),
+    "TableClass": _TABLE_CLASS,
     "DeletionProtectionEnabled": BOOLEAN,
 }
 
@@ -80,6 +92,9 @@ UPDATE_TABLE = Structure(
             Delete=Structure("IndexName", IndexName=NAME),
         )
     ),
+    ReplicaUpdates=ListOf(Structure(Create=_REPLICA, Update=_REPLICA, Delete=_REGION), 1, 50),
+    GlobalTableWitnessUpdates=ListOf(Structure(Create=_REGION, Delete=_REGION), 1, 1),
+    MultiRegionConsistency=Choice("EVENTUAL", "STRONG"),
     **_SETTINGS,
 )
 LIST_TABLES = Structure(ExclusiveStartTableName=NAME, Limit=Integer(1, 100))

@@ -4,9 +4,10 @@ import asyncio
 from collections.abc import Callable
 
 from dynamo.dynamodb.definition import TableDefinition, is_definition, load_definition
-from dynamo_client import TableInfo, TableSpec, Transactions, UnknownTable
+from dynamo_client import Database, TableInfo, TableSpec, UnknownTable
 from dynamo_ddb.errors import ResourceNotFoundException
 from dynamo_ddb.memory import MemoryBudget
+from dynamo_ddb.tables.replicas import ReplicaOptions, Replicas
 from dynamo_ddb.tables.resume_keys import ResumeKeys
 from dynamo_ddb.tables.table import Table
 
@@ -17,8 +18,9 @@ CACHED_TABLES_MAX = 1024
 class Catalog:
     """Transactional tables that native clients created are not visible."""
 
-    def __init__(self, transactions: Transactions) -> None:
-        self.transactions = transactions
+    def __init__(self, database: Database, options: ReplicaOptions | None = None) -> None:
+        self.transactions = database.transactions
+        self.replicas = Replicas(database, options or ReplicaOptions())
         self.read_memory = MemoryBudget()
         """For requests that read many items."""
         self.resume_keys = ResumeKeys()

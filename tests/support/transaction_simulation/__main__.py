@@ -2,18 +2,19 @@
 
 import traceback
 from collections import Counter
+from functools import partial
 from multiprocessing import get_context
 from typing import Annotated
 
 import typer
 
 from dynamo_bench.chaos.checks.verdicts import Verdict
-from transaction_simulation.scenario import Result, run_seed
+from transaction_simulation.scenario import Result, draw_regional_plan, run_seed
 
 
-def run_to_result(seed: int) -> Result:
+def run_to_result(regions: bool, seed: int) -> Result:
     try:
-        return run_seed(seed)
+        return run_seed(seed, draw_regional_plan(seed) if regions else None)
     except Exception:
         return Result(seed, [Verdict("the run ends", False, traceback.format_exc())], Counter(), 0)
 
@@ -22,11 +23,16 @@ def simulate(
     seeds: Annotated[int, typer.Option(min=1, help="Number of seeds to run.")] = 200,
     first: Annotated[int, typer.Option(help="First seed.")] = 0,
     jobs: Annotated[int, typer.Option(min=1, help="Number of worker processes.")] = 2,
+    regions: Annotated[
+        bool, typer.Option(help="Use three regions, with moves and losses.")
+    ] = False,
 ) -> None:
     """Simulate transactional tables under faults and check their guarantees."""
     counts, failed = Counter[str](), 0
     with get_context("fork").Pool(jobs, maxtasksperchild=20) as pool:
-        for result in pool.imap_unordered(run_to_result, range(first, first + seeds)):
+        for result in pool.imap_unordered(
+            partial(run_to_result, regions), range(first, first + seeds)
+        ):
             counts.update(result.counts)
             failed += bool(result.violations)
             if not result.violations:

@@ -14,6 +14,7 @@ from dynamo.testing.cluster.network import DIALER
 from dynamo_bench.chaos.transactions.workload import Failed
 from dynamo_client import Unavailable, connect
 from transaction_simulation.native import EXPECTED_ERRORS, NativeRequests, translate_error
+from transaction_simulation.regions import list_connect_options
 
 MAINTENANCE_MS = 1500
 SLOW_STEP_MS, SLOW_STEP_WEIGHTS = (10, 100, 3000), (60, 39, 1)
@@ -38,6 +39,8 @@ class SimulatedGateway:
         self._in_flight = 0
         self._rng = simulation.world.rng(f"slow steps of {name}")
         self.maintains = True
+        self.regions: dict[str, dict[str, int]] = {}
+        """Where it creates each table."""
         self.is_served = False
         """Whether its requests pass through the service, so that its faults are a node's."""
         self.slow_share = 0.0
@@ -105,13 +108,16 @@ class SimulatedGateway:
 
     async def _serve(self, process: ClientProcess) -> None:
         seeds = [node.seed for node in self._simulation.cluster.config.nodes]
+        options = list_connect_options(self._simulation, self.name)
         while not process.is_dead:
             with suppress(Unavailable):
-                async with connect(*seeds, timeout_ms=400) as db:
+                async with connect(*seeds, **options) as db:
                     store = db.transactions._engine.store
                     for name in ("read", "swap", "get_row", "put_rows", "read_page"):
                         setattr(store, name, partial(self._delay, getattr(store, name)))
-                    self.requests = NativeRequests(db, is_served=self.is_served)
+                    self.requests = NativeRequests(
+                        db, is_served=self.is_served, regions=self.regions
+                    )
                     if self.maintains:
                         await db.transactions.maintain(interval_ms=MAINTENANCE_MS)
                     await asyncio.Event().wait()

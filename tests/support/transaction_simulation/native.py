@@ -1,6 +1,6 @@
 """The workload's requests as calls of `db.transactions`."""
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Any
@@ -47,14 +47,23 @@ def translate_error(error: Exception) -> Failed:
 class NativeRequests:
     """Has the methods of `Gateway`, but raises the client's own errors."""
 
-    def __init__(self, db: Database, *, is_served: bool = False) -> None:
+    def __init__(
+        self,
+        db: Database,
+        *,
+        is_served: bool = False,
+        regions: Mapping[str, dict[str, int]] | None = None,
+    ) -> None:
+        self._regions = regions or {}
         self.db, self._tx = db, serve(db.transactions) if is_served else db.transactions
 
     async def create(self, table: str) -> None:
         index = Index(INDEX, "shelf", Field("balance", "number"))
         options = {"indexes": [index], "change_log": True, "expiry": Field("expires_s", "number")}
         with suppress(TableExists):
-            await self._tx.create_table(table, **(options if table == EARLY else {}))
+            await self._tx.create_table(
+                table, regions=self._regions.get(table), **(options if table == EARLY else {})
+            )
 
     async def extend(self) -> None:
         indexes = (Index(INDEX, "shelf"),)

@@ -11,6 +11,7 @@ from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager, contextmanager, nullcontext, suppress
 from dataclasses import replace
 from functools import partial
+from itertools import count
 from pathlib import Path
 from random import Random
 from tempfile import TemporaryDirectory
@@ -19,6 +20,7 @@ from typing import Any, NamedTuple
 import pytest
 from mutations.mutation import Mutation, Patch, apply_mutation
 from simulated_loop import AS_OVER_TCP, CLIENT, Simulation
+from simulated_regions import CART, THREE_REGIONS
 
 from dynamo.config import Limits
 from dynamo.model.keys import REGISTERS
@@ -29,11 +31,12 @@ from dynamo.transactions.engine.recovery import IntentRecovery
 from dynamo.transactions.upkeep import backfill, due_items, node_upkeep
 from dynamo_bench.chaos.checks.verdicts import Verdict
 from dynamo_bench.chaos.transactions.checks import RESTORED, check_history
-from dynamo_bench.chaos.transactions.history import History
+from dynamo_bench.chaos.transactions.history import EARLY, LATE, History
 from dynamo_bench.chaos.transactions.workload import Mix, Workload
 from dynamo_client import Database, Unavailable, backups
 from dynamo_client.transactions.cluster_store import ClusterStore
 from transaction_simulation.gateways import DURATIONS_MS, SimulatedGateway
+from transaction_simulation.regions import GLOBAL, Geography, run_events
 from transaction_simulation.upkeep import run_upkeep
 
 CLUSTER = ScenarioConfig(
@@ -89,6 +92,8 @@ class Plan(NamedTuple):
     old_gateways: int = 0
     served_gateways: int = 0
     """How many of the last gateways use the nodes' service instead of calling the engine."""
+    geography: Geography | None = None
+    """For a cluster with regions. The load then goes on until its events are over."""
 
 
 class Result(NamedTuple):
@@ -130,9 +135,35 @@ def draw_plan(seed: int) -> Plan:
     )
 
 
+def draw_regional_plan(seed: int) -> Plan:
+    rng, plan, home = Random(f"{seed} regions"), draw_plan(seed), {"eu": 2}
+    cluster = THREE_REGIONS._replace(
+        nodes=6,
+        tables=(replace(CART, regions=(("eu", 2),)),),
+        partitions=CLUSTER.partitions,
+        limits=Limits(retry_window_ms=5000),
+        timing=replace(CLUSTER.timing, request_timeout_ms=1000),
+        tracks=rng.choice((0, 1, 1)),
+        gap_ms=rng.choice((1500.0, 4000.0)),
+        limit_ms=900_000.0,
+    )
+    geography = (
+        Geography((home, home), destroyed="eu"),
+        Geography(destroyed=rng.choice(cluster.regions)),
+        Geography(moved=(GLOBAL, {"us": 2})),
+        Geography((home, GLOBAL), (home, GLOBAL), destroyed=rng.choice(("us", "ap"))),
+    )[seed // 3 % 4]
+    return plan._replace(
+        cluster=cluster, geography=geography, gateways=3, burst_s=1.5, bursts=6, has_snapshot=False
+    )
+
+
 def run_seed(seed: int, plan: Plan | None = None) -> Result:
     plan, counts = plan or draw_plan(seed), Counter[str]()
     simulation = Simulation(seed, plan.cluster)
+    if regions := plan.cluster.regions:
+        clients = {f"g{at}": regions[at % len(regions)] for at in range(plan.gateways)}
+        simulation.cluster.network.regions.update(clients | {CLIENT: regions[0]})
     settings = apply_mutation(Mutation("Other constants.", plan.settings))
     with TemporaryDirectory() as directory, _observe_engine(counts), settings:
         run = _Run(simulation, plan, counts, Path(directory) / "snapshot")
@@ -170,7 +201,12 @@ class _Run:
                 gateway.slow_share = plan.slow_share
             async with asyncio.TaskGroup() as tasks:
                 tasks.create_task(workload.follow(0.1))
-                for burst in range(plan.bursts):
+                events = plan.geography and tasks.create_task(
+                    run_events(simulation, db, plan.geography, self._counts)
+                )
+                for burst in count():
+                    if burst >= plan.bursts and (events is None or events.done()):
+                        break
                     for _ in range(plan.clients):
                         tasks.create_task(workload.work(plan.mix, burst % GROUPS, plan.burst_s))
                     for gateway in gateways:
@@ -216,6 +252,8 @@ class _Run:
         for at, gateway in enumerate(started):
             gateway.maintains = not self._plan.has_upkeep or at < self._plan.old_gateways
             gateway.is_served = len(started) - at <= self._plan.served_gateways
+            if geography := self._plan.geography:
+                gateway.regions = dict(zip((EARLY, LATE), geography.created, strict=True))
             gateway.start()
         upkeep = run_upkeep(simulation, self._counts) if self._plan.has_upkeep else nullcontext()
         try:
@@ -255,7 +293,7 @@ class _Run:
 def _observe_engine(counts: Counter[str]) -> Iterator[None]:
     """Count the recoveries, and fail if background work logs an unexpected exception."""
 
-    async def count(name: str, method: Any, *arguments: Any) -> Any:
+    async def tally(name: str, method: Any, *arguments: Any) -> Any:
         result = await method(*arguments)
         counts[name.format(getattr(result, "value", result))] += 1
         return result
@@ -275,7 +313,7 @@ def _observe_engine(counts: Counter[str]) -> Iterator[None]:
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(logging.getLogger(), "handlers", [handler])
         for owner, method, name in observed:
-            counted = partial(count, name, getattr(owner, method))
+            counted = partial(tally, name, getattr(owner, method))
             patch.setattr(owner, method, lambda *arguments, call=counted: call(*arguments))
         yield
     assert not errors, logging.Formatter().format(errors[0])

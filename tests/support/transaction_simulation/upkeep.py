@@ -5,20 +5,27 @@ from collections import Counter
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 
-from simulated_loop import Simulation
+from simulated_loop import ClientProcess, Simulation
 
 from dynamo.testing.cluster.cluster import Machine
 from dynamo.transactions.storage.layout import CATALOG
 from dynamo.transactions.upkeep.node_upkeep import NodeUpkeep
 from dynamo_client import Unavailable, connect
 from dynamo_node.transactions.kernel_replicas import KernelReplicas
+from transaction_simulation.regions import list_connect_options
 
 
 @asynccontextmanager
 async def run_upkeep(simulation: Simulation, counts: Counter[str]) -> AsyncIterator[None]:
     machines = simulation.cluster.machines.values()
     async with asyncio.TaskGroup() as group:
-        tasks = [group.create_task(_serve(simulation, each, counts)) for each in machines]
+        tasks = []
+        for machine in machines:
+            context, regions = None, simulation.cluster.network.regions
+            if simulation.cluster.config.regions:
+                regions[f"u-{machine.name}"] = regions[machine.name]
+                context = ClientProcess(f"u-{machine.name}").context
+            tasks.append(group.create_task(_serve(simulation, machine, counts), context=context))
         simulation.has_upkeep = True
         yield
         for task in tasks:
@@ -28,6 +35,7 @@ async def run_upkeep(simulation: Simulation, counts: Counter[str]) -> AsyncItera
 async def _serve(simulation: Simulation, machine: Machine, counts: Counter[str]) -> None:
     """Start anew with each process of the machine, and stop in mid-step when it ends."""
     seeds = [node.seed for node in simulation.cluster.config.nodes]
+    options = list_connect_options(simulation, machine.name)
     while True:
         await simulation.passing(100)
         process = machine.process
@@ -37,7 +45,7 @@ async def _serve(simulation: Simulation, machine: Machine, counts: Counter[str])
         if not replicas.find_table(CATALOG):
             continue
         with suppress(Unavailable):
-            async with connect(*seeds, timeout_ms=400) as db:
+            async with connect(*seeds, **options) as db:
                 engine = db.transactions._engine
                 if not await engine.store.find_table(CATALOG):
                     continue

@@ -1,0 +1,185 @@
+"""Global tables: the replica updates of UpdateTable, and their description (decision 261).
+
+A global table is one transactional table with replicas in several regions. The cluster's schema
+says which; the table's definition only adds which one is the witness, and each one's overrides.
+"""
+
+from typing import Any, NamedTuple
+
+from dynamo.dynamodb.definition import Replication, TableDefinition, load_definition
+from dynamo.model.placements import count_in
+from dynamo.model.transactional_regions import Regions, spread_replicas
+from dynamo.transactions.storage.layout import name_items
+from dynamo_client import Database, TableInfo
+from dynamo_ddb.errors import ResourceInUseException, ValidationException
+
+Members = dict[str, Any]
+
+GLOBAL_TABLE_VERSION = "2019.11.21"
+PARAMETERS = frozenset({"ReplicaUpdates", "GlobalTableWitnessUpdates", "MultiRegionConsistency"})
+
+
+class ReplicaOptions(NamedTuple):
+    """How a gateway presents global tables."""
+
+    region: str | None = None
+    """Its own region, which `Replicas` omits; by default the first that it uses."""
+    eventual_as_strong: bool = False
+    """Whether a request for an eventually consistent global table gets a strong one."""
+
+
+class Replicas:
+    def __init__(self, database: Database, options: ReplicaOptions) -> None:
+        self._database = database
+        self._region, self._eventual_as_strong = options
+
+    async def describe(self, info: TableInfo) -> Members:
+        """Return the members that a `TableDescription` has because of the table's regions."""
+        database = self._database
+        if not database.view().ring.regions or info.state != "active":
+            return {}
+        target, is_moving = await database.transactions.describe_regions(info.name)
+        present = self._list_present(info.name)
+        members: Members = {"TableStatus": "UPDATING"} if is_moving else {}
+        if len({*target, *present}) < 2:
+            return members
+        replication = load_definition(info.spec.metadata).replication or Replication()
+        self._region = self._region or database.region
+        members |= {"GlobalTableVersion": GLOBAL_TABLE_VERSION, "MultiRegionConsistency": "STRONG"}
+        members["Replicas"] = []
+        for region in dict.fromkeys([*target, *present]):
+            status = "ACTIVE" if region in present else "CREATING"
+            status = status if region in target else "DELETING"
+            if region == replication.witness:
+                members["GlobalTableWitnesses"] = [{"RegionName": region, "WitnessStatus": status}]
+            elif region != self._region:
+                overrides = replication.overrides.get(region, {})
+                members["Replicas"].append(
+                    {"RegionName": region, "ReplicaStatus": status} | overrides
+                )
+        return members
+
+    async def plan(self, info: TableInfo, request: Members) -> tuple[Regions, Replication]:
+        """Return where an UpdateTable request moves a table, if anywhere, and what it records.
+
+        Raises DynamoDBError.
+        """
+        holders = self._database.view().ring.count_holders()
+        updates, witness_updates = _parse_updates(request, holders)
+        current, is_moving = await self._database.transactions.describe_regions(info.name)
+        table = load_definition(info.spec.metadata)
+        witness, overrides = (old := table.replication or Replication()).witness, {**old.overrides}
+        regions = [*current]
+        for action, region, settings in updates:
+            _apply_action("replica", action, region, regions, is_kind=region != witness)
+            if action == "Create":
+                overrides[region], witness = {}, None if region == witness else witness
+            overrides[region] = overrides.get(region, {}) | _parse_overrides(table, settings)
+        for action, region, _ in witness_updates:
+            if action == "Create" and witness in regions:
+                raise ValidationException(f"The table has a witness in {witness}; delete it first")
+            _apply_action("witness", action, region, regions, is_kind=region == witness)
+            witness = region
+        replicas = [region for region in regions if region != witness]
+        if len(replicas) < (2 if witness in regions else 1):
+            raise ValidationException(
+                "A table needs at least one replica, and two beside a witness; "
+                "create another replica first, or delete the witness too"
+            )
+        if not {*regions} <= current.keys():
+            if is_moving:
+                raise ResourceInUseException(f"Table is being updated: {info.name}; retry later")
+            self._check_consistency(request, is_global=len(current) > 1)
+        elif "MultiRegionConsistency" in request:
+            raise ValidationException("MultiRegionConsistency is valid only with a Create action")
+        kept = {region: each for region, each in overrides.items() if each and region in replicas}
+        ordered = sorted(regions, key=lambda region: region == witness)
+        moved = (
+            () if regions == [*current] else spread_replicas({at: holders[at] for at in ordered})
+        )
+        return moved, Replication(witness, kept)
+
+    async def check_deletable(self, name: str) -> None:
+        """Refuse a DeleteTable that in DynamoDB would have deleted one replica only."""
+        if not self._database.view().ring.regions:
+            return
+        if len((await self._database.transactions.describe_regions(name)).regions) > 1:
+            raise ValidationException(
+                f"{name} is a global table, and DeleteTable would delete it in every region; "
+                "first remove the other regions with UpdateTable and ReplicaUpdates"
+            )
+
+    def _list_present(self, name: str) -> list[str]:
+        """Return the regions that hold a table's items, without those that are still copying."""
+        view = self._database.view()
+        items = view.by_name.get(name_items(name))
+        placement = 0 if items is None else items.sides[0]
+        return [region.name for region in view.ring.regions if count_in(placement, region.slot)]
+
+    def _check_consistency(self, request: Members, *, is_global: bool) -> None:
+        mode = request.get("MultiRegionConsistency", "STRONG" if is_global else "EVENTUAL")
+        if mode == "EVENTUAL" and not self._eventual_as_strong:
+            raise ValidationException(
+                "Global tables are strongly consistent here, and MultiRegionConsistency is "
+                "EVENTUAL, its default; pass MultiRegionConsistency=STRONG, or start the gateway "
+                "with --eventual-as-strong"
+            )
+
+
+def _parse_updates(
+    request: Members, holders: dict[str, int]
+) -> tuple[list[tuple[str, str, Members]], list[tuple[str, str, Members]]]:
+    """Return the action, region and settings of each update of a replica, and of a witness."""
+    if not holders:
+        raise ValidationException(
+            "ReplicaUpdates needs a cluster with regions; see `dynamo region init` and `region add`"
+        )
+    if others := sorted(request.keys() - PARAMETERS - {"TableName", "AttributeDefinitions"}):
+        raise ValidationException(f"Replica updates cannot be combined with {others[0]}")
+    lists = request.get("ReplicaUpdates", []), request.get("GlobalTableWitnessUpdates", [])
+    if not any(lists) or any(len(update) != 1 for updates in lists for update in updates):
+        raise ValidationException(
+            "ReplicaUpdates or GlobalTableWitnessUpdates is required, with one action per update"
+        )
+    replicas, witnesses = (
+        [
+            (action, each["RegionName"], each)
+            for update in updates
+            for action, each in update.items()
+        ]
+        for updates in lists
+    )
+    regions = [region for _, region, _ in (*replicas, *witnesses)]
+    for region in regions:
+        if not holders.get(region):
+            known = ", ".join(name for name, count in holders.items() if count)
+            raise ValidationException(f"The cluster has no region {region}; choose from {known}")
+        if regions.count(region) > 1:
+            raise ValidationException(f"The region {region} has several actions; send only one")
+    return replicas, witnesses
+
+
+def _apply_action(
+    kind: str, action: str, region: str, regions: list[str], *, is_kind: bool
+) -> None:
+    """Apply an action to the list of a table's regions. Raises ValidationException."""
+    if action == "Create" and region in regions:
+        raise ValidationException(f"Cannot create a {kind} in {region}: the table is there already")
+    if action != "Create" and not (region in regions and is_kind):
+        raise ValidationException(f"Cannot {action.lower()} the {kind} in {region}: there is none")
+    if action == "Create":
+        regions.append(region)
+    elif action == "Delete":
+        regions.remove(region)
+
+
+def _parse_overrides(table: TableDefinition, settings: Members) -> Members:
+    """Return a replica's settings as a `ReplicaDescription` has them. They are only recorded."""
+    overrides = {name: value for name, value in settings.items() if name != "RegionName"}
+    known = {index.name for index in table.indexes if index.is_global}
+    for index in overrides.get("GlobalSecondaryIndexes", ()):
+        if index["IndexName"] not in known:
+            raise ValidationException(f"The table has no global index {index['IndexName']}")
+    if table_class := overrides.pop("TableClassOverride", None):
+        overrides["ReplicaTableClassSummary"] = {"TableClass": table_class}
+    return overrides
