@@ -5,7 +5,7 @@ from typing import Any, Final, NamedTuple
 
 from dynamo.coordination.state import CoordinatorState
 from dynamo.errors import ProtocolViolation
-from dynamo.messages import anti_entropy, batch, kv, query, snapshot, strong, ttl
+from dynamo.messages import anti_entropy, batch, kv, passes, query, snapshot, strong, ttl
 from dynamo.messages.registry import SPECS, parse
 from dynamo.model.keys import (
     is_register_key,
@@ -118,7 +118,9 @@ def _read_registers(state: CoordinatorState, message: kv.RegisterScan) -> ReadSe
     return ReadSet(scan=(*ranges[0], PAGE_ITEMS_MAX, False)) if ranges else ReadSet()
 
 
-def _read_listing(state: CoordinatorState, message: anti_entropy.ListItems) -> ReadSet:
+def _read_listing(
+    state: CoordinatorState, message: anti_entropy.ListItems | passes.PullItems
+) -> ReadSet:
     return ReadSet(scan=(message.after, message.upto, ROWS_MAX, False))
 
 
@@ -155,5 +157,8 @@ _PREDICTORS: Final[dict[type[Any], Callable[[CoordinatorState, Any], ReadSet]]] 
     kv.ReplicaScan: _read_partition,
     kv.RegisterScan: _read_registers,
     anti_entropy.ListItems: _read_listing,
+    passes.PullItems: _read_listing,
+    passes.FetchItems: _read_keys,
+    passes.PulledItems: _read_rows,
     snapshot.ReadSnapshot: _read_snapshot,
 }

@@ -38,7 +38,7 @@ from dynamo.messages.kv import (
 from dynamo.messages.registry import Message
 from dynamo.model.keys import table_of_key
 from dynamo.model.placements import count_in
-from dynamo.model.types import Instant, NodeId
+from dynamo.model.types import Instant, NodeId, TableId
 from dynamo.ports import UNKNOWN_TABLE
 from dynamo.protocol import PROTOCOL_MIN
 from dynamo.repair.backup.snapshot import BEGINNING, SnapshotService
@@ -117,11 +117,26 @@ class ReplicaService(Component):
         self, source: NodeId, message: ReplicaScan | RegisterScan, now: Instant
     ) -> list[Effect]:
         protocol = self._state.versions.links.get(source, PROTOCOL_MIN)
-        response = self._replica.scan(source, message, protocol)
+        response = self._replica.scan(source, message, protocol, self._list_copyable(source))
         page, floors = response.message, self._floors.encoded
         if floors and isinstance(page, ReplicaPage):
             return [Send(source, page._replace(items=((FLOORS_ROW, floors), *page.items)))]
         return [response]
+
+    def _list_copyable(self, peer: NodeId) -> set[TableId] | None:
+        """Return the tables that a peer may copy from this node; None for all.
+
+        Another region gets only its global tables. It copies a local one from its own owners.
+        """
+        state = self._state
+        region = state.rings.region_of(peer)
+        if not state.ring.regions or (region is not None and region == state.region):
+            return None
+        return {
+            id
+            for id, table in state.tables.items()
+            if table.is_global and region is not None and count_in(table.placement, region.slot)
+        }
 
     def _put_many(self, source: Source, message: ReplicaPuts, now: Instant) -> list[Effect]:
         return self._replica.put_many(source, message, now.monotonic_ms)

@@ -1,6 +1,7 @@
 """Construction of a node's components for one epoch. Register new ones in `Components`."""
 
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Any, NamedTuple
 
 from dynamo.component import Component, Decision, Handler
@@ -46,6 +47,7 @@ from dynamo.messages.events import (
 )
 from dynamo.messages.membership import AdminRequest
 from dynamo.metrics import Metrics
+from dynamo.model.effective_tables import find_nearest_owners
 from dynamo.model.keys import (
     table_of_key,
 )
@@ -62,6 +64,7 @@ from dynamo.repair.backup.snapshot import SnapshotService
 from dynamo.repair.gc.dropped_tables import DroppedTableCleanup
 from dynamo.repair.gc.expiry_check import ExpiryCheck
 from dynamo.repair.gc.history_gaps import GapCompaction
+from dynamo.repair.gc.regional import RegionalTombstoneGc
 from dynamo.repair.gc.safety_check import GcSafetyCheck
 from dynamo.repair.gc.tombstones import TombstoneGc
 from dynamo.repair.gc.ttl_reaper import TtlReaper
@@ -69,6 +72,7 @@ from dynamo.repair.handoff.delivery import HintDelivery
 from dynamo.repair.handoff.former_owner import FormerOwnerHandoff
 from dynamo.repair.handoff.hints import HintStore
 from dynamo.repair.handoff.transfers import Transfers
+from dynamo.repair.passes.service import Passes
 from dynamo.repair.recovery.rebuild import Rebuild
 from dynamo.repair.state import RepairState, build_repair_state
 from dynamo.repair.throttle import BackgroundThrottle
@@ -195,8 +199,15 @@ class Components:
 
         next_page_id = self._new_ids(0)  # Pages are routed by id, not by tag.
         self.rebuild = self._build_rebuild(next_page_id)
+        self.passes = self._build_passes()
         self.anti_entropy = AntiEntropy(
-            self.repair, config.timing, ready, self.replica.repair, next_page_id, metrics
+            self.repair,
+            config.timing,
+            ready,
+            self.replica.repair,
+            next_page_id,
+            metrics,
+            self.passes,
         )
         self.gap_compaction = self._build_gap_compaction()
         self.swim: SwimService = previous.swim if previous else self._build_swim()
@@ -275,6 +286,7 @@ class Components:
                 self.hints, HANDOFF, self._new_ids(HANDOFF), state.peers.up, self.replica.absorb
             ),
             self.anti_entropy,
+            *([self.passes] if self.passes else []),
             self._build_tombstone_gc(restore, expiry_check),
             expiry_check,
             self.former_owner,
@@ -391,6 +403,20 @@ class Components:
             lambda: state.store.refusal() is None,
             state.rings.given_up,
             self._epoch.reconfiguration.holds,
+        )
+
+    def _build_passes(self) -> Passes | None:
+        state = self.state
+        if not state.ring.regions:
+            return None
+        return Passes(
+            state,
+            self.repair,
+            self.readable.ready,
+            self.replica.repair,
+            self._new_ids(0),
+            self._now,
+            state.peers.round_trips.to_node_ms,
         )
 
     def _build_gap_compaction(self) -> GapCompaction:
@@ -524,7 +550,8 @@ class Components:
             lambda: keeps_owners and restore.is_over(),
             check,
         )
-        return TombstoneGc(
+        build = partial(RegionalTombstoneGc, self.passes) if self.passes else TombstoneGc
+        return build(
             repair,
             state.timing,
             self.readable.ready,
@@ -553,6 +580,7 @@ class Components:
             float(state.timing.exchange_interval_ms),
             state.metrics,
             forget,
+            lambda table: find_nearest_owners(state.tables[table]),
         )
 
     def _build_throttle(self, components: Sequence[Component]) -> BackgroundThrottle:

@@ -51,6 +51,7 @@ from dynamo.model.keys import (
     partition_bounds,
     partition_of_key,
     register_bounds,
+    table_bounds,
     table_of_key,
 )
 from dynamo.model.system_tables import SHARED_ROWS
@@ -415,13 +416,29 @@ class Replica:
         return []
 
     def scan(
-        self, source: Source, message: ReplicaScan | RegisterScan, protocol: int = PROTOCOL_MIN
+        self,
+        source: Source,
+        message: ReplicaScan | RegisterScan,
+        protocol: int = PROTOCOL_MIN,
+        only_tables: AbstractSet[TableId] | None = None,
     ) -> Send:
-        """Return one page of a partition for a rebuilding peer whose link uses `protocol`."""
+        """Return one page of a partition for a rebuilding peer whose link uses `protocol`.
+
+        `only_tables` restricts it to the tables that the peer may have.
+        """
+        partition, after = message.partition, message.after
         if isinstance(message, RegisterScan):
-            found = self._registers(message)
+            tables = tuple(
+                [id for id in message.tables if only_tables is None or id in only_tables]
+            )
+            found = self._read_ranges(list_register_ranges(partition, tables, after))
+        elif only_tables is not None:
+            tables = tuple(sorted(only_tables))
+            bounds = [table_bounds(partition, table) for table in tables]
+            ranges = [(max(after, first), until) for first, until in bounds if after < until]
+            found = self._read_ranges(ranges + list_register_ranges(partition, tables, after))
         else:
-            found = self._rows(message.partition, message.after)
+            found = self._rows(partition, after)
         size = 0
         items: list[tuple[ItemKey, bytes]] = []
         for key, record in found:
@@ -468,10 +485,10 @@ class Replica:
             found += self._store.scan(max(after, first), until, left)
         return found
 
-    def _registers(self, message: RegisterScan) -> list[tuple[ItemKey, bytes]]:
-        """Return the next registers of the requested tables."""
+    def _read_ranges(self, ranges: list[tuple[ItemKey, ItemKey]]) -> list[tuple[ItemKey, bytes]]:
+        """Return the first page of rows between these exclusive bounds."""
         found: list[tuple[ItemKey, bytes]] = []
-        for first, until in list_register_ranges(message.partition, message.tables, message.after):
+        for first, until in ranges:
             if len(found) < PAGE_ITEMS_MAX:
                 found += self._store.scan(first, until, PAGE_ITEMS_MAX - len(found))
         return found

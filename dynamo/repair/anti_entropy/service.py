@@ -3,11 +3,13 @@
 Each pair of owners is compared once per interval, and sooner after a link opens or a difference is
 found. A node takes part in one session at a time, so that two peers do not send it the same data;
 others get `busy`. If two nodes start with each other, the lower name proceeds.
+
+Co-owners in other regions are left to `dynamo.repair.passes`.
 """
 
 from collections.abc import Callable
 from collections.abc import Set as AbstractSet
-from typing import Any
+from typing import Any, Protocol
 
 from dynamo.component import Component, Handler
 from dynamo.errors import CorruptData
@@ -47,6 +49,15 @@ RETRY_MS = 500.0
 RESPONSE_TIMEOUT_MS = 5000.0
 
 
+class RegionalPasses(Protocol):
+    """Implemented by `dynamo.repair.passes.service`."""
+
+    remote: frozenset[NodeId]
+
+    def request_all(self) -> None:
+        """Start a pass with every co-owner."""
+
+
 class _Session:
     """A comparison that this node began."""
 
@@ -73,9 +84,12 @@ class AntiEntropy(Component):
         absorb: Callable[[ItemKey, bytes], bool],
         next_id: Callable[[], int],
         metrics: Metrics,
+        passes: RegionalPasses | None = None,
     ) -> None:
         """`ready` is the live set of readable partitions. `absorb` merges a record locally and
         returns whether anything changed; it raises CorruptData."""
+        remote = passes.remote if passes else ()
+        self._request_passes = passes.request_all if passes else lambda: None
         self._me, self._timing, self._metrics = known.writer.node, timing, metrics
         self._trees, self._in_sync, self._stable, _ = known
         self._ready = ready
@@ -84,7 +98,8 @@ class AntiEntropy(Component):
         self._due_ms: dict[NodeId, float] = {}
         """When the next session with each linked co-owner is due."""
         self._follow_up_min_ms = min(FOLLOW_UP_MS, float(timing.exchange_interval_ms))
-        self._follow_up_ms = dict.fromkeys(self._in_sync.co_owners(), self._follow_up_min_ms)
+        local = [peer for peer in self._in_sync.co_owners() if peer not in remote]
+        self._follow_up_ms = dict.fromkeys(local, self._follow_up_min_ms)
         self._session: _Session | None = None
         self._pause_ms = PAUSE_MS
         self._build_ms = self._requested_ms = self._sync_target_ms = 0.0
@@ -109,7 +124,7 @@ class AntiEntropy(Component):
     def advance(self, up: set[NodeId], now_ms: float) -> list[Effect]:
         """Do one step: build trees, continue the session, or start one."""
         self._in_sync.begin(now_ms)
-        for peer in self._in_sync.co_owners():
+        for peer in self._follow_up_ms:
             if peer in up:
                 self._due_ms.setdefault(peer, now_ms + self._follow_up_ms[peer])
         if self._trees.unbuilt_count() and now_ms >= self._build_ms:
@@ -160,6 +175,7 @@ class AntiEntropy(Component):
         if since_ms != self._sync_target_ms:
             self._sync_target_ms = since_ms
             self._due_ms = dict.fromkeys(self._due_ms, since_ms)
+            self._request_passes()
         return self._in_sync.all_matched_since(since_ms)
 
     # Initiator
@@ -265,6 +281,7 @@ class AntiEntropy(Component):
         self._requested_ms = now_ms = now.monotonic_ms
         self._in_sync.mark_requested(now_ms)
         self._due_ms = dict.fromkeys(self._due_ms, now_ms)
+        self._request_passes()
         return [Send(source, StatusResponse(STATUS_RESPONSE, request.id, self.status(now_ms)))]
 
     def _on_compare(self, source: NodeId, request: CompareNodes, now: Instant) -> list[Effect]:

@@ -42,6 +42,13 @@ class SyncStatus:
         if common is not None and name in common:
             common[name] = now_ms
 
+    def is_shared(self, peer: NodeId, name: TreeName) -> bool:
+        return name in self._equal_ms.get(peer, ())
+
+    def matched_ms(self, peer: NodeId, name: TreeName) -> float:
+        """Return the latest time of which this node is known to have the peer's whole tree."""
+        return self._equal_ms[peer][name]
+
     def has_matched_all(self, name: TreeName) -> bool:
         """Return whether a tree has matched each co-owner at least once."""
         return all(common.get(name, 1.0) > 0 for common in self._equal_ms.values())

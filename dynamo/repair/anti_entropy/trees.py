@@ -281,7 +281,7 @@ class MerkleStore:
     def _finish_scan(self, scan: _Scan) -> None:
         partition, layout = scan.partition, self._layouts[scan.partition]
         self._scan = None
-        if self._report_corruption(partition) and scan.leaving:
+        if self.report_corruption(partition) and scan.leaving:
             self.forest.clear(partition)  # the hash of a corrupt record cannot be removed
             return
         del self._unbuilt[partition]
@@ -293,7 +293,7 @@ class MerkleStore:
         for table in scan.entering:
             self.forest.set_n(partition, table, layout[table])
 
-    def _report_corruption(self, partition: PartitionId) -> bool:
+    def report_corruption(self, partition: PartitionId) -> bool:
         """Check for corrupt records, which scans skip silently."""
         damaged, prefix = self._store.damaged_keys, partition.to_bytes(2, "big")
         found = len(damaged) >= DAMAGED_KEYS_MAX or any(key[:2] == prefix for key in damaged)
@@ -312,7 +312,7 @@ class MerkleStore:
         first, until = partition_bounds(partition)
         upto = min(upto, until)
         rows = self._store.scan(max(after, first), ItemKey(upto + b"\x00"), ROWS_MAX)
-        self._report_corruption(partition)
+        self.report_corruption(partition)
         copies = self.copies
         found = [
             (key, fingerprint(key, record))

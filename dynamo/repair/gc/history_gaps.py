@@ -3,8 +3,8 @@
 Closing a gap marks its dots as overwritten. A dot that a coordinator sent and forgot in a crash may
 survive in a hint or on a former owner, and would be discarded if it arrived afterwards. So:
 
-  1. Every member confirms that it has no other version of the item. This includes owners, which
-     may have hints from before a ring change.
+  1. Every member of the regions that hold or once held the table confirms that it has no other
+     version of the item. This includes owners, which may have hints from before a ring change.
   2. The owners confirm again that they have exactly this record.
 
 Invariant: a hint or a former owner's record is deleted only after the owner has it durably, so a
@@ -19,6 +19,7 @@ from dynamo.component import Component
 from dynamo.config import TableConfig
 from dynamo.messages.events import Broadcast, Effect
 from dynamo.messages.kv import REPLICA_GET, ReplicaGet
+from dynamo.model.effective_tables import list_holding_slots
 from dynamo.model.keys import partition_of_key, table_of_key
 from dynamo.model.types import ItemKey, NodeId, TableId
 from dynamo.ports import NO_HINT
@@ -70,7 +71,7 @@ class GapCompaction(Component):
         """Start a check for a record that all owners were seen to have."""
         table, rings = self._tables[table_of_key(key)], self._rings
         owners = set(rings.owners(partition_of_key(key), table.placement))
-        others = set(rings.members) - owners
+        others = set(rings.members_in(list_holding_slots(table))) - owners
         if rings.never_changed and not (table.sloppy and others):
             self._close_gaps(key, record)  # no hint or former owner can exist
             return []

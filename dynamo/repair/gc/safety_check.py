@@ -5,6 +5,8 @@ every other member first confirms that it has no hint for the partition and, if 
 no record; a non-owner also reports its highest dot. Each such write is then on an owner or gone,
 and the following root comparison shows that all owners have it.
 
+With regions, only the members of those that hold or once held a table of the tree are asked.
+
 A confirmation requires equal epochs and holds for that epoch, because later hints carry newer dots.
 A removed member can rejoin only with an empty store, so all its dots count as seen.
 """
@@ -21,6 +23,7 @@ from dynamo.messages.anti_entropy import (
     GcSafetyResponse,
 )
 from dynamo.messages.events import Send
+from dynamo.model.effective_tables import list_holding_slots
 from dynamo.model.keys import table_bounds
 from dynamo.model.types import Actor, NodeId, PartitionId, TableId
 from dynamo.repair.anti_entropy.trees import MerkleStore, TreeName
@@ -47,19 +50,28 @@ class GcSafetyCheck:
         self._me, self._rings, self._trees, self._hints = me, rings, trees, hints
         self._tables = tables
         self._sloppy: set[int] = set()
+        self._members: dict[int, list[NodeId]] = {}
+        """By placement, the other members of the regions that hold or once held its tables."""
         self._confirmations: dict[TreeName, Confirmations] = {}
         self.tables_changed()
 
     def tables_changed(self) -> None:
-        """Find the values of N for which hints can exist."""
+        """Find the values of N for which hints can exist, and who may have them."""
         self._sloppy = {table.placement for table in self._tables.values() if table.sloppy}
+        slots: dict[int, set[int]] = {}
+        for table in self._tables.values():
+            slots.setdefault(table.placement, set()).update(list_holding_slots(table))
+        self._members = {
+            n: [node for node in self._rings.members_in(held) if node != self._me.node]
+            for n, held in slots.items()
+        }
 
     def of(self, name: TreeName) -> list[NodeId]:
         """Return the members that must confirm; none if no hint or former owner can exist."""
         rings, others = self._rings, self._rings.fallbacks(*name)
         if rings.never_changed and not (others and name[1] in self._sloppy):
             return []
-        return [node for node in rings.members if node != self._me.node]
+        return self._members.get(name[1], [])
 
     def start_round(
         self, names: Mapping[TreeName, Iterable[Actor]], up: set[NodeId], round: int

@@ -10,7 +10,7 @@ Three rules keep a seen vector correct:
 
   1. A node adds its own dots only after matching all co-owners since its boot, because a crash
      may have lost dots that they have.
-  2. It adopts a co-owner's vector only when their trees are equal.
+  2. It adopts a co-owner's vector only when their trees are equal, or after a repair pass.
   3. A corrupt record resets the partition's vector.
 
 Removing a tombstone raises the *floor*, a low watermark up to which write outcomes are unknown. The
@@ -77,6 +77,7 @@ class StableVectors:
         self._partitions = {name: _TreeState() for name in names}
         self.losses = 0
         """The number of resets due to corruption."""
+        self._losses_by_partition: dict[PartitionId, int] = {}
         self.behind: set[TreeName] = set()
         """Trees in which a tombstone was removed because a co-owner had collected it. Their vectors
         are exchanged at once, before a third owner can push the tombstone back."""
@@ -151,9 +152,14 @@ class StableVectors:
                 stable[actor] = min(stable[actor], reported.get(actor, 0))
         return stable
 
+    def losses_in(self, partition: PartitionId) -> int:
+        """Return a number that rises whenever a record of the partition is lost."""
+        return self._losses_by_partition.get(partition, 0)
+
     def forget(self, partition: PartitionId) -> None:
         """Reset a partition's vectors after a local record was lost."""
         self.losses += 1
+        self._losses_by_partition[partition] = self.losses
         for name, state in self._partitions.items():
             if name[0] == partition and state.seen:
                 state.seen = state.durable = EMPTY_VECTOR

@@ -120,7 +120,7 @@ class TombstoneGc(Component):
             ]
         if self._round_ms is not None and now_ms >= self._round_ms:
             self._round_ms = now_ms + interval_ms
-            return self._start_round(up)
+            return self._start_round(up, now_ms)
         if behind := self._stable.behind:
             self._stable.behind = set()
             return self._send_vectors(behind, up)
@@ -186,7 +186,7 @@ class TombstoneGc(Component):
     def _count(self) -> int:
         return sum(map(len, self._candidates.values()))
 
-    def _start_round(self, up: set[NodeId]) -> list[Decision]:
+    def _start_round(self, up: set[NodeId], now_ms: float) -> list[Decision]:
         """Request proofs for the trees with candidates, and remove those already proven."""
         self._round, self._losses = self._round + 1, self._stable.losses
         self._cleared, self._equal = self._safety_check.cleared(), {}
@@ -235,19 +235,19 @@ class TombstoneGc(Component):
         This requires a match with every co-owner since boot. If hints or former owners can exist,
         it also requires a match after the safety check.
         """
-        if name[0] not in self._ready or not self._in_sync.has_matched_all(name):
-            return
-        me = self._writer
-        local = {actor: ALL_DOTS for actor in writers if node_of(actor) == me.node}
-        local[me.actor] = me.issued(name[0])
-        if self._safety_check.of(name):
-            matched = self._equal.get(name, set())
-            if name not in self._cleared or not matched.issuperset(
-                self._in_sync.co_owners_of(name)
-            ):
-                return
-            local |= self._cleared[name]
-        self._stable.take(name, {**self._safety_check.gone(writers), **local})
+        if not self._safety_check.of(name):
+            self._take_local_dots(name, writers, {})
+        elif name in self._cleared and self._equal.get(name, set()).issuperset(
+            self._in_sync.co_owners_of(name)
+        ):
+            self._take_local_dots(name, writers, self._cleared[name])
+
+    def _take_local_dots(self, name: TreeName, writers: SeenVector, others: SeenVector) -> None:
+        if name[0] in self._ready and self._in_sync.has_matched_all(name):
+            me = self._writer
+            local = {actor: ALL_DOTS for actor in writers if node_of(actor) == me.node}
+            local[me.actor] = me.issued(name[0])
+            self._stable.take(name, {**self._safety_check.gone(writers), **local, **others})
 
     def _on_safety_response(
         self, source: NodeId, response: GcSafetyResponse, now: Instant

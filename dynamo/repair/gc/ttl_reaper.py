@@ -68,23 +68,23 @@ class TtlReaper:
         self._over_ms, self._metrics = over_ms, metrics
         self.may_delete, self._check = may_delete, check
         self._mine = frozenset([name for name in trees.names() if self._is_responsible(name)])
-        self._awaiting_match: set[TreeName] = set()
+        self.awaiting_match: set[TreeName] = set()
         """Trees with a value that expired after the owners last matched."""
         self._matched_ms: dict[TreeName, int] = {}
-        self._round_started_ms = 0
+        self.round_started_ms = 0
         self._effects: list[Effect] = []
 
     def start_round(self) -> set[TreeName]:
         """Return the trees whose roots this round must compare."""
-        self._round_started_ms = self._over_ms()
-        for name in [name for name in self._awaiting_match if not self._in_sync.co_owners_of(name)]:
+        self.round_started_ms = self._over_ms()
+        for name in [name for name in self.awaiting_match if not self._in_sync.co_owners_of(name)]:
             self.mark_matched(name)
-        return self._awaiting_match
+        return self.awaiting_match
 
-    def mark_matched(self, name: TreeName) -> None:
-        """Record that all owners matched in this round."""
-        self._matched_ms[name] = self._round_started_ms
-        self._awaiting_match.discard(name)
+    def mark_matched(self, name: TreeName, over_ms: int | None = None) -> None:
+        """Record that all owners matched in this round, or after the wall-clock time `over_ms`."""
+        self._matched_ms[name] = self.round_started_ms if over_ms is None else over_ms
+        self.awaiting_match.discard(name)
 
     def reap(self, key: ItemKey, data: bytes, up: set[NodeId]) -> None:
         """Delete a swept record's expired values, or request the match that allows it."""
@@ -111,7 +111,7 @@ class TtlReaper:
                 digest = data[:DIGEST_BYTES]
                 self._effects.append(self._check.begin(key, digest, co_owners, over_ms, reap))
             else:
-                self._awaiting_match.add(name)
+                self.awaiting_match.add(name)
 
     def take_effects(self) -> list[Effect]:
         """Return and clear the deletes to replicate."""

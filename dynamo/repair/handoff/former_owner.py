@@ -9,7 +9,8 @@ being removed. For each page of records and each owner in turn:
      that the whole page is durable.
 
 Invariant: a record is deleted only if it is unchanged and every owner has it durably, except for
-writes that the owner has fenced.
+writes that the owner has fenced. For a local table these are the owners in this region, or else in
+its home; repair passes take the record to the other regions.
 
 Deleting records forgets this node's dots in them. That is recorded first (`FORGOT`), so that its
 writes do not claim to have seen those dots if it owns the partition again.
@@ -22,6 +23,7 @@ from dynamo.messages.events import Effect, Send
 from dynamo.messages.kv import REPLICA_GET, REPLICA_PUT, ReplicaGet, ReplicaPut
 from dynamo.metrics import Metrics
 from dynamo.model.keys import partition_of_key, table_bounds
+from dynamo.model.placements import Placement
 from dynamo.model.types import ItemKey, NodeId, PartitionId, TableId
 from dynamo.ports import MEMORY_FULL, PREFETCH_RETRY_MS
 from dynamo.records.codec import DIGEST_BYTES
@@ -71,14 +73,16 @@ class FormerOwnerHandoff(Component):
         interval_ms: float,
         metrics: Metrics,
         forget: Callable[[PartitionId], None],
+        nearest: Callable[[TableId], Placement] = lambda _: 0,
     ) -> None:
         """`tag` is that of the ids from `next_id`. Passes repeat every `interval_ms` to catch late
         writes from the previous ring. `forget` is called before a partition's records are deleted.
+        `nearest` returns the owners that get a table's records; 0 for all.
         """
         self.tag = tag
         self._me, self._rings, self._trees = me, rings, trees
         self._next_id, self._interval_ms, self._metrics = next_id, interval_ms, metrics
-        self._forget = forget
+        self._forget, self._nearest = forget, nearest
         self._idle = rings.never_changed or (rings.target is not None and not rings.removes(me))
         self._has_passed = False
         self._ranges = [] if self._idle else self._unowned_ranges()
@@ -213,7 +217,7 @@ class FormerOwnerHandoff(Component):
     ) -> list[Effect]:
         """Start with the first owner, or postpone the range if any owner is unreachable."""
         partition, table = table_range
-        owners = self._rings.owners(partition, self._trees.copies[table])
+        owners = self._rings.owners(partition, self._nearest(table) or self._trees.copies[table])
         if not up.issuperset(owners):
             self._postpone(now_ms)
             return []

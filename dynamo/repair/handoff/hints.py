@@ -30,6 +30,7 @@ from dynamo.messages.kv import (
     ReplicaSame,
 )
 from dynamo.metrics import Metrics
+from dynamo.model.effective_tables import find_nearest_owners
 from dynamo.model.keys import partition_bounds, partition_of_key, table_of_key
 from dynamo.model.types import ItemKey, NodeId, PartitionId, TableId
 from dynamo.ports import CORRUPT, DISK_FULL, NO_HINT, RecordStore
@@ -285,10 +286,10 @@ class HintStore:
         if table is None:  # it was dropped: `dynamo.repair.gc.dropped_tables` removes it
             return
         rings, partition = self._rings, partition_of_key(hint.key)
-        current = rings.owners(partition, table.placement)
-        final = (rings.target or rings.ring).preference_list(partition, table.placement)
-        if hint.owner in final:
+        ring, nearest = rings.target or rings.ring, find_nearest_owners(table)
+        if hint.owner in ring.preference_list(partition, table.placement):
             return
+        current, final = rings.owners(partition, nearest), ring.preference_list(partition, nearest)
         for owner in final if hint.owner in current else current:
             if owner == self._me:
                 absorb(hint.key, hint.record)

@@ -10,6 +10,9 @@ sources, `dynamo member force NODE …` accepts the loss and makes those nodes c
 
 A source that omitted a corrupt record does not count either. If too few intact sources exist, the
 copy ends when every source has been read (decision 069).
+
+A local table is copied within its region. With one replica there it has no source, and repair
+passes refill it from the other regions.
 """
 
 from collections.abc import Callable, Iterator, Sequence
@@ -101,6 +104,14 @@ class Rebuild(Component):
         self._not_before_ms: dict[tuple[PartitionId, NodeId], float] = {}
         self._retry_ms = 0.0
         self.total = len(missing)
+        self._alone = [
+            partition
+            for placement in {table.placement for table in tables if len(table.regions) > 1}
+            for partition in self._copied
+            if self._co_owners(partition, placement)
+            and not any(sources for sources, _ in self._required_sources(partition))
+        ]
+        """Partitions whose only other replicas are those of local tables in other regions."""
         self.is_idle: Callable[[], bool] = lambda: False
         """Returns whether the node has seen no client traffic lately."""
         self.on_copied: Callable[[PartitionId, Sequence[NodeId]], None] = lambda *_: None
@@ -128,6 +139,10 @@ class Rebuild(Component):
                 del self._scans[id]
         effects: list[Decision] = self._resume_scans(up, now_ms)
         scans_max = IDLE_SCANS_MAX if self.is_idle() else SCANS_MAX
+        while self._alone and up:
+            if self._copied.pop(partition := self._alone.pop(), None) is not None:
+                self.on_copied(partition, ())
+                effects += self._on_complete(partition)
         busy = {scan.partition for scan in self._active_scans()}
         for partition in self._copied:
             if len(self._active_scans()) >= scans_max or not self._has_room():

@@ -5,6 +5,7 @@ everything that both incarnations promised and acknowledged.
 """
 
 from collections.abc import Callable
+from dataclasses import replace
 from typing import NamedTuple
 
 import msgpack
@@ -14,10 +15,12 @@ from dynamo.kernel.node_core import WAS_MEMBER
 from dynamo.membership.reconfiguration.epochs import EPOCH_STATE, EpochState
 from dynamo.membership.reconfiguration.paxos import Acceptor, Voter
 from dynamo.membership.topology import FORCED_STEP, Topology, with_schema
+from dynamo.model.schema import with_region
 from dynamo.model.types import NodeId, PartitionId
 from dynamo.repair.backup.restore import RESTORING
 from dynamo.repair.recovery.boot import IDENTITY, ROLLED_BACK, decode_identity
 from dynamo.repair.recovery.rebuild import MISSING, decode_partitions, encode_partitions
+from dynamo.ring.ring import Ring
 from dynamo.strong.gc.floors import FLOORS, decode_floors, encode_floors, merge_floors
 from dynamo.strong.promises import FENCE
 
@@ -157,15 +160,28 @@ def _restore_vote(
     return restored._replace(identity=old.identity) if may_resume_identity else current
 
 
+def _place_table(table: TableConfig, ring: Ring) -> TableConfig | None:
+    """Return a table's definition on a ring, or None if the ring has no place for it.
+
+    One of the two may be from before `dynamo region init`.
+    """
+    if not ring.regions:
+        fits = len(table.regions) <= 1 and table.n <= ring.n_max
+        return replace(table, regions=()) if fits else None
+    table = with_region(table, ring.regions[0].name)
+    n_max = {region.name: region.n_max for region in ring.regions}
+    return table if all(count <= n_max.get(name, 0) for name, count in table.regions) else None
+
+
 def _add_lost_tables(current: Topology, old: Topology) -> Topology:
     """Add the tables that a cluster forgot by starting over. Every node computes the same epoch."""
     schema = current.schema
     names, ids = {table.name for table in schema.tables}, {table.id for table in schema.tables}
     lost = [
-        table
+        placed
         for table in old.schema.cancel_resizes().tables  # only the old owners have every value
         if not (table.id in ids or schema.is_dropped(table.id) or table.name in names)
-        and table.n <= current.ring.n_max
+        and (placed := _place_table(table, current.ring)) is not None
     ]
     if current.is_joint or (not lost and current.epoch >= old.epoch):
         return current

@@ -26,12 +26,13 @@ def merge_records(
     `rebuilt` partitions are skipped, except for tables that have no other replica.
     """
     by_id = {table.id: table for table in tables}
+    replicated = {id for id, table in by_id.items() if table.n > 1 or len(table.regions) > 1}
     count = 0
     for stored_key, old in records:
         key = ItemKey(stored_key)
         item = _item_key(key)
         table = by_id.get(table_of_key(item))
-        if table is None or (table.n > 1 and partition_of_key(item) in rebuilt):
+        if table is None or (table.id in replicated and partition_of_key(item) in rebuilt):
             continue
         current = engine.get(key)
         if current != old:

@@ -1,0 +1,114 @@
+"""Tombstone GC in a cluster with regions (decision 255).
+
+Roots rarely match across a WAN while writes are in flight. A repair pass proves what a match is
+needed for: that this node has everything a co-owner had at the time when the pass began. So
+
+  - a co-owner's seen vector is adopted as it was at the start of a completed pass, and
+  - a safety check, or an expiry, counts once a pass with every co-owner has begun after it.
+"""
+
+from collections.abc import Iterable
+from collections.abc import Set as AbstractSet
+from typing import Any
+
+from dynamo.component import Decision
+from dynamo.messages.anti_entropy import (
+    GcSafetyResponse,
+    StableVectorEntry,
+    StableVectorRequest,
+    StableVectorResponse,
+)
+from dynamo.model.types import Instant, NodeId
+from dynamo.repair.anti_entropy.trees import TreeName
+from dynamo.repair.gc.stable_vectors import SeenVector, merge_vectors
+from dynamo.repair.gc.tombstones import TombstoneGc
+from dynamo.repair.passes.service import Passes
+
+
+class RegionalTombstoneGc(TombstoneGc):
+    def __init__(self, passes: Passes, *arguments: Any) -> None:
+        """The `arguments` are those of `TombstoneGc`."""
+        super().__init__(*arguments)
+        self._passes, passes.on_vector = passes, self._adopt
+        self._up: set[NodeId] = set()
+        self._confirmed: dict[TreeName, tuple[float, SeenVector]] = {}
+        """Safety checks that wait for passes: their time, and the non-owners' dots."""
+        self._expired: dict[TreeName, tuple[float, int]] = {}
+        """Expiries that wait for passes: a time, and a wall-clock time that had passed by then."""
+
+    def _start_round(self, up: set[NodeId], now_ms: float) -> list[Decision]:
+        self._use_matches()
+        effects = super()._start_round(up, now_ms)
+        self._up = up
+        for name in self._ttl_reaper.awaiting_match:
+            over_ms = self._ttl_reaper.round_started_ms
+            since_ms, _ = self._expired.setdefault(name, (now_ms, over_ms))
+            self._request_passes(name, since_ms, up)
+        for name in self._candidates:
+            self._request_passes(name, 0.0, up)
+        return effects
+
+    def _on_safety_response(
+        self, source: NodeId, response: GcSafetyResponse, now: Instant
+    ) -> list[Decision]:
+        effects = super()._on_safety_response(source, response, now)
+        for name, dots in self._safety_check.cleared().items():
+            if name in self._candidates and name not in self._confirmed:
+                self._confirmed[name] = now.monotonic_ms, dots
+                self._request_passes(name, now.monotonic_ms, self._up)
+        return effects
+
+    def _use_matches(self) -> None:
+        """Finish the safety checks and expiries that every co-owner has matched since."""
+        for name, (since_ms, dots) in list(self._confirmed.items()):
+            if not self._list_unmatched(name, since_ms):
+                del self._confirmed[name]
+                if self._is_enabled():
+                    self._take_local_dots(name, self._candidate_writers(name), dots)
+        for name, (since_ms, over_ms) in list(self._expired.items()):
+            if not self._list_unmatched(name, since_ms):
+                del self._expired[name]
+                if self._ttl_reaper.may_delete():
+                    self._ttl_reaper.mark_matched(name, over_ms)
+
+    def _list_unmatched(self, name: TreeName, since_ms: float) -> list[NodeId]:
+        co_owners = self._in_sync.co_owners_of(name)
+        return [peer for peer in co_owners if self._in_sync.matched_ms(peer, name) <= since_ms]
+
+    def _request_passes(self, name: TreeName, since_ms: float, up: set[NodeId]) -> None:
+        """Nothing is requested while an owner is away, because nothing could be removed."""
+        if up.issuperset(self._in_sync.co_owners_of(name)):
+            for peer in self._list_unmatched(name, since_ms):
+                self._passes.request(peer, [name])
+
+    def _send_vectors(self, names: AbstractSet[TreeName], up: set[NodeId]) -> list[Decision]:
+        """Send nothing for a tree with an unreachable owner, which may be away for weeks."""
+        reachable = {name for name in names if up.issuperset(self._in_sync.co_owners_of(name))}
+        return super()._send_vectors(reachable, up)
+
+    def _on_vector_request(
+        self, source: NodeId, request: StableVectorRequest, now: Instant
+    ) -> list[Decision]:
+        effects = super()._on_vector_request(source, request, now)
+        self._request_vectors(source, request.claims)
+        return effects
+
+    def _on_vector_response(
+        self, source: NodeId, response: StableVectorResponse, now: Instant
+    ) -> list[Decision]:
+        effects = super()._on_vector_response(source, response, now)
+        self._request_vectors(source, response.claims)
+        return effects
+
+    def _request_vectors(self, peer: NodeId, claims: Iterable[StableVectorEntry]) -> None:
+        """Start a pass for each vector that could not be adopted, because the roots differed."""
+        for partition, n, _, theirs, _ in claims:
+            name = partition, n
+            if self._is_enabled() and self._in_sync.is_shared(peer, name):
+                mine = self._stable.taken(name)
+                if merge_vectors(mine, theirs) is not mine:
+                    self._passes.request(peer, [name], vectors=True)
+
+    def _adopt(self, name: TreeName, seen: SeenVector) -> None:
+        if self._is_enabled():
+            self._stable.take(name, seen)

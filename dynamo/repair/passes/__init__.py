@@ -1,0 +1,1 @@
+"""Repair passes: anti-entropy between regions, in which each owner pulls what it lacks."""

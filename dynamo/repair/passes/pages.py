@@ -1,0 +1,101 @@
+"""What both sides of a pass compute: hashes, pages of one tree's rows, and record headers."""
+
+import struct
+from collections.abc import Iterable
+
+import mmh3
+
+from dynamo.errors import CorruptData
+from dynamo.merkle.tree import FANOUT, LEAVES, ROOT, HashTree, first_child, leaf_of
+from dynamo.messages.passes import BITMAP_BYTES
+from dynamo.model.hlc import stamp_ms
+from dynamo.model.keys import partition_bounds, table_bounds, table_of_key
+from dynamo.model.types import ItemKey
+from dynamo.records.codec import decode_record
+from dynamo.records.fingerprint import fingerprint
+from dynamo.records.record import Record
+from dynamo.repair.anti_entropy.trees import ROWS_MAX, MerkleStore, TreeName
+from dynamo.repair.gc.stable_vectors import newest_operation
+from dynamo.repair.state import RepairState
+
+ITEM = struct.Struct(">HQI")
+_ROOT = struct.Struct(">HQ")
+
+
+def hash_node(state: RepairState, name: TreeName, tree: HashTree, node: int) -> int:
+    """Return a node's hash. Roots match only if the GC watermarks do, so that those spread too."""
+    if node != ROOT:
+        return tree.hash(node)
+    floors = state.stable_vectors.floors([name])
+    return tree.hash(ROOT) ^ (floors[0][2] if floors else 0)
+
+
+def summarize(state: RepairState, names: Iterable[TreeName]) -> int | None:
+    """Return one hash of these trees' roots; None if one is not built."""
+    roots: list[bytes] = []
+    for name in names:
+        if (tree := state.trees.tree(name)) is None:
+            return None
+        roots.append(_ROOT.pack(name[0], hash_node(state, name, tree, ROOT)))
+    return mmh3.mmh3_x64_128_uintdigest(b"".join(sorted(roots)), 0) >> 64
+
+
+def pack_children(tree: HashTree, node: int) -> bytes:
+    """Pack an inner node's nonzero child hashes."""
+    first = first_child(node)
+    found = [(index, hash) for index in range(FANOUT) if (hash := tree.hash(first + index))]
+    bitmap = sum(1 << index for index, _ in found).to_bytes(BITMAP_BYTES, "big")
+    return bitmap + struct.pack(f">{len(found)}Q", *(hash for _, hash in found))
+
+
+def find_lacking_children(tree: HashTree, node: int, packed: bytes) -> list[int]:
+    """Return the children under which the peer has items, and not the same ones as `tree`."""
+    bitmap, first = int.from_bytes(packed[:BITMAP_BYTES], "big"), first_child(node)
+    children = [first + index for index in range(FANOUT) if bitmap >> index & 1]
+    hashes = struct.unpack_from(f">{len(children)}Q", packed, BITMAP_BYTES)
+    return [child for child, hash in zip(children, hashes, strict=True) if tree.hash(child) != hash]
+
+
+def pack_leaves(leaves: Iterable[int]) -> bytes:
+    return sum(1 << leaf for leaf in leaves).to_bytes(LEAVES // 8, "little").rstrip(b"\0")
+
+
+def list_rows(
+    trees: MerkleStore, name: TreeName, leaves: bytes, after: ItemKey, upto: ItemKey
+) -> tuple[list[tuple[ItemKey, bytes]], ItemKey]:
+    """Return a tree's rows under `leaves` with after < key <= end, and `end`, at most `upto`.
+
+    `end` is sent to another region, so it is never the key of another placement's item.
+    """
+    partition, bitmap = name[0], int.from_bytes(leaves, "little")
+    first, until = partition_bounds(partition)
+    end = min(upto, until)
+    rows = trees.scan(max(after, first), ItemKey(end + b"\0"), ROWS_MAX)
+    trees.report_corruption(partition)
+    if len(rows) == ROWS_MAX:
+        last = rows[-1][0]
+        _, table_end = table_bounds(partition, table_of_key(last))
+        end = last if trees.covers(name, last) else min(end, table_end)
+    return [
+        row for row in rows if trees.covers(name, row[0]) and bitmap >> leaf_of(row[0]) & 1
+    ], end
+
+
+def identify(key: ItemKey, record: bytes) -> tuple[int, int]:
+    """Return an item's leaf and hash."""
+    return leaf_of(key), fingerprint(key, record)
+
+
+def pack_item(key: ItemKey, data: bytes) -> bytes:
+    """Describe a local item to the peer."""
+    try:
+        written_s = stamp_ms(newest_operation(decode_record(data))) // 1000
+    except CorruptData:
+        written_s = 0
+    return ITEM.pack(*identify(key, data), min(written_s, 0xFFFFFFFF))
+
+
+def strip_payloads(record: Record) -> Record:
+    """Return a record's header, which shows whether another record supersedes it."""
+    values = (each._replace(payload=each.payload and b"") for each in record.values)
+    return record._replace(values=tuple(values))

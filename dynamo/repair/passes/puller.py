@@ -1,0 +1,337 @@
+"""The initiator's side of a pass with one co-owner (decision 254).
+
+    summaries ─▶ roots ─▶ pause ─▶ branches ─▶ pause ─▶ leaves ─▶ pause, compare them again
+      ─▶ send the hashes of the local items under them ─▶ merge the records that come back
+      ─▶ pause ─▶ fetch those of which only a header came, unless they have arrived meanwhile
+
+Invariant: when a tree is complete, this node has merged everything that the peer had in it when the
+pass began. Each leaf was equal at some later time, or empty at the peer, or its items were pulled.
+No two hashes need to match for that, so a pass ends under any write load. A record that either node
+finds corrupt meanwhile leaves its partition's trees incomplete.
+
+The work is split into tasks, which run concurrently. Each is a generator that yields steps.
+"""
+
+from collections.abc import Callable, Generator, Iterable, Sequence
+from collections.abc import Set as AbstractSet
+from typing import Any, NamedTuple, Protocol, TypeAlias, TypeVar
+
+from dynamo.errors import CorruptData
+from dynamo.merkle.tree import FANOUT, FIRST_LEAF, LEAVES, ROOT
+from dynamo.messages.anti_entropy import KEYS_AT_ONCE_MAX, NODES_AT_ONCE_MAX, TreeNode
+from dynamo.messages.passes import (
+    CHILDREN,
+    COMPARE_PASS,
+    FETCH_ITEMS,
+    HASHES,
+    PULL_ITEMS,
+    SUMMARIES,
+    UNAVAILABLE,
+    VECTORS,
+    ComparePass,
+    FetchItems,
+    Losses,
+    PassDiffers,
+    PulledItems,
+    PullItems,
+)
+from dynamo.messages.registry import Message
+from dynamo.metrics import Metrics
+from dynamo.model.hlc import stamp_ms
+from dynamo.model.keys import partition_bounds
+from dynamo.model.types import ItemKey, NodeId, PartitionId
+from dynamo.ports import DISK_FULL, MEMORY_FULL, PREFETCH_RETRY_MS
+from dynamo.records.codec import decode_record, has_valid_digest
+from dynamo.records.record import EMPTY_RECORD, Record, adds_values, supersedes
+from dynamo.repair.anti_entropy.merkle_diff import FEW_LEAVES, RECHECKS, Pause
+from dynamo.repair.anti_entropy.trees import ROWS_MAX, TreeName
+from dynamo.repair.gc.stable_vectors import SeenVector, newest_operation
+from dynamo.repair.passes.pages import (
+    find_lacking_children,
+    hash_node,
+    list_rows,
+    pack_item,
+    pack_leaves,
+    strip_payloads,
+    summarize,
+)
+from dynamo.repair.passes.responder import RECENT_MS
+from dynamo.repair.state import RepairState
+
+TREES_AT_ONCE = NODES_AT_ONCE_MAX // FANOUT
+"""Trees that one task descends: all their branches fit in one message."""
+WAIT_MS = 50.0
+"""Delay while another pass pulls the same tree, or the memtable is full."""
+ALL_LEAVES = pack_leaves(range(LEAVES))
+
+Result = TypeVar("Result")
+Rows: TypeAlias = list[tuple[ItemKey, bytes]]
+Node: TypeAlias = tuple[TreeName, int]
+
+
+class Ask(NamedTuple):
+    """Send a request, and resume with its response."""
+
+    node: NodeId
+    message: Message
+    response_type: type[Message]
+
+
+Steps: TypeAlias = Generator[Ask | Pause, Any, Result]
+
+
+class PassHost(Protocol):
+    """What a pass needs of `Passes`."""
+
+    state: RepairState
+    metrics: Metrics
+    ready: AbstractSet[PartitionId]
+    pulling: set[TreeName]
+    """The trees that any pass of this node is pulling."""
+    absorb: Callable[[ItemKey, bytes], bool]
+    wall_ms: Callable[[], int]
+    pause_ms: float
+
+    def build_header(self, kind: int) -> tuple[int, int, int, bool]:
+        """Return the first fields of a new request."""
+
+    def may_pull(self, name: TreeName) -> bool:
+        """Return whether another pull may start."""
+
+    def spread(self, peer: NodeId, name: TreeName, rows: Rows) -> None:
+        """Pass on records that were new here."""
+
+    def complete(self, puller: "Puller", names: Sequence[TreeName]) -> None:
+        """Record that these trees are complete."""
+
+
+class Puller:
+    """One pass with one peer."""
+
+    def __init__(self, host: PassHost, peer: NodeId, began_ms: float, in_flight_ms: float) -> None:
+        """`in_flight_ms` is how long a write may take from the peer to this node."""
+        self._host, self.peer, self.began_ms = host, peer, began_ms
+        self._state, self._in_flight = host.state, Pause(in_flight_ms)
+        self._trees, self._stable = host.state.trees, host.state.stable_vectors
+        self.tasks: list[Steps[None]] = []
+        """Tasks that have not started, as a stack."""
+        self.vectors: dict[TreeName, SeenVector] = {}
+        """The peer's seen vectors from before the first comparison."""
+        self.fetched = 0
+        """The number of records that were new here."""
+        self._losses: dict[TreeName, tuple[int, int]] = {}
+        """The local and the peer's count at the first comparison."""
+        self.failed: set[TreeName] = set()
+        """Trees that this pass cannot complete."""
+
+    def survey(self, names: list[TreeName], with_vectors: AbstractSet[TreeName]) -> Steps[None]:
+        """Compare the roots, and queue tasks for the trees that differ."""
+        names = [name for name in names if name[0] in self._host.ready]
+        plain = yield from self._compare_summaries([n for n in names if n not in with_vectors])
+        differing: list[TreeName] = []
+        for wanted, group in (HASHES, plain), (VECTORS, [n for n in names if n in with_vectors]):
+            unequal = yield from self._compare([(name, ROOT) for name in group], wanted)
+            differing += [name for name, _ in unequal]
+            self._complete(name for name in group if (name, ROOT) not in unequal)
+        if differing:
+            yield self._in_flight
+        for first in range(0, len(differing), TREES_AT_ONCE):
+            self.tasks.append(self._descend(differing[first : first + TREES_AT_ONCE]))
+
+    def is_intact(self, name: TreeName) -> bool:
+        """Return whether no local record of the tree was lost since its first comparison."""
+        return self._losses[name][0] == self._stable.losses_in(name[0])
+
+    def _compare_summaries(self, names: list[TreeName]) -> Steps[list[TreeName]]:
+        """Compare each placement's shared trees as a whole; return the trees that may differ."""
+        shared: dict[int, list[TreeName]] = {}
+        for name in self._state.in_sync.names(self.peer):
+            shared.setdefault(name[1], []).append(name)
+        asked = set(names)
+        nodes = [
+            (PartitionId(0), n, ROOT, hash)
+            for n, group in shared.items()
+            if asked.issuperset(group) and (hash := summarize(self._state, group)) is not None
+        ][:NODES_AT_ONCE_MAX]
+        if not nodes:
+            return names
+        losses = {name: (self._stable.losses_in(name[0]), 0) for name in names}
+        response = yield from self._ask_differences(nodes, SUMMARIES)
+        equal = {node[1] for node in nodes} - {node[1] for node in response.nodes}
+        matched = {name: losses[name] for name in names if name[1] in equal}
+        self._losses |= matched
+        self._complete(matched)
+        return [name for name in names if name not in matched]
+
+    def _descend(self, names: list[TreeName]) -> Steps[None]:
+        """Find the leaves that still differ after writes in flight have arrived."""
+        empty = [name for name in names if (tree := self._trees.tree(name)) and not tree.hash(ROOT)]
+        self.tasks += [self._pull_tree(name, ALL_LEAVES) for name in empty]
+        names = [name for name in names if name not in empty]
+        nodes = [(name, ROOT) for name in names]
+        while nodes and nodes[0][1] < FIRST_LEAF:
+            unequal = yield from self._compare(nodes, CHILDREN)
+            nodes = list(self._list_lacking(unequal))
+            if nodes and nodes[0][1] < FIRST_LEAF:
+                yield self._in_flight
+        leaves = _group_leaves(nodes)
+        doubted = [name for name in leaves if self._is_doubted(name, leaves[name])]
+        for _ in range(RECHECKS):
+            if not doubted:
+                break
+            yield self._in_flight
+            late = [(name, FIRST_LEAF + leaf) for name in doubted for leaf in leaves[name]]
+            again = _group_leaves((yield from self._compare(late, HASHES)))
+            shrunk = [name for name in again if len(again[name]) < len(leaves[name])]
+            leaves = {name: each for name, each in leaves.items() if name not in doubted} | again
+            doubted = shrunk
+        self._complete(name for name in names if name not in leaves)
+        self.tasks += [self._pull_tree(name, pack_leaves(each)) for name, each in leaves.items()]
+
+    def _is_doubted(self, name: TreeName, leaves: list[int]) -> bool:
+        """Return whether comparing again is cheaper than the scan that it may spare."""
+        tree = self._trees.tree(name)
+        return tree is not None and (len(leaves) <= FEW_LEAVES or tree.is_dense())
+
+    def _list_lacking(self, unequal: dict[Node, bytes]) -> Iterable[Node]:
+        for (name, node), children in unequal.items():
+            tree = self._trees.tree(name)
+            if tree is None or not children:
+                self.failed.add(name)
+            else:
+                yield from ((name, each) for each in find_lacking_children(tree, node, children))
+
+    def _compare(self, nodes: list[Node], wanted: int) -> Steps[dict[Node, bytes]]:
+        """Return the nodes whose hashes differ, each with the peer's children if `wanted`."""
+        unequal: dict[Node, bytes] = {}
+        for first in range(0, len(nodes), NODES_AT_ONCE_MAX):
+            hashes: dict[Node, TreeNode] = {}
+            for name, node in nodes[first : first + NODES_AT_ONCE_MAX]:
+                if (tree := self._trees.tree(name)) is None:
+                    self.failed.add(name)
+                elif name not in self.failed:
+                    hashes[name, node] = (*name, node, hash_node(self._state, name, tree, node))
+            if not hashes:
+                continue
+            own = {name: self._stable.losses_in(name[0]) for name, _ in hashes}
+            response = yield from self._ask_differences(list(hashes.values()), wanted)
+            for name, count in own.items():
+                self._losses.setdefault(name, (count, response.losses.get(name[0], 0)))
+                self._check_losses(name, response.losses)
+            self._stable.learn(response.floors)
+            if wanted == VECTORS:
+                self.vectors |= {(partition, n): seen for partition, n, seen in response.vectors}
+            for partition, n, node, children in response.nodes:
+                if ((partition, n), node) in hashes and (partition, n) not in self.failed:
+                    unequal[(partition, n), node] = children
+        return unequal
+
+    def _ask_differences(self, nodes: list[TreeNode], wanted: int) -> Steps[PassDiffers]:
+        request = ComparePass(*self._host.build_header(COMPARE_PASS), wanted, tuple(nodes))
+        response: PassDiffers = yield Ask(self.peer, request, PassDiffers)
+        return response
+
+    def _check_losses(self, name: TreeName, losses: Losses) -> None:
+        if losses.get(name[0], 0) != self._losses[name][1] or losses.get(name[0]) == UNAVAILABLE:
+            self.failed.add(name)
+
+    def _complete(self, names: Iterable[TreeName]) -> None:
+        self._host.complete(self, [name for name in names if name not in self.failed])
+
+    def _pull_tree(self, name: TreeName, leaves: bytes) -> Steps[None]:
+        """Pull the items under these leaves. Two peers must not send the same ones at once."""
+        while not self._host.may_pull(name):
+            yield Pause(WAIT_MS)
+        self._host.pulling.add(name)
+        try:
+            after, until = partition_bounds(name[0])
+            while after < until:
+                after = yield from self._pull_page(name, leaves, after, until)
+        finally:
+            self._host.pulling.remove(name)
+        self._complete([name])
+
+    def _pull_page(
+        self, name: TreeName, leaves: bytes, after: ItemKey, until: ItemKey
+    ) -> Steps[ItemKey]:
+        """Pull one page and return the key after which the next one starts."""
+        while not self._trees.prefetcher.load_range(after, until, ROWS_MAX):
+            yield Pause(PREFETCH_RETRY_MS)
+        rows, end = list_rows(self._trees, name, leaves, after, until)
+        held = b"".join(pack_item(*row) for row in rows)
+        is_full = self._trees.refusal() == DISK_FULL
+        header = self._host.build_header(PULL_ITEMS)
+        page = yield from self._merge(
+            name, PullItems(*header, *name, leaves, after, end, held, is_full)
+        )
+        if page.upto <= after or page.losses.get(name[0]) == UNAVAILABLE:
+            self.failed.add(name)
+            return until
+        self._host.metrics.keys_compared += len(rows) + len(page.items)
+        yield from self._fetch(name, page.headers)
+        if page.upto < until:
+            yield Pause(self._host.pause_ms)
+        return min(end, page.upto)
+
+    def _fetch(self, name: TreeName, encoded: Iterable[tuple[ItemKey, bytes]]) -> Steps[None]:
+        """Fetch the records whose headers the local ones do not supersede."""
+        headers = {key: decode_record(header) for key, header in encoded}
+        headers = {key: each for key, each in headers.items() if self._needs(name, key, each)}
+        recent_ms = self._host.wall_ms() - RECENT_MS
+        if any(stamp_ms(newest_operation(each)) >= recent_ms for each in headers.values()):
+            yield self._in_flight
+            headers = {key: each for key, each in headers.items() if self._needs(name, key, each)}
+        keys = sorted(headers)
+        while keys:
+            header = self._host.build_header(FETCH_ITEMS)
+            request = FetchItems(*header, *name, tuple(keys[:KEYS_AT_ONCE_MAX]))
+            page = yield from self._merge(name, request)
+            if page.upto < keys[0]:
+                raise CorruptData("a page of fetched records ends before its first key")
+            keys = [key for key in keys if key > page.upto]
+
+    def _needs(self, name: TreeName, key: ItemKey, theirs: Record) -> bool:
+        """Return whether to merge the peer's record. A full disk has room only for deletes."""
+        data = self._trees.held(key)
+        try:
+            mine = EMPTY_RECORD if data is None else strip_payloads(decode_record(data))
+        except CorruptData:
+            mine = EMPTY_RECORD
+        if supersedes(mine, strip_payloads(theirs)):
+            return False
+        if self._trees.refusal() == DISK_FULL and adds_values(mine, theirs):
+            self.failed.add(name)
+            return False
+        return True
+
+    def _merge(self, name: TreeName, request: Message) -> Steps[PulledItems]:
+        """Send a request and merge the records of its response. Raises CorruptData."""
+        while self._trees.refusal() == MEMORY_FULL:
+            yield Pause(WAIT_MS)
+        page: PulledItems = yield Ask(self.peer, request, PulledItems)
+        self._check_losses(name, page.losses)
+        host, fresh = self._host, []
+        for key, record in page.items:
+            if not has_valid_digest(record):
+                raise CorruptData("record digest mismatch")
+            if not self._trees.covers(name, key):  # its table was just dropped
+                continue
+            try:
+                if self._trees.refusal() == DISK_FULL:
+                    self._needs(name, key, decode_record(record))
+                if host.absorb(key, record):
+                    fresh.append((key, record))
+            except CorruptData:  # valid digest but undecodable: the peer's region repairs it
+                self.failed.add(name)
+        host.metrics.exchange_bytes += sum(len(record) for _, record in page.items)
+        host.metrics.keys_repaired += len(fresh)
+        self.fetched += len(fresh)
+        host.spread(self.peer, name, fresh)
+        return page
+
+
+def _group_leaves(nodes: Iterable[Node]) -> dict[TreeName, list[int]]:
+    leaves: dict[TreeName, list[int]] = {}
+    for name, node in nodes:
+        leaves.setdefault(name, []).append(node - FIRST_LEAF)
+    return leaves

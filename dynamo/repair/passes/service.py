@@ -1,0 +1,356 @@
+"""Schedules repair passes in a cluster with regions (decision 254).
+
+A node pulls from each co-owner in another region regularly. Tombstone GC, quorum transitions and
+`dynamo repair` also request passes, with local co-owners too. Records that were new are forwarded
+to the local co-owners.
+
+A *catch-up* is the first pass after a link, an epoch or the shipper was interrupted. Three rules
+make each record of a backlog cross the WAN once, and none is needed for safety:
+
+  1. A tree's first reachable owner in this region pulls it first. The others wait.
+  2. A node runs one catch-up at a time, and none while a shipper delivers a backlog.
+  3. A node that is fetching a backlog declines passes of remote nodes that are not.
+"""
+
+from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Set as AbstractSet
+from functools import partial
+from math import inf
+from typing import Any, Protocol
+
+from dynamo.component import Component, Handler, OnDurable
+from dynamo.errors import CorruptData
+from dynamo.limits import Timing
+from dynamo.messages.batch import ITEMS_AT_ONCE_MAX, REPLICA_PUTS, ReplicaPuts
+from dynamo.messages.events import Broadcast, Disconnect, Effect, Send
+from dynamo.messages.passes import (
+    CATCH_UP_QUERY,
+    CATCH_UP_TREES,
+    PASS_DECLINED,
+    CatchUpQuery,
+    CatchUpTrees,
+    ComparePass,
+    FetchItems,
+    PassDeclined,
+    PassDiffers,
+    PulledItems,
+    PullItems,
+)
+from dynamo.messages.registry import Message
+from dynamo.metrics import Metrics
+from dynamo.model.types import Instant, ItemKey, NodeId, PartitionId
+from dynamo.ports import BARRIER, DISK_FULL
+from dynamo.repair.anti_entropy.merkle_diff import NO_REQUEST_ID
+from dynamo.repair.anti_entropy.service import FOLLOW_UP_MS, PAUSE_MS, RETRY_MS
+from dynamo.repair.anti_entropy.trees import TreeName
+from dynamo.repair.gc.stable_vectors import SeenVector
+from dynamo.repair.passes.puller import Ask, Puller, Rows, Steps
+from dynamo.repair.passes.responder import PassResponder
+from dynamo.repair.passes.tasks import TASKS_MAX, RunningPass
+from dynamo.repair.state import RepairState
+from dynamo.ring.ring import Ring
+
+INTERVALS = 3
+"""Exchange intervals between two regular passes with a remote node. With three replicas, each node
+compares with each region once per interval."""
+BACKLOG_MIN = 32
+"""New records from which a catch-up counts as fetching a backlog."""
+
+
+class LocalNode(Protocol):
+    """Implemented by `CoordinatorState`."""
+
+    me: NodeId
+    ring: Ring
+    epoch: int
+    timing: Timing
+    metrics: Metrics
+
+
+class _Agenda:
+    """The trees to pull from one co-owner."""
+
+    def __init__(self, names: list[TreeName], *, is_remote: bool) -> None:
+        self.names, self.is_remote = names, is_remote
+        self.wanted: dict[TreeName, float] = {}
+        """Trees that need a pass which begins after the given time."""
+        self.with_vectors: set[TreeName] = set()
+        self.behind = set(names if is_remote else ())
+        """Trees that need a catch-up."""
+        self.linked_ms: float | None = None
+        self.due_ms = self.regular_ms = inf
+        self.retry_ms = RETRY_MS
+
+
+class Passes(Component):
+    kind = "passes"
+    share_min = 0.25
+
+    def __init__(
+        self,
+        node: LocalNode,
+        state: RepairState,
+        ready: AbstractSet[PartitionId],
+        absorb: Callable[[ItemKey, bytes], bool],
+        next_id: Callable[[], int],
+        now: Callable[[], Instant],
+        round_trip_ms: Callable[[NodeId], float],
+    ) -> None:
+        """`ready` is the live set of readable partitions. `absorb` merges a record locally and
+        returns whether anything changed; it raises CorruptData."""
+        self._node, self._next_id, self._now = node, next_id, now
+        self.state, self.ready, self.absorb, self.metrics = state, ready, absorb, node.metrics
+        self.wall_ms: Callable[[], int] = lambda: now().wall_ms
+        self._round_trip_ms, self._responder = round_trip_ms, PassResponder(state, ready)
+        region = node.ring.region_of(node.me)
+        self._agendas = {
+            peer: _Agenda(state.in_sync.names(peer), is_remote=node.ring.region_of(peer) != region)
+            for peer in state.in_sync.co_owners()
+        }
+        self.remote = frozenset(peer for peer, each in self._agendas.items() if each.is_remote)
+        """The co-owners in other regions."""
+        self._running: dict[NodeId, RunningPass] = {}
+        self._catch_up: Puller | None = None
+        self._forwarded: list[Effect] = []
+        self.pulling: set[TreeName] = set()
+        self._pulls_max, self.pause_ms = TASKS_MAX, PAUSE_MS
+        self.is_backlog_arriving: Callable[[], bool] = lambda: False
+        """Returns whether a shipper is delivering a backlog to this region."""
+        self.on_vector: Callable[[TreeName, SeenVector], None] = lambda name, seen: None
+        """Called with a peer's seen vector, once this node has all that it covers."""
+
+    def matched_ms(self, peer: NodeId) -> float:
+        """Return a time T such that this node durably has all that `peer` had at T of their trees.
+
+        It is 0 before the first pass, and infinite if they share no tree.
+        """
+        in_sync = self.state.in_sync
+        return min((in_sync.matched_ms(peer, name) for name in in_sync.names(peer)), default=inf)
+
+    def catch_up(self, peer: NodeId) -> None:
+        """Pull from a remote node soon, because writes from it may not have been shipped."""
+        if peer in self.remote:
+            self._agendas[peer].behind.update(self._agendas[peer].names)
+            self.request(peer, self._agendas[peer].names)
+
+    def request_all(self) -> None:
+        """Start a pass with every co-owner."""
+        for peer, agenda in self._agendas.items():
+            self.request(peer, agenda.names)
+
+    def request(self, peer: NodeId, names: Iterable[TreeName], *, vectors: bool = False) -> None:
+        """Start a pass over some trees that are shared with `peer`, after any running one."""
+        agenda, now_ms = self._agendas[peer], self._now().monotonic_ms
+        for name in names:
+            agenda.wanted[name] = now_ms
+            agenda.due_ms = min(agenda.due_ms, now_ms + 1)
+            if vectors:
+                agenda.with_vectors.add(name)
+
+    # Component
+
+    def handlers(self) -> dict[type[Any], Handler]:
+        requests = dict.fromkeys((CatchUpQuery, ComparePass, PullItems, FetchItems), self._respond)
+        responses = (CatchUpTrees, PassDiffers, PulledItems, PassDeclined)
+        return {**requests, **dict.fromkeys(responses, self._on_response)}
+
+    def pace(self, share: float) -> None:
+        assert 0 < share <= 1, "share out of range"
+        self._pulls_max, self.pause_ms = max(1, int(TASKS_MAX * share)), PAUSE_MS / share
+
+    def advance(self, up: set[NodeId], now_ms: float) -> list[Effect]:
+        effects: list[Effect] = []
+        for peer, agenda in self._agendas.items():
+            if peer in up and agenda.linked_ms is None:
+                agenda.linked_ms = now_ms
+                if agenda.is_remote:
+                    delay_ms = min(FOLLOW_UP_MS, self._node.timing.exchange_interval_ms)
+                    agenda.due_ms = agenda.regular_ms = now_ms + delay_ms
+        for peer, agenda in self._agendas.items():
+            if peer not in self._running and self._find_due_ms(agenda) <= now_ms:
+                self._begin(peer, agenda, now_ms)
+            if (running := self._running.get(peer)) is not None:
+                is_late = running.has_timed_out(now_ms)
+                effects += self._run(running, None if is_late else running.advance, now_ms)
+        return effects
+
+    def lost(self, node: NodeId, reason: str, now_ms: float) -> list[Effect]:
+        for peer, running in list(self._running.items()):
+            if peer == node or running.waits_for(node):
+                self._end(running, now_ms)
+        if (agenda := self._agendas.get(node)) is not None:
+            agenda.linked_ms = None
+            agenda.behind.update(agenda.names if agenda.is_remote else ())
+        return []
+
+    def deadline(self) -> float | None:
+        running = self._running
+        due = [
+            self._find_due_ms(each) for peer, each in self._agendas.items() if peer not in running
+        ]
+        due += [due_ms for each in running.values() if (due_ms := each.deadline()) is not None]
+        earliest_ms = min(due, default=inf)
+        return None if earliest_ms == inf else earliest_ms
+
+    def validate(self) -> None:
+        assert len(self.pulling) <= TASKS_MAX, "too many trees are being pulled"
+        assert self._running or not self.pulling, "a finished pass still locks a tree"
+        for running in self._running.values():
+            assert 0 < running.count_tasks() <= TASKS_MAX, "a pass has no task, or too many"
+
+    # PassHost
+
+    def build_header(self, kind: int) -> tuple[int, int, int, bool]:
+        return kind, self._next_id(), self._node.epoch, self._is_fetching()
+
+    def may_pull(self, name: TreeName) -> bool:
+        return name not in self.pulling and len(self.pulling) < self._pulls_max
+
+    def spread(self, peer: NodeId, name: TreeName, rows: Rows) -> None:
+        """Acknowledgements are ignored: local anti-entropy repairs what is lost."""
+        if not rows or peer not in self.remote:
+            return
+        neighbours = tuple(node for node in self._list_local_owners(name) if node != self._node.me)
+        for first in range(0, len(rows) if neighbours else 0, ITEMS_AT_ONCE_MAX):
+            items = tuple((*row, b"") for row in rows[first : first + ITEMS_AT_ONCE_MAX])
+            puts = ReplicaPuts(REPLICA_PUTS, NO_REQUEST_ID, items)
+            self._forwarded.append(Broadcast(neighbours, puts))
+
+    def complete(self, puller: Puller, names: Sequence[TreeName]) -> None:
+        agenda = self._agendas[puller.peer]
+        names = [name for name in names if puller.is_intact(name)]
+        for name in names:
+            if name in puller.vectors:
+                self.on_vector(name, puller.vectors[name])
+            if agenda.wanted.get(name, inf) < puller.began_ms:
+                del agenda.wanted[name]
+                agenda.behind.discard(name)
+                agenda.with_vectors.discard(name)
+        if names:
+            self.state.trees.put_meta(BARRIER, b"", OnDurable(partial(self._match, puller, names)))
+
+    # Initiator
+
+    def _match(self, puller: Puller, names: Sequence[TreeName], now_ms: float) -> list[Effect]:
+        """Count complete trees as matched, now that their records are durable."""
+        in_sync, peer = self.state.in_sync, puller.peer
+        for name in names:
+            if puller.is_intact(name):
+                in_sync.equal(peer, name, max(puller.began_ms, in_sync.matched_ms(peer, name)))
+        return []
+
+    def _find_due_ms(self, agenda: _Agenda) -> float:
+        if agenda.linked_ms is None or (agenda.behind and self._catch_up is not None):
+            return inf
+        return min(agenda.due_ms if agenda.wanted else inf, agenda.regular_ms)
+
+    def _begin(self, peer: NodeId, agenda: _Agenda, now_ms: float) -> None:
+        timing = self._node.timing
+        if agenda.regular_ms <= now_ms:
+            agenda.regular_ms = now_ms + INTERVALS * timing.exchange_interval_ms
+            agenda.wanted = dict.fromkeys(agenda.names, 0.0) | agenda.wanted
+        if agenda.behind and self.is_backlog_arriving():
+            agenda.due_ms = now_ms + RETRY_MS
+            return
+        agenda.due_ms = inf
+        in_flight_ms = timing.repair_delay_ms + 2 * self._round_trip_ms(peer)
+        puller = Puller(self, peer, now_ms, in_flight_ms)
+        puller.tasks.append(self._survey(puller, agenda))
+        self._running[peer] = RunningPass(puller)
+        if agenda.behind:
+            self._catch_up = puller
+
+    def _survey(self, puller: Puller, agenda: _Agenda) -> Steps[None]:
+        """Start on the wanted trees, except those that an earlier local owner has yet to pull."""
+        names, with_vectors = list(agenda.wanted), set(agenda.with_vectors)
+        leaders = {name: self._list_local_owners(name)[0] for name in agenda.behind}
+        # The links of two nodes with the same peer open at most this far apart.
+        grace_ms = self._node.timing.reconnect_delay_ms_max + FOLLOW_UP_MS
+        is_link_new = puller.began_ms < (agenda.linked_ms or 0.0) + grace_ms
+        for leader in sorted(set(leaders.values()) - {self._node.me}):
+            query = CatchUpQuery(CATCH_UP_QUERY, self._next_id(), self._node.epoch, puller.peer)
+            response: CatchUpTrees = yield Ask(leader, query, CatchUpTrees)
+            if response.is_linked or is_link_new:
+                pending = {name for name in response.names if leaders.get(name) == leader}
+                names = [name for name in names if name not in pending]
+        yield from puller.survey(names, with_vectors)
+
+    def _list_local_owners(self, name: TreeName) -> list[NodeId]:
+        """Return this node and its linked co-owners in this region, in preference order."""
+        return [
+            node
+            for node in self._node.ring.preference_list(*name)
+            if node == self._node.me
+            or (node not in self.remote and self._agendas[node].linked_ms is not None)
+        ]
+
+    def _on_response(self, source: NodeId, response: Message, now: Instant) -> list[Effect]:
+        for running in self._running.values():
+            if running.waits_for(source, response[1]):
+                return self._run(running, partial(running.answer, response), now.monotonic_ms)
+        return []
+
+    def _run(
+        self, running: RunningPass, step: Callable[[float], list[Send] | None] | None, now_ms: float
+    ) -> list[Effect]:
+        """Do a step of a pass. It ends without a step, or if that returns None."""
+        sends: Sequence[Effect] | None
+        try:
+            sends = None if step is None else step(now_ms)
+            is_over = sends is None or running.is_over()
+        except CorruptData as error:
+            sends, is_over = [Disconnect(running.puller.peer, str(error))], True
+        if is_over:
+            self.metrics.exchanges += running.is_over()
+            self._end(running, now_ms)
+        forwarded, self._forwarded = self._forwarded, []
+        return [*forwarded, *(sends or ())]
+
+    def _end(self, running: RunningPass, now_ms: float) -> None:
+        """Schedule another pass for the incomplete trees."""
+        puller = running.puller
+        running.close()
+        del self._running[puller.peer]
+        agenda = self._agendas[puller.peer]
+        agenda.due_ms = min(agenda.due_ms, now_ms + agenda.retry_ms)
+        if puller.failed:
+            longest_ms = INTERVALS * self._node.timing.exchange_interval_ms
+            agenda.retry_ms = min(2 * agenda.retry_ms, longest_ms)
+        else:
+            agenda.retry_ms = RETRY_MS
+        if self._catch_up is puller:
+            self._catch_up = None
+
+    def _is_fetching(self) -> bool:
+        return self._catch_up is not None and self._catch_up.fetched >= BACKLOG_MIN
+
+    # Responder
+
+    def _respond(
+        self,
+        source: NodeId,
+        request: CatchUpQuery | ComparePass | PullItems | FetchItems,
+        now: Instant,
+    ) -> list[Effect]:
+        response: Message = PassDeclined(PASS_DECLINED, request.id)
+        if request.epoch != self._node.epoch:
+            pass
+        elif isinstance(request, CatchUpQuery):
+            response = self._list_pending(request)
+        elif self._is_fetching() and source in self.remote and not request.is_fetching:
+            pass
+        elif isinstance(request, ComparePass):
+            response = self._responder.compare(source, request)
+        elif isinstance(request, PullItems):
+            response = self._responder.pull(source, request, now.wall_ms)
+        else:
+            response = self._responder.fetch(source, request)
+        return [Send(source, response)]
+
+    def _list_pending(self, query: CatchUpQuery) -> CatchUpTrees:
+        """Return the trees whose catch-up this node can still do."""
+        agenda = self._agendas.get(query.peer)
+        if agenda is None or self.state.trees.refusal() == DISK_FULL:
+            return CatchUpTrees(CATCH_UP_TREES, query.id, False, ())
+        names = tuple(sorted(name for name in agenda.behind if name[0] in self.ready))
+        return CatchUpTrees(CATCH_UP_TREES, query.id, agenda.linked_ms is not None, names)
