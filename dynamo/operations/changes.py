@@ -229,7 +229,8 @@ async def read_history(
 
     Raises CursorTooOld rather than skip a version.
     """
-    if position is None and read.is_backfill:
+    # A round that changed nothing leaves a position, but has delivered no version.
+    if read.is_backfill and (position is None or not position.number):
         payload, number = await get(read.key)
         current = [] if payload is None else [strong_item(read.key, number, payload)]
         return ItemChanges(current, WatchPosition(number))

@@ -135,6 +135,21 @@ async def test_failed_read_skips_no_existing_strong_item() -> None:
     assert [item for item, _, _ in stream.ready] == keys
 
 
+async def test_round_without_a_change_hides_no_existing_strong_item() -> None:
+    async def get(item: ItemKey) -> tuple[bytes, int]:
+        return b"value", 3
+
+    async def get_versions(*_: object) -> VersionsResponse:
+        return VersionsResponse(VERSIONS_RESPONSE, 1, (), (1, 5, "n1"), False)
+
+    reported = changes.PendingRead(key(b"a"), b"", (1, 5, "n1"), is_backfill=False)
+    nothing = await read_history(get, get_versions, reported, None)
+    scanned = reported._replace(is_backfill=True)
+    existing = await read_history(get, get_versions, scanned, nothing.position)
+    assert not nothing.versions
+    assert [values for _, values, _ in existing.versions] == [(b"value",)]
+
+
 async def test_cursor_moves_after_a_page_is_consumed() -> None:
     nodes = ScriptedCluster([b"a", b"b"], [], [b"c"])
     stream = nodes.watch()
