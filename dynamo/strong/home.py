@@ -1,5 +1,7 @@
 """The order in which the owners of a strong item act as its proposer (decision 258)."""
 
+from functools import partial
+
 from dynamo.config import TableConfig
 from dynamo.model.effective_tables import RegionalTable
 from dynamo.model.types import NodeId, PartitionId
@@ -11,10 +13,11 @@ def list_home_first(rings: Rings, partition: PartitionId, table: TableConfig) ->
     owners = rings.owners(partition, table.placement)
     if not isinstance(table, RegionalTable):
         return owners
-    slots = table.slots
+    return tuple(sorted(owners, key=partial(rank_by_home, rings, table)))
 
-    def rank(node: NodeId) -> int:
-        region = rings.region_of(node)
-        return slots.index(region.slot) if region and region.slot in slots else len(slots)
 
-    return tuple(sorted(owners, key=rank))
+def rank_by_home(rings: Rings, table: TableConfig, node: NodeId) -> int:
+    """Return the position of a node's region among the table's; any other comes last."""
+    slots = table.slots if isinstance(table, RegionalTable) else ()
+    region = rings.region_of(node)
+    return slots.index(region.slot) if region and region.slot in slots else len(slots)

@@ -128,3 +128,8 @@ class Peer:
     def is_undecided(self) -> bool:
         """Whether the peer has no link yet, but may connect at any moment."""
         return self.link is None and not self.reason
+
+
+def get_round_trip_ms(peer: Peer) -> float:
+    """The first sort key across regions, where requests in flight mean distance and not load."""
+    return peer.rtt_ms

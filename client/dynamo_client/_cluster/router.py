@@ -11,6 +11,7 @@ from dynamo.model.placements import count_in, intersect
 from dynamo.model.types import NodeId, PartitionId
 from dynamo.ring.hashing import PARTITIONS_MAX
 from dynamo.ring.ring import Region
+from dynamo.strong.home import rank_by_home
 from dynamo.wire import Hello
 from dynamo_client._cluster.calls import Calls
 from dynamo_client._cluster.clock import NODES_COMPARED, ClusterClock
@@ -88,8 +89,10 @@ class Router:
     def coordinators(self, table: TableConfig, partition: PartitionId) -> tuple[Peer, ...]:
         """Return the owners that may coordinate a table's requests, in the order for writes."""
         owners = self.owners(partition, table.serving)
-        if self.regions.nodes is None or table.is_strong or not table.is_global:
+        if self.regions.nodes is None or not table.is_global:
             return owners
+        if table.is_strong:
+            return self._put_proposer_first(owners, table)
         return tuple(sorted(owners, key=self.regions.is_local, reverse=True))
 
     def allow_for_wan_ms(self, table: TableConfig, *, spans_regions: bool = False) -> float:
@@ -156,6 +159,14 @@ class Router:
         for node in region.members:
             if (peer := self.links.peers.get(node)) is not None:
                 peer.set_round_trip(rtt_ms)
+
+    def _put_proposer_first(self, owners: tuple[Peer, ...], table: TableConfig) -> tuple[Peer, ...]:
+        """Order a strong item's owners: its proposer, then local ones, which can find another."""
+        rings = self.view.rings
+        ranked = sorted(owners, key=lambda peer: rank_by_home(rings, table, peer.node))
+        first = [peer for peer in ranked if peer.link is not None][:1]
+        others = [peer for peer in ranked if peer not in first]
+        return (*first, *sorted(others, key=self.regions.is_local, reverse=True))
 
     def _pick_among(self, peers: list[Peer], excluded: Sequence[NodeId]) -> Peer | None:
         linked = [peer for peer in peers if peer.link is not None and peer.node not in excluded]

@@ -19,7 +19,7 @@ from dynamo.model.types import NodeId, PartitionId
 from dynamo.operations.overload import OverloadBackoff, is_transient_overload
 from dynamo.operations.retries import MARGIN_MS, Attempts, RetryStep, late_after
 from dynamo.wire import Message
-from dynamo_client._cluster.peer import IN_FLIGHT_MAX, Peer
+from dynamo_client._cluster.peer import IN_FLIGHT_MAX, Peer, get_round_trip_ms
 from dynamo_client._cluster.router import Router, describe_unreachable, pick_available
 from dynamo_client._cluster.scheduler import Future
 
@@ -138,7 +138,7 @@ class CoordinatedCall:
         sent_ms = self._sent_ms.pop(peer, None)
         if sent_ms is None:
             sent_ms = now_ms  # a second response from a node that held only one slot
-        elif self._attempts.is_write:
+        elif self._attempts.is_write or self._wan_ms:  # the time says little about this node
             peer.release_slot()
         else:
             peer.record_response(now_ms - sent_ms)
@@ -240,7 +240,10 @@ class CoordinatedCall:
         tried = self._attempts.tried
         if self._attempts.is_write:
             return pick_available(self._owners, tried, now_ms, to_write=True)
-        return pick_available(sorted(self._owners, key=_score), tried, now_ms, to_write=False)
+        owners = sorted(self._owners, key=_score)
+        if self._wan_ms:
+            owners.sort(key=get_round_trip_ms)
+        return pick_available(owners, tried, now_ms, to_write=False)
 
     def _send(self, peer: Peer, now_ms: float) -> None:
         assert peer.link is not None, "only linked nodes are chosen"

@@ -23,7 +23,7 @@ from dynamo.messages.kv import (
 from dynamo.messages.registry import parse
 from dynamo.model.types import ItemKey, PartitionId
 from dynamo.wire import Message
-from dynamo_client._cluster.peer import IN_FLIGHT_MAX, Peer
+from dynamo_client._cluster.peer import IN_FLIGHT_MAX, Peer, get_round_trip_ms
 from dynamo_client._cluster.router import Router, describe_unreachable
 from dynamo_client._cluster.scheduler import Future
 
@@ -156,7 +156,7 @@ class ReplicaRead:
             self._sent_ms.clear()
 
     def _rank_owners(self, now_ms: float) -> list[Peer]:
-        """Return the available, untried owners by score, suspects last."""
+        """Return the available, untried owners by distance and score, suspects last."""
         asked = self._read.asked
         best = [
             peer
@@ -164,9 +164,11 @@ class ReplicaRead:
             if peer.link is not None and peer.in_flight < IN_FLIGHT_MAX and peer.node not in asked
         ]
         best.sort(key=_score)
+        if self._router.regions.nodes is not None:
+            best.sort(key=get_round_trip_ms)
         for peer in best:
             if peer.waiting_since_ms and peer.is_suspect(now_ms):
-                best.sort(key=lambda peer: (peer.is_suspect(now_ms), peer.score))
+                best.sort(key=lambda peer: peer.is_suspect(now_ms))
                 break
         return best
 

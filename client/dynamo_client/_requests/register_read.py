@@ -1,8 +1,8 @@
 """A linearizable read of a strong item straight from its owners, without a coordinator.
 
 Invariant: as in a coordinator's `ReadRound`, a value is returned only if a majority of one epoch's
-owners report the same accepted ballot. Only a bare majority is asked, once. In every other case the
-caller asks a coordinator, which can wait for more owners or write.
+owners report the same accepted ballot. Only the nearest majority is asked, once. In any other case
+the caller asks a coordinator, which can wait for more owners or write.
 """
 
 from functools import lru_cache
@@ -17,7 +17,7 @@ from dynamo.strong.acceptor import NO_BALLOT
 from dynamo.strong.ballot_round import ReadRound, VoterSet
 from dynamo.strong.register import Register, decode_register
 from dynamo.wire import Message
-from dynamo_client._cluster.peer import IN_FLIGHT_MAX, SUSPECT_AFTER_MS, Peer
+from dynamo_client._cluster.peer import IN_FLIGHT_MAX, Peer, get_round_trip_ms
 from dynamo_client._cluster.router import Router
 
 _NO_BALLOT = tuple(NO_BALLOT)
@@ -64,6 +64,8 @@ class RegisterRead:
             router.calls.finish(self, None)
             return
         usable.sort(key=_score)
+        if router.regions.nodes is not None:
+            usable.sort(key=get_round_trip_ms)
         self._round = ReadRound(_build_voter_set(tuple([peer.node for peer in owners])))
         self._pending, self._sent_ms = usable[:majority], now_ms
         request = ACCEPTOR_STATE_REQUEST, self.id, self._key, rings.epoch, _NO_BALLOT
@@ -71,7 +73,8 @@ class RegisterRead:
             assert peer.link is not None, "only linked nodes are asked"
             peer.record_request(now_ms)
             peer.link.send(request)
-        router.calls.wake(self, min(now_ms + SUSPECT_AFTER_MS, (now_ms + self.deadline_ms) / 2))
+        wait_ms = self._pending[-1].suspect_after_ms  # that of the most distant one
+        router.calls.wake(self, min(now_ms + wait_ms, (now_ms + self.deadline_ms) / 2))
 
     def on_response(self, peer: Peer, message: Message, now_ms: float) -> None:
         if peer not in self._pending:
