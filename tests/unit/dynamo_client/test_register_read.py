@@ -24,7 +24,7 @@ def count_coordinated_gets(cluster: LocalCluster) -> int:
 async def test_every_majority_reads_the_latest_value(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(register_read, "SUSPECT_AFTER_MS", 10_000.0)
+    monkeypatch.setattr("dynamo_client._cluster.peer.SUSPECT_AFTER_MS", 10_000.0)
     async with LocalCluster(path=tmp_path) as cluster, connect(cluster.seeds) as db:
         table = db.transactions.table(await db.transactions.create_table("items"))
         for key in ("changed", "deleted"):
