@@ -320,6 +320,8 @@ class Scenario:
         final_checks.begin()
         self._run_until(lambda: final_checks.done, "the final requests never complete")
         self._run_until(self.cluster.is_quiet, "the cluster never becomes idle")
+        if self.config.regions:  # reads repair one region only
+            self._run_until(lambda: replicas_agree(self.cluster, items), "regions never agree")
         dropped = "a dropped table's records are never removed"
         self._run_until(lambda: not has_dropped_records(self.cluster), dropped)
         final_checks.check(self.item)
