@@ -8,7 +8,7 @@ from collections import deque
 from collections.abc import Callable, Iterator
 
 from dynamo.model.types import ItemKey, NodeId
-from dynamo.records.codec import decode_record
+from dynamo.records.codec import compute_mark, decode_record
 from dynamo.records.record import EMPTY_RECORD, Record, may_be_forgotten
 from dynamo.testing.checkers.guarantees import (
     are_equivalent,
@@ -143,7 +143,11 @@ class FinalChecks:
 
     def _check_converged(self, history: KeyHistory, records: dict[NodeId, Record]) -> None:
         (first, one), *others = records.items()
+        table = self._cluster.table(history.table)
         for node, other in others:
+            # Only read repair evens out the remembered operations, and it stays in one region.
+            if table.serving != table.placement and compute_mark(one) == compute_mark(other):
+                continue
             if not (are_equivalent(one, other) or _is_removed(one, other)):
                 raise Violation(
                     f"{first} and {node} still differ on {history.name}: {one} and {other}"
