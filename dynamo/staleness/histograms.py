@@ -3,7 +3,7 @@
 from collections.abc import Mapping, Sequence
 from typing import TypeAlias
 
-from dynamo.staleness.fits import Buckets, Samples
+from dynamo.staleness.fits import Buckets, Delays, Samples
 from dynamo.staleness.store import ClusterModel
 
 SAMPLES_MIN = 100
@@ -17,22 +17,25 @@ class TooFewSamples(ValueError):
 
 
 def build_cluster_model(
-    pages: Mapping[str, Histograms], owners: Sequence[Sequence[str]]
+    pages: Mapping[str, Histograms], owners: Sequence[Sequence[str]], dead: Sequence[str] = ()
 ) -> ClusterModel:
-    """Raises TooFewSamples if any histogram has too few samples."""
-    number = {name: at for at, name in enumerate(pages)}
+    """The `dead` nodes are numbered after those of `pages`. Raises TooFewSamples."""
+    names, none = [*pages, *dead], Samples((0.0,))
+    number = {name: at for at, name in enumerate(names)}
+
+    def find_delays(sender: str, to: str) -> Delays:
+        if to == sender or to in dead or sender in dead:
+            return none
+        return _to_buckets(pages[to], sender, f"{sender} to {to}")
+
     return ClusterModel(
         [[number[name] for name in replicas] for replicas in owners],
+        [[find_delays(sender, to) for to in names] for sender in names],
         [
-            [
-                Samples((0.0,))
-                if to == sender
-                else _to_buckets(buckets, sender, f"{sender} to {to}")
-                for to, buckets in pages.items()
-            ]
-            for sender in pages
+            none if name in dead else _to_buckets(pages[name], "", f"arrival to disk on {name}")
+            for name in names
         ],
-        [_to_buckets(buckets, "", f"arrival to disk on {name}") for name, buckets in pages.items()],
+        dead=frozenset(number[name] for name in dead),
     )
 
 

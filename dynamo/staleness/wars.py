@@ -11,10 +11,10 @@ A read is stale iff each of its R replicas responded before the write arrived:
     ⇔  t < min(W[i] - R[i]) - committed(w)
 
 One set of samples therefore covers every R, W and t. Repair and later writes are ignored, so a real
-store is fresher.
+store is fresher. A dead replica has infinite delays, and trials that need it count as failed.
 """
 
-from math import comb
+from math import comb, isfinite, nan
 from typing import NamedTuple, TypeAlias
 
 import numpy as np
@@ -40,13 +40,19 @@ class Trials(NamedTuple):
 
     def hidden_ms(self, r: int, w: int) -> Array:
         """Return how long each write stays invisible after commit; negative means never."""
-        hidden: Array = self.ahead[r - 1] - self.committed[w - 1]
+        served = self.find_served(r, w)
+        hidden: Array = self.ahead[r - 1][served] - self.committed[w - 1][served]
         return hidden
+
+    def find_served(self, r: int, w: int) -> npt.NDArray[np.bool_]:
+        """Return which trials had enough live replicas for both quorums."""
+        served: npt.NDArray[np.bool_] = np.isfinite(self.answered[r - 1] + self.committed[w - 1])
+        return served
 
     def stale_shares(self, r: int, w: int, ages_ms: Array) -> Array:
         """Return the fraction of stale reads at each age."""
         hidden = np.sort(self.hidden_ms(r, w))
-        shares: Array = 1 - np.searchsorted(hidden, ages_ms, side="right") / len(hidden)
+        shares: Array = 1 - np.searchsorted(hidden, ages_ms, side="right") / max(len(hidden), 1)
         return shares
 
 
@@ -63,13 +69,32 @@ class Prediction(NamedTuple):
     """Time after the acknowledgement until 99.9 % of reads see the write."""
     p_within_k: float
     """Lower bound on the probability of reading one of the last k versions."""
+    p_failed: float = 0.0
+    """The share of items that lack R or W live replicas. The other figures omit those items, and
+    are NaN if that leaves none."""
 
-    def as_json(self) -> dict[str, float]:
-        return {name: round(value, 5) for name, value in self._asdict().items()}
+    def as_json(self) -> dict[str, float | None]:
+        return {name: round_figure(value) for name, value in self._asdict().items()}
 
 
-def simulate_wars(fit: Fit, n: int, trials: int, random: np.random.Generator) -> Trials:
-    """Simulate the published model: identical replicas, all of them contacted."""
+def round_figure(value: float) -> float | None:
+    """Prepare a figure for JSON, which has neither infinity nor NaN."""
+    return round(value, 5) if isfinite(value) else None
+
+
+def find_quantile(samples: Array, share: float) -> float:
+    """Return a quantile of the finite samples, or NaN if there are none."""
+    finite = samples[np.isfinite(samples)]
+    return float(np.quantile(finite, share)) if len(finite) else nan
+
+
+def simulate_wars(
+    fit: Fit, n: int, trials: int, random: np.random.Generator, late_ms: float = 0.0
+) -> Trials:
+    """Simulate the published model: identical replicas, all of them contacted.
+
+    One of them responds `late_ms` later; infinity makes it dead.
+    """
     shape = (n, trials)
     w, a, r, s = [sample_delays(delays, shape, random) for delays in fit[:4]]
     if fit.remote_ms:
@@ -77,6 +102,8 @@ def simulate_wars(fit: Fit, n: int, trials: int, random: np.random.Generator) ->
             extra_ms = fit.remote_ms * (random.integers(n, size=trials) != np.arange(n)[:, None])
             outbound += extra_ms
             back += extra_ms
+    a[0] += late_ms
+    s[0] += late_ms
     return build_trials(w, w + a, r, r + s, np.argsort(r + s, axis=0))
 
 
@@ -88,7 +115,8 @@ def build_trials(
     `order` ranks the replicas whose responses count, with one column per trial.
     """
     answered = np.take_along_axis(answered, order, axis=0)
-    ahead = np.take_along_axis(arrived - read_arrived, order, axis=0)
+    with np.errstate(invalid="ignore"):  # a dead replica gives NaN, in trials that have failed
+        ahead = np.take_along_axis(arrived - read_arrived, order, axis=0)
     return Trials(
         np.sort(acknowledged, axis=0),
         np.maximum.accumulate(answered, axis=0),
@@ -103,18 +131,19 @@ def predict_quorums(trials: Trials, k: int) -> list[Prediction]:
     for r in range(1, n + 1):
         for w in range(1, n + 1):
             hidden = trials.hidden_ms(r, w)
-            at_0 = float(np.mean(hidden <= 0))
-            visible_ms = max(0.0, float(np.quantile(hidden, TAIL_QUANTILE)))
+            at_0 = float(np.mean(hidden <= 0)) if len(hidden) else nan
+            visible_ms = find_quantile(np.maximum(hidden, 0.0), TAIL_QUANTILE)
+            failed = 1 - len(hidden) / trials.committed.shape[1]
             within = 1 - p_all_missed(n, r, w, k)
             predictions.append(
-                Prediction(r, w, *reads[r - 1], *writes[w - 1], at_0, visible_ms, within)
+                Prediction(r, w, *reads[r - 1], *writes[w - 1], at_0, visible_ms, within, failed)
             )
     return predictions
 
 
 def _quantiles(rows: Array) -> list[tuple[float, float]]:
     """The median and the 99.9th percentile of each row."""
-    return [(float(np.median(row)), float(np.quantile(row, TAIL_QUANTILE))) for row in rows]
+    return [(find_quantile(row, 0.5), find_quantile(row, TAIL_QUANTILE)) for row in rows]
 
 
 def p_all_missed(n: int, r: int, w: int, k: int) -> float:

@@ -12,7 +12,8 @@ from rich.text import Text
 from dynamo_bench.harness import output
 from dynamo_bench.harness.options import REPLICA_COUNTS, Json, parse_choices
 from dynamo_bench.harness.result import load_results
-from dynamo_bench.tuning.pbs.command import Fit, Seeds, simulate_trials
+from dynamo_bench.tuning.pbs.command import DEFAULT_FIT, Fit, Seeds, load_model, simulate_trials
+from dynamo_bench.tuning.regions.options import RoundTrips, Users
 
 if TYPE_CHECKING:  # keep numpy out of --help
     from dynamo_bench.tuning.advice import Advice
@@ -20,7 +21,6 @@ if TYPE_CHECKING:  # keep numpy out of --help
 
 T = TypeVar("T")
 TRIALS = 200_000
-DEFAULT_FIT = "lnkd-disk"
 SOURCE_HINT = "For your own cluster, pass a sweep directory or --seeds."
 
 Sweep = Annotated[
@@ -37,7 +37,8 @@ Stale = Annotated[
     ),
 ]
 Survive = Annotated[
-    str | None, typer.Option(metavar="1-node", help="Failure to tolerate: 1-node, 2-nodes, 1-zone.")
+    str | None,
+    typer.Option(metavar="1-node", help="Failure to tolerate: 1-node, 2-nodes, 1-zone, 1-region."),
 ]
 Trace = Annotated[
     Path | None,
@@ -62,13 +63,23 @@ def tune(
     delays: Only = None,
     table: Annotated[str, typer.Option(help="Table name for the cluster.yml snippet.")] = "cart",
     as_json: Json = False,
+    rtt: RoundTrips = None,
+    users: Users = None,
+    rpo: Annotated[
+        str | None,
+        typer.Option(metavar="1s", help="The recent writes that a lost region may take."),
+    ] = None,
+    strong: Annotated[bool, typer.Option("--strong", help="Place a strong table.")] = False,
 ) -> None:
-    """Rank N/R/W configurations against your requirements.
+    """Rank N/R/W configurations, and with regions placements, against your requirements.
 
     Uses a sweep, a delay model (--fit) or a running cluster's delays (--seeds); by default,
     LinkedIn's published delays. Exit status 1: no configuration qualifies.
     """
+    from dynamo.staleness.regions import RegionalModel
     from dynamo_bench.tuning.advice import format_table_config, rank_choices
+    from dynamo_bench.tuning.choices import choices_from_model
+    from dynamo_bench.tuning.regions.commands import recommend_design
     from dynamo_bench.tuning.requirements import (
         Requirements,
         parse_duration_ms,
@@ -89,13 +100,23 @@ def tune(
         _parse_option(write_p99, parse_duration_ms, "--write-p99"),
         _parse_option(stale, parse_staleness, "--stale"),
         _parse_option(survive, parse_tolerance, "--survive"),
+        _parse_option(rpo, parse_duration_ms, "--rpo"),
     )
     if requirements.stale and requirements.stale.after_ms is None and trace is None:
         raise typer.BadParameter("add an age such as @100ms, or pass --trace", param_hint="--stale")
-    choices = _load_choices(sweep, workload, delays) if sweep else _predict_choices(fit, seeds, n)
-    ranking = rank_choices(
-        choices, requirements, summarize_traffic(read_trace(trace)) if trace else TrafficSummary()
-    )
+    traffic = summarize_traffic(read_trace(trace)) if trace else TrafficSummary()
+    choices = _load_choices(sweep, workload, delays) if sweep else []
+    for count in () if sweep else parse_choices(n, REPLICA_COUNTS, "--n"):
+        model = load_model(fit, seeds, None, rtt, count)
+        if isinstance(model, RegionalModel):
+            options = {"strong": strong, "as_json": as_json}
+            is_met = recommend_design(model, users, requirements, traffic, table, **options)
+            raise typer.Exit(0 if is_met else 1)
+        choices += choices_from_model(simulate_trials(model, count, TRIALS, 1))
+    if rtt or users or rpo or strong or (survive and "region" in survive):
+        problem = "these options need regions; pass --rtt, such as eu:us=80, and no sweep"
+        raise typer.BadParameter(problem)
+    ranking = rank_choices(choices, requirements, traffic)
     best = format_table_config(ranking[0].choice, table) if not ranking[0].lacks else None
     if as_json:
         document = {"choices": [each.as_json() for each in ranking], "cluster_yml": best}
@@ -146,17 +167,6 @@ def _select(available: set[str], requested: str | None, option: str) -> str:
         listing = ", ".join(sorted(available)) or "nothing"
         raise typer.BadParameter(f"the sweep has {listing}; choose one", param_hint=option)
     return next(iter(available))
-
-
-def _predict_choices(fit: str | None, seeds: str | None, ns: str) -> "list[QuorumChoice]":
-    from dynamo_bench.tuning.choices import choices_from_model
-
-    counts = parse_choices(ns, REPLICA_COUNTS, "--n")
-    return [
-        each
-        for n in counts
-        for each in choices_from_model(simulate_trials(fit, seeds, None, n, TRIALS, 1))
-    ]
 
 
 def _show(out: Console, ranking: "Sequence[Advice]", best: str | None) -> None:

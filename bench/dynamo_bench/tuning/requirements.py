@@ -33,7 +33,7 @@ class StalenessLimit(NamedTuple):
 class FaultTolerance(NamedTuple):
     nodes_or_zones: int
     unit: str
-    """`node` or `zone`."""
+    """`node`, `zone` or `region`."""
 
 
 class Requirements(NamedTuple):
@@ -43,10 +43,14 @@ class Requirements(NamedTuple):
     write_p99_ms: float | None = None
     stale: StalenessLimit | None = None
     tolerance: FaultTolerance | None = None
+    rpo_ms: float | None = None
+    """The most recent writes that the loss of a region may take."""
 
 
 def parse_duration_ms(text: str) -> float:
     """Parse `10ms` or `1.5s`."""
+    if text == "0":
+        return 0.0
     match = re.fullmatch(r"([0-9.]+)(us|ms|s|min)", text)
     try:
         if match:
@@ -68,10 +72,12 @@ def parse_staleness(text: str) -> StalenessLimit:
 
 
 def parse_tolerance(text: str) -> FaultTolerance:
-    """Parse `1-node`, `2-nodes` or `1-zone`."""
-    match = re.fullmatch(r"(\d+)-(node|zone)s?", text)
+    """Parse `1-node`, `2-nodes`, `1-zone` or `1-region`."""
+    match = re.fullmatch(r"(\d+)-(node|zone|region)s?", text)
     if not match:
-        raise BadRequirement(f"{text!r} is not a failure such as 1-node, 2-nodes or 1-zone")
+        raise BadRequirement(
+            f"{text!r} is not a failure such as 1-node, 2-nodes, 1-zone or 1-region"
+        )
     return FaultTolerance(int(match[1]), match[2])
 
 

@@ -42,10 +42,12 @@ async def shaped_cluster(
     timing: Mapping[str, Any] | str,
     *,
     use_proxy: bool = False,
+    regions: Mapping[str, str] | None = None,
 ) -> AsyncIterator[ShapedCluster]:
     """Run one node per entry of `shapings`. Raises CannotMeasure.
 
     `tables` and `timing` are as in cluster.yml. `use_proxy` adds the proxy, to allow partitions.
+    `regions` gives each node's.
     """
     names = list(shapings)
     base = free_base_port((PROXY_OFFSET, LISTEN_OFFSET, GRPC, METRICS), len(names))
@@ -54,7 +56,10 @@ async def shaped_cluster(
     )
     conditions = NetworkConditions(names) if use_proxy else None
     limits = dict.fromkeys(names, LIMITS)
-    settings = {name: {"shaping": asdict(shaping)} for name, shaping in shapings.items()}
+    settings = {
+        name: {"shaping": asdict(shaping), "region": (regions or {}).get(name, "")}
+        for name, shaping in shapings.items()
+    }
     nodes = NodeGroup(
         directory,
         addresses,

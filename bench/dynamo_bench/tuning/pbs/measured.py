@@ -6,35 +6,52 @@ from collections.abc import Mapping
 
 from dynamo.model.types import PartitionId
 from dynamo.staleness.histograms import Histograms, TooFewSamples, build_cluster_model
+from dynamo.staleness.regions import RegionalModel
 from dynamo.staleness.store import ClusterModel
 from dynamo_bench.harness.cluster import CannotMeasure
 from dynamo_bench.harness.http import fetch_page, parse_samples
 from dynamo_client import connect
 
+STATUS_TIMEOUT_MS = 3000
 LINK_BUCKET = "dynamo_link_journey_seconds_bucket"
 OPERATION_BUCKET = "dynamo_operation_seconds_bucket"
 
 
-async def observe_cluster(seeds: str, n: int, seconds: float) -> ClusterModel:
+async def observe_model(seeds: str, n: int, seconds: float) -> ClusterModel | RegionalModel:
     """Observe the cluster for `seconds`, or use totals since node start if 0.
 
-    Raises CannotMeasure or DynamoError.
+    Unreachable nodes are dead in the model. Raises CannotMeasure or DynamoError.
     """
-    async with connect(seeds) as database:
-        nodes, ring = (await database.status())["nodes"], database.ring()
-    if n > len(nodes):
-        raise CannotMeasure(f"{len(nodes)} nodes cannot hold {n} copies; lower N")
+    async with connect(seeds, timeout_ms=STATUS_TIMEOUT_MS) as database:
+        members, ring = (await database.status())["nodes"], database.ring()
+    if n > len(members):
+        raise CannotMeasure(f"{len(members)} nodes cannot hold {n} copies; lower N")
+    nodes = {name: status for name, status in members.items() if status["state"] != "unreachable"}
     pages = await _scrape_all(nodes)
     if seconds:
         await asyncio.sleep(seconds)
         later = await _scrape_all(nodes)
         pages = {name: subtract_histograms(pages[name], later[name]) for name in nodes}
-    ring = ring.at(ring.epoch, max(n, ring.n_max))
     owners = [ring.preference_list(PartitionId(at), n) for at in range(ring.partitions)]
+    dead = [name for name in members if name not in nodes]
     try:
-        return build_cluster_model(pages, owners)
+        model = build_cluster_model(pages, owners, dead)
     except TooFewSamples as error:
         raise CannotMeasure(f"{error}: generate some load first (`dynamo-bench run`)") from None
+    if len(ring.regions) < 2:
+        return model
+    number = {name: at for at, name in enumerate([*pages, *dead])}
+    lists = {
+        name: [[number[node] for node in each[:holders]] for each in ring.of_region(name).owners]
+        for name, holders in ring.count_holders().items()
+    }
+    return RegionalModel(model, lists)
+
+
+async def observe_cluster(seeds: str, n: int, seconds: float) -> ClusterModel:
+    """Like `observe_model`; of a cluster with regions, the oldest one."""
+    model = await observe_model(seeds, n, seconds)
+    return model.nodes if isinstance(model, RegionalModel) else model
 
 
 def parse_histograms(text: str) -> Histograms:

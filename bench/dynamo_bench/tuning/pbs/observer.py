@@ -15,6 +15,7 @@ import time
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
+from functools import partial
 from heapq import heappop, heappush
 from itertools import count, pairwise
 from random import Random
@@ -29,6 +30,7 @@ from dynamo.messages.batch import (
 from dynamo.messages.kv import FAILED, GET, GET_RESPONSE, PUT, PUT_RESPONSE, Get, Put
 from dynamo.model.hlc import HybridClock
 from dynamo.model.keys import item_key
+from dynamo.model.placements import Placement
 from dynamo.model.types import ItemKey, TableId
 from dynamo.records.codec import decode_record, live_payloads
 from dynamo.records.record import operation_id
@@ -72,6 +74,7 @@ class ProbeItem(NamedTuple):
     key: bytes
     w: int
     owners: Sequence[TimestampedConnection]
+    readers: Sequence[TimestampedConnection]
     version: int = 1
     acknowledged_ms: float = 0.0
     step: int = 0
@@ -88,9 +91,22 @@ class PendingRead(NamedTuple):
 
 class StalenessObserver:
     def __init__(
-        self, table: TableId, n: int, ring: Ring, schedule: ProbeSchedule, random: Random
+        self,
+        table: TableId,
+        n: Placement,
+        ring: Ring,
+        schedule: ProbeSchedule,
+        random: Random,
+        readers: Placement = 0,
+        prefix: bytes = b"",
     ) -> None:
+        """The owners of `n` write, and read too unless `readers` names others. `prefix` keeps the
+        keys apart from those of another observer."""
         self._table, self._n, self._ring = table, n, ring
+        self._readers, self._prefix = readers or n, prefix
+        self._sent_ms: dict[int, float] = {}
+        self.latencies_ms: dict[tuple[str, int], list[float]] = defaultdict(list)
+        """Of coordinated requests, by `read` or `write` and quorum."""
         self._schedule, self._random = schedule, random
         self._clock, self._numbers = HybridClock(0), count(1)
         self._connections: dict[str, TimestampedConnection] = {}
@@ -98,7 +114,7 @@ class StalenessObserver:
         self._reads: dict[int, PendingRead] = {}
         self._due: list[tuple[float, int, ProbeItem]] = []
         """A heap of (due time in ms, tie breaker, item)."""
-        self._observations: Observations = defaultdict(list)
+        self.observations: Observations = defaultdict(list)
         self._failure_count = 0
         self._first_failure: Message | None = None
         """The first failure or goodbye message."""
@@ -114,12 +130,12 @@ class StalenessObserver:
         finally:
             for conn in self._connections.values():
                 conn.close()
-        return dict(self._observations)
+        return dict(self.observations)
 
     def check(self) -> None:
         """Raise CannotMeasure if too many operations failed."""
         lost = self._failure_count + len(self._puts) + len(self._reads)
-        answered = sum(map(len, self._observations.values()))
+        answered = sum(map(len, self.observations.values()))
         if lost > answered * FAILED_SHARE:
             reason = f": {self._first_failure}" if self._first_failure else ""
             raise CannotMeasure(f"{lost} operations failed and {answered} succeeded{reason}")
@@ -145,14 +161,18 @@ class StalenessObserver:
 
     def _write(self, number: int) -> None:
         """Write a new item, rotating through owners and W values."""
-        key, ws = b"%d" % number, list(self._schedule.quorums)
+        key, ws = b"%b%d" % (self._prefix, number), list(self._schedule.quorums)
         partition = partition_of(token_of(self._table, key), self._ring.partitions)
-        names = self._ring.preference_list(partition, self._n)
-        owners = [self._connections[name] for name in names if name in self._connections]
+        owners, readers = (
+            [self._connections[name] for name in names if name in self._connections]
+            for names in map(
+                partial(self._ring.preference_list, partition), (self._n, self._readers)
+            )
+        )
         if owners:
             w = ws[number // len(owners) % len(ws)]
             item = item_key(partition, self._table, key, b"")
-            self._put(ProbeItem(item, key, w, owners), None)
+            self._put(ProbeItem(item, key, w, owners, readers), None)
 
     def _put(self, written: ProbeItem, context: bytes | None) -> None:
         id, version = next(self._numbers), written.version
@@ -160,7 +180,8 @@ class StalenessObserver:
         target = (self._ring.epoch, self._table, written.key, b"")
         operation = operation_id(self._clock.next(time.time_ns() // 1_000_000), 1, id)
         put = Put(PUT, id, DEADLINE_MS, *target, context, b"%d" % version, operation, written.w)
-        written.owners[(int(written.key) + version) % len(written.owners)].send([put])
+        number, self._sent_ms[id] = int(written.key[len(self._prefix) :]), time.monotonic() * 1000
+        written.owners[(number + version) % len(written.owners)].send([put])
 
     def _send_due_reads(self) -> None:
         now_ms, due = time.monotonic() * 1000, list[ProbeItem]()
@@ -171,7 +192,7 @@ class StalenessObserver:
         quorums, one_in = self._schedule.quorums, self._schedule.quorums_one_in
         sampled = [each for each in due if not self._random.randrange(one_in)]
         for conn in self._connections.values():
-            owned, began_ms = [each for each in due if conn in each.owners], list[float]()
+            owned, began_ms = [each for each in due if conn in each.readers], list[float]()
             if not owned:
                 continue
             id = self._register_read(owned, 1, began_ms)  # always sent, for its timestamp
@@ -179,7 +200,7 @@ class StalenessObserver:
             messages: list[Message] = [ReplicaGets(REPLICA_GETS, id, 0, items)]
             for written in sampled:
                 target = (self._ring.epoch, self._table, written.key, b"")
-                for r in quorums[written.w] if conn in written.owners else ():
+                for r in quorums[written.w] if conn in written.readers else ():
                     if r > 1:
                         id = self._register_read([written], r, began_ms)
                         messages.append(Get(GET, id, DEADLINE_MS, *target, r))
@@ -194,6 +215,7 @@ class StalenessObserver:
         kind = message[0]
         if kind == PUT_RESPONSE:
             written = self._puts.pop(message[1])
+            self.latencies_ms["write", written.w].append(sent_ms - self._sent_ms.pop(message[1]))
             if written.version < self._schedule.versions:
                 self._put(written._replace(version=written.version + 1), message[2])
             else:
@@ -206,12 +228,14 @@ class StalenessObserver:
                     self._record(written, 1, sent_ms, self._version(record))
         elif kind == GET_RESPONSE:
             (written,), r, (began_ms,) = self._reads.pop(message[1])
+            self.latencies_ms["read", r].append(sent_ms - began_ms)
             self._record(written, r, began_ms, max(map(int, message[2]), default=0))
         elif kind in (FAILED, KIND_GOODBYE):
             self._first_failure = self._first_failure or message
             if kind == FAILED:
                 self._failure_count += 1
                 self._puts.pop(message[1], None)
+                self._sent_ms.pop(message[1], None)
                 self._reads.pop(message[1], None)
 
     def _version(self, record: bytes | None) -> int:
@@ -227,4 +251,4 @@ class StalenessObserver:
 
     def _record(self, written: ProbeItem, r: int, began_ms: float, version: int) -> None:
         t_ms = began_ms - written.acknowledged_ms
-        self._observations[r, written.w].append((written.step, t_ms, written.version - version))
+        self.observations[r, written.w].append((written.step, t_ms, written.version - version))

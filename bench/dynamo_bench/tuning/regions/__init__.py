@@ -1,0 +1,1 @@
+"""Predictions and advice for tables in several regions."""

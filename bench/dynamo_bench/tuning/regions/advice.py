@@ -1,0 +1,108 @@
+"""Lists the placements and quorums that a table could have, and ranks them."""
+
+from collections.abc import Iterator, Mapping, Sequence
+from itertools import combinations, permutations, product
+from typing import NamedTuple
+
+import numpy as np
+
+from dynamo.staleness.regions import (
+    NODES_PER_REGION,
+    Kind,
+    RegionalModel,
+    RegionalSimulator,
+    RegionOutlook,
+    TableDesign,
+    build_majority_design,
+)
+from dynamo_bench.tuning.choices import AGES_MS, QuorumChoice
+from dynamo_bench.tuning.requirements import FaultTolerance, Requirements, find_unmet
+from dynamo_bench.tuning.traffic import TrafficSummary
+
+TRIALS = 20_000
+GLOBAL_SHAPES = ((3,), (2, 2), (1, 1, 1), (2, 2, 1))
+GLOBAL_REGIONS = 4
+"""Global placements are sought among this many regions, those with the most users."""
+SAME_LATENCY = 1.05
+"""Designs within this factor rank by their number of copies."""
+
+
+class RegionalAdvice(NamedTuple):
+    design: TableDesign
+    outlooks: Sequence[RegionOutlook]
+    p99_ms: float
+    """The mean over users and operations of their region's p99."""
+    lacks: tuple[str, ...]
+    """Unmet requirements; empty if the design qualifies."""
+
+
+def rank_designs(
+    model: RegionalModel,
+    users: Mapping[str, float],
+    requirements: Requirements,
+    traffic: TrafficSummary,
+    *,
+    strong: bool,
+) -> list[RegionalAdvice]:
+    """Sort by the number of unmet requirements, then latency, then copies."""
+    simulator, share = RegionalSimulator(model, TRIALS, 1, np.array(AGES_MS)), traffic.read_share
+    ranking = []
+    for design in list_designs(users, strong=strong):
+        if any(count > len(model.list_nodes(name)) for name, count in design.regions):
+            continue
+        outlooks = simulator.evaluate(design, users)
+        p99_ms = sum(
+            users[each.region] * (share * each.read_p99_ms + (1 - share) * each.write_p99_ms)
+            for each in outlooks
+        )
+        lacks = tuple(_find_unmet(design, outlooks, users, requirements, traffic))
+        ranking.append(RegionalAdvice(design, outlooks, p99_ms, lacks))
+
+    def sort_key(advice: RegionalAdvice) -> tuple[int, int, int, float]:
+        band = int(np.log1p(advice.p99_ms) / np.log(SAME_LATENCY))
+        return len(advice.lacks), band, advice.design.copies, advice.p99_ms
+
+    return sorted(ranking, key=sort_key)
+
+
+def list_designs(users: Mapping[str, float], *, strong: bool) -> Iterator[TableDesign]:
+    """Yield the candidates. Home is the region with the most users, unless the table is strong."""
+    names = sorted(users, key=lambda name: -users[name])
+    for size in range(1, 0 if strong else len(names) + 1):
+        for chosen in combinations(names, size):
+            regions = tuple((name, NODES_PER_REGION) for name in chosen)
+            for r, w in product(range(1, NODES_PER_REGION + 1), repeat=2):
+                yield TableDesign("local", regions, r, w)
+    kind: Kind = "strong" if strong else "global"
+    seen = set()
+    for shape in GLOBAL_SHAPES[0 if strong else 1 :]:
+        for chosen in permutations(names[:GLOBAL_REGIONS], len(shape)):
+            regions = tuple(zip(chosen, shape, strict=True))
+            if (key := (frozenset(regions), strong and chosen[0])) not in seen:
+                seen.add(key)
+                yield build_majority_design(kind, regions)
+
+
+def _find_unmet(
+    design: TableDesign,
+    outlooks: Sequence[RegionOutlook],
+    users: Mapping[str, float],
+    requirements: Requirements,
+    traffic: TrafficSummary,
+) -> Iterator[str]:
+    n = design.regions[0][1] if design.kind == "local" else design.copies
+    tolerance, rpo_ms = requirements.tolerance, requirements.rpo_ms
+    for each in outlooks:
+        stale = list(zip(AGES_MS, each.stale.tolist(), strict=True))
+        choice = QuorumChoice(n, design.r, design.w, each.read_p99_ms, each.write_p99_ms, stale, {})
+        if users[each.region]:
+            unmet = find_unmet(choice, requirements._replace(tolerance=None), traffic)
+            yield from (f"{each.region}: {problem}" for problem in unmet)
+        if rpo_ms is not None and each.rpo_ms > rpo_ms:
+            yield f"losing {each.region} loses more than {rpo_ms:g} ms of writes"
+    if tolerance is not None and tolerance.unit == "region":
+        for lost in combinations(users, min(tolerance.nodes_or_zones, len(users))):
+            if not design.survives(lost):
+                yield f"stops without {' and '.join(lost)}"
+        tolerance = FaultTolerance(1, "node")  # whoever plans for a region expects that too
+    yield from find_unmet(choice, Requirements(tolerance=tolerance), traffic)

@@ -1,0 +1,95 @@
+"""What `tune` and `predict` do when they are given regions."""
+
+from collections.abc import Mapping
+from itertools import product
+
+import numpy as np
+import typer
+
+from dynamo.config import ConfigError, TableConfig, check_table_regions, parse_regions
+from dynamo.model.types import TableId
+from dynamo.staleness.regions import (
+    Kind,
+    RegionalModel,
+    RegionalSimulator,
+    TableDesign,
+    build_majority_design,
+)
+from dynamo_bench.harness import output
+from dynamo_bench.tuning.choices import AGES_MS
+from dynamo_bench.tuning.regions.advice import rank_designs
+from dynamo_bench.tuning.regions.options import parse_users
+from dynamo_bench.tuning.regions.report import (
+    design_as_json,
+    format_design,
+    outlooks_table,
+    ranking_table,
+)
+from dynamo_bench.tuning.requirements import Requirements
+from dynamo_bench.tuning.traffic import TrafficSummary
+
+
+def recommend_design(
+    model: RegionalModel,
+    users: str | None,
+    requirements: Requirements,
+    traffic: TrafficSummary,
+    table: str,
+    *,
+    strong: bool,
+    as_json: bool,
+) -> bool:
+    """Print the ranking, and return whether any design qualifies."""
+    shares = parse_users(users, model.lists)
+    ranking = rank_designs(model, shares, requirements, traffic, strong=strong)
+    if not ranking:
+        raise typer.BadParameter("the regions have too few nodes for three replicas; add nodes")
+    first = ranking[0]
+    best = None if first.lacks else format_design(first.design, table)
+    if as_json:
+        choices = [
+            {**design_as_json(each.design, each.outlooks), "lacks": each.lacks} for each in ranking
+        ]
+        output.print_json({"choices": choices, "cluster_yml": best})
+        return best is not None
+    out = output.create_console()
+    out.print(ranking_table(ranking))
+    if best:
+        out.print(outlooks_table([(first.design, first.outlooks)]))
+    out.print(best or "No placement meets all requirements.", markup=False, soft_wrap=True)
+    return best is not None
+
+
+def list_quorums(
+    model: RegionalModel, regions: str | None, kind: Kind, n: int
+) -> list[TableDesign]:
+    """Return a placement with each R and W that it allows. Raises BadParameter."""
+    holders = {name: len(model.list_nodes(name)) for name in model.lists}
+    try:
+        counts = parse_regions("regions", regions or dict.fromkeys(holders, n))
+        check_table_regions("table", counts, holders)
+        if kind != "local":
+            return [build_majority_design(kind, counts)]
+        n = TableConfig("table", TableId(1), r=1, w=1, regions=counts).n
+    except ConfigError as error:
+        raise typer.BadParameter(str(error).partition(": ")[2], param_hint="--regions") from None
+    return [TableDesign(kind, counts, r, w) for r, w in product(range(1, n + 1), repeat=2)]
+
+
+def print_predictions(
+    model: RegionalModel,
+    designs: list[TableDesign],
+    users: str | None,
+    parameters: Mapping[str, object],
+    trials: int,
+    seed: int,
+    *,
+    as_json: bool,
+) -> None:
+    simulator = RegionalSimulator(model, trials, seed, np.array(AGES_MS))
+    shares = parse_users(users, model.lists)
+    results = [(design, simulator.evaluate(design, shares)) for design in designs]
+    if as_json:
+        output.print_json({"cells": [design_as_json(*each) for each in results], **parameters})
+    else:
+        output.create_console().print(outlooks_table(results))
