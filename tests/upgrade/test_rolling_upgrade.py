@@ -11,6 +11,7 @@ from pathlib import Path
 
 import cluster_process
 import pytest
+import yaml
 from cluster_process import Program, free_port, run, until
 
 from dynamo.protocol import PROTOCOL_10, PROTOCOL_MAX, PROTOCOL_MIN
@@ -174,3 +175,36 @@ async def test_upgrade_roll_back_and_finalize_without_a_failed_operation(cluster
     await cluster.start("n3", "old", "--data", "data/n3-empty")
     _, report = await cluster.dynamo("status")
     assert report["nodes"]["n1"]["peers"]["n3"] == "down"
+
+
+@pytest.mark.parametrize("cluster", ["1f54060"], indirect=True)
+async def test_an_upgraded_cluster_gains_regions_without_a_failed_operation(cluster):
+    await cluster.bootstrap()
+    await cluster.start_transactions("old", "new")
+    for name in NODES:
+        await cluster.restart(name, "new")
+    status, refusal = await cluster.dynamo("region", "init", "eu")
+    assert (status, "upgrade finalize" in str(refusal)) == (2, True)
+    assert (await cluster.dynamo("upgrade", "finalize"))[0] == 0
+    assert (await cluster.dynamo("region", "init", "eu"))[1]["regions"] == ["eu"]
+    await cluster.wait_for_progress()
+    await cluster.restart("n1", "new")
+
+    port = free_port(len(NODES))
+    nodes = {f"us{i + 1}": {"port": port + i, "region": "us"} for i in range(len(NODES))}
+    config = yaml.safe_load((cluster.directory / "cluster.yml").read_text())
+    (cluster.directory / "us.yml").write_text(yaml.safe_dump({**config, "nodes": nodes}))
+    for name in nodes:
+        await cluster.start(name, "new", "--config", "us.yml", "--join", cluster.seeds)
+    added = await cluster.dynamo("region", "add", "us", "--config", f"{cluster.directory}/us.yml")
+    assert added[1]["regions"] == ["eu", "us"]
+    for table, regions in ("cart", "eu:3,us:3"), ("document", "eu:3,us:3"), ("ledger", "eu:2,us:2"):
+        status, moved = await cluster.dynamo(
+            "table", "alter", table, f"regions={regions}", "--wait"
+        )
+        assert (status, moved["settling"]) == (0, False)
+    await cluster.wait_for_progress()
+
+    (cluster.directory / "stop").touch()
+    for load in cluster.loads.values():
+        assert await load.ended(STEP_S) == 0, "\n".join(load.err)

@@ -13,7 +13,8 @@ from dynamo.config import (
     parse_regions,
 )
 from dynamo.errors import InvalidRequest
-from dynamo.model.system_tables import INDEX_PREFIX, ITEMS_PREFIX, SHARED
+from dynamo.model.system_tables import INDEX_PREFIX, ITEMS_PREFIX
+from dynamo.model.transactional_regions import list_dependencies
 from dynamo.model.types import TableId
 from dynamo_client.database import Database
 
@@ -68,8 +69,7 @@ async def alter_in_steps(
             await db.alter_table(name, **step)
         await wait_until_settled(db, name, report)
         current = (await db.tables()).get(name, {})
-        if current.get("regions") != step.get("regions", current.get("regions")):
-            raise InvalidRequest(f"the move of {name} was cancelled; repeat the command to retry")
+        require_arrival(name, current, step)
     await db.alter_table(name, **last)
 
 
@@ -89,9 +89,23 @@ def describe_regions(settings: Settings) -> str:
     return " -> ".join(format_regions(side.items()) for side in sides) or "-"
 
 
-def describe_quorum(settings: Settings) -> str:
-    """Return `local` or `global`."""
-    return "global" if settings.get("conflict_rule") == "strong" else settings.get("quorum", "-")
+def format_settings(settings: Settings) -> dict[str, str]:
+    """Return a table's settings as text."""
+    shown = {key: str(value) for key, value in settings.items() if key != "moving_from"}
+    if "regions" in settings:
+        quorum = "global" if settings["conflict_rule"] == "strong" else settings["quorum"]
+        shown |= {"regions": describe_regions(settings), "quorum": quorum}
+    return shown
+
+
+def require_arrival(name: str, settled: Settings, changes: Settings) -> None:
+    """Raise InvalidRequest if a table has settled in other regions than it was sent to."""
+    wanted = changes.get("regions")
+    if wanted and settled.get("regions") != dict(parse_regions("regions", wanted)):
+        raise InvalidRequest(
+            f"the move of {name} was cancelled, and it is in {describe_regions(settled)}; repeat "
+            "the command to try again"
+        )
 
 
 async def fetch_newest_status(db: Database) -> dict[str, Any]:
@@ -110,9 +124,12 @@ async def _describe_progress(db: Database) -> str:
 
 def _is_settling(name: str, tables: dict[str, Settings]) -> bool:
     """For a transactional table, also check the tables that it depends on."""
-    related = [name]
-    if name.startswith(ITEMS_PREFIX):
-        related += [INDEX_PREFIX + name.removeprefix(ITEMS_PREFIX), *SHARED]
+    related, suffix = [name], name.removeprefix(ITEMS_PREFIX)
+    if name.startswith(ITEMS_PREFIX) and name in tables:
+        related += list_dependencies(suffix)
+        target = tables.get(INDEX_PREFIX + suffix, tables[name])
+        if target.get("regions") != tables[name].get("regions"):
+            return True
     return any(tables[each]["settling"] for each in related if each in tables)
 
 

@@ -16,21 +16,24 @@ from dynamo.membership.reconfiguration.member_commands import (
 from dynamo.membership.reconfiguration.paxos import Voter
 from dynamo.membership.reconfiguration.region_commands import plan_region_command
 from dynamo.membership.reconfiguration.restore_commands import plan_restore_command, skip_ids
+from dynamo.membership.reconfiguration.system_regions import advance_moves, list_spare_regions
 from dynamo.membership.reconfiguration.system_replication import (
     find_holders_after,
     is_automatic_resize,
     plan_lowering,
 )
-from dynamo.membership.reconfiguration.table_commands import plan_table_command
-from dynamo.membership.topology import Topology, describe_change, without_resizes
+from dynamo.membership.reconfiguration.table_commands import plan_table_command, plan_undoing_moves
+from dynamo.membership.topology import Topology, describe_change, with_schema, without_resizes
 from dynamo.messages.membership import (
     EVICT_REGION,
     INIT_REGION,
     REGION_COMMANDS,
+    REMOVE_REGION,
     RESTORE_COMMANDS,
     TABLE_COMMANDS,
     AdminRequest,
 )
+from dynamo.model.system_tables import SHARED
 from dynamo.model.types import NodeId
 from dynamo.protocol import PROTOCOL_11
 
@@ -62,7 +65,7 @@ class Postponed(NamedTuple):
 def plan_command(command: AdminRequest, context: CommandContext) -> Topology | Postponed:
     """Raises InvalidRequest, or Unavailable if the command may succeed later."""
     if command.action in REGION_COMMANDS:
-        return _plan_regions(command, context)
+        return _clear_region(command, context) or _plan_regions(command, context)
     if command.action not in (*TABLE_COMMANDS, *RESTORE_COMMANDS):
         return _make_room(command, context) or _plan_membership(command, context)
     if not context.is_voter:
@@ -78,6 +81,10 @@ def plan_command(command: AdminRequest, context: CommandContext) -> Topology | P
 
 def _plan_membership(command: AdminRequest, context: CommandContext) -> Topology:
     topology, change = context.topology, context.change
+    if command.action == "cancel" and not topology.is_changing_ring:
+        require_current_epoch(command, topology)
+        if (undone := plan_undoing_moves(topology, context.limits)) is not None:
+            return undone
     if topology.is_resizing and command.action not in ("cancel", "force"):
         topology, change = _interrupt_resize(topology), None
     return plan_member_command(command, topology, change, context.addresses, context.me)
@@ -91,10 +98,30 @@ def _plan_regions(command: AdminRequest, context: CommandContext) -> Topology:
     if topology.schema.version == 1 and command.action == INIT_REGION:
         topology = topology._replace(schema=skip_ids(topology.schema, context.draw_id_gap()))
     if command.action == EVICT_REGION:
-        return plan_eviction(command, topology, me, context.up, context.in_step)
+        return plan_eviction(command, topology, me, context.up, context.in_step, context.limits)
     if topology.is_resizing:
         topology = _interrupt_resize(topology)
     return plan_region_command(command, topology, context.addresses, frozenset({me, *context.up}))
+
+
+def _clear_region(command: AdminRequest, context: CommandContext) -> Postponed | None:
+    """Move the shared tables away first, if only they keep a region from being removed."""
+    topology, name = context.topology, command.fields[0] if command.fields else None
+    if command.action != REMOVE_REGION or topology.is_changing_ring or type(name) is not str:
+        return None
+    schema = topology.schema
+    stored = {
+        table.name for table in (*schema.tables, *schema.before) if name in dict(table.regions)
+    }
+    if not stored or not stored.issubset(SHARED):
+        return None
+    spare = [region for region in list_spare_regions(topology) if region != name]
+    cleared = advance_moves(schema, spare, topology.ring.holders, context.limits)
+    if any(name in dict(table.regions) for table in cleared.tables):
+        return None
+    reason = f"the shared tx- tables are leaving {name} first; repeat the command"
+    moving = None if cleared == schema else with_schema(topology, cleared, f"clear {name}")
+    return Postponed(reason, moving)
 
 
 def _interrupt_resize(topology: Topology) -> Topology:

@@ -16,12 +16,14 @@ from typing import NamedTuple
 
 from dynamo.config import TableConfig, format_regions
 from dynamo.errors import Code, Failure, InvalidRequest
-from dynamo.membership.reconfiguration.paxos import is_majority
+from dynamo.limits import Limits
 from dynamo.membership.reconfiguration.region_commands import find_region
 from dynamo.membership.reconfiguration.restore_commands import skip_ids
+from dynamo.membership.reconfiguration.table_commands import reset_targets
 from dynamo.membership.topology import FORCED_STEP, Topology, evict_members, with_schema
 from dynamo.messages.membership import AdminRequest
 from dynamo.model.effective_tables import with_copies
+from dynamo.model.majorities import is_majority
 from dynamo.model.schema import Schema, revert_table
 from dynamo.model.types import NodeId
 from dynamo.ring.regions import without_region
@@ -42,6 +44,7 @@ def plan_eviction(
     me: NodeId,
     up: AbstractSet[NodeId],
     in_step: AbstractSet[NodeId],
+    limits: Limits,
 ) -> Topology:
     """Return the epoch to propose or, if it skips numbers, to adopt without consensus.
 
@@ -77,6 +80,8 @@ def plan_eviction(
             f"evicting {name} loses {', '.join(lost)}, which no other region stores; bring it "
             "back, or add --force to drop them"
         )
+    changed = [table.name for table in schema.tables if table not in topology.schema.tables]
+    schema = reset_targets(schema, changed, topology.ring.holders, limits)
     change += f"; lost: {', '.join(lost)}" if lost else ""
     change += f"; may have lost writes: {', '.join(at_risk)}" if at_risk else ""
     base = topology.epoch

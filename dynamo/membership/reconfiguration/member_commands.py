@@ -3,7 +3,7 @@
 join, leave, replace, weight   a joint epoch
 hosts                          the same
 replace, during a change       a new joint epoch from the same old ring
-cancel                         the old ring, or the old regions of tables that are moving
+cancel                         the old ring
 force                          the final ring at once, or the same ring with fewer voters
 """
 
@@ -31,7 +31,6 @@ from dynamo.membership.topology import (
     cancel_change,
     force_epoch,
     retarget_change,
-    with_schema,
 )
 from dynamo.messages.membership import AdminRequest
 from dynamo.model.types import NodeId
@@ -89,9 +88,6 @@ def require_unused(address: tuple[str, int], nodes: Iterable[NodeId], known: Add
 
 
 def _plan_cancel(topology: Topology, change: RingChange | None) -> Topology:
-    if not topology.is_changing_ring and (moves := topology.schema.list_moves()):
-        names = ", ".join(table.name for table, _ in moves)
-        return with_schema(topology, topology.schema.cancel_moves(), f"cancelled: move of {names}")
     if change is None:
         raise InvalidRequest("no change is under way, so there is nothing to cancel")
     if topology.is_recopying:

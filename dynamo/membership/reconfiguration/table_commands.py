@@ -6,6 +6,7 @@ These commands name no epoch. One that loses to a concurrent command has no effe
 again. They also work during a resize, which they can retarget or end.
 """
 
+from collections.abc import Collection
 from typing import Any
 
 from dynamo.config import check_table_regions, format_regions, parse_regions
@@ -23,6 +24,7 @@ from dynamo.messages.membership import AdminRequest
 from dynamo.model.placements import count_in, count_owners
 from dynamo.model.schema import Options, Schema
 from dynamo.model.system_tables import CATALOG, INDEX_PREFIX, ITEMS_PREFIX, is_internal
+from dynamo.model.transactional_regions import holds_items
 from dynamo.model.types import NodeId
 from dynamo.protocol import PROTOCOL_10, PROTOCOL_11, PROTOCOL_MAX
 from dynamo.ring.ring import Ring
@@ -64,6 +66,29 @@ def plan_table_command(
     _require_votes(topology, planned)
     planned.ring.validate()  # peers disconnect a node that proposes an invalid ring
     return as_revision(topology, planned) if protocol >= PROTOCOL_10 else planned
+
+
+def plan_undoing_moves(topology: Topology, limits: Limits) -> Topology | None:
+    """Return the epoch in which all tables stay in their old regions; None if none is moving."""
+    schema = topology.schema.cancel_moves()
+    names = [table.name for table in schema.tables]
+    schema = reset_targets(schema, names, topology.ring.holders, limits)
+    names = [table.name for table in schema.tables if table not in topology.schema.tables]
+    if not topology.ring.regions or not names:
+        return None
+    return with_schema(topology, schema, f"cancelled: move of {', '.join(names)}")
+
+
+def reset_targets(schema: Schema, names: Collection[str], holders: int, limits: Limits) -> Schema:
+    """Keep the nodes from moving transactional tables whose items or index are among `names`."""
+    tables = {table.name: table for table in schema.tables}
+    for items in filter(holds_items, schema.tables):
+        index = tables.get(INDEX_PREFIX + items.name.removeprefix(ITEMS_PREFIX))
+        if index is None or not index.is_global or dict(index.regions) == dict(items.regions):
+            continue
+        if items.name in names or index.name in names:
+            schema = schema.altered(index.name, {"regions": items.regions}, holders, limits)
+    return schema
 
 
 def _apply_in_regions(

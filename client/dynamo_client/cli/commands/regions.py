@@ -53,7 +53,11 @@ def add(
 @region.command()
 def remove(context: typer.Context, name: Name, wait: Wait = True) -> None:
     """Remove a region whose tables have moved. Stop its nodes once this has finished."""
-    _submit(context, name, lambda db: db.remove_region(name), exists=False, wait=wait)
+
+    def submit(db: Database) -> Awaitable[str]:  # the shared tx- tables may have to leave first
+        return db.remove_region(name, timeout_ms=member_change.SHRINK_TIMEOUT_MS)
+
+    _submit(context, name, submit, exists=False, wait=wait)
 
 
 @region.command()

@@ -1,6 +1,5 @@
 """`dynamo table create|alter|drop|list|describe`."""
 
-import asyncio
 from collections.abc import Sequence
 from enum import StrEnum
 from typing import Annotated, Any
@@ -9,23 +8,22 @@ import typer
 
 from dynamo.config import TableConfig
 from dynamo.errors import AccessDenied, DynamoError, InvalidRequest, Unavailable
-from dynamo.model.system_tables import CATALOG, INDEX_PREFIX, ITEMS_PREFIX, is_internal
-from dynamo.model.transactional_regions import list_dependencies
+from dynamo.model.system_tables import CATALOG, is_internal
 from dynamo.security.transactional import QUALIFIER, name_items, qualify
 from dynamo.table_model import Description
 from dynamo.transactions.schema import TableSpec, normalize_spec
 from dynamo.transactions.tables import needs_backfill
+from dynamo_client.cli import table_move
 from dynamo_client.cli.application import app
 from dynamo_client.cli.commands.transactional import tables as transactional
 from dynamo_client.cli.commands.transactional.definitions import SpecChanges, define_dynamodb
 from dynamo_client.cli.output import DONE, NOT_APPLIED, format_columns
 from dynamo_client.cli.parameters import TableName
 from dynamo_client.cli.result import CommandResult
-from dynamo_client.cli.runner import run
+from dynamo_client.cli.runner import progress_reporter, run
 from dynamo_client.database import Database
 from dynamo_client.table_kinds import find_model
 
-POLL_S = 0.25
 LISTED_FIELDS = ("id", "n", "r", "w", "conflict_rule", "sloppy", "settling")
 _SPEC_OPTIONS = "indexes, --stream and --ttl-field"
 
@@ -34,7 +32,7 @@ app.add_typer(table, name="table")
 
 Fields = Annotated[
     list[str] | None,
-    typer.Argument(metavar="FIELD=VALUE", help="As in cluster.yml: n=3 r=2 w=2 sloppy=false."),
+    typer.Argument(metavar="FIELD=VALUE", help="As in cluster.yml: n=3 r=2 w=2 regions=eu:3,us:3."),
 ]
 Indexes = Annotated[
     list[str] | None,
@@ -128,7 +126,8 @@ def alter(
 ) -> None:
     """Change a table's settings.
 
-    Until the owners are in sync, the stricter of the old and new N, R, W and sloppy apply.
+    Until the owners are in sync, the stricter of the old and new N, R, W and sloppy apply. A move
+    to other regions may take several steps, and the command waits for all but the last.
 
     Transactional and DynamoDB tables take n=N or regions=eu:2,us:2,ap:1, and have indexes, a
     stream and a TTL field.
@@ -144,13 +143,14 @@ def alter(
             db.view().table(name)
             raise InvalidRequest(f"{_SPEC_OPTIONS} are for transactional and DynamoDB tables")
         if model is None:
-            await db.alter_table(name, **settings)
+            await table_move.alter_in_steps(db, name, settings, progress_reporter(context))
         elif settings:
             await transactional.alter_settings(db, model, settings)
         if model is not None and (not changes.is_empty or (wait and needs_backfill(model.info))):
             await db.transactions.alter_table(model.info.name, changes.apply, wait=wait)
-        while wait and _is_settling(stored, await db.tables()):
-            await asyncio.sleep(POLL_S)
+        if wait:
+            await table_move.wait_until_settled(db, stored, progress_reporter(context))
+            table_move.require_arrival(name, (await db.tables()).get(stored, {}), settings)
         result = await _describe_table(db, name)
         notes = _describe_quorums(name, settings, db.view().by_name.get(name))
         return result._replace(notes=(*result.notes, *notes))
@@ -199,7 +199,8 @@ def list_(
                 described = await transactional.describe_all(db)
         except (Unavailable, AccessDenied) as error:  # the other tables are known without a quorum
             notes.append(f"cannot list the transactional and DynamoDB tables: {error}")
-        rows: list[tuple[str, ...]] = [("table", *LISTED_FIELDS, "kind")]
+        placement = ("quorum", "regions") if db.ring().regions else ()
+        rows: list[tuple[str, ...]] = [("table", *LISTED_FIELDS, "kind", *placement)]
         for name, settings in tables.items():
             if CATALOG not in tables or not is_internal(name):
                 rows.append(_build_row(name, settings, "plain"))
@@ -221,19 +222,9 @@ def describe(context: typer.Context, name: TableName) -> None:
 
 
 def _build_row(name: str, settings: dict[str, Any], kind: str) -> tuple[str, ...]:
-    return (name, *(str(settings.get(key, "-")) for key in LISTED_FIELDS), kind)
-
-
-def _is_settling(name: str, tables: dict[str, dict[str, Any]]) -> bool:
-    """For a transactional table, also check the tables that it depends on."""
-    related, suffix = [name], name.removeprefix(ITEMS_PREFIX)
-    if name.startswith(ITEMS_PREFIX):
-        related += list_dependencies(suffix)
-        if tables.get(INDEX_PREFIX + suffix, tables[name]).get("regions") != tables[name].get(
-            "regions"
-        ):
-            return True
-    return any(tables[each]["settling"] for each in related if each in tables)
+    shown = table_move.format_settings(settings)
+    placement = (shown["quorum"], shown["regions"]) if "regions" in shown else ()
+    return (name, *(shown.get(key, "-") for key in LISTED_FIELDS), kind, *placement)
 
 
 async def _describe_table(db: Database, name: str) -> CommandResult:
@@ -243,7 +234,7 @@ async def _describe_table(db: Database, name: str) -> CommandResult:
     else:
         db.view().table(name)
         settings = tables[name]
-        lines = format_columns([(key, str(value)) for key, value in settings.items()])
+        lines = format_columns([*table_move.format_settings(settings).items()])
         result = CommandResult(DONE, {"table": name, **settings}, lines)
     waits = await _fetch_blockers(db) if result.json.get("settling") else []
     return result._replace(json={**result.json, "waits_for": waits}, notes=tuple(waits))
@@ -284,8 +275,7 @@ async def _list_rules(db: Database, name: str) -> tuple[str, ...]:
 
 async def _fetch_blockers(db: Database) -> list[str]:
     """Return what alterations are waiting for, according to the member with the newest epoch."""
-    nodes = (await db.status())["nodes"].values()
-    newest = max(nodes, key=lambda node: node.get("ring_epoch", 0))
+    newest = await table_move.fetch_newest_status(db)
     return [f"settles: {reason}" for reason in newest.get("tables_wait_for", ())]
 
 
