@@ -2,8 +2,8 @@
 
     command ─▶ `tx-index.NAME` gets the target ─▶ the shared and log tables follow ─▶ `tx.NAME` does
 
-Invariant: items are never in a placement that survives a region which their commit records,
-receipts, index rows or log do not. The schema alone records a move, so any node continues it.
+Invariant: items start to move only when their commit records, receipts, index rows and log survive
+every region that the target does. The schema alone records a move, so any node continues it.
 """
 
 from collections.abc import Sequence

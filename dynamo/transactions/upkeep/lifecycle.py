@@ -186,7 +186,9 @@ class TableLifecycle:
                 return
             logger.warning("erasing the change log of the dropped table %s", name)
             for log in former:
-                rows = await self._catalog.find_shared(layout.locate_log(name, log.id).rows)
+                rows = await self._store.find_table(layout.locate_log(name, log.id).rows)
+                if rows is None:  # it was lost with its region
+                    continue
                 for shard in range(log.shards):
                     await self._delete_rows(rows, build_shard_key(name, log.id, shard))
             await self._remove_logs(name, definition, former)

@@ -1,6 +1,6 @@
 """Reports a table's regions, and keeps a move from taking another table's data along."""
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence, Set
 
 from dynamo.config import TableConfig, check_table_regions
 from dynamo.errors import InvalidRequest
@@ -19,6 +19,8 @@ from dynamo.transactions.engine.wiring import Engine
 from dynamo.transactions.schema import TableRegions
 from dynamo.transactions.storage import layout
 from dynamo.transactions.upkeep.sweep import sweep_items
+
+_REASON = "it began before the cluster had regions, so it is in the shared tx-log"
 
 
 def describe_regions(tables: Sequence[TableConfig], name: str) -> TableRegions:
@@ -47,18 +49,39 @@ async def prepare_regions(engine: Engine, name: str, regions: Regions) -> None:
         check_table_regions(name, regions, holders)
     except ConfigError as error:
         raise InvalidRequest(str(error)) from None
-    targets = find_targets(tables) | {shorten_name(name): regions}
-    placements = [*targets.values(), *(table.regions for table in tables if holds_items(table))]
+    targets = find_targets(tables)
+    left = dict(targets.get(shorten_name(name), ())).keys() - dict(regions).keys()
+    targets[shorten_name(name)] = regions
     present = {at for table in tables if table.name == layout.LOG for at, _ in table.regions}
     spare = sorted((at for at in holders if holders[at]), key=lambda at: at not in present)
-    if not (gained := dict(choose_shared_regions(placements, spare)).keys() - present):
-        return
-    for other, definition in (await engine.catalog.read_all(store.now_ms() + TIMEOUT_MS)).items():
+    final = dict(choose_shared_regions([*targets.values()], spare))
+    await _check_own_log(engine, name, left & final.keys())
+    placements = [*targets.values(), *(table.regions for table in tables if holds_items(table))]
+    if gained := {*final, *dict(choose_shared_regions(placements, spare))} - present:
+        await sweep_items(engine, COMMITS)  # older marks name keys
+        await _check_other_logs(engine, name, targets, gained)
+
+
+async def _check_own_log(engine: Engine, name: str, left: Set[str]) -> None:
+    """`left` are the regions that the table leaves and the shared tables do not."""
+    definition = left and await engine.catalog.read(name, engine.store.now_ms() + TIMEOUT_MS)
+    if definition and definition.log and not layout.is_own_log(definition.log.id):
+        raise InvalidRequest(
+            f"the change log of {name} would stay in {', '.join(sorted(left))}: {_REASON}; switch "
+            "it off first, and on again if you need it"
+        )
+
+
+async def _check_other_logs(
+    engine: Engine, name: str, targets: Mapping[str, Regions], gained: Set[str]
+) -> None:
+    definitions = await engine.catalog.read_all(engine.store.now_ms() + TIMEOUT_MS)
+    for other, definition in definitions.items():
         foreign = gained - dict(targets.get(shorten_name(other), ())).keys()
         if foreign and not all(layout.is_own_log(log.id) for log in definition.logs):
             raise InvalidRequest(
-                f"this would copy the change log of {other} to {', '.join(sorted(foreign))}: it "
-                "began before the cluster had regions, so it is in the shared tx-log; switch that "
-                "log off, and on again if you need it, and retry after a day, when it has expired"
+                f"the change log of {other} would be copied to {', '.join(sorted(foreign))}: "
+                f"{_REASON}; switch it off and on, and retry when the old log has expired after a "
+                f"day, or accept the copy by running `dynamo table alter {layout.name_items(name)} "
+                "regions=...` on the existing table, as a cluster administrator"
             )
-    await sweep_items(engine, COMMITS)
