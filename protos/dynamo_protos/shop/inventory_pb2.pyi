@@ -243,12 +243,15 @@ class ReserveRequest(_message.Message):
     LINES_FIELD_NUMBER: _builtins.int
     TTL_MS_FIELD_NUMBER: _builtins.int
     CHANNEL_FIELD_NUMBER: _builtins.int
+    WILL_RETRY_FIELD_NUMBER: _builtins.int
     reservation_id: _builtins.str
     """Chosen by the caller; also the idempotency key."""
     ttl_ms: _builtins.int
     """1 s to 24 hours."""
     channel: _builtins.str
     """Optional sales channel."""
+    will_retry: _builtins.bool
+    """The caller durably repeats this call or releases the reservation, which saves a round trip."""
     @_builtins.property
     def lines(self) -> _containers.RepeatedCompositeFieldContainer[_common_pb2.Line]:
         """1 to 500 products, each once."""
@@ -260,10 +263,11 @@ class ReserveRequest(_message.Message):
         lines: _abc.Iterable[_common_pb2.Line] | None = ...,
         ttl_ms: _builtins.int = ...,
         channel: _builtins.str = ...,
+        will_retry: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["channel", b"channel", "lines", b"lines", "reservation_id", b"reservation_id", "ttl_ms", b"ttl_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["channel", b"channel", "lines", b"lines", "reservation_id", b"reservation_id", "ttl_ms", b"ttl_ms", "will_retry", b"will_retry"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -592,7 +592,10 @@ class ConfirmOrderRequest(_message.Message):
     ORDER_FIELD_NUMBER: _builtins.int
     WILL_RETRY_FIELD_NUMBER: _builtins.int
     will_retry: _builtins.bool
-    """The caller durably repeats this call until it succeeds, which saves a recovery timer."""
+    """The caller durably repeats this call until it succeeds, which saves a recovery timer.
+    If the order is choreographed, the caller also advances it should its consumers be late, so
+    its event may be published after the response.
+    """
     @_builtins.property
     def order(self) -> Global___Order:
         """Its state fields are ignored."""

@@ -16,10 +16,14 @@ LAG_S = 0.010
 waits for the loop dozens of times."""
 LAG_WEIGHT = 0.3
 """Weight of the newest sample in the moving average."""
-RATE_MIN = 50.0
-"""Browsing requests per second that are always admitted."""
+DEMAND_MIN = 50.0
+"""Browsing requests per second below which nothing is shed."""
+RATE_MIN = 20.0
+"""Browsing requests per second that are always admitted. Twenty-five cost as much as a purchase."""
 RATE_CUT, RATE_GROWTH = 0.75, 1.04
 """Factors per tick."""
+RATE_STEP = 5.0
+"""The least growth per tick, so that a low rate recovers as quickly as a higher one."""
 BURST_S = 0.5
 RECOVERY_S_MIN, RECOVERY_S = 1.0, 5.0
 """Features return after a calm period as long as the overload, within these bounds. Lowering them
@@ -100,10 +104,10 @@ class LoadMonitor:
         self._demand += LAG_WEIGHT * (self._requests / max(elapsed_s, TICK_S) - self._demand)
         is_late = elapsed_s - TICK_S > LAG_S
         is_lagging, self._was_late = self.lag_s > LAG_S and is_late and self._was_late, is_late
-        if (is_lagging or self._is_congested) and self._demand > RATE_MIN:
+        if (is_lagging or self._is_congested) and self._demand > DEMAND_MIN:
             self._cut_rate()
         elif self._rate is not None:
-            self._rate *= RATE_GROWTH
+            self._rate = max(self._rate * RATE_GROWTH, self._rate + RATE_STEP)
             if self._now_s >= self._degraded_until_s and self._rate > self._demand:
                 self._rate = None
         if len(self._slow_at_s) == SLOW_CALLS and self._now_s - self._slow_at_s[0] <= RECOVERY_S:

@@ -4,16 +4,18 @@ Each is one protobuf message in a strong table. A process uses its parsed copy f
 for longer only while the store does not answer.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
+from contextlib import suppress
 from typing import Any, Generic, TypeVar
 
 from google.protobuf.message import Message
 
-from dynamo_client import StrongTable, Unavailable
-from dynamo_shop.domain.errors import FailedPrecondition, LimitExceeded
+from dynamo_client import DynamoError, StrongTable, Unavailable
+from dynamo_shop.domain.errors import FailedPrecondition, LimitExceeded, ShopError
 from dynamo_shop.domain.ids import hash_message
 from dynamo_shop.store.messages import decode_message, encode_message
 from dynamo_shop.util.cache import Cache
+from dynamo_shop.util.concurrency import for_each
 
 MAX_AGE_S = 5.0
 """Raising it delays edits; lowering it adds strong reads."""
@@ -35,6 +37,11 @@ class Policy(Generic[Document, Parsed]):
         self._table, self._key, self._default, self._parse = table, key, default, parse
         self._cache = Cache[str, tuple[int, Parsed]](1, MAX_AGE_S)
         self._last: tuple[int, Parsed] | None = None
+
+    @property
+    def is_outdated(self) -> bool:
+        """Whether there is a copy, which `get` would refresh."""
+        return self._last is not None and self._cache.peek(self._key) is None
 
     async def get(self, timeout_ms: float) -> Parsed:
         """Return the cached copy. Raises DynamoError only if there has never been one."""
@@ -93,3 +100,10 @@ class Policy(Generic[Document, Parsed]):
     def _decode(self, value: Any) -> Document:
         stored = encode_message(self._default) if value is None else value
         return decode_message(type(self._default), stored)
+
+
+async def refresh_together(policies: Sequence[Policy[Any, Any]], timeout_ms: float) -> None:
+    """Refresh outdated copies in one round trip, ahead of a request that uses them in turn."""
+    outdated = [each for each in policies if each.is_outdated]
+    with suppress(DynamoError, ShopError):  # `get` reports it
+        await for_each(outdated, lambda each: each.get(timeout_ms), len(outdated))

@@ -5,6 +5,7 @@ from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from typing import Any, TypeVar
 
 T = TypeVar("T")
+U = TypeVar("U")
 
 
 def split_batches(items: Sequence[T], size: int) -> list[Sequence[T]]:
@@ -35,6 +36,16 @@ async def for_each(
     await (asyncio.gather(*(work() for _ in range(workers))) if workers > 1 else work())
     if failures:
         raise failures[0]
+
+
+async def await_both(first: Awaitable[T], second: Awaitable[U]) -> tuple[T, U]:
+    """Run two operations at once. Both finish before an error is raised; the first's wins."""
+    one, other = await asyncio.gather(first, second, return_exceptions=True)
+    if isinstance(one, BaseException):
+        raise one
+    if isinstance(other, BaseException):
+        raise other
+    return one, other
 
 
 async def run_together(*loops: Coroutine[Any, Any, object]) -> None:

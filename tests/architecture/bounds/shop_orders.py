@@ -8,6 +8,14 @@ _BACK_OFFICE_TEST = "unit/dynamo_shop/services/test_shop_order_back_office.py"
 
 SHOP_ORDERS: tuple[Bound, ...] = (
     Bound(
+        "new orders whose first event awaits publication",
+        ("dynamo_shop.services.order.records:DEFERRED_MAX",),
+        "callers publish it themselves",
+        "",
+        "unit/dynamo_shop/services/test_shop_purchase_cost.py"
+        "::test_callers_publish_their_orders_while_too_many_are_deferred",
+    ),
+    Bound(
         "listed refunds that failed at Stripe, and characters of their note",
         (
             "dynamo_shop.services.payment.stripe.failed_refunds:LISTED_MAX",

@@ -9,6 +9,7 @@ from dynamo_shop.gateway.errors import HttpError, invalid
 from dynamo_shop.gateway.route import CART_ID, IDEMPOTENCY_KEY, USER_ID, Route
 from dynamo_shop.gateway.routes.cart import require_product
 from dynamo_shop.gateway.visit import Visit
+from dynamo_shop.util.concurrency import await_both
 
 _TERMS = ("address", "currency_code", "promotion_codes", "shipping_option")
 CARDS_CHECKED = 5
@@ -58,11 +59,25 @@ async def _describe_card(visit: Visit, field: str, token: str) -> vault_pb2.Card
     return card
 
 
+async def _describe_cards(
+    visit: Visit, request: checkout_pb2.PlaceOrderRequest
+) -> list[vault_pb2.Card]:
+    field = "cards" if request.cards else "card_token"
+    tokens = [card.card_token for card in request.cards[:CARDS_CHECKED]] or [request.card_token]
+    return [await _describe_card(visit, field, token) for token in tokens]
+
+
 async def _place_order(
     visit: Visit, request: checkout_pb2.PlaceOrderRequest, user: user_pb2.User | None = None
 ) -> checkout_pb2.Checkout:
     """Add the account's email and the fraud signals."""
-    user = user or await visit.call("user.GetUser", user_id=visit.user_id)
+    describing = _describe_cards(visit, request)
+    if user is None:
+        user, cards = await await_both(
+            visit.call("user.GetUser", user_id=visit.user_id), describing
+        )
+    else:
+        cards = await describing
     assert user is not None
     request.user_id, request.email, request.member = user.user_id, user.email, _is_member(visit)
     request.ip_address, request.account_created_ms = visit.client_ip, user.created_ms
@@ -71,9 +86,6 @@ async def _place_order(
     request.address.SetInParent()  # checkout validates only an address that is present
     request.verify_address, request.account_name = True, user.name
     request.shipping_option = request.shipping_option or "standard"  # or no carrier is booked
-    field = "cards" if request.cards else "card_token"
-    tokens = [card.card_token for card in request.cards[:CARDS_CHECKED]] or [request.card_token]
-    cards = [await _describe_card(visit, field, token) for token in tokens]
     request.card_fingerprint = cards[0].fingerprint
     checkout: checkout_pb2.Checkout = await visit.call("checkout.PlaceOrder", request)
     if visit.gateway.stripe and checkout.state == checkout_pb2.CHECKOUT_STATE_REQUIRES_ACTION:

@@ -97,7 +97,11 @@ ERASE_ME = _MyRoute(
     handler=_erase,
 )
 FIND_USER = Route(
-    "GET /api/admin/users", "user.GetUser", "administer", "Find a user by id or email.", accept=ALL
+    "GET /api/admin/users",
+    "user.GetUser",
+    "administer",
+    "Find a user by id or email.",
+    accept=("user_id", "email"),
 )
 SET_ROLES = Route(
     "PUT /api/admin/users/{user_id}/roles",

@@ -55,10 +55,16 @@ class OrderUpdates:
             await self._advance(request, deadline)
 
     async def record_delivery(self, order_id: str, deadline: Deadline) -> None:
+        shipped, delivered = (
+            order_pb2.AdvanceRequest(order_id=order_id, fulfilment_state=step)
+            for step in (order_pb2.FULFILMENT_STATE_SHIPPED, order_pb2.FULFILMENT_STATE_DELIVERED)
+        )
         with ignore_reasons(*NO_ORDER):
-            for step in (order_pb2.FULFILMENT_STATE_SHIPPED, order_pb2.FULFILMENT_STATE_DELIVERED):
-                request = order_pb2.AdvanceRequest(order_id=order_id, fulfilment_state=step)
-                await self._advance(request, deadline)
+            with ignore_reasons("ILLEGAL_TRANSITION"):  # the shipment is not recorded yet
+                await call_peer(self._orders.Advance, delivered, deadline.left_ms())
+                return
+            await self._advance(shipped, deadline)
+            await self._advance(delivered, deadline)
 
     async def _advance(self, request: order_pb2.AdvanceRequest, deadline: Deadline) -> None:
         with ignore_reasons("ILLEGAL_TRANSITION"):  # the order is already past this state

@@ -18,8 +18,11 @@ from dynamo_client import Conflict, StrongItem
 from dynamo_shop.domain.cart_contexts import decode_context
 from dynamo_shop.runtime.service import ServiceHost
 from dynamo_shop.services.checkout.purchase import Purchase, holds_for_challenge, is_waiting
+from dynamo_shop.services.checkout.records import CACHE_S, CACHED_PURCHASES
 from dynamo_shop.services.checkout.saga import Stage
 from dynamo_shop.store.tables import TableSpec
+from dynamo_shop.util.cache import Cache
+from dynamo_shop.util.concurrency import for_each
 from dynamo_shop.util.deadline import Deadline
 
 CLAIMS = TableSpec("shop_claim", "strong")
@@ -36,20 +39,23 @@ PurchaseLoader = Callable[[str, Deadline], Awaitable[Purchase | None]]
 class CartClaims:
     def __init__(self, host: ServiceHost, find: PurchaseLoader) -> None:
         self._claims, self._find = host.tables.strong(CLAIMS.name), find
+        self._written = Cache[str, StrongItem](CACHED_PURCHASES, CACHE_S)
 
     async def claim(self, purchase: Purchase, deadline: Deadline) -> list[Purchase] | None:
         """Claim the cart and return its earlier claimants, or None if an active one overlaps."""
-        id, item = purchase.order.order_id, StrongItem(None, 0)  # a conflict corrects the guess
+        id, cart_id = purchase.order.order_id, purchase.cart_id
+        item = self._written.peek(cart_id) or StrongItem(None, 0)  # a conflict corrects the guess
         while True:
             others = [other for other in item.value if other != id] if item.found else []
             earlier = await self._load(others, deadline)
             overlapping = [other for other in earlier if overlaps(purchase, other)]
             if any(map(_is_active, overlapping)):
                 return None
-            claimants = [id, *others][:CLAIMS_KEPT]
+            kept = (each.order.order_id for each in earlier if each.log.stage is not Stage.FAILED)
+            claimants = [id, *kept][:CLAIMS_KEPT]
             try:
-                await self._claims.put(
-                    purchase.cart_id,
+                version = await self._claims.put(
+                    cart_id,
                     claimants,
                     if_version=item.version,
                     timeout_ms=deadline.left_ms(),
@@ -58,6 +64,7 @@ class CartClaims:
             except Conflict as conflict:
                 item = conflict.item
                 continue
+            self._written.put(cart_id, StrongItem(claimants, version))
             ids = [other.order.order_id for other in overlapping]
             was_answered = any(map(_is_active, await self._load(ids, deadline)))
             return None if was_answered else earlier
@@ -83,7 +90,13 @@ class CartClaims:
         return item.found and item.value[0] == purchase.order.order_id
 
     async def _load(self, ids: list[str], deadline: Deadline) -> list[Purchase]:
-        return [found for id in ids if (found := await self._find(id, deadline))]
+        found: dict[str, Purchase | None] = {}
+
+        async def load(id: str) -> None:
+            found[id] = await self._find(id, deadline)
+
+        await for_each(ids, load, CLAIMS_KEPT)
+        return [purchase for id in ids if (purchase := found[id])]
 
     async def forget(self, purchase: Purchase, deadline: Deadline) -> None:
         """Delete the cart's claims, which may have no TTL, if this purchase is the newest."""

@@ -76,7 +76,7 @@ RUNNING_MAX = 256
 class Orchestrator:
     def __init__(self, host: ServiceHost) -> None:
         self._records = SagaRecords(host)
-        self._claims = CartClaims(host, self.find)
+        self._claims = CartClaims(host, self._find_claimant)
         self.challenges = OwnChallenges(host.peers, self._claims, self.abandon)
         self._steps = StepExecutor(host.peers, self._claims, self.challenges)
         self.stuck = StuckSagas(host, self._records)
@@ -251,6 +251,9 @@ class Orchestrator:
             task.cancel()
         if tasks:
             await asyncio.wait(tasks)
+
+    async def _find_claimant(self, order_id: str, deadline: Deadline) -> Purchase | None:
+        return self._records.recall_decided(order_id) or await self.find(order_id, deadline)
 
     async def _load(self, order_id: str, deadline: Deadline) -> SagaRecord:
         record = await self._records.load(order_id, deadline)

@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 from dynamo_shop.runtime.service import ServiceHost
 from dynamo_shop.services.checkout.purchase import Purchase, as_value, from_value, has_expiry
-from dynamo_shop.services.checkout.saga import FINAL_STAGES, has_stopped
+from dynamo_shop.services.checkout.saga import FINAL_STAGES, has_stopped, is_confirmed
 from dynamo_shop.store.tables import TableSpec
 from dynamo_shop.util.cache import Cache
 from dynamo_shop.util.deadline import Deadline
@@ -34,8 +34,15 @@ class SagaRecords:
         self._table = host.tables.strong(SAGAS.name)
         self.unsaved = Cache[str, SagaRecord](CACHED_PURCHASES, CACHE_S)
         """Confirmed purchases whose logs are ahead of the stored version."""
-        self.ended = Cache[str, bool](CACHED_PURCHASES, CACHE_S)
+        self.ended = Cache[str, Purchase](CACHED_PURCHASES, CACHE_S)
         """Purchases that this process has finished."""
+
+    def recall_decided(self, order_id: str) -> Purchase | None:
+        """Return a purchase that this process has confirmed or ended. That outcome is final."""
+        record = self.unsaved.peek(order_id)
+        if record is not None and is_confirmed(record.purchase.log):
+            return record.purchase
+        return self.ended.peek(order_id)
 
     async def load(self, order_id: str, deadline: Deadline) -> SagaRecord | None:
         item = await self._table.get(order_id, timeout_ms=deadline.left_ms())
@@ -57,7 +64,7 @@ class SagaRecords:
             id, as_value(purchase), if_version=version, timeout_ms=timeout_ms, ttl=ttl
         )
         if has_ended:
-            self.ended.put(id, True)
+            self.ended.put(id, purchase)
         return version
 
     async def delete(self, record: SagaRecord, deadline: Deadline) -> None:

@@ -110,17 +110,8 @@ class CheckoutService(checkout_pb2_grpc.CheckoutServiceServicer):
         check_address_lengths(request.email, request.address)
         deadline = Deadline(timeout_ms)
         order_id = order_id_of(request.user_id, request.idempotency_key)
-        purchase = await self._find_or_start(order_id, request, deadline)
-        if purchase.digest != hash_request(request):
-            message = "idempotency_key was used for another purchase; use a new key"
-            raise FailedPrecondition("IDEMPOTENCY_MISMATCH", message)
-        with after_first_write(), self.calls.foreground.running():
-            if request.challenge_answer and is_waiting(purchase):
-                challenge_id = request.challenge_id or purchase.log.challenge_id
-                await self._orchestrator.answer_challenge(
-                    order_id, challenge_id, request.challenge_answer, deadline
-                )
-            return _to_proto(await self._orchestrator.wait_for_result(order_id, deadline))
+        with self.calls.foreground.running():
+            return await self._place_order(order_id, request, deadline)
 
     @read_rpc
     async def GetStatus(
@@ -202,6 +193,21 @@ class CheckoutService(checkout_pb2_grpc.CheckoutServiceServicer):
                 news = Fulfilled(order.tracking_id)
         with suppress(ShopError, DynamoError):  # the saga's timer retries, if there is a saga
             await self._orchestrator.wake(event.key, news, Deadline(WAKE_TIMEOUT_MS))
+
+    async def _place_order(
+        self, order_id: str, request: checkout_pb2.PlaceOrderRequest, deadline: Deadline
+    ) -> checkout_pb2.Checkout:
+        purchase = await self._find_or_start(order_id, request, deadline)
+        if purchase.digest != hash_request(request):
+            message = "idempotency_key was used for another purchase; use a new key"
+            raise FailedPrecondition("IDEMPOTENCY_MISMATCH", message)
+        with after_first_write():
+            if request.challenge_answer and is_waiting(purchase):
+                challenge_id = request.challenge_id or purchase.log.challenge_id
+                await self._orchestrator.answer_challenge(
+                    order_id, challenge_id, request.challenge_answer, deadline
+                )
+            return _to_proto(await self._orchestrator.wait_for_result(order_id, deadline))
 
     async def _find_or_start(
         self, order_id: str, request: checkout_pb2.PlaceOrderRequest, deadline: Deadline

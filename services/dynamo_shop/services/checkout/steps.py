@@ -5,6 +5,7 @@ ids derive from the order id and are the same in every attempt, except for CLEAR
 """
 
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 
 from dynamo_client import DynamoError
 from dynamo_protos.shop import (
@@ -39,7 +40,11 @@ from dynamo_shop.services.checkout.saga import (
     Succeeded,
     Waiting,
 )
+from dynamo_shop.util.concurrency import await_both
 from dynamo_shop.util.deadline import Deadline
+
+CLEARED = "the cart is cleared"
+"""The stored remark of a CONFIRM that has done CLEAR's work."""
 
 
 class StepExecutor:
@@ -60,7 +65,7 @@ class StepExecutor:
             SagaStep.AUTHORIZE: self._authorize,
             SagaStep.TAKE: self._take,
             SagaStep.CONFIRM: self._confirm,
-            SagaStep.CLEAR: self.clear,
+            SagaStep.CLEAR: self._finish_clearing,
             SagaStep.CAPTURE: self._capture,
             SagaStep.SHIP: self._ship,
             SagaStep.RECORD: self._record,
@@ -107,7 +112,10 @@ class StepExecutor:
         has other lines belongs to an earlier purchase whose idempotency key has expired."""
         order = purchase.order
         request = inventory_pb2.ReserveRequest(
-            reservation_id=order.order_id, lines=lines_of(order), ttl_ms=hold_ms_of(purchase)
+            reservation_id=order.order_id,
+            lines=lines_of(order),
+            ttl_ms=hold_ms_of(purchase),
+            will_retry=True,
         )
         try:
             reservation = await call_peer(self._stock.Reserve, request, deadline.left_ms())
@@ -145,9 +153,24 @@ class StepExecutor:
         return Succeeded()
 
     async def _confirm(self, purchase: Purchase, deadline: Deadline) -> SagaEvent:
+        """Both steps follow the pivot, so the first attempt clears the cart at the same time."""
+
+        async def clear() -> str:
+            if purchase.log.entries[-1].attempts == 1:
+                with suppress(ShopError):  # CLEAR repeats it
+                    await self.clear(purchase, deadline)
+                    return CLEARED
+            return ""
+
         request = order_pb2.ConfirmOrderRequest(order=purchase.order, will_retry=True)
-        await call_peer(self._orders.ConfirmOrder, request, deadline.left_ms())
-        return Succeeded()
+        confirming = call_peer(self._orders.ConfirmOrder, request, deadline.left_ms())
+        _, remark = await await_both(confirming, clear())
+        return Succeeded(remark)
+
+    async def _finish_clearing(self, purchase: Purchase, deadline: Deadline) -> SagaEvent:
+        if purchase.log.entries[-2].remark == CLEARED:
+            return Succeeded()
+        return await self.clear(purchase, deadline)
 
     async def _capture(self, purchase: Purchase, deadline: Deadline) -> SagaEvent:
         if purchase.log.is_choreographed and is_cancelled(

@@ -35,7 +35,7 @@ from dynamo_shop.services.fraud.velocity import (
     merge_window,
 )
 from dynamo_shop.store.messages import decode_message, encode_message
-from dynamo_shop.store.policies import Policy
+from dynamo_shop.store.policies import Policy, refresh_together
 from dynamo_shop.store.tables import TableSpec
 from dynamo_shop.util.deadline import Deadline
 
@@ -186,6 +186,7 @@ class FraudService(fraud_pb2_grpc.FraudServiceServicer):
     async def _load_engines(self, deadline: Deadline) -> tuple[RuleSet, ScoringModels, list[str]]:
         """Fall back to the default rules, or to no model, and name the engines that failed."""
         failed = []
+        await refresh_together((self._rules, self._models), deadline.left_ms() / 3)
         try:
             rules = await self._rules.get(deadline.left_ms() / 3)
         except (DynamoError, UnreadableValue):

@@ -14,7 +14,7 @@ timer or the next buyer reclaims.
 
 import asyncio
 from collections.abc import Callable, Iterable, Mapping
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from functools import partial
 
 from dynamo_client import Conflict
@@ -40,7 +40,7 @@ from dynamo_shop.services.inventory.stocks import (
 from dynamo_shop.store.tables import TableSpec
 from dynamo_shop.store.timers import TIMERS, DurableTimers
 from dynamo_shop.util.cache import Cache
-from dynamo_shop.util.concurrency import for_each
+from dynamo_shop.util.concurrency import await_both, for_each
 from dynamo_shop.util.deadline import Deadline
 
 STOCKS = TableSpec("shop_stock", "strong")
@@ -62,23 +62,20 @@ class Reservations:
         self.timers = DurableTimers(host.tables.table(TIMERS.name), "reservation", host.wall_ms)
         self._wall_ms = host.wall_ms
 
-    async def reserve(self, id: str, requested: Reservation, deadline: Deadline) -> Reservation:
+    async def reserve(
+        self, id: str, requested: Reservation, deadline: Deadline, will_retry: bool = False
+    ) -> Reservation:
         """Hold all lines or none. Raises FailedPrecondition, InvalidArgument or DynamoError."""
         with self._stocks.attempt(id) as attempt:
-            return await self._reserve(attempt, requested, deadline)
+            return await self._reserve(attempt, requested, deadline, will_retry)
 
     async def _reserve(
-        self, attempt: ReserveAttempt, requested: Reservation, deadline: Deadline
+        self, attempt: ReserveAttempt, requested: Reservation, deadline: Deadline, will_retry: bool
     ) -> Reservation:
-        id = attempt.reservation_id
-        await self.timers.set(id, requested.expires_ms, deadline.left_ms())
-        seen = await self._stocks.read_cached(
-            [product_id for product_id, _ in requested.lines], id, deadline
-        )
+        id, products = attempt.reservation_id, [product_id for product_id, _ in requested.lines]
+        seen = await self._stocks.read_cached(products, id, deadline)
         try:
-            version = await self._records.put(
-                id, as_value(requested), if_absent=True, timeout_ms=deadline.left_ms()
-            )
+            version = await self._create(id, requested, deadline, will_retry)
         except Conflict as conflict:
             current = from_value(conflict.item.value)
             is_same = (current.lines, current.channel) == (requested.lines, requested.channel)
@@ -98,6 +95,27 @@ class Reservations:
                 )
             return record.require_valid(id)
 
+    async def _create(
+        self, id: str, requested: Reservation, deadline: Deadline, will_retry: bool
+    ) -> int:
+        """Set the timer and store the reservation; return its version. Raises Conflict.
+
+        If the caller durably retries or releases, the timer need only precede the holds.
+        """
+
+        async def store() -> int:
+            value = as_value(requested)
+            return await self._records.put(id, value, if_absent=True, timeout_ms=deadline.left_ms())
+
+        async def set_timer() -> None:
+            with after_first_write() if will_retry else nullcontext():
+                await self.timers.set(id, requested.expires_ms, deadline.left_ms())
+
+        if will_retry:
+            return (await await_both(set_timer(), store()))[1]
+        await set_timer()
+        return await store()
+
     async def release(self, id: str, deadline: Deadline) -> Reservation:
         """Release the holds. An unknown id is stored as RELEASED to block a late Reserve."""
 
@@ -112,7 +130,8 @@ class Reservations:
                 )
             return current if current.is_over else current._replace(state=ReservationState.RELEASED)
 
-        if not (await self._records.get(id, timeout_ms=deadline.left_ms())).found:
+        item = await self._records.get(id, timeout_ms=deadline.left_ms())
+        if not item.found or from_value(item.value).state is ReservationState.HOLDING:
             await self.timers.set(id, now_ms + RETENTION_MS, deadline.left_ms())
         return await self._update_and_settle(id, mark_released, deadline)
 

@@ -87,7 +87,9 @@ class InventoryService(inventory_pb2_grpc.InventoryServiceServicer):
         check_id("reservation_id", request.reservation_id)
         requested = build_reservation(_parse_lines(request.lines), request.ttl_ms, self._wall_ms())
         requested = requested._replace(channel=_parse_optional_id("channel", request.channel))
-        held = self._reservations.reserve(request.reservation_id, requested, Deadline(timeout_ms))
+        held = self._reservations.reserve(
+            request.reservation_id, requested, Deadline(timeout_ms), request.will_retry
+        )
         return _to_proto(request.reservation_id, await held)
 
     @write_rpc

@@ -173,7 +173,7 @@ class NotificationService(notification_pb2_grpc.NotificationServiceServicer):
         """A guest could not opt out, so by default only accounts get mail."""
         if preferences.HasField("mail") or self._host.peers.missing("user"):
             return preferences.mail
-        request = user_pb2.GetUserRequest(user_id=preferences.user_id)
+        request = user_pb2.GetUserRequest(user_id=preferences.user_id, id_only=True)
         try:
             await call_peer(self._users.GetUser, request, timeout_ms)
         except PeerFailed as error:

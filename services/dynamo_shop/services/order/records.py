@@ -6,8 +6,12 @@ The record is the outbox: an event is written in the same compare-and-set as its
 published afterwards. A timer set before the write, or a caller that retries, covers a crash in
 between. Each publication starts at the first event not known to be published, so an event may be
 repeated but never overtakes an earlier one.
+
+A choreographed order's first event is published after the response. Its saga covers a crash: it
+changes the order itself if no consumer does.
 """
 
+import asyncio
 from collections.abc import AsyncIterator, Callable
 from contextlib import suppress
 from copy import copy
@@ -15,7 +19,7 @@ from typing import Any, NamedTuple
 
 from cachetools import LRUCache
 
-from dynamo_client import Conflict
+from dynamo_client import Conflict, DynamoError
 from dynamo_protos.shop.events_pb2 import Event
 from dynamo_protos.shop.order_pb2 import Order, OrderChange, OrderEvent
 from dynamo_shop.domain.errors import InvalidPageToken, NotFound, PeerFailed, ShopError
@@ -28,7 +32,9 @@ from dynamo_shop.services.order.logic import as_value, count_published, from_val
 from dynamo_shop.store.paging import parse_sort_key
 from dynamo_shop.store.tables import Tables, TableSpec
 from dynamo_shop.store.timers import TIMERS, DurableTimers
+from dynamo_shop.util.concurrency import for_each
 from dynamo_shop.util.deadline import Deadline
+from dynamo_shop.util.priority import yield_to_foreground
 
 ORDERS = TableSpec("shop_order", "strong")
 
@@ -37,6 +43,8 @@ CACHED_ORDERS_MAX = 1024
 RECOVERY_MS = 10_000
 """How long after a call's deadline its timer fires. Must exceed the clock skew."""
 PUBLISH_TIMEOUT_MS = 1_000
+DEFERRED_MAX = 64
+"""New orders that await their publication. Beyond this, callers wait for it."""
 LARGE_ORDER_BYTES = 300_000
 """The events of a larger order omit product names and the lines of other returns."""
 
@@ -53,6 +61,8 @@ class OrderRecords:
         self.timers = DurableTimers(host.tables.table(TIMERS.name), "order", host.wall_ms)
         self._wall_ms, self.waiters = host.wall_ms, Waiters()
         self._cache: LRUCache[str, StoredOrder] = LRUCache(CACHED_ORDERS_MAX)
+        self._deferred: asyncio.Queue[tuple[StoredOrder, list[Event]]] | None = None
+        """None unless `publish_deferred` is running."""
 
     def get_cached(self, id: str) -> Order | None:
         """Return the order as this process last wrote it. It may be stale."""
@@ -75,8 +85,33 @@ class OrderRecords:
             stored = await self._put(StoredOrder(order, 0), deadline)
         except Conflict as conflict:
             stored = self._decode(conflict.item.value, conflict.item.version)
-        await self._publish_or_defer(stored, deadline, will_retry)
+        queue = self._deferred
+        if will_retry and stored.order.choreographed and queue is not None and not queue.full():
+            queue.put_nowait((stored, _list_unpublished(stored)))
+        else:
+            await self._publish_or_set_timer(stored, deadline, will_retry)
         return stored.order
+
+    async def publish_deferred(self) -> None:
+        """Publish new orders between purchases, several per append, until cancelled."""
+
+        async def publish(entry: tuple[StoredOrder, list[Event]]) -> None:
+            stored, unpublished = entry
+            try:
+                await self._publish(stored, PUBLISH_TIMEOUT_MS, unpublished)
+            except PeerFailed:
+                with suppress(DynamoError, ShopError):
+                    await self.schedule_recovery(stored.order.order_id, Deadline(RECOVERY_MS))
+
+        queue = self._deferred = asyncio.Queue(DEFERRED_MAX)
+        try:
+            while True:
+                batch = [await queue.get()]
+                await yield_to_foreground()
+                batch += [queue.get_nowait() for _ in range(queue.qsize())]
+                await for_each(batch, publish, len(batch))
+        finally:
+            self._deferred = None
 
     async def change(
         self,
@@ -112,7 +147,7 @@ class OrderRecords:
                 break
             except Conflict as conflict:
                 stored = self._decode(conflict.item.value, conflict.item.version)
-        await self._publish_or_defer(stored, deadline, will_retry)
+        await self._publish_or_set_timer(stored, deadline, will_retry)
         return stored.order
 
     async def schedule_recovery(self, id: str, deadline: Deadline) -> None:
@@ -132,7 +167,7 @@ class OrderRecords:
         if not self._peers.missing(events.PEER):
             await self.schedule_recovery(id, deadline)
 
-    async def _publish_or_defer(
+    async def _publish_or_set_timer(
         self, stored: StoredOrder, deadline: Deadline, will_retry: bool
     ) -> None:
         """An outage of the events service must not fail the call."""
@@ -143,11 +178,14 @@ class OrderRecords:
                 if will_retry:  # otherwise the writer has set the timer
                     await self.schedule_recovery(stored.order.order_id, deadline)
 
-    async def _publish(self, stored: StoredOrder, timeout_ms: float) -> None:
+    async def _publish(
+        self, stored: StoredOrder, timeout_ms: float, unpublished: list[Event] | None = None
+    ) -> None:
+        """`unpublished` are its events if they were built earlier, within their call's trace."""
         order, id = stored.order, stored.order.order_id
         if self._peers.missing(events.PEER):
             return
-        unpublished = [_build_event(order, event) for event in order.history[stored.published :]]
+        unpublished = unpublished or _list_unpublished(stored)
         await events.publish(self._peers, events.ORDERS, unpublished, timeout_ms)
         latest = max(self._cache.get(id, stored), stored, key=lambda each: each.version)
         self._cache[id] = latest._replace(published=max(latest.published, len(order.history)))
@@ -195,6 +233,10 @@ async def scan_orders(tables: Tables) -> AsyncIterator[Order]:
     """Yield every stored order."""
     async for entry in tables.strong(ORDERS.name).scan():
         yield from_value(entry.value)
+
+
+def _list_unpublished(stored: StoredOrder) -> list[Event]:
+    return [_build_event(stored.order, each) for each in stored.order.history[stored.published :]]
 
 
 def _build_event(order: Order, event: OrderEvent) -> Event:

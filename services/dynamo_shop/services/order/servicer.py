@@ -287,7 +287,8 @@ class OrderService(order_pb2_grpc.OrderServiceServicer):
         """Dispatch paid orders, and finish what crashed calls left."""
         timers = self._orders.timers.watch(self._on_timer, TIMER_POLL_S)
         backfills = self._open_returns.backfill(), self._directory.backfill()
-        await run_together(timers, self._fulfilment.run(), *backfills)
+        publisher = self._orders.publish_deferred()
+        await run_together(timers, publisher, self._fulfilment.run(), *backfills)
 
     async def _on_timer(self, id: str, _: int) -> None:
         deadline = Deadline(TIMER_TIMEOUT_MS)

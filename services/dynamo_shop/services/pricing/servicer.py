@@ -31,7 +31,7 @@ from dynamo_shop.services.pricing.promotions import (
 from dynamo_shop.services.pricing.redemptions import REDEMPTIONS, Redemptions, exhausted_error
 from dynamo_shop.services.pricing.tax import check_states, compute_tax, parse_tax_table
 from dynamo_shop.services.pricing.updates import PriceUpdater
-from dynamo_shop.store.policies import Policy
+from dynamo_shop.store.policies import Policy, refresh_together
 from dynamo_shop.store.tables import TableSpec
 from dynamo_shop.util.concurrency import for_each
 from dynamo_shop.util.deadline import Deadline
@@ -71,6 +71,7 @@ class PricingService(pricing_pb2_grpc.PricingServiceServicer):
     ) -> pricing_pb2.Breakdown:
         items, codes = parse_items(request), parse_codes(request.promotion_codes)
         deadline = Deadline(timeout_ms)
+        await refresh_together((self._demands, self._promotions, self._tax), timeout_ms)
         if demands := await self._demands.get(timeout_ms):
             items = [
                 item._replace(unit_price=apply_demand(demands, item.product_id, item.unit_price))

@@ -27,6 +27,10 @@ class WriteThroughCache(Generic[State]):
         self._items, self._merge = items, merge
         self._copies = Cache[str | bytes, tuple[State, float]](CACHED_ITEMS_MAX, RETENTION_S)
 
+    def peek(self, key: str | bytes) -> State | None:
+        """Return the copy, however old."""
+        return copy[0] if (copy := self._copies.peek(key)) else None
+
     async def read(self, key: str | bytes, timeout_ms: float, allow_cached: bool = False) -> State:
         copy = self._copies.peek(key)
         if allow_cached and copy and loop_time_s() - copy[1] < MAX_AGE_S:

@@ -29,6 +29,7 @@ from dynamo_shop.services.session.logic import (
 from dynamo_shop.store.coalescer import WriteCoalescer
 from dynamo_shop.store.idempotency import choose_once, get_first_call_ms
 from dynamo_shop.store.tables import KEYS, TableSpec
+from dynamo_shop.util.concurrency import await_both
 from dynamo_shop.util.deadline import Deadline
 
 SESSIONS = TableSpec("shop_session", "siblings", {"ttl": "31d"})
@@ -146,7 +147,12 @@ class SessionService(session_pb2_grpc.SessionServiceServicer):
     async def _read(
         self, session_id: str, deadline: Deadline, allow_cached: bool = False
     ) -> Session:
-        session = await self._sessions.read(store_key(session_id), deadline.left_ms(), allow_cached)
+        key, left_ms = store_key(session_id), deadline.left_ms()
+        reading = self._sessions.read(key, left_ms, allow_cached)
+        if not allow_cached and (known := self._sessions.peek(key)):  # its user never changes
+            both = await await_both(reading, self._generations.read(known.user_id, left_ms))
+            return apply_generation(*both)
+        session = await reading
         generation = await self._generations.read(session.user_id, deadline.left_ms(), allow_cached)
         return apply_generation(session, generation)
 

@@ -1,8 +1,9 @@
 """gRPC handlers for `shop.v1.ShippingService`; see shipping.proto."""
 
 import asyncio
+from contextlib import suppress
 
-from dynamo_client import Conflict
+from dynamo_client import Conflict, StrongItem
 from dynamo_protos.shop import common_pb2, shipping_pb2, shipping_pb2_grpc
 from dynamo_shop.domain.errors import FailedPrecondition, InvalidArgument, NotFound, PeerFailed
 from dynamo_shop.domain.ids import check_id
@@ -172,7 +173,7 @@ class ShippingService(shipping_pb2_grpc.ShippingServiceServicer):
             )
             if has_not_left := from_value(item.value).state is ShipmentState.CREATED:
                 report.state = shipping_pb2.SHIPMENT_STATE_IN_TRANSIT
-            await self._report(report, TIMER_TIMEOUT_MS)
+            await self._report(report, TIMER_TIMEOUT_MS, seen=item)
             return carrier.compute_next_report_ms() if has_not_left else None
 
         await carrier.timers.watch(advance, TIMER_POLL_S)
@@ -189,7 +190,11 @@ class ShippingService(shipping_pb2_grpc.ShippingServiceServicer):
         return self._carriers.get(name)
 
     async def _report(
-        self, request: shipping_pb2.ReportRequest, timeout_ms: float, sender: str | None = None
+        self,
+        request: shipping_pb2.ReportRequest,
+        timeout_ms: float,
+        sender: str | None = None,
+        seen: StrongItem | None = None,
     ) -> shipping_pb2.Shipment:
         """Apply a report. If a later step fails, so does the call, and the carrier repeats it."""
         check_id("tracking_id", request.tracking_id)
@@ -202,8 +207,15 @@ class ShippingService(shipping_pb2_grpc.ShippingServiceServicer):
             is_own = current is not None and sender in (None, current.carrier)
             return as_value(apply_report(_require(current if is_own else None), state))
 
-        item = await self._shipments.update(request.tracking_id, apply, timeout_ms=timeout_ms)
-        shipment = _to_proto(from_value(item.value))
+        key, value = request.tracking_id, None
+        if seen is not None:
+            with suppress(Conflict):
+                new = apply(seen.value)
+                await self._shipments.put(key, new, if_version=seen.version, timeout_ms=timeout_ms)
+                value = new
+        if value is None:
+            value = (await self._shipments.update(key, apply, timeout_ms=deadline.left_ms())).value
+        shipment = _to_proto(from_value(value))
         if shipment.state != request.state:
             return shipment
         id, kind = shipment.shipment_id, f"shipment.{state.name.lower()}"

@@ -25,6 +25,7 @@ from dynamo_shop.runtime.service import ServiceHost
 from dynamo_shop.services.user.links import Link
 from dynamo_shop.services.user.logic import Account, as_value, from_value, hash_email, require_live
 from dynamo_shop.store.tables import TableSpec
+from dynamo_shop.util.concurrency import await_both
 from dynamo_shop.util.deadline import Deadline
 
 ACCOUNTS = TableSpec("shop_user", "strong")
@@ -73,8 +74,13 @@ class Accounts:
 
     async def read_profile(self, user_id: str, deadline: Deadline) -> user_pb2.User:
         """Raises NotFound."""
-        account = require_live(await self.find(user_id, deadline))
-        return _load_profile(account, user_id, await self.fetch_key(user_id, deadline))
+        check_id("user_id", user_id)
+
+        async def load() -> Account:
+            return require_live(await self.find(user_id, deadline))
+
+        account, key = await await_both(load(), self.fetch_key(user_id, deadline))
+        return _load_profile(account, user_id, key)
 
     async def update(
         self, user_id: str, change: Callable[[Account], Account], deadline: Deadline

@@ -184,6 +184,9 @@ class UserService(user_pb2_grpc.UserServiceServicer):
             user_id, _ = await self._accounts.find_owner(logic.hash_email(request.email), deadline)
         if not user_id:
             raise NotFound("no user has this email address")
+        if request.id_only:
+            require_live(await self._accounts.find(user_id, deadline))
+            return user_pb2.User(user_id=user_id)
         return await self._accounts.read_profile(user_id, deadline)
 
     @read_rpc

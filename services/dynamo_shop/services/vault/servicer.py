@@ -8,6 +8,7 @@ the key erases it.
 import os
 from contextlib import suppress
 from functools import partial
+from typing import Any
 
 from dynamo_client import Conflict
 from dynamo_protos.shop import vault_pb2, vault_pb2_grpc
@@ -27,9 +28,13 @@ from dynamo_shop.services.vault.logic import (
     strip_separators,
 )
 from dynamo_shop.store.tables import TableSpec
+from dynamo_shop.util.cache import Cache
+from dynamo_shop.util.concurrency import await_both
 from dynamo_shop.util.deadline import Deadline
 
 CARDS = TableSpec("shop_vault", "strong")
+CACHE_SIZE, CACHE_TTL_S = 1024, 60.0
+"""Encrypted cards that never change. Their keys are not cached, so an erasure applies at once."""
 
 
 class VaultService(vault_pb2_grpc.VaultServiceServicer):
@@ -38,6 +43,7 @@ class VaultService(vault_pb2_grpc.VaultServiceServicer):
         self.calls, self._wall_ms = host.calls, host.wall_ms
         self._cipher, self._table = CardCipher(key), host.tables.strong(CARDS.name)
         self._keys = DataKeys(host.tables.strong(DATA_KEYS.name), key)
+        self._records = Cache[str, Any](CACHE_SIZE, CACHE_TTL_S)
 
     async def Tokenize(
         self,
@@ -92,12 +98,18 @@ class VaultService(vault_pb2_grpc.VaultServiceServicer):
         token = request.card_token
         check_card_token(token)
         deadline = Deadline(timeout_ms)
-        match (await self._table.get(token, timeout_ms=timeout_ms)).get():
+        record, key = await await_both(
+            self._read_record(token, deadline), self._find_key(request.user_id, deadline)
+        )
+        match record:
             case None:
                 pass
             case {"owner": owner, "card": value}:
-                if owner == request.user_id and (key := await self._keys.find(owner, deadline)):
-                    return self._to_proto(token, CardCipher(key).decrypt(token, value))
+                if owner == request.user_id and key:
+                    card = CardCipher(key).decrypt(token, value)
+                    if isinstance(card, Card):
+                        self._records.put(token, record)
+                    return self._to_proto(token, card)
             case value:
                 card = self._cipher.decrypt(token, value)
                 if token in (self._cipher.tokenize(card, owner) for owner in (request.user_id, "")):
@@ -122,6 +134,16 @@ class VaultService(vault_pb2_grpc.VaultServiceServicer):
         check_id("name", request.name)
         await self._keys.shred(request.name, Deadline(timeout_ms))
         return vault_pb2.ShredKeyResponse()
+
+    async def _read_record(self, token: str, deadline: Deadline) -> Any:
+        cached = self._records.peek(token)
+        return cached or (await self._table.get(token, timeout_ms=deadline.left_ms())).get()
+
+    async def _find_key(self, user_id: str, deadline: Deadline) -> bytes | None:
+        with suppress(InvalidArgument, NotFound):  # such a user has no cards of their own
+            check_id("user_id", user_id)
+            return await self._keys.find(user_id, deadline)
+        return None
 
     def _to_proto(self, token: str, card: Card | ProviderCard) -> vault_pb2.Card:
         if isinstance(card, ProviderCard):

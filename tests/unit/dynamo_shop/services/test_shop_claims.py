@@ -61,6 +61,7 @@ def test_challenged_purchase_fails_after_another_tab_buys(adds_more: bool) -> No
         answer = await scenario.ask("checkout", "PlaceOrder", waiting)
         assert (answer.state, answer.reason) == (checkout_pb2.CHECKOUT_STATE_FAILED, "CART_SOLD")
         assert len(scenario.shop.store.strong("shop_order").dump()) == 1
+        await passing(1)  # the other purchase is captured after its response
         assert not payments.open(), "an authorization leaked"
 
     run_virtually(run())

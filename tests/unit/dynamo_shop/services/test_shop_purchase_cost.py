@@ -1,0 +1,138 @@
+"""What a purchase costs in store operations, and the shortcuts that keep that low."""
+
+import asyncio
+from typing import Any
+
+from shop_bank import Bank
+from shop_scenario import ShopScenario, purchase
+from shop_store import Fault
+from virtual_loop import passing, run_virtually
+
+from dynamo_protos.shop import cart_pb2, checkout_pb2, inventory_pb2
+from dynamo_shop.domain.errors import PeerFailed
+from dynamo_shop.services.inventory.reservations import RETENTION_MS
+from dynamo_shop.services.order import records
+
+OPERATION_S = 0.001
+
+
+async def open_shop() -> ShopScenario:
+    """Every store operation takes OPERATION_S, and nothing else takes time."""
+    scenario = ShopScenario(1, faults=0.0, bank=Bank())
+    shop: Any = scenario.shop
+    shop.delay = lambda: asyncio.sleep(0)
+
+    async def count(table: str, writes: bool) -> None:
+        shop.operations[table, writes] += 1
+        await passing(OPERATION_S)
+
+    shop.store.fault_hook = count
+    await scenario.open()
+    return scenario
+
+
+async def fill_cart(scenario: ShopScenario, name: str, key: str = "buy") -> Any:
+    """Return the request that buys the cart."""
+    add = cart_pb2.AddItemRequest(cart_id=name, product_id="mug", quantity=1, request_id=key)
+    await scenario.ask("cart", "AddItem", add)
+    request = purchase(name)
+    request.idempotency_key = key
+    return request
+
+
+async def buy(scenario: ShopScenario, request: Any) -> None:
+    checkout = await scenario.ask("checkout", "PlaceOrder", request)
+    assert checkout.state == checkout_pb2.CHECKOUT_STATE_CONFIRMED
+
+
+def has_order_events(scenario: ShopScenario) -> bool:
+    return any(topic == b"orders" for topic, _ in scenario.shop.store.dump()["shop_event"])
+
+
+def test_store_operations_and_round_trips_of_a_purchase() -> None:
+    async def run() -> None:
+        scenario, clock = await open_shop(), asyncio.get_running_loop().time
+        for key in ("first", "second"):
+            await buy(scenario, await fill_cart(scenario, "ann", key))
+            await passing(0.4)
+        request = await fill_cart(scenario, "ann")
+        operations, started_s = scenario.shop.operations, clock()
+        operations.clear()
+        await buy(scenario, request)
+        assert round((clock() - started_s) / OPERATION_S) == 16
+        await passing(0.7)
+        polled = ("shop_alarm", "shop_event", "shop_queue")
+        reads = {name: n for (name, writes), n in operations.items() if not writes}
+        assert {name: n for name, n in reads.items() if name not in polled} == {
+            "shop_cart": 2,
+            "shop_fraud": 1,
+        }
+        assert {name: n for (name, writes), n in operations.items() if writes} == {
+            "shop_alarm": 2,
+            "shop_cart": 1,
+            "shop_claim": 1,
+            "shop_event": 3,
+            "shop_fraud": 1,
+            "shop_order": 2,
+            "shop_order_index": 1,
+            "shop_order_of_user": 1,
+            "shop_payment": 4,
+            "shop_pick_job": 1,
+            "shop_reservation": 3,
+            "shop_saga": 3,
+            "shop_shipment": 1,
+            "shop_stock": 2,
+        }
+
+    run_virtually(run())
+
+
+def test_order_is_fulfilled_although_its_deferred_event_is_lost(monkeypatch: Any) -> None:
+    async def run() -> None:
+        scenario = await open_shop()
+        monkeypatch.setattr(records, "yield_to_foreground", asyncio.Event().wait)
+        await buy(scenario, await fill_cart(scenario, "ann"))
+        assert not has_order_events(scenario)
+        await passing(45)
+        assert len(scenario.check()) == 1
+
+    run_virtually(run())
+
+
+def test_callers_publish_their_orders_while_too_many_are_deferred(monkeypatch: Any) -> None:
+    async def run() -> None:
+        monkeypatch.setattr(records, "DEFERRED_MAX", 1)
+        monkeypatch.setattr(records, "yield_to_foreground", asyncio.Event().wait)
+        scenario = await open_shop()
+        for name in ("taken", "queued", "published"):
+            await buy(scenario, await fill_cart(scenario, name))
+            assert has_order_events(scenario) == (name == "published")
+
+    run_virtually(run())
+
+
+def test_reservation_whose_timer_failed_holds_nothing_and_is_deleted() -> None:
+    async def run() -> None:
+        scenario = await open_shop()
+        store, hook = scenario.shop.store, scenario.shop.store.fault_hook
+        await buy(scenario, await fill_cart(scenario, "ann"))
+
+        async def refuse_timers(table: str, writes: bool) -> Fault | None:
+            return Fault.REFUSED if table == "shop_alarm" and writes else await hook(table, writes)
+
+        store.fault_hook = refuse_timers
+        lines = [{"product_id": "mug", "quantity": 1}]
+        request = inventory_pb2.ReserveRequest(
+            reservation_id="r", lines=lines, ttl_ms=1000, will_retry=True
+        )
+        reserving = scenario.front.stub("inventory", None).Reserve(request, timeout=1)
+        (error,) = await asyncio.gather(reserving, return_exceptions=True)
+        assert isinstance(error, PeerFailed)
+        store.fault_hook = hook
+        assert (b"r", b"") in store.dump()["shop_reservation"]
+        assert store.dump()["shop_stock"][b"mug", b""][0][3] == []
+        await scenario.ask("inventory", "Release", inventory_pb2.ReleaseRequest(reservation_id="r"))
+        await scenario.recover(closed_s=RETENTION_MS / 1000)
+        assert (b"r", b"") not in store.dump()["shop_reservation"]
+
+    run_virtually(run())
