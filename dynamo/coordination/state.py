@@ -21,6 +21,7 @@ from dynamo.model.effective_tables import table_as_value
 from dynamo.model.keys import item_key, parse_item_key, partition_of_key, table_of_key
 from dynamo.model.placements import restrict
 from dynamo.model.types import ItemKey, NodeId, PartitionId, TableId
+from dynamo.model.watermarks import Watermarks
 from dynamo.ports import RecordStore
 from dynamo.protocol import ProtocolVersions
 from dynamo.records.record import EMPTY_RECORD, Record, RetryWindow
@@ -52,11 +53,26 @@ class GcWatermarks(Protocol):
         """Return the latest operation stamp collected in the item's partition."""
 
 
+class Outbox(Protocol):
+    """The writes that other regions lack (dynamo.regions.outbox)."""
+
+    def add(
+        self,
+        key: ItemKey,
+        record: bytes,
+        base: bytes,
+        now_ms: float,
+        counted: int = 0,
+        has_gaps: bool = False,
+    ) -> None:
+        """Queue a record for the other regions of a local table; ignore any other record."""
+
+
 class CoordinatorState:
     """The ring, tables, store and peer state of one node during one base epoch."""
 
     __slots__ = (
-        "_watermarks",
+        "_collected",
         "admission",
         "config",
         "confirmations",
@@ -66,6 +82,7 @@ class CoordinatorState:
         "limits",
         "me",
         "metrics",
+        "outbox",
         "peers",
         "recent",
         "region",
@@ -77,6 +94,7 @@ class CoordinatorState:
         "tables",
         "timing",
         "versions",
+        "watermarks",
         "window",
     )
 
@@ -87,13 +105,13 @@ class CoordinatorState:
         identity: Identity,
         store: RecordStore,
         metrics: Metrics,
-        watermarks: GcWatermarks,
+        collected: GcWatermarks,
         previous: "CoordinatorState | None" = None,
     ) -> None:
         """Peer state, admission counts and fenced keys carry over from the `previous` epoch."""
         self.config, self.identity, self.store = config, identity, store
         self.rings, self.ring = rings, rings.ring
-        self.me, self.metrics, self._watermarks = identity.node, metrics, watermarks
+        self.me, self.metrics, self._collected = identity.node, metrics, collected
         self.region: Region | None = rings.region_of(self.me)
         """This node's region; None if the cluster has none, or the node is no member."""
         limits, timing = config.node(self.me).limits, config.timing
@@ -111,6 +129,9 @@ class CoordinatorState:
             else previous.admission
         )
         self.fenced: FencedKeys = FencedKeys() if previous is None else previous.fenced
+        self.watermarks: Watermarks = Watermarks() if previous is None else previous.watermarks
+        self.outbox: Outbox | None = None
+        """Takes every acknowledged write; None without regions."""
         self.shared_ids = RequestIds(SHARED, identity.first_request())
         self.recent = RecordCache()
         self.confirmations = CounterConfirmations()
@@ -135,7 +156,7 @@ class CoordinatorState:
 
     def nothing(self, key: ItemKey) -> Record:
         """Return the empty record for an absent item, with its partition's GC watermark."""
-        floor = self._watermarks.floor(key)
+        floor = self._collected.floor(key)
         return EMPTY_RECORD._replace(floor=floor) if floor else EMPTY_RECORD
 
     def owners(self, partition: PartitionId, table: TableConfig) -> tuple[NodeId, ...]:
@@ -145,6 +166,11 @@ class CoordinatorState:
     def all_owners(self, partition: PartitionId, table: TableConfig) -> tuple[NodeId, ...]:
         """Return the partition's owners in every region."""
         return self.rings.owners(partition, table.placement)
+
+    def is_shipped(self, key: ItemKey) -> bool:
+        """Return whether the item has owners in other regions, outside this node's quorums."""
+        table = self.tables[table_of_key(key)]
+        return table.serving != table.placement
 
     def owns(self, key: ItemKey) -> bool:
         """Return whether this node owns a replica of the item."""

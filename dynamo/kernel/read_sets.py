@@ -5,7 +5,7 @@ from typing import Any, Final, NamedTuple
 
 from dynamo.coordination.state import CoordinatorState
 from dynamo.errors import ProtocolViolation
-from dynamo.messages import anti_entropy, batch, kv, passes, query, snapshot, strong, ttl
+from dynamo.messages import anti_entropy, batch, kv, passes, query, shipping, snapshot, strong, ttl
 from dynamo.messages.registry import SPECS, parse
 from dynamo.model.keys import (
     is_register_key,
@@ -46,6 +46,10 @@ _RESPONSES: Final = frozenset(
         batch.REPLICA_RECORDS,
         batch.REPLICA_PUTS_STORED,
         query.REPLICA_RANGE,
+        shipping.SHIPMENT_STORED,
+        shipping.COPIES_STORED,
+        shipping.SHIPPING_REPORT,
+        shipping.WATERMARK,
         strong.ACCEPTOR_STATE_RESPONSE,
         strong.ACCEPTED,
     )
@@ -149,6 +153,7 @@ _PREDICTORS: Final[dict[type[Any], Callable[[CoordinatorState, Any], ReadSet]]] 
     batch.ReplicaGets: _read_keys,
     anti_entropy.ReadItems: _read_keys,
     batch.ReplicaPuts: _read_rows,
+    shipping.Shipment: _read_rows,
     kv.ReplicaPage: _read_rows,
     query.Query: _read_range,
     query.QueryKeys: _read_range,

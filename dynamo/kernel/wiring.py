@@ -36,6 +36,7 @@ from dynamo.kernel.requests import ReadablePartitions, RequestRouter
 from dynamo.kernel.responses import ResponseRouter
 from dynamo.kernel.restore_fence import RestoreFence
 from dynamo.kernel.scheduler import Scheduler
+from dynamo.kernel.shipping import NoShipping, Shipping
 from dynamo.kernel.table_protection import TableProtection
 from dynamo.kernel.transaction_port import TransactionPort
 from dynamo.membership.epoch_check import EpochCheck
@@ -251,6 +252,7 @@ class Components:
         self.change_reader = self._build_change_reader()
         self._table_protection = TableProtection(state, self._propose_command)
         self.former_owner: FormerOwnerHandoff = self._build_former_owner_handoff()
+        self.shipping: Shipping | None = self._build_shipping(previous)
         scheduled = self.list_scheduled()
         self.scheduler: Scheduler = Scheduler([*scheduled, self._build_throttle(scheduled)])
         self.responses = ResponseRouter(
@@ -287,6 +289,7 @@ class Components:
             ),
             self.anti_entropy,
             *([self.passes] if self.passes else []),
+            *(self.shipping.components if self.shipping else [NoShipping()]),
             self._build_tombstone_gc(restore, expiry_check),
             expiry_check,
             self.former_owner,
@@ -417,6 +420,22 @@ class Components:
             self._new_ids(0),
             self._now,
             state.peers.round_trips.to_node_ms,
+        )
+
+    def _build_shipping(self, previous: "Components | None") -> Shipping | None:
+        if self.passes is None or self.state.region is None:
+            return None
+        is_first_boot = previous is None and self.state.identity.epoch == 1
+        return Shipping(
+            self.state,
+            self.replica,
+            self.hints,
+            self.rebuild,
+            self.former_owner,
+            self.passes,
+            self._now,
+            previous.shipping if previous else None,
+            is_first_run=is_first_boot and self._epoch.reconfiguration.is_voter,
         )
 
     def _build_gap_compaction(self) -> GapCompaction:

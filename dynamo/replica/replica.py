@@ -7,7 +7,7 @@ A write is acknowledged only when its log group is durable, in one message per g
 coordinator. Size and sibling limits apply to clients, so a merge never fails on them.
 """
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from collections.abc import Set as AbstractSet
 from typing import Final, Protocol
 
@@ -54,7 +54,7 @@ from dynamo.model.keys import (
     table_bounds,
     table_of_key,
 )
-from dynamo.model.system_tables import SHARED_ROWS
+from dynamo.model.system_tables import SHARED_ROWS, find_shared_name
 from dynamo.model.types import ItemKey, PartitionId, TableId
 from dynamo.ports import (
     BARRIER,
@@ -181,28 +181,10 @@ class Replica:
     def put_many(self, source: Source, message: ReplicaPuts, now_ms: float) -> list[Effect]:
         """Merge a batch. Once it is durable, one response lists the merged and refused items."""
         _, id, items = message
-        whole, cause = True, self._store.refusal()
-        merged: list[int] = []
-        refused: list[int] = []
-        for index, (key, record, base) in enumerate(items):
-            if not has_valid_digest(record):
-                return [Disconnect(source, "record digest mismatch")]
-            try:
-                if table_of_key(key) not in self._tables:
-                    raise _CannotStore
-                if cause is not None and not self._admits(cause, key, record):
-                    raise _CannotStore
-                data, identical = self.joined(key, record, base)
-            except _CannotStore:
-                refused.append(index)
-                continue
-            except CorruptData as error:
-                return [Disconnect(source, str(error))]
-            whole &= partition_of_key(key) in self._ready
-            if data is not None:
-                self._store.put(key, data, None)
-                if not identical:
-                    merged.append(index)
+        try:
+            whole, merged, refused = self.store_many(items)
+        except CorruptData as error:
+            return [Disconnect(source, str(error))]
         stored = ReplicaPutsStored(REPLICA_PUTS_STORED, id, whole, tuple(merged), tuple(refused))
         answer, stored_count = [Send(source, stored)], len(items) - len(refused)
         self._store.put_meta(
@@ -212,6 +194,35 @@ class Replica:
         )
         return []
 
+    def store_many(
+        self, items: Sequence[tuple[ItemKey, bytes, bytes]]
+    ) -> tuple[bool, list[int], list[int]]:
+        """Merge (key, record, base) items, and return the fields of `ReplicaPutsStored`.
+
+        Raises CorruptData if a record is malformed.
+        """
+        whole, cause = True, self._store.refusal()
+        merged: list[int] = []
+        refused: list[int] = []
+        for index, (key, record, base) in enumerate(items):
+            if not has_valid_digest(record):
+                raise CorruptData("record digest mismatch")
+            try:
+                if table_of_key(key) not in self._tables:
+                    raise _CannotStore
+                if cause is not None and not self._admits(cause, key, record):
+                    raise _CannotStore
+                data, identical = self.joined(key, record, base)
+            except _CannotStore:
+                refused.append(index)
+                continue
+            whole &= partition_of_key(key) in self._ready
+            if data is not None:
+                self._store.put(key, data, None)
+                if not identical:
+                    merged.append(index)
+        return whole, merged, refused
+
     def _admits(self, cause: str, key: ItemKey, record: bytes) -> bool:
         """Return whether a record may use the reserve of a store that refuses writes.
 
@@ -220,7 +231,11 @@ class Replica:
         if cause != DISK_FULL:
             return False
         table = self._tables.get(table_of_key(key))
-        if table is not None and table.name in SHARED_ROWS and self._store.has_reserve():
+        if (
+            table is not None
+            and find_shared_name(table.name) in SHARED_ROWS
+            and self._store.has_reserve()
+        ):
             return True
         incoming, data = decode_record(record), self.held(key)
         try:

@@ -35,7 +35,7 @@ LAYERS: dict[int, tuple[str, ...]] = {
     ),
     1: ("ring", "records", "merkle", "crdt"),
     2: ("messages", "component", "ports"),
-    3: ("coordination", "membership", "repair", "replica", "security", "strong"),
+    3: ("coordination", "membership", "regions", "repair", "replica", "security", "strong"),
     4: ("kernel",),
     5: (
         "wire",

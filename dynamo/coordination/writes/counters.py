@@ -7,19 +7,24 @@ Invariant: an increment is folded into at most one share. A coordinator folds on
 only if that copy has the lowest dot, and only once it is *confirmed*: every owner has stored it
 and none held a write that the coordinator lacks. From then on no owner makes another copy.
 `PENDING_MAX` trades this invariant for a bounded record while an owner is unreachable.
+
+With regions, every owner means those of all regions. A client that fails over repeats a keyed
+increment in another region, so that trade is never made for one until W owners in each region have
+it (decision 253).
 """
 
 from collections import OrderedDict
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 import mmh3
 
 from dynamo.crdt.entries import is_counter
-from dynamo.model.causal_history import Dot
+from dynamo.model.causal_history import COUNTER_INFINITY, Dot
 from dynamo.model.keys import partition_of_key
+from dynamo.model.placements import Placement, list_counts
 from dynamo.model.types import ItemKey, OperationId, PartitionId
-from dynamo.records.idempotency import write_identity
+from dynamo.records.idempotency import is_keyed, write_identity
 from dynamo.records.record import OPERATION_BYTES, Record, Value
 
 PENDING_MAX = 128
@@ -43,11 +48,14 @@ def is_share(operation: OperationId) -> bool:
     return operation.startswith(_NO_STAMP)
 
 
-def select_foldable(entries: Sequence[Value], since: Dot, confirmed: int) -> list[Value]:
+def select_foldable(
+    entries: Sequence[Value], since: Dot, confirmed: int, shipped: int = COUNTER_INFINITY
+) -> list[Value]:
     """Return the entries of one counter that the actor of `since` may replace by their sum.
 
     `entries` are sorted by dot. The actor's entries up to `since` may already be in a share that
-    it lost in a crash; those up to the dot counter `confirmed` are confirmed.
+    it lost in a crash; those up to the dot counter `confirmed` are confirmed, and those up to
+    `shipped` have reached every region.
     """
     lowest: dict[bytes, Value] = {}
     for value in entries:
@@ -55,13 +63,22 @@ def select_foldable(entries: Sequence[Value], since: Dot, confirmed: int) -> lis
     own = [v for v in lowest.values() if v.actor == since.actor and v.counter > since.counter]
     pending = [v.counter for v in own if v.counter > confirmed and not is_share(v.operation)]
     kept = set(pending[-PENDING_MAX:])
-    return [value for value in own if value.counter not in kept]
+    return [v for v in own if v.counter not in kept and not awaits_regions(v, shipped)]
+
+
+def awaits_regions(own: Value, shipped: int) -> bool:
+    """Return whether another region may hold a repeat of this increment, unknown to this one."""
+    return own.counter > shipped and is_keyed(own.operation)
 
 
 @dataclass(slots=True)
 class _Progress:
     confirmed: int
     newest: int
+    confirmed_in: dict[int, int] = field(default_factory=dict)
+    """By region slot: up to which dot counter all its owners have the increments."""
+    shipped_to: dict[int, int] = field(default_factory=dict)
+    """Likewise for W of its owners."""
 
 
 class CounterConfirmations:
@@ -84,7 +101,7 @@ class CounterConfirmations:
 
     def track(self, key: ItemKey, confirmed: int, newest: int) -> None:
         """Note that the increments above `confirmed`, up to `newest`, are being replicated."""
-        self._unconfirmed[key] = _Progress(confirmed, newest)
+        self._unconfirmed.setdefault(key, _Progress(confirmed, newest)).newest = newest
         self._unconfirmed.move_to_end(key)
         if len(self._unconfirmed) > TRACKED_MAX:
             evicted, _ = self._unconfirmed.popitem(last=False)
@@ -96,3 +113,25 @@ class CounterConfirmations:
             progress.confirmed = max(progress.confirmed, counter)
             if progress.confirmed >= progress.newest:
                 del self._unconfirmed[key]
+
+    def confirm_in(self, key: ItemKey, counter: int, slot: int, placement: Placement) -> None:
+        """Like `confirm`, for the owners in one of the placement's regions."""
+        if (progress := self._unconfirmed.get(key)) is not None:
+            progress.confirmed_in[slot] = max(progress.confirmed_in.get(slot, 0), counter)
+            self.confirm(key, _find_lowest(progress.confirmed_in, placement))
+
+    def note_shipped(self, key: ItemKey, counter: int, slot: int) -> None:
+        """Note that W owners in a region have the increments, and this node has what they held."""
+        if (progress := self._unconfirmed.get(key)) is not None:
+            progress.shipped_to[slot] = max(progress.shipped_to.get(slot, 0), counter)
+
+    def shipped_up_to(self, key: ItemKey, remote: Placement) -> int:
+        """Return the highest dot counter noted for all regions of `remote`, or 0 if untracked."""
+        if not remote:
+            return COUNTER_INFINITY
+        progress = self._unconfirmed.get(key)
+        return 0 if progress is None else _find_lowest(progress.shipped_to, remote)
+
+
+def _find_lowest(by_slot: dict[int, int], placement: Placement) -> int:
+    return min(by_slot.get(slot, 0) for slot, _ in list_counts(placement))

@@ -15,7 +15,13 @@ from typing import NamedTuple
 
 import mmh3
 
-from dynamo.coordination.writes.counters import is_share, select_foldable, share_id
+from dynamo.coordination.writes.counters import (
+    PENDING_MAX,
+    awaits_regions,
+    is_share,
+    select_foldable,
+    share_id,
+)
 from dynamo.crdt.changes import ChangeEffect, is_counter_change, plan_effect
 from dynamo.crdt.entries import (
     INTEGER_MAX,
@@ -63,6 +69,10 @@ class StaleRecord(Exception):
 
     It must be repaired first: without them, the entries that they replaced cannot be identified.
     """
+
+
+class TooManyUnshipped(Exception):
+    """A counter has no room for another keyed increment until the other regions have its own."""
 
 
 class AboutToExpire(Exception):
@@ -133,12 +143,14 @@ def apply_changes(
     *,
     retried: bool = False,
     confirmed: int = 0,
+    shipped: int = COUNTER_INFINITY,
 ) -> Record:
     """Return the record after applying the removals and then the additions.
 
     `write` carries the first dot, the id and the stamp; `new_dot` issues further dots. Removals
     affect only what `seen` covers. This node's increments are confirmed up to the dot counter
-    `confirmed`. Raises InvalidRequest on a type conflict, `StaleRecord` and `AboutToExpire`.
+    `confirmed`, and have reached every region up to `shipped`. Raises InvalidRequest on a type
+    conflict, `StaleRecord`, `AboutToExpire` and `TooManyUnshipped`.
     """
     removals = [change for change in changes if isinstance(change, Removal)]
     entries = [change for change in changes if isinstance(change, Entry)]
@@ -163,7 +175,7 @@ def apply_changes(
         addition = _plan_addition(record, entry, expiry)
         record = _apply_step(record, addition, write, expiry, window, forgotten_up_to, retried)
         if is_counter_change(entry):
-            fold = _plan_fold(record, entry, write, expiry, forgotten_up_to, confirmed)
+            fold = _plan_fold(record, entry, write, expiry, forgotten_up_to, confirmed, shipped)
             if fold is not None:
                 dot = new_dot(write.counter)
                 write = write._replace(counter=dot.counter, operation=share_id(dot))
@@ -238,10 +250,12 @@ def _plan_fold(
     expiry: DocumentExpiry,
     forgotten_up_to: int,
     confirmed: int,
+    shipped: int,
 ) -> ChangeEffect | None:
     """Return the step that compacts the counter that `write` has incremented, or None.
 
-    Raises InvalidRequest if `increment` takes this node's total beyond 64 bits.
+    Raises InvalidRequest if `increment` takes this node's total beyond 64 bits, and
+    `TooManyUnshipped`.
     """
     where, expired = (
         address(increment.path, Kind.COUNTER),
@@ -258,9 +272,14 @@ def _plan_fold(
         for v in select_foldable(entries, since, COUNTER_INFINITY)
     }
     encode_change(increment._replace(content=sum(own.values())))  # validates the range
+    if awaits_regions(write, shipped):
+        # Half of a context's bytes are left for what the other regions add meanwhile.
+        room = PENDING_MAX if len(record.values) <= 3 * ENTRIES_MAX // 2 else 1
+        if sum(awaits_regions(value, shipped) for value in own) > room:
+            raise TooManyUnshipped
     if len(record.values) > ENTRIES_MAX:
         confirmed = write.counter - 1  # a full document has no room for pending increments
-    folded = set(select_foldable(entries, since, confirmed))
+    folded = set(select_foldable(entries, since, confirmed, shipped))
     total = sum(own[value] for value in folded)
     if len(folded) < 2 or abs(total) > INTEGER_MAX:
         return None

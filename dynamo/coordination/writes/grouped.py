@@ -375,6 +375,16 @@ class GroupedPuts:
         if items:
             state.note_latency(items[0].put.table, now_ms - group.started_ms, len(items))
         self._in_flight -= len(items)
+        self._ship(group, now_ms)
+
+    def _ship(self, group: _Group, now_ms: float) -> None:
+        outbox = self._state.outbox
+        if outbox is None:
+            return
+        for item in group.items:
+            if item is not None:
+                built = item.built
+                outbox.add(item.key, built.data, built.base, now_ms, 0, built.gaps >= GAPS_MAX)
 
     def _settle(self, id: int, group: _Group, results: list[GroupResult]) -> None:
         """After the last owner responds, request read repair or gap compaction."""
@@ -384,7 +394,9 @@ class GroupedPuts:
                 continue
             if index in group.differs:
                 results.append(NeedsRepair(item.key))
-            elif item.built.gaps >= GAPS_MAX and group.whole:
+            elif (
+                item.built.gaps >= GAPS_MAX and group.whole and not self._state.is_shipped(item.key)
+            ):
                 results.append(AllAgree(item.key, item.built.data))
 
     def _split(self, id: int, group: _Group, now_ms: float, results: list[GroupResult]) -> None:
@@ -412,6 +424,7 @@ class GroupedPuts:
         """Report an unknown outcome for each unanswered item."""
         if group.answered:
             return
+        self._ship(group, now_ms)
         causes = tuple([(str(node), TIMED_OUT) for node in group.pending])
         needed, asked = group.needed, len(group.owners)
         failure = Failure(code, "", needed, group.acks, asked, causes, unknown=True)

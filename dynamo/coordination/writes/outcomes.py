@@ -65,6 +65,7 @@ class _PendingLookup:
         "partition",
         "pending",
         "read",
+        "record",
         "request",
         "source",
         "started_ms",
@@ -86,6 +87,8 @@ class _PendingLookup:
         self.read = QuorumRead(len(owners) + len(others))
         self.started_ms = self.until_ms = 0.0
         self.verdict = ""
+        self.record = b""
+        """The record that proves the verdict."""
         self.needed = 0
         self.may_fence = False
         self.pending: list[NodeId] = []
@@ -268,15 +271,21 @@ class OutcomeCoordinator(Component):
         """Replicate the record that proves the verdict; `needed` owners must acknowledge it."""
         state = self._state
         lookup.verdict, lookup.needed = verdict, needed
-        lookup.pending = [n for n in lookup.owners if n in state.peers.up or n == state.me]
+        owners = lookup.owners
+        if verdict == APPLIED:  # like a put: a quorum of this region, and shipped to the others
+            owners = state.owners(lookup.partition, state.tables[lookup.request.table])
+        lookup.pending = [n for n in owners if n in state.peers.up or n == state.me]
         if len(lookup.pending) < needed:
             return self._close(id, UNKNOWN)
-        message = ReplicaPut(REPLICA_PUT, id, lookup.key, encode_record(record), b"")
+        lookup.record = encode_record(record)
+        message = ReplicaPut(REPLICA_PUT, id, lookup.key, lookup.record, b"")
         return [Broadcast(tuple(lookup.pending), message)]
 
     def _finish_replication(self, id: int, lookup: _PendingLookup) -> list[Decision]:
         """Respond, or after a fence read the non-owners a second time."""
         lookup.pending = []
+        if lookup.verdict == APPLIED and self._state.outbox is not None:
+            self._state.outbox.add(lookup.key, lookup.record, b"", self._now_ms)
         if lookup.verdict == APPLIED or not lookup.others:
             return self._close(id, lookup.verdict)
         del self._open[id]

@@ -4,6 +4,7 @@
       -> store it locally and on the other owners, in parallel
       -> sloppy table: send a hint to a fallback for each owner that fails or is slow
       -> acknowledge to the client once W distinct nodes have it durably (`acknowledge`)
+      -> queue the record for the table's other regions (dynamo.regions)
       -> track the remaining replicas: repair any that differ, compact history gaps
 
 Replicas receive the whole merged record, never a bare dot. A failure is `not applied` before
@@ -29,6 +30,7 @@ from dynamo.coordination.state import TIMER_GRAIN_MS, CoordinatorState
 from dynamo.coordination.writes.fallbacks import Fallbacks
 from dynamo.coordination.writes.non_owner import HintStore, assign_non_owner_slots, is_old
 from dynamo.coordination.writes.record_builder import (
+    AWAITS_REGIONS,
     STALE_FOR_REMOVAL,
     BuiltRecord,
     build_record,
@@ -62,6 +64,7 @@ class _PendingPut:
         "causes",
         "differs",
         "fallbacks",
+        "holds_more",
         "key",
         "needed",
         "pending",
@@ -90,6 +93,8 @@ class _PendingPut:
         self.causes: list[tuple[NodeId, str]] = []
         self.asked = self.acknowledged = 0
         self.answered = self.differs = False
+        self.holds_more = False
+        """Whether a replica has a write that this node lacks. Set only for increments."""
         self.whole = True
         self.fallbacks: Fallbacks | None = None
 
@@ -123,6 +128,8 @@ class PutCoordinator(Component):
             self._state.count_refusal(prepared)
             unknown = prepared.unknown or self.is_applied_locally(request)
             answer = Send(source, failed(request.id, prepared._replace(unknown=unknown)))
+            if prepared is AWAITS_REGIONS:
+                self._ship_again(request, now.monotonic_ms)
             if prepared.code is not Code.CORRUPT_DATA and prepared is not STALE_FOR_REMOVAL:
                 return [answer]
             _, key = self._state.place(request.table, request.key, request.sort_key)
@@ -167,7 +174,7 @@ class PutCoordinator(Component):
         except CorruptData:
             is_known = False
         if not is_known:
-            put.built.counted = 0
+            put.holds_more = True
 
     def refused(self, node: NodeId, id: int, cause: str, now_ms: float) -> list[Decision]:
         """Resend a rejected patch in full, or replace the replica with a fallback.
@@ -442,6 +449,7 @@ class PutCoordinator(Component):
         self._state.metrics.put_ok.observe(now_ms - put.started_ms)
         if self._state.region is not None:
             self._state.note_latency(table_of_key(put.key), now_ms - put.started_ms)
+            self._ship(put, now_ms)
         response = put_response(put.request_id, put.built.context, put.built.stamp)
         decisions: list[Decision] = [send(put.source, response)]
         for node, cause in put.causes:
@@ -462,17 +470,38 @@ class PutCoordinator(Component):
         causes = (*put.causes, *((node, TIMED_OUT) for node in put.pending))
         failure = Failure(code, "", put.needed, put.acknowledged, put.asked, causes, unknown=True)
         answer = Send(put.source, failed(put.request_id, failure))
-        return [answer] if put.is_non_owner(self._state.me) else [answer, NeedsRepair(put.key)]
+        if put.is_non_owner(self._state.me):
+            return [answer]
+        self._ship(put, now_ms)
+        return [answer, NeedsRepair(put.key)]
+
+    def _ship(self, put: _PendingPut, now_ms: float) -> None:
+        outbox, built = self._state.outbox, put.built
+        if outbox is not None:
+            has_gaps = built.gaps >= GAPS_MAX
+            outbox.add(put.key, built.data, built.base, now_ms, built.counted, has_gaps)
+
+    def _ship_again(self, request: Put, now_ms: float) -> None:
+        """Ship a document whose increments await other regions; a backlog may have dropped it."""
+        state = self._state
+        _, key = state.place(request.table, request.key, request.sort_key)
+        if state.outbox is not None and (data := state.store.get(key)) is not None:
+            newest = decode_record(data).history.vector.get(state.identity.actor, 0)
+            state.confirmations.track(key, 0, newest)
+            state.outbox.add(key, data, b"", now_ms, newest)
 
     def _settle(self, id: int, put: _PendingPut) -> list[Decision]:
         """After the last replica responds or fails, request read repair or gap compaction."""
         self._answered.pop(id, None)
-        if put.built.counted and put.whole and not put.causes:
-            table = self._state.tables[table_of_key(put.key)]
-            if table.serving == table.placement:  # else another region may count it again
-                self._state.confirmations.confirm(put.key, put.built.counted)
+        state, built, is_complete = self._state, put.built, put.whole and not put.causes
+        if built.counted and is_complete and not put.holds_more:
+            table, region = state.tables[table_of_key(put.key)], state.region
+            if region is not None and state.is_shipped(put.key):
+                state.confirmations.confirm_in(put.key, built.counted, region.slot, table.placement)
+            else:
+                state.confirmations.confirm(put.key, built.counted)
         if put.differs:
             return [NeedsRepair(put.key)]
-        if put.built.gaps >= GAPS_MAX and put.whole and not put.causes:
-            return [AllAgree(put.key, put.built.data)]
+        if built.gaps >= GAPS_MAX and is_complete and not state.is_shipped(put.key):
+            return [AllAgree(put.key, built.data)]
         return []

@@ -11,6 +11,7 @@ from dynamo.coordination.writes.documents import (
     AboutToExpire,
     DocumentExpiry,
     StaleRecord,
+    TooManyUnshipped,
     apply_changes,
     compute_expiry,
     count_entries,
@@ -27,7 +28,7 @@ from dynamo.messages.ttl import validate_ttl
 from dynamo.model.causal_history import Dot
 from dynamo.model.hlc import IMPLAUSIBLE_AHEAD_MS, LOGICAL_BITS, STAMP_AHEAD, stamp_ms
 from dynamo.model.keys import table_of_key
-from dynamo.model.system_tables import SHARED_ROWS
+from dynamo.model.system_tables import SHARED_ROWS, find_shared_name
 from dynamo.model.types import ItemKey, OperationId, PartitionId, Stamp
 from dynamo.ports import MEMORY_FULL
 from dynamo.records.codec import (
@@ -80,6 +81,15 @@ STALE_FOR_REMOVAL: Final = Failure(
 )
 """Compared by identity: this failure also triggers a repair of the item."""
 
+AWAITS_REGIONS: Final = Failure(
+    Code.NOT_SERVING,
+    "the counter has too many increments with idempotency keys that another region has not "
+    "received, and more could be counted twice; retry when that region is back, or increment "
+    "without a key",
+    retry_after_ms=100,
+)
+"""Compared by identity: this failure also ships the item again."""
+
 
 class BuiltRecord:
     """The encoded record to replicate, and the context and stamp to acknowledge."""
@@ -120,7 +130,9 @@ def check_put(state: CoordinatorState, request: Put, wall_ms: int) -> Failure | 
 def _may_use_reserve(state: CoordinatorState, request: Put) -> bool:
     """Return whether a put deletes, only removes from a document, or logs a transaction."""
     table, payload = state.tables[request.table], request.payload
-    if payload is None or (table.name in SHARED_ROWS and state.store.has_reserve()):
+    if payload is None or (
+        find_shared_name(table.name) in SHARED_ROWS and state.store.has_reserve()
+    ):
         return True
     if table.conflict_rule != "crdt":
         return False
@@ -363,12 +375,14 @@ def _apply_put(
     rule, window = table.conflict_rule, state.window
     ttl_ms = ttl_ms or table.ttl_ms
     after: Record | Failure
-    confirmed, increments = 0, False
+    confirmed, shipped, increments = 0, 0, False
     if rule == "crdt" and payload is not None:
         expiry = compute_expiry(wall_ms, state.timing.skew_ms_max, ttl_ms)
         new_dot = partial(identity.next_dot, partition)
         if increments := increments_counter(payload):
             confirmed = state.confirmations.confirmed_up_to(key, record, Dot(actor, counter))
+            remote = table.placement - table.serving
+            shipped = max(confirmed, state.confirmations.shipped_up_to(key, remote))
         after = _apply_document_put(
             record,
             seen,
@@ -380,6 +394,7 @@ def _apply_put(
             forgotten_up_to,
             retried=retried,
             confirmed=confirmed,
+            shipped=shipped,
         )
         if isinstance(after, Failure):
             return after
@@ -425,6 +440,7 @@ def _apply_document_put(
     *,
     retried: bool,
     confirmed: int,
+    shipped: int,
 ) -> Record | Failure:
     """Apply the CRDT changes in `payload`, turning exceptions into failures."""
     try:
@@ -442,7 +458,10 @@ def _apply_document_put(
             forgotten_up_to,
             retried=retried,
             confirmed=confirmed,
+            shipped=shipped,
         )
+    except TooManyUnshipped:
+        return AWAITS_REGIONS
     except InvalidRequest as error:
         return Failure(Code.INVALID_REQUEST, str(error))
     except StaleRecord:

@@ -46,6 +46,7 @@ class _PendingTouch:
         "owners",
         "pending",
         "read",
+        "record",
         "request",
         "source",
         "started",
@@ -64,6 +65,8 @@ class _PendingTouch:
         self.source, self.request, self.started = source, request, started
         self.key, self.owners, self.read, self.needed = key, owners, read, needed
         self.is_sent = False
+        self.record = b""
+        """The extended record, once it is sent."""
         self.acknowledged = 0
         self.pending: list[NodeId] = []
         """Owners that have not yet acknowledged the extended record."""
@@ -131,6 +134,8 @@ class TouchCoordinator(Component):
         touch.acknowledged += 1
         if touch.acknowledged < touch.needed:
             return []
+        if self._state.outbox is not None:
+            self._state.outbox.add(touch.key, touch.record, b"", now_ms)
         if now_ms >= touch.ack_deadline_ms:
             message = "the value may have expired during the touch; read it to check"
             return self._fail(id, Code.DEADLINE_EXCEEDED, now_ms, message)
@@ -221,10 +226,10 @@ class TouchCoordinator(Component):
         to = [node for node in touch.owners if node in state.peers.up or node == state.me]
         if len(to) < touch.needed:
             return self._fail(id, Code.QUORUM_NOT_REACHED, now_ms)
-        touch.pending, touch.is_sent = to, True
+        touch.pending, touch.is_sent, touch.record = to, True, encode_record(later)
         known = next(data for _, data in touch.read.answers if data is not None)
         base = known[:DIGEST_BYTES]
-        put = ReplicaPut(REPLICA_PUT, id, touch.key, encode_record(later), base)
+        put = ReplicaPut(REPLICA_PUT, id, touch.key, touch.record, base)
         return [Broadcast(tuple(to), put)]
 
     def _close(self, id: int, *, found: bool, now_ms: float) -> list[Decision]:

@@ -72,7 +72,8 @@ class GapCompaction(Component):
         table, rings = self._tables[table_of_key(key)], self._rings
         owners = set(rings.owners(partition_of_key(key), table.placement))
         others = set(rings.members_in(list_holding_slots(table))) - owners
-        if rings.never_changed and not (table.sloppy and others):
+        has_agreed = table.serving == table.placement  # a shipment shows only W owners
+        if has_agreed and rings.never_changed and not (table.sloppy and others):
             self._close_gaps(key, record)  # no hint or former owner can exist
             return []
         if rings.target is not None or self._me not in owners or len(self._open) >= OPEN_MAX:

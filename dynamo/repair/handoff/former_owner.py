@@ -98,6 +98,10 @@ class FormerOwnerHandoff(Component):
         assert 0 < share <= 1, "share out of range"
         self._pause_ms = PAUSE_MS / share
 
+    def has_finished(self) -> bool:
+        """Return whether this node has handed off what it held when the epoch began."""
+        return self._idle or self._has_passed
+
     def owed(self) -> int:
         """Return the number of ranges that a node of a leaving region has yet to hand off."""
         is_done = self._has_passed or not self._rings.removes(self._me)

@@ -104,7 +104,7 @@ def check_durable(
     """Raise Violation unless `w` disks hold a record that covers the operation."""
     holders = 0
     for records in disks:
-        holders += any(_knows(record, operation) for record in records)
+        holders += any(covers_operation(record, operation) for record in records)
         if holders >= w:
             return
     raise Violation(
@@ -116,7 +116,9 @@ def check_fenced(
     history: KeyHistory, operation: OperationId, disks: list[list[bytes]], where: str
 ) -> None:
     """Raise Violation unless every owner's disk holds a fence against the operation."""
-    fenced = sum(any(_knows(record, operation) for record in records) for records in disks)
+    fenced = sum(
+        any(covers_operation(record, operation) for record in records) for records in disks
+    )
     if fenced < len(disks):
         raise Violation(f"{where} reports not applied for {history.name} with only {fenced} fences")
 
@@ -202,7 +204,8 @@ def _look_up_outcome(record: Record, operation: OperationId) -> int | None:
     return operation_state(record, resolve_operation(record, operation))
 
 
-def _knows(record: bytes, operation: OperationId) -> bool:
+def covers_operation(record: bytes, operation: OperationId) -> bool:
+    """Return whether a record has the operation, or may have forgotten its id."""
     decoded = _decoded(record)
     known = _look_up_outcome(decoded, operation)
     return known in (0, OVERWRITTEN, FENCED) or is_below_watermark(decoded, operation)

@@ -21,6 +21,7 @@ from dynamo.testing.checkers.convergence import check_trees, list_corrupt_record
 from dynamo.testing.checkers.final import FinalChecks
 from dynamo.testing.checkers.guarantees import check_durable, check_fenced, check_gone
 from dynamo.testing.checkers.history import KeyHistory
+from dynamo.testing.checkers.watermarks import WatermarkChecker
 from dynamo.testing.cluster.cluster import Cluster
 from dynamo.testing.cluster.network import WAN_MS
 from dynamo.testing.cluster.store import OPTIONS, Violation
@@ -164,6 +165,7 @@ class Scenario:
         self.cluster = Cluster(self.world, cluster_config, self, config.options, config.spares)
         self.cluster.network.wan_ms = config.wan_ms
         self.counts: Counter[str] = Counter()
+        self._watermarks = WatermarkChecker(self.cluster, self.counts)
         self.histories = [
             KeyHistory(
                 table.id,
@@ -260,6 +262,8 @@ class Scenario:
         history = self._by_key.get((request.table, request.key, request.sort_key))
         if history is None:
             return  # the TTL, replay and schema workloads keep no history
+        if applied:
+            self._watermarks.note_acknowledged(state, request)
         identity = write_identity(request.operation)
         write = next(w for w in reversed(history.writes) if w.operation.endswith(identity))
         key, machines = self.item(history), self.cluster.machines
@@ -285,6 +289,8 @@ class Scenario:
         for machine in self.cluster.machines.values():
             machine.start()
         self._run_until(self.cluster.is_quiet, "the cluster never starts")
+        if self.config.regions:
+            self._watermarks.begin()
         script = self.config.script
         names = [client.name for client in (*self.clients, *self.documents.clients)]
         self.faults.begin(names, None if script is None else script.faults)

@@ -11,6 +11,7 @@ from bounds.connections import CONNECTIONS, LOGS
 from bounds.console import CONSOLE
 from bounds.ddb import DDB, DDB_OTHER_LIMITS
 from bounds.security import SECURITY, SECURITY_OTHER_LIMITS
+from bounds.shipping import SHIPPING, SHIPPING_OTHER_LIMITS
 from bounds.shop import SHOP, SHOP_OTHER_LIMITS
 from bounds.shop_catalog import SHOP_CATALOG, SHOP_CATALOG_OTHER_LIMITS
 from bounds.shop_data import SHOP_DATA, SHOP_DATA_OTHER_LIMITS
@@ -604,6 +605,7 @@ BOUNDS: dict[str, tuple[Bound, ...]] = {
     "Items": ITEMS,
     "Storage": STORE,
     "Change streams": STREAMS,
+    "Shipping between regions": SHIPPING,
     "Security": SECURITY,
     "DynamoDB gateway": DDB,
     "Connections": CONNECTIONS,
@@ -624,6 +626,7 @@ BOUNDS: dict[str, tuple[Bound, ...]] = {
 
 OTHER_LIMITS: dict[str, str] = {
     **TRANSACTION_OTHER_LIMITS,
+    **SHIPPING_OTHER_LIMITS,
     "dynamo.model.restores:ID_GAP_MAX": "numeric range",
     "dynamo.membership.reconfiguration.restore_commands:TEXT_MAX": "length of a field",
     "dynamo.kernel.occupancy:STEPS_MAX": "work per request",

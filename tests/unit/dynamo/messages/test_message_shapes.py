@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 from dynamo.errors import ProtocolViolation
 from dynamo.messages import anti_entropy as x
 from dynamo.messages import batch as b
-from dynamo.messages import diagnostics, transactions
+from dynamo.messages import diagnostics, shipping, transactions
 from dynamo.messages import gossip as d
 from dynamo.messages import kv as m
 from dynamo.messages import membership as c
@@ -103,6 +103,14 @@ SAMPLES: list[Any] = [
     c.AdminRequest(c.ADMIN_REQUEST, 24, "leave", 1, ("n1",)),
     c.AdminResponse(c.ADMIN_RESPONSE, 24, "won", 2, "epoch 2 is decided: leave n1"),
     c.TopologyRequest(c.TOPOLOGY_REQUEST, 25),
+    shipping.Shipment(shipping.SHIPMENT, 1, ((KEY, b"record", b""),), (0,), False),
+    shipping.ShipmentStored(shipping.SHIPMENT_STORED, 1, (0,), (1,), ((KEY, b"record"),)),
+    shipping.CopiesStored(shipping.COPIES_STORED, 1, (0,), (1,), ((KEY, b"record"),)),
+    shipping.ShippingReport(shipping.SHIPPING_REPORT, 1, (("us", 5),), (), (("n2", 7),), False),
+    shipping.Watermark(shipping.WATERMARK, 5),
+    shipping.HandoffRequest(shipping.HANDOFF_REQUEST, 1, 2, ("n1",)),
+    shipping.PullRequest(shipping.PULL_REQUEST, 1, 2, ("n1",)),
+    shipping.CatchUpResponse(shipping.CATCH_UP_RESPONSE, 1),
     health.RegionProbe(health.REGION_PROBE, 25),
     health.RegionHealth(health.REGION_HEALTH, 25, 3, True, (0, 1700)),
     c.ConfirmEpoch(c.CONFIRM_EPOCH, 25),
@@ -307,6 +315,8 @@ def test_every_kind_has_a_sample_and_a_parser() -> None:
         ),
         (m.GET_RESPONSE, 1, (b"a", None), b"c", 5),
         (m.GET_RESPONSE, 1, ("a",), b"c", 5),
+        (shipping.SHIPMENT, 1, ((KEY, b"record", b""),), (1,), False),
+        (shipping.SHIPPING_REPORT, 1, (("us", "5"),), (), (), False),
         (d.PROBE, 1, -1, 0),
         (d.PROBE, 1, 1 << 62, 0),
         (d.PROBE, 1, 0, 4),

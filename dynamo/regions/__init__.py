@@ -1,0 +1,1 @@
+"""Replication of local tables between regions, and its watermarks (decisions 251 and 252)."""

@@ -1,0 +1,227 @@
+"""Stores shipments, and forwards those from another region to this region's other owners.
+
+Invariant: an item is reported as stored only when W owners have it durably, counted as for a put
+with no fallbacks. An owner that misses it gets it from anti-entropy within the region.
+"""
+
+from collections.abc import Callable, Iterable
+from math import inf
+from typing import Any
+
+from dynamo.component import Component, Decision, Handler, OnDurable
+from dynamo.errors import CorruptData
+from dynamo.messages.batch import BYTES_AT_ONCE_TARGET
+from dynamo.messages.events import Broadcast, Disconnect, Send
+from dynamo.messages.shipping import (
+    COPIES_STORED,
+    SHIPMENT,
+    SHIPMENT_STORED,
+    CopiesStored,
+    Shipment,
+    ShipmentStored,
+)
+from dynamo.model.keys import partition_of_key, table_of_key
+from dynamo.model.types import Instant, ItemKey, NodeId
+from dynamo.ports import BARRIER
+from dynamo.regions.state import LocalReplica, RegionState
+
+GRACE_MS = 50.0
+"""How long a response waits for owners beyond the W-th. Raising it: a slow owner adds more to the
+lag; lowering it: increments stay unconfirmed more often."""
+TIMEOUT_MS = 2000.0
+"""How long it waits for W owners. It must be below the sender's timeout."""
+BACKLOG_QUIET_MS = 500.0
+"""A backlog counts as over after this long without one of its shipments."""
+
+
+class _PendingShipment:
+    """A shipment from another region that awaits this region's owners."""
+
+    __slots__ = (
+        "due_ms",
+        "incomplete",
+        "merged",
+        "needed",
+        "pending",
+        "request",
+        "source",
+        "until_ms",
+    )
+
+    def __init__(self, source: NodeId, request: Shipment, now_ms: float) -> None:
+        self.source, self.request = source, request
+        self.due_ms, self.until_ms = now_ms + GRACE_MS, now_ms + TIMEOUT_MS
+        self.needed: list[int] = []
+        """By item: the acknowledgements that it still needs."""
+        self.pending: dict[NodeId, list[int]] = {}
+        """By owner that has not responded: the indexes of its items."""
+        self.incomplete: set[int] = set()
+        self.merged: set[ItemKey] = set()
+
+
+class ShipmentReceiver(Component):
+    """The receiving side of shipments. The senders' windows bound what it holds."""
+
+    def __init__(
+        self, state: RegionState, replica: LocalReplica, tag: int, next_id: Callable[[], int]
+    ) -> None:
+        """`tag` is that of the ids from `next_id`."""
+        self.tag = tag
+        self._state, self._replica, self._next_id = state, replica, next_id
+        self._neighbours = frozenset(state.list_members(state.region.name))
+        self._open: dict[int, _PendingShipment] = {}
+        self._backlog_ms = -inf
+
+    def is_backlog_arriving(self, now_ms: float) -> bool:
+        """Return whether another region is sending writes that have waited, as after an outage."""
+        return now_ms - self._backlog_ms < BACKLOG_QUIET_MS
+
+    def handlers(self) -> dict[type[Any], Handler]:
+        return {Shipment: self._on_shipment, CopiesStored: self._on_copies_stored}
+
+    def refused(self, node: NodeId, id: int, cause: str, now_ms: float) -> list[Decision]:
+        shipment = self._open.get(id)
+        if shipment is None or node not in shipment.pending:
+            return []
+        shipment.incomplete.update(shipment.pending.pop(node))
+        return self._respond_if_ready(id, shipment, now_ms)
+
+    def lost(self, node: NodeId, reason: str, now_ms: float) -> list[Decision]:
+        return [each for id in list(self._open) for each in self.refused(node, id, reason, now_ms)]
+
+    def fail_in_flight(self, now_ms: float) -> list[Decision]:
+        return [self._respond(id, shipment) for id, shipment in list(self._open.items())]
+
+    def advance(self, up: set[NodeId], now_ms: float) -> list[Decision]:
+        decisions: list[Decision] = []
+        for id, shipment in list(self._open.items()):
+            if shipment.due_ms <= now_ms:
+                shipment.due_ms = shipment.until_ms
+                decisions += self._respond_if_ready(id, shipment, now_ms)
+        return decisions
+
+    def deadline(self) -> float | None:
+        return min([shipment.due_ms for shipment in self._open.values()], default=None)
+
+    def _on_shipment(self, source: NodeId, request: Shipment, now: Instant) -> list[Decision]:
+        if request.is_backlog:
+            self._backlog_ms = now.monotonic_ms
+        state = self._state
+        quorums = [
+            state.find_quorum(
+                partition_of_key(key), state.tables.get(table_of_key(key)), state.region.slot
+            )
+            for key, _, _ in request.items
+        ]
+        owned = [index for index, (owners, _) in enumerate(quorums) if state.me in owners]
+        try:
+            if source in self._neighbours:
+                self._store(source, request.id, request, owned)
+                return []
+            return self._forward(
+                _PendingShipment(source, request, now.monotonic_ms), quorums, owned
+            )
+        except CorruptData as error:
+            return [Disconnect(source, str(error))]
+
+    def _forward(
+        self,
+        shipment: _PendingShipment,
+        quorums: list[tuple[tuple[NodeId, ...], int]],
+        owned: list[int],
+    ) -> list[Decision]:
+        """Store the `owned` items and send them to their other owners. The rest fail."""
+        state, request, id = self._state, shipment.request, self._next_id()
+        self._store(state.me, id, request, owned)
+        shipment.needed = [max(needed, 1) for _, needed in quorums]
+        for index in owned:
+            for node in quorums[index][0]:
+                if node in state.up:
+                    shipment.pending.setdefault(node, []).append(index)
+                elif node != state.me:
+                    shipment.incomplete.add(index)
+        receivers: dict[tuple[int, ...], list[NodeId]] = {}
+        for node, indexes in shipment.pending.items():
+            receivers.setdefault(tuple(indexes), []).append(node)
+        shipment.pending[state.me] = list(range(len(request.items)))
+        self._open[id] = shipment
+        return [
+            Broadcast(tuple(nodes), _select_items(id, request, indexes))
+            for indexes, nodes in receivers.items()
+        ]
+
+    def _store(self, to: NodeId, id: int, request: Shipment, owned: list[int]) -> None:
+        """Merge the `owned` items, and respond once they are durable. Raises CorruptData."""
+        items = request.items
+        whole, merged, refused = self._replica.store_many([items[index] for index in owned])
+        failed = set(range(len(items))).difference(owned).union([owned[at] for at in refused])
+        differing = {owned[at] for at in merged}.intersection(request.counters)
+        records = self._read_merged(request, differing, failed)
+        incomplete = () if whole else request.counters
+        response = CopiesStored(COPIES_STORED, id, tuple(sorted(failed)), incomplete, records)
+        self._state.store.put_meta(BARRIER, b"", OnDurable(lambda _: [Send(to, response)]))
+
+    def _read_merged(
+        self, request: Shipment, indexes: Iterable[int], failed: set[int]
+    ) -> tuple[tuple[ItemKey, bytes], ...]:
+        """Return these items' records, and add to `failed` those that do not fit in a message."""
+        records: list[tuple[ItemKey, bytes]] = []
+        size = 0
+        for index in sorted(indexes):
+            key = request.items[index][0]
+            record = self._replica.held(key)
+            if record is None or size > BYTES_AT_ONCE_TARGET:
+                failed.add(index)
+            else:
+                records.append((key, record))
+                size += len(record)
+        return tuple(records)
+
+    def _on_copies_stored(
+        self, node: NodeId, response: CopiesStored, now: Instant
+    ) -> list[Decision]:
+        shipment = self._open.get(response.id)
+        if shipment is None or node not in shipment.pending:
+            return []
+        if response.merged and node != self._state.me:
+            try:
+                refused = self._replica.store_many([(*each, b"") for each in response.merged])[2]
+            except CorruptData as error:
+                return [Disconnect(node, str(error))]
+            if refused:
+                return self.refused(node, response.id, "", now.monotonic_ms)
+        shipment.merged.update(key for key, _ in response.merged)
+        for at, index in enumerate(shipment.pending.pop(node)):
+            if at not in response.failed:
+                shipment.needed[index] -= 1
+            if at in response.failed or at in response.incomplete:
+                shipment.incomplete.add(index)
+        return self._respond_if_ready(response.id, shipment, now.monotonic_ms)
+
+    def _respond_if_ready(
+        self, id: int, shipment: _PendingShipment, now_ms: float
+    ) -> list[Decision]:
+        is_grace_over = shipment.due_ms == shipment.until_ms
+        has_quorums = is_grace_over and max(shipment.needed, default=0) <= 0
+        if shipment.pending and not has_quorums and now_ms < shipment.until_ms:
+            return []
+        return [self._respond(id, shipment)]
+
+    def _respond(self, id: int, shipment: _PendingShipment) -> Send:
+        del self._open[id]
+        request = shipment.request
+        failed = {index for index, needed in enumerate(shipment.needed) if needed > 0}
+        differing = [at for at in request.counters if request.items[at][0] in shipment.merged]
+        records = self._read_merged(request, differing, failed)
+        lacking = shipment.incomplete.union(*shipment.pending.values())
+        incomplete = tuple([index for index in request.counters if index in lacking])
+        response = ShipmentStored(
+            SHIPMENT_STORED, request.id, tuple(sorted(failed)), incomplete, records
+        )
+        return Send(shipment.source, response)
+
+
+def _select_items(id: int, request: Shipment, indexes: tuple[int, ...]) -> Shipment:
+    items = tuple([request.items[index] for index in indexes])
+    counters = tuple([at for at, index in enumerate(indexes) if index in request.counters])
+    return Shipment(SHIPMENT, id, items, counters, request.is_backlog)

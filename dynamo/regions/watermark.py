@@ -1,0 +1,284 @@
+"""Computes and spreads the watermarks between regions (decision 252).
+
+Invariant: every write acknowledged in this region before the *outgoing* watermark for another one
+has been stored on W disks there. It rises to
+
+- the oldest mark of this region's members. A member's mark is the time of the oldest write in its
+  backlog, or the present; it has none while its backlog is incomplete;
+- the start of a completed catch-up.
+
+A member that is away is *excused* from the first rule after a catch-up without it, for as long as
+no source of that catch-up has a link to it: it cannot reach W copies, so it acknowledges nothing.
+
+Each node sends its outgoing watermark to the other region's members in turn, which share it.
+"""
+
+from collections.abc import Callable, Collection, Sequence
+from contextlib import suppress
+from typing import Any, NamedTuple
+
+import msgpack
+
+from dynamo.component import Component, Decision, Handler
+from dynamo.errors import CorruptData
+from dynamo.messages.events import Broadcast, Send
+from dynamo.messages.shipping import (
+    SHIPPING_REPORT,
+    WATERMARK,
+    CatchUpResponse,
+    ShippingReport,
+    Watermark,
+)
+from dynamo.model.types import Instant, NodeId
+from dynamo.model.watermarks import Watermarks
+from dynamo.regions.catch_up import CatchUp, count_dispensable
+from dynamo.regions.outbox import Backlog, Outbox
+from dynamo.regions.state import RegionState
+
+REPORT_INTERVAL_MS = 200.0
+"""Raising it adds up to three times as much to the lag; lowering it adds idle traffic."""
+AWAY_AFTER_MS = 1000.0
+"""How long a member is unlinked before a catch-up runs without it. Raising it lets the lag grow
+further; lowering it starts anti-entropy after a mere reconnect."""
+STALLED_AFTER_MS = 2000
+"""A watermark that stops at this age is saved, so that a restart during the outage finds it."""
+SAVED = "watermarks"
+"""Metadata name of the incoming watermarks."""
+
+
+class _Excuse(NamedTuple):
+    """Members that were away at the start of a catch-up."""
+
+    nodes: frozenset[NodeId]
+    periods: frozenset[tuple[NodeId, NodeId, int]]
+    """(source, one of `nodes`, the source's period without a link to it), for every pair."""
+
+
+_NO_EXCUSE = _Excuse(frozenset(), frozenset())
+
+
+class _Outgoing:
+    """The progress towards one other region."""
+
+    __slots__ = ("backlog", "catch_up", "excuse", "members", "next_excuse", "watermark_ms")
+
+    def __init__(self, backlog: Backlog, members: list[NodeId]) -> None:
+        self.backlog, self.members = backlog, members
+        self.watermark_ms = 0
+        self.catch_up: CatchUp | None = None
+        self.excuse = self.next_excuse = _NO_EXCUSE
+        """`next_excuse` applies once `catch_up` is complete."""
+
+
+class NodeFacts(NamedTuple):
+    """What `WatermarkService` asks the rest of the node."""
+
+    now: Callable[[], Instant]
+    earliest_wall_ms: Callable[[], int]
+    """The time on the slowest known clock."""
+    epoch: Callable[[], int]
+    is_rebuilding: Callable[[], bool]
+    next_id: Callable[[], int]
+
+
+class WatermarkService(Component):
+    """Exchanges reports and watermarks, and starts catch-ups."""
+
+    def __init__(
+        self, state: RegionState, outbox: Outbox, incoming: Watermarks, node: NodeFacts
+    ) -> None:
+        self._state, self._incoming, self._node = state, incoming, node
+        self._members = state.list_members(state.region.name)
+        self._outgoing = [
+            _Outgoing(backlog, state.list_members(name))
+            for name, backlog in outbox.backlogs.items()
+        ]
+        self._reports: dict[NodeId, ShippingReport] = {}
+        """The latest of each member, this node included, from this base epoch."""
+        self._unlinked_ms: dict[NodeId, float] = {}
+        """When each member's link last closed, or was first seen to be closed."""
+        self._due_ms = 0.0
+        self._turn = self._members.index(state.me)
+        self._saved: dict[str, int] = {}
+        with suppress(CorruptData):
+            self._saved = msgpack.unpackb(state.store.get_meta(SAVED) or b"\x80")
+        for name, watermark_ms in self._saved.items():
+            incoming.advance(name, watermark_ms)
+
+    def handlers(self) -> dict[type[Any], Handler]:
+        return {
+            ShippingReport: self._on_report,
+            Watermark: self._on_watermark,
+            CatchUpResponse: self._on_catch_up_response,
+        }
+
+    def deadline(self) -> float | None:
+        return self._due_ms if self._outgoing else None
+
+    def advance(self, up: set[NodeId], now_ms: float) -> Sequence[Decision]:
+        if now_ms < self._due_ms or not self._outgoing:
+            return []
+        self._due_ms, self._turn = now_ms + REPORT_INTERVAL_MS, self._turn + 1
+        self._reports[self._state.me] = report = self._build_report(now_ms)
+        decisions: list[Decision] = [Broadcast(tuple(self._select_linked(self._members)), report)]
+        for outgoing in self._outgoing:
+            decisions += self._advance_region(outgoing, now_ms)
+        self._save_stalled()
+        return decisions
+
+    def lost(self, node: NodeId, reason: str, now_ms: float) -> Sequence[Decision]:
+        if node in self._members:
+            self._unlinked_ms[node] = now_ms
+        for outgoing in self._outgoing:
+            if outgoing.catch_up is not None and node in outgoing.catch_up.sources:
+                outgoing.catch_up = None
+        return []
+
+    def status(self, now_ms: float) -> dict[str, Any]:
+        wall_ms, regions = self._node.now().wall_ms, {}
+        for outgoing in self._outgoing:
+            watermark_ms = self._incoming.by_region[outgoing.backlog.name]
+            regions[outgoing.backlog.name] = {
+                "lag_ms": max(wall_ms - watermark_ms, 0),
+                "watermark_ms": watermark_ms,
+                "unshipped": len(outgoing.backlog),
+                "waits_for": self._list_awaited(outgoing),
+            }
+        return {"regions": regions}
+
+    def _on_report(self, node: NodeId, report: ShippingReport, now: Instant) -> Sequence[Decision]:
+        if node in self._members:
+            for name, watermark_ms in report.received:
+                self._incoming.advance(name, min(watermark_ms, now.wall_ms))
+            if report.epoch == self._node.epoch():
+                self._reports[node] = report
+        return []
+
+    def _on_watermark(self, node: NodeId, message: Watermark, now: Instant) -> Sequence[Decision]:
+        if (region := self._state.rings.region_of(node)) is not None:
+            self._incoming.advance(region.name, min(message.watermark_ms, now.wall_ms))
+        return []
+
+    def _on_catch_up_response(
+        self, node: NodeId, response: CatchUpResponse, now: Instant
+    ) -> Sequence[Decision]:
+        for outgoing in self._outgoing:
+            catch_up = outgoing.catch_up
+            if catch_up is None or catch_up.id != response.id:
+                continue
+            if not catch_up.record_response(node):
+                return catch_up.send_requests(self._node.epoch(), now.monotonic_ms)
+            outgoing.catch_up = None
+            if len(self._members) - len(catch_up.sources) <= self._count_dispensable(outgoing):
+                outgoing.watermark_ms = max(outgoing.watermark_ms, catch_up.started_wall_ms)
+                outgoing.backlog.is_complete |= outgoing.backlog.losses == catch_up.losses
+                outgoing.excuse = outgoing.next_excuse
+        return []
+
+    def _build_report(self, now_ms: float) -> ShippingReport:
+        wall_ms, shipped = self._node.earliest_wall_ms(), []
+        for outgoing in self._outgoing:
+            backlog = outgoing.backlog
+            backlog.expire(now_ms)
+            mark_ms = int(wall_ms - max(now_ms - backlog.oldest_ms(), 0.0)) - 1
+            shipped.append((backlog.name, mark_ms if backlog.is_complete else 0))
+        unlinked = [
+            (node, int(1000 * self._unlinked_ms.setdefault(node, now_ms)))
+            for node in self._list_away()
+        ]
+        return ShippingReport(
+            SHIPPING_REPORT,
+            self._node.epoch(),
+            tuple(shipped),
+            tuple(self._incoming.by_region.items()),
+            tuple(unlinked),
+            self._node.is_rebuilding(),
+        )
+
+    def _advance_region(self, outgoing: _Outgoing, now_ms: float) -> list[Decision]:
+        """Raise and send the outgoing watermark, and run a catch-up if it needs one."""
+        if not self._is_valid(outgoing.excuse, outgoing):
+            outgoing.excuse = _NO_EXCUSE
+        outgoing.watermark_ms = max(outgoing.watermark_ms, min(self._list_marks(outgoing).values()))
+        decisions: list[Decision] = []
+        if outgoing.watermark_ms and (linked := self._select_linked(outgoing.members)):
+            message = Watermark(WATERMARK, outgoing.watermark_ms)
+            decisions.append(Send(linked[self._turn % len(linked)], message))
+        if outgoing.catch_up is None:
+            self._start_catch_up(outgoing, now_ms)
+        if outgoing.catch_up is not None:
+            decisions += outgoing.catch_up.send_requests(self._node.epoch(), now_ms)
+        return decisions
+
+    def _list_marks(self, outgoing: _Outgoing) -> dict[NodeId, int]:
+        """Return the marks of the members that are not excused."""
+        marks = dict.fromkeys([n for n in self._members if n not in outgoing.excuse.nodes], 0)
+        for node, report in self._reports.items():
+            if node in marks:
+                marks[node] = dict(report.shipped).get(outgoing.backlog.name, 0)
+        return marks
+
+    def _start_catch_up(self, outgoing: _Outgoing, now_ms: float) -> None:
+        """Start one if the backlog is incomplete, or to excuse the members that are away."""
+        away, dispensable = self._list_away(), self._count_dispensable(outgoing)
+        if len(away) > dispensable or (outgoing.backlog.is_complete and not away):
+            return
+        present = [node for node in self._members if node not in away]
+        sources = [
+            n for n in present if n not in self._reports or not self._reports[n].is_rebuilding
+        ]
+        if not sources or len(self._members) - len(sources) > dispensable:
+            sources = present
+        periods = frozenset(each for each in self._list_periods(sources) if each[1] in away)
+        is_cut_off = len(periods) == len(sources) * len(away)
+        excuse = _Excuse(frozenset(away), periods) if is_cut_off else _NO_EXCUSE
+        is_recent = any(now_ms - self._unlinked_ms[node] < AWAY_AFTER_MS for node in away)
+        if is_recent or (outgoing.backlog.is_complete and excuse.nodes <= outgoing.excuse.nodes):
+            return
+        outgoing.next_excuse = excuse
+        outgoing.catch_up = CatchUp(
+            self._state,
+            outgoing.backlog,
+            tuple(sources),
+            self._node.next_id,
+            self._node.earliest_wall_ms() - 1,
+        )
+
+    def _is_valid(self, excuse: _Excuse, outgoing: _Outgoing) -> bool:
+        """Return whether no source has had a link to an excused member, as of its latest mark."""
+        if not excuse.nodes:
+            return True
+        sources = {source for source, _, _ in excuse.periods}
+        is_tolerated = len(self._members) - len(sources) <= self._count_dispensable(outgoing)
+        return is_tolerated and excuse.periods <= self._list_periods(sources)
+
+    def _list_periods(self, sources: Collection[NodeId]) -> set[tuple[NodeId, NodeId, int]]:
+        return {
+            (source, node, period)
+            for source, report in self._reports.items()
+            if source in sources
+            for node, period in report.unlinked
+        }
+
+    def _list_awaited(self, outgoing: _Outgoing) -> list[NodeId]:
+        """Return the nodes that keep the outgoing watermark from advancing."""
+        if outgoing.catch_up is not None:
+            return sorted(outgoing.catch_up.pending)
+        stalled_ms = self._node.now().wall_ms - STALLED_AFTER_MS
+        return [node for node, at_ms in self._list_marks(outgoing).items() if at_ms < stalled_ms]
+
+    def _list_away(self) -> list[NodeId]:
+        state = self._state
+        return [node for node in self._members if node != state.me and node not in state.up]
+
+    def _select_linked(self, nodes: list[NodeId]) -> list[NodeId]:
+        return [node for node in nodes if node in self._state.up]
+
+    def _count_dispensable(self, outgoing: _Outgoing) -> int:
+        return count_dispensable(self._state, outgoing.backlog.slot)
+
+    def _save_stalled(self) -> None:
+        stalled_ms, known = self._node.now().wall_ms - STALLED_AFTER_MS, self._incoming.by_region
+        if any(self._saved.get(name, 0) < at_ms < stalled_ms for name, at_ms in known.items()):
+            self._saved = dict(known)
+            self._state.store.put_meta(SAVED, msgpack.packb(self._saved))

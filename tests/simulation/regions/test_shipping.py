@@ -1,0 +1,158 @@
+"""Writes of local tables reach the other regions once, without anti-entropy."""
+
+import asyncio
+import os
+
+import pytest
+from simulated_shipping import CART, DOCUMENT, WITH_FALLBACKS, ShippingSimulation
+
+from dynamo.crdt.entries import Entry, Kind, encode_change
+from dynamo.records.codec import decode_record
+from dynamo.regions import outbox, shipper
+from dynamo_client import Database
+
+pytestmark = pytest.mark.slow
+
+US = ("us1", "us2", "us3")
+
+
+def test_every_kind_of_write_is_shipped() -> None:
+    async def scenario(simulation: ShippingSimulation, eu: Database) -> None:
+        cart, document = eu.table("cart"), eu.table("document")
+        await cart.put("touched", 1, ttl="1h")
+        await cart.put("deleted", 1)
+        await simulation.settle()
+        await cart.put("put", 1)
+        await cart.delete("deleted")
+        assert await cart.touch("touched", ttl="2h")
+        await cart.batch_put([(f"batch {number}", number) for number in range(20)])
+        await asyncio.gather(*(cart.put(f"group {number}", number) for number in range(20)))
+        await document.counter("counter").add(2)
+        await simulation.wait_for_watermark()
+        items = [(CART, key) for key in (b"put", b"deleted", b"touched")] + [(DOCUMENT, b"counter")]
+        items += [(CART, b"%s %d" % (kind, n)) for kind in (b"batch", b"group") for n in range(20)]
+        for item in items:
+            (record,) = {simulation.get_record(node, *item) for node in ("eu1", "eu2", *US)}
+            assert record is not None
+
+    ShippingSimulation().run(scenario)
+
+
+def test_a_write_coordinated_by_a_fallback_is_shipped() -> None:
+    async def scenario(simulation: ShippingSimulation, eu: Database) -> None:
+        owners = simulation.list_owners_in("eu", CART, b"k")
+        fallback = next(f"eu{n}" for n in range(1, 6) if f"eu{n}" not in owners)
+        for owner in owners:
+            simulation.cluster.machines[owner].kill()
+        await simulation.passing(1500)  # a fallback refuses writes from around its start
+        await simulation.put(fallback, CART, b"k", b"v")
+        remote = set(simulation.list_owners_in("us", CART, b"k"))
+        await simulation.until(lambda: simulation.list_holders(CART, b"k") == remote)
+
+    ShippingSimulation(shape=WITH_FALLBACKS).run(scenario)
+
+
+@pytest.mark.long
+def test_a_write_crosses_the_wan_once_and_the_lag_stays_below_a_second() -> None:
+    async def scenario(simulation: ShippingSimulation, eu: Database) -> None:
+        await simulation.settle()
+        before, lags, writes = simulation.count_wan_bytes("eu", "us"), [], []
+        for number in range(1500):  # 500 a second
+            node, key = f"eu{number % 3 + 1}", b"%d" % number
+            writes.append(asyncio.create_task(simulation.put(node, CART, key, os.urandom(1024))))
+            await simulation.passing(2)
+            lags += [simulation.get_status(node, "eu")["lag_ms"] for node in US]
+        await asyncio.gather(*writes)
+        await simulation.wait_for_watermark()
+        record = simulation.get_record("us1", CART, b"0")
+        records = (simulation.count_wan_bytes("eu", "us") - before) / len(record) / len(writes)
+        print(f"{records:.3f} records per write; longest lag {max(lags)} ms")
+        assert 1 < records <= 1.2
+        assert max(lags) < 1000
+
+    ShippingSimulation().run(scenario)
+
+
+def test_a_backlog_is_sent_in_several_bounded_shipments(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(shipper, "BATCH_WRITES_MAX", 2)
+    monkeypatch.setattr(shipper, "WINDOW_BYTES_MAX", 8 << 10)
+
+    async def scenario(simulation: ShippingSimulation, eu: Database) -> None:
+        heal = simulation.regions.isolate("us")
+        for number in range(60):
+            await simulation.put("eu1", CART, b"%d" % number, bytes(1024))
+        await simulation.passing(60)
+        in_flight = simulation.get_kernel("eu1").state.outbox.backlogs["us"].in_flight
+        for node in US:
+            sizes = [batch.size for batch in in_flight.values() if batch.node == node]
+            assert len(sizes) > 1
+            assert 8 << 10 <= sum(sizes) < 10 << 10
+        assert simulation.get_status("eu1", "us")["unshipped"] == 60
+        heal()
+        await simulation.wait_for_watermark()
+        assert simulation.counts["watermark checks"] == 60
+
+    ShippingSimulation().run(scenario)
+
+
+@pytest.mark.parametrize(
+    ("limit", "value"), [("BACKLOG_BYTES_MAX", 4000), ("BACKLOG_AGE_MS_MAX", 500)]
+)
+def test_a_backlog_at_its_limit_is_left_to_anti_entropy(
+    monkeypatch: pytest.MonkeyPatch, limit: str, value: int
+) -> None:
+    monkeypatch.setattr(outbox, limit, value)
+
+    async def scenario(simulation: ShippingSimulation, eu: Database) -> None:
+        heal = simulation.regions.isolate("us")
+        await simulation.passing(700)
+        for number in range(30):
+            await simulation.put("eu1", CART, b"%d" % number, b"v")
+        await simulation.passing(800)
+        assert simulation.get_status("eu1", "us")["unshipped"] < 15
+        heal()
+        await simulation.wait_for_watermark()
+        assert simulation.counts["watermark checks"] == 30
+
+    ShippingSimulation().run(scenario)
+
+
+def test_a_backlog_survives_a_change_of_quorums() -> None:
+    async def scenario(simulation: ShippingSimulation, eu: Database) -> None:
+        simulation.regions.isolate("us")
+        await simulation.put("eu1", CART, b"k", b"v")
+        await simulation.passing(700)
+        kernel = simulation.get_kernel("eu1")
+        altering = asyncio.create_task(eu.alter_table("cart", w=3))
+        await simulation.until(lambda: simulation.get_kernel("eu1") is not kernel)
+        assert simulation.get_status("eu1", "us")["unshipped"] == 1
+        altering.cancel()
+
+    ShippingSimulation().run(scenario)
+
+
+def test_gaps_are_closed_only_when_every_region_agrees() -> None:
+    add = encode_change(Entry((), Kind.SET, b"x"))
+
+    async def scenario(simulation: ShippingSimulation, eu: Database) -> None:
+        def count_gaps() -> int:
+            record = decode_record(simulation.get_record("eu1", DOCUMENT, b"k"))
+            return sum(map(len, record.history.gaps.values()))
+
+        machine = simulation.cluster.machines["eu1"]
+        for crashes in range(3):
+            if crashes:
+                machine.kill()
+                machine.start()
+                await simulation.until(simulation.cluster.is_quiet)
+            if crashes == 2:
+                heal = simulation.regions.isolate("us")
+            await simulation.put("eu1", DOCUMENT, b"k", add)
+        await simulation.passing(1000)
+        assert count_gaps() == 2
+        heal()
+        await simulation.until(simulation.cluster.is_quiet)
+        await simulation.put("eu1", DOCUMENT, b"k", add)
+        await simulation.until(lambda: count_gaps() == 0)
+
+    ShippingSimulation().run(scenario)

@@ -1,0 +1,167 @@
+"""The watermark is a true bound, and recovers. `WatermarkChecker` runs in every scenario."""
+
+from dataclasses import replace
+
+import pytest
+from simulated_shipping import CART, DOCUMENT, TWO_REGIONS, WITH_FALLBACKS, ShippingSimulation
+
+from dynamo.kernel.shipping import Shipping
+from dynamo.regions.outbox import Backlog
+from dynamo.testing.cluster.store import Violation
+from dynamo_client import Database
+
+pytestmark = pytest.mark.slow
+
+
+async def measure_lag_ms(simulation: ShippingSimulation, node: str = "us1") -> int:
+    """Return the longest lag from eu during a second."""
+    lags = []
+    for _ in range(20):
+        lags.append(simulation.get_status(node, "eu")["lag_ms"])
+        await simulation.passing(50)
+    return max(lags)
+
+
+def test_a_destroyed_region_loses_only_writes_after_the_watermark() -> None:
+    async def scenario(simulation: ShippingSimulation, eu: Database) -> None:
+        await simulation.put("eu1", CART, b"kept", b"v")
+        await simulation.wait_for_watermark()
+        assert await measure_lag_ms(simulation) < 1000
+        lost_ms = simulation.clock.wall_ms()
+        await simulation.put("eu1", CART, b"lost", b"v")
+        simulation.regions.destroy("eu")
+        await simulation.passing(3000)
+        assert len(simulation.list_holders(CART, b"kept")) == 3
+        assert not simulation.list_holders(CART, b"lost")
+        status = simulation.get_status("us1", "eu")
+        assert lost_ms - 1000 < status["watermark_ms"] <= lost_ms
+        assert status["lag_ms"] > 2700
+        for machine in simulation.regions.list_machines("us"):
+            machine.kill()
+        simulation.cluster.machines["us1"].start()
+        await simulation.passing(100)
+        assert simulation.get_status("us1", "eu")["watermark_ms"] == status["watermark_ms"]
+
+    ShippingSimulation().run(scenario)
+
+
+async def lose_a_backlog(simulation: ShippingSimulation, fault: str = "kill") -> None:
+    """Stop eu1 between acknowledging a write and shipping it."""
+    await simulation.settle()
+    await simulation.put("eu1", CART, b"k", b"v")
+    getattr(simulation.cluster.machines["eu1"], fault)()
+
+
+@pytest.mark.parametrize("fault", ["kill", pytest.param("lose_disk", marks=pytest.mark.long)])
+def test_it_recovers_after_a_restart(fault: str) -> None:
+    async def scenario(simulation: ShippingSimulation, eu: Database) -> None:
+        await lose_a_backlog(simulation, fault)
+        simulation.cluster.machines["eu1"].start()
+        await simulation.wait_for_watermark()
+        assert simulation.counts["watermark checks"] == 1
+        await simulation.passing(600)
+        assert await measure_lag_ms(simulation) < 1000
+
+    ShippingSimulation().run(scenario)
+
+
+def test_it_recovers_while_a_node_stays_down() -> None:
+    async def scenario(simulation: ShippingSimulation, eu: Database) -> None:
+        await lose_a_backlog(simulation)
+        simulation.cluster.machines["us3"].kill()
+        await simulation.wait_for_watermark()
+        await simulation.put("eu2", CART, b"later", b"v")
+        await simulation.wait_for_watermark()
+        assert simulation.counts["watermark checks"] == 2
+        assert await measure_lag_ms(simulation) < 1000
+
+    ShippingSimulation().run(scenario)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(("w", "down"), [(2, ["eu1", "eu2"]), (1, ["eu1"]), (2, ["us2", "us3"])])
+def test_it_stops_while_a_write_quorum_is_down(w: int, down: list[str]) -> None:
+    async def scenario(simulation: ShippingSimulation, eu: Database) -> None:
+        await simulation.put("eu1", CART, b"k", b"v")
+        for node in down:
+            simulation.cluster.machines[node].kill()
+        await simulation.passing(4000)
+        assert simulation.get_status("us1", "eu")["lag_ms"] > 3700
+        if "eu1" in down:
+            assert simulation.get_status("eu3", "us")["waits_for"] == down
+
+    ShippingSimulation(shape=TWO_REGIONS._replace(tables=(replace(CART, w=w),))).run(scenario)
+
+
+async def strand_a_hint(simulation: ShippingSimulation, eu: Database) -> None:
+    """A write's only copies are on a dead coordinator and in a hint that cannot be delivered."""
+    cluster = simulation.cluster
+    coordinator, *others = owners = simulation.list_owners_in("eu", CART, b"k")
+    fallbacks = [f"eu{n}" for n in range(1, 6) if f"eu{n}" not in owners]
+    await simulation.settle()
+    cuts = [(one, two) for one in (coordinator, *fallbacks) for two in others]
+    for one, two in cuts:
+        cluster.network.route(one, two).blocked += 1
+        for connection in cluster.network.between(one, two):
+            connection.break_("cut", (0.0, 0.0))
+    await simulation.passing(20)
+    await simulation.put(coordinator, CART, b"k", b"v")
+    cluster.machines[coordinator].kill()
+    for fallback in fallbacks:
+        cluster.machines[fallback].process.kernel.components.hints.page = lambda *_: []
+    for one, two in cuts:
+        cluster.network.route(one, two).blocked -= 1
+    await simulation.passing(5000)
+    assert not simulation.counts["watermark checks"]
+    for fallback in fallbacks:
+        del cluster.machines[fallback].process.kernel.components.hints.page
+    await simulation.wait_for_watermark()
+    assert simulation.counts["watermark checks"] == 1
+
+
+@pytest.mark.long
+def test_it_waits_for_hints() -> None:
+    ShippingSimulation(shape=WITH_FALLBACKS).run(strand_a_hint)
+
+
+@pytest.mark.long
+def test_it_covers_a_table_once_that_has_moved_in() -> None:
+    async def scenario(simulation: ShippingSimulation, eu: Database) -> None:
+        await simulation.put("eu1", CART, b"before", b"v")
+        await eu.alter_table("cart", regions="eu:3,us:3")
+        await simulation.put("eu1", CART, b"during", b"v")
+        await simulation.until(lambda: not simulation.cluster.table(CART.id).is_settling)
+        await simulation.wait_for_watermark()
+        assert simulation.counts["watermark checks"] == 2
+
+    tables = replace(CART, regions=(("eu", 3),)), DOCUMENT
+    ShippingSimulation(shape=TWO_REGIONS._replace(tables=tables)).run(scenario)
+
+
+async def restart_with_a_backlog(simulation: ShippingSimulation, eu: Database) -> None:
+    await lose_a_backlog(simulation)
+    simulation.cluster.machines["eu1"].start()
+    await simulation.wait_for_watermark()
+
+
+async def write_to_a_slow_region(simulation: ShippingSimulation, eu: Database) -> None:
+    for machine in simulation.regions.list_machines("us"):
+        machine.disk.slowness = 3000.0
+    await simulation.put("eu1", CART, b"k", b"v")
+    await simulation.wait_for_watermark()
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("scenario", "owner", "name", "mutant"),
+    [
+        (write_to_a_slow_region, Backlog, "oldest_ms", lambda self: float("inf")),
+        (restart_with_a_backlog, Backlog, "is_complete", property(lambda _: True, lambda *_: None)),
+        (strand_a_hint, Shipping, "_has_handed_off", lambda *_: True),
+    ],
+    ids=["unshipped writes", "lost backlogs", "hints"],
+)
+def test_the_checker_fails_if_the_watermark_ignores(monkeypatch, scenario, owner, name, mutant):
+    monkeypatch.setattr(owner, name, mutant, raising=False)
+    with pytest.raises(Violation, match="watermark from eu"):
+        ShippingSimulation(shape=WITH_FALLBACKS if owner is Shipping else TWO_REGIONS).run(scenario)
