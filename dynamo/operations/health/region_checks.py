@@ -64,10 +64,9 @@ def _check_placements(cluster: ClusterReport) -> Iterator[Finding]:
     only: dict[str, list[str]] = {}
     majority: dict[str, list[str]] = {}
     halves: list[str] = []
-    # The shared tables are listed too, because every transactional table needs them.
-    tables = {table.name: table.items for table in list_user_tables(cluster)}
-    tables |= {table.name: table for table in cluster.tables if table.name in SHARED}
-    for name, table in tables.items():
+    for name, table, _ in list_user_tables(cluster):
+        if name in SHARED:  # the nodes place these
+            continue
         region, largest = max(table.regions, key=lambda each: each[1], default=("", 0))
         total = sum(count for _, count in table.regions)
         if len(table.regions) == 1:
