@@ -87,6 +87,8 @@ class Hello(NamedTuple):
     """Whether `epoch` names the node's incarnation as a voter, so it has not lost its disk."""
     region: str = ""
     """From a client: the region that it prefers, for artificial delays (dynamo.wire.shaping)."""
+    grpc_port: int = 0
+    """From a node: where it serves gRPC."""
 
     def __repr__(self) -> str:
         return f"Hello({self._replace(access_key=self.access_key and '***')._asdict()})"
@@ -221,6 +223,7 @@ def _decode(body: bytes) -> Hello | Refusal:
         host=_read_optional(fields, "host", _Text),
         roster=_read_optional(fields, "roster", _Text),
         region=_read_optional(fields, "region", _Text),
+        grpc_port=_read_number(fields, "grpc_port") if "grpc_port" in fields else 0,
     )
     if hello.version_min > hello.version_max:
         raise ProtocolViolation(f"a hello offers protocol {_format_versions(hello)}")

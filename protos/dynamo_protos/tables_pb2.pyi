@@ -39,6 +39,8 @@ class TableFields(_message.Message):
     SIBLINGS_MAX_FIELD_NUMBER: _builtins.int
     TTL_FIELD_NUMBER: _builtins.int
     COMPRESSION_FIELD_NUMBER: _builtins.int
+    REGIONS_FIELD_NUMBER: _builtins.int
+    QUORUM_FIELD_NUMBER: _builtins.int
     n: _builtins.int
     """The number of replicas of each item."""
     r: _builtins.int
@@ -57,6 +59,16 @@ class TableFields(_message.Message):
     """The default TTL, such as `90s` or `30d`; empty for no expiry."""
     compression: _builtins.str
     """`none` or `zstd`: how items are stored on disk."""
+    quorum: _builtins.str
+    """`local`: R and W apply in the caller's region. `global`: one majority of all replicas, as for
+    every strong table. Unset in a cluster without regions.
+    """
+    @_builtins.property
+    def regions(self) -> _containers.RepeatedCompositeFieldContainer[Global___RegionReplicas]:
+        """The replicas in each region, home first. Create defaults to the node's own region; Alter keeps
+        the regions if this is empty. It replaces `n`.
+        """
+
     def __init__(
         self,
         *,
@@ -69,10 +81,12 @@ class TableFields(_message.Message):
         siblings_max: _builtins.int | None = ...,
         ttl: _builtins.str | None = ...,
         compression: _builtins.str | None = ...,
+        regions: _abc.Iterable[Global___RegionReplicas] | None = ...,
+        quorum: _builtins.str | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_compression", b"_compression", "_conflict_rule", b"_conflict_rule", "_n", b"_n", "_r", b"_r", "_siblings_max", b"_siblings_max", "_sloppy", b"_sloppy", "_ttl", b"_ttl", "_value_bytes_max", b"_value_bytes_max", "_w", b"_w", "compression", b"compression", "conflict_rule", b"conflict_rule", "n", b"n", "r", b"r", "siblings_max", b"siblings_max", "sloppy", b"sloppy", "ttl", b"ttl", "value_bytes_max", b"value_bytes_max", "w", b"w"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_compression", b"_compression", "_conflict_rule", b"_conflict_rule", "_n", b"_n", "_quorum", b"_quorum", "_r", b"_r", "_siblings_max", b"_siblings_max", "_sloppy", b"_sloppy", "_ttl", b"_ttl", "_value_bytes_max", b"_value_bytes_max", "_w", b"_w", "compression", b"compression", "conflict_rule", b"conflict_rule", "n", b"n", "quorum", b"quorum", "r", b"r", "siblings_max", b"siblings_max", "sloppy", b"sloppy", "ttl", b"ttl", "value_bytes_max", b"value_bytes_max", "w", b"w"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_compression", b"_compression", "_conflict_rule", b"_conflict_rule", "_n", b"_n", "_r", b"_r", "_siblings_max", b"_siblings_max", "_sloppy", b"_sloppy", "_ttl", b"_ttl", "_value_bytes_max", b"_value_bytes_max", "_w", b"_w", "compression", b"compression", "conflict_rule", b"conflict_rule", "n", b"n", "r", b"r", "siblings_max", b"siblings_max", "sloppy", b"sloppy", "ttl", b"ttl", "value_bytes_max", b"value_bytes_max", "w", b"w"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_compression", b"_compression", "_conflict_rule", b"_conflict_rule", "_n", b"_n", "_quorum", b"_quorum", "_r", b"_r", "_siblings_max", b"_siblings_max", "_sloppy", b"_sloppy", "_ttl", b"_ttl", "_value_bytes_max", b"_value_bytes_max", "_w", b"_w", "compression", b"compression", "conflict_rule", b"conflict_rule", "n", b"n", "quorum", b"quorum", "r", b"r", "regions", b"regions", "siblings_max", b"siblings_max", "sloppy", b"sloppy", "ttl", b"ttl", "value_bytes_max", b"value_bytes_max", "w", b"w"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__compression: _TypeAlias = _typing.Literal["compression"]  # noqa: Y015
     _WhichOneofArgType__compression: _TypeAlias = _typing.Literal["_compression", b"_compression"]  # noqa: Y015
@@ -80,6 +94,8 @@ class TableFields(_message.Message):
     _WhichOneofArgType__conflict_rule: _TypeAlias = _typing.Literal["_conflict_rule", b"_conflict_rule"]  # noqa: Y015
     _WhichOneofReturnType__n: _TypeAlias = _typing.Literal["n"]  # noqa: Y015
     _WhichOneofArgType__n: _TypeAlias = _typing.Literal["_n", b"_n"]  # noqa: Y015
+    _WhichOneofReturnType__quorum: _TypeAlias = _typing.Literal["quorum"]  # noqa: Y015
+    _WhichOneofArgType__quorum: _TypeAlias = _typing.Literal["_quorum", b"_quorum"]  # noqa: Y015
     _WhichOneofReturnType__r: _TypeAlias = _typing.Literal["r"]  # noqa: Y015
     _WhichOneofArgType__r: _TypeAlias = _typing.Literal["_r", b"_r"]  # noqa: Y015
     _WhichOneofReturnType__siblings_max: _TypeAlias = _typing.Literal["siblings_max"]  # noqa: Y015
@@ -99,6 +115,8 @@ class TableFields(_message.Message):
     @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__n) -> _WhichOneofReturnType__n | None: ...
     @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__quorum) -> _WhichOneofReturnType__quorum | None: ...
+    @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__r) -> _WhichOneofReturnType__r | None: ...
     @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__siblings_max) -> _WhichOneofReturnType__siblings_max | None: ...
@@ -112,6 +130,30 @@ class TableFields(_message.Message):
     def WhichOneof(self, oneof_group: _WhichOneofArgType__w) -> _WhichOneofReturnType__w | None: ...
 
 Global___TableFields: _TypeAlias = TableFields  # noqa: Y015
+
+@_typing.final
+class RegionReplicas(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    REGION_FIELD_NUMBER: _builtins.int
+    REPLICAS_FIELD_NUMBER: _builtins.int
+    region: _builtins.str
+    """The region's name."""
+    replicas: _builtins.int
+    """The number of replicas of each item there."""
+    def __init__(
+        self,
+        *,
+        region: _builtins.str = ...,
+        replicas: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["region", b"region", "replicas", b"replicas"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___RegionReplicas: _TypeAlias = RegionReplicas  # noqa: Y015
 
 @_typing.final
 class TableOrder(_message.Message):
@@ -270,3 +312,84 @@ class DescribeTableRequest(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___DescribeTableRequest: _TypeAlias = DescribeTableRequest  # noqa: Y015
+
+@_typing.final
+class DescribeClusterRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    def __init__(
+        self,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___DescribeClusterRequest: _TypeAlias = DescribeClusterRequest  # noqa: Y015
+
+@_typing.final
+class ClusterDescription(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NODE_FIELD_NUMBER: _builtins.int
+    REGIONS_FIELD_NUMBER: _builtins.int
+    MEMBERS_FIELD_NUMBER: _builtins.int
+    node: _builtins.str
+    """The name of the node that answers."""
+    @_builtins.property
+    def regions(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The regions' names, oldest first; empty in a cluster without regions."""
+
+    @_builtins.property
+    def members(self) -> _containers.RepeatedCompositeFieldContainer[Global___ClusterMember]:
+        """All members, including joining and leaving ones."""
+
+    def __init__(
+        self,
+        *,
+        node: _builtins.str = ...,
+        regions: _abc.Iterable[_builtins.str] | None = ...,
+        members: _abc.Iterable[Global___ClusterMember] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["members", b"members", "node", b"node", "regions", b"regions"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ClusterDescription: _TypeAlias = ClusterDescription  # noqa: Y015
+
+@_typing.final
+class ClusterMember(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NAME_FIELD_NUMBER: _builtins.int
+    REGION_FIELD_NUMBER: _builtins.int
+    GRPC_ADDRESS_FIELD_NUMBER: _builtins.int
+    REACHABLE_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
+    """The node's name."""
+    region: _builtins.str
+    """Its region; empty in a cluster without regions."""
+    grpc_address: _builtins.str
+    """HOST:PORT of its gRPC server. Empty if the answering node has neither met it since it started
+    nor has it in its cluster.yml.
+    """
+    reachable: _builtins.bool
+    """Whether the answering node is connected to it."""
+    def __init__(
+        self,
+        *,
+        name: _builtins.str = ...,
+        region: _builtins.str = ...,
+        grpc_address: _builtins.str = ...,
+        reachable: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["grpc_address", b"grpc_address", "name", b"name", "reachable", b"reachable", "region", b"region"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ClusterMember: _TypeAlias = ClusterMember  # noqa: Y015

@@ -59,6 +59,11 @@ class TablesStub(object):
                 request_serializer=dynamo__protos_dot_tables__pb2.DescribeTableRequest.SerializeToString,
                 response_deserializer=dynamo__protos_dot_tables__pb2.Table.FromString,
                 _registered_method=True)
+        self.DescribeCluster = channel.unary_unary(
+                '/dynamo.v1.Tables/DescribeCluster',
+                request_serializer=dynamo__protos_dot_tables__pb2.DescribeClusterRequest.SerializeToString,
+                response_deserializer=dynamo__protos_dot_tables__pb2.ClusterDescription.FromString,
+                _registered_method=True)
 
 
 class TablesServicer(object):
@@ -100,6 +105,13 @@ class TablesServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def DescribeCluster(self, request, context):
+        """Returns the members, with their regions and gRPC addresses.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
 
 def add_TablesServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -127,6 +139,11 @@ def add_TablesServicer_to_server(servicer, server):
                     servicer.Describe,
                     request_deserializer=dynamo__protos_dot_tables__pb2.DescribeTableRequest.FromString,
                     response_serializer=dynamo__protos_dot_tables__pb2.Table.SerializeToString,
+            ),
+            'DescribeCluster': grpc.unary_unary_rpc_method_handler(
+                    servicer.DescribeCluster,
+                    request_deserializer=dynamo__protos_dot_tables__pb2.DescribeClusterRequest.FromString,
+                    response_serializer=dynamo__protos_dot_tables__pb2.ClusterDescription.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -264,6 +281,33 @@ class Tables(object):
             '/dynamo.v1.Tables/Describe',
             dynamo__protos_dot_tables__pb2.DescribeTableRequest.SerializeToString,
             dynamo__protos_dot_tables__pb2.Table.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def DescribeCluster(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/dynamo.v1.Tables/DescribeCluster',
+            dynamo__protos_dot_tables__pb2.DescribeClusterRequest.SerializeToString,
+            dynamo__protos_dot_tables__pb2.ClusterDescription.FromString,
             options,
             channel_credentials,
             insecure,

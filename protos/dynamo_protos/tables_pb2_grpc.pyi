@@ -49,6 +49,8 @@ class TablesStub:
     """Returns the tables that this node knows."""
     Describe: _grpc.UnaryUnaryMultiCallable[_tables_pb2.DescribeTableRequest, _tables_pb2.Table]
     """Returns one table."""
+    DescribeCluster: _grpc.UnaryUnaryMultiCallable[_tables_pb2.DescribeClusterRequest, _tables_pb2.ClusterDescription]
+    """Returns the members, with their regions and gRPC addresses."""
 
 @_typing.type_check_only
 class TablesAsyncStub(TablesStub):
@@ -65,6 +67,8 @@ class TablesAsyncStub(TablesStub):
     """Returns the tables that this node knows."""
     Describe: _aio.UnaryUnaryMultiCallable[_tables_pb2.DescribeTableRequest, _tables_pb2.Table]  # type: ignore[assignment]
     """Returns one table."""
+    DescribeCluster: _aio.UnaryUnaryMultiCallable[_tables_pb2.DescribeClusterRequest, _tables_pb2.ClusterDescription]  # type: ignore[assignment]
+    """Returns the members, with their regions and gRPC addresses."""
 
 class TablesServicer(metaclass=_abc_1.ABCMeta):
     @_abc_1.abstractmethod
@@ -108,5 +112,13 @@ class TablesServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_tables_pb2.Table, _abc.Awaitable[_tables_pb2.Table]]:
         """Returns one table."""
+
+    @_abc_1.abstractmethod
+    def DescribeCluster(
+        self,
+        request: _tables_pb2.DescribeClusterRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_tables_pb2.ClusterDescription, _abc.Awaitable[_tables_pb2.ClusterDescription]]:
+        """Returns the members, with their regions and gRPC addresses."""
 
 def add_TablesServicer_to_server(servicer: TablesServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

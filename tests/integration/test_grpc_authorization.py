@@ -49,6 +49,7 @@ NEEDS = {
     "dynamo.v1.StrongKV.GetOutcome": "write",
     "dynamo.v1.Tables.List": "user",
     "dynamo.v1.Tables.Describe": "user",
+    "dynamo.v1.Tables.DescribeCluster": "user",
     "dynamo.v1.Tables.Create": "admin",
     "dynamo.v1.Tables.Alter": "admin",
     "dynamo.v1.Tables.Drop": "admin",

@@ -1,7 +1,7 @@
 """Start and stop a node's gRPC server and its HTTP server for metrics and health."""
 
 import asyncio
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager
 
 from dynamo.config import NodeConfig
@@ -10,6 +10,7 @@ from dynamo.rpc.options import DESCRIPTORS_PER_CONNECTION, choose_server
 from dynamo_node.api.grpc.server import GrpcOptions, GrpcServer, start_grpc
 from dynamo_node.api.http.server import start_metrics_http
 from dynamo_node.api.node_api import ServedNode
+from dynamo_node.api.status import StatusSource
 from dynamo_node.runtime.directory import CannotStart
 
 GRPC_GRACE_S = 5.0
@@ -45,10 +46,10 @@ async def run_servers(node: ServedNode, me: NodeConfig) -> AsyncIterator[None]:
             guard=node.guard,
             options=options,
             trace=node.tracer.trace_rpc if node.tracer else None,
+            status=status,
         )
         stack.push_async_callback(server.stop, GRPC_GRACE_S)
-        reporting = _report_health(server, lambda: status.is_serving() and status.has_quorum())
-        stack.callback(asyncio.create_task(reporting).cancel)
+        stack.callback(asyncio.create_task(_report_health(server, status)).cancel)
         yield
 
 
@@ -60,10 +61,14 @@ def _choose_grpc_options(descriptors: int) -> GrpcOptions:
     return GrpcOptions(connections_max=descriptors // DESCRIPTORS_PER_CONNECTION[server])
 
 
-async def _report_health(server: GrpcServer, can_serve: Callable[[], bool]) -> None:
-    is_serving = False
+async def _report_health(server: GrpcServer, status: StatusSource) -> None:
+    reported = False, True
     while True:
-        if can_serve() != is_serving:
-            is_serving = not is_serving
-            await server.set_serving(is_serving)
+        is_serving, is_local = (
+            status.is_serving() and status.has_quorum(),
+            status.has_local_quorum(),
+        )
+        if (is_serving, is_local) != reported:
+            reported = is_serving, is_local
+            await server.set_serving(is_serving, has_local_quorum=is_local)
         await asyncio.sleep(HEALTH_INTERVAL_S if is_serving else HEALTH_INTERVAL_S / 10)

@@ -41,6 +41,7 @@ from dynamo.security.guard import Guard
 from dynamo_node.api.errors import RequestFailed, to_error, to_failure
 from dynamo_node.api.node_api import NodeApi, Request
 from dynamo_node.api.operation_ids import OperationIds, WriteId
+from dynamo_node.api.status import StatusSource
 
 DEADLINE_MS_DEFAULT = 1000
 DEADLINE_MS_MAX = 60_000
@@ -113,10 +114,16 @@ class ApiService:
     """The API of one node, shared by all its callers."""
 
     def __init__(
-        self, node: NodeApi, ids: OperationIds, calls_max: int, guard: Guard | None = None
+        self,
+        node: NodeApi,
+        ids: OperationIds,
+        calls_max: int,
+        guard: Guard | None = None,
+        status: StatusSource | None = None,
     ) -> None:
-        """Without the node's `guard`, all callers are anonymous."""
-        self.node, self.guard = node, guard
+        """Without the node's `guard`, all callers are anonymous. Without its `status`, nothing
+        is known about other members and regions."""
+        self.node, self.guard, self.status = node, guard, status
         self.ids = ids
         self.is_stopping = False
         self.on_stop: set[Callable[[], object]] = set()

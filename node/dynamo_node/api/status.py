@@ -47,5 +47,11 @@ class StatusSource(Protocol):
     def has_quorum(self) -> bool:
         """Return whether the node reaches enough members to serve any table."""
 
+    def has_local_quorum(self) -> bool:
+        """Return whether the node reaches a majority of its region; True without regions."""
+
+    def find_grpc_port(self, member: NodeId) -> int:
+        """Return a member's gRPC port; 0 if it is not known."""
+
     def build_registry(self) -> CollectorRegistry:
         """Return a registry that reads the node's metrics at each scrape."""

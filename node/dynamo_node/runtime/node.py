@@ -26,6 +26,7 @@ from dynamo.errors import CorruptData, DynamoError, ProtocolViolation, StorageFa
 from dynamo.kernel.cold_reads import ColdReadGate
 from dynamo.kernel.kernel import Kernel
 from dynamo.kernel.node_core import NodeCore, RejoinRequired
+from dynamo.kernel.released_clients import ReleasedClients
 from dynamo.messages.batch import BatchResponse, ReplicaRecords
 from dynamo.messages.events import (
     Broadcast,
@@ -51,7 +52,7 @@ from dynamo.messages.versions import ReplicaVersionsResponse, VersionsResponse
 from dynamo.metrics import TRANSIT_BOUNDS_MS, Histogram, Metrics
 from dynamo.model.restores import ID_GAP_MAX, ID_GAP_MIN
 from dynamo.model.types import Instant, NodeId
-from dynamo.protocol import PROTOCOL_MIN
+from dynamo.protocol import PROTOCOL_11, PROTOCOL_MIN
 from dynamo.repair.recovery.boot import ROLLED_BACK, Boot
 from dynamo.security.audit.chain import AuditEntry
 from dynamo.security.guard import REVIEWED, AuthSession, Guard
@@ -114,6 +115,8 @@ class Node:
         self._links: dict[Source, Link] = {}
         self.transit_times: dict[NodeId, Histogram] = {}
         """One-way transit times of frames from each member, in ms."""
+        self.grpc_ports: dict[NodeId, int] = {}
+        """The port that each member last announced."""
         self._client_ids = count(1)
         self.guard = Guard(
             core.policies, core.audit, metrics, core.config, core.epoch, _read_clocks
@@ -185,6 +188,7 @@ class Node:
             epoch=self.core.topology.epoch,
             votes=self.core.reconfiguration.is_voter,
             traces=self.tracer is not None,
+            grpc_port=self.config.node(self.me).grpc_port,
             learns=theirs is not None
             and (self._offers_newer_ring(theirs) or self._missed_own_removal(theirs)),
         )
@@ -211,6 +215,10 @@ class Node:
         """Feed the messages of one frame to the core."""
         if type(link.tag) is int and self.guard.is_active:
             messages = self._admit(link, self._sessions[link.tag], messages)
+        if link.version < PROTOCOL_11 and type(link.tag) is int and self.kernel.state.ring.regions:
+            released = ReleasedClients(self.core, _read_clocks().wall_ms)
+            messages, responses = released.filter(link.tag, link.version, messages)
+            self._perform(responses)
         for first in range(0, len(messages), MESSAGES_AT_ONCE_MAX):
             if link.tag is None or not link.is_open:
                 return
@@ -406,6 +414,7 @@ class Node:
         """Close links to nodes that are no longer members."""
         members = self.core.topology.members
         self.unreachable.intersection_update(members)
+        self.grpc_ports = {node: port for node, port in self.grpc_ports.items() if node in members}
         self.transit_times = {
             node: histogram for node, histogram in self.transit_times.items() if node in members
         }
@@ -544,6 +553,7 @@ class Node:
             link.close(f"{node}'s disk was rolled back: {self.me} has seen a later boot")
             return
         self.unreachable.discard(node)
+        self.grpc_ports[node] = hello.grpc_port
         is_probe = link.is_dialing == (node < self.me)  # the higher name has dialed
         if is_probe and not (hello.learns or self._offers_newer_ring(hello)):
             link.close("reconnect probe")

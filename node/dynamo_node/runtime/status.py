@@ -4,6 +4,7 @@ from collections.abc import Mapping, Sequence
 
 from prometheus_client import CollectorRegistry
 
+from dynamo.coordination.region_health import has_local_quorum
 from dynamo.model.types import NodeId
 from dynamo.records.record import RetryWindow
 from dynamo.ring.joint import Rings
@@ -47,6 +48,13 @@ class LocalStatus:
 
     def has_quorum(self) -> bool:
         return self._quorum.has_quorum()
+
+    def has_local_quorum(self) -> bool:
+        return has_local_quorum(self._node.kernel.state)
+
+    def find_grpc_port(self, member: NodeId) -> int:
+        configured = (each.grpc_port for each in self._node.config.nodes if each.name == member)
+        return self._node.grpc_ports.get(member) or next(configured, 0)
 
     def build_registry(self) -> CollectorRegistry:
         node = self._node

@@ -29,6 +29,7 @@ from dynamo_node.api.grpc.transactions.servicer import TransactionsServicer
 from dynamo_node.api.node_api import NodeApi, TransactionalNode
 from dynamo_node.api.operation_ids import OperationIds
 from dynamo_node.api.service import ApiService
+from dynamo_node.api.status import StatusSource
 from dynamo_node.runtime.directory import CannotStart
 from dynamo_protos import (
     kv_pb2,
@@ -51,6 +52,8 @@ TRANSACTIONS_SERVICE: str = transactions_pb2.DESCRIPTOR.services_by_name["Transa
 SERVICES = (SERVICE, STRONG_SERVICE, TABLES_SERVICE, PIPELINE_SERVICE, TRANSACTIONS_SERVICE)
 OVERALL = ""
 """The health service's name for the whole server."""
+REGION = "region"
+"""The health service's name that also requires a majority of the node's own region."""
 FINAL_FLUSH_S = 0.1
 """Time to flush the last rejections and health updates after the listener has closed."""
 
@@ -69,12 +72,13 @@ class GrpcServer:
         self._health = health
         self.port = port
 
-    async def set_serving(self, serving: bool) -> None:
+    async def set_serving(self, serving: bool, *, has_local_quorum: bool = True) -> None:
         """Set the health status. Calls are served either way."""
         statuses = health_pb2.HealthCheckResponse
         status = statuses.SERVING if serving else statuses.NOT_SERVING
         for name in (OVERALL, *SERVICES):
             await self._health.set(name, status)
+        await self._health.set(REGION, status if has_local_quorum else statuses.NOT_SERVING)
 
     async def stop(self, grace_s: float) -> None:
         """Report NOT_SERVING, reject new calls, and wait up to `grace_s` for open ones."""
@@ -95,6 +99,7 @@ async def start_grpc(
     guard: Guard | None = None,
     options: GrpcOptions = _DEFAULTS,
     trace: TraceCall | None = None,
+    status: StatusSource | None = None,
 ) -> GrpcServer:
     """Serve the node's API. Health is NOT_SERVING until `set_serving(True)`.
 
@@ -102,7 +107,7 @@ async def start_grpc(
     Raises CannotStart if the port is unavailable.
     """
     ids = OperationIds(secrets.randbits(64), options.skew_ms_max, _wall_ms)
-    api = ApiService(node, ids, options.calls_max, guard)
+    api = ApiService(node, ids, options.calls_max, guard, status)
     server = Listener(options, tls, trace)
     server.authenticate = partial(authenticate_early, api)
     transactions = node.transaction_service if isinstance(node, TransactionalNode) else None

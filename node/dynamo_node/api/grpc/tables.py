@@ -1,6 +1,9 @@
 """The servicer of `dynamo.v1.Tables`; `dynamo.model.schema` validates the commands."""
 
 from dynamo.config import TableConfig
+from dynamo.errors import Code, Failure
+from dynamo.util.addresses import format_address
+from dynamo_node.api.errors import to_error
 from dynamo_node.api.grpc.calls import unary
 from dynamo_node.api.service import ApiService
 from dynamo_protos import tables_pb2, tables_pb2_grpc
@@ -51,16 +54,45 @@ class TablesServicer(tables_pb2_grpc.TablesServicer):
         """Return one table's settings."""
         return _render_table(self.api.find_table(request.name))
 
+    @unary()
+    async def DescribeCluster(
+        self, request: tables_pb2.DescribeClusterRequest, timeout_ms: int
+    ) -> tables_pb2.ClusterDescription:
+        """Return the members as this node knows them."""
+        status = self.api.status
+        if status is None:
+            raise to_error(Failure(Code.NOT_SERVING, "this server belongs to no cluster"))
+        rings, addresses = status.rings, status.addresses
+        names = dict.fromkeys(region.name for ring in rings.both for region in ring.regions)
+        description = tables_pb2.ClusterDescription(node=status.me, regions=names)
+        for node in rings.members:
+            region, port = rings.region_of(node), status.find_grpc_port(node)
+            is_known = port and node in addresses
+            description.members.add(
+                name=node,
+                region=region.name if region else "",
+                grpc_address=format_address(addresses[node][0], port) if is_known else "",
+                reachable=node == status.me or status.is_linked(node),
+            )
+        return description
+
 
 def _parse_command(request: tables_pb2.TableOrder) -> tuple[str, dict[str, object]]:
-    return request.name, {
+    settings: dict[str, object] = {
         field.name: (value or None) if field.name in _NULLABLE_FIELDS else value
         for field, value in request.fields.ListFields()
     }
+    if regions := request.fields.regions:
+        settings["regions"] = tuple((each.region, each.replicas) for each in regions)
+    return request.name, settings
 
 
 def _render_table(table: TableConfig) -> tables_pb2.Table:
-    names = tables_pb2.TableFields.DESCRIPTOR.fields_by_name
+    names = tables_pb2.TableFields.DESCRIPTOR.fields_by_name.keys() - {"regions", "quorum"}
     fields = tables_pb2.TableFields(**{name: getattr(table, name) for name in names})
+    for region, replicas in table.regions:
+        fields.regions.add(region=region, replicas=replicas)
+    if table.regions:
+        fields.quorum = "global" if table.is_global else "local"
     settling = table.is_settling
     return tables_pb2.Table(name=table.name, id=table.id, fields=fields, settling=settling)

@@ -1,0 +1,115 @@
+"""Serves clients of protocols 9 and 10, which know no regions, in a cluster that has them.
+
+Such a client gets its node's region as the whole cluster. Coordinators do the rest (decision 266).
+
+Invariant: it reads replicas and registers directly only if the table's quorums lie within that
+region. Other direct reads are refused, which makes it ask a coordinator.
+"""
+
+from collections.abc import Sequence
+from typing import Any
+
+from dynamo.config import TableConfig
+from dynamo.coordination.state import CoordinatorState
+from dynamo.errors import Code, Failure, ProtocolViolation
+from dynamo.kernel.node_core import NodeCore
+from dynamo.messages.batch import REPLICA_GETS
+from dynamo.messages.events import Effect, Send
+from dynamo.messages.kv import (
+    CLUSTER_REQUEST,
+    REPLICA_GET,
+    REPLICA_REFUSED,
+    ClusterResponse,
+    ReplicaRefused,
+    failed,
+)
+from dynamo.messages.registry import Message, parse
+from dynamo.messages.snapshot import BEGIN_RESTORE, BEGIN_SNAPSHOT, SNAPSHOT_BEGUN, SnapshotBegun
+from dynamo.messages.strong import ACCEPTOR_STATE_REQUEST
+from dynamo.messages.validation import list_tables
+from dynamo.model.effective_tables import get_settings, table_as_value
+from dynamo.model.placements import restrict
+from dynamo.model.types import TableId
+from dynamo.protocol import PROTOCOL_MIN
+from dynamo.ring.ring import Region
+
+NEEDS_COORDINATOR = "the table's quorum is not within this region; read through a coordinator"
+NEEDS_UPGRADE = Failure(
+    Code.PERMISSION_DENIED,  # 0.2.0 takes any other failure for one unreachable node, and goes on
+    "this cluster has regions, and this client sees only one of them; "
+    "upgrade the client to take snapshots or backups, or to restore",
+)
+
+_DIRECT_READS = (REPLICA_GET, REPLICA_GETS, ACCEPTOR_STATE_REQUEST)
+_SCREENED = (*_DIRECT_READS, CLUSTER_REQUEST, BEGIN_SNAPSHOT, BEGIN_RESTORE)
+
+
+class ReleasedClients:
+    """Answers the requests of one frame that depend on the client's view of the cluster."""
+
+    def __init__(self, core: NodeCore, wall_ms: int) -> None:
+        state: CoordinatorState = core.kernel.state
+        self._core, self._state, self._wall_ms = core, state, wall_ms
+        self._region: Region = state.ring.region_of(state.me) or self._find_joined()
+
+    def filter(
+        self, client: int, protocol: int, messages: Sequence[Any]
+    ) -> tuple[list[Any], list[Effect]]:
+        """Return the messages for the kernel, and the responses to the others."""
+        accepted: list[Any] = []
+        responses: list[Effect] = []
+        for raw in messages:
+            response = self._answer(raw, protocol) if raw and raw[0] in _SCREENED else None
+            if response is None:
+                accepted.append(raw)
+            else:
+                responses.append(Send(client, response))
+        return accepted, responses
+
+    def _find_joined(self) -> Region:
+        """Return the region that this node joins; the oldest if that is not in the ring yet."""
+        regions, joined = self._state.ring.regions, self._state.region
+        return next((each for each in regions if joined and each.name == joined.name), regions[0])
+
+    def _answer(self, raw: Any, protocol: int) -> Message | None:
+        try:
+            kind, id = parse(raw)[:2]
+        except ProtocolViolation:  # the kernel reports it
+            return None
+        if kind == CLUSTER_REQUEST:
+            return self._describe_region(id)
+        if kind in _DIRECT_READS:
+            tables = [self._state.tables.get(TableId(each)) for each in list_tables(raw)]
+            is_safe = all(table is None or self._is_served_within(table) for table in tables)
+            return None if is_safe else ReplicaRefused(REPLICA_REFUSED, id, NEEDS_COORDINATOR)
+        if kind == BEGIN_SNAPSHOT and protocol == PROTOCOL_MIN and self._is_below_every_w():
+            # 0.1.0 would go on without the nodes that refuse, but it stops at another epoch.
+            return SnapshotBegun(SNAPSHOT_BEGUN, id, 0, self._state.identity.actor, 0, ())
+        return failed(id, NEEDS_UPGRADE)
+
+    def _is_served_within(self, table: TableConfig) -> bool:
+        return restrict(table.serving, self._region.slot) == table.serving
+
+    def _is_below_every_w(self) -> bool:
+        return all(len(self._region.members) < table.w for table in self._state.config.tables)
+
+    def _describe_region(self, id: int) -> ClusterResponse:
+        state, name = self._state, self._region.name
+        target = state.rings.target
+        part = target.of_region(name) if target and name in dict(target.slots) else None
+        ring = state.ring.at(state.epoch).of_region(name)
+        members = {member.node for each in (ring, part or ring) for member in each.members}
+        addresses = {node: at for node, at in self._core.members().items() if node in members}
+        response = state.describe_cluster(id, addresses, self._wall_ms)._replace(
+            ring=ring.as_value(),
+            tables=tuple(map(_describe_table, state.config.tables)),
+            target=() if part is None else part.at(part.epoch, ring.n_max).as_value(),
+        )
+        return self._core.kernel.components.fence.flag_tables(response)
+
+
+def _describe_table(table: TableConfig) -> dict[str, Any]:
+    """Return a table's true quorums, without its regions."""
+    known = {*get_settings(table), *(("extra", "w_least") if table.is_settling else ())}
+    known -= {"regions", "quorum"}
+    return {name: each for name, each in table_as_value(table).items() if name in known}
