@@ -11,16 +11,18 @@ the guarantee into another process.
 
 import time
 from collections.abc import Callable, Coroutine, Sequence
+from contextlib import suppress
 from functools import partial
 from typing import Any, TypeAlias
 
+from dynamo.config import TableConfig
 from dynamo.errors import InvalidRequest
 from dynamo.messages.query import QueryResponse
 from dynamo.messages.stream import WatchResponse
 from dynamo.model.ranges import KeyRange, RangeScan
 from dynamo.model.types import ItemKey, NodeId
 from dynamo.operations.scheduler import AsyncioScheduler
-from dynamo.operations.session_reads import catch_up, catch_up_batch
+from dynamo.operations.session_reads import catch_up, catch_up_batch, wait_for_writes
 from dynamo.records.sessions import (
     Key,
     SessionReadCheck,
@@ -29,6 +31,7 @@ from dynamo.records.sessions import (
     overlapping_r,
 )
 from dynamo_client._cluster.connections import JITTER
+from dynamo_client._cluster.router import Router
 from dynamo_client._requests.batch.items import ReadResult
 from dynamo_client._requests.batch.operations import BatchOperations, Write, WriteResult
 from dynamo_client._requests.item_operations import ItemOperations
@@ -42,6 +45,10 @@ TableFactory: TypeAlias = Callable[[ItemOperations, str, Codec | None, bool], Ta
 _SCHEDULER = AsyncioScheduler(JITTER)
 
 
+class _RegionChanged(Exception):
+    """Another region may have answered than the one for which a read's check was built."""
+
+
 class Session:
     """Tables whose reads reflect everything that this session has written or read.
 
@@ -49,9 +56,12 @@ class Session:
     """
 
     def __init__(self, operations: BatchOperations, make_table: TableFactory, token: bytes) -> None:
-        self._state = SessionState(time.time, token)
+        router = operations.router
+        self._state = SessionState(
+            partial(_read_clock_s, router), token, router.regions.has_arrived
+        )
         self._make_table = make_table
-        self.operations = SessionOperations(operations, self._state)
+        self.operations = SessionOperations(operations, self._state, lambda: router.regions.current)
 
     def table(self, name: str, codec: Codec | None = None, *, strict: bool = False) -> Table:
         """Return a table bound to this session; see `Database.table`. Raises UnknownTable."""
@@ -73,9 +83,12 @@ class Session:
 class SessionOperations:
     """Wraps the client's `ItemOperations` to record writes and check reads."""
 
-    def __init__(self, operations: BatchOperations, state: SessionState) -> None:
+    def __init__(
+        self, operations: BatchOperations, state: SessionState, region: Callable[[], str] = str
+    ) -> None:
+        """`region` returns the region that the client uses now."""
         self._operations = operations
-        self._state = state
+        self._state, self._region = state, region
 
     def shares_connection(self, other: ItemOperations) -> bool:
         """Return whether both belong to the same client."""
@@ -95,13 +108,14 @@ class SessionOperations:
     ) -> Item:
         """Read an item. Raises Unavailable if no fresh enough replica responds in time."""
         deadline_ms = timeout.deadline_ms or self.deadline_ms(timeout.timeout_ms)
-        check = self._build_check(handle, key, sort_key, r)
-
-        async def read(r: int) -> Item:
-            return await self._operations.get(handle, key, sort_key, r, TimeLimit(0.0, deadline_ms))
-
-        left_ms = partial(self.left_ms, deadline_ms)
-        return await catch_up(_SCHEDULER, await read(check.r), check, read, left_ms)
+        left_ms, timeout = partial(self.left_ms, deadline_ms), TimeLimit(0.0, deadline_ms)
+        while True:
+            check = self._build_check(handle, key, sort_key, r)
+            read = partial(self._read_in, self._region(), handle, key, sort_key, timeout)
+            try:
+                return await catch_up(_SCHEDULER, await read(check.r), check, read, left_ms)
+            except _RegionChanged:
+                continue
 
     async def get_batch(
         self, handle: TableHandle, keys: Sequence[tuple[object, object]], r: Any, timeout: TimeLimit
@@ -110,14 +124,18 @@ class SessionOperations:
         deadline_ms = timeout.deadline_ms or self.deadline_ms(timeout.timeout_ms)
         timeout = TimeLimit(0.0, deadline_ms)
         checks = [self._build_check(handle, key, sort_key, r) for key, sort_key in keys]
+        region = self._region()
 
         async def reread(index: int, r: int) -> Item:
-            return await self._operations.get(handle, *keys[index], r, timeout)
+            return await self._read_in(region, handle, *keys[index], timeout, r)
 
         results = await self._operations.get_batch(handle, keys, choose_batch_r(checks, r), timeout)
         left_ms = partial(self.left_ms, deadline_ms)
-        await catch_up_batch(_SCHEDULER, results, checks, reread, left_ms)
-        return results
+        if region == self._region():
+            with suppress(_RegionChanged):
+                await catch_up_batch(_SCHEDULER, results, checks, reread, left_ms)
+                return results
+        return await self.get_batch(handle, keys, r, timeout)
 
     def build_scan(self, handle: TableHandle, bounds: RangeSelection) -> RangeScan:
         """Return the range of a query or scan."""
@@ -126,9 +144,19 @@ class SessionOperations:
     async def page(
         self, handle: TableHandle, span: KeyRange, limit: int, r: Any, timeout: TimeLimit
     ) -> QueryResponse:
-        """Read a page from at least N-W+1 replicas."""
-        table = self._operations.place(handle.table, b"-", b"").table
-        return await self._operations.page(handle, span, limit, overlapping_r(table, r), timeout)
+        """Read a page from at least N-W+1 replicas of a region that has the session's writes."""
+        deadline_ms = timeout.deadline_ms or self.deadline_ms(timeout.timeout_ms)
+        left_ms, timeout = partial(self.left_ms, deadline_ms), TimeLimit(0.0, deadline_ms)
+
+        def have_arrived() -> bool:
+            return self._state.are_writes_here(self._find_table(handle))
+
+        while True:
+            await wait_for_writes(_SCHEDULER, have_arrived, left_ms)
+            region, quorum = self._region(), overlapping_r(self._find_table(handle), r)
+            page = await self._operations.page(handle, span, limit, quorum, timeout)
+            if region == self._region():
+                return page
 
     def poll_changes(
         self, handle: TableHandle, cursor: bytes, tried: list[NodeId], wait: bool
@@ -154,7 +182,9 @@ class SessionOperations:
     ) -> bytes:
         """Write an item, then record and return its new context."""
         state_key = self._state_key(handle, key, sort_key)
+        before = self._region(), self._find_table(handle)
         new_context = await self._operations.put(handle, key, sort_key, value, context, w, timeout)
+        self._record_write(handle, *before)
         self._state.wrote(state_key, new_context, gone=value is REMOVED)
         return new_context
 
@@ -162,7 +192,9 @@ class SessionOperations:
         self, handle: TableHandle, writes: Sequence[Write], w: object, timeout: TimeLimit
     ) -> list[WriteResult]:
         """Write a batch and record each acknowledged item."""
+        before = self._region(), self._find_table(handle)
         results = await self._operations.put_batch(handle, writes, w, timeout)
+        self._record_write(handle, *before)
         for write, result in zip(writes, results, strict=True):
             if isinstance(result, bytes):
                 self._state.wrote(self._state_key(handle, write.key, write.sort_key), result)
@@ -172,10 +204,35 @@ class SessionOperations:
         self, handle: TableHandle, key: object, sort_key: object, w: object, timeout: TimeLimit
     ) -> bool:
         """Extend an item's TTL, and record that it is live if it was found."""
+        before = self._region(), self._find_table(handle)
         found = await self._operations.touch(handle, key, sort_key, w, timeout)
         if found:
+            self._record_write(handle, *before)
             self._state.touched(self._state_key(handle, key, sort_key))
         return found
+
+    async def _read_in(
+        self,
+        region: str,
+        handle: TableHandle,
+        key: object,
+        sort_key: object,
+        timeout: TimeLimit,
+        r: int,
+    ) -> Item:
+        item = await self._operations.get(handle, key, sort_key, r, timeout)
+        if region != self._region():
+            raise _RegionChanged
+        return item
+
+    def _find_table(self, handle: TableHandle) -> TableConfig:
+        return self._operations.place(handle.table, b"-", b"").table
+
+    def _record_write(self, handle: TableHandle, region: str, table: TableConfig) -> None:
+        """If the client changed its region during the write, either region may have taken it."""
+        self._state.used(table, is_write=True)
+        if region != self._region():
+            self._state.used(self._find_table(handle), is_write=True)
 
     def _state_key(self, handle: TableHandle, key: object, sort_key: object) -> Key:
         place = self._operations.place(handle.table, key, sort_key)
@@ -187,3 +244,10 @@ class SessionOperations:
         place = self._operations.place(handle.table, key, sort_key)
         state_key = (place.table.id, place.key, place.sort_key)
         return SessionReadCheck(self._state, state_key, place.table, r)
+
+
+def _read_clock_s(router: Router) -> float:
+    """Watermarks are compared with the session's times, so with regions those are the cluster's."""
+    if not router.regions.current:
+        return time.time()
+    return router.clock.wall_ms(router.calls.now_ms()) / 1000

@@ -5,6 +5,7 @@ The answer depends on this region alone, so an isolated region keeps its clients
 
 from dynamo.coordination.state import CoordinatorState
 from dynamo.messages.region_health import REGION_HEALTH, RegionHealth, RegionProbe
+from dynamo.model.placements import REGIONS_MAX
 
 
 def has_local_quorum(state: CoordinatorState) -> bool:
@@ -18,5 +19,6 @@ def has_local_quorum(state: CoordinatorState) -> bool:
 
 def describe_health(state: CoordinatorState, probe: RegionProbe, is_ready: bool) -> RegionHealth:
     """Answer a probe. `is_ready`: whether this node's own copies count for reads."""
+    marks = tuple(map(state.watermarks.of, range(REGIONS_MAX)))
     has_quorum = is_ready and has_local_quorum(state)
-    return RegionHealth(REGION_HEALTH, probe.id, state.epoch, has_quorum, ())
+    return RegionHealth(REGION_HEALTH, probe.id, state.epoch, has_quorum, marks)

@@ -21,6 +21,10 @@ def _check_keys(raw: tuple[Any, ...]) -> bool:
     return marked and are_keys(keys)
 
 
+LOG_END = TableId(0)
+"""No table has this id. A `ChangesRequest` for it asks only where the member's log ends."""
+
+
 class Watch(NamedTuple):
     """Long-poll for the keys written after `cursor` (empty: from now)."""
 

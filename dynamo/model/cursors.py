@@ -21,6 +21,7 @@ a strong table's N has changed, as many as an old majority suffice.
 from collections.abc import Callable, Iterable, Mapping
 from collections.abc import Set as AbstractSet
 from enum import Enum
+from types import MappingProxyType
 from typing import NamedTuple
 from zlib import crc32
 
@@ -36,6 +37,9 @@ CURSOR_BYTES_MAX = 64 << 10
 NUMBER_MAX = (1 << 63) - 1
 _CHECK_BYTES = 4
 
+Standbys = Mapping[str, Mapping[Actor, int]]
+"""By region, positions from which a stream can continue there."""
+
 
 class Cursor(NamedTuple):
     """The log position up to which each member's changes were delivered."""
@@ -47,6 +51,9 @@ class Cursor(NamedTuple):
     """The last epoch in which all members in the cursor were drained."""
     gone: int = 0
     """How many members have lost their position since that epoch."""
+    region: str = ""
+    """For a local table, the region of the members in `numbers`."""
+    standbys: Standbys = MappingProxyType({})
 
 
 EMPTY_CURSOR = Cursor({})
@@ -153,7 +160,11 @@ NO_POSITION: tuple[Actor, int] = (Actor(""), 0)
 
 def encode_cursor(cursor: Cursor) -> bytes:
     """Encode a cursor; equal cursors give equal bytes."""
-    return wrap_cursor(msgpack.packb((dict(sorted(cursor.numbers.items())), *cursor[1:])))
+    fields: list[object] = [_sort(cursor.numbers), cursor.epoch, cursor.whole, cursor.gone]
+    if cursor.region:
+        standbys = sorted(cursor.standbys.items())
+        fields += [cursor.region, {region: _sort(numbers) for region, numbers in standbys}]
+    return wrap_cursor(msgpack.packb(fields))
 
 
 def wrap_cursor(packed: bytes) -> bytes:
@@ -171,13 +182,20 @@ def decode_cursor(data: bytes) -> Cursor:
     if len(data) > CURSOR_BYTES_MAX or not is_intact or body[:1] != CURSOR_FORMAT:
         raise InvalidRequest(_INVALID_CURSOR)
     try:
-        numbers, epoch, whole, gone = msgpack.unpackb(body[1:])
-        named = all(type(actor) is str for actor in numbers)
-        if named and all(map(_is_number, (*numbers.values(), epoch, whole, gone))):
-            return Cursor(numbers, epoch, whole, gone)
+        numbers, epoch, whole, gone, *regional = msgpack.unpackb(body[1:])
+        region, standbys = regional or ("", {})
+        positions = (numbers, *standbys.values())
+        names = (region, *standbys, *(actor for each in positions for actor in each))
+        values = (epoch, whole, gone, *(value for each in positions for value in each.values()))
+        if all(type(name) is str for name in names) and all(map(_is_number, values)):
+            return Cursor(numbers, epoch, whole, gone, region, standbys)
     except (ValueError, TypeError, AttributeError):  # wrong shape or types
         pass
     raise InvalidRequest(_INVALID_CURSOR)
+
+
+def _sort(numbers: Mapping[Actor, int]) -> dict[Actor, int]:
+    return dict(sorted(numbers.items()))
 
 
 def _is_number(position: object) -> bool:

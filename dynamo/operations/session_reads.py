@@ -10,7 +10,7 @@ from typing import Protocol, TypeVar
 
 from dynamo.errors import DynamoError, QuorumNotReached
 from dynamo.operations.scheduler import Scheduler
-from dynamo.records.sessions import BEHIND, PAUSE_MS_MAX, PAUSE_MS_MIN, SessionReadCheck
+from dynamo.records.sessions import BEHIND_REGION, PAUSE_MS_MAX, PAUSE_MS_MIN, SessionReadCheck
 
 REREADS_MAX = 16
 """Stale items of one batch that are reread concurrently. Raising it: more values in flight;
@@ -46,7 +46,7 @@ async def catch_up(
     pause_ms = 0.0  # the first reread asks more replicas, so it need not wait
     while not check.takes(result.context, found=result.found):
         if left_ms() <= 2 * pause_ms:
-            raise BEHIND.error()
+            raise check.failure.error()
         await scheduler.back_off(pause_ms)
         pause_ms = min(2 * pause_ms or PAUSE_MS_MIN, PAUSE_MS_MAX)
         try:
@@ -56,6 +56,16 @@ async def catch_up(
                 raise
             result = await reread(check.r)
     return result
+
+
+async def wait_for_writes(
+    scheduler: Scheduler, have_arrived: Callable[[], bool], left_ms: Callable[[], float]
+) -> None:
+    """Wait for a session's writes from other regions. Raises QuorumNotReached if time runs out."""
+    while not have_arrived():
+        if left_ms() <= 2 * PAUSE_MS_MAX:
+            raise BEHIND_REGION.error()
+        await scheduler.back_off(PAUSE_MS_MAX)
 
 
 async def catch_up_batch(

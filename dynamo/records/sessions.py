@@ -21,6 +21,7 @@ from dynamo.model.causal_history import EMPTY, History
 from dynamo.model.types import ItemKey
 from dynamo.records.codec import encode_context, parse_context
 from dynamo.records.record import CausalContext
+from dynamo.records.session_regions import HasArrived, RegionVisits, check_time
 
 SESSION_ITEMS_MAX = 1024
 """Items tracked per session. Raising it: about 300 bytes each; lowering it: more quorum reads."""
@@ -36,11 +37,19 @@ PAUSE_MS_MIN, PAUSE_MS_MAX = 5.0, 100.0
 FORMAT, CHECK_BYTES = 1, 4
 NO_ITEM = ItemKey(b"")
 """Tags the contexts in a token, so that they are not valid for writes."""
+VISITS_TABLE = -1
+"""The table of the token's item whose key holds the `RegionVisits`. A client without regions keeps
+that item like any other, so all releases can read each other's tokens."""
 
 Key: TypeAlias = tuple[int, bytes, bytes]
 """Table, key and sort key."""
 
 BEHIND = Failure(Code.QUORUM_NOT_REACHED, "no reachable replica has caught up with this session")
+BEHIND_REGION = Failure(
+    Code.QUORUM_NOT_REACHED,
+    "this region has not received all that the session wrote or read in another; "
+    "retry, or start a new session to continue without it",
+)
 
 
 class ObservedItem(NamedTuple):
@@ -61,9 +70,17 @@ NEVER = ObservedItem(EMPTY, True, 0.0)
 class SessionState:
     """What one session has seen, by item."""
 
-    def __init__(self, clock: Callable[[], float], token: bytes = b"") -> None:
+    def __init__(
+        self,
+        clock: Callable[[], float],
+        token: bytes = b"",
+        has_arrived: HasArrived = lambda *_: False,
+    ) -> None:
         """`clock` returns Unix seconds; `token` resumes a session. Raises InvalidRequest."""
-        self._clock = clock
+        self._clock, self._has_arrived = clock, has_arrived
+        self.visits = RegionVisits()
+        self._evicted_s = 0.0
+        """The last use of any item that was evicted."""
         self._seen: OrderedDict[Key, ObservedItem] = OrderedDict()
         self._has_evicted = False
         if token != b"":
@@ -72,7 +89,8 @@ class SessionState:
     def token(self) -> bytes:
         """Serialize the most recent items into at most TOKEN_BYTES_MAX bytes."""
         self._evict_old()
-        newest = list(self._seen.items())[-TOKEN_ITEMS_MAX:]
+        tracked = list(self._seen.items())
+        newest = tracked[self.visits.is_regional - TOKEN_ITEMS_MAX :]
         while True:
             has_evicted = self._has_evicted or len(newest) < len(self._seen)
             items = [
@@ -85,6 +103,11 @@ class SessionState:
                 )
                 for key, (history, gone, at_s, deleted) in newest
             ]
+            if self.visits.is_regional:
+                omitted_s = [seen.at_s for _, seen in tracked[: len(tracked) - len(newest)]]
+                visits = self.visits.encode(max([self._evicted_s, *omitted_s]))
+                latest_s = max([self._evicted_s, *(seen.at_s for _, seen in tracked)])
+                items.append(((VISITS_TABLE, visits, b""), _pack_history(EMPTY), True, latest_s))
             body: bytes = msgpack.packb((FORMAT, has_evicted, items))
             token = body + crc32(body).to_bytes(CHECK_BYTES, "big")
             if len(token) <= TOKEN_BYTES_MAX:
@@ -95,6 +118,22 @@ class SessionState:
         """Return what a read must cover, or None if the item may have been evicted."""
         self._evict_old()
         return self._seen.get(key, None if self._has_evicted else NEVER)
+
+    def used(self, table: TableConfig, *, is_write: bool) -> None:
+        """Record a successful request in the region that serves `table`."""
+        if table.regions:
+            self.visits.record(table, self._clock(), is_write=is_write)
+
+    def is_item_here(self, table: TableConfig, seen: ObservedItem | None) -> bool:
+        """Return whether the region that serves `table` has what `seen` returned for an item."""
+        if seen is NEVER or not table.regions:
+            return True
+        seen_s = self._evicted_s if seen is None else seen.at_s
+        return self.visits.covers_item(table, seen_s, self._has_arrived)
+
+    def are_writes_here(self, table: TableConfig) -> bool:
+        """Return whether the region that serves `table` has all of the session's writes."""
+        return self.visits.covers_writes(table, self._has_arrived)
 
     def note(self, key: Key, context: bytes, *, gone: bool = False, replace: bool = False) -> None:
         """Merge a context into the item's history, or replace the history if `replace`."""
@@ -128,6 +167,10 @@ class SessionState:
 
     def forget(self, key: Key) -> None:
         """Evict the item, so that its next read uses a quorum that overlaps every write."""
+        self._evict(key, self._clock())
+
+    def _evict(self, key: Key, used_s: float) -> None:
+        self._evicted_s = max(self._evicted_s, used_s)
         self._has_evicted = True  # first, because a signal can interrupt the sync client here
         self._seen.pop(key, None)
 
@@ -135,7 +178,8 @@ class SessionState:
         self._seen[key] = seen
         self._seen.move_to_end(key)
         if len(self._seen) > SESSION_ITEMS_MAX:
-            self.forget(next(iter(self._seen)))
+            oldest = next(iter(self._seen))
+            self._evict(oldest, self._seen[oldest].at_s)
 
     def _evict_old(self) -> None:
         oldest_s = self._clock() - SESSION_AGE_S
@@ -143,7 +187,7 @@ class SessionState:
             key = next(iter(self._seen))
             if self._seen[key].at_s > oldest_s:
                 return
-            self.forget(key)
+            self._evict(key, self._seen[key].at_s)
 
     def _restore(self, token: bytes) -> None:
         try:
@@ -157,16 +201,27 @@ class SessionState:
                 raise ValueError("unknown format")
             if len(items) > TOKEN_ITEMS_MAX:
                 raise ValueError("too many items")
+            placed_s = -1.0
             for (table, key, sort_key), context, gone, at_s, *more in items:
                 kinds = [type(part) for part in (table, key, sort_key, gone, at_s)]
                 if kinds != [int, bytes, bytes, bool, float]:
                     raise ValueError("malformed item")
+                if table == VISITS_TABLE:
+                    self._evicted_s, placed_s = self.visits.restore(key), check_time(at_s)
+                    continue
+                check_time(at_s)
                 history = parse_context(context).history
                 deleted = parse_context(*more).history if more else EMPTY
                 self._seen[table, key, sort_key] = ObservedItem(history, gone, at_s, deleted)
         except (ValueError, TypeError, InvalidRequest, msgpack.UnpackException) as error:
             raise InvalidRequest("invalid session token; pass one returned by `token()`") from error
         self._has_evicted = has_evicted
+        times_s = [seen.at_s for seen in self._seen.values()]
+        if not times_s and has_evicted and placed_s < 0:
+            times_s = [self._clock()]
+        if times_s and max(times_s) > placed_s:  # last used without regions
+            self.visits.record_unknown(max(times_s))
+            self._evicted_s = max(self._evicted_s, max(times_s) if has_evicted else 0.0)
 
 
 class SessionReadCheck:
@@ -180,6 +235,14 @@ class SessionReadCheck:
         self._rounds = cycle((self._overlapping_r, self._all_r))
         self.r = self._overlapping_r if seen is None else r
         """The quorum for the next attempt."""
+        self._table, self._is_evicted = table, seen is None
+        self._trusts_quorum = session.is_item_here(table, seen)
+        """Whether, before the latest attempt, this region had all that the session knows."""
+
+    @property
+    def failure(self) -> Failure:
+        """Why no result was recent enough."""
+        return BEHIND_REGION if self._session.visits.has_moved(self._table) else BEHIND
 
     def takes(self, context: bytes, *, found: bool) -> bool:
         """Return whether the result is recent enough. If so, record it; otherwise advance `r`."""
@@ -189,14 +252,24 @@ class SessionReadCheck:
             self._all_r,
         )
         # A missing value needs the overlapping quorum: a smaller one may have missed a touch.
-        if _shows(context, found, seen) and (overlaps_writes or found or seen.gone):
+        is_proven = (found or seen.gone) and (self._trusts_quorum or not self._is_evicted)
+        if _shows(context, found, seen) and (
+            is_proven or (overlaps_writes and self._trusts_quorum)
+        ):
             self._session.note(self._key, context, gone=not found)
-        elif r == self._all_r and (seen.gone or _covers(context, seen.history)):
+        elif (
+            self._trusts_quorum
+            and r == self._all_r
+            and (seen.gone or _covers(context, seen.history))
+        ):
             # All owners have collected the observed tombstone, so this result is newer.
             self._session.note(self._key, context, gone=not found, replace=True)
         else:
             self.r = next(self._rounds)
+            observed = None if self._is_evicted else seen
+            self._trusts_quorum = self._session.is_item_here(self._table, observed)
             return False
+        self._session.used(self._table, is_write=False)
         return True
 
     def lower_quorum(self) -> bool:

@@ -8,7 +8,7 @@ from typing import Any
 
 from dynamo.component import Component, Handler
 from dynamo.messages.events import Effect, Send, Source
-from dynamo.messages.stream import CHANGES_RESPONSE, ChangesRequest, ChangesResponse
+from dynamo.messages.stream import CHANGES_RESPONSE, LOG_END, ChangesRequest, ChangesResponse
 from dynamo.messages.strong import BallotFields
 from dynamo.metrics import Metrics
 from dynamo.model.keys import is_register_key, item_of_register, table_of_key
@@ -63,7 +63,8 @@ class ChangeReader(Component):
         previous = self._waiting.pop((source, request.id), None)
         position = request.position if request.actor == self._actor else FOREIGN_POSITION
         response = self._read_changes(request, previous.upto if previous else position)
-        self._metrics.change_stream_lag_writes.observe(response.left)
+        if request.table != LOG_END:
+            self._metrics.change_stream_lag_writes.observe(response.left)
         if _should_respond(response) or request.wait_ms <= 0 or len(self._waiting) >= WAITING_MAX:
             return [Send(source, response)]
         if not self._waiting:

@@ -15,6 +15,8 @@ from collections.abc import Iterable
 from contextlib import suppress
 
 from dynamo.errors import Code, Failure
+from dynamo.membership.topology import Topology
+from dynamo.messages.membership import TOPOLOGY_REQUEST, TOPOLOGY_RESPONSE
 from dynamo.messages.region_health import REGION_HEALTH, REGION_PROBE, RegionHealth
 from dynamo.ring.ring import Region
 from dynamo_client._cluster.peer import Peer
@@ -61,7 +63,13 @@ class RegionMonitor:
         self._returned_ms: float | None = None
 
     async def open(self) -> None:
-        """Choose the first region, and start probing now or when the cluster gains regions."""
+        """Choose the first region, and start probing now or when the cluster gains regions.
+
+        Raises InvalidRequest for an unknown region.
+        """
+        view = self._router.view
+        if self._regions.list_absent(view):
+            self._regions.require_known(view, await self._fetch_passing_regions())
         if self._regions.current:
             self._spawn_survey()
             if len(self._regions.rank(self._router.view)) > 1:
@@ -76,6 +84,20 @@ class RegionMonitor:
             task.cancel()
         if self._tasks:
             await asyncio.wait(self._tasks)
+
+    async def _fetch_passing_regions(self) -> set[str]:
+        """Return the regions that are joining or have left. Raises Unavailable."""
+        router, now_ms = self._router, self._calls.now_ms()
+        peer = next((peer for peer in router.links.peers.values() if peer.link), None)
+        if peer is None or not router.view.ring.regions:
+            return set()
+        deadline_ms = now_ms + LOST_AFTER_MS
+        call = DirectCall(self._calls, peer, TOPOLOGY_REQUEST, TOPOLOGY_RESPONSE, deadline_ms)
+        response = await self._calls.run(call, now_ms, ahead=True)
+        if isinstance(response, Failure):
+            raise response.error()
+        topology = Topology.decoded(response.topology)
+        return {*topology.former_regions, *dict((topology.target or topology.ring).slots)}
 
     def _start(self) -> None:
         self._router.on_regions = lambda: None

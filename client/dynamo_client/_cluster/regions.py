@@ -2,7 +2,7 @@
 
 import asyncio
 import os
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from math import inf
 
 from dynamo.errors import InvalidRequest
@@ -41,10 +41,19 @@ class Regions:
         """The slots of the regions whose watermarks a session waits for."""
         self.needs_probe = asyncio.Event()
 
-    def require_known(self, view: View) -> None:
-        """Raise InvalidRequest if a listed region is not one of the cluster's."""
+    def list_absent(self, view: View) -> list[str]:
+        """Return the listed regions that are not in the ring."""
+        return [name for name in self.listed if name not in dict(view.ring.slots)]
+
+    def require_known(self, view: View, passing: Collection[str]) -> None:
+        """Raise InvalidRequest if a listed region is not one of the cluster's.
+
+        `passing` has regions that are joining or have left. Those are skipped if another is
+        listed, so that applications still start after an eviction.
+        """
         names = [region.name for region in view.ring.regions]
-        unknown = [name for name in self.listed if name not in names]
+        absent = self.list_absent(view)
+        unknown = [name for name in absent if name not in passing or not self.rank(view)]
         if unknown and not names:
             raise InvalidRequest(
                 f"unknown region {unknown[0]!r}: this cluster has no regions; "

@@ -144,6 +144,10 @@ class Operations:
         self._reads, self._coalescer = reads, ReadCoalescer(router)
         self.key_locks = KeyLocks()
 
+    @property
+    def router(self) -> Router:
+        return self._router
+
     def place(
         self, id: TableId, raw_key: object, raw_sort_key: object, *, strict: bool = False
     ) -> ItemLocation:

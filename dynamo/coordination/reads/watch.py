@@ -1,5 +1,7 @@
 """Coordination of change streams: one page of changed keys, collected from all members.
 
+With regions, the members of a local table are those of the region that serves it.
+
     Watch -> long-poll every member from its position in the cursor
       -> shortly after the first reports changes, ask the rest to respond immediately
       -> WatchResponse with the distinct keys and the next cursor (dynamo.model.cursors)
@@ -17,6 +19,12 @@ from dynamo.component import Component, Decision, Handler
 from dynamo.config import TableConfig
 from dynamo.coordination.admission import overloaded
 from dynamo.coordination.failures import ARRIVED_LATE, RING_CHANGED
+from dynamo.coordination.reads.region_cursors import (
+    LogEndSampler,
+    carry_standbys,
+    enter_region,
+    find_stream_region,
+)
 from dynamo.coordination.request_ids import STREAMS, RequestIds
 from dynamo.coordination.state import TIMER_GRAIN_MS, CoordinatorState
 from dynamo.errors import Code, Failure, InvalidRequest
@@ -35,6 +43,7 @@ from dynamo.model.cursors import (
     Cursor,
     CursorProblem,
     MemberChanges,
+    Standbys,
     TableOwnership,
     advance_cursor,
     decode_cursor,
@@ -43,7 +52,7 @@ from dynamo.model.cursors import (
 )
 from dynamo.model.restores import Restores
 from dynamo.model.types import Instant, ItemKey, NodeId, PartitionId, TableId
-from dynamo.ring.ring import Ring
+from dynamo.ring.ring import Region, Ring
 from dynamo.util.timers import TimerWheel
 
 LINGER_MS = 10.0
@@ -69,8 +78,10 @@ class _PendingWatch:
         "due_ms",
         "lingers",
         "pending",
+        "region",
         "request",
         "source",
+        "standbys",
         "until_ms",
     )
 
@@ -84,6 +95,9 @@ class _PendingWatch:
         self.lingers = False
         """A member reported changes; the rest will be asked to respond after LINGER_MS."""
         self.asked_all = False
+        self.region: Region | None = None
+        self.standbys: Standbys = {}
+        """Positions in other regions, valid once this page has drained the members."""
 
 
 class WatchCoordinator(Component):
@@ -98,6 +112,7 @@ class WatchCoordinator(Component):
         self._timers: TimerWheel[int] = TimerWheel(TIMER_GRAIN_MS)
         self._ownership: dict[TableId, TableOwnership] = {}
         """Cached replica layout of each watched table."""
+        self._sampler = LogEndSampler(state)
 
     def handlers(self) -> dict[type[Any], Handler]:
         return {Watch: self.begin, ChangesResponse: self._receive_changes}
@@ -113,11 +128,17 @@ class WatchCoordinator(Component):
             failure = self._check_cursor(cursor, request.table) or failure
         if failure is not None:
             return [Send(source, failed(request.id, failure))]
-        id, now_ms, state = self._ids.next(), now.monotonic_ms, self._state
+        now_ms, state, table = now.monotonic_ms, self._state, self._state.tables[request.table]
+        if (region := find_stream_region(state, table)) is not None:
+            if isinstance(entered := enter_region(cursor, region.name), Failure):
+                return [Send(source, failed(request.id, entered))]
+            cursor = entered
+        id = self._ids.next()
         watch = self._open[id] = _PendingWatch(source, request, cursor)
+        watch.region, watch.standbys = region, self._sampler.find_arrived(table)
         responsive = [node for node in state.peers.up if node not in state.peers.silent]
         watch.pending = {
-            node for node in state.rings.members if node in responsive or node == state.me
+            node for node in self._list_members(watch) if node in responsive or node == state.me
         }
         waits = cursor.numbers and cursor.epoch <= state.ring.epoch
         answer_ms = self._compute_answer_ms(watch)
@@ -145,6 +166,8 @@ class WatchCoordinator(Component):
     def advance(self, up: set[NodeId], now_ms: float) -> list[Decision]:
         """End the members' long polls, or respond without the members that timed out."""
         decisions: list[Decision] = []
+        if self._sampler.is_due(now_ms):
+            decisions += self._sampler.sample(self._ids.next(), now_ms)
         for id in self._timers.due(now_ms):
             watch = self._open.get(id)
             if watch is None or now_ms < watch.due_ms:
@@ -158,11 +181,19 @@ class WatchCoordinator(Component):
         return decisions
 
     def deadline(self) -> float | None:
-        return self._timers.deadline()
+        deadlines = self._timers.deadline(), self._sampler.deadline()
+        return min((each for each in deadlines if each is not None), default=None)
+
+    def tables_changed(self) -> None:
+        self._sampler.tables_changed()
 
     def validate(self) -> None:
         for watch in self._open.values():
             assert watch.pending or watch.answers, "a page has no pending replica"
+
+    def _list_members(self, watch: _PendingWatch) -> tuple[NodeId, ...]:
+        rings = self._state.rings
+        return rings.members if watch.region is None else rings.members_in([watch.region.slot])
 
     def _compute_answer_ms(self, watch: _PendingWatch) -> int:
         state = self._state
@@ -206,7 +237,10 @@ class WatchCoordinator(Component):
         self, source: NodeId, changes: ChangesResponse, now: Instant
     ) -> list[Decision]:
         watch = self._open.get(changes.id)
-        if watch is None or source not in watch.pending:
+        if watch is None:
+            self._sampler.record(source, changes, now.wall_ms)
+            return []
+        if source not in watch.pending:
             return []
         watch.pending.remove(source)
         watch.answers[source] = changes
@@ -240,7 +274,7 @@ class WatchCoordinator(Component):
             owning = _build_ownership(state.ring, state.tables[request.table])
             owning = owning._replace(resized=state.resized.get(request.table, ()))
             self._ownership[request.table] = owning
-        cursor = advance_cursor(watch.cursor, changes, state.rings.members, owning)
+        cursor = advance_cursor(watch.cursor, changes, self._list_members(watch), owning)
         if watch.cursor.epoch > state.ring.epoch:
             is_known = any(each.actor in watch.cursor.numbers for each in changes.values())
             is_void = cursor is CursorProblem.TOO_OLD and not is_known
@@ -250,6 +284,14 @@ class WatchCoordinator(Component):
             code = Code.CURSOR_TOO_OLD if too_old else Code.NOT_SERVING
             return self._fail(id, Failure(code, cursor.value))
         del self._open[id]
+        if watch.region is not None:
+            is_new = not watch.cursor.numbers
+            drained = {
+                n for n, each in changes.items() if is_new or (each.reaches and not each.left)
+            }
+            newer = watch.standbys if owning.fewest(drained) >= owning.quorum else {}
+            standbys = carry_standbys(watch.cursor, cursor.epoch, newer)
+            cursor = cursor._replace(region=watch.region.name, standbys=standbys)
         found = _merge_changes(watch.answers.values())
         marks = tuple(found.values()) if state.tables[request.table].is_strong else ()
         left = max(answer.left for answer in watch.answers.values())

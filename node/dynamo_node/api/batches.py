@@ -173,6 +173,7 @@ class BatchService:
                 continue
             results[index] = WriteReceipt(response.context, ids[index].text)
             if options.session is not None:
+                options.session.used(table, is_write=True)
                 options.session.wrote(item, response.context, gone=payload is None)
 
         async def put_alone(index: int) -> None:

@@ -6,6 +6,7 @@ matches any ring. Sessions travel in tokens, so consecutive calls may go to diff
 """
 
 import asyncio
+import time
 from collections.abc import Callable
 from typing import NamedTuple, TypeVar
 
@@ -166,6 +167,12 @@ class ApiService:
             callback()
         await self._idle.wait()
 
+    def open_session(self, token: bytes) -> SessionState:
+        """Resume a caller's session. Raises InvalidRequest."""
+        if self.status is None:
+            return SessionState(time.time, token)
+        return SessionState(time.time, token, self.status.has_arrived)
+
     def find_table(self, name: str, *, is_repeatable: bool = False) -> TableConfig:
         """Look up a table, or fail with UNKNOWN_TABLE.
 
@@ -293,6 +300,7 @@ class ApiService:
         ):
             response, write_id = await self._rewrite_after(response.stamp, message, left_ms())
         if options.session is not None:
+            options.session.used(table, is_write=True)
             options.session.wrote(item, response.context, gone=write.payload is None)
         return WriteReceipt(response.context, write_id.text)
 
@@ -312,6 +320,7 @@ class ApiService:
         message = Touch(TOUCH, 0, timeout_ms, 0, *item, encode_ttl(ttl_ms), w)
         response = await self.send(message, TouchResponse, timeout_ms)
         if response.found and options.session is not None:
+            options.session.used(table, is_write=True)
             options.session.touched(item)
         return response.found
 

@@ -50,6 +50,9 @@ class StatusSource(Protocol):
     def has_local_quorum(self) -> bool:
         """Return whether the node reaches a majority of its region; True without regions."""
 
+    def has_arrived(self, here: int, origin: int, wall_ms: int) -> bool:
+        """Return whether the region in slot `here` has the writes of `origin` before a time."""
+
     def find_grpc_port(self, member: NodeId) -> int:
         """Return a member's gRPC port; 0 if it is not known."""
 

@@ -52,6 +52,11 @@ class LocalStatus:
     def has_local_quorum(self) -> bool:
         return has_local_quorum(self._node.kernel.state)
 
+    def has_arrived(self, here: int, origin: int, wall_ms: int) -> bool:
+        state = self._node.kernel.state
+        is_mine = state.region is not None and state.region.slot == here
+        return is_mine and state.watermarks.of(origin) >= wall_ms
+
     def find_grpc_port(self, member: NodeId) -> int:
         configured = (each.grpc_port for each in self._node.config.nodes if each.name == member)
         return self._node.grpc_ports.get(member) or next(configured, 0)

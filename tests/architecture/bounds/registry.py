@@ -650,6 +650,7 @@ OTHER_LIMITS: dict[str, str] = {
     "dynamo.ring.ring:Region.n_max": "the most replicas of any table in a region",
     "dynamo.ring.ring:PLACEMENTS_CACHED_MAX": "cached preference lists; others are sliced again",
     "dynamo_client._cluster.failover:PROBED_MAX": "nodes of a region that are probed at once",
+    "dynamo.coordination.reads.region_cursors:SAMPLES_MAX": "samples of other regions' log ends",
     "dynamo.model.placements:REGIONS_MAX": "regions of a cluster",
     "dynamo.model.effective_tables:_INTERNED_MAX": "cached table definitions",
     "dynamo.ring.ring:Ring.n_max": "the largest N of any table",

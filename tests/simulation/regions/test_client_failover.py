@@ -96,7 +96,7 @@ def test_a_client_fails_back_once_its_region_is_stable() -> None:
         heal()
         healed_ms = simulation.world.now
         await simulation.until(lambda: db.region == "us")
-        assert simulation.world.now - healed_ms >= HOLD_MS_MIN
+        assert HOLD_MS_MIN <= simulation.world.now - healed_ms < 2 * HOLD_MS_MIN
         assert list((await db.table("cart").get("k")).values) == ["tea"]
 
     RegionSimulation(shape=SHAPE).run(scenario)

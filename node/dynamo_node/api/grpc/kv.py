@@ -1,6 +1,5 @@
 """The servicer of `dynamo.v1.KV`; kv.proto documents its methods."""
 
-import time
 from collections.abc import AsyncIterator
 
 from google.protobuf.message import Message
@@ -35,7 +34,7 @@ class KvServicer(kv_pb2_grpc.KVServicer):
     async def Get(self, request: kv_pb2.GetRequest, timeout_ms: int) -> kv_pb2.GetResponse:
         """Read an item's siblings and context."""
         table = self.api.find_table(request.table)
-        options = parse_read_options(request)
+        options = parse_read_options(self.api, request)
         item = await self.api.get(table, request.key, request.sort_key, options, timeout_ms)
         response = render_item(table, item)
         response.session = _render_session(options)
@@ -66,7 +65,9 @@ class KvServicer(kv_pb2_grpc.KVServicer):
     @unary()
     async def Touch(self, request: kv_pb2.TouchRequest, timeout_ms: int) -> kv_pb2.TouchResponse:
         """Extend an item's TTL."""
-        options = WriteOptions(get_optional(request, "w"), session=_parse_session(request))
+        options = WriteOptions(
+            get_optional(request, "w"), session=_parse_session(self.api, request)
+        )
         ttl_ms = get_optional(request, "ttl_ms")
         found = await self.api.touch(
             request.table, request.key, request.sort_key, ttl_ms, options, timeout_ms
@@ -90,7 +91,7 @@ class KvServicer(kv_pb2_grpc.KVServicer):
     ) -> kv_pb2.BatchGetResponse:
         """Read many items, each with its own result."""
         table = self.api.find_table(request.table)
-        options = parse_read_options(request)
+        options = parse_read_options(self.api, request)
         keys = [(item.key, item.sort_key) for item in request.items]
         results = await self.batches.get(table, keys, options, timeout_ms)
         response = kv_pb2.BatchGetResponse(session=_render_session(options))
@@ -106,7 +107,9 @@ class KvServicer(kv_pb2_grpc.KVServicer):
         self, request: kv_pb2.BatchPutRequest, timeout_ms: int
     ) -> kv_pb2.BatchPutResponse:
         """Write many items, each with its own result."""
-        options = WriteOptions(get_optional(request, "w"), request.strict, _parse_session(request))
+        options = WriteOptions(
+            get_optional(request, "w"), request.strict, _parse_session(self.api, request)
+        )
         writes = [_parse_write(write, write.value) for write in request.writes]
         results = await self.batches.put(request.table, writes, options, timeout_ms)
         response = kv_pb2.BatchPutResponse(session=_render_session(options))
@@ -156,22 +159,26 @@ class KvServicer(kv_pb2_grpc.KVServicer):
         write: ItemWrite,
         timeout_ms: int,
     ) -> kv_pb2.PutResponse:
-        options = WriteOptions(get_optional(request, "w"), request.strict, _parse_session(request))
+        options = WriteOptions(
+            get_optional(request, "w"), request.strict, _parse_session(self.api, request)
+        )
         context, operation_id = await self.api.put(request.table, write, options, timeout_ms)
         return kv_pb2.PutResponse(
             context=context, operation_id=operation_id, session=_render_session(options)
         )
 
 
-def _parse_session(request: Message) -> SessionState | None:
+def _parse_session(api: ApiService, request: Message) -> SessionState | None:
     token = get_optional(request, "session")
-    return None if token is None else SessionState(time.time, token)
+    return None if token is None else api.open_session(token)
 
 
-def parse_read_options(request: kv_pb2.GetRequest | kv_pb2.BatchGetRequest) -> ReadOptions:
+def parse_read_options(
+    api: ApiService, request: kv_pb2.GetRequest | kv_pb2.BatchGetRequest
+) -> ReadOptions:
     """Return a read's consistency. Raises InvalidRequest for a malformed session token."""
     r = get_optional(request, "r")
-    return ReadOptions(r, request.strict, request.blocking_repair, _parse_session(request))
+    return ReadOptions(r, request.strict, request.blocking_repair, _parse_session(api, request))
 
 
 def _parse_write(

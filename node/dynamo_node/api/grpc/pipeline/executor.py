@@ -73,7 +73,9 @@ class StepExecutor:
         first = step.requests[0]
         table = self._api.find_table(first.table)
         keys = [item[1:] for item in step.items]
-        items = await self._batches.get(table, keys, parse_read_options(first), timeout_ms)
+        items = await self._batches.get(
+            table, keys, parse_read_options(self._kv.api, first), timeout_ms
+        )
         failures: Failures = []
         for position, item in enumerate(items):
             try:
