@@ -74,7 +74,7 @@ class StepExecutor:
         table = self._api.find_table(first.table)
         keys = [item[1:] for item in step.items]
         items = await self._batches.get(
-            table, keys, parse_read_options(self._kv.api, first), timeout_ms
+            table, keys, parse_read_options(self._api, first), timeout_ms
         )
         failures: Failures = []
         for position, item in enumerate(items):
