@@ -32,7 +32,7 @@ async def test_a_stock_client_prefers_its_region_fails_over_and_fails_back(tmp_p
         describe = tables_pb2.DescribeClusterRequest()
         await until(lambda: regions.pick() is us and regions.is_ready(eu), "both are ready")
         found = await tables_pb2_grpc.TablesStub(us).DescribeCluster(describe, timeout=TIMEOUT_S)
-        assert found.node in ("us1", "us2") and found.regions == ["eu", "us"]
+        assert (found.node[:2], found.regions) == ("us", ["eu", "us"])
         members = [(each.name, each.region, each.grpc_address) for each in found.members]
         assert members == [
             (name, name[:2], at) for name, at in zip(cluster.names, addresses, strict=True)
@@ -82,7 +82,8 @@ async def test_tables_have_regions_and_clients_choose_one(tmp_path: Path) -> Non
         command = (*CLIENT_COMMAND, "--seeds", cluster.seeds, "--timeout-ms", "10000", "--region")
         assert (await run(*command, "us,eu", "put", "cart", "k", "1")).status == 0
         unknown = await run(*command, "mars", "get", "cart", "k")
-        assert unknown.status == 2 and "use one of eu, us" in unknown.all_output()
+        assert unknown.status == 2
+        assert "use one of eu, us" in unknown.all_output()
 
         with sync.connect(cluster.seeds, regions=["us", "eu"], timeout_ms=10_000) as db:
             assert db.region == "us"

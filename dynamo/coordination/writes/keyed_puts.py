@@ -3,6 +3,9 @@
 Invariant: if W owners have acknowledged an attempt and N-W+1 owners answer this read, the repeat
 continues under the first attempt's id. Without the read, a coordinator that missed the first
 attempt would apply the repeat with a newer stamp, on top of later writes.
+
+With regions, that holds for attempts in the same region. A strict put reads N-W+1 owners in every
+region of its table, and is refused without them.
 """
 
 from collections.abc import Callable
@@ -28,6 +31,12 @@ from dynamo.records.record import operation_state, resolve_operation
 from dynamo.records.restamping import newest_stamp, restamp
 from dynamo.util.timers import TimerWheel
 
+_REGION_AWAY = Failure(
+    Code.QUORUM_NOT_REACHED,
+    "another region may have applied this idempotency key, and cannot be asked; "
+    "retry later, or without `strict`",
+)
+
 
 class LocalReplica(Protocol):
     """This node's copies (dynamo.replica.replica)."""
@@ -48,6 +57,12 @@ class _Lookup:
     answers_min: int
     """Answers that suffice when the other owners are unavailable."""
     deadline_ms: float
+    groups: list[tuple[tuple[NodeId, ...], int]]
+    """If the read spans regions: the owners in each, and how many of them must answer."""
+
+    def lacks_region(self) -> bool:
+        answered = {node for node, _ in self.read.answers}
+        return any(len(answered.intersection(nodes)) < needed for nodes, needed in self.groups)
 
 
 class KeyedPuts(Component):
@@ -82,16 +97,24 @@ class KeyedPuts(Component):
         if table.conflict_rule == "crdt" and increments_counter(request.payload or b""):
             request = request._replace(operation=flag_increment(request.operation))
         w = request.w or table.w
-        read = QuorumRead(state.needed(partition, table, table.n - table.extra - w + 1))
+        needed = state.needed(partition, table, table.n - table.extra - w + 1)
+        groups: list[tuple[tuple[NodeId, ...], int]] = []
+        if request.strict and len(table.quorum_groups) > 1:
+            # An earlier attempt may have used the table's W, or this request's.
+            least = min(w, table.w_least)
+            lists = [state.rings.owners(partition, group) for group in table.quorum_groups]
+            groups = [(nodes, max(len(nodes) - least + 1, 1)) for nodes in lists]
+            owners = state.all_owners(partition, table)
+        read = QuorumRead(len(owners) if groups else needed)
         for node in owners:
             if node == state.me or node in state.peers.up:
                 read.ask(node)
             else:
                 read.causes.append((node, UNREACHABLE))
-        answers_min = 1 if table.sloppy and not request.strict else min(w, read.needed)
+        answers_min = 1 if table.sloppy and not request.strict else min(w, needed)
         id, timeout_ms = self._ids.next(), state.timeout_ms(request.deadline_ms)
         deadline_ms = now.monotonic_ms + timeout_ms
-        self._open[id] = _Lookup(source, request, key, read, answers_min, deadline_ms)
+        self._open[id] = _Lookup(source, request, key, read, answers_min, deadline_ms, groups)
         self._timers.add(now.monotonic_ms + timeout_ms / 2, id)
         get = ReplicaGet(REPLICA_GET, id, key, None)
         peers = tuple(node for node in read.pending if node != state.me)
@@ -139,6 +162,8 @@ class KeyedPuts(Component):
         read, silent = lookup.read, self._state.peers.silent
         if read.reached or not read.pending:
             return True
+        if lookup.groups and not lookup.lacks_region():
+            return True
         return len(read.answers) >= lookup.answers_min and all(n in silent for n in read.pending)
 
     def _finish(self, id: int) -> list[Decision]:
@@ -154,6 +179,9 @@ class KeyedPuts(Component):
                 causes=(*read.causes, *[(node, TIMED_OUT) for node in read.pending]),
             )
             return self._fail(source, request, failure)
+        if lookup.lacks_region():
+            causes = (*read.causes, *[(node, TIMED_OUT) for node in read.pending])
+            return self._fail(source, request, _REGION_AWAY._replace(causes=causes))
         try:
             record, _ = read.merged(state.tables[request.table].conflict_rule, state.window)
         except CorruptData as error:
