@@ -57,6 +57,7 @@ def test_outcomes_are_final_in_every_region_and_unknown_while_one_is_away() -> N
 def test_an_increment_that_two_regions_take_counts_once(key: bytes) -> None:
     async def scenario(simulation: RegionSimulation, eu: Database) -> None:
         us = await simulation.connect_in("us")
+        await simulation.passing(500)
         heal, packed = simulation.regions.isolate("eu"), new_id(eu)
         for db in (eu, us):
             response = await send(db, DOCUMENT, INCREMENT, new_id(db, key) if key else packed)

@@ -1,10 +1,11 @@
 """Change streams and consumer groups whose cursor moves to another region."""
 
 import asyncio
+from dataclasses import replace
 
 import pytest
 from dynamo.model.watermarks import Watermarks
-from simulated_regions import RegionSimulation
+from simulated_regions import THREE_REGIONS, RegionSimulation
 
 from dynamo_client import CursorTooOld, Database
 
@@ -63,12 +64,16 @@ def test_a_standby_waits_for_the_watermark_of_a_third_region(
         await changes.begin()
         simulation.regions.isolate("ap", "eu")
         await ap.table("cart").put("missed", 1)
-        seen = await collect(changes, 3000)
+        seen = await collect(changes, 8000)
         return seen | await collect(us.table("cart").watch(changes.cursor), 500)
 
     if trusts_samples:
         monkeypatch.setattr(Watermarks, "of", lambda *_: 1 << 60)
-    assert RegionSimulation().run(scenario) == (set() if trusts_samples else {b"missed"})
+    # Anti-entropy would bring the write to eu by way of us.
+    shape = THREE_REGIONS._replace(
+        timing=replace(THREE_REGIONS.timing, exchange_interval_ms=60_000)
+    )
+    assert RegionSimulation(shape=shape).run(scenario) == (set() if trusts_samples else {b"missed"})
 
 
 def test_a_cursor_without_a_position_in_the_region_is_refused() -> None:

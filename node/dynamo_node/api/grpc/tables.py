@@ -88,7 +88,7 @@ def _parse_command(request: tables_pb2.TableOrder) -> tuple[str, dict[str, objec
 
 
 def _render_table(table: TableConfig) -> tables_pb2.Table:
-    names = tables_pb2.TableFields.DESCRIPTOR.fields_by_name.keys() - {"regions", "quorum"}
+    names = {*tables_pb2.TableFields.DESCRIPTOR.fields_by_name} - {"regions", "quorum"}
     fields = tables_pb2.TableFields(**{name: getattr(table, name) for name in names})
     for region, replicas in table.regions:
         fields.regions.add(region=region, replicas=replicas)
