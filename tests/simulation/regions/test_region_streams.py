@@ -4,9 +4,9 @@ import asyncio
 from dataclasses import replace
 
 import pytest
-from dynamo.model.watermarks import Watermarks
 from simulated_regions import THREE_REGIONS, RegionSimulation
 
+from dynamo.model.watermarks import Watermarks
 from dynamo_client import CursorTooOld, Database
 
 pytestmark = pytest.mark.slow
