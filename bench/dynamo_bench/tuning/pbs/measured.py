@@ -13,6 +13,7 @@ from dynamo_bench.harness.http import fetch_page, parse_samples
 from dynamo_client import connect
 
 STATUS_TIMEOUT_MS = 3000
+SCRAPE_ATTEMPTS = 3
 LINK_BUCKET = "dynamo_link_journey_seconds_bucket"
 OPERATION_BUCKET = "dynamo_operation_seconds_bucket"
 
@@ -73,10 +74,11 @@ async def _scrape_all(nodes: Mapping[str, Mapping[str, object]]) -> dict[str, Hi
 async def _scrape(name: str, status: Mapping[str, object]) -> Histograms:
     host, _, _ = str(status["address"]).rpartition(":")
     port = status.get("metrics_port")
-    text = await fetch_page(host.strip("[]"), port, "/metrics") if isinstance(port, int) else None
-    if text is None:
-        raise CannotMeasure(f"{name} does not serve metrics at {host}:{port}")
-    return parse_histograms(text)
+    if isinstance(port, int):
+        for _ in range(SCRAPE_ATTEMPTS):
+            if (text := await fetch_page(host.strip("[]"), port, "/metrics")) is not None:
+                return parse_histograms(text)
+    raise CannotMeasure(f"{name} does not serve metrics at {host}:{port}")
 
 
 def subtract_histograms(before: Histograms, after: Histograms) -> Histograms:

@@ -33,6 +33,7 @@ from dynamo.staleness.regions import (
 )
 from dynamo.staleness.store import simulate_cluster
 from dynamo.staleness.wars import Trials, find_quantile
+from dynamo_bench.harness.concurrency import for_each, run_both
 from dynamo_bench.harness.names import node_names
 from dynamo_bench.harness.network.shaped import shaped_cluster
 from dynamo_bench.harness.staleness_curve import CurvePoint, StalenessCurve
@@ -49,7 +50,8 @@ STEPS, SPAN = 10, 4
 WRITES_PER_S = 240
 QUORUMS_ONE_IN = 5
 """More writes or quorum reads reduce sampling noise, but their load adds delay."""
-SHIPPED_PER_S, GLOBAL_PER_S = 150, 20
+LOCAL_PER_S, SHIPPED_PER_S, GLOBAL_PER_S = 120, 100, 20
+"""The rates with regions, where a write costs twice as much."""
 SETTLE_S = 1.0
 """For the nodes to notice a dead one."""
 NEVER_MS = 1_000_000_000
@@ -82,7 +84,8 @@ class VerifyPlan(NamedTuple):
         ages_ms = [SPAN * self.mean_ms * step / STEPS for step in range(STEPS + 1)]
         alive = self.n - len([node for node in self.dead if self.located[node] == self.home])
         quorums = {w: range(1, min(self.n - w, alive) + 1) for w in range(1, self.n)}
-        return ProbeSchedule(WRITES_PER_S, self.seconds, ages_ms, quorums, QUORUMS_ONE_IN)
+        rate = LOCAL_PER_S if self.regions else WRITES_PER_S
+        return ProbeSchedule(rate, self.seconds, ages_ms, quorums, QUORUMS_ONE_IN)
 
     @property
     def regions(self) -> list[str]:
@@ -176,18 +179,17 @@ async def _measure(
     await asyncio.sleep(SETTLE_S)
     listeners = {node: at for node, at in shaped.listeners.items() if node not in plan.dead}
     log(f"writing and reading for {plan.seconds:.0f} s")
-    async with asyncio.TaskGroup() as tasks:
-        for probe in probes:
-            tasks.create_task(probe.observer.observe(listeners))
-        watching = tasks.create_task(observe_model(shaped.seeds, plan.n, plan.seconds))
+    _, model = await run_both(
+        for_each(probes, lambda probe: probe.observer.observe(listeners), in_flight=len(probes)),
+        observe_model(shaped.seeds, plan.n, plan.seconds),
+    )
     for probe in probes:
         probe.observer.check()
-    model = watching.result()
     if not isinstance(model, RegionalModel):
         trials = simulate_cluster(model, plan.trials, np.random.default_rng(plan.seed))
         return probes, lambda probe, w: trials
     writers = len(set(model.list_nodes(plan.home)) - model.nodes.dead)
-    rate = (WRITES_PER_S + SHIPPED_PER_S) / writers
+    rate = (LOCAL_PER_S + SHIPPED_PER_S) / writers
     simulator = RegionalSimulator(model, plan.trials, plan.seed, np.zeros(0), rate)
 
     def simulate(probe: _Probe, w: int) -> Trials:
