@@ -57,7 +57,7 @@ SETTLE_S = 1.0
 NEVER_MS = 1_000_000_000
 TIMING = {
     "preset": "wan",
-    "ping_interval_ms": 200,
+    "ping_interval_ms": 100,
     "hedge_budget": 0,
     "repair_delay_ms": NEVER_MS,
     "exchange_interval_ms": NEVER_MS,
@@ -174,6 +174,7 @@ async def _measure(
     )
     async with connect(shaped.seeds, timeout_ms=5000) as database:
         probes = list(_list_probes(plan, database.ring()))
+    await shaped.nodes.metrics()  # the first scrape imports a library, which pauses the node
     for node in plan.dead:
         await shaped.nodes.by_name[node].kill()
     await asyncio.sleep(SETTLE_S)
