@@ -58,6 +58,7 @@ class Shipping:
         facts = NodeFacts(
             now,
             lambda: peers.clocks.earliest_ms(now().wall_ms),
+            state.timing.skew_ms_max,
             lambda: state.epoch,
             lambda: rebuild.missing() > 0,
             next_id,

@@ -4,7 +4,7 @@ from collections.abc import Iterable
 
 
 class Watermarks:
-    """The watermarks to one region, as one of its nodes knows them. They never decrease."""
+    """The watermarks to one region, as one of its nodes knows them."""
 
     __slots__ = ("_names", "by_region")
 
@@ -25,6 +25,12 @@ class Watermarks:
         """Raise a region's watermark. Unknown regions are ignored."""
         if watermark_ms > self.by_region.get(region, watermark_ms):
             self.by_region[region] = watermark_ms
+
+    def discard_after(self, wall_ms: int) -> None:
+        """Forget watermarks from the future, which are left when clocks are set back."""
+        for region, watermark_ms in self.by_region.items():
+            if watermark_ms > wall_ms:
+                self.by_region[region] = 0
 
     def set_regions(self, others: Iterable[tuple[str, int]]) -> None:
         """Track exactly these (name, slot) pairs."""

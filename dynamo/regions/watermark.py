@@ -76,6 +76,7 @@ class NodeFacts(NamedTuple):
     now: Callable[[], Instant]
     earliest_wall_ms: Callable[[], int]
     """The time on the slowest known clock."""
+    skew_ms_max: int
     epoch: Callable[[], int]
     is_rebuilding: Callable[[], bool]
     next_id: Callable[[], int]
@@ -119,9 +120,13 @@ class WatermarkService(Component):
         if now_ms < self._due_ms or not self._outgoing:
             return []
         self._due_ms, self._turn = now_ms + REPORT_INTERVAL_MS, self._turn + 1
+        latest_ms = self._node.now().wall_ms + self._node.skew_ms_max
+        self._incoming.discard_after(latest_ms)
         self._reports[self._state.me] = report = self._build_report(now_ms)
         decisions: list[Decision] = [Broadcast(tuple(self._select_linked(self._members)), report)]
         for outgoing in self._outgoing:
+            if outgoing.watermark_ms > latest_ms:
+                outgoing.watermark_ms = 0
             decisions += self._advance_region(outgoing, now_ms)
         self._save_stalled()
         return decisions
@@ -149,15 +154,20 @@ class WatermarkService(Component):
     def _on_report(self, node: NodeId, report: ShippingReport, now: Instant) -> Sequence[Decision]:
         if node in self._members:
             for name, watermark_ms in report.received:
-                self._incoming.advance(name, min(watermark_ms, now.wall_ms))
+                self._receive(name, watermark_ms, now)
             if report.epoch == self._node.epoch():
                 self._reports[node] = report
         return []
 
     def _on_watermark(self, node: NodeId, message: Watermark, now: Instant) -> Sequence[Decision]:
         if (region := self._state.rings.region_of(node)) is not None:
-            self._incoming.advance(region.name, min(message.watermark_ms, now.wall_ms))
+            self._receive(region.name, message.watermark_ms, now)
         return []
+
+    def _receive(self, region: str, watermark_ms: int, now: Instant) -> None:
+        """Ignore a time far ahead of this node's clock, by which the lag would seem to be zero."""
+        if watermark_ms <= now.wall_ms + self._node.skew_ms_max:
+            self._incoming.advance(region, watermark_ms)
 
     def _on_catch_up_response(
         self, node: NodeId, response: CatchUpResponse, now: Instant
@@ -279,6 +289,7 @@ class WatermarkService(Component):
 
     def _save_stalled(self) -> None:
         stalled_ms, known = self._node.now().wall_ms - STALLED_AFTER_MS, self._incoming.by_region
-        if any(self._saved.get(name, 0) < at_ms < stalled_ms for name, at_ms in known.items()):
-            self._saved = dict(known)
+        stalled = {name: at_ms for name, at_ms in known.items() if 0 < at_ms < stalled_ms}
+        if any(self._saved.get(name) != at_ms for name, at_ms in stalled.items()):
+            self._saved |= stalled
             self._state.store.put_meta(SAVED, msgpack.packb(self._saved))

@@ -5,7 +5,7 @@ local table that the node's region serves, must be on W disks of the node's regi
 lost after storing the write counts, as it does for an acknowledgement.
 
 A write's time is the highest that any clock of its region had shown when it was acknowledged. It
-is excused if its own region has lost it, or collected its item's tombstone before a table move.
+is excused if no disk has it any more: it was lost, or its tombstone collected before a table move.
 """
 
 from collections import Counter
@@ -93,16 +93,17 @@ class WatermarkChecker:
             for disk in self._list_disks(region.name)
         )
         needed = min(write.w, table.w)
-        if holders < needed and not self._is_gone(write, source):
+        if holders < needed and not self._is_gone(write):
             raise Violation(
                 f"{claimant}'s watermark from {source} has passed a write of {write.key!r} by "
                 f"{write.coordinator}, which {holders} disks of {region.name} hold, not {needed}"
             )
         return True
 
-    def _is_gone(self, write: _Write, source: str) -> bool:
-        disks, nodes = self._list_disks(source), tuple(self._cluster.machines)
-        return not any(_covers(disk.kept(write.key, nodes), write) for disk in disks)
+    def _is_gone(self, write: _Write) -> bool:
+        machines = self._cluster.machines
+        kept = (machine.disk.kept(write.key, tuple(machines)) for machine in machines.values())
+        return not any(_covers(records, write) for records in kept)
 
     def _list_disks(self, region: str) -> list[Disk]:
         located, machines = self._cluster.network.regions, self._cluster.machines

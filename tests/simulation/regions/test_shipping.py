@@ -131,6 +131,23 @@ def test_a_backlog_survives_a_change_of_quorums() -> None:
     ShippingSimulation().run(scenario)
 
 
+def test_a_write_repeated_in_another_region_adds_no_sibling() -> None:
+    async def scenario(simulation: ShippingSimulation, eu: Database) -> None:
+        heal, operation, cart = (
+            simulation.regions.isolate("us"),
+            simulation.new_operation(),
+            eu.table("cart"),
+        )
+        for node in ("eu1", "us1"):
+            await simulation.put(node, CART, b"k", b"\x01", operation)
+        await cart.put("k", 2, (await cart.get("k")).context)
+        heal()
+        await simulation.wait_for_watermark("us", "eu1")
+        assert list((await cart.get("k")).values) == [2]
+
+    ShippingSimulation().run(scenario)
+
+
 def test_gaps_are_closed_only_when_every_region_agrees() -> None:
     add = encode_change(Entry((), Kind.SET, b"x"))
 

@@ -7,10 +7,14 @@ from simulated_shipping import CART, DOCUMENT, TWO_REGIONS, WITH_FALLBACKS, Ship
 
 from dynamo.kernel.shipping import Shipping
 from dynamo.regions.outbox import Backlog
+from dynamo.regions.state import RegionState
+from dynamo.regions.watermark import WatermarkService
 from dynamo.testing.cluster.store import Violation
 from dynamo_client import Database
 
 pytestmark = pytest.mark.slow
+
+FIND = RegionState.find_quorum
 
 
 async def measure_lag_ms(simulation: ShippingSimulation, node: str = "us1") -> int:
@@ -41,6 +45,20 @@ def test_a_destroyed_region_loses_only_writes_after_the_watermark() -> None:
         simulation.cluster.machines["us1"].start()
         await simulation.passing(100)
         assert simulation.get_status("us1", "eu")["watermark_ms"] == status["watermark_ms"]
+
+    ShippingSimulation().run(scenario)
+
+
+@pytest.mark.long
+def test_an_outage_shows_after_all_clocks_were_set_back() -> None:
+    async def scenario(simulation: ShippingSimulation, eu: Database) -> None:
+        for offset_ms in (3_600_000, 0):
+            for machine in simulation.cluster.machines.values():
+                machine.clock.offset_ms = offset_ms
+            await simulation.passing(2000)
+        simulation.regions.isolate("eu")
+        await simulation.passing(2000)
+        assert 1700 < simulation.get_status("us1", "eu")["lag_ms"] < 3000
 
     ShippingSimulation().run(scenario)
 
@@ -138,6 +156,25 @@ def test_it_covers_a_table_once_that_has_moved_in() -> None:
     ShippingSimulation(shape=TWO_REGIONS._replace(tables=tables)).run(scenario)
 
 
+async def return_without_the_wan(simulation: ShippingSimulation, eu: Database) -> None:
+    """A node that the watermark ignored returns, and acknowledges a write that it cannot ship."""
+    cluster = simulation.cluster
+    cluster.machines["eu1"].kill()
+    await simulation.passing(3000)
+    assert await measure_lag_ms(simulation) < 1000
+    for node in ("us1", "us2", "us3"):
+        cluster.network.route("eu1", node).blocked += 1
+    cluster.machines["eu1"].start()
+    await simulation.passing(500)
+    await simulation.put("eu1", CART, b"k", b"v")
+    assert await measure_lag_ms(simulation) > 1000
+
+
+@pytest.mark.long
+def test_a_node_counts_again_when_it_returns() -> None:
+    ShippingSimulation().run(return_without_the_wan)
+
+
 async def restart_with_a_backlog(simulation: ShippingSimulation, eu: Database) -> None:
     await lose_a_backlog(simulation)
     simulation.cluster.machines["eu1"].start()
@@ -145,10 +182,15 @@ async def restart_with_a_backlog(simulation: ShippingSimulation, eu: Database) -
 
 
 async def write_to_a_slow_region(simulation: ShippingSimulation, eu: Database) -> None:
-    for machine in simulation.regions.list_machines("us"):
-        machine.disk.slowness = 3000.0
+    for node in ("us2", "us3"):
+        simulation.cluster.machines[node].disk.slowness = 1500.0
     await simulation.put("eu1", CART, b"k", b"v")
     await simulation.wait_for_watermark()
+
+
+@pytest.mark.long
+def test_it_waits_for_w_disks() -> None:
+    ShippingSimulation().run(write_to_a_slow_region)
 
 
 @pytest.mark.long
@@ -158,8 +200,10 @@ async def write_to_a_slow_region(simulation: ShippingSimulation, eu: Database) -
         (write_to_a_slow_region, Backlog, "oldest_ms", lambda self: float("inf")),
         (restart_with_a_backlog, Backlog, "is_complete", property(lambda _: True, lambda *_: None)),
         (strand_a_hint, Shipping, "_has_handed_off", lambda *_: True),
+        (return_without_the_wan, WatermarkService, "_is_valid", lambda *_: True),
+        (write_to_a_slow_region, RegionState, "find_quorum", lambda *args: (FIND(*args)[0], 1)),
     ],
-    ids=["unshipped writes", "lost backlogs", "hints"],
+    ids=["unshipped writes", "lost backlogs", "hints", "a node's return", "W"],
 )
 def test_the_checker_fails_if_the_watermark_ignores(monkeypatch, scenario, owner, name, mutant):
     monkeypatch.setattr(owner, name, mutant, raising=False)
