@@ -61,8 +61,6 @@ def plan_eviction(
             "its nodes first"
         )
     is_forced = _needs_force(name, topology, {me, *up})
-    if is_forced:
-        _check_force(name, topology, force, {me, *in_step})
     change = f"evict region {name}"
     if name not in dict(topology.ring.slots):  # it was being added
         cancelled = evict_members(topology, topology.ring, evicted, topology.epoch + 1)
@@ -75,11 +73,10 @@ def plan_eviction(
             "majority of the replicas or the only complete ones; bring it back, or add "
             "--accept-loss to keep what the other regions have"
         )
-    if lost and not (force or accepts_loss):
-        raise InvalidRequest(
-            f"evicting {name} loses {', '.join(lost)}, which no other region stores; bring it "
-            "back, or add --force to drop them"
-        )
+    if not force:
+        _check_without_force(name, lost, is_forced=is_forced)
+    if is_forced:
+        _require_survivors(name, topology, {me, *in_step})
     changed = [table.name for table in schema.tables if table not in topology.schema.tables]
     schema = reset_targets(schema, changed, topology.ring.holders, limits)
     change += f"; lost: {', '.join(lost)}" if lost else ""
@@ -113,13 +110,21 @@ def _needs_force(name: str, topology: Topology, reachable: AbstractSet[NodeId]) 
     return False
 
 
-def _check_force(name: str, topology: Topology, force: bool, in_step: AbstractSet[NodeId]) -> None:
-    """Every survivor must have this epoch: one with a later one may have voted under it."""
-    if not force:
+def _check_without_force(name: str, lost: list[str], *, is_forced: bool) -> None:
+    """Give every reason at once, because one flag overrides them all."""
+    reasons = []
+    if is_forced:
+        reasons.append(f"{name} is the oldest region, so the others cannot decide an epoch alone")
+    if lost:
+        reasons.append(f"evicting {name} loses {', '.join(lost)}, which no other region stores")
+    if reasons:
         raise InvalidRequest(
-            f"{name} is the oldest region, so the others cannot decide an epoch without it; make "
-            "sure that its nodes are stopped for good, and add --force"
+            f"{', and '.join(reasons)}; bring it back, or stop its nodes for good and add --force"
         )
+
+
+def _require_survivors(name: str, topology: Topology, in_step: AbstractSet[NodeId]) -> None:
+    """Every survivor must have this epoch: one with a later one may have voted under it."""
     survivors = [each.node for each in topology.ring.members]
     if absent := [n for n in survivors if topology.region_of(n) != name and n not in in_step]:
         reason = (

@@ -12,7 +12,7 @@ from typing import Any
 import structlog
 
 from dynamo.config import ClusterConfig, NodeConfig
-from dynamo.kernel.node_core import WAS_MEMBER
+from dynamo.kernel.node_core import WAS_MEMBER, RejoinRequired
 from dynamo.process.signals import stop_signal
 from dynamo.util.addresses import format_address
 from dynamo_node.api.servers import run_servers
@@ -73,6 +73,8 @@ async def serve(
         is_new = starter is not None and not node.engine.get_meta(WAS_MEMBER)
         _warn_of_reduced_budget(node, me)
         await _wait_for_peers(node, stop)
+        if node.failed.done() and isinstance(node.failed.exception(), RejoinRequired):
+            node.failed.result()
         if join is None and not is_new:
             _require_member(node, me, starter)
         members = {name: format_address(*at) for name, at in node.core.members().items()}

@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 from dynamo.errors import Code, ProtocolViolation
 from dynamo.messages.batch import BATCH_GET, REPLICA_GETS, BatchGet, ReplicaGets
 from dynamo.messages.kv import GET, PUT, REPLICA_GET, Failed, Get, Put, ReplicaGet, ReplicaRefused
-from dynamo.messages.membership import ADMIN_REQUEST, AdminRequest
+from dynamo.messages.membership import ADMIN_REQUEST, REGION_COMMANDS, AdminRequest
 from dynamo.messages.permissions import READ_ITEM, READ_RANGE, READ_STORED_KEY, Access
 from dynamo.messages.query import QUERY, Query
 from dynamo.messages.registry import SPECS
@@ -266,6 +266,18 @@ def test_a_table_limit_counts_items_and_direct_reads_but_no_denials(
     direct = cluster.request(root, ReplicaGet(REPLICA_GET, 0, stored(b"k"), None))
     assert "retry in 2100 ms" in direct.cause
     assert cluster.read(root, table=SESSION) is None
+
+
+@pytest.mark.parametrize("action", REGION_COMMANDS)
+def test_a_region_command_needs_admin_on_all_tables(action: str) -> None:
+    command = AdminRequest(ADMIN_REQUEST, 1, action, 1, ("cart",))
+    permission = SPECS[ADMIN_REQUEST].permission
+    allowed = [
+        authorize(Principal("alice", [Grant("role", *grant, b"")]), permission, command, {}, CONFIG)
+        is None
+        for grant in ((Access.ADMIN, "cart"), (Access.WRITE, "*"), (Access.ADMIN, "*"))
+    ]
+    assert (allowed, permission.is_audited) == ([False, False, True], True)
 
 
 def test_commands_awaiting_a_verdict_are_bounded(cluster: GuardedCluster) -> None:
