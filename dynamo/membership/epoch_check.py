@@ -4,6 +4,7 @@
 
 Invariant: a confirmation covers every table change that was confirmed before it began, because the
 two majorities overlap. If the epochs differ, the request fails and is repeated once they agree.
+With regions, they are the majorities that decide an epoch.
 """
 
 from typing import Any
@@ -22,6 +23,7 @@ from dynamo.messages.membership import (
     EpochConfirmed,
     EpochQuery,
 )
+from dynamo.model.majorities import is_majority
 from dynamo.model.types import Instant, NodeId
 from dynamo.protocol import PROTOCOL_11
 
@@ -70,7 +72,7 @@ class EpochCheck(Component):
         if len(self._checks) == CHECKS_MAX:
             effects.append(self._fail(next(iter(self._checks)), _UNCONFIRMED))
         self._last_id += 1
-        until_ms = now.monotonic_ms + TIMEOUT_MS
+        until_ms = now.monotonic_ms + TIMEOUT_MS + self._reconfiguration.longest_round_trip_ms
         self._checks[self._last_id] = _Check(source, request.id, topology.epoch, until_ms)
         voters = tuple(voter.node for voter in topology.voters)
         return [*effects, Broadcast(voters, EpochQuery(EPOCH_QUERY, self._last_id))]
@@ -86,11 +88,12 @@ class EpochCheck(Component):
         if (check := self._checks.get(answer.id)) is None:
             return []
         check.agreeing[source] = answer.epoch == check.epoch
-        majority = len(self._reconfiguration.topology.voters) // 2 + 1
-        if sum(check.agreeing.values()) >= majority:
+        voters = self._reconfiguration.topology.group_voters()
+        groups = [[voter.node for voter in group] for group in voters]
+        if is_majority(groups, [node for node, agrees in check.agreeing.items() if agrees]):
             del self._checks[answer.id]
             return [Send(check.source, EpochConfirmed(EPOCH_CONFIRMED, check.id))]
-        return [self._fail(answer.id, _DIFFERENT)] if len(check.agreeing) >= majority else []
+        return [self._fail(answer.id, _DIFFERENT)] if is_majority(groups, check.agreeing) else []
 
     def _fail(self, id: int, failure: Failure) -> Effect:
         check = self._checks.pop(id)

@@ -13,6 +13,7 @@ from dynamo.config import (
     parse_regions,
 )
 from dynamo.errors import InvalidRequest
+from dynamo.model.schema import FIXED
 from dynamo.model.system_tables import INDEX_PREFIX, ITEMS_PREFIX
 from dynamo.model.transactional_regions import list_dependencies
 from dynamo.model.types import TableId
@@ -36,6 +37,10 @@ def plan_steps(
     if not changes.get("regions") or "regions" not in current:
         return [changes]
     target = _build_target(name, current, changes, holders)
+    if changes.get("n", target.n) != target.n:
+        raise InvalidRequest(f"n={changes['n']!r} contradicts `regions`; omit n")
+    if any(changes[key] != current.get(key) for key in FIXED if key in changes):
+        raise InvalidRequest(f"{', '.join(FIXED)} cannot be changed; omit them")
     if target.is_strong:
         return [changes]
     old: dict[str, int] = current.get("moving_from") or current["regions"]

@@ -181,6 +181,11 @@ class ReconfigurationManager(Component):
         self._store.put_meta(EPOCH_STATE, keep.state.encoded(), OnDurable(then))
         return []
 
+    @property
+    def longest_round_trip_ms(self) -> float:
+        """The distance to the farthest region; 0 without regions."""
+        return self._epochs.round_trips.longest_ms
+
     def use_round_trips(self, round_trips: RoundTrips) -> None:
         """Lengthen Paxos attempts by the measured distance to other regions."""
         self._epochs.round_trips = round_trips

@@ -57,6 +57,12 @@ def plan_member_command(
     requested, known = _parse_change(command, region), dict(addresses)
     if topology.is_joint and not isinstance(requested, Replace):
         raise InvalidRequest(f"a change is under way ({topology.change}); cancel it, or wait")
+    if isinstance(requested, Join) and not region and topology.former_regions:
+        raise InvalidRequest(  # or the only region would adopt it, wherever it runs
+            f"{requested.member.node} may be in a region that has left "
+            f"({', '.join(topology.former_regions)}); name its region with --region, or in its "
+            "cluster.yml"
+        )
     if isinstance(requested, Join | Replace):
         known[requested.member.node] = address = parse_address(command.fields[-2:])
         rings = [ring for ring in (topology.ring, topology.target) if ring is not None]

@@ -1,8 +1,11 @@
 """Membership changes and new tables in a cluster with regions."""
 
+from dataclasses import replace
+
 import pytest
 from simulated_regions import CART, STOCK, THREE_REGIONS, RegionSimulation
 
+from dynamo.messages.membership import CONFIRM_EPOCH, EPOCH_CONFIRMED
 from dynamo.testing.faults.membership import MemberFaults
 from dynamo_client import Database
 
@@ -11,6 +14,17 @@ pytestmark = pytest.mark.slow
 WITH_SPARES = THREE_REGIONS._replace(spares=3, tables=(CART, STOCK))
 
 
+def test_the_older_of_two_regions_confirms_its_tables_alone() -> None:
+    async def scenario(simulation: RegionSimulation, db: Database) -> None:
+        simulation.regions.destroy("us")
+        assert await db.ask("eu1", CONFIRM_EPOCH, EPOCH_CONFIRMED)
+
+    cart = replace(CART, regions=(("eu", 2), ("us", 2)))
+    shape = THREE_REGIONS._replace(nodes=4, regions=("eu", "us"), partitions=16, tables=(cart,))
+    RegionSimulation(shape=shape).run(scenario)
+
+
+@pytest.mark.long
 def test_a_member_joins_and_leaves_within_its_region() -> None:
     async def scenario(simulation: RegionSimulation, db: Database) -> None:
         cluster, keys = simulation.cluster, [f"k{i}" for i in range(8)]

@@ -125,7 +125,8 @@ def test_it_would_not_if_only_new_owners_copied(monkeypatch: pytest.MonkeyPatch)
     assert None in read_after_shrinking_to_the_home()
 
 
-@pytest.mark.parametrize("remedy", ["cancel", pytest.param("alter", marks=pytest.mark.long)])
+@pytest.mark.long
+@pytest.mark.parametrize("remedy", ["cancel", "alter"])
 def test_a_move_to_a_dead_region_can_be_undone(remedy: str) -> None:
     async def scenario(simulation: RegionSimulation, _: Database) -> None:
         db = await simulation.connect_in("eu", timeout_ms=5000)

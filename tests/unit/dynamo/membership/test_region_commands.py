@@ -117,6 +117,13 @@ def test_evicting_a_region_that_is_being_added_cancels_that() -> None:
     assert (after.members, after.is_joint, after.evicted) == (before.members, False, ("ap1",))
 
 
+def test_a_node_of_a_former_region_does_not_join_the_last_one_by_default() -> None:
+    topology = evict(found("eu,us", cart="eu:3,us:3"), "us")
+    with pytest.raises(InvalidRequest, match="name its region"):
+        plan(topology, "join", "us1", *AP1[1:])
+    assert plan(topology, "join", "us1", *AP1[1:], "eu").region_of("us1") == "eu"
+
+
 def test_a_minority_cannot_evict_even_by_force() -> None:
     topology = found("eu,us,ap", stock="eu:2,us:2,ap:1")
     with pytest.raises(InvalidRequest, match="no majority"):
