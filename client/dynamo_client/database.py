@@ -15,6 +15,7 @@ from typing import Any, Literal, TypeVar
 from dynamo.config import NodeConfig, TableConfig
 from dynamo.errors import Code, Failure, InvalidRequest, Unavailable
 from dynamo.messages.anti_entropy import ANTI_ENTROPY_REQUEST
+from dynamo.messages.diagnostics import REGIONAL_STATUS_REQUEST
 from dynamo.messages.kv import STATUS_REQUEST, STATUS_RESPONSE
 from dynamo.messages.membership import (
     ADD_REGION,
@@ -312,7 +313,9 @@ class Database:
         "nodes": {name: {"address": …, "state": "serving" | "full" | "rebuilding" | "restoring" |
         "unreachable", …}}}
         """
-        nodes = await self._request_all(STATUS_REQUEST, timeout_ms)
+        preferred = self._require_router().regions.rank(self.view())[:1]
+        kind = REGIONAL_STATUS_REQUEST if preferred else STATUS_REQUEST
+        nodes = await self._request_all(kind, timeout_ms, *preferred)
         view = self.view()
         return {
             "cluster": self.fingerprint(),
@@ -505,12 +508,14 @@ class Database:
         await wait_for_dials(links, router.list_local_peers())
         return router
 
-    async def _request_all(self, kind: int, timeout_ms: float | None) -> dict[str, Any]:
+    async def _request_all(
+        self, kind: int, timeout_ms: float | None, *body: object
+    ) -> dict[str, Any]:
         """Return each member's response to a status-like request, by node name."""
         view = self.view()
         names = [node for node in view.rings.members if node in view.addresses]
         responses = await asyncio.gather(
-            *(self._node_status(name, kind, timeout_ms) for name in names)
+            *(self._node_status(name, kind, timeout_ms, body) for name in names)
         )
         return {
             name: {"address": format_address(*view.addresses[name]), **response}
@@ -539,10 +544,10 @@ class Database:
         return response
 
     async def _node_status(
-        self, node: NodeId, kind: int, timeout_ms: float | None
+        self, node: NodeId, kind: int, timeout_ms: float | None, body: tuple[object, ...]
     ) -> dict[str, Any]:
         try:
-            response = await self.ask(node, kind, STATUS_RESPONSE, timeout_ms=timeout_ms)
+            response = await self.ask(node, kind, STATUS_RESPONSE, *body, timeout_ms=timeout_ms)
         except Unavailable as error:
             return {"state": "unreachable", "reason": error.failure.message}
         status: dict[str, Any] = response.status

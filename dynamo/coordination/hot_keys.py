@@ -104,9 +104,13 @@ class HotKeys:
             item = items[self._items_ahead]
             self._items_ahead += self._add_sample(item if is_read else item[0], now_ms)
 
-    def status(self, now_ms: float) -> list[dict[str, Any]]:
-        """Return the hottest items with lower bounds on their traffic share and request rate."""
-        return list(self._describe(self._weight(now_ms)))
+    def status(self, now_ms: float, region: str = "") -> list[dict[str, Any]]:
+        """Return the hottest items with lower bounds on their traffic share and request rate.
+
+        Keys are empty unless the table is stored in the reader's `region`; without one, in all.
+        """
+        readers = {region} if region else {each.name for each in self._state.ring.regions}
+        return list(self._describe(self._weight(now_ms), readers))
 
     def _add_sample(self, key: ItemKey | None, now_ms: float) -> int:
         """Count the key if it is valid, and return the distance to the next sample."""
@@ -116,12 +120,14 @@ class HotKeys:
         self._random = (self._random * 6364136223846793005 + 1442695040888963407) % (1 << 64)
         return 1 + (self._random >> 33) % (2 * SAMPLED - 1)
 
-    def _describe(self, sample_weight: float) -> Iterator[dict[str, Any]]:
+    def _describe(self, sample_weight: float, readers: set[str]) -> Iterator[dict[str, Any]]:
         hitters, tables = self._hitters, self._state.tables
         for weight, key in hitters.lower_bounds()[:SHOWN_MAX]:
             if weight < max(SAMPLES_MIN * sample_weight, SHARE_MIN * hitters.total):
                 return
             _, table, partition_key, sort_key = parse_item_key(key)
+            if not readers.issubset([name for name, _ in tables[table].regions]):
+                partition_key = sort_key = b""
             yield {
                 "table": tables[table].name,
                 "key": partition_key,

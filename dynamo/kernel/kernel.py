@@ -20,6 +20,7 @@ from dynamo.coordination.writes.grouped import COALESCED_MIN
 from dynamo.errors import ProtocolViolation
 from dynamo.kernel.wiring import Components, EpochContext
 from dynamo.messages.batch import ReplicaGets, ReplicaPuts
+from dynamo.messages.diagnostics import RegionalStatusRequest
 from dynamo.messages.events import (
     Ack,
     Broadcast,
@@ -232,6 +233,7 @@ class Kernel:
             RepairRequest: self._request_repair,
             ClusterRequest: self._send_cluster,
             StatusRequest: self._send_status,
+            RegionalStatusRequest: self._send_regional_status,
             CompactRequest: self._compact,
             ReplicaPut: components.replica_service.put,
             ReplicaGet: components.replica_service.get,
@@ -370,6 +372,13 @@ class Kernel:
 
     def _send_status(self, source: Source, message: StatusRequest, now: Instant) -> list[Effect]:
         return [Send(source, StatusResponse(STATUS_RESPONSE, message.id, self.status()))]
+
+    def _send_regional_status(
+        self, source: Source, message: RegionalStatusRequest, now: Instant
+    ) -> list[Effect]:
+        hottest = self._hot_keys.status(now.monotonic_ms, message.region)
+        status = {**self.status(), "hottest": hottest}
+        return [Send(source, StatusResponse(STATUS_RESPONSE, message.id, status))]
 
     def _compact(self, source: Source, message: CompactRequest, now: Instant) -> list[Effect]:
         self.state.store.compact()

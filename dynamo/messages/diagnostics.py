@@ -30,3 +30,16 @@ class DiagnosticsResponse(NamedTuple):
 
 
 DIAGNOSTICS_RESPONSE = declare(DiagnosticsResponse, 226)
+
+
+class RegionalStatusRequest(NamedTuple):
+    """A StatusRequest from `region`. The response names hot keys of the tables that it stores."""
+
+    kind: int
+    id: int
+    region: str
+
+
+REGIONAL_STATUS_REQUEST = declare(
+    RegionalStatusRequest, 253, from_clients=True, permission=ANY_USER
+)

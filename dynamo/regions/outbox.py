@@ -93,6 +93,10 @@ class Backlog:
             heappush(self._retries, (due_ms, self._sequence, find_oldest_ms(writes), writes))
             self._queued_bytes += sum(write.size for write in writes)
 
+    def end_backoffs(self) -> None:
+        """Make every retry due."""
+        self._retries = sorted((0.0, *each[1:]) for each in self._retries)
+
     def peek(self, now_ms: float) -> Write | None:
         """Return the next write to send."""
         if self._retries and self._retries[0][0] <= now_ms:

@@ -68,6 +68,7 @@ class Shipper(Component):
         self._in_flight_bytes: Counter[NodeId] = Counter()
         self._blocked: set[str] = set()
         """Regions whose next write finds every window full."""
+        self._link_counts: Counter[str] = Counter()
         self._failed_ms: dict[NodeId, float] = {}
         """When each node last failed a shipment. Others are preferred for `RETRY_MS_MAX`."""
         for backlog in outbox.backlogs.values():
@@ -88,6 +89,7 @@ class Shipper(Component):
         return []
 
     def lost(self, node: NodeId, reason: str, now_ms: float) -> list[Decision]:
+        self._link_counts.clear()
         for backlog in self._outbox.backlogs.values():
             for id in list(backlog.in_flight):
                 if (found := self._pop_batch(node, id)) is not None:
@@ -101,6 +103,10 @@ class Shipper(Component):
                 if now_ms >= batch.sent_ms + RESPONSE_TIMEOUT_MS:
                     self.refused(batch.node, id, "", now_ms)
             self._blocked.discard(backlog.name)
+            links = len(up.intersection(self._members[backlog.name]))
+            if links > self._link_counts[backlog.name]:
+                backlog.end_backoffs()  # or else a repair pass would send the same records first
+            self._link_counts[backlog.name] = links
             if self._is_linked(backlog) and backlog.due_ms(LINGER_MS) <= now_ms:
                 decisions += self._send_next(backlog, now_ms)
         return decisions

@@ -16,6 +16,7 @@ from dynamo.storage import OsFiles, opening
 from dynamo.storage.offline import verify_store
 from dynamo_client import Database, connect
 from dynamo_client.cli.commands.compaction import compact
+from dynamo_client.cli.commands.repair import repair
 from dynamo_node import LocalCluster
 from dynamo_node.cli import main
 from dynamo_node.recovery import quarantine
@@ -38,10 +39,10 @@ def small_segments(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 class Cluster:
-    def __init__(self, path: Path, size: int) -> None:
+    def __init__(self, path: Path, size: int, regions: str = "") -> None:
         self.path = path
         timing = replace(PRESETS["test"], skew_ms_max=SKEW_MS)
-        config = replace(builtin(size), partitions=16, timing=timing)
+        config = replace(builtin(size, regions=regions or ()), partitions=16, timing=timing)
         self.local = LocalCluster(path=path, config=config)
         self.nodes: list[Node] = []
 
@@ -79,6 +80,11 @@ class Cluster:
             quarantine.move_aside(self.path / name, reason)
 
 
+def find_nodes_with(root: Path, text: bytes) -> set[str]:
+    files = [file for file in root.rglob("*") if file.is_file() and text in file.read_bytes()]
+    return {file.relative_to(root).parts[0] for file in files}
+
+
 def run_command(*arguments: object) -> object:
     with pytest.raises(SystemExit) as exit:
         main([str(argument) for argument in arguments])
@@ -112,6 +118,28 @@ async def test_recover_keeps_old_data_and_later_writes(
         assert sorted((await cart.get("both", r=3)).values) == ["both before", "since"]
         assert (await db.strong("accounts").get("alice")).value == 100
         await db.create_table("needs_votes", timeout_ms=TIMEOUT_MS)
+
+
+@pytest.mark.long
+async def test_recover_and_repair_work_across_regions(tmp_path: Path) -> None:
+    cluster = Cluster(tmp_path, 2, "eu,us")
+    async with cluster.running() as db:
+        regions = {"eu": 2, "us": 2}
+        await db.create_table("accounts", conflict_rule="strong", regions=regions)
+        await db.create_table("cards", regions={"eu": 2})
+        await db.strong("accounts").put("alice", 100)
+        await db.table("cards").put("alice", "canary")
+        await db.table("cart").put("alice", "tea")
+        assert (await repair(db, TIMEOUT_MS, lambda _: None)).status == 0
+    cluster.move_aside("eu1", "eu2", "us1")
+    assert run_command("verify", tmp_path) == 0
+    assert run_command("recover", tmp_path) == 0
+    async with cluster.running() as db:
+        assert (await repair(db, TIMEOUT_MS, lambda _: None)).status == 0
+        assert (await db.strong("accounts").get("alice")).value == 100
+        assert (await db.table("cards").get("alice")).value == "canary"
+        assert (await db.table("cart").get("alice")).value == "tea"
+    assert find_nodes_with(tmp_path, b"canary") == {"eu1", "eu2"}
 
 
 async def test_recover_restores_votes_of_later_incarnations(tmp_path: Path) -> None:

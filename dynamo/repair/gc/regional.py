@@ -18,10 +18,10 @@ from dynamo.messages.anti_entropy import (
     StableVectorRequest,
     StableVectorResponse,
 )
-from dynamo.model.types import Instant, NodeId
+from dynamo.model.types import Instant, ItemKey, NodeId
 from dynamo.repair.anti_entropy.trees import TreeName
 from dynamo.repair.gc.stable_vectors import SeenVector, merge_vectors
-from dynamo.repair.gc.tombstones import TombstoneGc
+from dynamo.repair.gc.tombstones import CANDIDATES_MAX, TombstoneGc
 from dynamo.repair.passes.service import Passes
 
 
@@ -37,9 +37,12 @@ class RegionalTombstoneGc(TombstoneGc):
         """Expiries that wait for passes: a time, and a wall-clock time that had passed by then."""
 
     def _start_round(self, up: set[NodeId], now_ms: float) -> list[Decision]:
-        self._use_matches()
-        effects = super()._start_round(up, now_ms)
         self._up = up
+        self._use_matches()
+        for name in list(self._candidates):
+            if self._is_crowding(name):
+                del self._candidates[name]
+        effects = super()._start_round(up, now_ms)
         for name in self._ttl_reaper.awaiting_match:
             over_ms = self._ttl_reaper.round_started_ms
             since_ms, _ = self._expired.setdefault(name, (now_ms, over_ms))
@@ -47,6 +50,16 @@ class RegionalTombstoneGc(TombstoneGc):
         for name in self._candidates:
             self._request_passes(name, 0.0, up)
         return effects
+
+    def _add_candidate(self, key: ItemKey, data: bytes) -> None:
+        name = self._trees.name_of(key)
+        if name is not None and not self._is_crowding(name, 1):
+            super()._add_candidate(key, data)
+
+    def _is_crowding(self, name: TreeName, added: int = 0) -> bool:
+        """Keep half of the room for trees that wait for no absent node, as in another region."""
+        needed = [*self._in_sync.co_owners_of(name), *self._safety_check.of(name)]
+        return not self._up.issuperset(needed) and self._count() + added > CANDIDATES_MAX // 2
 
     def _on_safety_response(
         self, source: NodeId, response: GcSafetyResponse, now: Instant

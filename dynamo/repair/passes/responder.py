@@ -42,6 +42,8 @@ from dynamo.repair.state import RepairState
 PAGE_BYTES_MAX = 64 << 10
 """Bytes per response, exceeded by at most one record. Raising it speeds up a catch-up, and delays
 the other messages on a slow link."""
+SAVING_BYTES_MIN = 128
+"""A record with fewer bytes of payload is always sent whole."""
 RECENT_MS = 2000
 """A write younger than this may be on its way to the other region."""
 
@@ -158,4 +160,4 @@ def _build_header(data: bytes, after_ms: float, before_ms: float) -> bytes | Non
     if after_ms < stamp_ms(newest_operation(record)) < before_ms:
         return None
     header = encode_record(strip_payloads(record))
-    return header if 2 * len(header) < len(data) else None
+    return header if len(header) + SAVING_BYTES_MIN <= len(data) else None

@@ -55,6 +55,8 @@ INTERVALS = 3
 compares with each region once per interval."""
 BACKLOG_MIN = 32
 """New records from which a catch-up counts as fetching a backlog."""
+DEFERRAL_MS_MAX = 60_000.0
+"""The longest wait for a shipper, which may never catch up on a saturated link."""
 
 
 class LocalNode(Protocol):
@@ -109,8 +111,11 @@ class Passes(Component):
         }
         self.remote = frozenset(peer for peer, each in self._agendas.items() if each.is_remote)
         """The co-owners in other regions."""
+        self._first_delay_ms = min(FOLLOW_UP_MS, node.timing.exchange_interval_ms)
+        """The time that a new link leaves to the shippers."""
         self._running: dict[NodeId, RunningPass] = {}
         self._catch_up: Puller | None = None
+        self._yielding_since_ms = inf
         self._forwarded: list[Effect] = []
         self.pulling: set[TreeName] = set()
         self._pulls_max, self.pause_ms = TASKS_MAX, PAUSE_MS
@@ -164,8 +169,7 @@ class Passes(Component):
             if peer in up and agenda.linked_ms is None:
                 agenda.linked_ms = now_ms
                 if agenda.is_remote:
-                    delay_ms = min(FOLLOW_UP_MS, self._node.timing.exchange_interval_ms)
-                    agenda.due_ms = agenda.regular_ms = now_ms + delay_ms
+                    agenda.due_ms = agenda.regular_ms = now_ms + self._first_delay_ms
         for peer, agenda in self._agendas.items():
             if peer not in self._running and self._find_due_ms(agenda) <= now_ms:
                 self._begin(peer, agenda, now_ms)
@@ -204,7 +208,8 @@ class Passes(Component):
         return kind, self._next_id(), self._node.epoch, self._is_fetching()
 
     def may_pull(self, name: TreeName) -> bool:
-        return name not in self.pulling and len(self.pulling) < self._pulls_max
+        is_free = name not in self.pulling and len(self.pulling) < self._pulls_max
+        return is_free and not self._yields_to_shipper()
 
     def spread(self, peer: NodeId, name: TreeName, rows: Rows) -> None:
         """Acknowledgements are ignored: local anti-entropy repairs what is lost."""
@@ -242,14 +247,15 @@ class Passes(Component):
     def _find_due_ms(self, agenda: _Agenda) -> float:
         if agenda.linked_ms is None or (agenda.behind and self._catch_up is not None):
             return inf
-        return min(agenda.due_ms if agenda.wanted else inf, agenda.regular_ms)
+        due_ms = min(agenda.due_ms if agenda.wanted else inf, agenda.regular_ms)
+        return max(due_ms, agenda.linked_ms + self._first_delay_ms) if agenda.behind else due_ms
 
     def _begin(self, peer: NodeId, agenda: _Agenda, now_ms: float) -> None:
         timing = self._node.timing
         if agenda.regular_ms <= now_ms:
             agenda.regular_ms = now_ms + INTERVALS * timing.exchange_interval_ms
             agenda.wanted = dict.fromkeys(agenda.names, 0.0) | agenda.wanted
-        if agenda.behind and self.is_backlog_arriving():
+        if agenda.behind and self._yields_to_shipper():
             agenda.due_ms = now_ms + RETRY_MS
             return
         agenda.due_ms = inf
@@ -320,6 +326,12 @@ class Passes(Component):
             agenda.retry_ms = RETRY_MS
         if self._catch_up is puller:
             self._catch_up = None
+
+    def _yields_to_shipper(self) -> bool:
+        now_ms = self._now().monotonic_ms
+        is_arriving = self.is_backlog_arriving()
+        self._yielding_since_ms = min(self._yielding_since_ms, now_ms) if is_arriving else inf
+        return is_arriving and now_ms < self._yielding_since_ms + DEFERRAL_MS_MAX
 
     def _is_fetching(self) -> bool:
         return self._catch_up is not None and self._catch_up.fetched >= BACKLOG_MIN

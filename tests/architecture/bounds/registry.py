@@ -259,6 +259,13 @@ OPERATIONS: tuple[Bound, ...] = (
         f"{_EXCHANGE_TEST}::test_responder_serves_one_peer_at_a_time",
     ),
     Bound(
+        "requests in flight of a repair pass between regions, and the size of a response",
+        ("dynamo.repair.passes.tasks:TASKS_MAX", "dynamo.repair.passes.responder:PAGE_BYTES_MAX"),
+        "the other trees and records follow",
+        "dynamo_in_sync_age_seconds",
+        "unit/dynamo/repair/test_passes.py::test_requests_in_flight_and_pages_are_bounded",
+    ),
+    Bound(
         "anti-entropy message size",
         (
             "dynamo.messages.anti_entropy:NODES_AT_ONCE_MAX",

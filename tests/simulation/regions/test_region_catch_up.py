@@ -47,24 +47,27 @@ def count_record_bytes(simulation: RegionSimulation, keys: list[str]) -> int:
 
 
 @pytest.mark.parametrize(
-    ("size", "is_update", "copies_max"),
+    ("size", "backlog"),
     [
-        (400, False, 1.5),
-        pytest.param(8000, False, 1.2, marks=pytest.mark.long),
-        pytest.param(8000, True, 1.2, marks=pytest.mark.long),
+        (400, "inserts"),
+        pytest.param(6000, "inserts", marks=pytest.mark.long),
+        pytest.param(6000, "updates", marks=pytest.mark.long),
+        pytest.param(6000, "half in the shipper", marks=pytest.mark.long),
     ],
 )
-def test_a_backlog_crosses_the_wan_once(monkeypatch, size, is_update, copies_max) -> None:
+def test_a_backlog_crosses_the_wan_once(monkeypatch, size: int, backlog: str) -> None:
+    lost = size // 2 if backlog == "half in the shipper" else size
     keys = [f"key {number}" for number in range(size)]
 
     async def scenario(simulation: RegionSimulation, eu: Database) -> None:
-        if is_update:
+        if backlog == "updates":
             await put_all(eu.table("session"), keys, KIB.upper())
             await converge(simulation)
         heal = simulation.regions.isolate("us")
         await simulation.passing(1000)
-        await put_all(eu.table("session"), keys, KIB)
+        await put_all(eu.table("session"), keys[:lost], KIB)
         await restart_region(simulation, "eu")
+        await put_all(eu.table("session"), keys[lost:], KIB)
         await simulation.passing(6 * ROUND_MS)
         tap, healed_ms = WanTap(monkeypatch, simulation), simulation.world.now
         heal()
@@ -73,7 +76,7 @@ def test_a_backlog_crosses_the_wan_once(monkeypatch, size, is_update, copies_max
         await simulation.passing(2 * ROUND_MS)
         copies = tap.bytes.total() / count_record_bytes(simulation, keys)
         print(f"{rate:.0f} keys/s from the end of the outage, {copies:.2f} copies: {tap.bytes}")
-        assert 1 <= tap.count_pass_bytes() / count_record_bytes(simulation, keys) <= copies_max
+        assert 1 <= copies <= 1.2
         assert rate >= 2000 or size < 2000
 
     shape = THREE if size > 400 else build_shape(BOTH, options=ROOMY)
@@ -117,6 +120,7 @@ def test_comparisons_under_load_resend_nothing(monkeypatch, keys) -> None:
     RegionSimulation(0, build_shape(BOTH, options=ROOMY)).run(scenario)
 
 
+@pytest.mark.long
 def test_an_idle_pass_is_one_small_round_trip(monkeypatch) -> None:
     async def scenario(simulation: RegionSimulation, eu: Database) -> None:
         await put_all(eu.table("session"), [*"abcdefgh"], KIB)

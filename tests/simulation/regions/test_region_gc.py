@@ -99,6 +99,25 @@ def test_a_delete_outlasts_an_outage_and_a_table_of_one_region_is_still_collecte
 
 
 @pytest.mark.long
+def test_tombstones_that_wait_for_a_region_leave_room_for_others(monkeypatch) -> None:
+    for module in ("tombstones", "regional"):
+        monkeypatch.setattr(f"dynamo.repair.gc.{module}.CANDIDATES_MAX", 8)
+
+    async def scenario(simulation: RegionSimulation, eu: Database) -> None:
+        simulation.regions.isolate("us")
+        for key in map(str, range(20)):
+            await eu.table("cart").put(key, "tea")
+            await eu.table("cart").delete(key)
+        await simulation.passing(3 * ROUND_MS)
+        assert get_kernel(simulation, "eu1").status()["tombstones_waiting"]
+        await put_everywhere(simulation, eu, CARDS, "k")
+        await eu.table("cards").delete("k")
+        await simulation.until(lambda: not simulation.list_holders(CARDS, b"k"))
+
+    RegionSimulation(0, SHAPE).run(scenario)
+
+
+@pytest.mark.long
 def test_the_outage_test_fails_if_gc_ignores_the_absent_region(monkeypatch) -> None:
     def list_local(in_sync: SyncStatus, name) -> list[str]:
         return [peer for peer in list_all(in_sync, name) if peer.startswith("eu")]
@@ -126,6 +145,7 @@ def write_during_a_pass() -> None:
     RegionSimulation(0, SHAPE).run(scenario)
 
 
+@pytest.mark.long
 def test_gc_under_load_drops_no_write_in_flight() -> None:
     write_during_a_pass()
 
@@ -190,12 +210,12 @@ def test_a_touch_in_an_isolated_region_saves_the_item_and_reaping_works_under_lo
     RegionSimulation(0, SHAPE).run(scenario)
 
 
-@pytest.mark.parametrize("per_second", [100, pytest.param(2000, marks=pytest.mark.long)])
-def test_a_move_finishes_under_a_hot_key(per_second: int) -> None:
+@pytest.mark.long
+def test_a_move_finishes_under_a_hot_key() -> None:
     async def scenario(simulation: RegionSimulation, eu: Database) -> None:
         keys = [f"key {number}" for number in range(20)]
         await put_all(eu.table("session"), keys, "tea")
-        async with writing(eu.table("session"), cycle(["hot"]), per_second):
+        async with writing(eu.table("session"), cycle(["hot"]), 2000):
             began_ms = simulation.world.now
             await eu.alter_table("session", regions=dict(BOTH), timeout_ms=30_000)
             await simulation.until(lambda: not simulation.cluster.topology.schema.before)

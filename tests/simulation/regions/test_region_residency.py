@@ -3,7 +3,7 @@
 from dataclasses import replace
 
 import pytest
-from region_repair import ROUND_MS, WanTap, build_shape, put_all, restart_region
+from region_repair import ROUND_MS, WanTap, build_shape, get_kernel, put_all, restart_region
 from simulated_regions import ALARM, CARDS, SESSION, STOCK, RegionSimulation
 
 from dynamo.kernel.replica_service import ReplicaService
@@ -179,3 +179,19 @@ def test_a_lost_disk_of_a_table_with_one_replica_per_region_is_refilled() -> Non
     table = replace(SESSION, r=1, w=1, regions=(("eu", 1), ("us", 1)))
     shape = build_shape(table, nodes=3, regions=("eu", "us", "ap"), limit_ms=20_000)
     RegionSimulation(0, shape).run(scenario)
+
+
+@pytest.mark.long
+def test_hot_keys_are_named_only_to_clients_in_the_tables_regions() -> None:
+    async def scenario(simulation: RegionSimulation, eu: Database) -> None:
+        us = await simulation.connect_in("us")
+        context = None
+        for _ in range(1500):
+            context = await eu.table("cards").put(CANARY, 1, context)
+        kernel = get_kernel(simulation, "eu1")
+        assert CANARY in repr(await eu.status())
+        assert CANARY not in repr(await us.status())
+        assert [each["table"] for each in kernel.status()["hottest"]] == ["cards"]
+        assert CANARY not in repr(kernel.status())
+
+    RegionSimulation(0, SHAPE).run(scenario)

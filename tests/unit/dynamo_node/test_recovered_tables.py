@@ -1,12 +1,16 @@
 """The tables that `dynamo-node recover` gives back to a cluster that was bootstrapped again."""
 
+import pytest
 from membership_cluster import N1, MembershipCluster
 
+from dynamo.config import builtin, format_regions
+from dynamo.kernel.node_core import build_initial_topology
 from dynamo.limits import Limits
 from dynamo.membership.reconfiguration.epochs import EpochState
 from dynamo.membership.reconfiguration.paxos import Acceptor
 from dynamo.membership.reconfiguration.restore_commands import skip_ids
 from dynamo.membership.topology import Topology, with_schema
+from dynamo.testing.cluster.cluster import build_first_ring
 from dynamo_node.recovery.metadata import NodeMetadata, find_conflicts, merge_metadata
 
 FOUNDED = MembershipCluster().first
@@ -50,3 +54,27 @@ def test_a_table_that_was_being_resized_returns_to_the_owners_of_its_data() -> N
     old = create(FOUNDED, "accounts", 100)
     old = with_schema(old, old.schema.altered("accounts", {"n": 3}, 3, Limits()), "alter")
     assert recover(FOUNDED, old).schema.table("accounts").n == 1
+
+
+def found_regions(regions: str) -> Topology:
+    config = builtin(3, regions=regions or ())
+    return build_initial_topology(build_first_ring(config, len(config.nodes)), config)
+
+
+@pytest.mark.parametrize(
+    ("before", "regions", "after", "expected"),
+    [
+        ("eu,us,ap", "eu:2,us:2,ap:1", "eu,us,ap", "eu:2,us:2,ap:1"),
+        ("eu,us,ap", "eu:2,us:2,ap:1", "eu,us", None),
+        ("eu,us", "us:3", "", ""),
+        ("", "", "eu,us", "eu:3"),
+    ],
+)
+def test_a_table_returns_if_its_regions_exist(before, regions, after, expected) -> None:
+    first = found_regions(before)
+    options = {"conflict_rule": "strong", **({"regions": regions} if regions else {})}
+    old = with_schema(
+        first, first.schema.created("accounts", options, 9 if before else 3, Limits()), ""
+    )
+    tables = recover(found_regions(after), old).schema.tables
+    assert {t.name: format_regions(t.regions) for t in tables}.get("accounts") == expected

@@ -121,7 +121,8 @@ def describe_skew(nodes: dict[str, Any]) -> list[str]:
 def describe_hot_keys(nodes: dict[str, Any]) -> list[str]:
     """Describe each node's most requested keys: `hot at n1: cart alice, 31% (5200/s)`."""
     return [
-        f"hot at {name}: {item['table']} {format_value(item['key'])}"
+        f"hot at {name}: {item['table']} "
+        + (format_value(item["key"]) if item["key"] else "(key shown only in its regions)")
         + (f" {format_value(item['sort_key'])}" if item["sort_key"] else "")
         + f", {item['share']:.0%} ({item['per_second']}/s)"
         for name, node in nodes.items()

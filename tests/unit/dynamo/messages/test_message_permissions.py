@@ -76,6 +76,7 @@ ALLOWED: dict[str, set[str]] = {
     "StatusRequest": USERS,
     "WhoAmI": USERS,
     "DiagnosticsRequest": USERS,
+    "RegionalStatusRequest": USERS,
     "TransactionRequest": USERS,
     "ClientEpoch": EVERYBODY,
 }

@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 from dynamo.errors import ProtocolViolation
 from dynamo.messages import anti_entropy as x
 from dynamo.messages import batch as b
-from dynamo.messages import diagnostics, shipping, transactions
+from dynamo.messages import diagnostics, passes, shipping, transactions
 from dynamo.messages import gossip as d
 from dynamo.messages import kv as m
 from dynamo.messages import membership as c
@@ -37,6 +37,17 @@ SAMPLES: list[Any] = [
     m.StatusRequest(m.STATUS_REQUEST, 5),
     diagnostics.DiagnosticsRequest(diagnostics.DIAGNOSTICS_REQUEST, 5, 150, False),
     diagnostics.DiagnosticsResponse(diagnostics.DIAGNOSTICS_RESPONSE, 5, {}),
+    diagnostics.RegionalStatusRequest(diagnostics.REGIONAL_STATUS_REQUEST, 5, "eu"),
+    passes.CatchUpQuery(passes.CATCH_UP_QUERY, 5, 1, "eu1"),
+    passes.CatchUpTrees(passes.CATCH_UP_TREES, 5, True, ((1, 3),)),
+    passes.ComparePass(passes.COMPARE_PASS, 5, 1, False, passes.CHILDREN, ((1, 3, 0, 9),)),
+    passes.PassDiffers(
+        passes.PASS_DIFFERS, 5, {1: 2}, ((1, 3, 0, bytes(4)),), FLOORS, ((1, 3, {"n1/a": 9}),)
+    ),
+    passes.PullItems(passes.PULL_ITEMS, 5, 1, False, 1, 3, b"\x01", b"", KEY, bytes(14), False),
+    passes.FetchItems(passes.FETCH_ITEMS, 5, 1, False, 1, 3, (KEY,)),
+    passes.PulledItems(passes.PULLED_ITEMS, 5, {}, ((KEY, b"record"),), ((KEY, b"header"),), KEY),
+    passes.PassDeclined(passes.PASS_DECLINED, 5),
     transactions.TransactionRequest(transactions.TRANSACTION_REQUEST, 5, 1000, b"body"),
     transactions.TransactionResponse(transactions.TRANSACTION_RESPONSE, 5, "", b"body"),
     m.CompactRequest(m.COMPACT_REQUEST, 5),
@@ -261,6 +272,12 @@ def test_every_kind_has_a_sample_and_a_parser() -> None:
         (x.NODES_DIFFER, 1, False, ((1, 3, 0, 5),), ()),
         (x.NODES_DIFFER, 1, False, ((1, "3", 0, b""),), ()),
         (x.NODES_DIFFER, 1, False, ((1, 3, 40, b""),) * (x.NODES_AT_ONCE_MAX + 1), ()),
+        (passes.COMPARE_PASS, 1, 1, False, 0, ((1, 3, 1057, 9),)),
+        (passes.PASS_DIFFERS, 1, {}, ((1, 3, 0, b"\x00\x00\x00\x01"),), (), ()),
+        (passes.PASS_DIFFERS, 1, {}, (), (), ((1, 3, {"n1/a": -1}),)),
+        (passes.PULL_ITEMS, 1, 1, False, 1, 3, b"", b"", KEY, bytes(13), False),
+        (passes.FETCH_ITEMS, 1, 1, False, 1, 3, ()),
+        (passes.PULLED_ITEMS, 1, {}, ((b"short", b"record"),), (), KEY),
         (x.LIST_ITEMS, 1, -1, 3, b"", b"", b""),
         (x.LIST_ITEMS, 1, 1, 3, b"\x00", b"", b""),
         (x.LIST_ITEMS, 1, 1, 3, bytes(2050), b"", b""),
