@@ -40,6 +40,30 @@ async def both() -> AsyncIterator[tuple[Any, Database]]:
             yield stub, db
 
 
+@pytest.mark.long
+async def test_a_table_is_created_in_regions_and_moved() -> None:
+    async with LocalCluster(1, regions="eu,us") as cluster, connect(cluster.seeds) as db:
+        me = cluster.config.node("us1")
+        async with (
+            run_servers(cluster.node("us1"), me),
+            grpc.aio.insecure_channel(f"127.0.0.1:{me.grpc_port}") as channel,
+        ):
+            stub: Any = TransactionsStub(channel)
+            us, eu = (pb.TxRegion(name=each, replicas=1) for each in ("us", "eu"))
+            assert (await stub.CreateTable(pb.TxCreateTableRequest(table="near"))).regions == [us]
+            far = await stub.CreateTable(pb.TxCreateTableRequest(table="far", regions=[eu]))
+            assert far.regions == [eu]
+            moved = await stub.AlterTable(pb.TxAlterTableRequest(table="near", regions=[us, eu]))
+            assert moved.regions == [us, eu]
+            with pytest.raises(grpc.aio.AioRpcError) as refusal:
+                await stub.AlterTable(
+                    pb.TxAlterTableRequest(table="near", regions=[{"name": "us"}])
+                )
+            assert refusal.value.code() == grpc.StatusCode.INVALID_ARGUMENT
+            db.transactions.use_nodes()
+            assert await db.transactions.move_table("near", "eu:1") == ({"eu": 1}, False)
+
+
 def name(key: str) -> dict[str, Any]:
     return {"table": "people", "key": key.encode()}
 

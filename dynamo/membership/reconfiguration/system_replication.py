@@ -16,7 +16,7 @@ from dynamo.membership.reconfiguration.system_regions import advance_moves, list
 from dynamo.membership.topology import Topology, with_schema
 from dynamo.messages.membership import AdminRequest
 from dynamo.model.schema import Options, Schema
-from dynamo.model.system_tables import INDEX_PREFIX, ITEMS_PREFIX, SHARED, is_auxiliary
+from dynamo.model.system_tables import COMPANION_PREFIXES, ITEMS_PREFIX, SHARED, is_auxiliary
 from dynamo.ring.ring import Ring
 
 DEFAULT_N = 3
@@ -31,9 +31,10 @@ slow operator repeats the command."""
 def find_required_sizes(schema: Schema, holders: int) -> dict[str, int]:
     """Return the least N of each system table and index table, whether or not it exists."""
     indexes = {
-        INDEX_PREFIX + table.name.removeprefix(ITEMS_PREFIX): table.n
+        prefix + table.name.removeprefix(ITEMS_PREFIX): table.n
         for table in schema.tables
         if table.is_strong and table.name.startswith(ITEMS_PREFIX)
+        for prefix in COMPANION_PREFIXES  # a restore can bring log tables from a regional cluster
     }
     shared = max([min(DEFAULT_N, holders), *indexes.values()])
     return indexes | dict.fromkeys(SHARED, shared)

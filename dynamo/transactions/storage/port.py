@@ -109,6 +109,10 @@ class Store(Protocol):
     async def find_table(self, name: str, *, refresh: bool = False) -> int | None:
         """Return a table's id, or None. A known name is looked up again only with `refresh`."""
 
+    def knows_table(self, name: str) -> bool:
+        """Return whether a table existed as of the last `find_table`."""
+        return False
+
     def list_tables(self) -> Sequence[TableConfig]:
         """Return the store's tables as of the last `find_table`, if the cluster has regions."""
         return ()

@@ -134,6 +134,9 @@ class RetryingStore(Store):
         id = self._find_id(CATALOG)
         return id is not None and bool(self._get_table(id).regions)
 
+    def knows_table(self, name: str) -> bool:
+        return self._find_id(name) is not None
+
     def count_holders(self) -> dict[str, int]:
         return self._get_ring().count_holders()
 

@@ -17,7 +17,7 @@ from dynamo.errors import InvalidRequest, Unavailable, UnknownTable, ValueTooLar
 from dynamo.model.transactional_regions import Regions
 from dynamo.operations.overload import is_disk_full
 from dynamo.protocol import PROTOCOL_11
-from dynamo.transactions.engine.background import TIMEOUT_MS, logger
+from dynamo.transactions.engine.background import TIMEOUT_MS, logger, run_all
 from dynamo.transactions.engine.catalog import TableRef, unknown_table
 from dynamo.transactions.engine.change_log import SHARDS, build_shard_key
 from dynamo.transactions.engine.wiring import Engine
@@ -30,6 +30,7 @@ from dynamo.transactions.storage.definition import (
     LogDefinition,
     store_field,
 )
+from dynamo.transactions.storage.envelope import pack
 from dynamo.transactions.storage.port import Segment, Slot, SortRange
 from dynamo.transactions.upkeep.pacing import Pacer
 from dynamo.transactions.upkeep.residency import prepare_regions
@@ -45,6 +46,8 @@ SWEPT_AT_ONCE_ITEMS = 256
 BACKFILL_PROGRESS, BACKFILL_FAILURE = "progress", "failure"
 JOBS = ("backfill", "items", "rows", BACKFILL_PROGRESS, BACKFILL_FAILURE)
 """A table's registers in `tx-heads`: the maintainers' leases, and those of the nodes' backfill."""
+_NOT_A_HEAD = pack("upgrade this client")
+"""An older client cannot decode it, and so leaves its changes for the nodes to publish."""
 
 
 class TableLifecycle:
@@ -108,12 +111,12 @@ class TableLifecycle:
             spec = normalize_spec(change(current.describe(name).spec))
             if spec.indexes and not (current.indexes or has_rows_table):
                 raise _RowsTableNeeded()
-            if spec.change_log and self._store.has_regions and not (current.log or has_log_tables):
+            if spec.change_log and self._store.has_regions and not (current.log or own_log_id):
                 raise _LogTablesNeeded()
-            return self._apply_spec(current, spec)
+            return self._apply_spec(current, spec, own_log_id)
 
         _require_active(name, await self._catalog.read(name, self._deadline_ms()))
-        has_rows_table = has_log_tables = False
+        has_rows_table, own_log_id = False, ""
         while True:
             try:
                 altered = await self._catalog.change(name, edit, self._deadline_ms())
@@ -121,8 +124,8 @@ class TableLifecycle:
                 await self._store.create_table(layout.name_rows(name), strong=False)
                 has_rows_table = True
             except _LogTablesNeeded:
-                await self._create_log_tables(name)
-                has_log_tables = True
+                own_log_id = self._draw_log_id()
+                await self._prepare_own_log(name, own_log_id)
             else:
                 return _require_active(name, altered).describe(name)
 
@@ -163,7 +166,7 @@ class TableLifecycle:
                 rows = layout.name_rows(name)
                 await self._store.create_table(rows, strong=False, regions=definition.regions)
             if definition.log and layout.is_own_log(definition.log.id):
-                await self._create_log_tables(name)
+                await self._prepare_own_log(name, definition.log.id)
             await self._store.create_table(layout.name_items(name), strong=True)
             if definition.indexes:
                 await self._store.create_table(layout.name_rows(name), strong=False)
@@ -207,10 +210,14 @@ class TableLifecycle:
             await self.erase_former_logs(name)
         return regions
 
-    async def _create_log_tables(self, name: str) -> None:
+    async def _prepare_own_log(self, name: str, log_id: str) -> None:
+        """Create a log's tables, and keep release 0.2.0 from publishing it in the shared ones."""
         heads, rows = layout.name_own_log(name)
         await self._store.create_table(rows, strong=False)
         await self._store.create_table(heads, strong=True)
+        shared = await self._catalog.find_shared(layout.HEADS)
+        slots = [Slot(shared, build_shard_key(name, log_id, shard)) for shard in range(SHARDS)]
+        await run_all(self._store.swap(at, _NOT_A_HEAD, 0, self._deadline_ms()) for at in slots)
 
     async def _delete_rows(self, table: int, key: bytes) -> None:
         cursor = None
@@ -227,8 +234,8 @@ class TableLifecycle:
     ) -> None:
         for log in expired:
             for shard in range(log.shards):
-                heads = layout.locate_log(name, log.id).heads
-                await self._delete_head(build_shard_key(name, log.id, shard), heads)
+                for heads in dict.fromkeys((layout.locate_log(name, log.id).heads, layout.HEADS)):
+                    await self._delete_head(build_shard_key(name, log.id, shard), heads)
         has_tables = any(layout.is_own_log(log.id) for log in expired)
 
         def remove(current: Definition) -> Definition | None:
@@ -247,8 +254,10 @@ class TableLifecycle:
 
     async def _remove_tables(self, name: str, definition: Definition) -> None:
         tables = [layout.name_items(name), layout.name_rows(name)]
-        if self._store.has_regions and not any(layout.is_own_log(a.id) for a in definition.logs):
-            tables += layout.name_own_log(name)
+        own = layout.name_own_log(name)  # without regions, a restore may have brought them
+        has_own = self._store.has_regions or any(map(self._store.knows_table, own))
+        if has_own and not any(layout.is_own_log(log.id) for log in definition.logs):
+            tables += own
         for table in tables:
             id = await self._store.find_table(table, refresh=True)
             # If the entry is still the same, the id is not that of a newer table of this name.
@@ -295,7 +304,7 @@ class TableLifecycle:
             if is_deleting:
                 await engine.background.cancel()
 
-    def _apply_spec(self, current: Definition, spec: TableSpec) -> Definition:
+    def _apply_spec(self, current: Definition, spec: TableSpec, log_id: str = "") -> Definition:
         """Return the definition for a normalized spec. Raises InvalidRequest."""
         metadata = encode_value(MSGPACK, spec.metadata)
         if len(metadata) > METADATA_BYTES_MAX:
@@ -315,7 +324,7 @@ class TableLifecycle:
             indexes.append(existing[index])
         logs = current.logs
         if spec.change_log != (current.log is not None):
-            logs = self._switch_log(current, generation, metadata)
+            logs = self._switch_log(current, generation, metadata, log_id)
         is_new = logs != current.logs or last_id != current.last_index_id
         return replace(
             current,
@@ -328,17 +337,19 @@ class TableLifecycle:
         )
 
     def _switch_log(
-        self, current: Definition, generation: int, metadata: bytes
+        self, current: Definition, generation: int, metadata: bytes, log_id: str
     ) -> tuple[LogDefinition, ...]:
         logs, now_ms = current.logs, self._store.wall_ms()
         if current.log is not None:
             return (*logs[:-1], replace(logs[-1], closed_generation=generation, closed_ms=now_ms))
         created_ms = max([now_ms, *(log.created_ms + 1 for log in logs)])
-        id = self._store.random.randbytes(16).hex()
-        if self._store.has_regions:
-            id = id[:-1] + layout.OWN_LOG_MARKER
+        id = log_id or self._draw_log_id()
         log = LogDefinition(id, current.id, created_ms, generation, SHARDS, metadata)
         return (*logs, log)[-LOGS_MAX:]
+
+    def _draw_log_id(self) -> str:
+        id = self._store.random.randbytes(16).hex()
+        return id[:-1] + layout.OWN_LOG_MARKER if self._store.has_regions else id
 
     def _mark_deleted(self, current: Definition) -> Definition | None:
         now_ms = self._store.wall_ms()
