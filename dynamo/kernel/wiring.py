@@ -54,7 +54,7 @@ from dynamo.model.keys import (
 )
 from dynamo.model.placements import count_owners
 from dynamo.model.schema import Schema
-from dynamo.model.system_tables import INDEX_PREFIX, LOG
+from dynamo.model.system_tables import INDEX_PREFIX, LOG, LOG_PREFIX
 from dynamo.model.tombstone_runs import TombstoneRuns
 from dynamo.model.types import Instant, ItemKey, NodeId, PartitionId, TableId
 from dynamo.ports import RecordStore
@@ -517,7 +517,7 @@ class Components:
         table = self.state.tables.get(id)
         if table is None or self.state.protocol < PROTOCOL_11 or table.conflict_rule != "lww":
             return None
-        is_safe = table.name.startswith(INDEX_PREFIX) or table.name == LOG
+        is_safe = table.name.startswith((INDEX_PREFIX, LOG_PREFIX)) or table.name == LOG
         return self.repair.trees.tombstone_runs if is_safe else None
 
     def _build_change_reader(self) -> ChangeReader:

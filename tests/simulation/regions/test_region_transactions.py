@@ -12,6 +12,7 @@ from dynamo.model.system_tables import SHARED
 from dynamo.testing.cluster.network import Connection
 from dynamo.transactions.engine import commit
 from dynamo.transactions.engine.catalog import COMMITS
+from dynamo.transactions.engine.recovery import OVERDUE_MS
 from dynamo.transactions.storage import layout
 from dynamo.transactions.storage.envelope import decode_envelope
 from dynamo.transactions.storage.port import Segment
@@ -279,3 +280,27 @@ def test_transactions_stay_serializable_through_region_faults_moves_and_losses(s
     assert not result.violations
     assert result.counts["write transaction done"]
     assert result.counts["tables moved under load"] or result.counts["regions destroyed under load"]
+
+
+@pytest.mark.long
+def test_a_slow_transaction_has_longer_before_it_is_aborted_across_the_wan() -> None:
+    async def scenario(simulation: RegionSimulation, eu: Database) -> None:
+        other = await simulation.connect_in("eu")
+        await eu.transactions.create_table("orders", regions=GLOBAL)
+        await other.transactions.table("orders").get("b")
+        has_prepared = asyncio.Event()
+
+        async def stall(*_: object) -> None:
+            has_prepared.set()
+            await asyncio.Future()
+
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(commit._Attempt, "_commit", stall)
+            slow = asyncio.create_task(put_together(eu, ("orders", "a", 1), ("orders", "b", 1)))
+            await has_prepared.wait()
+        began_ms = simulation.world.now
+        await other.transactions.table("orders").put("b", 2)
+        assert OVERDUE_MS + 650 < simulation.world.now - began_ms < 2 * OVERDUE_MS
+        slow.cancel()
+
+    RegionSimulation(shape=SHAPE).run(scenario)
