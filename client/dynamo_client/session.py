@@ -61,7 +61,7 @@ class Session:
             partial(_read_clock_s, router), token, router.regions.has_arrived
         )
         self._make_table = make_table
-        self.operations = SessionOperations(operations, self._state, lambda: router.regions.current)
+        self.operations = SessionOperations(operations, self._state, lambda: router.regions.moves)
 
     def table(self, name: str, codec: Codec | None = None, *, strict: bool = False) -> Table:
         """Return a table bound to this session; see `Database.table`. Raises UnknownTable."""
@@ -84,11 +84,11 @@ class SessionOperations:
     """Wraps the client's `ItemOperations` to record writes and check reads."""
 
     def __init__(
-        self, operations: BatchOperations, state: SessionState, region: Callable[[], str] = str
+        self, operations: BatchOperations, state: SessionState, moves: Callable[[], int] = int
     ) -> None:
-        """`region` returns the region that the client uses now."""
+        """`moves` returns how often the client has changed the regions that serve it."""
         self._operations = operations
-        self._state, self._region = state, region
+        self._state, self._moves = state, moves
 
     def shares_connection(self, other: ItemOperations) -> bool:
         """Return whether both belong to the same client."""
@@ -111,7 +111,7 @@ class SessionOperations:
         left_ms, timeout = partial(self.left_ms, deadline_ms), TimeLimit(0.0, deadline_ms)
         while True:
             check = self._build_check(handle, key, sort_key, r)
-            read = partial(self._read_in, self._region(), handle, key, sort_key, timeout)
+            read = partial(self._read_in, self._moves(), handle, key, sort_key, timeout)
             try:
                 return await catch_up(_SCHEDULER, await read(check.r), check, read, left_ms)
             except _RegionChanged:
@@ -124,14 +124,14 @@ class SessionOperations:
         deadline_ms = timeout.deadline_ms or self.deadline_ms(timeout.timeout_ms)
         timeout = TimeLimit(0.0, deadline_ms)
         checks = [self._build_check(handle, key, sort_key, r) for key, sort_key in keys]
-        region = self._region()
+        moves = self._moves()
 
         async def reread(index: int, r: int) -> Item:
-            return await self._read_in(region, handle, *keys[index], timeout, r)
+            return await self._read_in(moves, handle, *keys[index], timeout, r)
 
         results = await self._operations.get_batch(handle, keys, choose_batch_r(checks, r), timeout)
         left_ms = partial(self.left_ms, deadline_ms)
-        if region == self._region():
+        if moves == self._moves():
             with suppress(_RegionChanged):
                 await catch_up_batch(_SCHEDULER, results, checks, reread, left_ms)
                 return results
@@ -153,9 +153,9 @@ class SessionOperations:
 
         while True:
             await wait_for_writes(_SCHEDULER, have_arrived, left_ms)
-            region, quorum = self._region(), overlapping_r(self._find_table(handle), r)
+            moves, quorum = self._moves(), overlapping_r(self._find_table(handle), r)
             page = await self._operations.page(handle, span, limit, quorum, timeout)
-            if region == self._region():
+            if moves == self._moves():
                 return page
 
     def poll_changes(
@@ -182,7 +182,7 @@ class SessionOperations:
     ) -> bytes:
         """Write an item, then record and return its new context."""
         state_key = self._state_key(handle, key, sort_key)
-        before = self._region(), self._find_table(handle)
+        before = self._moves(), self._find_table(handle)
         new_context = await self._operations.put(handle, key, sort_key, value, context, w, timeout)
         self._record_write(handle, *before)
         self._state.wrote(state_key, new_context, gone=value is REMOVED)
@@ -192,7 +192,7 @@ class SessionOperations:
         self, handle: TableHandle, writes: Sequence[Write], w: object, timeout: TimeLimit
     ) -> list[WriteResult]:
         """Write a batch and record each acknowledged item."""
-        before = self._region(), self._find_table(handle)
+        before = self._moves(), self._find_table(handle)
         results = await self._operations.put_batch(handle, writes, w, timeout)
         self._record_write(handle, *before)
         for write, result in zip(writes, results, strict=True):
@@ -204,7 +204,7 @@ class SessionOperations:
         self, handle: TableHandle, key: object, sort_key: object, w: object, timeout: TimeLimit
     ) -> bool:
         """Extend an item's TTL, and record that it is live if it was found."""
-        before = self._region(), self._find_table(handle)
+        before = self._moves(), self._find_table(handle)
         found = await self._operations.touch(handle, key, sort_key, w, timeout)
         if found:
             self._record_write(handle, *before)
@@ -213,7 +213,7 @@ class SessionOperations:
 
     async def _read_in(
         self,
-        region: str,
+        moves: int,
         handle: TableHandle,
         key: object,
         sort_key: object,
@@ -221,17 +221,17 @@ class SessionOperations:
         r: int,
     ) -> Item:
         item = await self._operations.get(handle, key, sort_key, r, timeout)
-        if region != self._region():
+        if moves != self._moves():
             raise _RegionChanged
         return item
 
     def _find_table(self, handle: TableHandle) -> TableConfig:
         return self._operations.place(handle.table, b"-", b"").table
 
-    def _record_write(self, handle: TableHandle, region: str, table: TableConfig) -> None:
+    def _record_write(self, handle: TableHandle, moves: int, table: TableConfig) -> None:
         """If the client changed its region during the write, either region may have taken it."""
         self._state.used(table, is_write=True)
-        if region != self._region():
+        if moves != self._moves():
             self._state.used(self._find_table(handle), is_write=True)
 
     def _state_key(self, handle: TableHandle, key: object, sort_key: object) -> Key:

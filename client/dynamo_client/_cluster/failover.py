@@ -6,6 +6,8 @@
 
 A region is healthy if one of its nodes says so. That verdict ignores the other regions, so a client
 inside an isolated region stays there. A client also stays if no other region is healthy.
+
+A local table that the region in use does not store moves among its own regions by the same rules.
 """
 
 import asyncio
@@ -18,6 +20,7 @@ from dynamo.errors import Code, Failure
 from dynamo.membership.topology import Topology
 from dynamo.messages.membership import TOPOLOGY_REQUEST, TOPOLOGY_RESPONSE
 from dynamo.messages.region_health import REGION_HEALTH, REGION_PROBE, RegionHealth
+from dynamo.model.effective_tables import NO_SLOT
 from dynamo.ring.ring import Region
 from dynamo_client._cluster.peer import Peer
 from dynamo_client._cluster.router import Router
@@ -56,9 +59,8 @@ class RegionMonitor:
         self._samples: defaultdict[int, deque[float]] = defaultdict(
             lambda: deque(maxlen=RTT_SAMPLES)
         )
-        self._failing_since_ms: float | None = None
+        self._failing_since_ms: dict[str, float] = {}
         self._healthy_since_ms: dict[str, float] = {}
-        """The regions that are better than the one in use, and passed their latest probes."""
         self._hold_ms = HOLD_MS_MIN
         self._returned_ms: float | None = None
 
@@ -126,30 +128,40 @@ class RegionMonitor:
             await self._check()
 
     async def _check(self, *, is_first: bool = False) -> None:
-        """Probe the region in use and the better ones, and act on the result."""
+        """Probe the regions in use and the better ones, and act on the result."""
         regions, view, began_ms = self._regions, self._router.view, self._calls.now_ms()
         current, ranked = regions.current, regions.rank(view)
         if current not in ranked:
             return
-        better = ranked[: ranked.index(current)]
+        better, homes = ranked[: ranked.index(current)], regions.list_remote_homes(view)
         awaited = [name for name, slot in view.ring.slots if slot in regions.awaited]
         regions.awaited.clear()
-        healthy = await self._probe_all([current, *better, *awaited])
-        now_ms, since_ms = self._calls.now_ms(), self._failing_since_ms
-        self._healthy_since_ms = {
-            name: self._healthy_since_ms.get(name, now_ms) for name in better if name in healthy
+        watched = [current, *better, *homes]
+        healthy = await self._probe_all([*watched, *awaited])
+        failing, now_ms = self._failing_since_ms, self._calls.now_ms()
+        down = {
+            name
+            for name in watched
+            if name not in healthy
+            and (
+                is_first
+                or not any(peer.link for peer in self._router.list_peers(name))
+                or now_ms - failing.get(name, now_ms) >= LOST_AFTER_MS
+            )
         }
-        if current in healthy:
-            self._failing_since_ms = None
-            self._fail_back(now_ms)
-        elif (
-            is_first
-            or not any(peer.link for peer in self._router.list_local_peers())
-            or (since_ms is not None and now_ms - since_ms >= LOST_AFTER_MS)
-        ):
+        self._failing_since_ms = {
+            name: failing.get(name, began_ms) for name in watched if name not in healthy
+        }
+        self._healthy_since_ms = {
+            name: self._healthy_since_ms.get(name, now_ms) for name in watched if name in healthy
+        }
+        self._replace_homes(homes, down)
+        if current in down:
             await self._fail_over([name for name in ranked if name != current])
-        elif since_ms is None:
-            self._failing_since_ms = began_ms
+        elif name := next((each for each in better if self._is_stable(each, [current])), ""):
+            log.warning("region %s has recovered; using it again", name)
+            self._returned_ms, regions.current = now_ms, name
+            self._router.reroute()  # Requests in flight finish where they are.
 
     async def _fail_over(self, candidates: list[str]) -> None:
         for name in candidates:
@@ -157,36 +169,48 @@ class RegionMonitor:
                 break
         else:
             return
-        lost, now_ms = self._router.list_local_peers(), self._calls.now_ms()
+        lost, now_ms = self._regions.current, self._calls.now_ms()
         is_flapping = self._returned_ms is not None and now_ms - self._returned_ms < HOLD_MS_MAX
         self._hold_ms = min(2 * self._hold_ms, HOLD_MS_MAX) if is_flapping else HOLD_MS_MIN
-        reason = f"region {self._regions.current} has no quorum"
-        log.warning("%s; using region %s", reason, name)
-        self._move(name)
-        # Requests in flight then follow their rules for a lost connection.
-        for peer in lost:
+        log.warning("region %s has no quorum; using region %s", lost, name)
+        self._regions.current = name
+        self._regions.lost.discard(name)
+        if lost in self._regions.list_remote_homes(self._router.view):
+            self._regions.lost.add(lost)
+        self._router.reroute()
+        self._disconnect(lost)
+
+    def _replace_homes(self, homes: list[str], down: set[str]) -> None:
+        """Move the tables that are stored elsewhere to their next region, or back."""
+        before, others = self._regions.lost, [name for name, _ in self._router.view.ring.slots]
+        lost = {
+            name
+            for name in homes
+            if name in down or (name in before and not self._is_stable(name, others))
+        }
+        if lost != before:
+            self._regions.lost = lost
+            self._router.reroute()
+        for name in sorted(lost - before):
+            log.warning("region %s has no quorum; using the other regions of its tables", name)
+            self._disconnect(name)
+
+    def _disconnect(self, name: str) -> None:
+        """Make the requests in flight follow their rules for a lost connection."""
+        for peer in self._router.list_peers(name):
             if peer.link is not None:
-                peer.link.abort(reason)
+                peer.link.abort(f"region {name} has no quorum")
 
-    def _fail_back(self, now_ms: float) -> None:
-        """Return to the best region that is stable. Requests in flight finish where they are."""
-        slots = dict(self._router.view.ring.slots)
-        for name, since_ms in self._healthy_since_ms.items():
-            waited_ms = now_ms - since_ms - self._hold_ms
-            if waited_ms < 0 or not slots.keys() >= {name, self._regions.current}:
-                continue
-            recent_ms = int(self._router.clock.wall_ms(now_ms) - HOLD_MS_MIN / 2)
-            marks = self._regions.watermarks.get(slots[name], ())
-            origin = slots[self._regions.current]
-            if waited_ms >= CATCH_UP_MS_MAX or (origin < len(marks) and marks[origin] >= recent_ms):
-                log.warning("region %s has recovered; using it again", name)
-                self._returned_ms = now_ms
-                self._move(name)
-                return
-
-    def _move(self, name: str) -> None:
-        self._failing_since_ms, self._healthy_since_ms = None, {}
-        self._router.use_region(name)
+    def _is_stable(self, name: str, origins: list[str]) -> bool:
+        """Return whether a region has stayed healthy, and has caught up with one of `origins`."""
+        slots, now_ms = dict(self._router.view.ring.slots), self._calls.now_ms()
+        waited_ms = now_ms - self._healthy_since_ms.get(name, now_ms) - self._hold_ms
+        if waited_ms < 0 or name not in slots:
+            return False
+        marks = dict(enumerate(self._regions.watermarks.get(slots[name], ())))
+        latest_ms = max(marks.get(slots.get(origin, NO_SLOT), 0) for origin in origins)
+        is_recent = latest_ms >= self._router.clock.wall_ms(now_ms) - HOLD_MS_MIN / 2
+        return is_recent or waited_ms >= CATCH_UP_MS_MAX
 
     async def _probe_all(self, names: Iterable[str]) -> set[str]:
         """Return the healthy ones among these regions."""
@@ -200,7 +224,7 @@ class RegionMonitor:
         region = next((each for each in router.view.ring.regions if each.name == name), None)
         if region is None:
             return False
-        known = [router.links.peers[node] for node in region.members if node in router.links.peers]
+        known = router.list_peers(name)
         responsive = [peer for peer in known if peer.link and not peer.is_suspect(now_ms)]
         first = min(responsive, key=lambda peer: peer.score, default=None)
         if first is not None and await self._ask(region, first):

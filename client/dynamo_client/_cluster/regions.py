@@ -6,9 +6,10 @@ from collections.abc import Collection, Sequence
 from math import inf
 
 from dynamo.errors import InvalidRequest
+from dynamo.model.effective_tables import NO_SLOT
 from dynamo.model.types import NodeId
 from dynamo_client._cluster.peer import Peer
-from dynamo_client._cluster.view import View
+from dynamo_client._cluster.view import View, list_remote_slots
 
 
 def parse_regions(regions: str | Sequence[str] | None) -> tuple[str, ...]:
@@ -34,6 +35,10 @@ class Regions:
         """The preferred region and the one in use; empty while the cluster has no regions."""
         self.nodes: frozenset[NodeId] | None = None
         """The members of the region in use; None if the cluster has no such region."""
+        self.lost: set[str] = set()
+        """Failed regions that would otherwise serve tables which the one in use does not store."""
+        self.moves = 0
+        """Counts the changes of `current` and `lost`."""
         self.rtt_ms: dict[str, float] = {}
         self.watermarks: dict[int, tuple[int, ...]] = {}
         """By slot, the latest `RegionHealth.watermarks` of that region."""
@@ -72,8 +77,9 @@ class Regions:
             self.home = view.region if view.region in members else next(iter(members))
         if self.current not in members:
             self.current = next(iter(self.rank(view) or self.listed))
+            self.moves += 1
         self.nodes = frozenset(members[self.current]) if self.current in members else None
-        return view.see_from(self.current)
+        return view.see_from(self.current, self.lost)
 
     def rank(self, view: View) -> list[str]:
         """Return the regions that may be used, best first: as listed, or else by distance."""
@@ -81,6 +87,14 @@ class Regions:
         if self.listed:
             return [name for name in self.listed if name in names]
         return sorted(names, key=lambda name: (name != self.home, self.rtt_ms.get(name, inf)))
+
+    def list_remote_homes(self, view: View) -> list[str]:
+        """Return the regions that serve tables stored elsewhere, and that another can replace."""
+        here = dict(view.ring.slots).get(self.current, NO_SLOT)
+        slots = {
+            slot for each in view.tables.values() for slot in list_remote_slots(each, here)[:-1]
+        }
+        return [name for name, slot in view.ring.slots if slot in slots]
 
     def is_local(self, peer: Peer) -> bool:
         """Return whether a node is in the region in use; always, without regions."""

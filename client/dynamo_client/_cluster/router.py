@@ -7,6 +7,7 @@ from contextlib import suppress
 from dynamo.config import TableConfig
 from dynamo.errors import DynamoError, Failure
 from dynamo.messages.kv import CLUSTER_REQUEST, CLUSTER_RESPONSE, ClusterResponse
+from dynamo.model.effective_tables import RegionalTable
 from dynamo.model.placements import count_in, intersect
 from dynamo.model.types import NodeId, PartitionId
 from dynamo.ring.hashing import PARTITIONS_MAX
@@ -133,9 +134,24 @@ class Router:
         """Return the least busy connected node of the region in use. Any can forward a request."""
         return self._pick_among(self.list_local_peers(), excluded)
 
-    def use_region(self, name: str) -> None:
-        """Send new requests, and the next attempts of those in flight, to another region."""
-        self.regions.current = name
+    def pick_for(self, table: TableConfig, excluded: Sequence[NodeId] = ()) -> Peer | None:
+        """Like `pick_any`, among the nodes that use the same owners of a table as this client."""
+        if self.regions.lost and isinstance(table, RegionalTable):
+            for region in self.view.ring.regions:
+                if region.slot == table.seen_from:
+                    return self._pick_among(self.list_peers(region.name), excluded)
+        return self.pick_any(excluded)
+
+    def list_peers(self, name: str) -> list[Peer]:
+        """Return the nodes of a region to which this client connects."""
+        nodes = [
+            node for each in self.view.ring.regions if each.name == name for node in each.members
+        ]
+        return [self.links.peers[node] for node in nodes if node in self.links.peers]
+
+    def reroute(self) -> None:
+        """Apply a change of `regions` to new requests, and to the next attempts of others."""
+        self.regions.moves += 1
         self.view = self.regions.follow(self.view)
         self.generation += 1
         self._connect_members()

@@ -10,6 +10,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 
 from dynamo.errors import DynamoError
+from dynamo.model.majorities import is_majority
 from dynamo.util.addresses import split_address
 from dynamo.wire import Link
 from dynamo_client._cluster.calls import Calls
@@ -96,8 +97,10 @@ class TableLookup:
     async def _ask(self, peers: list[Peer]) -> bool:
         views = await asyncio.gather(*map(self._fetch, peers))
         replied = {peer.node for peer, view in zip(peers, views, strict=True) if view is not None}
-        members = self._router.view.rings.members
-        return 2 * len(replied.intersection(members)) > len(members)
+        rings = self._router.view.rings
+        return is_majority(
+            [each.members for each in rings.ring.regions] or [rings.members], replied
+        )
 
     async def _fetch(self, peer: Peer) -> View | None:
         router = self._router

@@ -1,13 +1,13 @@
 """The cluster as a client knows it: ring, tables and limits, from a node's `ClusterResponse`."""
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from types import MappingProxyType
 from typing import NamedTuple
 
 from dynamo.config import ConfigError, Limits, TableConfig
 from dynamo.errors import Code, Failure, InvalidRequest, ProtocolViolation, UnknownTable
 from dynamo.messages.kv import ClusterResponse
-from dynamo.model.effective_tables import NO_SLOT, see_from, table_from
+from dynamo.model.effective_tables import NO_SLOT, RegionalTable, see_from, table_from
 from dynamo.model.restores import RESTORED_FLAG, RESTORING_FLAG
 from dynamo.model.system_tables import map_visible_names
 from dynamo.model.types import NodeId, TableId
@@ -41,12 +41,14 @@ class View(NamedTuple):
     region: str = ""
     """The region from which the tables are seen; empty if the cluster has no regions."""
 
-    def see_from(self, region: str) -> "View":
-        """Return the view with the owners that serve a region's requests."""
-        if region == self.region:
-            return self
-        slot = dict(self.ring.slots).get(region, NO_SLOT)
-        tables = {id: see_from(table, slot) for id, table in self.tables.items()}
+    def see_from(self, region: str, lost: Collection[str] = ()) -> "View":
+        """Return the view with the owners that serve a region's requests.
+
+        A local table that is stored elsewhere is served by its first region that is not `lost`.
+        """
+        slots = dict(self.ring.slots)
+        here, avoided = slots.get(region, NO_SLOT), {slots.get(name) for name in lost}
+        tables = {id: _see_table(table, here, avoided) for id, table in self.tables.items()}
         return self._replace(
             tables=tables,
             by_name={table.name: table for table in tables.values()},
@@ -80,6 +82,19 @@ class View(NamedTuple):
             problem = f"the cluster has started again without the table {self.lost[id]}"
             raise Failure(Code.NOT_SERVING, f"{problem}; restore or create it").error()
         raise UnknownTable(f"the table with id {id} was dropped")
+
+
+def list_remote_slots(table: TableConfig, here: int) -> tuple[int, ...]:
+    """Return the regions that serve a local table, home first; none if `here` is one."""
+    if not isinstance(table, RegionalTable) or table.is_global or here in table.serving_slots:
+        return ()
+    return table.serving_slots
+
+
+def _see_table(table: TableConfig, here: int, avoided: Collection[int | None]) -> TableConfig:
+    slot = next((each for each in list_remote_slots(table, here) if each not in avoided), here)
+    is_seen = isinstance(table, RegionalTable) and table.seen_from == slot
+    return table if is_seen else see_from(table, slot)
 
 
 def parse_view(message: ClusterResponse) -> View:

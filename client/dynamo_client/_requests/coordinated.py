@@ -207,7 +207,7 @@ class CoordinatedCall:
         """Find the coordinators in the current view, whose region may have changed."""
         router, table = self._router, self._table
         if router.view.region:
-            table = router.view.tables.get(table.id, table)
+            table = self._table = router.view.tables.get(table.id, table)
         self._owners = router.coordinators(table, self._partition)
         self._wan_ms = router.allow_for_wan_ms(table, spans_regions=self._kind == OUTCOME_REQUEST)
         self._epoch, self._generation = router.view.ring.epoch, router.generation
@@ -343,7 +343,7 @@ class CoordinatedCall:
     def _send_to_non_owner(self, now_ms: float) -> None:
         """With no owner connected, use a member that can forward or act as a fallback node."""
         attempts = self._attempts
-        peer = self._router.pick_any(attempts.tried)
+        peer = self._router.pick_for(self._table, attempts.tried)
         if peer is not None:
             self._send(peer, now_ms)
             return

@@ -365,10 +365,13 @@ class Operations:
         skipped next time, because they may be partitioned.
         """
         self._calls.require_usable()
-        peer = self._router.pick_any(tried)
+        router = self._router
+        table = router.view.tables.get(handle.table)
+        pick = router.pick_any if table is None else partial(router.pick_for, table)
+        peer = pick(tried)
         if peer is None:
             tried.clear()
-            peer = self._router.pick_any()
+            peer = pick(())
         if peer is None:
             raise Failure(
                 Code.NOT_SERVING, "no node is reachable; check that the cluster is up"

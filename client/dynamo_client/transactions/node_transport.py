@@ -116,14 +116,15 @@ class NodeTransport:
             await run_all(self._send(peer, requests.Flush(), body, deadline_ms) for peer in linked)
 
     def _pick(self, request: requests.Request, tried: list[NodeId]) -> Peer | None:
-        """Prefer an owner of the first item, whose engine may remember it."""
+        """Prefer a local owner of the first item, whose engine may remember it."""
         router, item = self._router, _find_first_item(request)
         table = item and router.view.by_name.get(name_items(item.table))
         peer = None
         if item and table:
             token = token_of(table.id, shorten_key(item.key))
             owners = router.owners(partition_of(token, router.view.ring.partitions), table.serving)
-            peer = pick_available(owners, tried, router.calls.now_ms(), to_write=False)
+            local = [owner for owner in owners if router.regions.is_local(owner)]
+            peer = pick_available(local, tried, router.calls.now_ms(), to_write=False)
         peer = peer or router.pick_any(tried)
         is_usable = peer and peer.link and peer.link.version >= PROTOCOL_11
         return peer if peer and is_usable and peer.in_flight < IN_FLIGHT_MAX else None

@@ -249,8 +249,9 @@ class OutcomeCoordinator(Component):
         if status not in (FENCED, None):
             needed = state.needed(lookup.partition, table, table.w)
             return self._replicate(id, lookup, record, APPLIED, needed)
-        # While N is changing, an owner may not know the watermark of collected tombstones.
-        removed = table.extra or may_be_forgotten(state.nothing(lookup.key), operation)
+        # While the owners change, one may not know the watermark of collected tombstones.
+        is_moving = table.extra > 0 or table.sides[0] != table.sides[1]
+        removed = is_moving or may_be_forgotten(state.nothing(lookup.key), operation)
         if (
             removed
             or not lookup.may_fence

@@ -134,6 +134,43 @@ def test_a_client_of_one_region_never_fails_over_and_others_start_elsewhere() ->
     RegionSimulation(shape=SHAPE).run(scenario)
 
 
+@pytest.mark.long
+def test_a_table_stored_elsewhere_moves_among_its_own_regions() -> None:
+    async def scenario(simulation: RegionSimulation, eu: Database) -> None:
+        await eu.create_table("pair", regions={"us": 3, "eu": 3})
+        witness = await simulation.connect_in("ap", regions=["ap"], timeout_ms=6000)
+        moving = await simulation.connect_in("us", regions=["us", "ap"], timeout_ms=6000)
+        heal = simulation.regions.freeze("us")
+        for db in (witness, moving):
+            await db.table("pair").put(
+                "k", db is witness, (await db.table("pair").get("k")).context
+            )
+            changes = db.table("pair").watch(existing=True)
+            assert (await anext(changes)).key == b"k"
+        assert (witness.region, moving.region) == ("ap", "ap")
+        assert list((await eu.table("pair").get("k")).values) == [False]
+        heal()
+        home = moving.view().table("pair")
+        await simulation.until(lambda: witness.view().table("pair").serving != home.serving)
+
+    RegionSimulation(shape=SHAPE).run(scenario)
+
+
+@pytest.mark.long
+def test_an_evicted_region_is_skipped_unless_it_is_the_only_one_listed() -> None:
+    async def scenario(simulation: RegionSimulation, eu: Database) -> None:
+        simulation.regions.destroy("us")
+        await simulation.passing(2000)
+        await eu.evict_region("us")
+        seed = list_seeds(simulation)[0]
+        async with connect(seed, regions=["us", "ap"]) as db:
+            assert db.region == "ap"
+        with pytest.raises(InvalidRequest, match="'us'"):
+            await connect(seed, regions=["us"]).__aenter__()
+
+    RegionSimulation(shape=SHAPE).run(scenario)
+
+
 def test_regions_come_from_the_url_or_the_environment(monkeypatch: pytest.MonkeyPatch) -> None:
     async def scenario(simulation: RegionSimulation, eu: Database) -> None:
         seed = list_seeds(simulation)[0]
