@@ -28,6 +28,21 @@ async def main(seeds: str, region: str, release: str) -> None:
         item = await ledger.get("first")
         assert item.value == "new"
         await ledger.put("first", "new", if_version=item.version)
+        changes = db.table("session").watch()
+        await changes.begin()
+        await db.table("session").put(keys[0], 1)
+        async for change in changes:
+            if list(change.values) == [1]:
+                break
+        if hasattr(db, "transactions"):
+            orders = db.transactions.table("orders")
+
+            async def count(transaction) -> None:
+                total = (await transaction.get(orders, "first"))["total"]
+                transaction.put(orders, "first", {"total": total + 1})
+                transaction.put(orders, region, {"total": total})
+
+            await db.transact(count)
 
 
 asyncio.run(main(*sys.argv[1:]))

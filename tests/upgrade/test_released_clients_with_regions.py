@@ -24,6 +24,8 @@ async def test_released_clients_use_every_table_and_cannot_take_snapshots(
             everywhere = {"eu": nodes, "us": nodes}
             await db.create_table("alarm", conflict_rule="lww", regions=everywhere, quorum="global")
             await db.create_table("cards", conflict_rule="lww", regions={"eu": nodes})
+            await db.transactions.create_table("orders", regions=everywhere)
+            await db.transactions.table("orders").put("first", {"total": 0})
             await db.strong("ledger").put("first", "new")
             for name in ("alarm", "cards"):
                 await db.table(name).put("first", "new")
@@ -39,3 +41,5 @@ async def test_released_clients_use_every_table_and_cannot_take_snapshots(
             assert not (directory / "copy").exists()
             if (release, nodes) != ("3d7d69b", 1) or "changing" not in snapshot.all_output():
                 assert "this cluster has regions" in " ".join(snapshot.all_output().split())
+        async with connect(cluster.seeds, timeout_ms=10_000) as db:
+            assert await db.transactions.table("orders").get("first") == {"total": 2}
