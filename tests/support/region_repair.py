@@ -84,7 +84,7 @@ async def writing(table: Table, keys: Iterable[str], per_second: float) -> Async
             with suppress(Unavailable):
                 await table.put(key, f"{number:01024}")
                 written.append(key)
-            await asyncio.sleep(1 / per_second)
+            await asyncio.wait([asyncio.Future()], timeout=1 / per_second)  # virtual time
 
     task = asyncio.create_task(write())
     try:
