@@ -184,7 +184,7 @@ def test_a_lost_disk_of_a_table_with_one_replica_per_region_is_refilled() -> Non
 @pytest.mark.long
 def test_hot_keys_are_named_only_to_clients_in_the_tables_regions() -> None:
     async def scenario(simulation: RegionSimulation, eu: Database) -> None:
-        us = await simulation.connect_in("us")
+        us = await simulation.connect_in("us", regions=["us"])
         context = None
         for _ in range(1500):
             context = await eu.table("cards").put(CANARY, 1, context)
