@@ -111,7 +111,7 @@ class MixedCluster:
 
     async def dynamo(self, *arguments, release="new"):
         command = ("-m", "dynamo_client.cli", "--seeds", self.seeds, "--timeout-ms", "10000")
-        done = await run(*self.python[release], *command, "--json", *arguments)
+        done = await run(*self.python[release], *command, "--json", *arguments, seconds=STEP_S)
         return done.status, json.loads("\n".join(done.out))
 
     async def active_versions(self):

@@ -7,8 +7,10 @@ from dynamo.config import TableConfig
 from dynamo.membership.reconfiguration import eviction
 from dynamo.messages.events import Received
 from dynamo.model.types import TableId
+from dynamo.strong import proposers
+from dynamo.strong.ballot_round import VoterSet
 from dynamo.testing.faults.membership import MemberFaults
-from dynamo_client import Database, InvalidRequest
+from dynamo_client import Database, InvalidRequest, Unavailable
 
 pytestmark = pytest.mark.slow
 
@@ -115,6 +117,35 @@ def test_global_tables_are_recopied_and_lose_nothing_meanwhile() -> None:
 def test_without_the_recopy_decided_values_are_lost(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(eviction, "with_copies", lambda table, copies: None)
     assert None in read_after_evicting_the_home()
+
+
+def read_while_the_only_copy_is_away() -> object:
+    async def scenario(simulation: RegionSimulation, _: Database) -> object:
+        cluster, heal = simulation.cluster, simulation.regions.isolate("us")
+        await wait_until_unlinked(simulation, "us")
+        await write_all(await simulation.connect_in("eu", timeout_ms=5000), 1, ["k"])
+        await lose(simulation, "eu")
+        (holder,) = [name for name in simulation.list_owners(STOCK, b"k") if name[:2] == "ap"]
+        cluster.machines[holder].kill()
+        heal()
+        await simulation.passing(1500)
+        us = await simulation.connect_in("us", timeout_ms=2000)
+        await us.evict_region("eu")
+        try:
+            return (await us.strong("stock").get("k")).found
+        except Unavailable:
+            cluster.machines[holder].start()
+            await settle(simulation)
+            return (await us.strong("stock").get("k")).value
+
+    return RegionSimulation(shape=THREE).run(scenario)
+
+
+@pytest.mark.long
+def test_a_majority_does_not_suffice_before_the_recopy(monkeypatch: pytest.MonkeyPatch) -> None:
+    assert read_while_the_only_copy_is_away() == 1
+    monkeypatch.setattr(proposers, "VoterSet", lambda sides, copies: VoterSet(sides))
+    assert read_while_the_only_copy_is_away() is False
 
 
 @pytest.mark.long

@@ -204,7 +204,7 @@ def commit_hosts(
 
 @member.command()
 def cancel(context: typer.Context) -> None:
-    """Cancel the change in progress and return to the previous owners."""
+    """Cancel the change or the table moves in progress, and return to the previous owners."""
     run(context, lambda db: member_change.commit(db, "cancel", (), None, False))
 
 
