@@ -127,7 +127,7 @@ def read_after_the_remaining_owners_missed_a_write():
 def test_remaining_owners_copy_too(monkeypatch):
     assert read_after_the_remaining_owners_missed_a_write() == b"newer"
     for module in change, transfers:
-        monkeypatch.setattr(module, "must_copy", lambda node, old, new: node in {*new} - {*old})
+        monkeypatch.setattr(module, "must_copy", lambda node, old, new, *_: node in {*new} - {*old})
     assert read_after_the_remaining_owners_missed_a_write() == KEYS[0]
 
 
