@@ -56,7 +56,7 @@ async def _update_replicas(context: Context, name: str, request: Members) -> Tab
     regions, replication = await catalog.replicas.plan((await catalog.require(name)).info, request)
     info = await catalog.change(name, lambda table: replace(table, replication=replication))
     if regions:
-        await catalog.transactions.move_table(name, dict(regions), wait=False)
+        await catalog.transactions.move_table(name, regions, wait=False)
     return info
 
 

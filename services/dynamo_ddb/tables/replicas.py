@@ -7,9 +7,7 @@ says which; the table's definition only adds which one is the witness, and each 
 from typing import Any, NamedTuple
 
 from dynamo.dynamodb.definition import Replication, TableDefinition, load_definition
-from dynamo.model.placements import count_in
-from dynamo.model.transactional_regions import Regions, spread_replicas
-from dynamo.transactions.storage.layout import name_items
+from dynamo.dynamodb.regions import choose_replicas, list_present_regions
 from dynamo_client import Database, TableInfo
 from dynamo_ddb.errors import ResourceInUseException, ValidationException
 
@@ -39,7 +37,8 @@ class Replicas:
         if not database.view().ring.regions or info.state != "active":
             return {}
         target, is_moving = await database.transactions.describe_regions(info.name)
-        present = self._list_present(info.name)
+        view = database.view()
+        present = list_present_regions(view.ring, view.by_name, info.name)
         members: Members = {"TableStatus": "UPDATING"} if is_moving else {}
         if len({*target, *present}) < 2:
             return members
@@ -59,13 +58,13 @@ class Replicas:
                 )
         return members
 
-    async def plan(self, info: TableInfo, request: Members) -> tuple[Regions, Replication]:
+    async def plan(self, info: TableInfo, request: Members) -> tuple[dict[str, int], Replication]:
         """Return where an UpdateTable request moves a table, if anywhere, and what it records.
 
         Raises DynamoDBError.
         """
-        holders = self._database.view().ring.count_holders()
-        updates, witness_updates = _parse_updates(request, holders)
+        ring = self._database.view().ring
+        updates, witness_updates = _parse_updates(request, ring.count_holders())
         current, is_moving = await self._database.transactions.describe_regions(info.name)
         table = load_definition(info.spec.metadata)
         witness, overrides = (old := table.replication or Replication()).witness, {**old.overrides}
@@ -94,9 +93,7 @@ class Replicas:
             raise ValidationException("MultiRegionConsistency is valid only with a Create action")
         kept = {region: each for region, each in overrides.items() if each and region in replicas}
         ordered = sorted(regions, key=lambda region: region == witness)
-        moved = (
-            () if regions == [*current] else spread_replicas({at: holders[at] for at in ordered})
-        )
+        moved = {} if regions == [*current] else choose_replicas(ring, ordered)
         return moved, Replication(witness, kept)
 
     async def check_deletable(self, name: str) -> None:
@@ -108,13 +105,6 @@ class Replicas:
                 f"{name} is a global table, and DeleteTable would delete it in every region; "
                 "first remove the other regions with UpdateTable and ReplicaUpdates"
             )
-
-    def _list_present(self, name: str) -> list[str]:
-        """Return the regions that hold a table's items, without those that are still copying."""
-        view = self._database.view()
-        items = view.by_name.get(name_items(name))
-        placement = 0 if items is None else items.sides[0]
-        return [region.name for region in view.ring.regions if count_in(placement, region.slot)]
 
     def _check_consistency(self, request: Members, *, is_global: bool) -> None:
         mode = request.get("MultiRegionConsistency", "STRONG" if is_global else "EVENTUAL")
