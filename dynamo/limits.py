@@ -13,6 +13,10 @@ MIB = 1024 * KIB
 
 _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,62}")
 
+SHIPMENT_LINGER_MS = 20.0
+"""How long a write waits for others to share its shipment. Raising it adds to the lag; lowering it
+takes more messages."""
+
 
 class ConfigError(ValueError):
     """An invalid setting: `path` names it (`tables.cart.w`) and `sentence` gives the problem."""

@@ -13,6 +13,7 @@ from typing import Any, Protocol
 
 from dynamo.component import AllAgree, Component, Decision, Handler
 from dynamo.errors import CorruptData
+from dynamo.limits import SHIPMENT_LINGER_MS
 from dynamo.messages.events import Disconnect, Send
 from dynamo.messages.shipping import SHIPMENT, Shipment, ShipmentStored
 from dynamo.model.keys import partition_of_key, table_of_key
@@ -20,9 +21,6 @@ from dynamo.model.types import Instant, ItemKey, NodeId
 from dynamo.regions.outbox import Backlog, Batch, Outbox, Write, find_oldest_ms
 from dynamo.regions.state import LocalReplica, RegionState
 
-LINGER_MS = 20.0
-"""How long a write waits for others to share its shipment. Raising it adds to the lag; lowering it
-takes more messages."""
 BATCH_WRITES_MAX = 64
 """Writes per shipment. Raising it lengthens the receiver's event loop pauses."""
 BATCH_BYTES_TARGET = 64 << 10
@@ -107,7 +105,7 @@ class Shipper(Component):
             if links > self._link_counts[backlog.name]:
                 backlog.end_backoffs()  # or else a repair pass would send the same records first
             self._link_counts[backlog.name] = links
-            if self._is_linked(backlog) and backlog.due_ms(LINGER_MS) <= now_ms:
+            if self._is_linked(backlog) and backlog.due_ms(SHIPMENT_LINGER_MS) <= now_ms:
                 decisions += self._send_next(backlog, now_ms)
         return decisions
 
@@ -117,7 +115,7 @@ class Shipper(Component):
             if (oldest := next(iter(backlog.in_flight.values()), None)) is not None:
                 due_ms = min(due_ms, oldest.sent_ms + RESPONSE_TIMEOUT_MS)
             if backlog.name not in self._blocked and self._is_linked(backlog):
-                due_ms = min(due_ms, backlog.due_ms(LINGER_MS))
+                due_ms = min(due_ms, backlog.due_ms(SHIPMENT_LINGER_MS))
         return None if due_ms == inf else due_ms
 
     def validate(self) -> None:
