@@ -25,14 +25,17 @@ from dynamo_shop.cli.options import (
     PeerOptions,
     Port,
     ReadyFile,
+    Regions,
     Seeds,
     check_public_url,
     find_service,
     parse_peers,
+    parse_regions,
 )
 from dynamo_shop.cli.payment import provider, replay, vault
 from dynamo_shop.cli.rates import rates
 from dynamo_shop.cli.rebuild import rebuild
+from dynamo_shop.cli.regions import move_tables
 from dynamo_shop.cli.up import sink, up
 from dynamo_shop.domain.errors import ShopError
 from dynamo_shop.runtime.hosting.process import run_server
@@ -61,6 +64,7 @@ app = typer.Typer(
                 "replay",
                 "rebuild",
                 "reindex",
+                "move-tables",
                 "train-fraud",
             ),
         }
@@ -204,6 +208,7 @@ def serve(
         Path | None,
         typer.Option(envvar="DYNAMO_WEBHOOK_KEY", help="File with the key that signs webhooks."),
     ] = None,
+    regions: Regions = None,
 ) -> None:
     """Run some or all services in one process.
 
@@ -231,9 +236,8 @@ def serve(
         replace(each, make=partial(each.make, **options.get(each.name, {}))) for each in services
     ]
     others = {**DEFAULT_PEERS, **parse_peers(peer)}
-    run_server(
-        run_services(ServeOptions(services, seeds, host, port, others, ready_file, metrics_port))
-    )
+    serving = ServeOptions(services, seeds, host, port, others, ready_file, metrics_port)
+    run_server(run_services(serving._replace(regions=parse_regions(regions))))
 
 
 for command in (
@@ -249,6 +253,7 @@ for command in (
     provider,
     replay,
     rebuild,
+    move_tables,
     train_fraud,
 ):
     app.command()(command)

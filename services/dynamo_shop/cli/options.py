@@ -7,6 +7,7 @@ from typing import Annotated, TypeAlias
 
 import typer
 
+from dynamo.config import ConfigError, parse_region_names
 from dynamo_shop.runtime.service import Service
 from dynamo_shop.services.registry import DEFAULT_PEERS, SERVICES
 
@@ -16,6 +17,14 @@ PEERS = (*SERVICES, *DEFAULT_PEERS, "smtp")
 
 Seeds: TypeAlias = Annotated[
     str, typer.Option(envvar="DYNAMO_SEEDS", help="Nodes to connect to, as HOST:PORT[,...].")
+]
+Regions: TypeAlias = Annotated[
+    str | None,
+    typer.Option(
+        metavar="NAME[,…]",
+        envvar="DYNAMO_REGIONS",
+        help="The store's regions to use, in failover order. By default the first seed's is first.",
+    ),
 ]
 Address: TypeAlias = Annotated[str, typer.Option(metavar="HOST:PORT", help="Address of the shop.")]
 Listen: TypeAlias = Annotated[str, typer.Option(help="Address to listen on.")]
@@ -37,6 +46,13 @@ PeerOptions: TypeAlias = Annotated[
 
 def parse_peers(options: Iterable[str] | None) -> dict[str, str]:
     return dict(_parse_peer(each) for each in options or ())
+
+
+def parse_regions(text: str | None) -> tuple[str, ...]:
+    try:
+        return () if text is None else parse_region_names("regions", text)
+    except ConfigError as error:
+        raise typer.BadParameter(str(error)) from None
 
 
 def find_service(name: str) -> Service:

@@ -19,9 +19,11 @@ from dynamo_shop.cli.options import (
     PeerOptions,
     Port,
     ReadyFile,
+    Regions,
     Seeds,
     derive_peer_addresses,
     parse_peers,
+    parse_regions,
 )
 from dynamo_shop.domain.errors import CannotServe, PeerFailed
 from dynamo_shop.domain.stripe_settings import read_stripe_account
@@ -56,6 +58,7 @@ def vault(
     port: Port = 7901,
     ready_file: ReadyFile = None,
     metrics_port: MetricsPort = None,
+    regions: Regions = None,
 ) -> None:
     """Run the card vault in a process of its own."""
     log_as_json()
@@ -63,9 +66,8 @@ def vault(
     if key_file.parent.is_dir() and not key_file.exists():
         asyncio.run(_check_no_cards(seeds, key_file))
     services = [vault_service(load_or_create_key(key_file), takes_numbers)]
-    run_server(
-        run_services(ServeOptions(services, seeds, host, port, {}, ready_file, metrics_port))
-    )
+    serving = ServeOptions(services, seeds, host, port, {}, ready_file, metrics_port)
+    run_server(run_services(serving._replace(regions=parse_regions(regions))))
 
 
 def provider(

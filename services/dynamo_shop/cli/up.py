@@ -6,7 +6,14 @@ from typing import Annotated
 
 import typer
 
-from dynamo_shop.cli.options import Listen, Port, ReadyFile, check_address, find_service
+from dynamo_shop.cli.options import (
+    Listen,
+    Port,
+    ReadyFile,
+    check_address,
+    find_service,
+    parse_regions,
+)
 from dynamo_shop.runtime.hosting.process import run_server
 from dynamo_shop.tools.local.plan import (
     APART_MAX,
@@ -67,6 +74,18 @@ def up(
             "the DYNAMO_SMTP_ variables set the login and TLS.",
         ),
     ] = None,
+    regions: Annotated[
+        str | None,
+        typer.Option(
+            metavar="NAME[,…]",
+            help="Run three store nodes in each of these regions, such as eu,us,ap. The services "
+            "use them in this order.",
+        ),
+    ] = None,
+    wan_ms: Annotated[
+        float | None,
+        typer.Option(min=0, metavar="RTT", help="Add this round-trip time between regions, in ms."),
+    ] = None,
 ) -> None:
     """Run a complete shop on this machine.
 
@@ -81,7 +100,16 @@ def up(
         check_address(smtp, "--smtp")
         if not os.environ.get("DYNAMO_MAIL_FROM"):
             raise typer.BadParameter("--smtp needs a sender; set DYNAMO_MAIL_FROM to its address")
-    plan = ShopLayout(port, data.absolute(), names, mail_server=smtp)
+    if wan_ms is not None and regions is None:
+        raise typer.BadParameter("--wan-ms needs --regions")
+    plan = ShopLayout(
+        port,
+        data.absolute(),
+        names,
+        mail_server=smtp,
+        regions=parse_regions(regions),
+        wan_ms=wan_ms,
+    )
     plan = plan._replace(secure=secure or plan.credentials.exists())
     raise typer.Exit(run_shop(UpOptions(plan, stock, ready_file, verbose)))
 

@@ -32,6 +32,11 @@ _SERVER_MESSAGES = {
     504: "the request timed out; retry it with the same Idempotency-Key",
 }
 """These replace the services' messages, which name internal addresses and tables."""
+REGION_ISOLATED = "REGION_ISOLATED"
+_CUT_OFF = (
+    "this region is cut off from the others: browsing and carts work, but accounts, orders and "
+    "checkout do not; retry later"
+)
 _CARD_NUMBER = re.compile(r"(?<![0-9a-f])\d(?:[\s-]?\d){11,18}(?![0-9a-f])")
 
 
@@ -84,6 +89,8 @@ def translate_error(error: ShopError) -> HttpError:
     wait_s = 3600 if error.reason == "MAIL_THROTTLED" else {429: 60, 503: 1}.get(status, 0)
     wait_s = max(wait_s, math.ceil(getattr(error, "retry_after_ms", 0) / 1000))
     message = _SERVER_MESSAGES.get(status, str(error))
+    if error.reason == REGION_ISOLATED:
+        message = _CUT_OFF
     fields = {error.field: message} if error.field else {}
     translated = HttpError(status, error.reason, message, fields, wait_s)
     translated.unknown, translated.__cause__ = error.unknown, error

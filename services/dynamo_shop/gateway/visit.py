@@ -33,6 +33,7 @@ from dynamo_shop.gateway.cookies import (
     check_origin,
 )
 from dynamo_shop.gateway.errors import (
+    REGION_ISOLATED,
     HttpError,
     hide_card_numbers,
     invalid,
@@ -50,7 +51,7 @@ from dynamo_shop.runtime.failures import PERMANENT_CODES
 from dynamo_shop.runtime.flags import Flags
 from dynamo_shop.runtime.hosting.metrics import Metrics
 from dynamo_shop.runtime.load import LoadMonitor
-from dynamo_shop.runtime.peers import Peers, call_peer
+from dynamo_shop.runtime.peers import Peers, call_peer, ignore_reasons
 from dynamo_shop.runtime.service import WallClock, wall_ms
 from dynamo_shop.runtime.traffic import TRAFFIC, Bulkheads, Traffic
 from dynamo_shop.runtime.transport.rpcs import find_rpc
@@ -214,7 +215,8 @@ class Visit:
         elif self.cookies.get(REFRESH):
             if isinstance(connection, Request) and not is_safe and not read_only:
                 await check_csrf_token(connection, self.cookies)
-            await self._resume_browser_session()
+            with ignore_reasons(REGION_ISOLATED):  # shop as a guest, and keep the login for later
+                await self._resume_browser_session()
 
     async def accept_token(self, token: str) -> None:
         """Authenticate with an access token. Raises HttpError."""
@@ -269,9 +271,8 @@ class Visit:
             self.claims = claims
             return
         try:
-            await self._keep(
-                await self.call("user.Refresh", refresh_token=self.cookies.get(REFRESH))
-            )
+            tokens = await self.call("user.Refresh", refresh_token=self.cookies.get(REFRESH))
+            await self.adopt(tokens, browser=True)
         except PeerFailed as error:
             if error.code not in PERMANENT_CODES:
                 raise

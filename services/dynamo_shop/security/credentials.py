@@ -8,6 +8,7 @@ store/NAME.key              a service's access key for the store
 
 import os
 from collections.abc import Sequence
+from functools import partial
 from pathlib import Path
 
 import grpc
@@ -67,15 +68,13 @@ def build_host_name(service: str) -> str:
     return f"{service}.shop.internal"
 
 
-def connect_store(seeds: str, name: str = OPERATOR) -> Database:
+def connect_store(seeds: str, name: str = OPERATOR, regions: Sequence[str] = ()) -> Database:
     """Connect as `name` in a secured shop, and otherwise as the client's variables direct."""
     credentials = Credentials.from_environment()
+    open_store = partial(connect, seeds, tracing=tracing.is_on(), regions=regions or None)
     if credentials is None:
-        return connect(seeds, tracing=tracing.is_on())
-    access_key = credentials.read_access_key(name)
-    return connect(
-        seeds, tls=Tls(credentials.store_ca), access_key=access_key, tracing=tracing.is_on()
-    )
+        return open_store()
+    return open_store(access_key=credentials.read_access_key(name), tls=Tls(credentials.store_ca))
 
 
 def _read(file: Path) -> bytes:

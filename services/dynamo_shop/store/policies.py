@@ -14,7 +14,7 @@ from dynamo_client import DynamoError, StrongTable, Unavailable
 from dynamo_shop.domain.errors import FailedPrecondition, LimitExceeded, ShopError
 from dynamo_shop.domain.ids import hash_message
 from dynamo_shop.store.messages import decode_message, encode_message
-from dynamo_shop.util.cache import Cache
+from dynamo_shop.util.cache import LastingCopy
 from dynamo_shop.util.concurrency import for_each
 
 MAX_AGE_S = 5.0
@@ -35,17 +35,16 @@ class Policy(Generic[Document, Parsed]):
         self, table: StrongTable, key: str, default: Document, parse: Callable[[Document], Parsed]
     ) -> None:
         self._table, self._key, self._default, self._parse = table, key, default, parse
-        self._cache = Cache[str, tuple[int, Parsed]](1, MAX_AGE_S)
-        self._last: tuple[int, Parsed] | None = None
+        self._copy = LastingCopy(self._load, MAX_AGE_S, Unavailable, REFRESH_TIMEOUT_MS)
 
     @property
     def is_outdated(self) -> bool:
         """Whether there is a copy, which `get` would refresh."""
-        return self._last is not None and self._cache.peek(self._key) is None
+        return self._copy.last is not None and self._copy.peek() is None
 
     async def get(self, timeout_ms: float) -> Parsed:
         """Return the cached copy. Raises DynamoError only if there has never been one."""
-        return (await self._cache.get(self._key, lambda: self._load(timeout_ms)))[1]
+        return (await self._copy.get(timeout_ms))[1]
 
     async def read(self, timeout_ms: float) -> Document:
         """Return the stored document, bypassing the cache."""
@@ -81,21 +80,14 @@ class Policy(Generic[Document, Parsed]):
         try:
             item = await self._table.update(self._key, apply, timeout_ms=timeout_ms)
         finally:
-            self._cache.invalidate(self._key)
+            self._copy.invalidate()
         return self._decode(item.value)
 
     async def _load(self, timeout_ms: float) -> tuple[int, Parsed]:
-        if self._last is not None:
-            timeout_ms = min(timeout_ms, REFRESH_TIMEOUT_MS)
-        try:
-            item = await self._table.get(self._key, timeout_ms=timeout_ms)
-        except Unavailable:
-            if self._last is None:
-                raise
-            return self._last
-        if self._last is None or self._last[0] != item.version:
-            self._last = item.version, self._parse(self._decode(item.get()))
-        return self._last
+        item, last = await self._table.get(self._key, timeout_ms=timeout_ms), self._copy.last
+        if last is not None and last[0] == item.version:
+            return last
+        return item.version, self._parse(self._decode(item.get()))
 
     def _decode(self, value: Any) -> Document:
         stored = encode_message(self._default) if value is None else value

@@ -1,18 +1,31 @@
 """Open the shop's tables, creating missing ones and checking their conflict rules.
 
 Unless a spec overrides them, N/R/W are the store's defaults (3/2/2, capped by the node count).
-Operators may alter them later.
+Operators may alter them later. On a cluster with regions, placement.py chooses the replicas.
 """
 
 import asyncio
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, NamedTuple
 
-from dynamo_client import Database, DynamoError, InvalidRequest, StrongTable, Table
+from dynamo_client import (
+    Database,
+    DynamoError,
+    InvalidRequest,
+    Overloaded,
+    StrongTable,
+    Table,
+    Unavailable,
+)
 from dynamo_shop.domain.errors import CannotServe
+from dynamo_shop.store.isolation import Isolation
+from dynamo_shop.store.placement import choose_regions, place_globally, place_locally
+from dynamo_shop.util.concurrency import await_both
 
 PROBE_KEY = "health probe"
 """Cannot collide with data: ids contain no spaces."""
+ISOLATION_PROBES = 8
+"""Keys that must all fail, so that the lost owners of one partition do not look like isolation."""
 CREATE_TIMEOUT_MS = 60_000
 """Creations compete for epochs, so one may wait while another process creates all its tables."""
 
@@ -26,6 +39,19 @@ class TableSpec(NamedTuple):
     """Non-default table settings, as in cluster.yml."""
     prefixes: tuple[str, ...] = ()
     """If services share the table, the key prefixes that belong to this one."""
+    must_survive_region: bool = False
+    """Whether recovery, fulfilment or erasure in another region must see every write."""
+
+    @property
+    def is_global(self) -> bool:
+        return self.conflict_rule == "strong" or self.must_survive_region
+
+    def place(self, holders: Mapping[str, int]) -> dict[str, Any]:
+        """Return the settings that put the table in regions with these numbers of nodes."""
+        if not self.is_global:
+            return {"regions": place_locally(holders)}
+        quorum = {} if self.conflict_rule == "strong" else {"quorum": "global"}
+        return {"regions": place_globally(holders), **quorum}
 
     def for_service(self, service: str) -> "TableSpec":
         """Return the table that a service uses in a secured shop.
@@ -47,18 +73,31 @@ class Tables:
         database: Database | None,
         settings: Mapping[str, Mapping[str, Any]],
         keys_table: str = KEYS.name,
+        isolation: Isolation | None = None,
     ) -> None:
         """`database` is None if no service needs a table."""
         self._database, self._settings, self._keys_table = database, settings, keys_table
+        self._isolation = isolation or Isolation()
+        self._spanning = [name for name, each in settings.items() if _spans_regions(each)]
+        """The tables whose quorums need other regions."""
 
     def table(self, name: str) -> Table:
         """Return an eventually consistent table."""
         assert self._database is not None, f"no service declares the table {name}"
-        return self._database.table(name)
+        table = self._database.table(name)
+        return self._isolation.guard(table) if name in self._spanning else table
 
     def strong(self, name: str) -> StrongTable:
         assert self._database is not None, f"no service declares the table {name}"
-        return self._database.strong(self._keys_table if name == KEYS.name else name)
+        table = self._database.strong(self._keys_table if name == KEYS.name else name)
+        return self._isolation.guard(table) if table.name in self._spanning else table
+
+    def list_remote(self) -> list[str]:
+        """Return the local tables that the region in use does not store."""
+        if self._database is None or (region := self._database.region) is None:
+            return []
+        local = self._settings.keys() - self._spanning
+        return sorted(name for name in local if region not in self._settings[name]["regions"])
 
     def overlapping_r(self, name: str) -> int:
         """Return N-W+1, the read quorum that overlaps every acknowledged write."""
@@ -70,9 +109,46 @@ class Tables:
         await (self._database.wait_for_restore() if self._database else asyncio.Event().wait())
 
     async def is_available(self, timeout_ms: float) -> bool:
-        """Probe the store with the strictest kind of read that these tables use."""
+        """Probe the store with the strictest kind of read that these tables use in this region.
+
+        This also finds out whether the region is cut off from the others.
+        """
         needed = [name for name in self._settings if name != self._keys_table]
-        strong = [name for name in needed if self._settings[name]["conflict_rule"] == "strong"]
+        strong = [name for name in self._spanning if self._is_strong(name)]
+        if not strong:
+            return await self._probe(needed, timeout_ms)
+        local = [name for name in needed if name not in self._spanning]
+        has_majority, is_up = await await_both(
+            self._reaches_majority(strong[0], timeout_ms), self._probe(local, timeout_ms)
+        )
+        if not (local or has_majority):
+            is_up = await self._reaches_node(timeout_ms)
+        self._isolation.is_isolated = is_up and not has_majority
+        return is_up
+
+    def _is_strong(self, name: str) -> bool:
+        return bool(self._settings[name]["conflict_rule"] == "strong")
+
+    async def _reaches_majority(self, name: str, timeout_ms: float) -> bool:
+        assert self._database is not None, "there is a table"
+        table = self._database.strong(name)
+        for count in (1, ISOLATION_PROBES):
+            keys = [f"{PROBE_KEY} {number}" for number in range(count)]
+            for result in await table.batch_get(keys, timeout_ms=timeout_ms):
+                if isinstance(result, Overloaded) or not isinstance(result, Unavailable):
+                    return True
+        return False
+
+    async def _reaches_node(self, timeout_ms: float) -> bool:
+        assert self._database is not None, "there is a table"
+        try:
+            nodes = (await self._database.status(timeout_ms=timeout_ms))["nodes"]
+        except DynamoError:
+            return False
+        return any(node["state"] != "unreachable" for node in nodes.values())
+
+    async def _probe(self, needed: Sequence[str], timeout_ms: float) -> bool:
+        strong = list(filter(self._is_strong, needed))
         try:
             if strong:
                 await self.strong(strong[0]).get(PROBE_KEY, timeout_ms=timeout_ms)
@@ -83,7 +159,12 @@ class Tables:
         return True
 
 
-async def open_tables(database: Database, specs: Iterable[TableSpec], owner: str = "") -> Tables:
+async def open_tables(
+    database: Database,
+    specs: Iterable[TableSpec],
+    owner: str = "",
+    isolation: Isolation | None = None,
+) -> Tables:
     """Open or create the tables. Raises CannotServe if one has a different conflict rule.
 
     In a secured shop, `owner` is the service that the connection belongs to.
@@ -97,21 +178,31 @@ async def open_tables(database: Database, specs: Iterable[TableSpec], owner: str
     required = {spec.name: spec for spec in specs}
     for spec in required.values():
         if spec.name not in settings:
-            settings = await _create_table(database, spec)
+            settings = await _create_table(database, spec, settings)
         rule = settings[spec.name]["conflict_rule"]
         if rule != spec.conflict_rule:
             raise CannotServe(
                 f"the table {spec.name} has conflict_rule: {rule}, the shop needs "
                 f"{spec.conflict_rule}; `dynamo table drop {spec.name}` removes it and its items"
             )
-    return Tables(database, {name: settings[name] for name in required}, keys_table)
+    return Tables(database, {name: settings[name] for name in required}, keys_table, isolation)
 
 
-async def _create_table(database: Database, spec: TableSpec) -> dict[str, dict[str, Any]]:
+def _spans_regions(settings: Mapping[str, Any]) -> bool:
+    is_global = settings["conflict_rule"] == "strong" or settings.get("quorum") == "global"
+    return is_global and len(settings.get("regions", ())) > 1
+
+
+async def _create_table(
+    database: Database, spec: TableSpec, existing: Mapping[str, Mapping[str, Any]]
+) -> dict[str, dict[str, Any]]:
     """Create a table, tolerating a concurrent creation; return all table settings."""
+    fields = dict(spec.fields)
+    if holders := database.ring().count_holders():
+        fields |= spec.place(choose_regions(existing, holders))
     try:
         await database.create_table(
-            spec.name, timeout_ms=CREATE_TIMEOUT_MS, conflict_rule=spec.conflict_rule, **spec.fields
+            spec.name, timeout_ms=CREATE_TIMEOUT_MS, conflict_rule=spec.conflict_rule, **fields
         )
     except InvalidRequest:
         settings = await database.tables()

@@ -20,7 +20,7 @@ from dynamo_shop.store.tables import TableSpec
 from dynamo_shop.util.concurrency import for_each
 from dynamo_shop.util.priority import yield_to_foreground
 
-TIMERS = TableSpec("shop_alarm", "lww")
+TIMERS = TableSpec("shop_alarm", "lww", must_survive_region=True)
 
 SLOT_MS = 60_000
 """Time span of one partition key. Raising it means longer queries; lowering it, more of them."""

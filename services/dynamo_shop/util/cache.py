@@ -12,6 +12,8 @@ from dynamo_shop.util.deadline import loop_time_s
 
 REFRESH_TIMEOUT_MS = 300
 """How long a request waits for a peer before it uses the previous copy."""
+REFRESH_DEADLINE_MS = 3_000
+"""How long the refresh itself may take."""
 
 K = TypeVar("K", bound=Hashable)
 V = TypeVar("V")
@@ -62,15 +64,25 @@ class Cache(Generic[K, V]):
 
 
 class LastingCopy(Generic[V]):
-    """One value from a peer. It is used for `ttl_s`, and for longer only while the peer fails."""
+    """One value from a peer or the store. It is used for `ttl_s`, and for longer only while its
+    source fails or is slow. A refresh outlasts the request that waits for it, so the copy also
+    follows a source in a distant region."""
 
-    def __init__(self, load: Callable[[float], Awaitable[V]], ttl_s: float) -> None:
-        """`load` takes a timeout in ms."""
+    def __init__(
+        self,
+        load: Callable[[float], Awaitable[V]],
+        ttl_s: float,
+        outage: type[Exception] = PeerFailed,
+        wait_ms: float = REFRESH_TIMEOUT_MS,
+    ) -> None:
+        """`load` takes a timeout in ms, and raises `outage` if the source is unavailable."""
         self._load, self._cache = load, Cache[None, V](1, ttl_s)
+        self._outage, self._wait_ms = outage, wait_ms
+        self._refreshing: asyncio.Task[V] | None = None
         self.last: V | None = None
 
     async def get(self, timeout_ms: float) -> V:
-        """Raises PeerFailed only if there has never been a value."""
+        """Raises `outage` only if there has never been a value."""
         return await self._cache.get(None, lambda: self._refresh(timeout_ms))
 
     def peek(self) -> V | None:
@@ -79,11 +91,26 @@ class LastingCopy(Generic[V]):
 
     def invalidate(self) -> None:
         self._cache.clear()
+        self._refreshing = None
 
     async def _refresh(self, timeout_ms: float) -> V:
         if self.last is None:
             self.last = await self._load(timeout_ms)
-        else:
-            with suppress(PeerFailed):
-                self.last = await self._load(min(timeout_ms / 2, REFRESH_TIMEOUT_MS))
+            return self.last
+        if self._refreshing is None:
+            self._refreshing = asyncio.ensure_future(self._load(REFRESH_DEADLINE_MS))
+            self._refreshing.add_done_callback(self._on_refreshed)
+        task = self._refreshing
+        await asyncio.wait([task], timeout=min(timeout_ms / 2, self._wait_ms) / 1000)
+        if task.done():
+            with suppress(self._outage):
+                return task.result()
         return self.last
+
+    def _on_refreshed(self, task: "asyncio.Task[V]") -> None:
+        has_value = not task.cancelled() and task.exception() is None
+        if task is self._refreshing:  # otherwise it was invalidated meanwhile
+            self._refreshing = None
+            if has_value:
+                self.last = task.result()
+                self._cache.put(None, self.last)

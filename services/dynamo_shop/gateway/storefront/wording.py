@@ -2,7 +2,7 @@
 
 import re
 
-from dynamo_shop.gateway.errors import HttpError
+from dynamo_shop.gateway.errors import REGION_ISOLATED, HttpError
 
 NOTICES = {
     "added": "Added to your cart.",
@@ -69,6 +69,10 @@ REASONS = {
     "QUOTE_EXPIRED": "These prices were quoted too long ago. Check the total again.",
     "RATE_MISSING": _NO_RATE,
     "RATE_STALE": _NO_RATE,
+    "REGION_ISOLATED": (
+        "Signing in, orders and checkout are unavailable in your region at the moment. "
+        "You can still browse and fill your cart."
+    ),
     "SHIPPING_UNAVAILABLE": "This shipping option is not available for your address.",
     "STOLEN_CARD": _DECLINED,
     "SUPERSEDED": "You started another purchase of these items, so this one was cancelled.",
@@ -93,7 +97,7 @@ _FIELD_NAME = re.compile(
 
 
 def explain(error: HttpError) -> str:
-    if error.reason in REASONS:
+    if error.reason in REASONS and not (error.unknown and error.reason == REGION_ISOLATED):
         return REASONS[error.reason]
     if error.status < 500:
         return rephrase(str(error))

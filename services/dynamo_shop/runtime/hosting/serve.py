@@ -1,7 +1,8 @@
 """Run services in one process until SIGTERM or Ctrl-C, then drain.
 
 Health is NOT_SERVING while the store lacks a read quorum, so a load balancer can prefer another
-process. Calls are still accepted and return the store's error.
+process. Calls are still accepted and return the store's error. A region that is cut off from the
+others stays SERVING.
 
 Services remember log positions and cache records. After a restore those would be ahead of the
 store, so all services are then built again.
@@ -28,6 +29,7 @@ from dynamo_shop.runtime.peers import Peers, missing_peers_error
 from dynamo_shop.runtime.service import RunningService, Service, ServiceHost
 from dynamo_shop.security.access import AccessPolicy
 from dynamo_shop.security.credentials import Credentials, connect_store
+from dynamo_shop.store.isolation import Isolation
 from dynamo_shop.store.tables import KEYS, Tables, open_tables
 from dynamo_shop.util.priority import FOREGROUND
 
@@ -47,6 +49,8 @@ class ServeOptions(NamedTuple):
     """`HOST:PORT` by service name; other services are expected in this process."""
     ready_file: Path | None = None
     metrics_port: int | None = None
+    regions: Sequence[str] = ()
+    """The store's regions in failover order; by default the client chooses."""
 
 
 async def run_services(options: ServeOptions) -> None:
@@ -102,15 +106,23 @@ async def _serve_until_restore(options: ServeOptions, stop: "asyncio.Future[None
 
 @asynccontextmanager
 async def _connect_tables(
-    seeds: str, services: Sequence[Service], owner: str = ""
+    options: ServeOptions, services: Sequence[Service], isolation: Isolation, owner: str = ""
 ) -> AsyncIterator[Tables]:
     """Open the services' tables, connecting to the cluster only if there are any."""
     needed = [spec for service in services for spec in service.tables]
     if not needed:
         yield Tables(None, {})
         return
-    async with connect_store(seeds, owner) as database:
-        yield await open_tables(database, needed, owner)
+    async with connect_store(options.seeds, owner, options.regions) as database:
+        tables = await open_tables(database, needed, owner, isolation)
+        if remote := tables.list_remote():
+            structlog.get_logger().warning(
+                "tables have no replicas in this region, which cannot use them when it is cut off; "
+                "run `dynamo-shop move-tables`",
+                region=database.region,
+                tables=remote,
+            )
+        yield tables
 
 
 async def _open_store(
@@ -118,12 +130,13 @@ async def _open_store(
 ) -> tuple[Tables, ServerSecurity | None]:
     """Return the tables to probe for health and, in a secured shop, each service's own."""
     services, credentials = options.services, Credentials.from_environment()
+    isolation = Isolation()
     if credentials is None:
-        return await stack.enter_async_context(_connect_tables(options.seeds, services)), None
+        return await stack.enter_async_context(_connect_tables(options, services, isolation)), None
     tls = credentials.build_server_tls([each.name for each in services])
     tables = {
         each.name: await stack.enter_async_context(
-            _connect_tables(options.seeds, [each], each.name)
+            _connect_tables(options, [each], isolation, each.name)
         )
         for each in services
     }

@@ -48,8 +48,8 @@ CONVERSION_CONCURRENCY = 8
 """Raising it lets a few full carts use all of a process's call slots."""
 QUOTE_TTL_MS = 15 * 60_000
 """Raising it lets customers buy on older delivery estimates."""
-STOCK_TIMEOUT_MS = 250
-"""How long a quote waits for advisory stock levels."""
+STOCK_TIMEOUT_MS = 500
+"""How long a quote waits for advisory stock levels, which may be in another region."""
 
 _TOKEN = re.compile(r"q([0-9]{1,15})-[0-9a-f]{32}")
 

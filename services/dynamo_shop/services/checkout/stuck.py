@@ -19,7 +19,7 @@ from dynamo_shop.services.checkout.saga import is_stuck
 from dynamo_shop.store.tables import TableSpec
 from dynamo_shop.util.deadline import Deadline
 
-STUCK = TableSpec("shop_saga_stuck", "lww")
+STUCK = TableSpec("shop_saga_stuck", "lww", must_survive_region=True)
 LISTED = 100
 COUNT_INTERVAL_S, TIMEOUT_MS = 30.0, 10_000
 _KEY = "stuck"

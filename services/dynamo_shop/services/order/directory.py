@@ -34,7 +34,7 @@ from dynamo_shop.store.tables import Tables, TableSpec
 from dynamo_shop.store.timers import TIMERS
 from dynamo_shop.util.deadline import Deadline
 
-ORDER_INDEX = TableSpec("shop_order_index", "lww")
+ORDER_INDEX = TableSpec("shop_order_index", "lww", must_survive_region=True)
 
 PAGE_DEFAULT, PAGE_MAX = 20, 100
 EXAMINED_MAX = 2_000

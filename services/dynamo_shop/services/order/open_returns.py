@@ -21,7 +21,7 @@ from dynamo_shop.store.tables import Tables, TableSpec
 from dynamo_shop.store.timers import TIMERS
 from dynamo_shop.util.deadline import Deadline
 
-RETURN_INDEX = TableSpec("shop_open_return", "lww")
+RETURN_INDEX = TableSpec("shop_open_return", "lww", must_survive_region=True)
 BACKFILL_RETRY_S = 30.0
 
 _OPEN = "open"

@@ -59,7 +59,7 @@ from dynamo_shop.store.timers import declare_timers
 from dynamo_shop.util.concurrency import for_each, run_together
 from dynamo_shop.util.deadline import Deadline
 
-USER_INDEX = TableSpec("shop_order_of_user", "lww")
+USER_INDEX = TableSpec("shop_order_of_user", "lww", must_survive_region=True)
 
 PAGE_DEFAULT, PAGE_MAX = 20, 100
 TIMER_POLL_S, TIMER_TIMEOUT_MS = 5.0, 10_000

@@ -46,7 +46,7 @@ from dynamo_shop.util.cache import Cache
 from dynamo_shop.util.deadline import Deadline
 
 REVIEWS = TableSpec("shop_review", "strong")
-REVIEWS_OF_USER = TableSpec("shop_review_of_user", "lww")
+REVIEWS_OF_USER = TableSpec("shop_review_of_user", "lww", must_survive_region=True)
 
 REVIEWS_MAX = 2_000
 """Per product. Raising it slows the first read of a popular product's rating."""

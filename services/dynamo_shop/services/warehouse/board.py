@@ -25,7 +25,7 @@ from dynamo_shop.store.timers import TIMERS, DurableTimers
 from dynamo_shop.util.deadline import Deadline
 
 JOBS = TableSpec("shop_pick_job", "strong")
-OPEN_JOBS = TableSpec("shop_open_job", "lww")
+OPEN_JOBS = TableSpec("shop_open_job", "lww", must_survive_region=True)
 
 RECHECK_MS, SLOWEST_RECHECK_MS = 30_000, 900_000
 """How often an open job's timer fires; one that awaits staff backs off. Raising them delays the

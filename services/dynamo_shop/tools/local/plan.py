@@ -17,6 +17,7 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
+from dynamo.config import builtin
 from dynamo.process.child import python_command
 from dynamo.process.programs import Program
 from dynamo_client import Tls
@@ -25,6 +26,7 @@ from dynamo_shop.services.registry import SERVICES
 HOST, DEFAULT_PORT = "127.0.0.1", 7900
 DEFAULT_DIRECTORY = Path("shop-data")
 NODES = 3
+"""Per region."""
 APART_MAX = 6
 """Services with a process of their own."""
 _FIRST_NODE, _GROUPS = -500, (0, 100, 200)
@@ -43,6 +45,9 @@ class ShopLayout(NamedTuple):
     secure: bool = False
     mail_server: str | None = None
     """Gets the emails instead of the sink."""
+    regions: tuple[str, ...] = ()
+    """The store's regions, in the services' failover order."""
+    wan_ms: float | None = None
 
     @property
     def shop(self) -> str:
@@ -80,7 +85,11 @@ class ShopLayout(NamedTuple):
 
     @property
     def nodes(self) -> Sequence[str]:
-        return [self._address(_FIRST_NODE + node) for node in range(NODES)]
+        return [self._address(_FIRST_NODE + node) for node in range(len(self.node_names))]
+
+    @property
+    def node_names(self) -> Sequence[str]:
+        return [node.name for node in builtin(NODES, regions=self.regions).nodes]
 
     @property
     def mails(self) -> Path:
@@ -108,7 +117,8 @@ class ShopLayout(NamedTuple):
         own = {"shop": 0, "vault": 1, "provider": 2, "gateway": _GATEWAY}
         own |= {name: 4 + index for index, name in enumerate(self.apart)}
         nodes = {
-            f"n{node + 1}": self._address(_FIRST_NODE + _GROUPS[2] + node) for node in range(NODES)
+            name: self._address(_FIRST_NODE + _GROUPS[2] + node)
+            for node, name in enumerate(self.node_names)
         }
         return {name: self._address(_METRICS + offset) for name, offset in own.items()} | nodes
 
@@ -118,7 +128,7 @@ class ShopLayout(NamedTuple):
             yield from range(first, first + 4 + len(self.apart))
             yield first + _GATEWAY
         for group in _GROUPS:
-            yield from range(first := self.port + _FIRST_NODE + group, first + NODES)
+            yield from range(first := self.port + _FIRST_NODE + group, first + len(self.nodes))
 
     def stages(self) -> list[list[Program]]:
         """Return the processes in startup stages; each depends on the previous one."""
@@ -143,7 +153,10 @@ class ShopLayout(NamedTuple):
         return f"{HOST}:{self.port + offset}"
 
     def _seeds(self) -> Sequence[str]:
-        return "--seeds", ",".join(self.nodes)
+        return "--seeds", ",".join(self.nodes), *self._regions()
+
+    def _regions(self) -> Sequence[str]:
+        return ("--regions", ",".join(self.regions)) if self.regions else ()
 
     def _key(self) -> Sequence[str]:
         return "--key-file", str(self.directory / "vault.key")
@@ -164,6 +177,8 @@ class ShopLayout(NamedTuple):
         options = ["--data", str(self.directory / "store"), "--nodes", str(NODES)]
         options += ["--port", str(self.port + _FIRST_NODE), "--ready-file", str(ready)]
         options += ["--secure"] if self.secure else []
+        options += self._regions()
+        options += [] if self.wan_ms is None else ["--wan-ms", str(self.wan_ms)]
         return Program("store", python_command("dynamo_node", "up", *options), ready)
 
     def _services(self, program: str, address: str, *names: str) -> Program:

@@ -60,7 +60,12 @@ class ShopReporter(Reporter):
             lines.append((layout.smtp, f"mail sink, saving to {mails}; --smtp sends emails"))
         saved = shorten_path(layout.webhooks)
         lines.append((layout.webhook_sink, f"SMS and push sink, saving to {saved}"))
-        lines.append((first, f"store, with {' and '.join(others)}"))
+        if layout.regions:
+            lines.append(
+                (first, f"store, with {len(layout.nodes)} nodes in {', '.join(layout.regions)}")
+            )
+        else:
+            lines.append((first, f"store, with {' and '.join(others)}"))
         self._out.print(Text(f"shop is ready; data is in {shorten_path(layout.directory)}", "bold"))
         for address, description in lines:
             self._out.print(Text.assemble((f"  {address:<17}", "cyan"), description))
