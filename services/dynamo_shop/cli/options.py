@@ -7,7 +7,6 @@ from typing import Annotated, TypeAlias
 
 import typer
 
-from dynamo.config import ConfigError, parse_region_names
 from dynamo_shop.runtime.service import Service
 from dynamo_shop.services.registry import DEFAULT_PEERS, SERVICES
 
@@ -49,10 +48,10 @@ def parse_peers(options: Iterable[str] | None) -> dict[str, str]:
 
 
 def parse_regions(text: str | None) -> tuple[str, ...]:
-    try:
-        return () if text is None else parse_region_names("regions", text)
-    except ConfigError as error:
-        raise typer.BadParameter(str(error)) from None
+    names = () if text is None else tuple(name.strip() for name in text.split(","))
+    if not all(names) or len(set(names)) < len(names):
+        raise typer.BadParameter(f"{text!r} is not a list of distinct regions, such as eu,us")
+    return names
 
 
 def find_service(name: str) -> Service:

@@ -79,7 +79,7 @@ def up(
         typer.Option(
             metavar="NAME[,…]",
             help="Run three store nodes in each of these regions, such as eu,us,ap. The services "
-            "use them in this order.",
+            "use them in this order. The data directory keeps its regions.",
         ),
     ] = None,
     wan_ms: Annotated[
@@ -100,16 +100,12 @@ def up(
         check_address(smtp, "--smtp")
         if not os.environ.get("DYNAMO_MAIL_FROM"):
             raise typer.BadParameter("--smtp needs a sender; set DYNAMO_MAIL_FROM to its address")
+    plan = ShopLayout(port, data.absolute(), names, mail_server=smtp, wan_ms=wan_ms)
+    if regions is None and plan.regions_file.exists():
+        regions = plan.regions_file.read_text()
     if wan_ms is not None and regions is None:
         raise typer.BadParameter("--wan-ms needs --regions")
-    plan = ShopLayout(
-        port,
-        data.absolute(),
-        names,
-        mail_server=smtp,
-        regions=parse_regions(regions),
-        wan_ms=wan_ms,
-    )
+    plan = plan._replace(regions=parse_regions(regions))
     plan = plan._replace(secure=secure or plan.credentials.exists())
     raise typer.Exit(run_shop(UpOptions(plan, stock, ready_file, verbose)))
 

@@ -8,7 +8,6 @@ from dataclasses import dataclass
 from inspect import iscoroutinefunction
 from typing import Any, TypeVar, cast
 
-from dynamo.errors import Code, Failure
 from dynamo_client import Unavailable
 
 AnyTable = TypeVar("AnyTable")
@@ -22,19 +21,20 @@ _CUT_OFF = (
 class RegionIsolated(Unavailable):
     kind = "region isolated"
 
-    def __init__(self) -> None:
-        super().__init__(Failure(Code.QUORUM_NOT_REACHED, _CUT_OFF))
+    def __init__(self, cause: Unavailable) -> None:
+        super().__init__(cause.failure._replace(message=_CUT_OFF))
 
 
 @dataclass
 class Isolation:
     """The latest health probe's verdict, shared by the tables of one process."""
 
-    is_isolated: bool = False
+    cause: Unavailable | None = None
+    """How the probe failed, while the region is cut off."""
 
     def check(self) -> None:
-        if self.is_isolated:
-            raise RegionIsolated
+        if self.cause is not None:
+            raise RegionIsolated(self.cause)
 
     def guard(self, table: AnyTable) -> AnyTable:
         """Return the table with methods that raise RegionIsolated while the region is cut off."""

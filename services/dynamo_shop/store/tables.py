@@ -118,26 +118,28 @@ class Tables:
         if not strong:
             return await self._probe(needed, timeout_ms)
         local = [name for name in needed if name not in self._spanning]
-        has_majority, is_up = await await_both(
-            self._reaches_majority(strong[0], timeout_ms), self._probe(local, timeout_ms)
+        failure, is_up = await await_both(
+            self._probe_majority(strong[0], timeout_ms), self._probe(local, timeout_ms)
         )
-        if not (local or has_majority):
+        if failure is not None and not local:
             is_up = await self._reaches_node(timeout_ms)
-        self._isolation.is_isolated = is_up and not has_majority
+        self._isolation.cause = failure if is_up else None
         return is_up
 
     def _is_strong(self, name: str) -> bool:
         return bool(self._settings[name]["conflict_rule"] == "strong")
 
-    async def _reaches_majority(self, name: str, timeout_ms: float) -> bool:
+    async def _probe_majority(self, name: str, timeout_ms: float) -> Unavailable | None:
+        """Return an error if none of the probed keys has a majority."""
         assert self._database is not None, "there is a table"
-        table = self._database.strong(name)
+        table, failure = self._database.strong(name), None
         for count in (1, ISOLATION_PROBES):
             keys = [f"{PROBE_KEY} {number}" for number in range(count)]
             for result in await table.batch_get(keys, timeout_ms=timeout_ms):
                 if isinstance(result, Overloaded) or not isinstance(result, Unavailable):
-                    return True
-        return False
+                    return None
+                failure = result
+        return failure
 
     async def _reaches_node(self, timeout_ms: float) -> bool:
         assert self._database is not None, "there is a table"

@@ -5,7 +5,6 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
 from dynamo_client import Database, InvalidRequest
-from dynamo_client.cli.table_move import plan_steps
 from dynamo_shop.security.declarations import ALL_SERVICES
 from dynamo_shop.store.placement import place_locally
 from dynamo_shop.store.tables import CREATE_TIMEOUT_MS, TableSpec
@@ -44,9 +43,9 @@ async def move_tables(
         for name in (name for name in waiting if name not in moving):
             if name in started:
                 raise InvalidRequest(f"the move of {name} was cancelled; repeat the command")
-            step, *later = plan_steps(name, tables[name], targets[name], holders)
+            step = _choose_step(tables[name], targets[name])
             await database.alter_table(name, timeout_ms=CREATE_TIMEOUT_MS, **step)
-            if not later:
+            if step is targets[name]:
                 started.add(name)
         await asyncio.sleep(POLL_S)
 
@@ -64,6 +63,19 @@ def _choose_target(
     if spec.is_global:
         return spec.place(holders)
     return {"regions": place_locally(holders, current["n"])}
+
+
+def _choose_step(current: Mapping[str, Any], target: dict[str, Any]) -> dict[str, Any]:
+    """Return the next alteration. A local table must keep a region, and have only one when it
+    becomes global."""
+    regions = current["regions"]
+    if current["conflict_rule"] == "strong" or current["quorum"] == "global":
+        return target
+    if "quorum" in target:
+        home = next(iter(regions))
+        return {"regions": {home: regions[home]}} if len(regions) > 1 else {"quorum": "global"}
+    is_disjoint = regions.keys().isdisjoint(target["regions"])
+    return {"regions": regions | target["regions"]} if is_disjoint else target
 
 
 def _is_at(current: Mapping[str, Any], target: Mapping[str, Any]) -> bool:

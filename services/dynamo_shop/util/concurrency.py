@@ -40,12 +40,9 @@ async def for_each(
 
 async def await_both(first: Awaitable[T], second: Awaitable[U]) -> tuple[T, U]:
     """Run two operations at once. Both finish before an error is raised; the first's wins."""
-    one, other = await asyncio.gather(first, second, return_exceptions=True)
-    if isinstance(one, BaseException):
-        raise one
-    if isinstance(other, BaseException):
-        raise other
-    return one, other
+    one, other = asyncio.ensure_future(first), asyncio.ensure_future(second)
+    await asyncio.gather(one, other, return_exceptions=True)
+    return one.result(), other.result()
 
 
 async def run_together(*loops: Coroutine[Any, Any, object]) -> None:

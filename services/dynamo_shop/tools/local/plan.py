@@ -17,7 +17,6 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
-from dynamo.config import builtin
 from dynamo.process.child import python_command
 from dynamo.process.programs import Program
 from dynamo_client import Tls
@@ -89,7 +88,13 @@ class ShopLayout(NamedTuple):
 
     @property
     def node_names(self) -> Sequence[str]:
-        return [node.name for node in builtin(NODES, regions=self.regions).nodes]
+        """As `dynamo-node up` names them."""
+        stems = [f"{name}-" if name[-1].isdigit() else name for name in self.regions] or ["n"]
+        return [f"{stem}{node + 1}" for stem in stems for node in range(NODES)]
+
+    @property
+    def regions_file(self) -> Path:
+        return self.directory / "regions"
 
     @property
     def mails(self) -> Path:

@@ -70,6 +70,8 @@ async def _run(options: UpOptions) -> int:
             await create_store_users(credentials, seeds, layout.store_admin)
 
     async def on_started() -> None:
+        if layout.regions:
+            write_atomically(layout.regions_file, ",".join(layout.regions) + "\n")
         file = layout.staff_password
         new_password = "" if file.exists() else load_or_create_password(file)
         async with Peers(layout.shop) as peers:

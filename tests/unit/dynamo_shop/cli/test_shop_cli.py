@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterator
 from contextlib import nullcontext
 from importlib.metadata import packages_distributions
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -15,6 +16,7 @@ from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 from shop_store import MemoryStore
 
+from dynamo.config import builtin
 from dynamo.process.logs import log_as_json
 from dynamo_client import InvalidRequest
 from dynamo_shop.cli import main, payment
@@ -102,6 +104,19 @@ def test_derived_peer_addresses_match_up(tmp_path: Path) -> None:
     assert derive_peer_addresses(plan.shop) == {"vault": plan.vault, "provider": plan.provider}
 
 
+def test_layout_has_three_nodes_in_each_region(tmp_path: Path) -> None:
+    plan = ShopLayout(8900, tmp_path, regions=("eu", "us2"), wan_ms=80)
+    assert plan.node_names == [node.name for node in builtin(3, regions=plan.regions).nodes]
+    assert len(plan.nodes) == 6
+
+
+@pytest.mark.parametrize("regions", ["", "eu,,us", "eu,eu"])
+def test_bad_regions_are_refused(command: Callable[..., CommandResult], regions: str) -> None:
+    status, _, err = command("move-tables", regions, "--seeds", "127.0.0.1:1")
+    assert status == 2
+    assert "distinct regions" in err
+
+
 def test_unreachable_cluster_is_reported(command: Callable[..., CommandResult]) -> None:
     status, _, err = command("serve", "--seeds", "127.0.0.1:1", "--port", "0")
     assert status == 1
@@ -114,6 +129,9 @@ class Database:
     def __init__(self, **rules: str) -> None:
         self.rules = rules
         self.is_late = False
+
+    def ring(self) -> Any:
+        return SimpleNamespace(count_holders=dict)
 
     async def tables(self) -> dict[str, Any]:
         numbers = {"n": 3, "w": 2}

@@ -1,8 +1,10 @@
 """Where the shop's tables go, and how its copies of settings cope with distance."""
 
 import pytest
+from shop_store import FAILURE
 from virtual_loop import passing, run_virtually
 
+from dynamo_client import QuorumNotReached
 from dynamo_shop.store.isolation import Isolation, RegionIsolated
 from dynamo_shop.store.placement import choose_regions, place_globally, place_locally
 from dynamo_shop.util.cache import LastingCopy
@@ -40,11 +42,11 @@ async def test_guarded_table_fails_only_while_the_region_is_cut_off():
 
     isolation = Isolation()
     get = isolation.guard(Table()).get
-    isolation.is_isolated = True
+    isolation.cause = QuorumNotReached(FAILURE)
     with pytest.raises(RegionIsolated) as refusal:
         await get("a")
     assert refusal.value.outcome == "not applied"
-    isolation.is_isolated = False
+    isolation.cause = None
     assert await get("a") == "a"
 
 
