@@ -30,7 +30,7 @@ SECONDS_PER_CELL ?= 10
 # The tests start hundreds of processes, which start faster from bytecode.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: run wheel test test-all test-external test-fast test-upgrade test-lowest generate docs background check tidy types real virtual compiled compiled-if-possible test-compiled test-compiled-if-possible compiler javascript fuzz sim sim-shop sim-transactions chaos chaos-dynamodb chaos-shop lifecycle bench bench-shop bench-million paper peers kernel data protos clean
+.PHONY: run wheel test test-all test-external test-fast test-upgrade test-lowest generate docs background check tidy types real virtual compiled compiled-if-possible test-compiled test-compiled-if-possible compiler javascript fuzz sim sim-shop sim-transactions chaos chaos-dynamodb chaos-regions chaos-shop lifecycle bench bench-shop bench-million paper peers kernel data protos clean
 
 run: $(RUNNABLE)
 	@$(BIN)/dynamo-node up --data data
@@ -147,6 +147,10 @@ chaos: $(INSTALLED)
 # Transactions, indexes, streams and snapshots through faulty DynamoDB gateways and nodes. Repeat with SEED=42.
 chaos-dynamodb: $(INSTALLED)
 	$(BIN)/dynamo-bench chaos-dynamodb $(if $(SEED),--seed $(SEED))
+
+# Three regions, 80 ms apart, are partitioned, frozen and destroyed under load. Needs root. Repeat with SEED=42.
+chaos-regions: $(INSTALLED)
+	$(BIN)/dynamo-bench chaos-regions $(if $(SEED),--seed $(SEED))
 
 # Buys the shop's whole stock while its processes are killed. Repeat with SEED=42.
 chaos-shop: $(INSTALLED)

@@ -13,6 +13,7 @@ from dynamo.terminal.help import group_commands
 from dynamo_bench.chaos.command import chaos
 from dynamo_bench.chaos.dynamodb.command import chaos_dynamodb
 from dynamo_bench.chaos.lifecycle.command import lifecycle
+from dynamo_bench.chaos.regions.command import chaos_regions
 from dynamo_bench.harness import output
 from dynamo_bench.harness.cluster import Cluster
 from dynamo_bench.harness.connection import open_loads
@@ -31,6 +32,7 @@ from dynamo_bench.performance.other_stores.command import peers
 from dynamo_bench.performance.paper.command import paper
 from dynamo_bench.performance.retail import dataset, download
 from dynamo_bench.performance.retail.command import retail
+from dynamo_bench.performance.retail.regions import show_regional_replay
 from dynamo_bench.performance.retail.replay import CartComparison, Replayer, show_comparison
 from dynamo_bench.performance.suites import batches as batches_suite
 from dynamo_bench.performance.suites import catch_up, scale
@@ -75,7 +77,14 @@ SECTIONS = {
     "Benchmark large data": ("cold", "large"),
     "Compare performance": ("compare", "yardstick", "history", "peers", "grpc", "sync", "dynamodb"),
     "Benchmark the shop": ("shop", "shoppers", "shop-growth", "boutique", "search"),
-    "Inject faults": ("chaos", "chaos-dynamodb", "chaos-shop", "lifecycle", "gameday"),
+    "Inject faults": (
+        "chaos",
+        "chaos-dynamodb",
+        "chaos-regions",
+        "chaos-shop",
+        "lifecycle",
+        "gameday",
+    ),
     "Verify with real invoices": ("data", "replay", "retail", "dynamodb-retail", "shop-year"),
 }
 
@@ -91,6 +100,7 @@ app = typer.Typer(
 
 app.command()(chaos)
 app.command()(chaos_dynamodb)
+app.command()(chaos_regions)
 app.command()(lifecycle)
 app.command()(retail)
 app.command()(history)
@@ -122,6 +132,7 @@ app.command()(sweep)
 app.command()(tune)
 
 DOWNLOADED = Path("build/online_retail.csv.gz")
+LOCAL_SEED = "127.0.0.1:7400"
 
 Seeds = Annotated[str, typer.Option(metavar="HOST:PORT[,…]", help="Nodes to connect to.")]
 
@@ -157,17 +168,31 @@ def shop(
 @app.command()
 def replay(
     file: Annotated[Path, typer.Argument(exists=True, dir_okay=False, help="Retail CSV or XLSX.")],
-    seeds: Seeds = "127.0.0.1:7400",
+    seeds: Seeds = LOCAL_SEED,
     table: Annotated[str, typer.Option(help="Table without an earlier replay in it.")] = "cart",
     lines: Annotated[int | None, typer.Option(min=1, help="Read at most this many lines.")] = None,
     in_flight: Annotated[int, typer.Option(min=1, help="Invoices at a time.")] = 64,
     verify_only: Annotated[
         bool, typer.Option("--verify-only", help="Verify an earlier replay without writing.")
     ] = False,
+    regions: Annotated[
+        bool,
+        typer.Option(
+            "--regions",
+            help="Start three regions as `chaos-regions` does, write from all of them, and cut "
+            "one off meanwhile.",
+        ),
+    ] = False,
     as_json: Json = False,
 ) -> None:
     """Replay invoices as carts and verify that no line is lost or duplicated."""
+    if regions and (verify_only or seeds != LOCAL_SEED):
+        raise typer.BadParameter(
+            "starts its own cluster; omit --seeds and --verify-only", param_hint="--regions"
+        )
     invoices = dataset.group_invoices(dataset.read_rows(file, lines))
+    if regions:
+        raise typer.Exit(0 if show_regional_replay(file, lines, in_flight, as_json) else 1)
 
     async def run_replay() -> tuple[LatencyStats | None, CartComparison]:
         async with connect(seeds) as database:

@@ -1,5 +1,7 @@
 """The names and zones of the nodes of a local cluster."""
 
+from string import ascii_lowercase
+
 ZONES = 3
 
 
@@ -9,4 +11,4 @@ def node_names(nodes: int) -> list[str]:
 
 def zone_of(name: str) -> str:
     """Assign zones round-robin by node number."""
-    return f"z{(int(name[1:]) - 1) % ZONES + 1}"
+    return f"z{(int(name.lstrip(ascii_lowercase)) - 1) % ZONES + 1}"

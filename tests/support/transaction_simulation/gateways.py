@@ -11,10 +11,11 @@ from typing import Any
 from simulated_loop import ClientProcess, Simulation
 
 from dynamo.testing.cluster.network import DIALER
+from dynamo_bench.chaos.transactions.native import EXPECTED_ERRORS, NativeRequests, translate_error
 from dynamo_bench.chaos.transactions.workload import Failed
 from dynamo_client import Unavailable, connect
-from transaction_simulation.native import EXPECTED_ERRORS, NativeRequests, translate_error
 from transaction_simulation.regions import list_connect_options
+from transaction_simulation.service import serve
 
 MAINTENANCE_MS = 1500
 SLOW_STEP_MS, SLOW_STEP_WEIGHTS = (10, 100, 3000), (60, 39, 1)
@@ -115,9 +116,8 @@ class SimulatedGateway:
                     store = db.transactions._engine.store
                     for name in ("read", "swap", "get_row", "put_rows", "read_page"):
                         setattr(store, name, partial(self._delay, getattr(store, name)))
-                    self.requests = NativeRequests(
-                        db, is_served=self.is_served, regions=self.regions
-                    )
+                    transactions = serve(db.transactions) if self.is_served else db.transactions
+                    self.requests = NativeRequests(transactions, self.regions)
                     if self.maintains:
                         await db.transactions.maintain(interval_ms=MAINTENANCE_MS)
                     await asyncio.Event().wait()

@@ -25,7 +25,8 @@ from dynamo.messages.kv import (
 )
 from dynamo.messages.membership import CLIENT_EPOCH
 from dynamo.model.keys import item_key
-from dynamo.model.types import ItemKey, NodeId, PartitionId, TableId
+from dynamo.model.placements import build_placement
+from dynamo.model.types import ItemKey, NodeId, PartitionId
 from dynamo.records.codec import decode_record
 from dynamo.records.record import EMPTY_RECORD, Record, supersedes
 from dynamo.ring import Ring
@@ -63,8 +64,10 @@ class Auditor:
         addresses: Mapping[str, NodeAddress],
         refs: Sequence[KeyRef],
         credentials: Credentials | None = None,
+        tables: Mapping[str, Any] = TABLES,
     ) -> None:
-        self._addresses, self.refs = addresses, refs
+        """`tables` is as in cluster.yml."""
+        self._addresses, self.refs, self._tables = addresses, refs, tables
         self._waiting: dict[int, asyncio.Future[Message]] = {}
         self._numbers = count(1)
         self._links: dict[str, Link] = {}
@@ -84,6 +87,10 @@ class Auditor:
         trace: TracebackType | None,
     ) -> None:
         await self._set.close("the audit is over")
+
+    def restrict(self, nodes: Sequence[str]) -> None:
+        """Ignore all other nodes from now on."""
+        self._addresses = {node: self._addresses[node] for node in nodes}
 
     async def refresh_ring(self) -> None:
         """Adopt the newest ring of any node. Raises ConnectionError if none responds."""
@@ -110,7 +117,11 @@ class Auditor:
 
     def owners(self, ref: KeyRef) -> tuple[NodeId, ...]:
         assert self.ring is not None, "call refresh_ring first"
-        return self.ring.preference_list(self._partition(ref), N)
+        counts = self._tables[ref[0]].get("regions", {})
+        slots = [
+            (each.slot, counts[each.name]) for each in self.ring.regions if each.name in counts
+        ]
+        return self.ring.preference_list(self._partition(ref), build_placement(slots) or N)
 
     async def read_node(self, node: str, refs: Sequence[KeyRef]) -> dict[KeyRef, ReplicaRead]:
         """Read keys from one node, omitting those that it rejects or does not answer."""
@@ -132,7 +143,7 @@ class Auditor:
     async def count_divergent(self) -> int:
         """Count the keys whose owners disagree."""
         reads = await self.read_all()
-        return sum(not have_converged(by_node, N) for by_node in reads.values())
+        return sum(not have_converged(each, len(self.owners(ref))) for ref, each in reads.items())
 
     async def time_catch_up(self, node: str, until: float) -> float | None:
         """Return the seconds that `node` takes to learn what the other owners hold now.
@@ -207,11 +218,11 @@ class Auditor:
     def _partition(self, ref: KeyRef) -> PartitionId:
         assert self.ring is not None, "call refresh_ring first"
         table, key = ref
-        return partition_of(token_of(_table_id(table), key), self.ring.partitions)
+        return partition_of(token_of(self._tables[table]["id"], key), self.ring.partitions)
 
     def _item(self, ref: KeyRef) -> ItemKey:
         table, key = ref
-        return item_key(self._partition(ref), _table_id(table), key, b"")
+        return item_key(self._partition(ref), self._tables[table]["id"], key, b"")
 
     def _hello(self, shared: Hello | None) -> Hello:
         return Hello("client", "the audit", b"")
@@ -244,7 +255,3 @@ def includes(one: ReplicaRead, other: ReplicaRead) -> bool:
 
 def _opened(link: Link, hello: Hello) -> None:
     """Do nothing: `dial` already waits for the handshake."""
-
-
-def _table_id(table: str) -> TableId:
-    return TableId(TABLES[table]["id"])  # type: ignore[arg-type]

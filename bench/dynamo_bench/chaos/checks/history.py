@@ -131,9 +131,9 @@ class HistoryChecker:
 
     def _on_write_end(self, entry: JournalEntry, number: int) -> None:
         history, write = self._history(entry), self._writes[number]
+        self._contexts[number] = Context(b"", write.replaces | write.bit, 0)
         if entry.status == "ok":
             history.acknowledge(write, entry.ended)
-            self._contexts[number] = Context(b"", write.replaces | write.bit, 0)
         elif entry.status == "not applied":
             history.deny(write, entry.ended)
         else:

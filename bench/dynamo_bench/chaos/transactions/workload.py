@@ -93,10 +93,12 @@ class Workload:
         history: History,
         rng: Random,
         wall_s: Callable[[], float],
+        first_id: int = 1,
     ) -> None:
+        """Workloads that share tables need request ids that are far apart."""
         self._gateways, self._history, self._rng, self._wall_s = gateways, history, rng, wall_s
         self._now = asyncio.get_running_loop().time
-        self._ids = count(1)
+        self._ids = count(first_id)
         self._writers: dict[Item, int | None] = {}
         """Each flag's last writer, as far as the clients know."""
         self.counts: Counter[str] = Counter()

@@ -67,20 +67,14 @@ class Namespaces:
     def _create(self) -> None:
         """Create the bridge and namespaces, first removing any left by a killed run."""
         self._remove()
-        on_host = [
-            f"link add {self._bridge} type bridge",
-            f"addr add {self._data}.{HOST_OCTET}/24 dev {self._bridge}",
-            f"addr add {self._control}.{HOST_OCTET}/24 dev {self._bridge}",
-            f"link set {self._bridge} up",
-        ]
-        _ip(on_host)
+        self._create_bridges()
         for number, name in enumerate(self._names, 1):
             namespace, outer = self._namespace(name), f"{self._bridge[3:]}v{number}"
-            _ip(
+            run_ip(
                 [
                     f"netns add {namespace}",
                     f"link add {outer} type veth peer name eth0 netns {namespace}",
-                    f"link set {outer} master {self._bridge} up",
+                    f"link set {outer} master {self._find_bridge(name)} up",
                 ]
             )
             inside = [
@@ -89,7 +83,19 @@ class Namespaces:
                 f"addr add {self._control}.{number}/24 dev eth0",
                 "link set eth0 up",
             ]
-            _ip(inside, namespace)
+            run_ip(inside, namespace)
+
+    def _create_bridges(self) -> None:
+        on_host = [
+            f"link add {self._bridge} type bridge",
+            f"addr add {self._data}.{HOST_OCTET}/24 dev {self._bridge}",
+            f"addr add {self._control}.{HOST_OCTET}/24 dev {self._bridge}",
+            f"link set {self._bridge} up",
+        ]
+        run_ip(on_host)
+
+    def _find_bridge(self, name: str) -> str:
+        return self._bridge
 
     def _remove(self) -> None:
         for number, name in enumerate(self._names, 1):
@@ -120,7 +126,7 @@ class Namespaces:
                 ),
             ]
             if lines:
-                _ip(lines, None if sender == CLIENTS else self._namespace(sender))
+                run_ip(lines, None if sender == CLIENTS else self._namespace(sender))
         self._blocked = blocked
 
     def _entry(self, sender: str, receiver: str) -> str:
@@ -141,7 +147,7 @@ def can_create_namespaces() -> bool:
         return False
     namespace, bridge = f"dyntry{os.getpid()}", f"dyntry{os.getpid() % 10_000}"
     try:
-        _ip([f"netns add {namespace}", f"link add {bridge} type bridge"])
+        run_ip([f"netns add {namespace}", f"link add {bridge} type bridge"])
     except NamespaceError:
         return False
     finally:
@@ -150,7 +156,7 @@ def can_create_namespaces() -> bool:
     return True
 
 
-def _ip(lines: Sequence[str], namespace: str | None = None) -> None:
+def run_ip(lines: Sequence[str], namespace: str | None = None) -> None:
     command = ["ip", *(("-n", namespace) if namespace else ()), "-batch", "-"]
     result = subprocess.run(
         command, input="\n".join(lines), text=True, capture_output=True, timeout=COMMAND_S

@@ -90,6 +90,15 @@ class Replayer:
         await for_each(invoices, write_one, in_flight=self._in_flight)
         return compute_stats(self._latencies, time.perf_counter() - began, self._errors)
 
+    async def write_share(self, invoices: Sequence[Invoice], share: slice) -> None:
+        """Append these lines of each invoice at once; others add the rest. Raises ReplayTimeout."""
+
+        async def write_one(invoice: Invoice) -> None:
+            if lines := [*cart_lines(invoice)][share]:
+                await self._add(invoice.number, *lines)
+
+        await for_each(invoices, write_one, in_flight=self._in_flight)
+
     async def compare(
         self, invoices: Sequence[Invoice], progress: Progress | None = None
     ) -> CartComparison:
@@ -116,11 +125,11 @@ class Replayer:
             await self._add(invoice.number, line)
             self._latencies.append(time.perf_counter() - started)
 
-    async def _add(self, key: str, line: Line) -> None:
-        """Append one line exactly once."""
+    async def _add(self, key: str, *lines: Line) -> None:
+        """Append the lines exactly once."""
 
         def append(values: Sequence[list[Line]]) -> list[Line]:
-            return [*merge_siblings(values), line]
+            return [*merge_siblings(values), *lines]
 
         async def attempt() -> None:
             try:

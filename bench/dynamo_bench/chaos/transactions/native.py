@@ -1,5 +1,6 @@
 """The workload's requests as calls of `db.transactions`."""
 
+import asyncio
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from functools import partial
@@ -21,16 +22,15 @@ from dynamo_client import (
     KEEP,
     Action,
     ConditionFailed,
-    Database,
     Field,
     Index,
     OutcomeUnknown,
     TableExists,
     TransactionCancelled,
     TransactionConflict,
+    Transactions,
     Unavailable,
 )
-from transaction_simulation.service import serve
 
 INDEX = "by-shelf"
 EXPECTED_ERRORS = (Unavailable, ConditionFailed, TransactionCancelled, TransactionConflict)
@@ -48,18 +48,18 @@ class NativeRequests:
     """Has the methods of `Gateway`, but raises the client's own errors."""
 
     def __init__(
-        self,
-        db: Database,
-        *,
-        is_served: bool = False,
-        regions: Mapping[str, dict[str, int]] | None = None,
+        self, transactions: Transactions, regions: Mapping[str, dict[str, int]] | None = None
     ) -> None:
-        self._regions = regions or {}
-        self.db, self._tx = db, serve(db.transactions) if is_served else db.transactions
+        """`regions` is by table."""
+        self._tx, self._regions = transactions, regions or {}
 
     async def create(self, table: str) -> None:
         index = Index(INDEX, "shelf", Field("balance", "number"))
-        options = {"indexes": [index], "change_log": True, "expiry": Field("expires_s", "number")}
+        options: dict[str, Any] = {
+            "indexes": [index],
+            "change_log": True,
+            "expiry": Field("expires_s", "number"),
+        }
         with suppress(TableExists):
             await self._tx.create_table(
                 table, regions=self._regions.get(table), **(options if table == EARLY else {})
@@ -101,6 +101,7 @@ class NativeRequests:
         table = shard[0]
         log = (await self._tx.describe_table(table, cached=True)).log
         log = log or (await self._tx.describe_table(table)).log
+        assert log is not None, "only a table with a log has shards"
         page = await self._tx.read_log(log, int(shard[1]), after=after, limit=50)
         return [
             Change(sequence, parse_item(table, key.decode()), _decode(old), _decode(new), is_expiry)
@@ -112,6 +113,30 @@ class NativeRequests:
             await self._tx.sweep(table)
 
 
+class NativeGateway:
+    """A `Gateway` on a real connection."""
+
+    def __init__(self, transactions: Transactions, regions: dict[str, int]) -> None:
+        self._requests = NativeRequests(transactions, dict.fromkeys(TABLES, regions))
+        self._transactions = transactions
+
+    async def sweep(self) -> None:
+        """Sweep the tables concurrently, since a scan takes a round trip per partition."""
+        try:
+            await asyncio.gather(*map(self._transactions.sweep, TABLES))
+        except EXPECTED_ERRORS as error:
+            raise translate_error(error) from None
+
+    def __getattr__(self, method: str) -> Any:
+        async def request(*arguments: Any) -> Any:
+            try:
+                return await getattr(self._requests, method)(*arguments)
+            except EXPECTED_ERRORS as error:
+                raise translate_error(error) from None
+
+        return request
+
+
 def _run_step(step: Step, stored: Any) -> Any:
     old = _decode(stored)
     if not step.holds(old):
@@ -121,8 +146,9 @@ def _run_step(step: Step, stored: Any) -> Any:
 
 
 def _decode(stored: Any) -> Value | None:
-    return stored and Value(**{**stored, "trail": tuple(stored["trail"])})
+    return Value(**{**stored, "trail": tuple(stored["trail"])}) if stored else None
 
 
 async def _collect(table: str, records: Any) -> list[tuple[Item, Value]]:
-    return [(parse_item(table, each.key.decode()), _decode(each.value)) async for each in records]
+    found = [(each.key.decode(), _decode(each.value)) async for each in records]
+    return [(parse_item(table, key), value) for key, value in found if value]
