@@ -13,7 +13,7 @@ was replaced. Retried ids therefore have a separate, longer window (decision 018
 """
 
 import struct
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import Final, NamedTuple
 
 from dynamo.config import ConflictRule
@@ -117,8 +117,9 @@ def merge(one: Record, other: Record, rule: ConflictRule, window: RetryWindow) -
         return other
     retired = _joined_operations(one.operations, other.operations)
     survivors = _survivors(one, other)
+    surviving = _index_values(survivors)
     for value in (*one.values, *other.values):
-        if value not in survivors:
+        if value not in surviving:
             retired[value.operation] = OVERWRITTEN
         elif retired.get(value.operation) == FENCED:
             del retired[value.operation]
@@ -160,7 +161,12 @@ def supersedes(one: Record, other: Record) -> bool:
                 return False
     if FENCED in operations.values() and was_applied(operations, other):
         return False
+    if one.values == other.values:
+        return True
+    held = _index_values(one.values)
     for value in other.values:
+        if value in held:
+            continue
         operation = value.operation
         if operation not in operations and operation_stamp(operation) > one.floor:
             for mine in one.values:
@@ -168,10 +174,15 @@ def supersedes(one: Record, other: Record) -> bool:
                     break
             else:
                 return False
-    covered = other.history.covers
+    covered, kept = other.history.covers, _index_values(other.values)
     return not any(
-        covered(value.actor, value.counter) and value not in other.values for value in one.values
+        value not in kept and covered(value.actor, value.counter) for value in one.values
     )
+
+
+def _index_values(values: Sequence[Value]) -> Collection[Value]:
+    """Avoid quadratic searches: a counter has hundreds of values while a region is away."""
+    return set(values) if len(values) > 8 else values
 
 
 def apply_write(
