@@ -10,6 +10,7 @@ import shutil
 import subprocess
 import time
 from collections.abc import Mapping
+from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
@@ -116,4 +117,5 @@ class Wan(Namespaces):
             if time.monotonic() > deadline or self._processes[-1].poll() is not None:
                 log = (self._directory / "wan.log").read_text(errors="replace")
                 raise CannotMeasure(f"vde_switch failed to start: {log.strip()}")
-            time.sleep(POLL_S)
+            with suppress(subprocess.TimeoutExpired):
+                self._processes[-1].wait(POLL_S)
