@@ -16,8 +16,9 @@ from dynamo.records import record
 from dynamo.regions.watermark import WatermarkService
 from dynamo_bench.chaos.regions import checks, client
 from dynamo_bench.chaos.transactions import checks as transaction_checks
-from dynamo_client import Counter, StrongTable, Table
+from dynamo_client import StrongTable, Table
 from dynamo_client._cluster.regions import Regions
+from dynamo_client.documents import Counter
 from dynamo_node.cli import main
 from mutations.mutation import Mutation, apply_mutation
 from mutations.transactions import CASES

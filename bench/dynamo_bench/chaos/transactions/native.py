@@ -33,6 +33,7 @@ from dynamo_client import (
 )
 
 INDEX = "by-shelf"
+SEGMENTS = 32
 EXPECTED_ERRORS = (Unavailable, ConditionFailed, TransactionCancelled, TransactionConflict)
 
 
@@ -113,19 +114,23 @@ class NativeRequests:
             await self._tx.sweep(table)
 
 
+class _ConcurrentRequests(NativeRequests):
+    """For tables that span regions, where a scan takes round trips for each partition."""
+
+    async def scan(self, table: str) -> list[tuple[Item, Value]]:
+        scans = (self._tx.table(table).scan(segment=n, segments=SEGMENTS) for n in range(SEGMENTS))
+        parts = await asyncio.gather(*(_collect(table, each) for each in scans))
+        return [each for part in parts for each in part]
+
+    async def sweep(self) -> None:
+        await asyncio.gather(*map(self._tx.sweep, TABLES))
+
+
 class NativeGateway:
     """A `Gateway` on a real connection."""
 
     def __init__(self, transactions: Transactions, regions: dict[str, int]) -> None:
-        self._requests = NativeRequests(transactions, dict.fromkeys(TABLES, regions))
-        self._transactions = transactions
-
-    async def sweep(self) -> None:
-        """Sweep the tables concurrently, since a scan takes a round trip per partition."""
-        try:
-            await asyncio.gather(*map(self._transactions.sweep, TABLES))
-        except EXPECTED_ERRORS as error:
-            raise translate_error(error) from None
+        self._requests = _ConcurrentRequests(transactions, dict.fromkeys(TABLES, regions))
 
     def __getattr__(self, method: str) -> Any:
         async def request(*arguments: Any) -> Any:
