@@ -10,6 +10,9 @@ read after that expiry therefore sees the touch. One acknowledged too late has a
 
 Any member may coordinate. Only owners count, even on a sloppy table: a failed touch loses no
 acknowledged data and can be repeated.
+
+Near the old expiry, shipping could reach another region too late. The touch then needs W owners
+there as well, and is refused without them (decision 278).
 """
 
 from collections.abc import Set as AbstractSet
@@ -17,6 +20,7 @@ from math import inf
 from typing import Any
 
 from dynamo.component import Component, Decision, Handler
+from dynamo.config import TableConfig
 from dynamo.coordination.failures import TIMED_OUT, UNREACHABLE, quorum_error_code
 from dynamo.coordination.reads.quorum_read import QuorumRead
 from dynamo.coordination.request_ids import EXPIRY, RequestIds
@@ -25,12 +29,23 @@ from dynamo.errors import Code, CorruptData, Failure
 from dynamo.messages.events import Broadcast, Send, Source
 from dynamo.messages.kv import REPLICA_GET, REPLICA_PUT, ReplicaGet, ReplicaPut, failed
 from dynamo.messages.ttl import TOUCH_RESPONSE, Touch, TouchResponse, validate_touch_ttl
+from dynamo.model.keys import partition_of_key
+from dynamo.model.placements import list_counts
 from dynamo.model.types import Instant, ItemKey, NodeId, PartitionId
 from dynamo.ports import CORRUPT
 from dynamo.records.codec import DIGEST_BYTES, encode_record
 from dynamo.records.expiry import align_expiries, evaluation_time_ms, extend_expiries, live_values
 from dynamo.records.expiry_times import NEVER
 from dynamo.util.timers import TimerWheel
+
+NEAR_EXPIRY_MS = 3000
+"""A touch this close to the expiry, plus the lag, waits for the other regions. Raising it: more
+touches cross the WAN, and fail in an outage; lowering it: a shorter outage can revive an item."""
+
+_REGION_AWAY = (
+    "the value is about to expire, and a region that would report it expired cannot be reached; "
+    "retry, or write it again"
+)
 
 
 class _PendingTouch:
@@ -47,6 +62,7 @@ class _PendingTouch:
         "pending",
         "read",
         "record",
+        "remote_quorums",
         "request",
         "source",
         "started",
@@ -67,11 +83,18 @@ class _PendingTouch:
         self.is_sent = False
         self.record = b""
         """The extended record, once it is sent."""
-        self.acknowledged = 0
+        self.acknowledged: list[NodeId] = []
         self.pending: list[NodeId] = []
         """Owners that have not yet acknowledged the extended record."""
         self.causes: list[tuple[str, str]] = []
         self.ack_deadline_ms = inf
+        self.remote_quorums: list[tuple[tuple[NodeId, ...], int]] = []
+        """For each other region that must store it: the owners, and how many of them."""
+
+    def count_missing(self, stored: list[NodeId]) -> int:
+        """Return how many more owners must store the record, if these have."""
+        quorums = [(self.owners, self.needed), *self.remote_quorums]
+        return sum(max(needed - sum(n in stored for n in owners), 0) for owners, needed in quorums)
 
 
 class TouchCoordinator(Component):
@@ -131,8 +154,8 @@ class TouchCoordinator(Component):
         if touch is None or node not in touch.pending:
             return []
         touch.pending.remove(node)
-        touch.acknowledged += 1
-        if touch.acknowledged < touch.needed:
+        touch.acknowledged.append(node)
+        if touch.count_missing(touch.acknowledged):
             return []
         if self._state.outbox is not None:
             self._state.outbox.add(touch.key, touch.record, b"", now_ms)
@@ -150,7 +173,7 @@ class TouchCoordinator(Component):
         if node in touch.pending:
             touch.pending.remove(node)
             touch.causes.append((node, cause))
-            if touch.acknowledged + len(touch.pending) < touch.needed:
+            if touch.count_missing(touch.acknowledged + touch.pending):
                 return self._fail(id, quorum_error_code(touch.causes), now_ms)
         return []
 
@@ -223,14 +246,40 @@ class TouchCoordinator(Component):
         touch.ack_deadline_ms = now_ms + first_end - after_ms
         ttl_ms = request.ttl_ms or table.ttl_ms
         later = extend_expiries(record, cutoff_ms, wall_ms + ttl_ms if ttl_ms > 0 else NEVER)
-        to = [node for node in touch.owners if node in state.peers.up or node == state.me]
+        to = [node for node in touch.owners if self._is_up(node)]
         if len(to) < touch.needed:
             return self._fail(id, Code.QUORUM_NOT_REACHED, now_ms)
+        if table.serving != table.placement:
+            touch.remote_quorums = self._list_remote_quorums(touch.key, table, first_end, after_ms)
+            to += [n for owners, _ in touch.remote_quorums for n in owners if self._is_up(n)]
+            if touch.count_missing(to):
+                return self._fail(id, Code.QUORUM_NOT_REACHED, now_ms, _REGION_AWAY)
         touch.pending, touch.is_sent, touch.record = to, True, encode_record(later)
         known = next(data for _, data in touch.read.answers if data is not None)
         base = known[:DIGEST_BYTES]
         put = ReplicaPut(REPLICA_PUT, id, touch.key, touch.record, base)
         return [Broadcast(tuple(to), put)]
+
+    def _list_remote_quorums(
+        self, key: ItemKey, table: TableConfig, expiry_ms: int, wall_ms: int
+    ) -> list[tuple[tuple[NodeId, ...], int]]:
+        """Return the write quorums of the regions that shipping may not reach before an expiry.
+
+        The lag of an unreachable region does not count, or a long outage would stop all touches.
+        """
+        state, quorums = self._state, []
+        for group in table.quorum_groups:
+            owners = state.rings.owners(partition_of_key(key), group)
+            needed = table.w + table.extra + state.rings.extra(partition_of_key(key), group)
+            needed, lag_ms = min(needed, len(owners)), 0
+            if sum(map(self._is_up, owners)) >= needed:
+                lag_ms = max(wall_ms - state.watermarks.of(list_counts(group)[0][0]), 0)
+            if group != table.serving and expiry_ms - wall_ms < NEAR_EXPIRY_MS + lag_ms:
+                quorums.append((owners, needed))
+        return quorums
+
+    def _is_up(self, node: NodeId) -> bool:
+        return node in self._state.peers.up or node == self._state.me
 
     def _close(self, id: int, *, found: bool, now_ms: float) -> list[Decision]:
         touch = self._open.pop(id)
@@ -249,6 +298,7 @@ class TouchCoordinator(Component):
         causes = (*read.causes, *touch.causes, *((node, TIMED_OUT) for node in silent))
         counts = read.needed, len(read.answers), len(read.asked)
         if unknown:
-            counts = touch.needed, touch.acknowledged, len(touch.owners)
+            got, remote = len(touch.acknowledged), sum(len(n) for n, _ in touch.remote_quorums)
+            counts = got + touch.count_missing(touch.acknowledged), got, len(touch.owners) + remote
         failure = Failure(code, message, *counts, causes, unknown)
         return [Send(touch.source, failed(touch.request.id, failure))]
