@@ -4,9 +4,13 @@ Such a client gets its node's region as the whole cluster. Coordinators do the r
 
 Invariant: it reads replicas and registers directly only if the table's quorums lie within that
 region. Other direct reads are refused, which makes it ask a coordinator.
+
+Its sessions trust one region's quorums, so it never changes its region: each has a fingerprint of
+its own, and the client keeps to the first that it sees.
 """
 
 from collections.abc import Sequence
+from hashlib import blake2b
 from typing import Any
 
 from dynamo.config import TableConfig
@@ -14,7 +18,7 @@ from dynamo.coordination.state import CoordinatorState
 from dynamo.errors import Code, Failure, ProtocolViolation
 from dynamo.kernel.node_core import NodeCore
 from dynamo.messages.batch import REPLICA_GETS
-from dynamo.messages.events import Effect, Send
+from dynamo.messages.events import Send
 from dynamo.messages.kv import (
     CLUSTER_REQUEST,
     REPLICA_GET,
@@ -23,6 +27,7 @@ from dynamo.messages.kv import (
     ReplicaRefused,
     failed,
 )
+from dynamo.messages.membership import CLIENT_EPOCH
 from dynamo.messages.registry import Message, parse
 from dynamo.messages.snapshot import BEGIN_RESTORE, BEGIN_SNAPSHOT, SNAPSHOT_BEGUN, SnapshotBegun
 from dynamo.messages.strong import ACCEPTOR_STATE_REQUEST
@@ -30,7 +35,7 @@ from dynamo.messages.validation import list_tables
 from dynamo.model.effective_tables import get_settings, table_as_value
 from dynamo.model.placements import restrict
 from dynamo.model.types import TableId
-from dynamo.protocol import PROTOCOL_MIN
+from dynamo.protocol import PROTOCOL_10, PROTOCOL_11, PROTOCOL_MIN
 from dynamo.ring.ring import Region
 
 NEEDS_COORDINATOR = "the table's quorum is not within this region; read through a coordinator"
@@ -44,6 +49,17 @@ _DIRECT_READS = (REPLICA_GET, REPLICA_GETS, ACCEPTOR_STATE_REQUEST)
 _SCREENED = (*_DIRECT_READS, CLUSTER_REQUEST, BEGIN_SNAPSHOT, BEGIN_RESTORE)
 
 
+def choose_fingerprint(core: NodeCore, protocol: int) -> bytes:
+    """Return the cluster's fingerprint as a client of `protocol` is to see it.
+
+    The first slot keeps the true one, so clients stay connected through `region init`.
+    """
+    fingerprint, region = core.config.fingerprint(), core.kernel.state.region
+    if protocol >= PROTOCOL_11 or region is None or region.slot == 0:
+        return fingerprint
+    return blake2b(fingerprint + region.name.encode(), digest_size=len(fingerprint)).digest()
+
+
 class ReleasedClients:
     """Answers the requests of one frame that depend on the client's view of the cluster."""
 
@@ -51,20 +67,32 @@ class ReleasedClients:
         state: CoordinatorState = core.kernel.state
         self._core, self._state, self._wall_ms = core, state, wall_ms
         self._region: Region = state.ring.region_of(state.me) or self._find_joined()
+        self._announces_epoch = False
 
     def filter(
         self, client: int, protocol: int, messages: Sequence[Any]
-    ) -> tuple[list[Any], list[Effect]]:
+    ) -> tuple[list[Any], list[Send]]:
         """Return the messages for the kernel, and the responses to the others."""
         accepted: list[Any] = []
-        responses: list[Effect] = []
+        responses: list[Send] = []
         for raw in messages:
+            self._announces_epoch |= raw == (CLIENT_EPOCH, self._state.epoch)
             response = self._answer(raw, protocol) if raw and raw[0] in _SCREENED else None
             if response is None:
                 accepted.append(raw)
             else:
                 responses.append(Send(client, response))
         return accepted, responses
+
+    def needs_confirmation(self, client: int, protocol: int, response: Message) -> bool:
+        """Return whether a response may be sent only if a majority of regions has this epoch.
+
+        When a majority of its nodes repeat the view that it has, 0.2.0 concludes that a table
+        which the view lacks does not exist.
+        """
+        is_view = protocol == PROTOCOL_10 and isinstance(response, ClusterResponse)
+        has_view = self._announces_epoch or self._core.reconfiguration.holds(client)
+        return is_view and has_view and len(self._state.ring.regions) > 1
 
     def _find_joined(self) -> Region:
         """Return the region that this node joins; the oldest if that is not in the ring yet."""

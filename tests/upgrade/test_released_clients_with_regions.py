@@ -43,3 +43,14 @@ async def test_released_clients_use_every_table_and_cannot_take_snapshots(
                 assert "this cluster has regions" in " ".join(snapshot.all_output().split())
         async with connect(cluster.seeds, timeout_ms=10_000) as db:
             assert await db.transactions.table("orders").get("first") == {"total": 2}
+
+
+async def test_a_released_client_trusts_no_minority_and_keeps_its_region(tmp_path: Path) -> None:
+    python = build_python_command(extract_release("1f54060", tmp_path, ROOT))
+    program = str(Path(__file__).with_name("cut_off_client.py"))
+    cluster = ClusterProcess(tmp_path / "data", 1, "--no-restart", regions=("eu", "us"))
+    async with cluster:
+        pids = [str(cluster.pid(name)) for name in ("eu1", "us1")]
+        result = await run(*python, program, *cluster.seeds.split(","), *pids, cwd=tmp_path)
+        assert result.status == 0, result.all_output()
+        assert any("without regions" in event["event"] for event in cluster.events("us1"))

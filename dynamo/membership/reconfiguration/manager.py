@@ -145,8 +145,8 @@ class ReconfigurationManager(Component):
         """Return whether the source has not announced the barrier epoch."""
         return self._announced_epochs.get(source, 1) < self._barrier_epoch()
 
-    def holds(self, node: NodeId) -> bool:
-        """Return whether a node has announced that it persisted the current epoch."""
+    def holds(self, node: Source) -> bool:
+        """Return whether a node has persisted the current epoch, or a client uses it."""
         return self._announced_epochs.get(node, 0) >= self.topology.epoch
 
     @property

@@ -13,6 +13,7 @@ from functools import partial
 from typing import Self
 
 from dynamo.errors import DynamoError
+from dynamo.kernel.released_clients import choose_fingerprint
 from dynamo.model.types import NodeId
 from dynamo.security.principals import Credentials
 from dynamo.wire import Callbacks, Hello, Link, LinkLimits, LinkSet, Message
@@ -83,7 +84,8 @@ class Relays:
     ) -> None:
         """Pass messages on until cancelled by the end of the client's link."""
         config = self._node.config
-        hello = Hello("client", name, config.fingerprint(), version_max=client.version)
+        fingerprint = choose_fingerprint(self._node.core, client.version)
+        hello = Hello("client", name, fingerprint, version_max=client.version)
         hello = speak_for(hello, credentials, config.security)
 
         def on_open(upstream: Link, theirs: Hello) -> None:

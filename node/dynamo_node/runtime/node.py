@@ -26,7 +26,7 @@ from dynamo.errors import CorruptData, DynamoError, ProtocolViolation, StorageFa
 from dynamo.kernel.cold_reads import ColdReadGate
 from dynamo.kernel.kernel import Kernel
 from dynamo.kernel.node_core import NodeCore, RejoinRequired
-from dynamo.kernel.released_clients import ReleasedClients
+from dynamo.kernel.released_clients import ReleasedClients, choose_fingerprint
 from dynamo.messages.batch import BatchResponse, ReplicaRecords
 from dynamo.messages.events import (
     Broadcast,
@@ -43,6 +43,7 @@ from dynamo.messages.events import (
     Tick,
 )
 from dynamo.messages.kv import GetResponse, ReplicaMerged, ReplicaPage, ReplicaRecord, failed
+from dynamo.messages.membership import CONFIRM_EPOCH, ConfirmEpoch, EpochConfirmed
 from dynamo.messages.query import QueryResponse, ReplicaRange
 from dynamo.messages.registry import SPECS
 from dynamo.messages.snapshot import SnapshotPage
@@ -93,6 +94,11 @@ size in memory. Lowering it: a large put with a revoked key fails without naming
 LOCAL_CALLS: Final = 0
 """The source id of requests from this node's own API servers."""
 
+RELEASED_CLIENT: Final = (
+    "a client without regions has connected; upgrade it, because it cannot fail over, and can "
+    "miss the deletes of a session token from another region"
+)
+
 log = structlog.get_logger()
 
 
@@ -140,6 +146,7 @@ class Node:
         self._window = WriteWindow(config.node(me).limits.link_bytes_max // 3)
         self._prefetcher = engine.prefetcher
         self._gate = ColdReadGate(engine.prefetcher, lambda: core.kernel.state, metrics)
+        self._has_warned_of_released = False
         self._is_polling = False
         self._spin_until_s = 0.0
         self._ticking = False
@@ -175,10 +182,11 @@ class Node:
     def hello(self, theirs: Hello | None) -> Hello:
         """Build this node's handshake message."""
         is_client = theirs is not None and theirs.role == "client"
+        version = theirs.version_max if theirs is not None and is_client else PROTOCOL_11
         return Hello(
             role="node",
             name=self.me,
-            cluster=self.config.fingerprint(),
+            cluster=choose_fingerprint(self.core, version),
             version_min=PROTOCOL_MIN if is_client else self.kernel.state.protocol,
             incarnation=self._boot.incarnation,
             boot=self._boot.number,
@@ -216,9 +224,7 @@ class Node:
         if type(link.tag) is int and self.guard.is_active:
             messages = self._admit(link, self._sessions[link.tag], messages)
         if link.version < PROTOCOL_11 and type(link.tag) is int and self.kernel.state.ring.regions:
-            released = ReleasedClients(self.core, _read_clocks().wall_ms)
-            messages, responses = released.filter(link.tag, link.version, messages)
-            self._perform(responses)
+            messages = self._screen_released(link, link.tag, messages)
         for first in range(0, len(messages), MESSAGES_AT_ONCE_MAX):
             if link.tag is None or not link.is_open:
                 return
@@ -226,6 +232,35 @@ class Node:
             if len(messages) > MESSAGES_AT_ONCE_MAX:
                 part = messages[first : first + MESSAGES_AT_ONCE_MAX]
             self.feed(new_tuple(Received, (link.tag, part, link.age_ms)))
+
+    def _screen_released(self, link: Link, client: int, messages: list[Any]) -> list[Any]:
+        """Answer a client without regions where its view matters; return the other messages."""
+        if not self._has_warned_of_released:
+            self._has_warned_of_released = True
+            log.warning(RELEASED_CLIENT, client=link.address, protocol=link.version)
+        released = ReleasedClients(self.core, _read_clocks().wall_ms)
+        messages, responses = released.filter(client, link.version, messages)
+        for response in responses:
+            if released.needs_confirmation(client, link.version, response.message):
+                self._send_if_confirmed(response)
+            else:
+                self._perform([response])
+        return messages
+
+    def _send_if_confirmed(self, response: Send) -> None:
+        """Send a response once a majority has this node's epoch, or else the check's failure."""
+        id = next(self._call_ids)
+
+        def finish(check: asyncio.Future[Any]) -> None:
+            del self._calls[id]
+            if isinstance(verdict := check.result(), EpochConfirmed):
+                self._perform([response])
+            else:
+                self._perform([Send(response.to, verdict._replace(id=response.message[1]))])
+
+        self._calls[id] = self._loop.create_future()
+        self._calls[id].add_done_callback(finish)
+        self._feed_call(tuple(ConfirmEpoch(CONFIRM_EPOCH, id)))
 
     def lost(self, link: Link, reason: str | None) -> None:
         """Unregister a closed link and notify the core."""
