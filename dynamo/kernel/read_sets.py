@@ -111,7 +111,7 @@ def _read_range(state: CoordinatorState, message: Any) -> ReadSet:
     return ReadSet(scan=(after, until, min(message.limit, RANGE_ITEMS_MAX), message.reverse))
 
 
-def _read_partition(state: CoordinatorState, message: kv.ReplicaScan) -> ReadSet:
+def _read_partition(state: CoordinatorState, message: kv.ReplicaScan | kv.RefillScan) -> ReadSet:
     bounds = register_bounds if is_register_key(message.after) else partition_bounds
     first, until = bounds(message.partition)
     return ReadSet(scan=(message.after or first, until, PAGE_ITEMS_MAX, False))
@@ -160,6 +160,7 @@ _PREDICTORS: Final[dict[type[Any], Callable[[CoordinatorState, Any], ReadSet]]] 
     query.ReplicaQuery: _read_range,
     query.RegisterQuery: _read_range,
     kv.ReplicaScan: _read_partition,
+    kv.RefillScan: _read_partition,
     kv.RegisterScan: _read_registers,
     anti_entropy.ListItems: _read_listing,
     passes.PullItems: _read_listing,

@@ -26,6 +26,7 @@ from dynamo.messages.kv import (
     DIGEST_ONLY,
     REPLICA_GET,
     REPLICA_REFUSED,
+    RefillScan,
     RegisterScan,
     ReplicaDigest,
     ReplicaGet,
@@ -78,6 +79,7 @@ class ReplicaService(Component):
             ReplicaPuts: self._put_many,
             ReplicaGets: self._get_many,
             ReplicaScan: self._scan,
+            RefillScan: self._scan,
             RegisterScan: self._scan,
         }
 
@@ -114,19 +116,20 @@ class ReplicaService(Component):
         return response
 
     def _scan(
-        self, source: NodeId, message: ReplicaScan | RegisterScan, now: Instant
+        self, source: NodeId, message: ReplicaScan | RefillScan | RegisterScan, now: Instant
     ) -> list[Effect]:
         protocol = self._state.versions.links.get(source, PROTOCOL_MIN)
-        response = self._replica.scan(source, message, protocol, self._list_copyable(source))
+        tables = self._list_copyable(source, isinstance(message, RefillScan))
+        response = self._replica.scan(source, message, protocol, tables)
         page, floors = response.message, self._floors.encoded
         if floors and isinstance(page, ReplicaPage):
             return [Send(source, page._replace(items=((FLOORS_ROW, floors), *page.items)))]
         return [response]
 
-    def _list_copyable(self, peer: NodeId) -> set[TableId] | None:
+    def _list_copyable(self, peer: NodeId, is_refill: bool) -> set[TableId] | None:
         """Return the tables that a peer may copy from this node; None for all.
 
-        Another region gets only its global tables. It copies a local one from its own owners.
+        Another region gets only tables that it stores, and local ones only for a refill.
         """
         state = self._state
         region = state.rings.region_of(peer)
@@ -135,7 +138,9 @@ class ReplicaService(Component):
         return {
             id
             for id, table in state.tables.items()
-            if table.is_global and region is not None and count_in(table.placement, region.slot)
+            if (table.is_global or is_refill)
+            and region is not None
+            and count_in(table.placement, region.slot)
         }
 
     def _put_many(self, source: Source, message: ReplicaPuts, now: Instant) -> list[Effect]:

@@ -199,6 +199,18 @@ class ReplicaScan(NamedTuple):
 REPLICA_SCAN = declare(ReplicaScan, 22, check=lambda raw: 0 <= raw[2] < 1 << 16)
 
 
+class RefillScan(NamedTuple):
+    """A ReplicaScan from another region that also asks for its local tables. Needs protocol 11."""
+
+    kind: int
+    id: int
+    partition: PartitionId
+    after: ItemKey
+
+
+REFILL_SCAN = declare(RefillScan, 290, check=lambda raw: 0 <= raw[2] < 1 << 16)
+
+
 class RegisterScan(NamedTuple):
     """Like ReplicaScan, for the registers of some strong tables only. Needs protocol 11."""
 

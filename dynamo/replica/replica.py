@@ -32,6 +32,7 @@ from dynamo.messages.kv import (
     REPLICA_REFUSED,
     REPLICA_SAME,
     REPLICA_STORED,
+    RefillScan,
     RegisterScan,
     ReplicaGet,
     ReplicaMerged,
@@ -433,7 +434,7 @@ class Replica:
     def scan(
         self,
         source: Source,
-        message: ReplicaScan | RegisterScan,
+        message: ReplicaScan | RefillScan | RegisterScan,
         protocol: int = PROTOCOL_MIN,
         only_tables: AbstractSet[TableId] | None = None,
     ) -> Send:

@@ -71,7 +71,7 @@ class Transfers(Rebuild):
             refusal = store.refusal()
             return refusal is None or (is_small and refusal != MEMORY_FULL)
 
-        super().__init__(me, old, tables, missing, next_id, has_room, holds=holds)
+        super().__init__(me, old, (), missing, next_id, has_room, holds=holds)
         self.total = len(self.gained)
         self._syncing: set[PartitionId] = set()
         self.done = self.gained & copied

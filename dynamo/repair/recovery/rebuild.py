@@ -11,8 +11,8 @@ sources, `dynamo member force NODE …` accepts the loss and makes those nodes c
 A source that omitted a corrupt record does not count either. If too few intact sources exist, the
 copy ends when every source has been read (decision 069).
 
-A local table is copied within its region. With one replica there it has no source, and repair
-passes refill it from the other regions.
+A local table is copied within its region. If too few sources are left there, the partition is
+*refilled* from N-W+1 owners of another region as well (decision 279).
 """
 
 from collections.abc import Callable, Iterator, Sequence
@@ -22,9 +22,16 @@ from typing import Any, NamedTuple
 from dynamo.component import Component, Decision, Rebuilt
 from dynamo.config import TableConfig
 from dynamo.messages.events import Send, Source
-from dynamo.messages.kv import REPLICA_PARTIAL_PAGE, REPLICA_SCAN, ReplicaPage, ReplicaScan
+from dynamo.messages.kv import (
+    REFILL_SCAN,
+    REPLICA_PARTIAL_PAGE,
+    REPLICA_SCAN,
+    RefillScan,
+    ReplicaPage,
+    ReplicaScan,
+)
 from dynamo.messages.registry import Message
-from dynamo.model.placements import count_owners
+from dynamo.model.placements import Placement, count_owners, intersect, restrict
 from dynamo.model.types import ItemKey, NodeId, PartitionId
 from dynamo.ring.ring import Ring
 
@@ -66,6 +73,15 @@ class _PausedScan(NamedTuple):
     due_ms: float
 
 
+class _Quorum(NamedTuple):
+    """The owners that acknowledge a table's writes in this region, and how many do."""
+
+    n: Placement
+    w: int
+    elsewhere: tuple[Placement, ...]
+    """A local table's owners in each of its other regions."""
+
+
 class Rebuild(Component):
     """Tracks the missing partitions and scans their sources."""
 
@@ -88,9 +104,9 @@ class Rebuild(Component):
         incomplete. `holds` returns whether a node has persisted this epoch, after which it casts no
         strong-table vote of an older epoch that the copy could miss."""
         self._me, self._ring = me, ring
-        self._quorums = sorted(
-            {(group, table.w_least) for table in tables for group in table.quorum_groups}
-        )
+        self._quorums = sorted({_find_quorum(table, me, ring) for table in tables})
+        region = ring.region_of(me)
+        self._neighbours = () if region is None else region.members
         self._next_id, self._has_room, self._given_up = next_id, has_room, given_up
         self._holds_epoch = holds
         self._copied: dict[PartitionId, set[NodeId]] = {p: set() for p in sorted(missing)}
@@ -104,14 +120,8 @@ class Rebuild(Component):
         self._not_before_ms: dict[tuple[PartitionId, NodeId], float] = {}
         self._retry_ms = 0.0
         self.total = len(missing)
-        self._alone = [
-            partition
-            for placement in {table.placement for table in tables if len(table.regions) > 1}
-            for partition in self._copied
-            if self._co_owners(partition, placement)
-            and not any(sources for sources, _ in self._required_sources(partition))
-        ]
-        """Partitions whose only other replicas are those of local tables in other regions."""
+        self._incomplete: dict[PartitionId, set[NodeId]] = {}
+        """With regions: the sources that were found to be rebuilding themselves."""
         self.is_idle: Callable[[], bool] = lambda: False
         """Returns whether the node has seen no client traffic lately."""
         self.on_copied: Callable[[PartitionId, Sequence[NodeId]], None] = lambda *_: None
@@ -139,10 +149,6 @@ class Rebuild(Component):
                 del self._scans[id]
         effects: list[Decision] = self._resume_scans(up, now_ms)
         scans_max = IDLE_SCANS_MAX if self.is_idle() else SCANS_MAX
-        while self._alone and up:
-            if self._copied.pop(partition := self._alone.pop(), None) is not None:
-                self.on_copied(partition, ())
-                effects += self._on_complete(partition)
         busy = {scan.partition for scan in self._active_scans()}
         for partition in self._copied:
             if len(self._active_scans()) >= scans_max or not self._has_room():
@@ -162,6 +168,10 @@ class Rebuild(Component):
         partition = self._scans.pop(page.id).partition
         if page.kind == REPLICA_PARTIAL_PAGE:
             self._omitting.add(partition)
+        if page.whole:
+            self._incomplete.get(partition, set()).discard(node)
+        elif self._ring.regions:
+            self._note_incomplete(partition, node)
         whole = page.whole or node in self._given_up
         if whole and not page.last and page.items:
             due_ms = now_ms + (0.0 if self.is_idle() else self._pause_ms)
@@ -169,8 +179,9 @@ class Rebuild(Component):
             return []
         if not whole or not page.last:
             self._not_before_ms[partition, node] = now_ms + RETRY_MS
-            return []
-        if partition in self._omitting:
+            if not self._list_stranded(partition):
+                return []
+        elif partition in self._omitting:
             self._partial.setdefault(partition, set()).add(node)
             self._not_before_ms[partition, node] = now_ms + RESCAN_MS
         else:
@@ -178,6 +189,7 @@ class Rebuild(Component):
         if not self._is_complete(partition):
             return []
         read = self._copied.pop(partition).union(self._partial.get(partition, ()))
+        self._incomplete.pop(partition, None)
         self.on_copied(partition, sorted(read))
         return self._on_complete(partition)
 
@@ -212,9 +224,43 @@ class Rebuild(Component):
 
     def _required_sources(self, partition: PartitionId) -> Iterator[tuple[Sequence[NodeId], int]]:
         """Yield, for each N and W, the possible sources and how many are required."""
-        for n, w in self._quorums:
-            owners = self._co_owners(partition, n)
-            yield owners, min(max(count_owners(n) - w + 1, 1), len(owners))
+        stranded = self._list_stranded(partition)
+        for quorum in self._quorums:
+            owners = self._co_owners(partition, quorum.n)
+            if quorum not in stranded:
+                yield owners, _count_needed(quorum.n, quorum.w, owners)
+                continue
+            incomplete, copied = self._incomplete.get(partition, ()), self._copied[partition]
+            intact = [node for node in owners if node not in incomplete]
+            yield intact, len(intact)
+            yield owners, 0  # the others may yet finish their own rebuilds
+            regions = [(n, self._ring.preference_list(partition, n)) for n in quorum.elsewhere]
+            if not any(
+                len(copied.intersection(nodes)) >= _count_needed(n, quorum.w, nodes)
+                for n, nodes in regions
+            ):
+                remote = [node for _, nodes in regions for node in nodes]
+                yield remote, len(remote)
+
+    def _list_stranded(self, partition: PartitionId) -> list[_Quorum]:
+        """Return the quorums that have too few sources in this region, and owners in another."""
+        stranded, incomplete = [], self._incomplete.get(partition, ())
+        for quorum in self._quorums:
+            if quorum.elsewhere and self._me in self._ring.preference_list(partition, quorum.n):
+                owners = self._co_owners(partition, quorum.n)
+                intact = sum(node not in incomplete for node in owners)
+                if not owners or intact < _count_needed(quorum.n, quorum.w, owners):
+                    stranded.append(quorum)
+        return stranded
+
+    def _note_incomplete(self, partition: PartitionId, node: NodeId) -> None:
+        """Prefer other sources to this one. If that begins a refill, read remote ones again."""
+        self._omitting.add(partition)
+        was_refill = bool(self._list_stranded(partition))
+        self._incomplete.setdefault(partition, set()).add(node)
+        if not was_refill and self._list_stranded(partition):
+            for read in self._copied[partition], self._partial.get(partition, set()):
+                read.intersection_update(self._neighbours)
 
     def _co_owners(self, partition: PartitionId, n: int) -> list[NodeId]:
         """Return the other owners, or [] if this node is not among the first n."""
@@ -260,7 +306,24 @@ class Rebuild(Component):
         return Send(node, self._build_scan(id, partition, after))
 
     def _build_scan(self, id: int, partition: PartitionId, after: ItemKey) -> Message:
+        if self._list_stranded(partition):
+            return RefillScan(REFILL_SCAN, id, partition, after)
         return ReplicaScan(REPLICA_SCAN, id, partition, after)
+
+
+def _find_quorum(table: TableConfig, me: NodeId, ring: Ring) -> _Quorum:
+    """A region that the table is entering or leaving is a source only if there is no other."""
+    region = ring.region_of(me)
+    if region is None or table.is_global:
+        return _Quorum(table.placement, table.w_least, ())
+    own, kept = restrict(table.placement, region.slot), intersect(*table.sides)
+    others = tuple(group for group in table.quorum_groups if group != own)
+    return _Quorum(own, table.w_least, tuple(n for n in others if intersect(n, kept)) or others)
+
+
+def _count_needed(n: Placement, w: int, sources: Sequence[NodeId]) -> int:
+    """Return how many of `sources` together have every write that W of N owners stored."""
+    return min(max(count_owners(n) - w + 1, 1), len(sources))
 
 
 def encode_partitions(partitions: tuple[PartitionId, ...]) -> bytes:

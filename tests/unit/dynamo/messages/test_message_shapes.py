@@ -54,6 +54,7 @@ SAMPLES: list[Any] = [
     m.ReplicaPut(m.REPLICA_PUT, 6, KEY, b"record", b""),  # type: ignore[arg-type]
     m.ReplicaGet(m.REPLICA_GET, 7, KEY, None),  # type: ignore[arg-type]
     m.ReplicaGet(m.REPLICA_GET, 7, KEY, b"digest"),  # type: ignore[arg-type]
+    m.RefillScan(m.REFILL_SCAN, 8, 65535, b""),
     m.RegisterScan(m.REGISTER_SCAN, 8, 65535, b"", (1, 9)),
     m.ReplicaScan(m.REPLICA_SCAN, 8, 65535, b""),  # type: ignore[arg-type]
     m.HintPut(m.HINT_PUT, 8, KEY, b"record", b"", "n2"),  # type: ignore[arg-type]
