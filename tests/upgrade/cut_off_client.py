@@ -8,7 +8,14 @@ import time
 
 import pytest
 
-from dynamo_client import Unavailable, connect
+from dynamo_client import Database, Unavailable, connect
+
+
+async def list_until_refused(db: Database) -> None:
+    """A process may still answer just after SIGSTOP."""
+    for _ in range(50):
+        await db.transactions.list_tables()
+        await asyncio.wait([asyncio.Future()], timeout=0.1)
 
 
 async def main(eu: str, us: str, eu_pid: str, us_pid: str) -> None:
@@ -17,7 +24,7 @@ async def main(eu: str, us: str, eu_pid: str, us_pid: str) -> None:
         os.kill(int(eu_pid), signal.SIGSTOP)
         try:
             with pytest.raises(Unavailable, match="too few nodes replied"):
-                await db.transactions.list_tables()
+                await list_until_refused(db)
             async with connect(us, timeout_ms=10_000) as new:
                 assert (await new.table("cart").get("k")).value == "tea"
         finally:

@@ -78,11 +78,12 @@ def test_giving_up_its_disks_loses_nothing_that_another_region_has() -> None:
         heal = simulation.regions.isolate("eu")
         await wait_until_unlinked(simulation)
         await ap.strong("stock").put("k", 1)  # only ap keeps it
-        await lose_disks(simulation, 3)
+        for machine in simulation.regions.list_machines("us"):
+            machine.kill()
         heal()
-        await simulation.passing(3000)
-        await eu.tables()
+        await wait_until_unlinked(simulation)
         assert (await eu.change_members("force", "us1", "us2", "us3")).verdict == "won"
+        await lose_disks(simulation, 3)
         await settle(simulation)
         (us,) = await connect_all(simulation, "us")
         simulation.regions.destroy("ap")
