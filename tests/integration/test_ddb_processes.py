@@ -24,6 +24,18 @@ def test_the_fixture_gives_an_endpoint(dynamodb_endpoint: str) -> None:
         assert ddb.list_tables()["TableNames"] == [table]
 
 
+@pytest.mark.long
+async def test_the_gateway_of_up_keeps_tables_in_the_first_region(tmp_path: Path) -> None:
+    options = "--dynamodb-port", str(free_port(1))
+    async with ClusterProcess(tmp_path / "data", 1, *options, regions=("us", "eu")) as cluster:
+        gateway = cluster.facts["dynamodb"]
+        assert b"--regions\0us,eu\0" in Path(f"/proc/{gateway['pid']}/cmdline").read_bytes()
+        with closing(create_client(gateway["endpoint"])) as ddb:
+            table = create_table(ddb)
+        async with connect(cluster.seeds, timeout_ms=10_000) as db:
+            assert (await db.tables())[f"tx.{table}"]["regions"] == {"us": 1}
+
+
 async def test_up_restarts_its_gateway_and_another_can_join(tmp_path: Path) -> None:
     port = free_port(1)
     async with ClusterProcess(tmp_path / "data", 1, "--dynamodb-port", str(port)) as cluster:

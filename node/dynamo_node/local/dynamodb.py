@@ -38,6 +38,8 @@ def build_command(
     """
     options = ["--seeds", ",".join(node.seed for node in config.nodes), "--port", str(port)]
     options += ["--lifeline-fd", str(readiness_fd)]
+    if config.regions:  # otherwise new tables would be kept in whichever region answered first
+        options += ["--regions", ",".join(config.regions)]
     if is_secured(config, directory):
         certificates = certificate_path(directory)
         options += ["--ignore-environment", "--tls-ca", str(certificates / "ca.crt")]
