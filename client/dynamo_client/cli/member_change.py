@@ -15,6 +15,8 @@ from dynamo_client.database import Database
 POLL_S = 0.25
 REPORT_INTERVAL_S = 5.0
 """The interval between progress lines when stderr is not a terminal."""
+SILENCE_S = 30.0
+"""How long a wait continues while no node reports its status."""
 SHRINK_TIMEOUT_MS = 60_000
 REBALANCING_ACTIONS = {"join", "leave", "replace", "weight", "hosts"}
 
@@ -117,7 +119,7 @@ async def wait_for_completion(db: Database) -> None:
     is_terminal = console.is_terminal
     with Progress(*columns, console=console, transient=True, disable=not is_terminal) as progress:
         bar = progress.add_task("moving partitions")
-        while (change := _current_change(nodes := await _fetch_nodes(db))) is not None:
+        while (change := _current_change(nodes := await _poll_nodes(db))) is not None:
             unreachable = _format_unreachable(nodes)
             progress.update(
                 bar,
@@ -136,9 +138,10 @@ async def wait_for_completion(db: Database) -> None:
 
 
 def _format_progress(change: dict[str, Any]) -> list[str]:
+    ready = f"{change['ready']} of {change['partitions']} partitions are ready"
     return [
         f"epoch {change['epoch']}, {change['what']}: "
-        f"{change['ready']} of {change['partitions']} partitions are ready",
+        f"{ready if change['partitions'] else 'no partition moves'}",
         *(f"  {count} wait: {reason}" for reason, count in change["waiting"].items()),
     ]
 
@@ -160,6 +163,22 @@ def _current_change(nodes: dict[str, dict[str, Any]]) -> dict[str, Any] | None:
         ).error()
     change: dict[str, Any] | None = newest.get("change")
     return change
+
+
+async def _poll_nodes(db: Database) -> dict[str, dict[str, Any]]:
+    """Fetch the statuses until one arrives: nodes that are busy with a change may miss a poll."""
+    deadline_s = time.monotonic() + SILENCE_S
+    while True:
+        nodes = await _fetch_nodes(db)
+        if any("ring_epoch" in node for node in nodes.values()):
+            return nodes
+        if time.monotonic() >= deadline_s:
+            reason = (
+                f"no node has reported its status for {SILENCE_S:g} s; the change is not "
+                "cancelled, so check `dynamo status`, then run `dynamo transfers --wait`"
+            )
+            raise Failure(Code.NOT_SERVING, reason).error()
+        await asyncio.sleep(POLL_S)
 
 
 async def _fetch_nodes(db: Database) -> dict[str, dict[str, Any]]:
