@@ -287,7 +287,7 @@ class NodeConfig:
     `zone` share one. It applies when the node enters the ring; `dynamo member commit hosts` changes
     it later."""
     zone: str = ""
-    """Rack or data centre: replicas are spread over zones where possible."""
+    """Rack or availability zone: a region's replicas are spread over zones where possible."""
     weight: float = 1
     """Relative share of the data and load; 0 means none."""
     data: str = ""

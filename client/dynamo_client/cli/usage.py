@@ -1,10 +1,15 @@
 """Argument parsing: negative numbers, and advice for common mistakes."""
 
 import re
+from dataclasses import fields
 from itertools import takewhile
 from typing import Any
 
 from typer.core import TyperCommand, TyperGroup
+
+from dynamo.config import TableConfig
+
+_SETTINGS = frozenset(each.name for each in fields(TableConfig))
 
 
 class RootGroup(TyperGroup):
@@ -20,8 +25,12 @@ class RootGroup(TyperGroup):
 
     def _advise(self, error: Any) -> None:
         name = error.option_name
+        is_table_command = error.ctx.command_path.endswith(("table create", "table alter"))
         if any(name in each.opts for each in self.params):
             error.message += f"; it goes before the command: {self.name} {name} …"
+            error.possibilities = None
+        elif is_table_command and (setting := name.lstrip("-").replace("-", "_")) in _SETTINGS:
+            error.message += f"; give a table's settings as FIELD=VALUE: {setting}=…"
             error.possibilities = None
         elif not error.possibilities:
             error.message += "; a KEY or VALUE that begins with - goes after --"

@@ -19,6 +19,7 @@ from dynamo.membership.topology import Topology, begin_change, with_schema
 from dynamo.messages.membership import ADD_REGION, INIT_REGION, REMOVE_REGION, AdminRequest
 from dynamo.model.placements import REGIONS_MAX, count_in
 from dynamo.model.schema import with_region
+from dynamo.model.system_tables import map_visible_names
 from dynamo.model.types import NodeId
 from dynamo.ring.hosts import assign_hosts
 from dynamo.ring.regions import name_ring, plan_regions, without_region
@@ -108,8 +109,11 @@ def _plan_removal(region: Region, topology: Topology, reachable: frozenset[NodeI
     name = region.name
     tables = topology.schema.effective_tables()
     if stored := [table.name for table in tables if count_in(table.placement, region.slot)]:
+        # Auxiliary tables cannot be altered: they follow the transactional ones.
+        visible = map_visible_names([table.name for table in tables])
+        named = [shown for shown, table in visible.items() if table in stored] or stored
         raise InvalidRequest(
-            f"{name} still stores {', '.join(stored)}; move them with `dynamo table alter NAME "
+            f"{name} still stores {', '.join(named)}; move them with `dynamo table alter NAME "
             "regions=… --wait`, or drop them"
         )
     if absent := [node for node in region.members if node not in reachable]:

@@ -78,11 +78,7 @@ class RegionLoss(NamedTuple):
         recent = "recent writes lost"
         if self.unshipped_ms is not None:
             recent = f"up to {format_lag(self.unshipped_ms)} of writes lost"
-        stop = (
-            "stopped, with no majority to evict it"
-            if self.blocks_changes
-            else "stopped until eviction"
-        )
+        stop = "stopped until forced eviction" if self.blocks_changes else "stopped until eviction"
         lines = [
             Consequence("critical", "all data lost", format_names(self.lost, limit)),
             Consequence(

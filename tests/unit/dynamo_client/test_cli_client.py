@@ -246,6 +246,7 @@ def test_negative_numbers_as_keys_and_values(dynamo: Dynamo) -> None:
     [
         (["put", "cart", "-5", "--blnid"], "No such option: --blnid"),
         (["put", "cart", "k", "-x"], "a KEY or VALUE that begins with - goes after --"),
+        (["table", "create", "t", "--regions", "eu:3"], "as FIELD=VALUE: regions="),
         (["get", "cart", "k", "--seeds", "a:1"], "it goes before the command: dynamo --seeds"),
         (["member", "plan", "leave", "n1", "--json"], "it goes before the command: dynamo --json"),
         (["get", "nope", "k"], "the tables are cart, catalog, copy, document, ledger, session"),

@@ -87,6 +87,12 @@ def test_an_invalid_command_is_refused(regions: str, command: tuple, reason: str
         plan(found(regions, cart=""), *command)
 
 
+def test_a_refused_removal_names_the_tables_that_users_can_move() -> None:
+    tables = dict.fromkeys(["stock", "tx-catalog", "tx-index.orders", "tx.orders"], "eu:2,us:2")
+    with pytest.raises(InvalidRequest, match="still stores stock, orders;"):
+        plan(found("eu,us", **tables), "remove region", "us")
+
+
 def test_regions_need_a_finalized_upgrade() -> None:
     with pytest.raises(InvalidRequest, match="upgrade finalize"):
         plan(found("", cart=""), "init region", "eu", protocol=PROTOCOL_10)
