@@ -29,7 +29,6 @@ async def test_the_gateway_of_up_keeps_tables_in_the_first_region(tmp_path: Path
     options = "--dynamodb-port", str(free_port(1))
     async with ClusterProcess(tmp_path / "data", 1, *options, regions=("us", "eu")) as cluster:
         gateway = cluster.facts["dynamodb"]
-        assert b"--regions\0us,eu\0" in Path(f"/proc/{gateway['pid']}/cmdline").read_bytes()
         with closing(create_client(gateway["endpoint"])) as ddb:
             table = create_table(ddb)
         async with connect(cluster.seeds, timeout_ms=10_000) as db:

@@ -114,7 +114,10 @@ def tune(
             raise typer.Exit(0 if is_met else 1)
         choices += choices_from_model(simulate_trials(model, count, TRIALS, 1))
     if rtt or users or rpo or strong or (survive and "region" in survive):
-        problem = "these options need regions; pass --rtt, such as eu:us=80, and no sweep"
+        problem = (
+            "these options need regions; give their round trips in ms, such as --rtt eu:us=80, or "
+            "the --seeds of a cluster that has regions; a sweep cannot be used"
+        )
         raise typer.BadParameter(problem)
     ranking = rank_choices(choices, requirements, traffic)
     best = format_table_config(ranking[0].choice, table) if not ranking[0].lacks else None

@@ -125,7 +125,7 @@ def _require_member(node: Node, me: NodeConfig, starter: AutoStart | None) -> No
     """Raise HasLeft unless the node is in the current ring or a pending change."""
     if node.me not in node.core.topology.members:
         others = ",".join(format_address(*at) for at in node.core.members().values())
-        remedy = f"empty {me.data}" if starter else f"use --join {others}"
+        remedy = f"empty the directory {me.data}" if starter else f"use --join {others}"
         raise HasLeft(f"{me.name} has left the cluster; {remedy} to rejoin as a new member")
 
 
