@@ -205,7 +205,7 @@ async def test_a_node_that_left_rejoins_only_with_an_empty_directory(hosts: Host
     await hosts.stop("n5")
     refused = await run(*hosts.command("n5"))
     assert refused.status == 3
-    assert f"empty {hosts.root / 'n5'} to rejoin" in refused.all_output()
+    assert f"empty the directory {hosts.root / 'n5'} to rejoin" in refused.all_output()
     shutil.rmtree(hosts.root / "n5")
     hosts.start("n5")
     await hosts.until_members(*FOUNDERS, "n4", "n5")
