@@ -161,6 +161,7 @@ chaos-shop: $(INSTALLED)
 RELEASE ?= 1f54060
 lifecycle: $(INSTALLED)
 	$(BIN)/dynamo-bench lifecycle $(if $(SEED),--seed $(SEED),--sequences 4) $(if $(RELEASE),--release $(RELEASE))
+	$(BIN)/dynamo-bench lifecycle --regions $(if $(SEED),--seed $(SEED),--sequences 2) $(if $(RELEASE),--release $(RELEASE))
 
 # Open-loop shoppers with a node killed, then at rising rates; about eight minutes.
 bench-shop: $(MEASURED)

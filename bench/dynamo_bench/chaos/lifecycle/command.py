@@ -13,7 +13,8 @@ import uvloop
 
 from dynamo.terminal import escape_controls
 from dynamo_bench.chaos.command import SEED_MAX
-from dynamo_bench.chaos.lifecycle.events import EVENTS
+from dynamo_bench.chaos.lifecycle.events import ALL_EVENTS
+from dynamo_bench.chaos.lifecycle.events.regions import SEQUENCE
 from dynamo_bench.chaos.lifecycle.run import Plan, Result, run_sequence
 from dynamo_bench.harness import output
 from dynamo_bench.harness.cluster import CannotMeasure
@@ -36,8 +37,13 @@ def lifecycle(
     ] = None,
     events: Annotated[
         str | None,
-        typer.Option(metavar="NAME[,…]", help=f"Run just these, in order: {', '.join(EVENTS)}."),
+        typer.Option(
+            metavar="NAME[,…]", help=f"Run just these, in order: {', '.join(ALL_EVENTS)}."
+        ),
     ] = None,
+    regions: Annotated[
+        bool, typer.Option("--regions", help="Run the sequence that adds and loses regions.")
+    ] = False,
     patience: Annotated[
         float, typer.Option(min=1, help="Seconds that any one recovery or command may take.")
     ] = 90,
@@ -51,13 +57,17 @@ def lifecycle(
     if find_spec("boto3") is None:
         raise CannotMeasure("boto3 not installed; pip install 'dynamo-kv[bench]'")
     names = [] if events is None else events.split(",")
-    if unknown := [name for name in names if name not in EVENTS]:
-        problem = f"unknown event {unknown[0]!r}; choose from {', '.join(EVENTS)}"
+    if unknown := [name for name in names if name not in ALL_EVENTS]:
+        problem = f"unknown event {unknown[0]!r}; choose from {', '.join(ALL_EVENTS)}"
         raise typer.BadParameter(problem, param_hint="--events")
+    if regions and names:
+        raise typer.BadParameter("--regions chooses the events; omit one", param_hint="--events")
     first = SystemRandom().randrange(SEED_MAX) if seed is None else seed
     reports = []
     for number in range(first, first + sequences):
         plan = Plan(number, number % 2 == 1, release if number % 4 >= 2 else None, names, patience)
+        if regions:
+            plan = plan._replace(events=[*(["upgrade"] if plan.release else []), *SEQUENCE])
         result = _run_and_report(plan, directory, as_json)
         reports.append({"seed": number, "secure": plan.is_secure, **result._asdict()})
         if result.failure is not None:

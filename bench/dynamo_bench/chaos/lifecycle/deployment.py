@@ -30,6 +30,10 @@ from dynamo_bench.harness.security import ClusterSecrets, client_environment
 from dynamo_client import Database, Unavailable, connect
 
 NAMES = ("n1", "n2", "n3", "n4")
+HOME = "eu"
+"""The region that the nodes of NAMES may become."""
+LATER_REGIONS = {"us": ["n5", "n6"], "ap": ["n7", "n8"]}
+ALL_NAMES = (*NAMES, *(name for names in LATER_REGIONS.values() for name in names))
 GATEWAY_OFFSET = 50
 TIMEOUT_MS = 5000
 TABLE_CHANGE_TIMEOUT_MS = 30_000
@@ -51,15 +55,17 @@ class Deployment:
         """`patience_s` bounds each wait and command. `program` runs `dynamo-node`."""
         self.patience_s, self.backups = patience_s, directory / "backups"
         self.members = [NAMES[0]]
+        self.regions: dict[str, list[str]] = {}
+        """The members by region, oldest first."""
         self.limits: dict[str, dict[str, int]] = {}
         """Each node's `limits` section, from its next start."""
-        self.secrets = ClusterSecrets(directory, NAMES) if is_secure else None
+        self.secrets = ClusterSecrets(directory, ALL_NAMES) if is_secure else None
         self._directory = directory
         self._identity = {"name": "lifecycle", "id": "a" + token_hex(15), "partitions": partitions}
-        base = free_base_port((0, GATEWAY_OFFSET, GRPC, METRICS), len(NAMES))
-        self._sites = assign_addresses(NAMES, base, base)
-        self.seeds = [f"{HOST}:{site.port}" for site in self._sites.values()]
-        """The addresses of all possible members, so that they stay valid."""
+        base = free_base_port((0, GATEWAY_OFFSET, GRPC, METRICS), len(ALL_NAMES))
+        self._sites = assign_addresses(ALL_NAMES, base, base)
+        self.seeds = [f"{HOST}:{self._sites[name].port}" for name in NAMES]
+        """The addresses of all possible members of the first region, so that they stay valid."""
         self.operator = Operator(lambda: self.seeds, patience_s)
         self.ca_file = str(self.secrets.client.files.ca) if self.secrets else None
         self.probe_tls: ssl.SSLContext | None = None
@@ -105,15 +111,21 @@ class Deployment:
 
     async def start_nodes(self, *names: str) -> None:
         """Start nodes with a cluster.yml that lists the members."""
+        self._write_config()
+        await asyncio.gather(*(self.nodes[name].start() for name in names))
+
+    def _write_config(self) -> Path:
         nodes = {
             name: build_node_config(self._directory, name, self._sites[name], "fsync")
             | {"limits": self.limits.get(name, {})}
             for name in self.members
         }
+        for region, names in self.regions.items():
+            for name in names:
+                nodes[name]["region"] = region
         config = {"cluster": self._identity, "nodes": nodes, "timing": "local"}
         security = {"security": self.secrets.settings} if self.secrets else {}
-        write_config(self._directory / "cluster.yml", config | security)
-        await asyncio.gather(*(self.nodes[name].start() for name in names))
+        return write_config(self._directory / "cluster.yml", config | security)
 
     async def restart(self, *names: str) -> None:
         """Stop nodes cleanly, start them again and wait until they serve."""
@@ -133,6 +145,42 @@ class Deployment:
         self.members.remove(name)
         await self._stop(name)
         self.nodes[name].wipe()
+        await self.wait_for_nodes()
+
+    async def init_region(self) -> None:
+        await self.operator.run("region", "init", HOME)
+        self.regions = {HOME: list(self.members)}
+        await self.wait_for_nodes()
+
+    async def add_region(self, region: str) -> None:
+        """Start a new region's nodes, and wait until they have joined."""
+        names = self.regions[region] = LATER_REGIONS[region]
+        self.members += names
+        for name in names:
+            self.nodes[name].options = ("--auto", "--join", ",".join(self.seeds))
+        await self.start_nodes(*names)
+        await self.operator.run("region", "add", region, "--config", str(self._write_config()))
+        for name in names:  # With seeds they could not found a cluster.
+            self.nodes[name].options = ("--auto",)
+        await self.wait_for_nodes()
+
+    async def remove_region(self, region: str) -> None:
+        """Let a region without tables leave, stop its nodes and delete their data."""
+        await self.operator.run("region", "remove", region)
+        for name in self._forget_region(region):
+            await self._stop(name)
+            self.nodes[name].wipe()
+        await self.wait_for_nodes()
+
+    async def evict_region(self, region: str) -> None:
+        """Destroy a region, evict it, and wait until the global tables have been recopied."""
+
+        async def find_refusal() -> Problem:
+            report = await self.operator.run("region", "evict", region, statuses=(0, 2))
+            return report["message"] if "error" in report else None
+
+        await self.destroy(*self._forget_region(region))
+        await eventually(find_refusal, self.patience_s)
         await self.wait_for_nodes()
 
     async def destroy(self, *names: str) -> None:
@@ -201,6 +249,11 @@ class Deployment:
             output = gateway.require_running().output_tail()
             if gateway.errors:
                 raise Violation(f"{gateway.name} logged an exception:\n{output}")
+
+    def _forget_region(self, region: str) -> list[str]:
+        names = self.regions.pop(region)
+        self.members = [name for name in self.members if name not in names]
+        return names
 
     async def _stop(self, name: str) -> None:
         node = self.nodes[name]

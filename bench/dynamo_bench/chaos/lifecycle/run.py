@@ -10,7 +10,7 @@ from random import Random
 from typing import NamedTuple
 
 from dynamo_bench.chaos.lifecycle.deployment import CURRENT_RELEASE, Deployment
-from dynamo_bench.chaos.lifecycle.events import EVENTS
+from dynamo_bench.chaos.lifecycle.events import ALL_EVENTS, EVENTS, regions
 from dynamo_bench.chaos.lifecycle.events.event import Event
 from dynamo_bench.chaos.lifecycle.scenario import Scenario
 from dynamo_bench.chaos.lifecycle.waiting import Violation
@@ -20,7 +20,8 @@ from dynamo_bench.harness.cluster import CannotMeasure
 from dynamo_bench.harness.releases import build_python_command, extract_release
 from dynamo_client import DynamoError
 
-PARTITIONS = 16
+PARTITIONS, REGIONAL_PARTITIONS = 16, 32
+"""Four for each possible member."""
 REPEAT_WEIGHT = 0.15
 """The chance of an event that has occurred, relative to one that has not."""
 
@@ -50,7 +51,7 @@ async def run_sequence(plan: Plan, directory: Path, log: Log) -> Result:
         program = (*build_python_command(checkout), "-m", "dynamo_node")
     cluster = Deployment(
         directory,
-        PARTITIONS,
+        REGIONAL_PARTITIONS if "add-region" in plan.events else PARTITIONS,
         plan.patience_s,
         gateways=2,
         is_secure=plan.is_secure,
@@ -82,9 +83,13 @@ def choose_events(plan: Plan, scenario: Scenario) -> Iterator[Event]:
     """Yield each event once the previous one has run. Raises CannotMeasure."""
     available = [each for each in EVENTS.values() if plan.is_secure or not each.needs_security]
     for name in plan.events:
-        if EVENTS[name] not in available or not EVENTS[name].is_possible(scenario):
+        event = ALL_EVENTS[name]
+        is_available = event in available or event in regions.EVENTS
+        if name in EVENTS and name not in regions.ALSO_WITH_REGIONS and scenario.cluster.regions:
+            is_available = False
+        if not is_available or not event.is_possible(scenario):
             raise CannotMeasure(f"{name} is not possible at this point; change --events")
-        yield EVENTS[name]
+        yield event
     rng = Random(plan.seed)
     pending = set() if plan.events else {event.name for event in available}
     if plan.release is None:

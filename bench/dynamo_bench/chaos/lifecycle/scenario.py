@@ -14,7 +14,7 @@ from dynamo_bench.chaos.lifecycle.tables import KINDS
 from dynamo_bench.chaos.lifecycle.tables.client import Connections, TableClient
 from dynamo_bench.chaos.lifecycle.tables.dynamodb import open_client
 from dynamo_bench.chaos.lifecycle.waiting import eventually
-from dynamo_client import AccessKey, DynamoError
+from dynamo_client import AccessKey, Database, DynamoError
 
 USER = "app"
 """The applications' user and role on a secured cluster."""
@@ -35,6 +35,7 @@ class Scenario:
         self.tables: dict[str, TableLoad] = {}
         self.owners: dict[str, TableClient] = {}
         """The clients that create and drop the tables."""
+        self.applications: list[Database] = []
         self.backups: list[Backup] = []
         """Those that must be restorable, oldest first."""
         self.revoked_keys: list[AccessKey] = []
@@ -55,6 +56,7 @@ class Scenario:
             await self._connect(stack, endpoint, reads)
             for endpoint, reads in zip(cluster.endpoints, ("client", "server"), strict=True)
         ]
+        self.applications = [application.db for application in applications]
         for kind in KINDS:
             self.owners[kind.name] = kind(applications[0]._replace(db=cluster.admin))
             await self.owners[kind.name].create()

@@ -126,7 +126,7 @@ def test_a_log_delivers_each_change_once_and_none_of_a_dropped_table() -> None:
 
 def draw(seed: int, *events: str) -> list[str]:
     """Draw a sequence for a cluster on which every event is possible after a backup."""
-    cluster = SimpleNamespace(members=["n1", "n2", "n3"])
+    cluster = SimpleNamespace(members=["n1", "n2", "n3"], regions={})
     scenario: Any = SimpleNamespace(cluster=cluster, is_upgraded=True, backups=[])
     names = []
     for event in choose_events(Plan(seed, True, None, events, 1), scenario):

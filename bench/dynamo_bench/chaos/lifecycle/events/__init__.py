@@ -6,6 +6,7 @@ from dynamo_bench.chaos.lifecycle.events import (
     doctor,
     membership,
     outages,
+    regions,
     restore,
     rotation,
     tables,
@@ -14,3 +15,5 @@ from dynamo_bench.chaos.lifecycle.events import (
 
 TOPICS = (membership, tables, disks, outages, doctor, rotation, upgrade, backups, restore)
 EVENTS = {event.name: event for topic in TOPICS for event in topic.EVENTS}
+"""Those that a sequence without regions draws from."""
+ALL_EVENTS = EVENTS | {event.name: event for event in regions.EVENTS}

@@ -2,6 +2,7 @@
 
 from pathlib import Path
 from random import Random
+from typing import Any
 
 from dynamo_bench.chaos.lifecycle.events.event import Event
 from dynamo_bench.chaos.lifecycle.events.membership import SAFE_N, can_lose_a_node, set_n_where
@@ -38,8 +39,8 @@ async def prune_after_damage(scenario: Scenario, rng: Random) -> str:
     return "one bit of a full backup"
 
 
-async def take_backup(scenario: Scenario, *options: str) -> None:
-    """Back up under load, and record what the backup may hold."""
+async def take_backup(scenario: Scenario, *options: str) -> dict[str, Any]:
+    """Back up under load, and record what the backup may hold. Return the command's report."""
     saved = {name: table.model.begin_backup() for name, table in scenario.tables.items()}
     report = await scenario.cluster.run_with_backups("backup", "create", options=options)
     for table in scenario.tables.values():
@@ -50,6 +51,7 @@ async def take_backup(scenario: Scenario, *options: str) -> None:
     # Earlier releases left the users out, and the applications cannot do without theirs.
     if scenario.is_upgraded or scenario.cluster.secrets is None:
         scenario.backups.append(Backup(report["id"], saved, tuple(scenario.revoked_keys)))
+    return report
 
 
 def _flip_bit(file: Path) -> None:

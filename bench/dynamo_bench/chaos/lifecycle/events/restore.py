@@ -26,7 +26,7 @@ class _Scan(NamedTuple):
 
 
 async def lose_cluster(scenario: Scenario, rng: Random) -> str:
-    """Lose every disk. Restore into a cluster of any size, and interrupt the first attempt."""
+    """Lose every disk. Restore into any number of nodes without regions; interrupt it once."""
     cluster, size = scenario.cluster, len(scenario.cluster.members)
     backup = _choose_backup(scenario, rng)
     options = () if backup is scenario.backups[-1] else ("--backup", backup.id)
@@ -37,6 +37,7 @@ async def lose_cluster(scenario: Scenario, rng: Random) -> str:
         for name, table in scenario.tables.items():
             table.model.restore(backup.tables[name])
     scenario.revoked_keys = list(backup.revoked_keys)
+    cluster.regions, size = {}, min(size, len(NAMES))
     cluster.members = rng.sample(NAMES, rng.choice((size, rng.randint(1, len(NAMES)))))
     await cluster.start_nodes(*cluster.members)
     await _interrupt_restore(scenario, options)
