@@ -1,5 +1,6 @@
 """The blocking interface to `dynamo_client.backups`."""
 
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 
 from dynamo_client import backups
@@ -20,10 +21,17 @@ def snapshot(
     *,
     key_file: str | Path | None = None,
     plaintext: bool = False,
+    from_regions: str | Sequence[str] | None = None,
 ) -> Manifest:
     """Write an online snapshot of the whole cluster to a new directory."""
     return db.wait(
-        lambda: backups.snapshot(db._database, directory, key_file=key_file, plaintext=plaintext)
+        lambda: backups.snapshot(
+            db._database,
+            directory,
+            key_file=key_file,
+            plaintext=plaintext,
+            from_regions=from_regions,
+        )
     )
 
 
@@ -37,6 +45,7 @@ def create_backup(
     key_file: str | Path | None = None,
     plaintext: bool = False,
     delete_versions: bool = False,
+    from_regions: str | Sequence[str] | None = None,
 ) -> Backup:
     """Back up the changes since the last backup to a directory or `s3://BUCKET/PREFIX`."""
     return db.wait(
@@ -49,6 +58,7 @@ def create_backup(
             key_file=key_file,
             plaintext=plaintext,
             delete_versions=delete_versions,
+            from_regions=from_regions,
         )
     )
 
@@ -62,6 +72,7 @@ def restore(
     cluster: str | None = None,
     skip_users: bool = False,
     discard_existing: bool = False,
+    map_regions: str | Mapping[str, str] | None = None,
 ) -> Restored:
     """Restore a snapshot or backup into a new cluster of any size. Call it again to resume."""
     return db.wait(
@@ -73,6 +84,7 @@ def restore(
             cluster=cluster,
             skip_users=skip_users,
             discard_existing=discard_existing,
+            map_regions=map_regions,
         )
     )
 
@@ -108,6 +120,7 @@ def restore_table(
     backup: str | None = None,
     key_file: str | Path | None = None,
     cluster: str | None = None,
+    map_regions: str | Mapping[str, str] | None = None,
 ) -> RestoredTable:
     """Restore one table's items as new writes; the cluster may be in service."""
     return db.wait(
@@ -120,6 +133,7 @@ def restore_table(
             backup=backup,
             key_file=key_file,
             cluster=cluster,
+            map_regions=map_regions,
         )
     )
 

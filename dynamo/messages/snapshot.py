@@ -1,7 +1,7 @@
 """Messages for taking and restoring snapshots (decision 032).
 
 BeginSnapshot ─────────────────────────▶ SnapshotBegun
-ReadSnapshot ──────────────────────────▶ SnapshotPage
+SelectTables, ReadSnapshot ────────────▶ SnapshotPage
 BeginRestore, PutRestored, EndRestore ─▶ Restored
 OccupancyRequest ──────────────────────▶ OccupancyResponse
 DigestsRequest ────────────────────────▶ DigestsResponse
@@ -17,11 +17,14 @@ from dynamo.messages.validation import (
     are_rows,
 )
 from dynamo.model.system_tables import CATALOG, ITEMS_PREFIX
-from dynamo.model.types import Actor, ItemKey, NodeId
+from dynamo.model.types import Actor, ItemKey, NodeId, TableId
 
 TRANSACTION_CATALOG, TRANSACTION_PREFIX = CATALOG, ITEMS_PREFIX
 HOLD_MS = 5000.0
 """The longest time for which BeginSnapshot stops the writes of transactional tables (122)."""
+MARKER_SUFFIX = b"\x00\x00"
+"""After a partition and table id, it sorts before every item. A page of selected tables has such a
+key, with an empty record, in place of each run of other records."""
 
 
 def _check_begin_restore(raw: tuple[Any, ...]) -> bool:
@@ -53,6 +56,23 @@ class SnapshotBegun(NamedTuple):
 
 
 SNAPSHOT_BEGUN = declare(SnapshotBegun, 132, check=lambda raw: are_all(raw[5], str))
+
+
+class SelectTables(NamedTuple):
+    """Leave all other tables out of the pinned data (protocol 11). An empty page follows."""
+
+    kind: int
+    id: int
+    tables: tuple[TableId, ...]
+
+
+SELECT_TABLES = declare(
+    SelectTables,
+    285,
+    check=lambda raw: are_all(raw[2], int),
+    from_clients=True,
+    permission=unaudited(READ_CLUSTER),
+)
 
 
 class ReadSnapshot(NamedTuple):

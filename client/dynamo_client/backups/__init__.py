@@ -5,6 +5,7 @@ separate thread or process.
 """
 
 import asyncio
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 
 from dynamo_client.backups import restorer, table_restorer, users
@@ -32,13 +33,16 @@ async def snapshot(
     *,
     key_file: str | Path | None = None,
     plaintext: bool = False,
+    from_regions: str | Sequence[str] | None = None,
 ) -> Manifest:
     """Write an online snapshot of the whole cluster to a new directory.
 
-    `key_file` encrypts it. An encrypted cluster requires either that or `plaintext`.
+    `key_file` encrypts it. An encrypted cluster requires either that or `plaintext`. With regions,
+    it takes the tables that are stored in one of `from_regions`: by default the client's, or `all`.
+    The manifest's `regions` lists what is left out.
     """
     keyring = await choose_keyring(db, key_file, plaintext)
-    return await take_snapshot(db, str(directory), _silent_progress(), keyring)
+    return await take_snapshot(db, str(directory), _silent_progress(), keyring, from_regions)
 
 
 async def create_backup(
@@ -51,6 +55,7 @@ async def create_backup(
     key_file: str | Path | None = None,
     plaintext: bool = False,
     delete_versions: bool = False,
+    from_regions: str | Sequence[str] | None = None,
 ) -> Backup:
     """Back up the changes since the last backup to a directory or `s3://BUCKET/PREFIX`.
 
@@ -60,7 +65,7 @@ async def create_backup(
     """
     retention, place = Retention(keep, keep_for, delete_versions), open_location(str(location))
     keyring = await choose_keyring(db, key_file, plaintext)
-    backup = await take_backup(db, place, keyring, full_every, _silent_progress())
+    backup = await take_backup(db, place, keyring, full_every, _silent_progress(), from_regions)
     await asyncio.to_thread(prune_after_backup, place, retention, backup)
     return backup
 
@@ -74,6 +79,7 @@ async def restore(
     cluster: str | None = None,
     skip_users: bool = False,
     discard_existing: bool = False,
+    map_regions: str | Mapping[str, str] | None = None,
 ) -> Restored:
     """Restore a snapshot or backup into a new cluster of any size. Call it again to resume.
 
@@ -81,6 +87,7 @@ async def restore(
     and `cluster` selects among the clusters that share the location. Users, roles, access keys and
     limits are restored too, unless `skip_users` is true. A cluster that has items is refused,
     unless `discard_existing` allows deleting them. It serves nobody until the restore has finished.
+    `map_regions`, such as `{"eu": "west"}`, places new tables in other regions than the saved ones.
     """
     keyring = load_optional_keyring(key_file)
     backup = await choose_backup(db, str(directory), backup, cluster, is_whole=True)
@@ -92,6 +99,7 @@ async def restore(
         keyring,
         not skip_users,
         discard_existing=discard_existing,
+        map_regions=map_regions,
     )
 
 
@@ -134,16 +142,17 @@ async def restore_table(
     backup: str | None = None,
     key_file: str | Path | None = None,
     cluster: str | None = None,
+    map_regions: str | Mapping[str, str] | None = None,
 ) -> RestoredTable:
     """Restore one table's items as new writes; the cluster may be in service.
 
     The table, or `as_table`, is created if needed. It must be empty unless `overwrite` is true.
     """
     keyring = load_optional_keyring(key_file)
-    backup = await choose_backup(db, str(directory), backup, cluster, is_whole=False)
+    backup = await choose_backup(db, str(directory), backup, cluster, is_whole=False, table=table)
     source = await asyncio.to_thread(open_source, str(directory), backup, keyring)
     return await table_restorer.restore_table(
-        db, source, table, as_table, overwrite, _silent_progress()
+        db, source, table, as_table, overwrite, _silent_progress(), map_regions
     )
 
 

@@ -1,18 +1,29 @@
 """Decide whether the nodes that can be read hold every acknowledged write.
 
-Invariant: for every table and partition, fewer owners are unreadable than must acknowledge a write.
+Invariant: for every requirement and partition, fewer owners are unreadable than must acknowledge a
+write.
 """
 
-from collections.abc import Collection
+from collections.abc import Collection, Iterable
+from typing import NamedTuple
 
 from dynamo.config import TableConfig
 from dynamo.errors import Code, Failure
+from dynamo.model.placements import Placement, count_owners, list_counts
 from dynamo.model.types import NodeId, PartitionId
 from dynamo_client._cluster.view import View
 
 
+class Requirement(NamedTuple):
+    """Each write of `table` that the snapshot promises is on `copies` of these `owners`."""
+
+    table: TableConfig
+    owners: Placement
+    copies: int
+
+
 class Coverage:
-    """The replicas that a snapshot lacks."""
+    """The replicas that a snapshot lacks. With regions it requires nothing until `require`."""
 
     def __init__(self, view: View) -> None:
         self._view = view
@@ -20,6 +31,18 @@ class Coverage:
         """The nodes whose data could not be read completely, with the reasons."""
         self._unreadable: set[NodeId] = set()
         self._rebuilding: dict[NodeId, frozenset[int]] = {}
+        self._uncovered: dict[tuple[Placement, int], int] = {}
+        tables = () if view.ring.regions else view.tables.values()
+        self._required = [Requirement(table, table.n, table.w_least) for table in tables]
+
+    def require(self, requirements: Iterable[Requirement]) -> None:
+        """Raise Unavailable, now or when a node fails, unless these are met."""
+        self._required += requirements
+        self._check()
+
+    def meets(self, requirement: Requirement) -> bool:
+        """Return whether the nodes that are readable so far meet a requirement."""
+        return not self._count_uncovered(requirement)
 
     def add_unreadable(self, node: NodeId, reason: str) -> None:
         """Count on none of a node's data. Raises Unavailable if a write could then be missed."""
@@ -36,30 +59,40 @@ class Coverage:
 
     def find_exposed_tables(self) -> list[str]:
         """Return the tables with writes that may be only on lacking nodes, as fallback nodes."""
-        return [
-            table.name
-            for table in self._view.tables.values()
-            if table.sloppy and not table.is_strong and len(self.lacking) >= table.w_least
-        ]
+        exposed = {}
+        for table, owners, copies in self._required:
+            nodes = self._view.rings.members_in([slot for slot, _ in list_counts(owners)])
+            if table.sloppy and not table.is_strong and len(self.lacking.keys() & nodes) >= copies:
+                exposed[table.name] = True
+        return list(exposed)
 
     def _check(self) -> None:
-        by_quorum = {(table.n, table.w_least): table for table in self._view.tables.values()}
-        for table in by_quorum.values():
-            partitions = map(PartitionId, range(self._view.ring.partitions))
-            if count := sum(not self._is_covered(table, each) for each in partitions):
+        self._uncovered.clear()
+        for requirement in reversed(self._required):
+            if count := self._count_uncovered(requirement):
+                n, w = count_owners(requirement.owners), requirement.copies
                 message = (
-                    f"too many nodes are unreadable to include every write at W={table.w_least}: "
-                    f"{count} partitions of table {table.name} need {table.n - table.w_least + 1} "
-                    f"of their {table.n} replicas; retry when the nodes have recovered"
+                    f"too many nodes are unreadable to include every write at W={w}: "
+                    f"{count} partitions of table {requirement.table.name} need {n - w + 1} "
+                    f"of their {n} replicas; retry when the nodes have recovered"
                 )
                 raise Failure(Code.NOT_SERVING, message, causes=tuple(self.lacking.items())).error()
 
-    def _is_covered(self, table: TableConfig, partition: PartitionId) -> bool:
+    def _count_uncovered(self, requirement: Requirement) -> int:
+        quorum = requirement.owners, requirement.copies
+        if quorum not in self._uncovered:
+            partitions = map(PartitionId, range(self._view.ring.partitions if self.lacking else 0))
+            self._uncovered[quorum] = sum(
+                not self._is_covered(each, *quorum) for each in partitions
+            )
+        return self._uncovered[quorum]
+
+    def _is_covered(self, partition: PartitionId, owners: Placement, copies: int) -> bool:
         """A new owner that is still copying has the writes that it acknowledged itself."""
         rings = self._view.rings
         missing = sum(
             node in self._unreadable or partition in self._rebuilding.get(node, ())
-            for node in rings.ring.preference_list(partition, table.n)
+            for node in rings.ring.preference_list(partition, owners)
         )
-        new_owners = rings.target.preference_list(partition, table.n) if rings.target else ()
-        return max(missing, len(self._unreadable.intersection(new_owners))) < table.w_least
+        new_owners = rings.target.preference_list(partition, owners) if rings.target else ()
+        return max(missing, len(self._unreadable.intersection(new_owners))) < copies

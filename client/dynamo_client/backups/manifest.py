@@ -29,6 +29,7 @@ from dynamo.errors import CorruptData, InvalidRequest
 from dynamo.inputs.json_files import read_json
 from dynamo.model.types import ItemKey
 from dynamo.process.files import create_private_file, sync_file, sync_path
+from dynamo_client.backups.regions.scope import Scope
 
 FORMAT, PLAIN_KEYS_FORMAT, ENCRYPTED_FORMAT = 1, 2, 3
 RECORDS, MANIFEST, USERS = "records", "manifest.json", "users.json"
@@ -58,6 +59,12 @@ class Manifest:
     bytes: int = 0
     sha256: str = ""
     format: int = field(default=FORMAT)
+    regions: Scope | None = None
+    """What the snapshot lacks of a cluster with regions."""
+
+    def as_fields(self) -> dict[str, Any]:
+        """Return the content of manifest.json. Without regions, release 0.2.0 can read it."""
+        return {name: value for name, value in asdict(self).items() if value is not None}
 
 
 class RecordWriter:
@@ -120,7 +127,7 @@ def new_snapshot(
             if users is not None:
                 create_private_file(partial / USERS, _encode_users(users, manifest, keyring))
             with (partial / MANIFEST).open("wb") as file:
-                file.write(encode_fields(asdict(manifest)))
+                file.write(encode_fields(manifest.as_fields()))
                 sync_file(file)
             sync_path(partial)
             partial.rename(directory)

@@ -33,7 +33,7 @@ BATCH_ITEMS = 512
 """Records per batch. Raising it speeds up a restore but pauses the nodes for longer."""
 
 Digests = dict[tuple[int, int], int]
-"""Merkle roots by (partition, N)."""
+"""Merkle roots by (partition, placement)."""
 
 
 class RecordLoader:
@@ -72,10 +72,10 @@ class RecordLoader:
             table = self._tables[old_id]
             partition = partition_of(token_of(table.id, partition_key), view.ring.partitions)
             key = item_key(partition, table.id, partition_key, sort_key)
-            for owner in view.rings.owners(partition, table.n):
+            for owner in view.rings.owners(partition, table.placement):
                 by_owner[owner].append((key, record))
             if not table.is_strong:  # Merkle trees do not cover strong tables
-                self._expected[partition, table.n] ^= fingerprint(key, record)
+                self._expected[partition, table.placement] ^= fingerprint(key, record)
         await self._put(by_owner)
 
     async def _send_floors(self, gap: int) -> None:

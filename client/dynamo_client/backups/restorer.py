@@ -13,7 +13,7 @@ from collections.abc import Awaitable, Callable
 from typing import Any, NamedTuple
 
 from dynamo.encryption.keyring import Keyring
-from dynamo.errors import Code, InvalidRequest, Unavailable
+from dynamo.errors import Code, Failure, InvalidRequest, Unavailable
 from dynamo.inputs.errors import warn
 from dynamo.membership.topology import Topology
 from dynamo.messages.snapshot import (
@@ -31,6 +31,9 @@ from dynamo_client._cluster.view import View
 from dynamo_client.backups.manifest import Manifest
 from dynamo_client.backups.record_loader import RecordLoader
 from dynamo_client.backups.record_loader import fetch_digests as fetch_digests
+from dynamo_client.backups.regions.mapping import RegionMap, Renames, build_region_map
+from dynamo_client.backups.regions.scope import describe_gaps
+from dynamo_client.backups.regions.survey import list_away
 from dynamo_client.backups.renumbering import compute_gap
 from dynamo_client.backups.restore_control import (
     decide,
@@ -40,7 +43,7 @@ from dynamo_client.backups.restore_control import (
     wait_for_members,
 )
 from dynamo_client.backups.sources import Source, open_source
-from dynamo_client.backups.table_settings import fit_settings, warn_if_different
+from dynamo_client.backups.table_settings import place_settings, warn_if_misplaced
 from dynamo_client.backups.users import restore_users
 from dynamo_client.database import Database
 from dynamo_client.transfer.progress import TRANSFER_TIMEOUT_MS, Progress, run_concurrently
@@ -70,6 +73,7 @@ async def restore(
     with_users: bool = True,
     *,
     discard_existing: bool = False,
+    map_regions: Renames = None,
 ) -> Restored:
     """Verify a snapshot or backup, send it and compare Merkle roots. Raises DynamoError.
 
@@ -78,17 +82,28 @@ async def restore(
     source = await asyncio.to_thread(open_source, name, backup, keyring)
     for saved in source.manifest.tables:
         warn_if_partial(saved)
+    for gap in describe_gaps(source.manifest.regions, with_excluded=True):
+        warn(name, gap)
 
     async def finish() -> None:
         view = db.view()
         for saved in source.manifest.tables:
-            warn_if_different(saved, view.table(saved["name"]), view.ring.holders)
+            warn_if_misplaced(saved, view.table(saved["name"]), regions)
         if with_users:
             await restore_users(db, source.users, name)
 
     nodes = (await db.status())["nodes"]
+    regions = build_region_map(db, source.manifest, map_regions)
+    if away := list_away(db.ring(), nodes):
+        problem = (
+            f"region {away[0].name} is unreachable, and restoring a cluster needs every node; wait "
+            f"for it, run `dynamo region evict {away[0].name}`, or restore one --table"
+        )
+        raise Failure(Code.NOT_SERVING, problem).error()
     if not has_restore_epochs(nodes):
-        return await _restore_without_epochs(db, source, progress, discard_existing, finish)
+        return await _restore_without_epochs(
+            db, source, regions, progress, discard_existing, finish
+        )
     if {node.get("actor") for node in nodes.values()} & {*source.manifest.writers.values()}:
         raise InvalidRequest(
             "this is the cluster that the snapshot was taken of, or a copy of its directories; "
@@ -97,7 +112,7 @@ async def restore(
     passes_left = PASSES_MAX
     while True:
         try:
-            return await _restore_once(db, source, progress, discard_existing, finish)
+            return await _restore_once(db, source, regions, progress, discard_existing, finish)
         except Unavailable as error:
             passes_left -= 1
             if error.failure.code != Code.WRONG_RING or not passes_left:
@@ -142,19 +157,24 @@ def check_table(view: View, saved: dict[str, Any]) -> bool:
     return table is not None
 
 
-async def create_table(db: Database, saved: dict[str, Any]) -> None:
+async def create_table(db: Database, saved: dict[str, Any], regions: RegionMap) -> None:
     """Create a table with its saved settings, lowering N, R and W to fit the cluster."""
-    settings = fit_settings(saved, db.ring().holders)
+    settings = place_settings(saved, regions)
     await db.create_table(saved["name"], timeout_ms=TRANSFER_TIMEOUT_MS, **settings)
 
 
 async def _restore_once(
-    db: Database, source: Source, progress: Progress, discard_existing: bool, finish: _Finish
+    db: Database,
+    source: Source,
+    regions: RegionMap,
+    progress: Progress,
+    discard_existing: bool,
+    finish: _Finish,
 ) -> Restored:
     manifest, topology = source.manifest, await wait_for_members(db)
     running = topology.schema.restores.of_cluster
     if running is None or not running.gap or running.snapshot != manifest.sha256:
-        running = await _prepare(db, topology, manifest, discard_existing)
+        running = await _prepare(db, topology, manifest, regions, discard_existing)
         topology = await wait_for_members(db)
     loader = RecordLoader(db, db.view(), source, {*topology.members})
     await _broadcast(db, BEGIN_RESTORE, running.token.encode(), tuple(manifest.writers.values()))
@@ -173,7 +193,7 @@ async def _restore_once(
 
 
 async def _prepare(
-    db: Database, topology: Topology, manifest: Manifest, discard_existing: bool
+    db: Database, topology: Topology, manifest: Manifest, regions: RegionMap, discard_existing: bool
 ) -> Restore:
     """Close the cluster and give it the snapshot's tables."""
     restores = topology.schema.restores
@@ -190,6 +210,7 @@ async def _prepare(
             check_table(db.view(), saved)
         if running is None:  # a cluster in service is not closed, not even briefly
             await _require_empty(db, topology)
+    _plan_tables(topology, manifest, regions, discard_existing)  # refuses before anything closes
     running = running or await _close(db, manifest.sha256, topology.epoch)
     now_ms = time.time_ns() // 1_000_000
     gap = compute_gap(manifest, now_ms)
@@ -198,7 +219,7 @@ async def _prepare(
         topology = await wait_for_members(db)
         if not discard_existing:  # no write can follow this check
             await _require_empty(db, topology)
-        tables = _plan_tables(topology, manifest, discard_existing)
+        tables = _plan_tables(topology, manifest, regions, discard_existing)
         await _replace_tables(db, loading, tables, topology.epoch)
     except InvalidRequest:
         if not running.gap:
@@ -217,7 +238,9 @@ async def _require_empty(db: Database, topology: Topology) -> None:
             )
 
 
-def _plan_tables(topology: Topology, manifest: Manifest, discards: bool) -> list[dict[str, Any]]:
+def _plan_tables(
+    topology: Topology, manifest: Manifest, regions: RegionMap, discards: bool
+) -> list[dict[str, Any]]:
     """Return the cluster's own tables, then the saved ones that it lacks."""
     schema, saved = topology.schema, {table["name"]: table for table in manifest.tables}
     running = schema.restores.of_cluster
@@ -231,7 +254,8 @@ def _plan_tables(topology: Topology, manifest: Manifest, discards: bool) -> list
         if is_kept and not (running and name in running.created):
             tables[name] = table_as_value(table)
     for name, each in saved.items():
-        tables.setdefault(name, {"name": name, **fit_settings(each, topology.ring.holders)})
+        if name not in tables:
+            tables[name] = {"name": name, **place_settings(each, regions)}
     return list(tables.values())
 
 
@@ -259,7 +283,12 @@ def _is_running(restores: Restores, restore: Restore) -> bool:
 
 
 async def _restore_without_epochs(
-    db: Database, source: Source, progress: Progress, discard_existing: bool, finish: _Finish
+    db: Database,
+    source: Source,
+    regions: RegionMap,
+    progress: Progress,
+    discard_existing: bool,
+    finish: _Finish,
 ) -> Restored:
     """Restore into a cluster below protocol 11, whose nodes each keep their own phase."""
     if discard_existing:
@@ -276,7 +305,7 @@ async def _restore_without_epochs(
     if not (unfinished := {*db.view().rings.members} - finished):
         raise InvalidRequest(_RESTORED_ALREADY)
     for saved in missing:
-        await create_table(db, saved)
+        await create_table(db, saved, regions)
     differing = await RecordLoader(db, db.view(), source, unfinished).load(0, progress)
     await finish()
     await _broadcast(db, END_RESTORE)

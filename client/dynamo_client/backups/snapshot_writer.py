@@ -6,19 +6,19 @@ n3 ── pinned ── hints for n1 ───────┘
 
 Invariant: the snapshot has every write that W owners acknowledged before it began, because fewer
 than W owners of any partition are unreadable. For a strong item, the highest accepted ballot wins.
+With regions, `regions.plan` chooses the tables and nodes, and the manifest lists the exceptions.
 """
 
 import asyncio
 from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Iterable, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
-from dataclasses import asdict
 from datetime import UTC, datetime
 from functools import reduce
 from heapq import merge as merge_sorted
 from itertools import groupby
 from operator import itemgetter
-from typing import TypeVar
+from typing import NamedTuple, TypeVar
 from weakref import WeakSet
 
 from dynamo.config import TableConfig
@@ -29,6 +29,7 @@ from dynamo.errors import (
     CorruptData,
     DynamoError,
     Failure,
+    InvalidRequest,
     Overloaded,
     Unavailable,
 )
@@ -36,25 +37,43 @@ from dynamo.inputs.errors import warn
 from dynamo.messages.snapshot import (
     BEGIN_SNAPSHOT,
     HOLD_MS,
+    MARKER_SUFFIX,
     READ_SNAPSHOT,
+    SELECT_TABLES,
     SNAPSHOT_BEGUN,
     SNAPSHOT_PAGE,
     TRANSACTION_CATALOG,
     SnapshotBegun,
     SnapshotPage,
 )
-from dynamo.model.keys import item_of_register, register_key, table_of_key
+from dynamo.model.keys import (
+    ITEM_KEY_BYTES_MIN,
+    REGISTERS,
+    item_of_register,
+    parse_item_key,
+    register_key,
+    table_of_key,
+)
 from dynamo.model.restores import RESTORING_FLAG
-from dynamo.model.types import ItemKey, NodeId
+from dynamo.model.types import ItemKey, NodeId, TableId
 from dynamo.records.codec import decode_record, encode_record, has_valid_digest
 from dynamo.records.record import RetryWindow, merge
 from dynamo.repair.handoff.hints import PREFIX, hint_key
 from dynamo.strong.acceptor import build_restored_state
 from dynamo.strong.gc.floors import FLOORS_ROW, decode_floors, merge_floors
 from dynamo.strong.stored import has_register
+from dynamo.transactions.storage import layout
 from dynamo_client.backups.coverage import Coverage
 from dynamo_client.backups.manifest import VERSION_FLOOR, Manifest, new_snapshot
-from dynamo_client.backups.table_settings import fetch_targets
+from dynamo_client.backups.regions.plan import ALL, Planner, RegionFilter
+from dynamo_client.backups.regions.scope import Scope, describe_gaps
+from dynamo_client.backups.regions.survey import (
+    Statuses,
+    find_preferred_region,
+    list_away,
+    wait_for_arrivals,
+)
+from dynamo_client.backups.table_settings import fetch_targets, save_settings
 from dynamo_client.backups.users import export_users
 from dynamo_client.database import Database
 from dynamo_client.transfer.progress import Progress
@@ -70,6 +89,13 @@ _reading: WeakSet[Database] = WeakSet()
 """The clients with a snapshot in progress. Nodes would let a second one replace its views."""
 
 
+class _Pins(NamedTuple):
+    begun: dict[NodeId, SnapshotBegun]
+    sources: list[NodeId]
+    """The nodes to read."""
+    scope: Scope | None
+
+
 class SnapshotSources:
     """Reads the nodes' pinned views and tracks which are incomplete."""
 
@@ -77,6 +103,11 @@ class SnapshotSources:
         self._db = db
         self.coverage = Coverage(db.view())
         self._begun: set[NodeId] = set()
+
+    async def pin(self, nodes: Sequence[NodeId]) -> dict[NodeId, SnapshotBegun]:
+        """Pin the nodes in the way that the cluster's tables need."""
+        has_transactions = TRANSACTION_CATALOG in self._db.view().by_name
+        return await (self.begin_together if has_transactions else self.begin_all)(nodes)
 
     async def begin_all(
         self, nodes: Sequence[NodeId], timeout_ms: float | None = None
@@ -132,6 +163,8 @@ class SnapshotSources:
         except AccessDenied:
             raise
         except DynamoError as error:
+            if isinstance(error, Overloaded) and self._db.ring().regions:
+                raise  # Its region would pass for lost.
             try:
                 self.coverage.add_unreadable(node, str(error))
             except Unavailable as shortage:  # A busy node is no reason to look for failed ones.
@@ -139,6 +172,26 @@ class SnapshotSources:
             return None
         self._begun.add(node)
         return begun
+
+    async def select(self, tables: Mapping[NodeId, tuple[TableId, ...]]) -> list[NodeId]:
+        """Restrict each pinned node to its tables, release the others, and return those to read."""
+        selected = set()
+
+        async def select(node: NodeId) -> None:
+            if node not in tables:
+                await self._end(node)
+                return
+            try:
+                await self._db.ask(
+                    node, SELECT_TABLES, SNAPSHOT_PAGE, tables[node], timeout_ms=PAGE_TIMEOUT_MS
+                )
+            except Unavailable as error:
+                self.coverage.add_unreadable(node, str(error))
+            else:
+                selected.add(node)
+
+        await _gather_all(map(select, sorted(self._begun)))
+        return sorted(selected)
 
     async def page(self, node: NodeId, after: ItemKey, until: ItemKey) -> SnapshotPage | None:
         """Read a page of a node's pinned data. Return None if that fails."""
@@ -157,21 +210,23 @@ class SnapshotSources:
 
     async def end_all(self) -> None:
         """Release the pinned views. If a request is lost, the node releases its view on its own."""
+        await asyncio.gather(*map(self._end, sorted(self._begun)))
 
-        async def end(node: NodeId) -> None:
-            with suppress(DynamoError):
-                await self._db.ask(node, READ_SNAPSHOT, SNAPSHOT_PAGE, _FIRST, _FIRST)
-
-        await asyncio.gather(*map(end, sorted(self._begun)))
+    async def _end(self, node: NodeId) -> None:
+        self._begun.discard(node)
+        with suppress(DynamoError):
+            await self._db.ask(node, READ_SNAPSHOT, SNAPSHOT_PAGE, _FIRST, _FIRST)
 
 
 class SortedRun:
     """One node's records under one key prefix, buffered in key order."""
 
-    def __init__(self, nodes: SnapshotSources, node: NodeId, prefix: bytes = b"") -> None:
+    def __init__(
+        self, nodes: SnapshotSources, node: NodeId, prefix: bytes = b"", end: bytes = PREFIX
+    ) -> None:
         """`prefix` selects hints or strong registers, and is stripped from the keys."""
         self._nodes, self._node, self._prefix = nodes, node, prefix
-        self._after = ItemKey(prefix)
+        self._after, self._until = ItemKey(prefix), ItemKey(prefix + end)
         self._rows: deque[tuple[ItemKey, bytes]] = deque()
         self.has_more = True
 
@@ -181,14 +236,20 @@ class SortedRun:
         return self._rows[-1][0] if self._rows else None
 
     async def read(self) -> None:
-        """Buffer the next page."""
-        until = ItemKey(self._prefix + PREFIX)
-        page = await self._nodes.page(self._node, self._after, until)
-        if page is not None and page.items:
-            start = len(self._prefix)
-            self._rows.extend((ItemKey(key[start:]), record) for key, record in page.items)
-            self._after = page.items[-1][0]
-        self.has_more = page is not None and not page.last
+        """Buffer the next page that has more than the markers of skipped tables."""
+        while self.has_more and not self._rows:
+            page = await self._nodes.page(self._node, self._after, self._until)
+            if page is not None and page.items:
+                start = len(self._prefix)
+                self._rows.extend(
+                    (ItemKey(key[start:]), record)
+                    for key, record in page.items
+                    if record
+                    or len(key) - start > ITEM_KEY_BYTES_MIN
+                    or not key.endswith(MARKER_SUFFIX)
+                )
+                self._after = page.items[-1][0]
+            self.has_more = page is not None and not page.last
 
     def take_through(self, key: ItemKey | None) -> list[tuple[ItemKey, bytes]]:
         """Remove and return the buffered records up to and including `key` (None: all)."""
@@ -199,10 +260,14 @@ class SortedRun:
 
 
 async def take_snapshot(
-    db: Database, name: str, progress: Progress, keyring: Keyring | None = None
+    db: Database,
+    name: str,
+    progress: Progress,
+    keyring: Keyring | None = None,
+    from_regions: RegionFilter = None,
 ) -> Manifest:
     """Write a snapshot to a new directory. Raises DynamoError."""
-    async with read_snapshot(db) as (manifest, records):
+    async with read_snapshot(db, from_regions) as (manifest, records):
         users = await export_users(db, manifest, name, keyring is not None)
         with new_snapshot(name, manifest, keyring, users) as writer:
             async for key, record in records:
@@ -213,7 +278,7 @@ async def take_snapshot(
 
 @asynccontextmanager
 async def read_snapshot(
-    db: Database,
+    db: Database, from_regions: RegionFilter = None
 ) -> AsyncIterator[tuple[Manifest, AsyncIterator[tuple[ItemKey, bytes]]]]:
     """Pin every node and yield the merged records in key order. Raises DynamoError.
 
@@ -224,11 +289,14 @@ async def read_snapshot(
         raise Failure(Code.OVERLOADED, "this client is reading a snapshot; retry later").error()
     _reading.add(db)
     try:
-        await _refuse_unfinished_restore(db)
+        statuses = (await db.status())["nodes"]
+        _refuse_unfinished_restore(statuses)
         for pause_s in (*EPOCH_PAUSES_S, None):
             nodes = SnapshotSources(db)
             try:
-                if begun := await _begin_snapshot(db, nodes):
+                if begun := await _begin_snapshot(
+                    db, nodes, statuses, from_regions, pause_s is None
+                ):
                     yield begun
                     break
             finally:
@@ -239,6 +307,8 @@ async def read_snapshot(
             await db.tables()  # refreshes the view
     finally:
         _reading.discard(db)
+    for gap in describe_gaps(begun[0].regions):
+        warn("backup", gap)
     if tables := nodes.coverage.find_exposed_tables():
         warn(
             ", ".join(tables),
@@ -246,43 +316,50 @@ async def read_snapshot(
         )
 
 
-async def _refuse_unfinished_restore(db: Database) -> None:
+def _refuse_unfinished_restore(statuses: Statuses) -> None:
     """A copy of half the data would pass for the newest backup."""
-    for name, node in (await db.status())["nodes"].items():
+    for name, node in statuses.items():
         if node.get("restoring"):
             problem = f"{name} has an unfinished restore; run `dynamo restore` again first"
             raise Failure(Code.NOT_SERVING, problem).error()
 
 
 async def _begin_snapshot(
-    db: Database, nodes: SnapshotSources
+    db: Database,
+    nodes: SnapshotSources,
+    statuses: Statuses,
+    from_regions: RegionFilter,
+    is_last_attempt: bool,
 ) -> tuple[Manifest, AsyncIterator[tuple[ItemKey, bytes]]] | None:
     """Pin the nodes. Return None if they and the client are not at one epoch."""
     view = db.view()
-    if TRANSACTION_CATALOG in view.by_name:
-        pinned = await nodes.begin_together(view.rings.members)
+    if view.ring.regions:
+        pins = await _pin_regions(db, nodes, statuses, from_regions, is_last_attempt)
     else:
-        pinned = await nodes.begin_all(view.rings.members)
-    if any(response.epoch != view.ring.epoch for response in pinned.values()):
+        pins = await _pin_members(db, nodes, from_regions)
+    if pins is None:
         return None
-    await nodes.resume_writes(pinned)
+    pinned, sources, scope = pins
+    skipped = scope["skipped"] if scope else {}
     manifest = Manifest(
         taken=datetime.now(UTC).isoformat(timespec="seconds"),
         cluster=db.fingerprint(),
         partitions=view.ring.partitions,
         tables=[
-            asdict(table) | ({RESTORING_FLAG: True} if table.id in view.restoring else {})
+            save_settings(table) | ({RESTORING_FLAG: True} if table.id in view.restoring else {})
             for table in await fetch_targets(db, view)
+            if table.name not in skipped
         ],
         writers={node: response.actor for node, response in pinned.items()},
         lacking=nodes.coverage.lacking,
+        regions=scope,
     )
-    runs = [SortedRun(nodes, node) for node in pinned]
-    runs += [SortedRun(nodes, node, register_key(_FIRST)) for node in pinned]
+    runs = [SortedRun(nodes, node, end=REGISTERS[0] if scope else PREFIX) for node in sources]
+    runs += [SortedRun(nodes, node, register_key(_FIRST)) for node in sources]
     runs += [
         SortedRun(nodes, node, hint_key(owner, _FIRST))
-        for node, response in pinned.items()
-        for owner in response.hinted
+        for node in sources
+        for owner in pinned[node].hinted
     ]
 
     async def merge_records() -> AsyncIterator[tuple[ItemKey, bytes]]:
@@ -293,9 +370,58 @@ async def _begin_snapshot(
                 # Restored without a value, a register would have version 0 and hide the floor.
                 if table.is_strong and not any(map(has_register, copies)):
                     continue
+                if skipped and table.name == layout.CATALOG and _name_items(key) in skipped:
+                    continue
                 yield key, _merge_copies(copies, table, view.window)
 
     return manifest, merge_records()
+
+
+async def _pin_members(
+    db: Database, nodes: SnapshotSources, from_regions: RegionFilter
+) -> _Pins | None:
+    view = db.view()
+    if from_regions not in (None, ALL):
+        raise InvalidRequest("this cluster has no regions; omit --from-regions")
+    pinned = await nodes.pin(view.rings.members)
+    if any(response.epoch != view.ring.epoch for response in pinned.values()):
+        return None
+    await nodes.resume_writes(pinned)
+    return _Pins(pinned, [*pinned], None)
+
+
+async def _pin_regions(
+    db: Database,
+    nodes: SnapshotSources,
+    statuses: Statuses,
+    from_regions: RegionFilter,
+    is_last_attempt: bool,
+) -> _Pins | None:
+    """In the last attempt, go on without the nodes that a partition keeps at an older epoch."""
+    view = db.view()
+    planner = Planner(view, find_preferred_region(db), from_regions)
+    away = [region.slot for region in list_away(view.ring, statuses)]
+    arrivals = await wait_for_arrivals(db, statuses, planner.list_routes(away))
+    # Waiting for these would hold up the transactions of the other regions.
+    absent = view.rings.members_in(away)
+    for node in planner.list_nodes():
+        if node in absent:
+            nodes.coverage.add_unreadable(node, "its region is unreachable")
+    pinned = await nodes.pin([node for node in planner.list_nodes() if node not in absent])
+    for node, begun in [*pinned.items()]:
+        if begun.epoch < view.ring.epoch and is_last_attempt:
+            nodes.coverage.add_unreadable(node, f"it is still at epoch {pinned.pop(node).epoch}")
+        elif begun.epoch != view.ring.epoch:
+            return None
+    await nodes.resume_writes(pinned)
+    tables, scope = planner.plan(nodes.coverage, arrivals)
+    sources = await nodes.select({node: tables[node] for node in pinned if node in tables})
+    return _Pins(pinned, sources, scope)
+
+
+def _name_items(catalog_key: ItemKey) -> str:
+    """Return the table with the items of the transactional table that a catalog entry defines."""
+    return layout.name_items(parse_item_key(catalog_key)[2][:-1].decode(errors="replace"))
 
 
 async def _gather_all(calls: Iterable[Awaitable[_Result]]) -> list[_Result]:

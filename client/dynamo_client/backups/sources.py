@@ -9,11 +9,13 @@ from typing import NamedTuple
 from dynamo.encryption.keyring import Keyring
 from dynamo.errors import InvalidRequest
 from dynamo.inputs.errors import warn
+from dynamo.transactions.storage.layout import name_items
 from dynamo_client.backups import manifest as snapshots
 from dynamo_client.backups.manifest import Manifest
 from dynamo_client.backups.repository.catalog import Catalog
 from dynamo_client.backups.repository.clusters import Cluster, Clusters, Identity, identify
-from dynamo_client.backups.repository.layout import RECORDS, USERS, parse_number
+from dynamo_client.backups.repository.last_copies import find_last_copies
+from dynamo_client.backups.repository.layout import RECORDS, USERS, Backup, parse_number
 from dynamo_client.backups.repository.locations import open_location
 from dynamo_client.backups.repository.streams import Row
 from dynamo_client.database import Database
@@ -37,11 +39,18 @@ class Source(NamedTuple):
 
 
 async def choose_backup(
-    db: Database, name: str, backup: str | None, cluster: str | None, *, is_whole: bool
+    db: Database,
+    name: str,
+    backup: str | None,
+    cluster: str | None,
+    *,
+    is_whole: bool,
+    table: str | None = None,
 ) -> str | None:
     """Return the id to give `open_source` for a restore into `db`. Raises DynamoError.
 
     In a shared location the default is the cluster that `db` is, or, if `is_whole`, replaces.
+    If a lost region has kept `table` out of the newest backup, it is the last one that has it.
     """
     if _is_snapshot(name):
         if cluster is not None:
@@ -57,6 +66,8 @@ async def choose_backup(
             chosen = _find_default(clusters, identity, is_whole)
         found = catalog.select(backup, clusters.list_candidates(chosen))
         owner = clusters.find_owner(found.id)
+        if backup is None and owner is not None:
+            found = _consider_last_copies(catalog, owner, found, table, is_whole)
         if cluster is None and owner is not None and _is_foreign(owner, identity, is_whole):
             warn(name, f"{found.id} is a backup of another cluster, {owner}")
         return found.id
@@ -79,6 +90,22 @@ def open_source(name: str, backup: str | None, keyring: Keyring | None) -> Sourc
     catalog.verify(chosen, RECORDS, keyring)
     users = next((users for _, users in catalog.read(chosen, USERS, keyring)), None)
     return Source(chosen.snapshot, partial(catalog.read, chosen, RECORDS, keyring), users)
+
+
+def _consider_last_copies(
+    catalog: Catalog, cluster: Cluster, newest: Backup, table: str | None, is_whole: bool
+) -> Backup:
+    """Return the last backup with `table`. For a whole restore, warn about missing tables."""
+    if any(each["name"] == table for each in newest.snapshot.tables):
+        return newest
+    for name, last in find_last_copies(catalog.intact(cluster.ids)).items():
+        if table is not None and name in (table, name_items(table)):
+            warn(name, f"using {last.id}, the last backup from before it was left out or lost")
+            return last
+        if is_whole:
+            remedy = f"afterwards, restore it with --table {name} --backup {last.id}"
+            warn(name, f"{newest.id} lacks this table; {remedy}")
+    return newest
 
 
 def _is_snapshot(name: str) -> bool:

@@ -8,6 +8,7 @@ Until the last one is, the table is closed to every other client, maintainers in
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
+from itertools import permutations
 from typing import Any, NamedTuple
 
 from dynamo.config import ConflictRule
@@ -16,6 +17,7 @@ from dynamo.crdt.entries import CHANGES_MAX, Entry, Kind, Removal, encode_change
 from dynamo.errors import AccessDenied, InvalidRequest
 from dynamo.inputs.errors import warn
 from dynamo.messages.snapshot import TRANSACTION_PREFIX
+from dynamo.model.effective_tables import RegionalTable
 from dynamo.model.keys import parse_item_key, table_of_key
 from dynamo.model.restores import Restore
 from dynamo.model.types import ItemKey
@@ -31,9 +33,13 @@ from dynamo_client.backups.closed_table import (
     open_tables,
 )
 from dynamo_client.backups.manifest import Manifest
+from dynamo_client.backups.regions.mapping import RegionMap, Renames, build_region_map
+from dynamo_client.backups.regions.scope import describe_gaps, narrow_scope
+from dynamo_client.backups.regions.survey import list_away, wait_for_arrivals
 from dynamo_client.backups.restore_control import has_restore_epochs
 from dynamo_client.backups.restorer import check_table, create_table, warn_if_partial
 from dynamo_client.backups.sources import Source
+from dynamo_client.backups.table_settings import warn_if_misplaced
 from dynamo_client.codecs import RAW
 from dynamo_client.database import Database
 from dynamo_client.transfer.expiries import list_live_values
@@ -59,7 +65,13 @@ class RestoredTable(NamedTuple):
 
 
 async def restore_table(
-    db: Database, source: Source, name: str, target: str | None, overwrite: bool, progress: Progress
+    db: Database,
+    source: Source,
+    name: str,
+    target: str | None,
+    overwrite: bool,
+    progress: Progress,
+    map_regions: Renames = None,
 ) -> RestoredTable:
     """Copy the saved table `name` to `target`, which is created if needed. Raises DynamoError.
 
@@ -70,16 +82,26 @@ async def restore_table(
     whole = [each for each in saved if not (has_catalog and layout.is_auxiliary(each))]
     items_name = name if name in whole else layout.name_items(name)
     warn_if_partial(saved.get(items_name, {}))
+    regions = build_region_map(db, source.manifest, map_regions)
+    scope = narrow_scope(source.manifest.regions, (name, items_name))
+    for gap in describe_gaps(scope, with_excluded=True):
+        if items_name not in saved:
+            raise InvalidRequest(f"{gap}; choose another backup from `dynamo backup list`")
+        warn("restore", gap)
     if has_catalog and name in whole and (other := layout.name_items(name)) in saved:
         warn(name, f"this is not the transactional table of that name; for it, use --table {other}")
     if has_catalog and items_name in saved and items_name.startswith(TRANSACTION_PREFIX):
         found = await asyncio.to_thread(transactional.find_table, source, items_name)
         if found is not None:
-            return await _restore_transactional(db, source, found, target, overwrite, progress)
+            return await _restore_transactional(
+                db, source, found, target, regions, overwrite, progress
+            )
     if name not in whole:
         problem = "is only a part of other tables" if name in saved else "is not in the backup"
         raise InvalidRequest(f"table {name!r} {problem}; choose one of {', '.join(whole)}")
-    return await _restore_plain(db, source, saved[name], target or name, overwrite, progress)
+    return await _restore_plain(
+        db, source, saved[name], target or name, regions, overwrite, progress
+    )
 
 
 async def abort_table_restore(db: Database, name: str) -> Restore | None:
@@ -145,23 +167,34 @@ async def _restore_transactional(
     source: Source,
     saved: transactional.SavedTable,
     target: str | None,
+    regions: RegionMap,
     overwrite: bool,
     progress: Progress,
 ) -> RestoredTable:
     name = target or saved.info.name
+    by_name = {each["name"]: each for each in source.manifest.tables}
+    items = by_name[layout.name_items(saved.info.name)]
+    # During a move, the index table has the regions to which the items are going.
+    moved = by_name.get(layout.name_rows(saved.info.name), items).get("regions")
+    items = items | {"regions": moved, "n": sum(n for _, n in moved)} if moved else items
 
     async def check(db: Database) -> bool:
         table = await transactional.find_target(db, saved.info, name)
         if table is not None and not overwrite and await table.scan(limit=1).more():
             raise _build_not_empty(name)
+        if table is None:
+            await _require_regions(db, items, regions)
         return table is not None
 
     tables = layout.name_items(name), layout.name_rows(name)
     async with _close_target(db, source.manifest, tables, check) as (restorer, is_new):
-        table = await transactional.open_target(restorer, saved.info, name)
-        if is_new:
-            sizes = {each["name"]: each["n"] for each in source.manifest.tables}
-            await _raise_n(restorer, tables[0], sizes[layout.name_items(saved.info.name)])
+        placed = regions.place(items) if is_new else {}
+        table = await transactional.open_target(restorer, saved.info, name, placed or None)
+        if is_new and not placed:
+            await _raise_n(restorer, tables[0], items["n"])
+        if is_new and moved:
+            await restorer.tables()  # refreshes the view
+            warn_if_misplaced(items, restorer.view().table(tables[0]), regions)
         await transactional.copy_items(source, saved, table, progress)
         await restorer.transactions.flush()
     return RestoredTable(source.manifest, name, progress.count, is_new)
@@ -182,6 +215,7 @@ async def _restore_plain(
     source: Source,
     saved: dict[str, Any],
     target: str,
+    regions: RegionMap,
     overwrite: bool,
     progress: Progress,
 ) -> RestoredTable:
@@ -192,13 +226,40 @@ async def _restore_plain(
         exists = check_table(db.view(), table)
         if exists and not overwrite and await _has_items(db, target):
             raise _build_not_empty(target)
+        if not exists:
+            await _require_regions(db, saved, regions)
         return exists
 
     async with _close_target(db, source.manifest, (target,), check) as (restorer, is_new):
         if not check_table(restorer.view(), table):
-            await create_table(restorer, table)
+            await create_table(restorer, table, regions)
+            if "regions" in table:
+                warn_if_misplaced(table, restorer.view().table(target), regions)
         await _copy_values(restorer, source, table, progress)
+        await _wait_for_regions(restorer, target)
     return RestoredTable(source.manifest, target, progress.count, is_new)
+
+
+async def _require_regions(db: Database, saved: dict[str, Any], regions: RegionMap) -> None:
+    """Raise DynamoError unless a new table has a place, and a quorum there."""
+    if db.ring().regions:
+        away = list_away(db.ring(), (await db.status())["nodes"])
+        regions.require_quorum(saved, [region.name for region in away])
+
+
+async def _wait_for_regions(db: Database, name: str) -> None:
+    """Keep a local table closed until its other regions have the items, or else warn."""
+    table = db.view().table(name)
+    if not isinstance(table, RegionalTable) or table.is_global or len(table.serving_slots) == 1:
+        return
+    statuses = (await db.status())["nodes"]
+    away = {region.slot for region in list_away(db.ring(), statuses)}
+    routes = [route for route in permutations(table.serving_slots, 2) if route[0] not in away]
+    arrivals = await wait_for_arrivals(db, statuses, routes)
+    behind = {route[1] for route in routes if not arrivals.is_current(route)}
+    if names := [region for region, slot in db.ring().slots if slot in behind]:
+        problem = f"reads in {', '.join(names)} may miss items until the lag is back to normal"
+        warn(name, f"{problem}; see `dynamo region status`")
 
 
 async def _copy_values(

@@ -3,14 +3,17 @@
 from dataclasses import fields
 from typing import Any
 
-from dynamo.config import TableConfig
+from dynamo.config import TableConfig, format_regions
 from dynamo.inputs.errors import warn
+from dynamo.model.effective_tables import get_settings
 from dynamo.model.system_tables import is_auxiliary
 from dynamo_client._cluster.view import View
+from dynamo_client.backups.regions.mapping import RegionMap, is_global
 from dynamo_client.backups.restore_control import fetch_topology
 from dynamo_client.database import Database
 
-_SETTINGS = [field for field in fields(TableConfig) if field.name not in ("id", "name")]
+_REGIONAL = ("regions", "quorum")
+_SETTINGS = [field for field in fields(TableConfig) if field.name not in ("id", "name", *_REGIONAL)]
 
 
 async def fetch_targets(db: Database, view: View) -> list[TableConfig]:
@@ -25,8 +28,28 @@ async def fetch_targets(db: Database, view: View) -> list[TableConfig]:
     return [targets.get(table.id, table) for table in tables]
 
 
+def save_settings(table: TableConfig) -> dict[str, Any]:
+    """Return a table's entry in a manifest. Without regions, it has the fields of release 0.2.0."""
+    settings = get_settings(table)
+    if table.regions:
+        return settings | {"regions": [list(pair) for pair in table.regions]}
+    return {name: value for name, value in settings.items() if name not in _REGIONAL}
+
+
+def place_settings(saved: dict[str, Any], regions: RegionMap) -> dict[str, Any]:
+    """Return the options that create a saved table in a cluster. Raises InvalidRequest."""
+    if not (placed := regions.place(saved)):
+        return fit_settings(saved, regions.holders)
+    counts = list(placed.values())
+    settings = fit_settings(saved, sum(counts) if is_global(saved) else counts[0])
+    is_rows = is_auxiliary(saved["name"]) and saved["conflict_rule"] != "strong"
+    if saved.get("quorum") == "global" or is_rows:
+        settings["quorum"] = "global"
+    return settings | {"regions": [list(pair) for pair in placed.items()]}
+
+
 def fit_settings(saved: dict[str, Any], holders: int) -> dict[str, Any]:
-    """Return the options that create a saved table on `holders` nodes."""
+    """Return the options that create a saved table on `holders` nodes, without its regions."""
     # Defaults are left out, because a cluster of an older release rejects newer settings.
     settings = {
         field.name: saved[field.name]
@@ -59,6 +82,38 @@ def warn_if_different(saved: dict[str, Any], table: TableConfig, holders: int) -
         f"this table has {actual}, but had {expected} when it was backed up; "
         f"{first}run `dynamo table alter {table.name} {expected}` to match the backup",
     )
+
+
+def warn_if_misplaced(saved: dict[str, Any], table: TableConfig, regions: RegionMap) -> None:
+    """Like `warn_if_different`, where the backup or the cluster may have regions."""
+    wanted, holders = regions.rename(saved), regions.region_holders
+    if not (wanted or table.regions):
+        warn_if_different(saved, table, regions.holders)
+        return
+    placement = {"regions": format_regions(tuple(wanted.items()))}
+    if not table.is_strong and is_global(saved) != table.is_global:
+        placement["quorum"] = saved.get("quorum", "local")
+    is_placed = tuple(wanted.items()) == table.regions and "quorum" not in placement
+    if wanted and not is_placed and not is_auxiliary(table.name):
+        small = [name for name, count in wanted.items() if holders.get(name, 0) < count]
+        first = f"add nodes in {', '.join(small)}, then " if small else ""
+        first = first if holders else "run `dynamo region init`, add the other regions, then "
+        found = f"regions={format_regions(table.regions)}" if table.regions else "no regions"
+        warn(
+            table.name,
+            f"this table has {found}, unlike its backup; {first}run `dynamo table alter "
+            f"{table.name} {' '.join(map('='.join, placement.items()))}` to match it",
+        )
+    # The regions decide N, and in a global table the quorums too.
+    derived: tuple[str, ...]
+    if table.is_global or is_global(saved):
+        is_resized = bool(wanted) or len(table.regions) > 1
+        derived = ("n", "r", "w", "sloppy") if is_resized else ()
+    else:
+        derived = ("n", "r", "w") if wanted and table.n != saved["n"] else ()
+    room = min((holders[name] for name, _ in table.regions), default=regions.holders)
+    expected = saved | {name: getattr(table, name) for name in derived}
+    warn_if_different(expected, table, expected["n"] if derived else room)
 
 
 def _fit_quorum(saved: dict[str, Any], letter: str, n: int) -> int:

@@ -5,7 +5,7 @@ A snapshot has each write's predecessors (decision 122), so an intent in it has 
 its primary in the same snapshot has the mark.
 """
 
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Mapping
 from contextlib import suppress
 from typing import NamedTuple
 
@@ -89,11 +89,13 @@ async def find_target(db: Database, saved: TableInfo, name: str) -> Transactiona
     return db.transactions.table(info)
 
 
-async def open_target(db: Database, saved: TableInfo, name: str) -> TransactionalTable:
+async def open_target(
+    db: Database, saved: TableInfo, name: str, regions: Mapping[str, int] | None = None
+) -> TransactionalTable:
     """Return the table to write, which is created if needed. Raises DynamoError."""
     while (table := await find_target(db, saved, name)) is None:
         with suppress(TableExists):  # an interrupted creation, which this call has finished
-            await db.transactions.create_table(name, **saved.spec._asdict())
+            await db.transactions.create_table(name, **saved.spec._asdict(), regions=regions)
     return table
 
 

@@ -13,14 +13,16 @@ missed one reaches no quorum.
 from dataclasses import asdict
 from typing import Any
 
+from dynamo.config import TableConfig, check_table_regions
 from dynamo.errors import Code, Failure, InvalidRequest
-from dynamo.limits import Limits
+from dynamo.limits import ConfigError, Limits
 from dynamo.membership.topology import Topology, with_schema
 from dynamo.messages.membership import AdminRequest
 from dynamo.model.keys import TABLE_ID_MAX
 from dynamo.model.restores import Restore, Restores
 from dynamo.model.schema import Schema
 from dynamo.protocol import PROTOCOL_11
+from dynamo.ring.ring import Ring
 
 TABLE_RESTORES_MAX = 16
 """Unfinished restores of single tables. Each adds about 200 bytes to every epoch."""
@@ -111,7 +113,18 @@ def _replace_tables(topology: Topology, tables: NewTables, limits: Limits, id_ga
     first_id = schema.next_id
     for name, options in tables:
         schema = schema.created(name, options, topology.ring.holders, limits)
+        _check_regions(schema.tables[-1], topology.ring)
     return schema._replace(restores=Restores((), first_id, schema.next_id, topology.epoch + 1))
+
+
+def _check_regions(table: TableConfig, ring: Ring) -> None:
+    if ring.regions and not table.regions:
+        raise InvalidRequest(f"table {table.name} names no regions; restore with a newer `dynamo`")
+    try:
+        if table.regions:
+            check_table_regions(table.name, table.regions, ring.count_holders())
+    except ConfigError as error:
+        raise InvalidRequest(str(error)) from error
 
 
 def _parse_tables(tables: list[Any]) -> NewTables:

@@ -29,6 +29,7 @@ from dynamo.messages.snapshot import (
     DigestsRequest,
     DigestsResponse,
     ReadSnapshot,
+    SelectTables,
     SnapshotBegun,
     SnapshotPage,
 )
@@ -36,6 +37,7 @@ from dynamo.model.system_tables import is_transactional
 from dynamo.model.types import Actor, Instant, ItemKey, NodeId, PartitionId
 from dynamo.ports import Pinned
 from dynamo.repair.anti_entropy.trees import MerkleStore
+from dynamo.repair.backup.selection import SelectedTables
 
 PAGE_ITEMS_MAX = 256
 """Records per page. Raising it saves requests; lowering it shortens event loop pauses."""
@@ -84,7 +86,12 @@ class SnapshotService(Component):
         self._pause_ms = PAGE_MS * (1 / share - 1)
 
     def handlers(self) -> dict[type[Any], Handler]:
-        return {BeginSnapshot: self._begin, ReadSnapshot: self._read, DigestsRequest: self._digests}
+        return {
+            BeginSnapshot: self._begin,
+            SelectTables: self._select,
+            ReadSnapshot: self._read,
+            DigestsRequest: self._digests,
+        }
 
     def holds(self, table: TableConfig, now_ms: float) -> str:
         """Return why a strong table must accept no value now, or an empty string."""
@@ -143,6 +150,16 @@ class SnapshotService(Component):
             tuple(self._hinted()),
         )
         return [Send(source, response)]
+
+    def _select(self, source: Source, request: SelectTables, now: Instant) -> list[Effect]:
+        if (
+            self._pinned is None
+            or source != self._reader
+            or isinstance(self._pinned, SelectedTables)
+        ):
+            return [self._refuse(source, request.id)]
+        self._pinned = SelectedTables(self._pinned, request.tables)
+        return [Send(source, SnapshotPage(SNAPSHOT_PAGE, request.id, (), True, 0))]
 
     def _read(self, source: Source, request: ReadSnapshot, now: Instant) -> list[Effect]:
         if self._pinned is None or source != self._reader or len(self._pending) == READS_MAX:

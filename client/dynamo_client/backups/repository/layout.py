@@ -9,7 +9,7 @@
 
 A claim's name tells whose backup it is and what it builds on, even while the manifest is missing or
 unreadable. Release 0.2.0 writes no claims. It rejects a manifest with further fields, but ignores
-further streams and files, so it can restore every backup.
+further streams and files, so it can restore every backup of a cluster without regions.
 """
 
 import re
@@ -72,7 +72,7 @@ class Backup:
 
     def encode(self) -> bytes:
         """Return the content of backup.json."""
-        return encode_fields(asdict(self))
+        return encode_fields(asdict(self) | {"snapshot": self.snapshot.as_fields()})
 
 
 class Claim(NamedTuple):

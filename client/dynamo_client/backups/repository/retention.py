@@ -2,7 +2,8 @@
 
 Invariants: nothing is deleted until a newer backup of the same cluster has been read back intact.
 Every backup that remains can still be restored, even if the deletion is interrupted, because a kept
-backup keeps its ancestors and children are deleted before their parents.
+backup keeps its ancestors and children are deleted before their parents. The last backup of a table
+that was left out, or lost with its region, stays (decision 276).
 """
 
 from collections.abc import Sequence
@@ -23,6 +24,7 @@ from dynamo_client.backups.repository.deletion import (
     purge_hidden,
 )
 from dynamo_client.backups.repository.files import LocationError
+from dynamo_client.backups.repository.last_copies import find_last_copies, find_later_writes
 from dynamo_client.backups.repository.layout import Backup, parse_time
 from dynamo_client.backups.repository.locations import Location
 from dynamo_client.backups.repository.verification import check_files
@@ -105,12 +107,15 @@ def prune(
     while True:
         expired = find_expired(catalog, retention, now, cluster)
         purged = [id for id in hidden if _is_outdated(id, catalog, cluster, retention, now)]
-        survivors = _list_survivors(catalog.intact(cluster.ids)) if expired or purged else []
+        survivors = _list_survivors(catalog.intact(cluster.ids), now) if expired or purged else []
         unverified = [backup for backup in survivors if backup.id not in verified]
         if not unverified:
             break
         if check_files(catalog, unverified[-1], records_damage=not dry_run):
             verified.add(unverified[-1].id)
+    for table, last in _find_kept_copies(catalog.intact(cluster.ids), now).items():
+        remedy = "restore it with --table, or give it up with `dynamo backup delete`"
+        warn(catalog.location.name, f"{last.id} stays as the last backup of {table}; {remedy}")
     if not dry_run:
         delete_backups(catalog, expired, delete_versions=retention.delete_versions)
         purge_hidden(catalog.location, {id: hidden[id] for id in purged})
@@ -137,7 +142,7 @@ def find_expired(
     leftovers = [id for id in ids[:first_active] if id in clusters.unassigned]
     expired = {*cluster.ids, *(id for id in leftovers if not catalog.is_finished(id))}
     expired -= {*ids[ids.index(intact[-1].id) :], *catalog.damaged, *undamaged[-count:]}
-    expired -= {backup.id for backup in (*intact[-count:], *_list_survivors(intact))}
+    expired -= {backup.id for backup in (*intact[-count:], *_list_survivors(intact, now))}
     expired -= {id for id in undamaged if retention.covers_age(_find_time(catalog, id), now)}
     for before, after in pairwise(intact):
         is_last_of_series = clusters.series[before.id] != clusters.series[after.id]
@@ -151,10 +156,17 @@ def find_expired(
     return [id for id in reversed(ids) if id in expired]
 
 
-def _list_survivors(intact: Sequence[Backup]) -> list[Backup]:
+def _list_survivors(intact: Sequence[Backup], now: datetime) -> list[Backup]:
     """Return the backups that always stay, oldest first."""
     before_loss = [before for before, after in pairwise(intact) if _lost_all_disks(before, after)]
-    return [*before_loss, *intact[-1:]]
+    copies = [*_find_kept_copies(intact, now).values(), *find_later_writes(intact)]
+    return [*before_loss, *copies, *intact[-1:]]
+
+
+def _find_kept_copies(intact: Sequence[Backup], now: datetime) -> dict[str, Backup]:
+    """A new table with the name of a lost one may be its restored copy, or an empty one."""
+    recent = [backup for backup in intact if now - backup.taken < REBUILD_GRACE]
+    return find_last_copies(recent, by_id=True) | find_last_copies(intact)
 
 
 def _lost_all_disks(before: Backup, after: Backup) -> bool:

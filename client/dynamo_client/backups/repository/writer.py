@@ -19,6 +19,7 @@ from dynamo.errors import CorruptData, DynamoError, InvalidRequest
 from dynamo.inputs.errors import warn
 from dynamo.model.types import ItemKey
 from dynamo_client.backups.manifest import Manifest
+from dynamo_client.backups.regions.plan import RegionFilter
 from dynamo_client.backups.repository.catalog import Catalog
 from dynamo_client.backups.repository.clusters import Clusters, Identity, identify
 from dynamo_client.backups.repository.files import LocationError
@@ -52,7 +53,12 @@ CLAIM_PAUSE_S = 0.25
 
 
 async def take_backup(
-    db: Database, location: Location, keyring: Keyring | None, full_every: int, progress: Progress
+    db: Database,
+    location: Location,
+    keyring: Keyring | None,
+    full_every: int,
+    progress: Progress,
+    from_regions: RegionFilter = None,
 ) -> Backup:
     """Add a backup, which is full if its chain would exceed `full_every`. Raises DynamoError."""
     if full_every not in CHAIN_LENGTHS:
@@ -64,7 +70,7 @@ async def take_backup(
     try:
         # The id is claimed while the nodes serve no other snapshot, so a cluster's ids are in the
         # order of its snapshots.
-        async with read_snapshot(db) as (manifest, records):
+        async with read_snapshot(db, from_regions) as (manifest, records):
             users = await export_users(db, manifest, location.name, keyring is not None)
             identity = identity._replace(actors=frozenset(manifest.writers.values()))
             id, parent = await _claim_id(catalog, identity, parent)

@@ -14,6 +14,7 @@ from dynamo.errors import InvalidRequest
 from dynamo.util.durations import duration_ms
 from dynamo.util.quantities import format_count
 from dynamo_client.backups.keys import choose_keyring, load_optional_keyring
+from dynamo_client.backups.regions.scope import describe_gaps
 from dynamo_client.backups.repository import retention
 from dynamo_client.backups.repository.catalog import Catalog
 from dynamo_client.backups.repository.clusters import Cluster, Clusters, identify
@@ -28,9 +29,11 @@ from dynamo_client.cli.application import app
 from dynamo_client.cli.commands.snapshot import (
     BackupId,
     ClusterName,
+    FromRegions,
     KeyFile,
     Plaintext,
     describe_lacking,
+    describe_regions,
 )
 from dynamo_client.cli.output import DONE, NOT_APPLIED, WRONG_USAGE, format_columns
 from dynamo_client.cli.result import CommandResult
@@ -75,11 +78,15 @@ def create(
     key_file: KeyFile = None,
     plaintext: Plaintext = False,
     delete_versions: DeleteVersions = False,
+    from_regions: FromRegions = None,
 ) -> None:
     """Back up the changes since the last backup, then apply --keep and --keep-for."""
     with exit_on_error(context):
         policy = Retention(keep, keep_for, delete_versions)
-    run(context, _Job(context, location, policy, full_every, key_file, plaintext).back_up)
+    run(
+        context,
+        _Job(context, location, policy, full_every, key_file, plaintext, from_regions).back_up,
+    )
 
 
 @backup.command()
@@ -93,6 +100,7 @@ def schedule(
     key_file: KeyFile = None,
     plaintext: Plaintext = False,
     delete_versions: DeleteVersions = False,
+    from_regions: FromRegions = None,
 ) -> None:
     """Run `backup create` at an interval, until stopped.
 
@@ -105,7 +113,7 @@ def schedule(
         load_optional_keyring(key_file)
         catalog = Catalog(open_location(location))
         clusters = Clusters(catalog)
-    job = _Job(context, location, policy, full_every, key_file, plaintext)
+    job = _Job(context, location, policy, full_every, key_file, plaintext, from_regions)
     wait_s, is_first, may_wait = 0.0, True, True
 
     async def back_up_if_due(db: Database) -> CommandResult:
@@ -167,7 +175,12 @@ def list_(
     if not backups and not unusable:
         notes = [f"{location} has no backups; check the path", *notes]
     status = NOT_APPLIED if is_failing else DONE
-    finish(context, CommandResult(status, report, format_columns(rows), tuple(notes)))
+    gaps = [
+        f"{each.id}: {gap}"
+        for each in catalog.intact(ids)
+        for gap in describe_gaps(each.snapshot.regions, with_excluded=True)
+    ]
+    finish(context, CommandResult(status, report, [*format_columns(rows), *gaps], tuple(notes)))
 
 
 @backup.command()
@@ -254,12 +267,13 @@ class _Job:
     full_every: int
     key_file: str | None
     plaintext: bool
+    from_regions: str | None
 
     async def back_up(self, db: Database) -> CommandResult:
         place = open_location(self.location)
         keyring = await choose_keyring(db, self.key_file, self.plaintext)
         progress = Progress(progress_reporter(self.context), "items")
-        made = await take_backup(db, place, keyring, self.full_every, progress)
+        made = await take_backup(db, place, keyring, self.full_every, progress, self.from_regions)
         pruned = await asyncio.to_thread(retention.prune_after_backup, place, self.policy, made)
         report = {**_describe(made), "lacking": made.snapshot.lacking, "pruned": pruned}
         line = (
@@ -290,6 +304,7 @@ def _describe(backup: Backup) -> dict[str, Any]:
         "bytes": backup.stored_bytes,
         "key": backup.key or "none",
         "has_users": USERS in backup.parts,
+        **describe_regions(backup.snapshot),
     }
 
 

@@ -10,6 +10,7 @@ from dynamo.util.quantities import format_count
 from dynamo_client.backups import restore_users
 from dynamo_client.backups.keys import choose_keyring, load_optional_keyring
 from dynamo_client.backups.manifest import Manifest
+from dynamo_client.backups.regions.scope import Scope
 from dynamo_client.backups.restorer import abort_restore, restore
 from dynamo_client.backups.snapshot_writer import take_snapshot
 from dynamo_client.backups.sources import choose_backup, open_source
@@ -33,6 +34,13 @@ KeyFile = Annotated[
 Plaintext = Annotated[
     bool, typer.Option("--plaintext", help="Allow an unencrypted copy of an encrypted cluster.")
 ]
+FromRegions = Annotated[
+    str | None,
+    typer.Option(
+        metavar="NAME[,…]",
+        help="Take the tables stored in these regions, or in `all`. Default: the client's region.",
+    ),
+]
 BackupId = Annotated[
     str | None, typer.Option(metavar="ID", help="A backup's id or number. Default: the newest.")
 ]
@@ -52,17 +60,23 @@ def snapshot_(
     directory: Directory,
     key_file: KeyFile = None,
     plaintext: Plaintext = False,
+    from_regions: FromRegions = None,
 ) -> None:
     """Write an online snapshot of the cluster to a new directory."""
 
     async def action(db: Database) -> CommandResult:
         keyring = await choose_keyring(db, key_file, plaintext)
         progress = Progress(progress_reporter(context), "items")
-        manifest = await take_snapshot(db, directory, progress, keyring)
+        manifest = await take_snapshot(db, directory, progress, keyring, from_regions)
         report = {"directory": directory, "items": manifest.items, "bytes": manifest.bytes}
         notes = describe_lacking(manifest)
         lines = [f"{manifest.items:,} items, {manifest.bytes:,} bytes"]
-        return CommandResult(DONE, {**report, "lacking": manifest.lacking}, lines, notes)
+        return CommandResult(
+            DONE,
+            {**report, "lacking": manifest.lacking, **describe_regions(manifest)},
+            lines,
+            notes,
+        )
 
     run(context, action)
 
@@ -98,6 +112,10 @@ def restore_(
         bool, typer.Option("--abort", help="Give up an unfinished restore; needs no DIR.")
     ] = False,
     key_file: KeyFile = None,
+    map_regions: Annotated[
+        str | None,
+        typer.Option(metavar="OLD=NEW[,…]", help="Create the tables of a region in another one."),
+    ] = None,
 ) -> None:
     """Restore a snapshot or backup into a new cluster of any size. Run it again to resume.
 
@@ -108,16 +126,16 @@ def restore_(
 
     async def restore_one(db: Database, name: str) -> CommandResult:
         keyring = load_optional_keyring(key_file)
-        chosen = await choose_backup(db, directory, backup, cluster, is_whole=False)
+        chosen = await choose_backup(db, directory, backup, cluster, is_whole=False, table=name)
         source = await asyncio.to_thread(open_source, directory, chosen, keyring)
         progress = Progress(progress_reporter(context), "items")
-        done = await restore_table(db, source, name, as_table, overwrite, progress)
+        done = await restore_table(db, source, name, as_table, overwrite, progress, map_regions)
         report = {"table": done.table, "items": done.items, "created": done.created}
         lines = [f"{done.items:,} items in {done.table}, as of {done.manifest.taken}"]
         return CommandResult(DONE, {"directory": directory, **report}, lines)
 
     async def restore_policy(db: Database) -> CommandResult:
-        if table is not None or as_table is not None or overwrite or skip_users:
+        if table is not None or as_table is not None or overwrite or skip_users or map_regions:
             raise InvalidRequest("--only-users restores no table; omit the other options")
         added = await restore_users(
             db, directory, backup=backup, key_file=key_file, cluster=cluster
@@ -150,6 +168,7 @@ def restore_(
             keyring,
             not skip_users,
             discard_existing=discard_existing,
+            map_regions=map_regions,
         )
         items, differing = restored.manifest.items, restored.differing
         report = {"directory": directory, "items": items, "differing": differing}
@@ -176,6 +195,11 @@ async def _abort(db: Database, table: str | None) -> CommandResult:
         subject = "the cluster" if table is None else f"table {table}"
         raise InvalidRequest(f"no restore of {subject} is unfinished; see `dynamo status`")
     return CommandResult(DONE, {"aborted": True, "table": table}, [f"restore aborted: {outcome}"])
+
+
+def describe_regions(manifest: Manifest) -> dict[str, Scope]:
+    """Return the JSON field that says what a copy of a cluster with regions lacks."""
+    return {"regions": manifest.regions} if manifest.regions else {}
 
 
 def describe_lacking(manifest: Manifest) -> tuple[str, ...]:

@@ -53,6 +53,7 @@ ALLOWED: dict[str, set[str]] = {
     "Watch": READERS | {"other-prefix"},
     "BeginSnapshot": BACKUP,
     "ReadSnapshot": BACKUP,
+    "SelectTables": BACKUP,
     "DigestsRequest": BACKUP,
     "BeginRestore": ADMINS,
     "PutRestored": ADMINS,

@@ -164,6 +164,7 @@ SAMPLES: list[Any] = [
     s.BeginSnapshot(s.BEGIN_SNAPSHOT, 28),
     s.SnapshotBegun(s.SNAPSHOT_BEGUN, 28, 1, "n1/a", 0, ("n2",)),  # type: ignore[arg-type]
     s.ReadSnapshot(s.READ_SNAPSHOT, 29, b"", KEY),  # type: ignore[arg-type]
+    s.SelectTables(s.SELECT_TABLES, 29, (1, 2)),  # type: ignore[arg-type]
     s.SnapshotPage(s.SNAPSHOT_PAGE, 29, ((KEY, b"record"),), True, 0),  # type: ignore[arg-type]
     s.BeginRestore(s.BEGIN_RESTORE, 30, b"snapshot", ("n1/a",)),  # type: ignore[arg-type]
     s.PutRestored(s.PUT_RESTORED, 31, 1, ((KEY, b"record"),)),  # type: ignore[arg-type]
