@@ -78,6 +78,7 @@ async def isolate_region(scenario: Scenario, rng: Random) -> str:
 
 async def evict_region(scenario: Scenario, rng: Random) -> str:
     name = rng.choice(_list_others(scenario))
+    scenario.excuse(["strong"])  # Lost disks may invalidate the cursor of a strong table.
     await scenario.cluster.evict_region(name)
     await _verify_regions(scenario)
     return name
