@@ -8,12 +8,13 @@ Comparing again first keeps repair traffic below the traffic that causes it (ria
 
 Invariant: a corrupt local record is replaced only by the merge of N-W+1 other owners, which
 includes every acknowledged write. With fewer it stays corrupt, counts for no read, and is retried
-after the request timeout.
+after the request timeout. A region without other serving owners asks the table's other regions.
 """
 
 from typing import NamedTuple
 
 from dynamo.component import Component, Decision
+from dynamo.config import TableConfig
 from dynamo.coordination.reads.quorum_read import QuorumRead
 from dynamo.coordination.request_ids import REPAIRS, RequestIds
 from dynamo.coordination.state import CoordinatorState
@@ -21,6 +22,7 @@ from dynamo.errors import CorruptData
 from dynamo.messages.events import Broadcast
 from dynamo.messages.kv import REPLICA_GET, REPLICA_PUT, ReplicaGet, ReplicaPut
 from dynamo.model.keys import partition_of_key, table_of_key
+from dynamo.model.placements import Placement
 from dynamo.model.types import ItemKey, NodeId
 from dynamo.ports import CORRUPT
 from dynamo.records.codec import encode_record
@@ -118,7 +120,7 @@ class ReadRepair(Component):
         table = state.tables.get(table_of_key(key))
         if table is None or partition_of_key(key) >= state.ring.partitions:
             return []  # The key itself is corrupt, so no owner has it.
-        owners = state.owners(partition_of_key(key), table)
+        owners = state.rings.owners(partition_of_key(key), self._choose_owners(key, table))
         peers = tuple(node for node in owners if node in state.peers.up)
         id = self._ids.next()
         read = QuorumRead(len(owners))
@@ -134,6 +136,14 @@ class ReadRepair(Component):
             Broadcast(peers, ReplicaGet(REPLICA_GET, id, key, None)),
             *self._finish_if_complete(id),
         ]
+
+    def _choose_owners(self, key: ItemKey, table: TableConfig) -> Placement:
+        """Return the serving owners, or all if those could not repair a corrupt local record."""
+        state = self._state
+        if table.serving == table.placement or key not in state.store.damaged_keys:
+            return table.serving
+        owners = state.ring.preference_list(partition_of_key(key), table.serving)
+        return table.serving if state.me in owners and len(owners) > 1 else table.placement
 
     def _read_local(self, read: QuorumRead, key: ItemKey) -> bool:
         """Add the local record to the read, or return True if it is corrupt."""
@@ -153,7 +163,8 @@ class ReadRepair(Component):
         state = self._state
         table = state.tables[table_of_key(key)]
         # A joining owner answers before it has copied the partition, so it does not count.
-        sources = set(state.ring.preference_list(partition_of_key(key), table.serving)) - {state.me}
+        placement = self._choose_owners(key, table)
+        sources = set(state.ring.preference_list(partition_of_key(key), placement)) - {state.me}
         answered = sources.intersection([node for node, _ in read.answers])
         enough = len(answered) >= min(table.n - table.w_least + 1, len(sources))
         if is_damaged and not enough:

@@ -8,6 +8,7 @@ from simulated_regions import ALARM, MAJORITY, THREE_REGIONS, RegionSimulation
 
 from dynamo.config import TableConfig
 from dynamo.model.types import TableId
+from dynamo.records.codec import decode_record
 from dynamo_client import Database, Unavailable, UnknownTable
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]
@@ -242,3 +243,28 @@ def test_a_region_reads_its_writes_while_their_table_moves_away() -> None:
             await simulation.passing(20)
 
     RegionSimulation(shape=TWO).run(scenario)
+
+
+@pytest.mark.parametrize("is_moving_in", [False, True])
+def test_a_corrupt_record_with_no_local_source_is_repaired(is_moving_in: bool) -> None:
+    async def scenario(simulation: RegionSimulation, _: Database) -> None:
+        cluster, (eu,) = simulation.cluster, await connect_all(simulation, "eu")
+        if is_moving_in:
+            await eu.alter_table("cart", regions="eu:1")
+            await settle(simulation)
+            cluster.machines["ap1"].kill()  # the move cannot end
+            await eu.alter_table("cart", regions="eu:1,us:1,ap:1")
+        await eu.table("cart").put("k", "tea")
+        key, machine = cluster.item(CART.id, b"k"), cluster.machines["us1"]
+        while key not in machine.disk.table.values:  # until a checkpoint
+            await eu.table("cart").put(f"at {simulation.world.now}", "x" * 1000)
+        stored, engine = machine.disk.table.values[key], machine.process.store.engine
+        machine.disk.table.values[key] = bytes([stored[0] ^ 1]) + stored[1:]
+        machine.disk.lose_record(key)
+        await simulation.until(lambda: key in engine.damaged_keys)
+        await simulation.until(lambda: key not in engine.damaged_keys)
+        repaired, original = engine.get(key), cluster.machines["eu1"].process.store.engine.get(key)
+        assert decode_record(repaired).values == decode_record(original).values
+
+    cart = TableConfig("cart", TableId(1), r=1, w=1, regions=(("eu", 1), ("us", 1)))
+    RegionSimulation(shape=THREE._replace(tables=(cart,), nodes=3, partitions=16)).run(scenario)

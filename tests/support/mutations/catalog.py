@@ -110,7 +110,7 @@ _new_rebuild = Rebuild.__init__
 
 def _one_source(self: Rebuild, *arguments: Any) -> None:
     _new_rebuild(self, *arguments)
-    self._quorums = [(n, n) for n, _ in self._quorums]
+    self._quorums = [quorum._replace(w=quorum.n) for quorum in self._quorums]
 
 
 # replication
