@@ -2,8 +2,11 @@
 
 import asyncio
 import sys
+from functools import partial
 
-from dynamo_client import Write, connect
+import pytest
+
+from dynamo_client import InvalidRequest, Write, connect
 
 
 async def main(seeds: str, region: str, release: str) -> None:
@@ -43,6 +46,16 @@ async def main(seeds: str, region: str, release: str) -> None:
                 transaction.put(orders, region, {"total": total})
 
             await db.transact(count)
+
+            async def pay(transaction, table: str) -> None:
+                transaction.put(orders, "paid", {"by": table})
+                transaction.put(db.transactions.table(table), region, {"total": 1})
+
+            await db.transact(partial(pay, table="invoices"))
+            with pytest.raises(InvalidRequest, match="keys of wallets"):
+                await db.transact(partial(pay, table="wallets"))
+            assert await orders.get("paid") == {"by": "invoices"}
+            assert await db.transactions.table("wallets").get(region) is None
 
 
 asyncio.run(main(*sys.argv[1:]))

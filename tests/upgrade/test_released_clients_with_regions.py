@@ -25,6 +25,8 @@ async def test_released_clients_use_every_table_and_cannot_take_snapshots(
             await db.create_table("alarm", conflict_rule="lww", regions=everywhere, quorum="global")
             await db.create_table("cards", conflict_rule="lww", regions={"eu": nodes})
             await db.transactions.create_table("orders", regions=everywhere)
+            await db.transactions.create_table("invoices", regions=everywhere)
+            await db.transactions.create_table("wallets", regions={"eu": nodes})
             await db.transactions.table("orders").put("first", {"total": 0})
             await db.strong("ledger").put("first", "new")
             for name in ("alarm", "cards"):

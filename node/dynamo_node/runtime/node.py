@@ -72,6 +72,7 @@ from dynamo_node.network.tls import NodeTls
 from dynamo_node.observability.logs import AUDIT_EVENT
 from dynamo_node.runtime.peer_boots import PeerBoots
 from dynamo_node.runtime.storage_driver import StorageDriver
+from dynamo_node.transactions.released_commits import check_commit
 from dynamo_node.transactions.store import NodeEngine
 
 TICK_S: Final = 0.005
@@ -245,7 +246,9 @@ class Node:
                 self._send_if_confirmed(response)
             else:
                 self._perform([response])
-        return messages
+        refusals = [check_commit(raw, self.kernel.state.tables) for raw in messages]
+        self._perform([Send(client, each) for each in refusals if each is not None])
+        return [raw for raw, refusal in zip(messages, refusals, strict=True) if refusal is None]
 
     def _send_if_confirmed(self, response: Send) -> None:
         """Send a response once a majority has this node's epoch, or else the check's failure."""
