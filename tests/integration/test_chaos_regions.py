@@ -86,7 +86,6 @@ def find_violations(
     [
         (
             (
-                "lww keeps its own",
                 "delete is skipped",
                 "increment is repeated",
                 "versions are ignored",
@@ -97,13 +96,19 @@ def find_violations(
             checks.RESIDENT,
         ),
         (
-            ("lag is always zero", "no failover", "blind swap"),
+            ("lag is always zero", "no failover"),
             RegionFault("destroy", "eu", 15, 4, variant=True),
             LEDGER,
             checks.GLOBAL_KEPT,
         ),
+        (
+            ("lww keeps its own", "blind swap"),
+            RegionFault("one-way", "ap", 15, 5),
+            CARDS,
+            checks.RESIDENT,
+        ),
     ],
-    ids=["partition", "destroy"],
+    ids=["partition", "destroy", "one-way"],
 )
 def test_mutations_are_detected(
     names: Sequence[str],

@@ -62,7 +62,11 @@ class HistoryResult(NamedTuple):
 class HistoryChecker:
     """Builds the history of each key and collects violations."""
 
-    def __init__(self, sloppy: Iterable[str], disruptions: Sequence[float]) -> None:
+    def __init__(
+        self, sloppy: Iterable[str], disruptions: Sequence[float], *, checks_retried: bool = False
+    ) -> None:
+        """With `checks_retried`, a write that may have been retried must stay replaced too."""
+        self._checks_retried = checks_retried
         self._sloppy, self._disruptions = frozenset(sloppy), sorted(disruptions)
         self._histories: dict[KeyRef, KeyHistory] = {}
         self._contexts: dict[int, Context] = {}
@@ -134,6 +138,7 @@ class HistoryChecker:
         self._contexts[number] = Context(b"", write.replaces | write.bit, 0)
         if entry.status == "ok":
             history.acknowledge(write, entry.ended)
+            write.client_notified = self._checks_retried and entry.kind == "write"
         elif entry.status == "not applied":
             history.deny(write, entry.ended)
         else:

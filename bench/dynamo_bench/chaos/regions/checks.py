@@ -195,7 +195,7 @@ class DrillChecker:
             for ref, reads in self._evidence.replicas.items()
             if ref[0] == table
         }
-        checker = HistoryChecker([table] if is_local else [], disruptions)
+        checker = HistoryChecker([table] if is_local else [], disruptions, checks_retried=True)
         return checker.check(self._steps[table], [], final).violations
 
     def _merge_registers(self) -> dict[str, list[register_model.RegisterCall]]:

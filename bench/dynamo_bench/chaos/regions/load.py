@@ -59,6 +59,8 @@ DIGITS_PER_CLIENT = 10
 TURN_S = 4.0
 """How long all clients use one article, register and group of accounts."""
 CHARGE_ATTEMPTS, READS_IN_FLIGHT = 3, 32
+REPEAT_AFTER_S = 1.0
+"""By then a transaction has been cleaned up, and only its receipt prevents a second charge."""
 CREATED = "new-"
 """The key prefix of the items that are written once."""
 
@@ -155,7 +157,8 @@ class RegionLoad:
                     await transactions.write(actions, token=key)
                     return
             raise
-        if self._rng.random() < 0.2:
+        if self._rng.random() < 0.3:
+            await asyncio.sleep(REPEAT_AFTER_S)
             with suppress(Unavailable, TransactionCancelled, TransactionConflict):
                 await transactions.write(actions, token=key)
 
