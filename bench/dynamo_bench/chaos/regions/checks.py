@@ -11,6 +11,7 @@ from typing import NamedTuple
 from dynamo.records.codec import live_payloads
 from dynamo.testing.checkers import register_model
 from dynamo.testing.checkers.linearizability import Undecided, is_linearizable
+from dynamo.testing.checkers.register_model import RegisterCall
 from dynamo_bench.chaos.checks.audit import ReplicaRead
 from dynamo_bench.chaos.checks.history import HistoryChecker
 from dynamo_bench.chaos.checks.verdicts import Verdict
@@ -198,8 +199,8 @@ class DrillChecker:
         checker = HistoryChecker([table] if is_local else [], disruptions, checks_retried=True)
         return checker.check(self._steps[table], [], final).violations
 
-    def _merge_registers(self) -> dict[str, list[register_model.RegisterCall]]:
-        merged: dict[str, list[register_model.RegisterCall]] = defaultdict(list)
+    def _merge_registers(self) -> dict[str, list[RegisterCall]]:
+        merged: dict[str, list[RegisterCall]] = defaultdict(list)
         for client in self._evidence.clients.values():
             for key, calls in client.registers.items():
                 merged[key] += calls
@@ -207,7 +208,9 @@ class DrillChecker:
 
     def _check_registers(self) -> Iterator[str]:
         for key, calls in self._merge_registers().items():
-            if not is_linearizable(calls, register_model.INITIAL_STATE, register_model.step):
+            if not is_linearizable(
+                _drop_implied_reads(calls), register_model.INITIAL_STATE, register_model.step
+            ):
                 yield f"no order explains the {len(calls)} calls on {key}"
 
     def _check_sales(self) -> Iterator[str]:
@@ -228,6 +231,21 @@ class DrillChecker:
             for service, seconds in by_service.items():
                 if seconds > RTO_S_MAX:
                     yield f"{outage.fault}: a client had no {service} write for {seconds:.1f} s"
+
+
+def _drop_implied_reads(calls: Sequence[RegisterCall]) -> list[RegisterCall]:
+    """Keep the reads of each version that end first and begin last, to shorten the search.
+
+    A version is current during one interval, which overlaps all its reads if it overlaps those two.
+    """
+    reads = defaultdict(list)
+    for call in calls:
+        if call.request.is_read:
+            reads[call.result].append(call)
+    kept = [call for call in calls if not call.request.is_read]
+    for same in reads.values():
+        kept += {min(same, key=lambda call: call.ended), max(same, key=lambda call: call.began)}
+    return kept
 
 
 def _check_last_writer(
