@@ -30,6 +30,8 @@ def parse_round_trips(text: str) -> dict[tuple[str, str], float]:
     found: dict[tuple[str, str], float] = {}
     for pair, round_trip_ms in _split(text.replace("ms,", ",").removesuffix("ms"), "--rtt"):
         one, _, other = (name.strip() for name in pair.partition(":"))
+        if not (one and other):
+            raise typer.BadParameter(f"{pair} is not a pair such as eu:us", param_hint="--rtt")
         try:
             for name in (one, other):
                 check_name(f"{pair} is not a pair such as eu:us", name)
