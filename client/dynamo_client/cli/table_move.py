@@ -66,7 +66,8 @@ async def alter_in_steps(
 ) -> None:
     """Alter a plain table. Repeating an interrupted call resumes it."""
     current = (await db.tables()).get(name, {}) if changes.get("regions") else {}
-    *steps, last = plan_steps(name, current, changes, db.ring().count_holders())
+    ring = db.target() or db.ring()  # for a region that is being added, the nodes give the reason
+    *steps, last = plan_steps(name, current, changes, ring.count_holders())
     for number, step in enumerate(steps, 1):
         what = describe_regions(step) if "regions" in step else f"quorum {step['quorum']}"
         report(f"step {number} of {len(steps) + 1}: {what}; if interrupted, repeat the command")

@@ -8,6 +8,7 @@ from simulated_loop import Simulation
 from simulated_regions import CART, THREE_REGIONS, RegionSimulation
 
 from dynamo.config import TableConfig
+from dynamo.errors import Unavailable
 from dynamo.kernel import wiring
 from dynamo.model.system_tables import SHARED
 from dynamo.model.types import TableId
@@ -132,6 +133,8 @@ def test_a_region_is_added_only_once_all_its_nodes_vote() -> None:
         await simulation.passing(2000)
         change = (await db.status())["nodes"]["n1"]["change"]
         assert [*change["waiting"]] == ["n6 has not joined yet"]
+        with pytest.raises(Unavailable, match="add region us"):
+            await alter_in_steps(db, "cart", {"regions": "eu:3,us:3"}, lambda line: None)
         cluster.machines["n6"].start()
         await db.alter_table("stock", regions="us:3", timeout_ms=20_000)
         await settle(simulation)
