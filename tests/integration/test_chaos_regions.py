@@ -89,7 +89,7 @@ def find_violations(
                 "delete is skipped",
                 "increment is repeated",
                 "versions are ignored",
-                "receipts are ignored",
+                "tokens are dropped",
             ),
             RegionFault("partition", "ap", 8, 5),
             CARDS,

@@ -16,7 +16,7 @@ from dynamo.records import record
 from dynamo.regions.watermark import WatermarkService
 from dynamo_bench.chaos.regions import checks, client
 from dynamo_bench.chaos.transactions import checks as transaction_checks
-from dynamo_client import StrongTable, Table
+from dynamo_client import StrongTable, Table, Transactions
 from dynamo_client._cluster.regions import Regions
 from dynamo_client.documents import Counter
 from dynamo_node.cli import main
@@ -26,6 +26,7 @@ from mutations.transactions import CASES
 VARIABLE = "DRILL_MUTATIONS"
 
 _add, _put, _rank, _status = Counter.add, StrongTable.put, Regions.rank, WatermarkService.status
+_write = Transactions.write
 
 
 async def add_twice(self: Counter, amount: int = 1) -> None:
@@ -43,6 +44,10 @@ async def put_blindly(self: StrongTable, key: str, value: Any, **_: Any) -> int:
 
 async def update_blindly(self: StrongTable, key: str, fn: Any) -> None:
     await _put(self, key, fn((await self.get(key)).get()))
+
+
+async def drop_token(self: Transactions, actions: Any, **_: Any) -> Any:
+    return await _write(self, actions)
 
 
 def report_no_lag(self: WatermarkService, now_ms: float) -> dict[str, Any]:
@@ -72,7 +77,10 @@ MUTATIONS = {
             ((StrongTable, "put", put_blindly), (StrongTable, "update", update_blindly)),
         ),
     ),
-    "receipts are ignored": ({checks.CHARGED_ONCE}, CASES["receipts are ignored"].mutation),
+    "tokens are dropped": (
+        {checks.CHARGED_ONCE},
+        Mutation("A repeated transaction commits again.", ((Transactions, "write", drop_token),)),
+    ),
     "blind swap": ({transaction_checks.SERIALIZABLE}, CASES["blind swap"].mutation),
     "lag is always zero": (
         {checks.LOCAL_KEPT},
