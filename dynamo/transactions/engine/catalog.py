@@ -256,7 +256,8 @@ class Catalog:
             if current is None or current.state != "active" or current.id != definition.id:
                 raise unknown_table(name)
             missing = layout.name_items(name) if items is None else layout.name_rows(name)
-            problem = f"no reachable node has {missing}; if it was dropped, drop {name} too"
+            remedy = f"drop {name} too" if items is None else "drop the indexes and add them again"
+            problem = f"no reachable node has {missing}; if it was dropped, {remedy}"
             raise Failure(Code.NOT_SERVING, problem).error()
         return OpenTable(name, definition, items, rows)
 

@@ -18,7 +18,7 @@ from dynamo.transactions.storage.envelope import decode_envelope
 from dynamo.transactions.storage.port import Segment
 from dynamo.transactions.storage.retrying import RetryingStore
 from dynamo.transactions.upkeep.sweep import sweep_items
-from dynamo_client import Action, Database, Index, InvalidRequest
+from dynamo_client import Action, Database, Index, InvalidRequest, Unavailable
 from dynamo_node.transactions.kernel_replicas import KernelReplicas
 
 pytestmark = pytest.mark.slow
@@ -209,6 +209,33 @@ def test_a_move_whose_destination_dies_can_be_undone() -> None:
         await simulation.passing(3000)
         assert await tables.move_table("orders", EU) == (EU, False)
         await put_together(eu, ("orders", "a", {"user": "ann"}), ("orders", "b", {"user": "bo"}))
+
+    RegionSimulation(shape=SHAPE).run(scenario)
+
+
+@pytest.mark.long
+def test_items_outlive_an_index_that_had_moved_to_an_evicted_region() -> None:
+    async def scenario(simulation: RegionSimulation, _: Database) -> None:
+        eu, index = await simulation.connect_in("eu", timeout_ms=5000), Index("by-user", "user")
+        cluster, tables = simulation.cluster, eu.transactions
+        await tables.create_table("orders", indexes=[index], change_log=True)
+        await tables.table("orders").put("a", {"user": "ann"})
+        await tables.move_table("orders", {"us": 2}, wait=False)
+        await simulation.until(lambda: list_regions(simulation)["tx.orders"] == {"us": 2})
+        simulation.regions.destroy("us")
+        assert "tx.orders" in [table.name for table in cluster.topology.schema.before]
+        await simulation.passing(4000)
+        with pytest.raises(InvalidRequest, match=r"loses tx-index\.orders"):
+            await eu.evict_region("us")
+        await eu.evict_region("us", force=True)
+        await simulation.passing(2000)
+        tables = (await simulation.connect_in("eu", timeout_ms=5000)).transactions
+        with pytest.raises(Unavailable, match="drop the indexes"):
+            await tables.table("orders").get("a")
+        await tables.drop_index("orders", "by-user")
+        await tables.create_index("orders", index, wait=False)
+        await tables.table("orders").put("b", {"user": "bo"})
+        assert await tables.table("orders").get("a") == {"user": "ann"}
 
     RegionSimulation(shape=SHAPE).run(scenario)
 
