@@ -16,7 +16,7 @@ _CUT_OFF = _SMALL._replace(tracks=6, kinds=("partition", "one-way", "pause", "fl
 _DUPLICATES = _CUT_OFF._replace(duplicates=0.3)
 
 
-def _fold_at_once(entries: Sequence[Value], since: Dot, confirmed: int) -> list[Value]:
+def _fold_at_once(entries: Sequence[Value], since: Dot, *_: int) -> list[Value]:
     return [v for v in entries if v.actor == since.actor and v.counter > since.counter]
 
 
