@@ -10,7 +10,7 @@ from dynamo.testing.runner.scenario import TABLES, TIMING, ScenarioConfig
 from mutations.mutation import Mutation
 
 
-def _skip_transition(self: Schema) -> tuple[TableConfig, ...]:
+def _skip_transition(self: Schema, region: str = "") -> tuple[TableConfig, ...]:
     return self.tables
 
 
