@@ -277,7 +277,8 @@ def test_a_lost_region_leaves_a_watermark_and_its_last_backup(tmp_path: Path) ->
         assert list_ids(tmp_path) == [whole.id, newest.id]
         with pytest.raises(InvalidRequest, match="--map-regions eu="):
             await backups.restore_table(us, tmp_path, "cards")
-        done = await backups.restore_table(us, tmp_path, "cards", map_regions="eu=us")
+        restoring = backups.restore_table(us, tmp_path, "cards", map_regions="eu=us")
+        done = await simulation.start_in("us", restoring)
         assert (done.items, get_regions(us, "cards")) == (len(KEYS), {"us": 3})
 
     async def restore(simulation: RegionSimulation, db: Database) -> None:

@@ -132,6 +132,8 @@ async def _move_to(scenario: Scenario, regions: Collection[str], also_global: li
         is_local = name in LOCAL_TABLES and name not in also_global
         wanted = dict.fromkeys(regions, LOCAL_N) if is_local else spread
         settings = ["regions=" + ",".join(f"{region}:{n}" for region, n in wanted.items())]
+        if is_local and cluster.admin.view().table(name).is_global:
+            scenario.excuse([name])  # Its cursors may not survive the steps to a local quorum.
         if name in LOCAL_TABLES:
             settings += ["quorum=local", "r=2", "w=2"] if is_local else ["quorum=global"]
         # Naming the items' table accepts that a log from before `region init` is in the shared one.
