@@ -17,14 +17,16 @@ from dynamo.model.keys import (
 from dynamo.model.types import ItemKey, TableId
 from dynamo.ports import Pinned
 from dynamo.repair.handoff.hints import is_hint_key, parse_hint_key
-from dynamo.strong.gc.floors import FLOORS_ROW
+
+_NO_TABLE = TableId(0)
+"""The id in the key of the version floors, which every snapshot needs."""
 
 
 class SelectedTables:
     """A pinned view with markers in place of the other tables."""
 
     def __init__(self, pinned: Pinned, tables: Collection[TableId]) -> None:
-        self._pinned, self._tables = pinned, frozenset(tables)
+        self._pinned, self._tables = pinned, frozenset([_NO_TABLE, *tables])
 
     @property
     def damaged(self) -> int:
@@ -52,7 +54,7 @@ class SelectedTables:
         """Return the end of the run of a key that is not selected."""
         item = item_of_register(key) if is_register_key(key) else key
         item = parse_hint_key(key)[1] if is_hint_key(key) else item
-        if key == FLOORS_ROW or table_of_key(item) in self._tables:
+        if table_of_key(item) in self._tables:
             return None
         _, end = table_bounds(partition_of_key(item), table_of_key(item))
         return ItemKey(key[: len(key) - len(item)] + end + MARKER_SUFFIX)
