@@ -227,8 +227,11 @@ class Ring:
     @staticmethod
     def from_value(value: object) -> "Ring":
         """Parse the result of `as_value`, as lists or tuples. Raises InvalidRequest."""
-        match value:
-            case [int(version), int(epoch), int(partitions), int(n_max), members, owners, *more]:
+        # Not a starred pattern, which mypyc compiles for lists only.
+        fields = list(value) if isinstance(value, list | tuple) else []
+        more = fields[6:]
+        match fields[:6]:
+            case [int(version), int(epoch), int(partitions), int(n_max), members, owners]:
                 _require(
                     version in (FORMAT_VERSION, REGIONS_FORMAT), f"ring format {version} is unknown"
                 )

@@ -105,6 +105,10 @@ class Scenario:
             self.tables[name].excused += errors
             self._live[name].may_be_refused = self._resumed[name].may_be_refused = True
 
+    def excuse_paused_stream(self, table: str) -> None:
+        """Like `excuse`, but only for the consumer that reads nothing during an event."""
+        self._resumed[table].may_be_refused = True
+
     async def verify(self) -> None:
         """Require that everything serves again and agrees with the model. Raises Violation."""
         await self.for_each_table(self._verify_table)

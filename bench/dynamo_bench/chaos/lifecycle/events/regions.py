@@ -87,6 +87,8 @@ async def evict_region(scenario: Scenario, rng: Random) -> str:
 async def remove_region(scenario: Scenario, rng: Random) -> str:
     cluster, name = scenario.cluster, rng.choice(_list_others(scenario))
     await _move_to(scenario, [each for each in cluster.regions if each != name], [])
+    if len(cluster.regions[name]) >= cluster.admin.view().table("strong").n:
+        scenario.excuse_paused_stream("strong")  # A cursor ends once N nodes have left.
     await cluster.remove_region(name)
     await _verify_regions(scenario)
     return name
