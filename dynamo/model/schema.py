@@ -108,8 +108,8 @@ class Schema(NamedTuple):
 
     def with_vacated(self, previous: "Schema") -> "Schema":
         """Return the schema with the regions that its tables have left, up to `previous`."""
-        held = {(table.id, name) for table in previous.tables for name, _ in table.regions}
-        held.update(previous.vacated)
+        held = set(previous.vacated)
+        held.update((table.id, name) for table in previous.tables for name, _ in table.regions)
         possible = {(table.id, name) for table in self.tables for name, _ in self.slots}
         current = {(table.id, name) for table in self.tables for name, _ in table.regions}
         return self._replace(vacated=tuple(sorted((held & possible) - current)))

@@ -26,6 +26,7 @@ DOWNLOADS = () if os.environ.get("CI") else pytest.mark.long
 OPTIONAL_MODULES = {
     "dynamo.inputs.dates": "bench",
     "dynamo.staleness.histograms": "bench",
+    "dynamo.staleness.regions": "bench",
     "dynamo.staleness.store": "bench",
     "dynamo.staleness.wars": "bench",
     "dynamo.staleness.worker": "bench",
@@ -33,6 +34,7 @@ OPTIONAL_MODULES = {
     "dynamo.tracing.spans": "tracing",
     "dynamo_client._cluster.tracing": "tracing",
     "dynamo_client.backups.repository.s3": "backup",
+    "dynamo_client.cli.region_file": "node",
     "dynamo_client.django.cache": "Django",
     "dynamo_client.django.sessions": "Django",
     "dynamo_node.observability.tracing": "tracing",

@@ -167,9 +167,9 @@ def test_cursor_is_too_old_if_no_owner_can_resume() -> None:
     del lost[NODES[2]]
     assert advance_cursor(cursor, lost, NODES, OWNING) is CursorProblem.UNREACHED
     went_on = {**lost, NODES[2]: MemberChanges(Actor("n3/a"), 9, 1, True)}
-    assert advance_cursor(cursor, went_on, NODES, OWNING) == ({"n3/a": 9}, 1, 1, 2)
+    assert advance_cursor(cursor, went_on, NODES, OWNING) == Cursor({"n3/a": 9}, 1, 1, 2)
     at_end = {**lost, NODES[2]: MemberChanges(Actor("n3/a"), 10, 0, True)}
-    assert advance_cursor(cursor, at_end, NODES, OWNING) == (
+    assert advance_cursor(cursor, at_end, NODES, OWNING) == Cursor(
         {"n1/b": 5, "n2/b": 5, "n3/a": 10},
         1,
         1,
@@ -212,10 +212,10 @@ def test_cursor_is_too_old_after_a_ring_change_loses_n_positions() -> None:
     responses = {name: MemberChanges(Actor(f"{name}/a"), 9, 1, True) for name in members}
     after = advance_cursor(cursor, responses, members, owning)
     assert isinstance(after, Cursor)
-    assert after[1:] == (5, 1, 2)
+    assert after[1:4] == (5, 1, 2)
     del responses[members.pop(0)]
     assert advance_cursor(after, responses, members, owning) is CursorProblem.TOO_OLD
-    assert advance_cursor(after, responses, members, OWNING._replace(epoch=2)) == (
+    assert advance_cursor(after, responses, members, OWNING._replace(epoch=2)) == Cursor(
         {f"n{number}/a": 9 for number in range(4, 7)},
         2,
         1,
@@ -224,4 +224,4 @@ def test_cursor_is_too_old_after_a_ring_change_loses_n_positions() -> None:
     at_end = {name: each._replace(left=0) for name, each in responses.items()}
     after = advance_cursor(cursor._replace(whole=4), at_end, members, owning)
     assert isinstance(after, Cursor)
-    assert after[1:] == (5, 5, 0)
+    assert after[1:4] == (5, 5, 0)

@@ -48,6 +48,8 @@ hellos = st.builds(
     address=st.none() | addresses,
     members=st.lists(st.tuples(st.text(max_size=40), addresses), max_size=3).map(tuple),
     relay_to=st.text(max_size=40),
+    region=st.text(max_size=40),
+    grpc_port=st.integers(0, 65_535),
 )
 
 

@@ -297,6 +297,7 @@ async def read_snapshot(
                 if begun := await _begin_snapshot(
                     db, nodes, statuses, from_regions, pause_s is None
                 ):
+                    manifest = begun[0]
                     yield begun
                     break
             finally:
@@ -307,7 +308,7 @@ async def read_snapshot(
             await db.tables()  # refreshes the view
     finally:
         _reading.discard(db)
-    for gap in describe_gaps(begun[0].regions):
+    for gap in describe_gaps(manifest.regions):
         warn("backup", gap)
     if tables := nodes.coverage.find_exposed_tables():
         warn(

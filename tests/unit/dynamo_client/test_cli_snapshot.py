@@ -161,6 +161,6 @@ def test_a_restore_that_lost_records_stays_closed(
 def test_a_cluster_without_tables_can_have_a_snapshot() -> None:
     class Empty:
         def view(self) -> Any:
-            return SimpleNamespace(tables={})
+            return SimpleNamespace(tables={}, ring=SimpleNamespace(regions=()))
 
     assert not SnapshotSources(Empty()).coverage.lacking  # type: ignore[arg-type]

@@ -1,11 +1,13 @@
 """`dynamo region init|add|remove|evict`."""
 
 from collections.abc import Awaitable, Callable
+from importlib.util import find_spec
 from pathlib import Path
 from typing import Annotated
 
 import typer
 
+from dynamo.errors import InvalidRequest
 from dynamo_client.cli import member_change
 from dynamo_client.cli.application import app
 from dynamo_client.cli.commands.region_status import status
@@ -41,7 +43,8 @@ def add(
 
     No data moves until `dynamo table alter TABLE regions=…` names the region.
     """
-    # Imported late: no other command needs the YAML parser.
+    if find_spec("yaml") is None:
+        raise InvalidRequest("reading cluster.yml needs PyYAML; pip install 'dynamo-kv[node]'")
     from dynamo_client.cli.region_file import read_region_nodes
 
     def submit(db: Database) -> Awaitable[str]:

@@ -101,6 +101,7 @@ def test_predict_prints_json_and_a_table(capsys: pytest.CaptureFixture[str]) -> 
         "p_consistent_at_0",
         "t_visibility_999_ms",
         "p_within_k",
+        "p_failed",
     }
     assert document["cells"][0]["p_within_k"] == 0.75
     assert run_bench(*arguments) == 0
