@@ -542,11 +542,12 @@ class Node:
             answer.set_result(message)
 
     def _tick(self) -> None:
-        """Fire due timers, or sleep until the next deadline.
-
-        Every event schedules this check, because it may have added an earlier deadline.
-        """
+        """Every event schedules this, because it may have added an earlier deadline."""
         self._ticking = False
+        self._fire_timers()
+
+    def _fire_timers(self) -> None:
+        """Fire due timers, or sleep until the next deadline."""
         self._prefetcher.adapt(time.monotonic() * 1000)
         if self._rebuilding and not self.kernel.missing_partitions():
             log.info("rebuild complete", partitions=self._rebuilding)
@@ -561,11 +562,7 @@ class Node:
         if left_s <= 0:
             self.feed(Tick())
         else:
-            self._wakeup = self._loop.call_later(max(left_s, TICK_S), self._on_wakeup)
-
-    def _on_wakeup(self) -> None:
-        if not self._ticking:
-            self._tick()
+            self._wakeup = self._loop.call_later(max(left_s, TICK_S), self._fire_timers)
 
     def _peer_opened(self, link: Link, hello: Hello) -> None:
         """Accept a peer's link, after checking membership and that neither disk was rolled back."""
