@@ -19,7 +19,8 @@ if TYPE_CHECKING:
     from dynamo.staleness.store import ClusterModel
     from dynamo.staleness.wars import Trials
 
-VERIFY_S = 90.0
+VERIFY_S = 300.0
+"""Lowering it adds sampling noise, which at 90 s can exceed the tolerated error by itself."""
 DEFAULT_FIT = "lnkd-disk"
 REGIONAL_TRIALS_MAX = 100_000
 """Every pair of regions has trials of its own."""
