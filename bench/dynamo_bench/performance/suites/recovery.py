@@ -1,12 +1,15 @@
 """`dynamo-bench recovery`: the cost and the precision of point-in-time recovery.
 
-Two clusters take turns. One has an archiver, which encrypts and shares the machine.
+One cluster takes puts with and without an archiver in turn. The archiver encrypts, and shares the
+machine.
 """
 
 import asyncio
 import os
+import shutil
 import time
 from collections.abc import Awaitable
+from contextlib import AbstractAsyncContextManager
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from random import Random
@@ -18,12 +21,14 @@ import typer
 import uvloop
 
 from dynamo.encryption.key_file import create_key_file
+from dynamo.process.child import ChildProcess
 from dynamo_bench.harness import output
 from dynamo_bench.harness.archiver import find_latest, run_archiver
 from dynamo_bench.harness.cluster import CannotMeasure, Cluster
 from dynamo_bench.harness.concurrency import for_each
 from dynamo_bench.harness.cpu import read_cpu_s
 from dynamo_bench.harness.load import Load
+from dynamo_bench.harness.measure import LatencyStats
 from dynamo_bench.harness.options import Directory, Json, Rounds, Seconds, ValueBytes
 from dynamo_bench.harness.output import Check
 from dynamo_bench.harness.progress import create_step_logger
@@ -35,7 +40,10 @@ TIMEOUT_MS, PATIENCE_S = 30_000, 120.0
 TICK_S = 0.1
 POINT_INTERVAL_S = 2.0
 """The archiver's."""
+WATCH_S = 35.0
+"""How long the lag is sampled under load: more than two commits of the archiver."""
 RESTORES = 4
+WITHOUT, WITH = "without the archiver", "with it"
 BULK, CLOCK = "bulk", "clock"
 
 
@@ -81,27 +89,21 @@ class _Run:
 
     async def measure(self, keys: int, rounds: int, seconds: float) -> dict[str, float]:
         create_key_file(self._key_file)
-        async with (
-            Cluster(self._directory) as plain,
-            Cluster(self._directory) as archived,
-            _connect(plain) as plain_db,
-            _connect(archived) as db,
-        ):
-            options = ("--key-file", str(self._key_file))
+        async with Cluster(self._directory) as cluster, _connect(cluster) as db:
+            figures = await self._compare_puts(cluster, db, rounds, seconds)
+            self._log(f"loading {keys:,} items without the archiver")
+            load_s = await self._load(db, keys)
+        async with Cluster(self._directory) as cluster, _connect(cluster) as db:
             await db.create_table(CLOCK, conflict_rule="lww")
-            async with run_archiver(
-                db, archived.seeds, self._location, options, PATIENCE_S
-            ) as process:
-                self._log(f"loading {keys:,} items into each cluster")
-                load_s = await self._load(plain_db, keys)
+            async with self._run_archiver(cluster, db, self._location):
+                self._log("loading them with the archiver")
                 await self._load(db, keys)
                 loaded = datetime.now(UTC) + timedelta(seconds=2 * POINT_INTERVAL_S)
                 await db.table(CLOCK).put("now", str(time.time()).encode())
                 await asyncio.sleep(2 * POINT_INTERVAL_S)
                 watcher = asyncio.create_task(self._watch(db))
-                sides = {plain_db: plain.pids, db: [*archived.pids, process.pid]}
                 try:
-                    figures = await self._compare_puts(sides, rounds, seconds)
+                    await _measure_puts(await self._fill(db), WATCH_S)
                 finally:
                     watcher.cancel()
                 ended = datetime.now(UTC)
@@ -144,27 +146,40 @@ class _Run:
                 await db.table(CLOCK).put("now", str(time.time()).encode())
                 await asyncio.sleep(TICK_S)
 
-    async def _compare_puts(
-        self, sides: dict[Database, list[int]], rounds: int, seconds: float
-    ) -> dict[str, float]:
-        loads = {db: Load(db.table("cart"), LOAD_KEYS, self._value_bytes) for db in sides}
-        for load in loads.values():
-            await load.fill()
+    def _run_archiver(
+        self, cluster: Cluster, db: Database, location: Path
+    ) -> AbstractAsyncContextManager[ChildProcess]:
+        options = ("--key-file", str(self._key_file))
+        return run_archiver(db, cluster.seeds, location, options, PATIENCE_S)
 
-        async def measure(db: Database) -> tuple[float, float]:
+    async def _fill(self, db: Database) -> Load:
+        load = Load(db.table("cart"), LOAD_KEYS, self._value_bytes)
+        await load.fill()
+        return load
+
+    async def _compare_puts(
+        self, cluster: Cluster, db: Database, rounds: int, seconds: float
+    ) -> dict[str, float]:
+        load, location = await self._fill(db), self._directory / "round"
+
+        async def measure_rates(pids: list[int]) -> tuple[float, float]:
             # The archiver works a point behind, so it needs that long to become busy.
-            await loads[db].measure("put", concurrency=IN_FLIGHT, seconds=POINT_INTERVAL_S)
-            cpu_s = read_cpu_s(sides[db]) + time.process_time()
-            stats = await loads[db].measure("put", concurrency=IN_FLIGHT, seconds=seconds)
-            cpu_s = read_cpu_s(sides[db]) + time.process_time() - cpu_s
-            if stats.errors or not stats.operations:
-                raise CannotMeasure(f"puts failed: {dict(stats.errors)}; use an idle machine")
+            await _measure_puts(load, 2 * POINT_INTERVAL_S)
+            cpu_s = read_cpu_s(pids) + time.process_time()
+            stats = await _measure_puts(load, seconds)
+            cpu_s = read_cpu_s(pids) + time.process_time() - cpu_s
             return stats.ops_per_s, stats.operations / cpu_s
 
-        names = dict(zip(sides, ("without the archiver", "with it"), strict=True))
-        samples = await run_rounds(
-            rounds, sides, measure, log=self._log, describe=names.__getitem__, settle_s=2.5
-        )
+        async def measure(name: str) -> tuple[float, float]:
+            if name == WITHOUT:
+                return await measure_rates(cluster.pids)
+            async with self._run_archiver(cluster, db, location) as archiver:
+                rates = await measure_rates([*cluster.pids, archiver.pid])
+            await backups.stop_continuous(db, location)
+            await asyncio.to_thread(shutil.rmtree, location)
+            return rates
+
+        samples = await run_rounds(rounds, (WITHOUT, WITH), measure, log=self._log, settle_s=1.0)
         pairs = list(zip(*samples.values(), strict=True))
         return {
             "puts_per_s": median(plain[0] for plain, _ in pairs),
@@ -190,6 +205,13 @@ class _Run:
 
 def _connect(cluster: Cluster) -> Database:
     return connect(cluster.seeds, codec=RAW, timeout_ms=TIMEOUT_MS)
+
+
+async def _measure_puts(load: Load, seconds: float) -> LatencyStats:
+    stats = await load.measure("put", concurrency=IN_FLIGHT, seconds=seconds)
+    if stats.errors or not stats.operations:
+        raise CannotMeasure(f"puts failed: {dict(stats.errors)}; use an idle machine")
+    return stats
 
 
 async def _time(work: Awaitable[object]) -> float:
