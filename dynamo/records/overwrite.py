@@ -62,6 +62,10 @@ class SingleValueRecord:
         is_known = operation == self._operation or self._ids.find(operation) >= 0
         return not is_known and operation_stamp(operation) > self._floor
 
+    def is_older_than(self, operation: OperationId) -> bool:
+        """Return whether the value loses by `lww` to this operation, written without a context."""
+        return self.stamp < operation_stamp(operation)
+
     def overwrite(
         self, value: tuple[Actor, int, int, OperationId, bytes], window: RetryWindow
     ) -> bytes:

@@ -44,9 +44,10 @@ FIRST = apply_write(EMPTY_RECORD, EMPTY_CONTEXT, value_of("b", 1, 5000), "siblin
     st.lists(STEPS, min_size=30, max_size=80),
     st.builds(RetryWindow, st.sampled_from([1, 12, 20, 64]), st.sampled_from([1, 1000, 100_000])),
     st.sampled_from(["siblings", "lww"]),
+    st.booleans(),
 )
 def test_fast_path_matches_general_path(
-    steps: list[tuple[str, int, int]], window: RetryWindow, rule: ConflictRule
+    steps: list[tuple[str, int, int]], window: RetryWindow, rule: ConflictRule, is_blind: bool
 ) -> None:
     record, wall_ms, tried = FIRST, 5000, [FIRST.values[0].operation]
     for counter, (actor, later_ms, kind) in enumerate(steps, 2):
@@ -63,6 +64,8 @@ def test_fast_path_matches_general_path(
         if kind == 0:
             record = add_fence(record, value.operation, value.actor, counter, window)
             continue
+        if is_blind and rule == "lww" and sole.is_older_than(value.operation):
+            seen = EMPTY_CONTEXT
         record = apply_write(record, seen, value, rule, window)
         assert sole.overwrite((*value[:4], b"v" * counter), window) == encode_record(record)
         after = writer_context(record, seen, value.operation)

@@ -315,16 +315,23 @@ def _try_overwrite(
     key: ItemKey,
     data: bytes | None,
 ) -> BuiltRecord | None:
-    """Take the fast path for a first attempt that replaces the only value, or return None."""
+    """Take the fast path for a first attempt that replaces the only value, or return None.
+
+    The writer has seen that value, or wins over it by `lww`.
+    """
     context, payload, operation = request.context, request.payload, request.operation
-    if data is None or context is None or payload is None or request.retried:
+    if data is None or payload is None or request.retried:
+        return None
+    if not context and table.conflict_rule != "lww":
         return None
     if request.ttl_ms or table.ttl_ms or table.conflict_rule == "crdt":
         return None
     if len(data) + len(payload) + _GROWTH_BYTES > state.limits.record_bytes_max:
         return None
     single, identity = decode_single_value(data), state.identity
-    if single is None or single.context(key) != context or not single.takes(operation):
+    if single is None or not single.takes(operation):
+        return None
+    if not (single.context(key) == context if context else single.is_older_than(operation)):
         return None
     highest = single.vector.get(identity.actor, 0)
     if highest < identity.forgotten_up_to(partition):
