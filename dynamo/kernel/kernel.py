@@ -160,6 +160,10 @@ class Kernel:
         deadlines = [due for each in self._all if (due := each.deadline()) is not None]
         return min(deadlines, default=None)
 
+    def drop_finished_timers(self) -> None:
+        """Optional before `deadline`: avoid the Ticks that the timeouts of finished puts cause."""
+        self._puts.drop_finished_timers()
+
     def validate(self) -> None:
         """Assert the invariants of the foreground components and of admission control."""
         for component in self.components.foreground:
@@ -347,7 +351,8 @@ class Kernel:
                 self._perform(token.then(now.monotonic_ms), now)
             elif token is not None:
                 acks.append(token)
-        self._perform(self._replica.persisted(acks, now.monotonic_ms), now)
+        if acks:
+            self._perform(self._replica.persisted(acks, now.monotonic_ms), now)
 
     def _repair_corrupt(self, key: ItemKey, now_ms: float) -> None:
         if is_register_key(key):

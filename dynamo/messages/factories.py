@@ -8,11 +8,13 @@ from dynamo.messages.kv import (
     REPLICA_DIGEST,
     REPLICA_PUT,
     REPLICA_RECORD,
+    REPLICA_STORED,
     Put,
     PutResponse,
     ReplicaDigest,
     ReplicaPut,
     ReplicaRecord,
+    ReplicaStored,
 )
 from dynamo.messages.registry import Message
 from dynamo.model.types import ItemKey, NodeId, Stamp
@@ -48,6 +50,10 @@ def put_response(id: int, context: bytes, stamp: Stamp) -> PutResponse:
 
 def replica_put(id: int, key: ItemKey, record: bytes, base: bytes) -> ReplicaPut:
     return new_tuple(ReplicaPut, (REPLICA_PUT, id, key, record, base))
+
+
+def replica_stored(ids: tuple[int, ...], whole: bool) -> ReplicaStored:
+    return new_tuple(ReplicaStored, (REPLICA_STORED, ids, whole))
 
 
 def replica_record(id: int, record: bytes | None) -> ReplicaRecord:

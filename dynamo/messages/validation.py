@@ -13,7 +13,10 @@ _BLIND_DELETE: Final = (bytes, bytes, type(None), type(None), bytes, bool, int)
 
 
 def are_all(values: tuple[Any, ...], expected: type) -> bool:
-    return all(type(value) is expected for value in values)
+    for value in values:  # noqa: SIM110 - a generator costs more than the check of one value
+        if type(value) is not expected:
+            return False
+    return True
 
 
 def are_optional_bytes(values: tuple[Any, ...]) -> bool:

@@ -23,7 +23,7 @@ from dynamo.messages.batch import (
     ReplicaPutsStored,
 )
 from dynamo.messages.events import Ack, Disconnect, Effect, Send, Source
-from dynamo.messages.factories import ack, replica_digest, replica_record
+from dynamo.messages.factories import ack, replica_digest, replica_record, replica_stored, send
 from dynamo.messages.kv import (
     DIGEST_ONLY,
     REPLICA_MERGED,
@@ -31,7 +31,6 @@ from dynamo.messages.kv import (
     REPLICA_PARTIAL_PAGE,
     REPLICA_REFUSED,
     REPLICA_SAME,
-    REPLICA_STORED,
     RefillScan,
     RegisterScan,
     ReplicaGet,
@@ -41,7 +40,6 @@ from dynamo.messages.kv import (
     ReplicaRefused,
     ReplicaSame,
     ReplicaScan,
-    ReplicaStored,
 )
 from dynamo.messages.registry import Message
 from dynamo.metrics import Metrics
@@ -171,7 +169,7 @@ class Replica:
             return [Disconnect(source, str(error))]
         whole = partition_of_key(key) in self._ready
         if data is None:
-            return [Send(source, ReplicaStored(REPLICA_STORED, (id,), whole))]
+            return [send(source, replica_stored((id,), whole))]
         token = ack(source, id, None if identical else data, whole, now_ms)
         if late and data == self._store.get(key):
             self._store.put_meta(BARRIER, b"", token)  # keeps it out of change streams
@@ -521,7 +519,7 @@ class Replica:
             else:
                 effects.append(Send(source, ReplicaMerged(REPLICA_MERGED, id, merged)))
         for (source, whole), ids in identical.items():
-            effects.append(Send(source, ReplicaStored(REPLICA_STORED, tuple(ids), whole)))
+            effects.append(send(source, replica_stored(tuple(ids), whole)))
         return effects
 
 

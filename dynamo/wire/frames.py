@@ -44,6 +44,8 @@ ELEMENTS_MAX: Final = 1 << 16
 """The longest array or map, including a frame's body. Otherwise five bytes could allocate 2³²."""
 
 _ARRAY_HEADER_BYTES: Final = 5
+_COPIED_BYTES_MAX: Final = 4096
+"""Up to this size, copying a frame's body is faster than making a view of it."""
 
 _VALUE_ERRORS: Final = (ValueError, TypeError, OverflowError, RecursionError, MemoryError)
 PACK_ERRORS: Final = (*_VALUE_ERRORS, BufferError, EncodeError, ValueTooLarge)
@@ -88,13 +90,14 @@ class FrameEncoder:
             # Packing the whole list is 40 % cheaper than packing each message.
             body = _pack(messages)
             if len(body) <= self._target:
-                return [_header(len(body), stamp), body]
+                return [_write_header(_HEADER_REST_BYTES + len(body), FRAME_FORMAT, stamp), body]
         packed = [data if type(data) is bytes else _pack(data) for data in messages]
         buffers: list[bytes] = []
         for part in self._split(packed):
             body = b"".join(part)
             array = _array_header(len(part))
-            buffers += (_header(len(array) + len(body), stamp) + array, body)
+            length = _HEADER_REST_BYTES + len(array) + len(body)
+            buffers += (_write_header(length, FRAME_FORMAT, stamp) + array, body)
         return buffers
 
     def _split(self, packed: list[bytes]) -> list[list[bytes]]:
@@ -154,6 +157,15 @@ class FrameDecoder:
                 return []
             self._rest = bytearray()
             return self._decode_frames(rest)
+        if HEADER_BYTES < len(data) <= _COPIED_BYTES_MAX:
+            length, form, stamp = _read_header(data)
+            if length + 4 == len(data) and form == FRAME_FORMAT and length <= self._length_max:
+                # Below saturation, nearly every read is one small frame.
+                batch = _unpack(data[HEADER_BYTES:])
+                self.has_control = not _is_all_application(batch) and _validate_control(batch)
+                self.stamp = stamp
+                self.frames += 1
+                return list(batch)
         return self._decode_frames(data)
 
     def _decode_frames(self, data: bytes | bytearray) -> list[Message]:
@@ -197,10 +209,6 @@ def too_large(size: int, size_max: int) -> ValueTooLarge:
     return ValueTooLarge(f"a message of {size} bytes is over the maximum of {size_max}")
 
 
-def _header(body_bytes: int, stamp: int) -> bytes:
-    return _write_header(_HEADER_REST_BYTES + body_bytes, FRAME_FORMAT, stamp)
-
-
 def _array_header(count: int) -> bytes:
     if count < 16:
         return bytes((0x90 | count,))
@@ -209,7 +217,7 @@ def _array_header(count: int) -> bytes:
     return b"\xdd" + count.to_bytes(4, "big")
 
 
-def _unpack(body: memoryview) -> tuple[Any, ...]:
+def _unpack(body: bytes | memoryview) -> tuple[Any, ...]:
     try:
         batch = _unpackb(
             body,

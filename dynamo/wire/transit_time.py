@@ -46,7 +46,8 @@ class TransitTimes:
         if not stamp:
             return 0
         difference = now_ms - stamp / 1000
-        age = difference - min(self._minimum, self._previous_minimum)
+        minimum, previous = self._minimum, self._previous_minimum
+        age = difference - (minimum if minimum < previous else previous)
         if now_ms - self._window_start_ms >= WINDOW_MS:
             self._previous_minimum, self._minimum, self._window_start_ms = (
                 self._minimum,
@@ -55,7 +56,7 @@ class TransitTimes:
             )
         elif difference < self._minimum:
             self._minimum = difference
-        return int(age) if age > 0 else 0
+        return int(age) if age >= 1.0 else 0
 
     @property
     def quickest_us(self) -> int | None:

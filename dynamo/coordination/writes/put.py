@@ -227,6 +227,11 @@ class PutCoordinator(Component):
         due, check = self._timers.deadline(), self._slow_check_ms
         return due if check is None else check if due is None else min(due, check)
 
+    def drop_finished_timers(self) -> None:
+        """Move the deadline past the timeouts of puts that have finished."""
+        if not self._answered:
+            self._timers.skip_to(self._open)
+
     def admitted(self) -> int:
         return len(self._open)
 
@@ -272,7 +277,10 @@ class PutCoordinator(Component):
         owners, up, me = state.owners(partition, table), state.peers.up, state.me
         if me not in owners:
             return self._prepare_as_fallback(source, request, now, owners)
-        absent = [node for node in owners if node not in up and node != me]
+        absent: list[NodeId] = []
+        for owner in owners:  # Until Python 3.12, each comprehension costs a function call.
+            if owner not in up and owner != me:
+                absent.append(owner)
         needed = state.needed(partition, table, request.w or table.w)
         present, fallbacks = len(owners) - len(absent), None
         sloppy = table.sloppy and not request.strict
@@ -290,9 +298,10 @@ class PutCoordinator(Component):
             state.admission.leave(source)
             return built
         put = _PendingPut(source, request.id, needed, key, built, now.monotonic_ms, sloppy)
-        put.pending = [node for node in owners if node not in absent] if absent else list(owners)
-        put.asked, put.fallbacks = present, fallbacks
-        put.causes = [(node, UNREACHABLE) for node in absent]
+        put.pending, put.asked, put.fallbacks = list(owners), present, fallbacks
+        for owner in absent:
+            put.pending.remove(owner)
+            put.causes.append((owner, UNREACHABLE))
         return put
 
     def _prepare_as_fallback(
@@ -343,15 +352,15 @@ class PutCoordinator(Component):
         if self._slow_check_ms is None:
             self._slow_check_ms = now_ms + NOTICED_AFTER_MS
         data, base = put.built.data, put.built.base
-        if put.is_non_owner(state.me):
-            assert put.fallbacks is not None
+        if put.fallbacks is not None and put.is_non_owner(state.me):
             self._hints.keep_own(put.fallbacks.slot(state.me), put.key, data, base, id)
             return []
         state.store.put(put.key, data, id)
-        others = tuple([node for node in put.pending if node != state.me])
+        others = put.pending.copy()
+        others.remove(state.me)
         if not others:
             return []
-        return [broadcast(others, replica_put(id, put.key, put.built.patch or data, base))]
+        return [broadcast(tuple(others), replica_put(id, put.key, put.built.patch or data, base))]
 
     def _fill_slot(self, id: int, put: _PendingPut, node: NodeId) -> list[Decision]:
         """Stop waiting for other nodes in this node's slot. The local copy releases the hints."""

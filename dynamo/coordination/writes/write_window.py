@@ -30,6 +30,7 @@ _VALUE_FIELDS: Final = {
     STRONG_PUT: StrongPut._fields.index("payload"),
     BATCH_PUT: BatchPut._fields.index("writes"),
 }
+_WRITES: Final = tuple(_VALUE_FIELDS)
 _RESPONSES: Final = frozenset((PUT_RESPONSE, STRONG_RESPONSE, BATCH_RESPONSE, FAILED))
 _QUEUE_FULL: Final = Failure(
     Code.OVERLOADED,
@@ -60,7 +61,7 @@ class WriteWindow:
     def admit(self, event: Received, now_ms: float) -> tuple[Received, list[Effect]]:
         """Return the messages to process now, and rejections of writes that overflow the queue."""
         for message in event.messages:
-            if _value_bytes(message) >= LARGE_WRITE_BYTES:
+            if message and message[0] in _WRITES and _value_bytes(message) >= LARGE_WRITE_BYTES:
                 return self._admit_large(event, now_ms)
         return event, []
 

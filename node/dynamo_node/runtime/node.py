@@ -5,8 +5,7 @@
                   Persisted │ ▼ writes
                        storage driver
 
-Each event is handled with one reading of the clocks, and its effects are performed immediately. A
-broadcast is encoded once.
+Each event is handled with one reading of the clocks, and its effects are performed immediately.
 """
 
 import asyncio
@@ -21,7 +20,7 @@ import msgspec
 import structlog
 
 from dynamo.config import ClusterConfig, TableConfig
-from dynamo.coordination.writes.write_window import WriteWindow
+from dynamo.coordination.writes.write_window import LARGE_WRITE_BYTES, WriteWindow
 from dynamo.errors import CorruptData, DynamoError, ProtocolViolation, StorageFailed, TlsFailed
 from dynamo.kernel.cold_reads import ColdReadGate
 from dynamo.kernel.kernel import Kernel
@@ -43,7 +42,14 @@ from dynamo.messages.events import (
     Source,
     Tick,
 )
-from dynamo.messages.kv import GetResponse, ReplicaMerged, ReplicaPage, ReplicaRecord, failed
+from dynamo.messages.kv import (
+    GetResponse,
+    ReplicaMerged,
+    ReplicaPage,
+    ReplicaPut,
+    ReplicaRecord,
+    failed,
+)
 from dynamo.messages.membership import CONFIRM_EPOCH, ConfirmEpoch, EpochConfirmed
 from dynamo.messages.query import QueryResponse, ReplicaRange
 from dynamo.messages.registry import SPECS
@@ -152,6 +158,7 @@ class Node:
         self._spin_until_s = 0.0
         self._ticking = False
         self._wakeup: asyncio.TimerHandle | None = None
+        self._wakeup_ms = 0.0
         self._epoch = core.epoch
         self.members_changed = asyncio.Event()
         """Set when the ring epoch changes."""
@@ -226,12 +233,16 @@ class Node:
             messages = self._admit(link, self._sessions[link.tag], messages)
         if link.version < PROTOCOL_11 and type(link.tag) is int and self.kernel.state.ring.regions:
             messages = self._screen_released(link, link.tag, messages)
+        if len(messages) > MESSAGES_AT_ONCE_MAX:
+            self._feed_in_parts(link, messages)
+        elif messages and link.tag is not None and link.is_open:
+            self.feed(new_tuple(Received, (link.tag, messages, link.age_ms)))
+
+    def _feed_in_parts(self, link: Link, messages: list[Any]) -> None:
         for first in range(0, len(messages), MESSAGES_AT_ONCE_MAX):
             if link.tag is None or not link.is_open:
                 return
-            part = messages
-            if len(messages) > MESSAGES_AT_ONCE_MAX:
-                part = messages[first : first + MESSAGES_AT_ONCE_MAX]
+            part = messages[first : first + MESSAGES_AT_ONCE_MAX]
             self.feed(new_tuple(Received, (link.tag, part, link.age_ms)))
 
     def _screen_released(self, link: Link, client: int, messages: list[Any]) -> list[Any]:
@@ -386,7 +397,7 @@ class Node:
 
     def persisted(self, tokens: list[Any]) -> None:
         """The store made a group durable."""
-        self.feed(Persisted(tokens))
+        self.feed(new_tuple(Persisted, (tokens,)))
 
     def fail(self, error: BaseException) -> None:
         """Stop the node with a fatal error. The first error wins."""
@@ -507,8 +518,9 @@ class Node:
         pending: Event | None = event
         while pending is not None:
             effects = self.core.handle(pending, now)
-            self._perform(effects)
-            window.complete(effects)
+            if effects:
+                self._perform(effects)
+                window.complete(effects)
             pending = window.release(now.monotonic_ms)
 
     def _perform(self, effects: list[Effect]) -> None:
@@ -525,16 +537,26 @@ class Node:
                         message = self.guard.review(self._sessions[effect.to], message)
                     link.send(message, estimate_size(message))
             elif type(effect) is Broadcast:
-                packed = pack_message(effect.message)
-                for to in effect.to:
-                    if (link := links.get(to)) is not None:
-                        link.send_packed(packed)
+                self._broadcast(effect)
             else:
                 assert type(effect) is Disconnect, f"an unknown effect {effect}"
                 if (link := links.get(effect.to)) is not None:
                     sender = {"client" if isinstance(effect.to, int) else "peer": link.address}
                     log.warning("protocol violation", **sender, reason=effect.reason)
                     link.close(effect.reason)
+
+    def _broadcast(self, effect: Broadcast) -> None:
+        """Pack a message once, except a small put: that is cheaper to pack with each frame."""
+        links, message = self._links, effect.message
+        if type(message) is ReplicaPut and len(message.record) < LARGE_WRITE_BYTES:
+            for to in effect.to:
+                if (link := links.get(to)) is not None:
+                    link.send(message, len(message.record))
+            return
+        packed = pack_message(message)
+        for to in effect.to:
+            if (link := links.get(to)) is not None:
+                link.send_packed(packed)
 
     def _answer_call(self, message: Any) -> None:
         answer = self._calls.get(message.id)
@@ -552,17 +574,24 @@ class Node:
         if self._rebuilding and not self.kernel.missing_partitions():
             log.info("rebuild complete", partitions=self._rebuilding)
             self._rebuilding = 0
-        if self._wakeup is not None:
+        kernel = self.core.kernel
+        kernel.drop_finished_timers()
+        due_ms = None if self.driver is not None and self.driver.is_closing else kernel.deadline()
+        if self._wakeup is not None and due_ms != self._wakeup_ms:
             self._wakeup.cancel()
             self._wakeup = None
-        due_ms = self.kernel.deadline()
-        if due_ms is None or (self.driver is not None and self.driver.is_closing):
+        if due_ms is None:
             return
         left_s = due_ms / 1000 - time.monotonic()
         if left_s <= 0:
             self.feed(Tick())
-        else:
-            self._wakeup = self._loop.call_later(max(left_s, TICK_S), self._fire_timers)
+        elif self._wakeup is None:
+            self._wakeup = self._loop.call_later(max(left_s, TICK_S), self._on_wakeup)
+            self._wakeup_ms = due_ms
+
+    def _on_wakeup(self) -> None:
+        self._wakeup = None
+        self._fire_timers()
 
     def _peer_opened(self, link: Link, hello: Hello) -> None:
         """Accept a peer's link, after checking membership and that neither disk was rolled back."""

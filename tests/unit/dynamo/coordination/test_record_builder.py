@@ -155,3 +155,25 @@ def test_the_stamp_is_above_all_that_the_write_replaces() -> None:
     first = cluster.put("n1", KEY, b"ahead", None, cluster.operation(ahead_ms=400))
     second = cluster.put("n2", KEY, b"behind", done(first))
     assert second.stamp > first.stamp
+
+
+@pytest.mark.parametrize(("ticks", "session"), [(-1, 9), (0, 4), (0, 6), (1, 1)])
+def test_lww_put_without_a_context_wins_only_with_a_later_id(ticks: int, session: int) -> None:
+    cluster, stamp = small(), WALL_MS << 16
+    first, second = operation_id(stamp, 5, 1), operation_id(stamp + ticks, session, 1)
+    done(cluster.put("n1", KEY, b"first", operation=first, table=CATALOG))
+    done(cluster.put("n1", KEY, b"second", operation=second, table=CATALOG))
+    winner = b"second" if second > first else b"first"
+    assert cluster.values("n2", KEY, table=CATALOG) == [winner]
+
+
+def test_dropping_finished_timers_keeps_the_timeout_of_an_open_put() -> None:
+    cluster = small()
+    done(cluster.put("n1", KEY, b"finished"))
+    cluster.pass_ms(20)
+    cluster.hold("n1", "n2")
+    cluster.hold("n1", "n3")
+    id = cluster.begin_put("n1", b"bob", b"open", settle=True)
+    cluster.kernel("n1").drop_finished_timers()
+    cluster.pass_ms(cluster.config.timing.request_timeout_ms + 20)
+    assert refused(cluster.answers[id]).code is Code.DEADLINE_EXCEEDED
