@@ -375,6 +375,11 @@ class LogEngine:
 
     # Groups
 
+    def count_waiting(self) -> int:
+        """Return about how many writes wait for a group; 0 only if there is no group to take."""
+        waiting = len(self._tokens) + len(self._sealed)
+        return waiting or self.forest.count_changes() // JOURNAL_GROUP_CHANGES
+
     def take_group(self) -> Group | None:
         """Return the next group to run, or None if there is none or one is in flight."""
         if self._in_flight is not None:
