@@ -26,7 +26,14 @@ from mutations.transactions import CASES
 VARIABLE = "DRILL_MUTATIONS"
 
 _add, _put, _rank, _status = Counter.add, StrongTable.put, Regions.rank, WatermarkService.status
-_write = Transactions.write
+_write, _keep_latest = Transactions.write, record._keep_latest
+
+
+def keep_first(values: list[record.Value], retired: Any) -> list[record.Value]:
+    """Only for the load's own values, which end in dots: a change log's rows are lww too."""
+    if any((value.payload or b"").endswith(b"....") for value in values):
+        return values[:1]
+    return _keep_latest(values, retired)
 
 
 async def add_twice(self: Counter, amount: int = 1) -> None:
@@ -58,9 +65,7 @@ def report_no_lag(self: WatermarkService, now_ms: float) -> dict[str, Any]:
 MUTATIONS = {
     "lww keeps its own": (
         {checks.CONVERGED},
-        Mutation(
-            "Replicas choose different winners.", ((record, "_keep_latest", lambda v, _: v[:1]),)
-        ),
+        Mutation("Replicas choose different winners.", ((record, "_keep_latest", keep_first),)),
     ),
     "delete is skipped": (
         {checks.NOT_RESURRECTED},
