@@ -13,11 +13,7 @@ import mmh3
 from dynamo.messages.permissions import READ_RANGE
 from dynamo.messages.registry import Recovery, declare
 from dynamo.messages.strong import version_context
-from dynamo.messages.validation import (
-    are_all,
-    are_keyed_rows,
-    are_records,
-)
+from dynamo.messages.validation import are_all, are_records, check_query_response
 from dynamo.model.keys import partition_of_key, table_bounds, table_of_key
 from dynamo.model.types import ItemKey, PartitionId, Stamp, TableId
 from dynamo.records.codec import DIGEST_BYTES
@@ -54,12 +50,6 @@ def _check_replica_query(raw: tuple[Any, ...]) -> bool:
 
 def _check_records(raw: tuple[Any, ...]) -> bool:
     return (bool(raw[2]) or not raw[3]) and are_records(raw[2])
-
-
-def _check_values(raw: tuple[Any, ...]) -> bool:
-    return are_keyed_rows(raw[2], (bytes, tuple, bytes)) and all(
-        are_all(item[1], bytes) for item in raw[2]
-    )
 
 
 def _check_partitions(raw: tuple[Any, ...]) -> bool:
@@ -123,7 +113,7 @@ class QueryResponse(NamedTuple):
     stamp: Stamp
 
 
-QUERY_RESPONSE = declare(QueryResponse, 71, check=_check_values)
+QUERY_RESPONSE = declare(QueryResponse, 71, check=check_query_response)
 
 
 class ReplicaQuery(NamedTuple):

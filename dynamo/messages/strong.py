@@ -17,41 +17,21 @@ from typing import Any, NamedTuple, TypeAlias
 
 from dynamo.messages.permissions import READ_ITEM, READ_STORED_KEY, WRITE_ITEM
 from dynamo.messages.registry import declare
-from dynamo.messages.validation import are_keyed_rows, are_keys
-from dynamo.model.keys import ITEM_KEY_BYTES_MIN
+from dynamo.messages.validation import COUNTER_LIMIT as COUNTER_LIMIT
+from dynamo.messages.validation import (
+    are_keyed_rows,
+    are_keys,
+    check_accept,
+    check_prepare,
+    check_state_request,
+    check_state_response,
+)
+from dynamo.messages.validation import is_ballot as is_ballot
 from dynamo.model.types import ItemKey, OperationId, TableId
 
 BallotFields: TypeAlias = tuple[int, int, str]
 Tombstone: TypeAlias = tuple[ItemKey, BallotFields]
 """A deleted item and the ballot under which its owners accepted that."""
-COUNTER_LIMIT = 1 << 62
-"""No proposer reaches this counter, so a ballot that does is malformed."""
-
-
-def is_ballot(fields: Any) -> bool:
-    """Check a decoded `BallotFields` value."""
-    if type(fields) is not tuple or len(fields) != 3:
-        return False
-    epoch, counter, proposer = fields
-    if type(epoch) is not int or type(counter) is not int or type(proposer) is not str:
-        return False
-    return 0 <= epoch < COUNTER_LIMIT and 0 <= counter < COUNTER_LIMIT
-
-
-def _check_prepare(raw: tuple[Any, ...]) -> bool:
-    return len(raw[2]) >= ITEM_KEY_BYTES_MIN and is_ballot(raw[3])
-
-
-def _check_accept(raw: tuple[Any, ...]) -> bool:
-    return _check_prepare(raw) and raw[3][1] < raw[5] < COUNTER_LIMIT
-
-
-def _check_state_request(raw: tuple[Any, ...]) -> bool:
-    return len(raw[2]) >= ITEM_KEY_BYTES_MIN and is_ballot(raw[4])
-
-
-def _check_state_response(raw: tuple[Any, ...]) -> bool:
-    return is_ballot(raw[2])
 
 
 def _check_tombstones(raw: tuple[Any, ...]) -> bool:
@@ -180,7 +160,7 @@ class PrepareRequest(NamedTuple):
     ballot: BallotFields
 
 
-PREPARE_REQUEST = declare(PrepareRequest, 93, check=_check_prepare)
+PREPARE_REQUEST = declare(PrepareRequest, 93, check=check_prepare)
 
 
 class AcceptRequest(NamedTuple):
@@ -194,10 +174,10 @@ class AcceptRequest(NamedTuple):
     next_counter: int
 
 
-ACCEPT_REQUEST = declare(AcceptRequest, 94, check=_check_accept)
+ACCEPT_REQUEST = declare(AcceptRequest, 94, check=check_accept)
 
-RESERVE_PREPARE = declare(PrepareRequest, 200, check=_check_prepare)
-RESERVE_ACCEPT = declare(AcceptRequest, 201, check=_check_accept)
+RESERVE_PREPARE = declare(PrepareRequest, 200, check=check_prepare)
+RESERVE_ACCEPT = declare(AcceptRequest, 201, check=check_accept)
 """The phases of a round that adds no data, and may therefore use the disk reserve. Protocol 11."""
 
 
@@ -214,7 +194,7 @@ class AcceptorStateRequest(NamedTuple):
 ACCEPTOR_STATE_REQUEST = declare(
     AcceptorStateRequest,
     95,
-    check=_check_state_request,
+    check=check_state_request,
     from_clients=True,
     permission=READ_STORED_KEY,
 )
@@ -234,7 +214,7 @@ class AcceptorStateResponse(NamedTuple):
     voted: bool = True
 
 
-ACCEPTOR_STATE_RESPONSE = declare(AcceptorStateResponse, 96, check=_check_state_response)
+ACCEPTOR_STATE_RESPONSE = declare(AcceptorStateResponse, 96, check=check_state_response)
 
 
 class Accepted(NamedTuple):

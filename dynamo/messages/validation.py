@@ -7,7 +7,10 @@ from dynamo.model.types import ItemKey
 from dynamo.util.tuples import has_types
 
 OWNER_CHARS_MAX = 63
+COUNTER_LIMIT: Final = 1 << 62
+"""No proposer reaches this counter, so a ballot that does is malformed."""
 
+_PAGE_ITEM: Final = (bytes, tuple, bytes)
 _WRITE: Final = (bytes, bytes, bytes, bytes, bytes, bool, int)
 _BLIND_DELETE: Final = (bytes, bytes, type(None), type(None), bytes, bool, int)
 
@@ -74,3 +77,39 @@ def check_replica_stored(raw: tuple[Any, ...]) -> bool:
 
 def check_get_response(raw: tuple[Any, ...]) -> bool:
     return are_all(raw[2], bytes)
+
+
+def check_query_response(raw: tuple[Any, ...]) -> bool:
+    items: tuple[Any, ...] = raw[2]
+    for item in items:
+        if type(item) is not tuple or not has_types(item, _PAGE_ITEM, _PAGE_ITEM):
+            return False
+        if len(item[0]) < ITEM_KEY_BYTES_MIN or not are_all(item[1], bytes):
+            return False
+    return True
+
+
+def is_ballot(fields: Any) -> bool:
+    """Check a decoded `BallotFields` value."""
+    if type(fields) is not tuple or len(fields) != 3:
+        return False
+    epoch, counter, proposer = fields
+    if type(epoch) is not int or type(counter) is not int or type(proposer) is not str:
+        return False
+    return 0 <= epoch < COUNTER_LIMIT and 0 <= counter < COUNTER_LIMIT
+
+
+def check_prepare(raw: tuple[Any, ...]) -> bool:
+    return check_key(raw) and is_ballot(raw[3])
+
+
+def check_accept(raw: tuple[Any, ...]) -> bool:
+    return check_prepare(raw) and bool(raw[3][1] < raw[5] < COUNTER_LIMIT)
+
+
+def check_state_request(raw: tuple[Any, ...]) -> bool:
+    return check_key(raw) and is_ballot(raw[4])
+
+
+def check_state_response(raw: tuple[Any, ...]) -> bool:
+    return is_ballot(raw[2])

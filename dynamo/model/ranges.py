@@ -5,7 +5,7 @@ remainder after any item is again a range. A cursor is a key and names no node, 
 changes.
 """
 
-from itertools import pairwise
+from operator import lt
 from typing import NamedTuple
 from zlib import crc32
 
@@ -41,7 +41,7 @@ class KeyRange(NamedTuple):
     def holds(self, keys: list[ItemKey]) -> bool:
         """Return whether the keys are within the range, distinct and in its order."""
         bounded = [self.after, *(reversed(keys) if self.reverse else keys), self.until]
-        return not keys or all(one < next_ for one, next_ in pairwise(bounded))
+        return not keys or all(map(lt, bounded, bounded[1:]))
 
 
 class RangeScan(NamedTuple):

@@ -188,6 +188,14 @@ def live_payloads(record: Record, rule: ConflictRule, now_ms: int = 0) -> tuple[
     )
 
 
+def ends_with_payload(data: bytes) -> bool:
+    """Return whether a valid record certainly has a value that is no tombstone, without decoding.
+
+    The last value's payload comes last. Without one, a record ends with nil or an empty array.
+    """
+    return len(data) > 0 and data[-1] != 0xC0 and data[-1] != 0x90
+
+
 def decode_document_value(payload: bytes) -> Value:
     """Decode a CRDT entry returned by `live_payloads`. Raises CorruptData."""
     try:

@@ -41,7 +41,7 @@ from dynamo.model.ranges import KeyRange
 from dynamo.model.tombstone_runs import TombstoneRuns
 from dynamo.model.types import Instant, ItemKey, PartitionId, TableId
 from dynamo.ports import BEHIND, CORRUPT, DAMAGED_KEYS_MAX, RecordStore
-from dynamo.records.codec import decode_record
+from dynamo.records.codec import decode_record, ends_with_payload
 
 RANGE_ITEMS_MAX = 128
 """Records per page. Raising it saves requests; lowering it shortens event loop pauses."""
@@ -220,6 +220,8 @@ def _counts_toward_limit(key: ItemKey, entry: bytes, votes: VoteCodec | None) ->
 
 def _has_value(record: bytes) -> bool:
     """Return whether a record is live. An undecodable one counts: the coordinator handles it."""
+    if ends_with_payload(record):
+        return True
     try:
         return any(value.payload is not None for value in decode_record(record).values)
     except CorruptData:

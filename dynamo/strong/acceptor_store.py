@@ -258,7 +258,10 @@ class AcceptorStore(Component):
         value = None if state.accepted == message.known else state.value
         fields = ACCEPTOR_STATE_RESPONSE, message.id, state.accepted[:], value, True
         answer = new_tuple(Send, (source, new_tuple(AcceptorStateResponse, fields)))
-        return self._once_durable(message.key, _send_when_durable(answer), now)
+        if self._store.is_durable(register_key(message.key)):
+            return [answer]
+        self._store.put_meta(BARRIER, b"", _send_when_durable(answer))
+        return []
 
     def _on_versions(
         self, source: Source, message: ReplicaVersionsRequest, now: Instant

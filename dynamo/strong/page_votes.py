@@ -5,18 +5,19 @@ votes from a majority are therefore a linearizable read, as in `ballot_round.Rea
 """
 
 from collections.abc import Callable
+from typing import Final
 
 import mmh3
-import msgpack
 
 from dynamo.errors import CorruptData
 from dynamo.messages.query import NO_VOTE
 from dynamo.model.types import ItemKey
 from dynamo.ports import RecordStore
-from dynamo.strong.acceptor import Acceptor
+from dynamo.strong.formats import UNPACK_ERRORS, pack, unpack_acceptor
 from dynamo.strong.register import apply_expiry, decode_register
 
-_HASH_BYTES = 16
+_HASH_BYTES: Final = 16
+_hash: Final = mmh3.mmh3_x64_128_digest
 
 
 class PageVotes:
@@ -28,13 +29,13 @@ class PageVotes:
     def encode(self, register_key: ItemKey, record: bytes) -> bytes:
         """Return the vote for a stored register; NO_VOTE if it is copied, unsynced or corrupt."""
         try:
-            state = Acceptor.decoded(record)
-        except CorruptData:
+            state = unpack_acceptor(record)
+        except UNPACK_ERRORS:
             return NO_VOTE
         if not state.is_vote or not self._store.is_durable(register_key):
             return NO_VOTE
         # The hash comes first because `digest_of` compares only the start of each entry.
-        digest: bytes = mmh3.mmh3_x64_128_digest(msgpack.packb((state.accepted, state.value)))
+        digest: bytes = _hash(pack((state.accepted, state.value)))
         return digest + state.value
 
     def decode(self, vote: bytes) -> tuple[int, bytes | None] | None:

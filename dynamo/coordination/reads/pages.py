@@ -17,7 +17,7 @@ from dynamo.config import ConflictRule
 from dynamo.coordination.reads.quorum_read import QuorumRead
 from dynamo.messages.query import NO_VOTE, PageItem, VoteCodec, strong_item
 from dynamo.model.types import ItemKey, NodeId
-from dynamo.records.codec import encode_context, live_payloads
+from dynamo.records.codec import decode_record, encode_context, live_payloads
 from dynamo.records.record import Record, RetryWindow, reader_context
 
 NO_KEY = ItemKey(b"")
@@ -51,6 +51,9 @@ def merged_page(
 ) -> Page:
     """Merge the part of the range that all responses cover. Raises CorruptData."""
     upto = _find_page_end(answers, reverse=reverse)
+    first = answers[0][1]
+    if all(answer == first for _, answer in answers):
+        return Page([(key, decode_record(data)) for key, data in first.items], upto, [])
     held: dict[ItemKey, dict[NodeId, bytes]] = {}
     for node, answer in answers:
         for key, data in answer.items:
@@ -97,6 +100,11 @@ def tally_votes(
         if winner is not None:
             tallied.append((key, winner))
     return tallied, upto
+
+
+def has_unresolved(votes: Sequence[tuple[ItemKey, bytes]]) -> bool:
+    """Return whether a tally has an item without an agreed vote."""
+    return any(vote == NO_VOTE for _, vote in votes)
 
 
 def strong_items(votes: Sequence[tuple[ItemKey, bytes]], codec: VoteCodec) -> tuple[PageItem, ...]:
@@ -149,5 +157,7 @@ def select_visible(
             return VisiblePage(tuple(found), found[-1][0], stamp)
         context = encode_context(key, seen)
         found.append((key, payloads, context))
-        size += len(key) + len(context) + sum(map(len, payloads))
+        size += len(key) + len(context)
+        for payload in payloads:
+            size += len(payload)
     return VisiblePage(tuple(found), page.upto, stamp)

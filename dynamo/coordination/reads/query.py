@@ -25,6 +25,7 @@ from dynamo.coordination.reads.empty_partitions import EmptyPartitionSkipper
 from dynamo.coordination.reads.pages import (
     NO_KEY,
     RangeResponse,
+    has_unresolved,
     merged_page,
     select_visible,
     strong_items,
@@ -37,7 +38,6 @@ from dynamo.errors import Code, CorruptData, Failure
 from dynamo.messages.events import Disconnect, Send, Source
 from dynamo.messages.kv import REPAIR_REQUEST, RepairRequest, failed
 from dynamo.messages.query import (
-    NO_VOTE,
     QUERY,
     QUERY_RESPONSE,
     REGISTER_QUERY,
@@ -308,7 +308,7 @@ class QueryCoordinator(Component):
         """Respond, unless further owners may still resolve items on which the others disagree."""
         answers = [answer for _, answer in query.answers]
         votes, upto = tally_votes(answers, query.read.needed, reverse=query.key_range.reverse)
-        if any(vote == NO_VOTE for _, vote in votes):
+        if has_unresolved(votes):
             requests: list[Decision] = []
             if query.tiebreak_until_ms is None:
                 wait_ms = max(TIEBREAK_MS_MIN, 2 * (now_ms - query.started_ms))

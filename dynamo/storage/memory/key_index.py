@@ -1,6 +1,7 @@
 """An ordered key set with cheap inserts: buckets by two-byte prefix, each sorted on demand.
 
 The prefix of an item key is its partition, so a bucket is small enough to sort on the event loop.
+All registers share one bucket, which a read after a few writes must not sort again.
 """
 
 from bisect import bisect_left, bisect_right, insort
@@ -8,6 +9,8 @@ from collections.abc import Iterator
 from typing import Final
 
 _PREFIX_BYTES: Final = 2
+_INSERTED_MAX: Final = 32
+"""Up to this many new keys are inserted into a sorted bucket; for more, it is sorted again."""
 
 
 class KeyIndex:
@@ -16,7 +19,8 @@ class KeyIndex:
     def __init__(self) -> None:
         self._buckets: dict[bytes, list[bytes]] = {}
         self._prefixes: list[bytes] = []
-        self._unsorted: set[bytes] = set()
+        self._unsorted: dict[bytes, int] = {}
+        """By prefix: how many of the bucket's first keys are in order."""
 
     def add(self, key: bytes) -> None:
         """Add a key that is not in the index."""
@@ -27,7 +31,7 @@ class KeyIndex:
             insort(self._prefixes, prefix)
             return
         if prefix not in self._unsorted and key < bucket[-1]:
-            self._unsorted.add(prefix)
+            self._unsorted[prefix] = len(bucket)
         bucket.append(key)
 
     def discard(self, key: bytes) -> None:
@@ -63,6 +67,12 @@ class KeyIndex:
     def _sorted(self, prefix: bytes) -> list[bytes]:
         bucket = self._buckets[prefix]
         if prefix in self._unsorted:
-            self._unsorted.discard(prefix)
-            bucket.sort()
+            in_order = self._unsorted.pop(prefix)
+            if len(bucket) - in_order > _INSERTED_MAX:
+                bucket.sort()
+            else:
+                added = bucket[in_order:]
+                del bucket[in_order:]
+                for key in added:
+                    insort(bucket, key)
         return bucket

@@ -25,3 +25,12 @@ def test_it_is_a_sorted_set(changes: list[tuple[bool, bytes]], after: bytes, unt
         if len(expected) % 3 == 0:
             assert list(index.all()) == sorted(expected)
     assert list(index.between(after, until)) == [k for k in sorted(expected) if after < k < until]
+
+
+@pytest.mark.parametrize("added", [1, 32, 33])
+def test_keys_that_join_a_sorted_bucket_are_put_in_order(added: int) -> None:
+    index, keys = KeyIndex(), [b"\xff\xff%03d" % (number * 37 % 200) for number in range(200)]
+    for start in range(0, len(keys), added):
+        for key in keys[start : start + added]:
+            index.add(key)
+        assert list(index.all()) == sorted(keys[: start + added])
