@@ -5,6 +5,7 @@ import json
 import pytest
 
 from dynamo_bench.cli import main
+from dynamo_bench.performance.suites.dynamodb import mix
 
 pytestmark = [pytest.mark.slow, pytest.mark.integration, pytest.mark.long]
 
@@ -27,5 +28,5 @@ def test_both_servers_are_measured(capsys: pytest.CaptureFixture[str]) -> None:
     options = "--rounds", "1", "--seconds", "0.1", "--items", "512", "--json"
     result = json.loads(run(capsys, "dynamodb", *options))
     assert result["medians"]["GetItem"].keys() == {"dynamo-kv", "dynalite"}
-    assert result["ratios"].keys() == {"GetItem", "PutItem", "PutItem, new keys"}
+    assert result["ratios"].keys() == {"GetItem", "PutItem", "PutItem, new keys", *mix.TARGETS}
     assert result["transaction_cost"].keys() == {"throughput", "CPU time"}

@@ -15,7 +15,7 @@ RELEASE = "1f54060"
 @pytest.mark.parametrize(
     ("command", "cases", "figures"),
     [
-        (("dynamodb", "--items", "512"), 5, {"throughput", "cpu"}),
+        (("dynamodb", "--items", "512"), 14, {"throughput", "cpu"}),
         (("transactions",), 4, {"throughput", "cpu", "latency"}),
     ],
 )

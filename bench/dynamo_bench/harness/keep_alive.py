@@ -16,7 +16,9 @@ class KeepAliveConnection(asyncio.Protocol, Generic[Response]):
     """A connection with one request in flight."""
 
     def __init__(self) -> None:
-        self._buffer = b""
+        self._chunks: list[bytes] = []
+        self._missing_bytes = 0
+        """Of the body, once the head is complete."""
         self._loop = asyncio.get_running_loop()
         self._response: asyncio.Future[Response] | None = None
 
@@ -36,12 +38,16 @@ class KeepAliveConnection(asyncio.Protocol, Generic[Response]):
         self.transport = cast(asyncio.Transport, transport)
 
     def data_received(self, data: bytes) -> None:
-        self._buffer += data
-        head, separator, body = self._buffer.partition(b"\r\n\r\n")
-        length, response = _LENGTH.search(head), self._response
-        if not separator or (length and len(body) < int(length[1])):
+        self._chunks.append(data)
+        self._missing_bytes -= len(data)
+        if self._missing_bytes > 0:
             return
-        self._buffer = b""
+        head, separator, body = b"".join(self._chunks).partition(b"\r\n\r\n")
+        length, response = _LENGTH.search(head), self._response
+        self._missing_bytes = int(length[1]) - len(body) if separator and length else 0
+        if not separator or self._missing_bytes > 0:
+            return
+        self._chunks = []
         if response is not None and not response.done():
             try:
                 response.set_result(self.parse(head, body))

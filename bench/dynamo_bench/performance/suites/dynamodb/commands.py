@@ -19,10 +19,10 @@ from dynamo_bench.harness.releases import build_release_table, open_release
 from dynamo_bench.performance.other_stores.adapter import HOST, free_ports
 from dynamo_bench.performance.retail.dataset import SAMPLE, group_invoices, read_rows
 from dynamo_bench.performance.suites.dynamodb.comparison import (
-    COMPARED,
     DYNALITE,
     ITEMS_MIN,
     RELEASE,
+    TARGETS,
     Plan,
     compare,
 )
@@ -39,6 +39,10 @@ def dynamodb(
     seconds: Seconds = 1.2,
     items: Annotated[int, typer.Option(min=ITEMS_MIN, help="Items to read and replace.")] = 5000,
     value_bytes: Annotated[int, typer.Option(min=1, max=400_000, help="Item size.")] = 1024,
+    only_mix: Annotated[
+        bool,
+        typer.Option("--only-mix", help="Measure only the everyday requests on 400-byte items."),
+    ] = False,
     release: Release = None,
     directory: Directory = None,
     as_json: Json = False,
@@ -53,16 +57,16 @@ def dynamodb(
             raise CannotMeasure(
                 f"{dynalite} is missing; `npm install -g dynalite`, or pass --dynalite"
             )
-        plan = Plan(reference, command, rounds, seconds, items, value_bytes, directory)
+        plan = Plan(reference, command, rounds, seconds, items, value_bytes, directory, only_mix)
         result = uvloop.run(compare(plan))
     medians = {
         case: {server: result.compute_median(case, server)._asdict() for server in servers}
         for case, servers in result.samples.items()
     }
-    parts: list[RenderableType] = [f"{'':30}{'requests/s':>11}{'server µs':>11}{'client µs':>11}"]
+    parts: list[RenderableType] = [f"{'':36}{'requests/s':>11}{'server µs':>11}{'client µs':>11}"]
     for case, servers in medians.items():
         for server, sample in servers.items():
-            parts.append(f"{case:20}{server:10}" + "".join(f"{n:11,.0f}" for n in sample.values()))
+            parts.append(f"{case:26}{server:10}" + "".join(f"{n:11,.0f}" for n in sample.values()))
     costs, peak_mb = result.compute_transaction_cost(), result.gateway_peak_bytes / 1e6
     document: dict[str, object] = {
         "medians": medians,
@@ -74,10 +78,11 @@ def dynamodb(
         document |= {"release": release, "release_ratios": changes}
         parts.append(build_release_table(release, changes))
     else:
-        document["ratios"] = ratios = {case: result.compute_ratio(case) for case in COMPARED}
-        for case, (_, target) in COMPARED.items():
-            figure = f"{case}: {ratios[case]:.2f} × dynalite"
-            parts.append(_judge(figure, f"at least {target}", ratios[case] >= target))
+        ratios = {case: result.compute_ratio(case) for case in TARGETS if case in result.samples}
+        document["ratios"] = ratios
+        for case, ratio in ratios.items():
+            figure = f"{case}: {ratio:.2f} × dynalite"
+            parts.append(_judge(figure, f"at least {TARGETS[case]}", ratio >= TARGETS[case]))
     for unit, cost in costs.items():
         figure = f"two-item transaction with a token, by {unit}: {cost:.2f} updates"
         is_met = cost <= TRANSACTION_COST_TARGET

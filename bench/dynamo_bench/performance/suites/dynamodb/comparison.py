@@ -1,6 +1,7 @@
 """Loads a gateway with three durable nodes, and dynalite or a release, in alternating rounds.
 
-Each server counts with its best number of connections. A ratio is the median of the rounds' ratios.
+Each server counts with its best number of connections, except in the mix, which has a fixed one.
+A ratio is the median of the rounds' ratios.
 """
 
 import asyncio
@@ -20,6 +21,7 @@ from dynamo_bench.harness.progress import create_step_logger
 from dynamo_bench.harness.rounds import compute_median_ratios, run_rounds
 from dynamo_bench.performance.other_stores.adapter import HOST, free_ports
 from dynamo_bench.performance.other_stores.servers.group import ServerGroup
+from dynamo_bench.performance.suites.dynamodb import mix
 from dynamo_bench.performance.suites.dynamodb.workloads import (
     CREATE_TABLE,
     KEYS_PER_WORKER,
@@ -42,6 +44,11 @@ COMPARED: dict[str, tuple[Case, float]] = {
     "PutItem, new keys": (Workloads.insert, 0.4),
 }
 """Each case, and its lowest acceptable share of dynalite's throughput."""
+TARGETS = {name: target for name, (_, target) in COMPARED.items()} | mix.TARGETS
+_CASES = {name: case for name, (case, _) in COMPARED.items()} | {
+    UPDATE: Workloads.update,
+    TRANSACTION: Workloads.transact,
+}
 
 
 class Plan(NamedTuple):
@@ -54,6 +61,7 @@ class Plan(NamedTuple):
     items: int
     value_bytes: int
     directory: Path | None
+    only_mix: bool = False
 
 
 class Sample(NamedTuple):
@@ -87,7 +95,9 @@ class Result(NamedTuple):
         }
 
     def compute_transaction_cost(self) -> dict[str, float]:
-        """Return the cost of a two-item transaction in single updates."""
+        """Return the cost of a two-item transaction in single updates, if that was measured."""
+        if TRANSACTION not in self.samples:
+            return {}
         updates, transactions = (self.samples[case][GATEWAY] for case in (UPDATE, TRANSACTION))
         pairs = list(zip(updates, transactions, strict=True))
         return {
@@ -97,9 +107,12 @@ class Result(NamedTuple):
 
 
 class _Server:
-    def __init__(self, name: str, port: int, pids: list[int], plan: Plan) -> None:
+    def __init__(
+        self, name: str, port: int, pids: list[int], plan: Plan, requests: mix.Mix
+    ) -> None:
         self.name, self._port, self._pids, self._plan = name, port, pids, plan
         self._workloads = Workloads(plan.items, plan.value_bytes)
+        self._mix, self._sender = requests, mix.MixSender(requests)
 
     async def load(self) -> None:
         keys = iter(range(self._plan.items))
@@ -108,19 +121,22 @@ class _Server:
             for key in keys:
                 await self._workloads.put_key(connection, key)
 
-        async with self._connect(max(CONNECTIONS)) as connections:
-            await connections[0].call(b"CreateTable", CREATE_TABLE)
-            async with asyncio.timeout(GRACE_S):
-                while b'"ACTIVE"' not in await connections[0].call(
-                    b"DescribeTable", b'{"TableName":"bench"}'
-                ):
-                    await asyncio.sleep(SETTLE_S)
-            await asyncio.gather(*map(write, connections))
+        async with self._connect(1) as (connection,):
+            for table in mix.TABLES:
+                await _create_table(connection, table, mix.build_create_table(table))
+                for body in self._mix.build_batches(table):
+                    await connection.call(b"BatchWriteItem", body)
+        if not self._plan.only_mix:
+            async with self._connect(max(CONNECTIONS)) as connections:
+                await _create_table(connections[0], "bench", CREATE_TABLE)
+                await asyncio.gather(*map(write, connections))
 
-    async def measure(self, case: Case, connection_count: int, seconds: float) -> Sample:
+    async def measure(self, case: str, connection_count: int, seconds: float) -> Sample:
         async with self._connect(connection_count) as connections:
             workers = [
-                partial(case, self._workloads, connection, number)
+                partial(_CASES[case], self._workloads, connection, number)
+                if case in _CASES
+                else partial(self._sender.send, case, connection)
                 for number, connection in enumerate(connections)
             ]
             server_s, client_s = read_cpu_s(self._pids), time.process_time()
@@ -145,9 +161,16 @@ class _Server:
                 connection.transport.close()
 
 
+async def _create_table(connection: Connection, name: str, request: bytes) -> None:
+    await connection.call(b"CreateTable", request)
+    describe = b'{"TableName":"%b"}' % name.encode()
+    async with asyncio.timeout(GRACE_S):
+        while b'"CREATING"' in await connection.call(b"DescribeTable", describe):
+            await asyncio.sleep(SETTLE_S)
+
+
 class _Step(NamedTuple):
     name: str
-    case: Case
     server: _Server
     connections: int
 
@@ -160,7 +183,8 @@ async def compare(plan: Plan) -> Result:
     async with AsyncExitStack() as stack:
         our_port, their_port = free_ports(2)
         cluster = await stack.enter_async_context(Cluster(plan.directory, dynamodb_port=our_port))
-        gateway = _Server(GATEWAY, our_port, [*cluster.pids, cluster.gateway_pid], plan)
+        requests = mix.Mix()
+        gateway = _Server(GATEWAY, our_port, [*cluster.pids, cluster.gateway_pid], plan, requests)
         if plan.reference == RELEASE:
             old = Cluster(plan.directory, dynamodb_port=their_port, python=plan.command)
             await stack.enter_async_context(old)
@@ -171,34 +195,37 @@ async def compare(plan: Plan) -> Result:
             group.start(f"{HOST}:{their_port}", cluster.data.parent, [*plan.command, *options])
             await group.wait_ready(group.probe_ports)
             pids = group.pids
-        servers = gateway, _Server(plan.reference, their_port, pids, plan)
+        servers = gateway, _Server(plan.reference, their_port, pids, plan, requests)
         samples = await _run_rounds(servers, plan)
         return Result(samples, read_status_bytes(cluster.gateway_pid, "VmHWM"))
 
 
 async def _run_rounds(servers: Sequence[_Server], plan: Plan) -> dict[str, dict[str, list[Sample]]]:
-    log, cases = create_step_logger(), {name: case for name, (case, _) in COMPARED.items()}
-    cases |= {UPDATE: Workloads.update, TRANSACTION: Workloads.transact}
+    log, cases = create_step_logger(), () if plan.only_mix else _CASES
     # Both versions get the same number of connections, or their CPU times would not compare.
     counts = CONNECTIONS[-1:] if plan.reference == RELEASE else CONNECTIONS
     steps = [
-        _Step(name, case, server, connections)
-        for (name, case), connections, server in product(cases.items(), counts, servers)
+        _Step(name, server, connections)
+        for name, connections, server in product(cases, counts, servers)
         if name in COMPARED or server.name != DYNALITE
     ]
-    log("loading and warming up")
+    log("loading")
     for server in servers:
         await server.load()
-    for step in steps:
-        if step.connections == max(CONNECTIONS):
-            await step.server.measure(step.case, step.connections, plan.seconds / 2)
-    runs = await run_rounds(
-        plan.rounds,
-        steps,
-        lambda step: step.server.measure(step.case, step.connections, plan.seconds),
-        log=log,
-    )
-    samples: dict[str, dict[str, list[Sample]]] = {name: {} for name in cases}
+    runs: dict[_Step, list[Sample]] = {}
+    # The mix's cases follow one another, so that all rounds of a read find the same data.
+    groups = [[_Step(name, server, mix.CONNECTIONS) for server in servers] for name in mix.TARGETS]
+    for group in (steps, *groups):
+        for step in group:
+            if group is not steps or step.connections == max(CONNECTIONS):  # warm up
+                await step.server.measure(step.name, step.connections, plan.seconds / 2)
+        runs |= await run_rounds(
+            plan.rounds,
+            group,
+            lambda step: step.server.measure(step.name, step.connections, plan.seconds),
+            log=log,
+        )
+    samples: dict[str, dict[str, list[Sample]]] = {step.name: {} for step in runs}
     for step, run in runs.items():
         best = samples[step.name].get(step.server.name, run)
         samples[step.name][step.server.name] = max(
