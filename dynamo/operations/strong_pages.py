@@ -6,6 +6,7 @@ call. The page is not a snapshot. Protocol 9 coordinators resolve no items (deci
 
 from collections.abc import Awaitable, Callable
 from itertools import islice
+from operator import itemgetter
 
 from dynamo.messages.query import PageItem, QueryResponse, strong_item
 from dynamo.model.types import ItemKey
@@ -19,11 +20,15 @@ PAGE_BYTES_TARGET = 1 << 20
 ReadItem = Callable[[ItemKey], Awaitable[tuple[bytes | None, int]]]
 """A linearizable read that returns the value, or None, and the version."""
 
+_get_payloads = itemgetter(1)
+
 
 async def resolve_page(
     page: QueryResponse, limit: int, read: ReadItem, scheduler: Scheduler = ASYNCIO
 ) -> QueryResponse:
     """Return the first `limit` live items of a response to QueryKeys. Raises what `read` raises."""
+    if len(page.items) <= limit and all(map(_get_payloads, page.items)):
+        return page
     unresolved = (key for key, payloads, _ in page.items if not payloads)
     fetched: dict[ItemKey, tuple[bytes | None, int]] = {}
     items: list[PageItem] = []

@@ -11,6 +11,7 @@ from typing import Any
 from dynamo.errors import UnknownTable
 from dynamo.model.system_tables import ITEMS_PREFIX, is_shortened
 from dynamo.model.transactional_regions import Regions
+from dynamo.process import offload
 from dynamo.transactions.engine.catalog import COMMITS, OpenTable, TableRef, unknown_table
 from dynamo.transactions.engine.commit import CommitRequest, Target, run_transaction
 from dynamo.transactions.engine.edits import UpdateRejected
@@ -20,7 +21,7 @@ from dynamo.transactions.engine.snapshot_read import read_together
 from dynamo.transactions.engine.wiring import Engine
 from dynamo.transactions.schema import BackfillProgress, LogInfo, TableInfo, TableRegions, TableSpec
 from dynamo.transactions.storage import layout
-from dynamo.transactions.storage.envelope import load_image
+from dynamo.transactions.storage.envelope import decode_image, load_image
 from dynamo.transactions.upkeep.backfill import read_progress, wait_for_backfill
 from dynamo.transactions.upkeep.lifecycle import TableLifecycle
 from dynamo.transactions.upkeep.residency import describe_regions
@@ -48,6 +49,34 @@ class EngineTables:
             ref, deadline_ms, lambda each: engine.items.get(each.locate(key, sort_key), deadline_ms)
         )
         return await load_image(image)
+
+    async def get_direct(
+        self,
+        ref: TableRef,
+        keys: Sequence[tuple[bytes, bytes]],
+        deadline_ms: float,
+        *,
+        allow_stale: bool = False,
+    ) -> dict[int, Any]:
+        """Return, by position, the values that can be read together. The others need a `get`.
+
+        An envelope without an intent holds a committed value, even if it is stale.
+        """
+        catalog, registers = self.engine.catalog, self.engine.registers
+        table = await catalog.open(ref, deadline_ms)
+        slots = [table.locate(key, sort_key).slot for key, sort_key in keys]
+        envelopes = await registers.read_direct(slots, deadline_ms, allow_stale=allow_stale)
+        generation = (await catalog.open(table.ref, deadline_ms)).generation
+        images: dict[int, bytes | None] = {}
+        for at, slot in enumerate(slots):
+            if (envelope := envelopes.get(slot)) is None:
+                if slot in envelopes:
+                    images[at] = None
+            elif envelope.intent is None and envelope.generation >= generation:
+                images[at] = envelope.image
+        return await offload.compute(
+            lambda: {at: decode_image(image) for at, image in images.items()}
+        )
 
     async def update(self, target: Target, fn: Update, deadline_ms: float) -> Written:
         items, (ref, key, sort_key) = self.engine.items, target

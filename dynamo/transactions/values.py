@@ -4,6 +4,7 @@ from collections.abc import Callable
 from typing import Any, Final, NamedTuple
 
 from dynamo.transactions.storage.envelope import decode_image
+from dynamo.util.tuples import new_tuple
 
 
 class _Keep:
@@ -58,7 +59,7 @@ class Record(NamedTuple):
 
     def with_order(self, order: int) -> "Record":
         """Return a copy that resumes a scan only in this order, or with 0 in any."""
-        scanned = _ScannedRecord(*self)
+        scanned = new_tuple(_ScannedRecord, self)
         scanned.order = order
         return scanned
 

@@ -22,10 +22,12 @@ from dynamo.testing.cluster.network import DIALER, Connection, Messages
 from dynamo.testing.cluster.world import World
 from dynamo.testing.faults.scheduler import KINDS, FaultScheduler
 from dynamo.testing.runner.scenario import STEP_MS, ScenarioConfig, build_cluster_config
+from dynamo.transactions.storage.port import Store
 from dynamo.transactions.storage.retrying import RetryingStore
 from dynamo.wire import Callbacks, Hello, Link, LinkLimits
 from dynamo_client import Database, connect
 from dynamo_client._cluster.connections import JITTER
+from dynamo_client.transactions.cluster_store import ClusterStore
 
 T = TypeVar("T")
 
@@ -71,6 +73,8 @@ class Simulation:
         self.links: dict[Link, None] = {}
         self.has_upkeep = False
         """Simulated nodes maintain transactional tables only within `run_upkeep`."""
+        self.reads_together = False
+        """Unless set, each register has a read of its own, which a scenario can delay."""
 
     def check_reported_outcome(self, *_: object) -> None:
         """Ignore write results: these tests check what clients read."""
@@ -81,6 +85,8 @@ class Simulation:
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr("os.urandom", self.world.rng("names of clients").randbytes)
             patch.setattr(RetryingStore, "has_node_upkeep", self._has_node_upkeep)
+            if not self.reads_together:
+                patch.setattr(ClusterStore, "read_direct", Store.read_direct)
             clock = SimpleNamespace(monotonic=lambda: self.world.now / 1000)
             for module in ("link", "sender"):
                 patch.setattr(f"dynamo.wire.{module}.time", clock)

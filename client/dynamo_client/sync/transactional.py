@@ -1,5 +1,6 @@
 """The blocking interface to `dynamo_client.transactions.table`."""
 
+from collections.abc import Iterable
 from typing import Any, Self, Unpack
 
 from dynamo.transactions.schema import TableInfo
@@ -48,6 +49,20 @@ class TransactionalTable:
         """Return an item's latest value, or None if it is missing."""
         return self._connector.wait(
             lambda: self._items.get(key, sort_key=sort_key, timeout_ms=timeout_ms)
+        )
+
+    def batch_get(
+        self,
+        keys: Iterable[Key | tuple[Key, Key]],
+        *,
+        allow_stale: bool = False,
+        timeout_ms: float | None = None,
+    ) -> list[Any]:
+        """Read up to 100 items independently; return a value, None or a DynamoError for each."""
+        return self._connector.wait(
+            lambda: self._items.batch_get(
+                list(keys), allow_stale=allow_stale, timeout_ms=timeout_ms
+            )
         )
 
     def put(

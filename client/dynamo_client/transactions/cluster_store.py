@@ -22,6 +22,7 @@ from dynamo.transactions.storage.port import (
     Stored,
 )
 from dynamo.transactions.storage.retrying import TABLE_CHANGE_TIMEOUT_MS, RetryingStore
+from dynamo.util.tuples import new_tuple
 from dynamo_client._cluster.router import Router
 from dynamo_client._cluster.table_lookup import TableLookup
 from dynamo_client._requests import admin
@@ -133,6 +134,17 @@ class ClusterStore(RetryingStore):
         nodes = (await self._db.status())["nodes"].values()
         return any(node["state"] == "restoring" for node in nodes)
 
+    async def read_direct(
+        self, slots: Sequence[Slot], deadline_ms: float, *, allow_stale: bool = False
+    ) -> list[Stored | None]:
+        self._require_usable()
+        operations = self._operations
+        places = [operations.place(TableId(table), key, sort_key) for table, key, sort_key in slots]
+        return [
+            None if each is None else new_tuple(Stored, (each.payload, each.version))
+            for each in await operations.read_registers(places, deadline_ms, allow_stale)
+        ]
+
     async def get_row(self, slot: Slot, deadline_ms: float) -> bytes | None:
         handle, limit = _open_rows(slot.table), TimeLimit(0.0, deadline_ms)
         found = await self._retry(
@@ -185,9 +197,10 @@ class ClusterStore(RetryingStore):
 
     async def _read_once(self, slot: Slot, deadline_ms: float, count_deletes: bool) -> Stored:
         operations, kind = self._operations, STRONG_COUNT if count_deletes else STRONG_GET
-        place = operations.place(TableId(slot.table), *slot[1:])
+        place = operations.place(TableId(slot.table), slot.key, slot.sort_key)
         if (register := await operations.read_register(place, deadline_ms)) is not None:
-            return Stored(register.payload, register.changes if count_deletes else register.version)
+            version = register.changes if count_deletes else register.version
+            return new_tuple(Stored, (register.payload, version))
         response = await operations.call_coordinator(kind, place, (), deadline_ms)
         if type(response) is Failure:
             raise response.error()

@@ -121,7 +121,23 @@ class Records:
     def take(self) -> Record:
         """Return the next buffered record."""
         self._remaining -= 1
-        self._last = record = self._buffer.popleft()
+        record = self._buffer.popleft()
+        self._move_behind(record)
+        return record
+
+    async def take_batch(self, limit: int) -> list[Record]:
+        """Return the next 1 to `limit` records, or none at the end. Raises DynamoError."""
+        if not (self.ready or await self.more()):
+            return []
+        count, take = min(limit, self._remaining, len(self._buffer)), self._buffer.popleft
+        if count < 1:
+            raise InvalidRequest(f"limit must be a positive integer, got {limit!r}")
+        records = [take() for _ in range(count)]
+        self._remaining -= count
+        self._move_behind(records[-1])
+        return records
+
+    def _move_behind(self, record: Record) -> None:
+        self._last = record
         # Copied now, because the caller may change the value before it asks for the cursor.
         self._indexed = keep_fields(record.value, self._fields) if self._fields else None
-        return record

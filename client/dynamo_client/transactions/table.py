@@ -1,21 +1,25 @@
 """The items of a transactional table."""
 
+from collections.abc import Iterable
+from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, Unpack
 
-from dynamo.errors import InvalidRequest
+from dynamo.errors import DynamoError, InvalidRequest
 from dynamo.transactions.engine.catalog import TableRef
 from dynamo.transactions.engine.commit import Target
 from dynamo.transactions.engine.ranges import RecordPage
 from dynamo.transactions.engine.selection import Query, Scan, check_segment, find_range
 from dynamo.transactions.errors import ConditionFailed
 from dynamo.transactions.storage.layout import parse_keys
+from dynamo.transactions.tables import EngineTables
 from dynamo.transactions.values import Record, Update, Written
 from dynamo_client._requests.arguments import as_flag, as_key
+from dynamo_client._requests.batch.fan_out import gather_results
 from dynamo_client._requests.bounds import Bounds as Bounds
 from dynamo_client._requests.bounds import merge_bounds
 from dynamo_client.table import Condition as Condition
-from dynamo_client.table import Key
+from dynamo_client.table import Key, as_key_pairs
 from dynamo_client.transactions.records import Cursors
 from dynamo_client.transactions.records import Records as Records
 from dynamo_client.transactions.remote import Replace
@@ -23,6 +27,9 @@ from dynamo_client.transactions.scan_order import keep_order
 
 if TYPE_CHECKING:
     from dynamo_client.transactions.manager import Transactions
+
+BATCH_KEYS_MAX = 100
+"""Items in a `batch_get`, all of whose values are held at once."""
 
 
 class TransactionalTable:
@@ -42,6 +49,37 @@ class TransactionalTable:
         target, deadline_ms = Target(self._ref, *parse_keys(key, sort_key)), self._start(timeout_ms)
         tables = self._transactions._find_local() or await self._transactions._choose_tables()
         return await tables.get(target, deadline_ms)
+
+    async def batch_get(
+        self,
+        keys: Iterable[Key | tuple[Key, Key]],
+        *,
+        allow_stale: bool = False,
+        timeout_ms: float | None = None,
+    ) -> list[Any]:
+        """Read up to 100 items independently; return a value, None or a DynamoError for each.
+
+        A key may be a (key, sort key) pair. The result is not a snapshot. With `allow_stale`, an
+        item that this connection has read so before may come from one replica, and is then a
+        committed value that was the latest at most 5 s ago.
+        """
+        pairs = [parse_keys(*pair) for pair in as_key_pairs(keys)]
+        if len(pairs) > BATCH_KEYS_MAX:
+            raise InvalidRequest(
+                f"the batch has {len(pairs)} items, at most {BATCH_KEYS_MAX}; split it"
+            )
+        allow_stale, deadline_ms = as_flag("allow_stale", allow_stale), self._start(timeout_ms)
+        tables = self._transactions._find_local() or await self._transactions._choose_tables()
+        values: dict[int, Any] = {}
+        if isinstance(tables, EngineTables):
+            with suppress(DynamoError):  # each `get` reports its own
+                values = await tables.get_direct(
+                    self._ref, pairs, deadline_ms, allow_stale=allow_stale
+                )
+        if rest := [at for at in range(len(pairs)) if at not in values]:
+            gets = [partial(tables.get, Target(self._ref, *pairs[at]), deadline_ms) for at in rest]
+            values.update(zip(rest, await gather_results(gets), strict=True))
+        return [values[at] for at in range(len(pairs))]
 
     async def put(
         self,

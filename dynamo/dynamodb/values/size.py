@@ -23,7 +23,11 @@ def item_size(item: Item) -> int:
     """Return the bytes of all names and values."""
     size = 0
     for name, value in item.items():
-        size += text_size(name) + value_size(value)
+        text: str | None = value.get("S")
+        if text is not None and text.isascii() and name.isascii():
+            size += len(name) + len(text)
+        else:
+            size += text_size(name) + value_size(value)
     return size
 
 

@@ -18,6 +18,7 @@ from dynamo.transactions.storage.definition import Definition
 from dynamo.transactions.storage.envelope import Address, pack, unpack
 from dynamo.transactions.storage.index_rows import IndexFields
 from dynamo.transactions.storage.port import Segment, Slot, Store
+from dynamo.util.tuples import new_tuple
 
 T = TypeVar("T")
 
@@ -59,7 +60,8 @@ class OpenTable:
         """Whether the last write of an item that was not remembered found it missing."""
 
     def locate(self, key: bytes, sort_key: bytes) -> "ItemLocation":
-        return ItemLocation(self, key, Slot(self.items, layout.shorten_key(key), sort_key))
+        slot = new_tuple(Slot, (self.items, layout.shorten_key(key), sort_key))
+        return new_tuple(ItemLocation, (self, key, slot))
 
 
 class ItemLocation(NamedTuple):

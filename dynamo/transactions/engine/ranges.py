@@ -1,6 +1,7 @@
 """Pages of queries, scans and index queries. Each item is read linearizably by itself."""
 
 from collections.abc import Awaitable, Callable, Iterable
+from operator import itemgetter
 from typing import Any, NamedTuple
 
 from dynamo.errors import InvalidRequest
@@ -21,6 +22,7 @@ from dynamo.transactions.storage.envelope import (
 from dynamo.transactions.storage.index_rows import IndexFields, Pointer
 from dynamo.transactions.storage.port import Page, Segment, Slot, SortRange, Stored
 from dynamo.transactions.values import Record
+from dynamo.util.tuples import new_tuple
 
 INDEX_PAGE_ROWS = 64
 """Raising it saves round trips; lowering it holds fewer large items at once."""
@@ -30,6 +32,9 @@ GROUP_PAGE_ROWS = 1024
 
 _Nominee = tuple[bytes, Slot]
 """An index sort key, and an item that may have it."""
+
+_Rank = tuple[bytes, bytes]
+"""What orders an index: a sort key, and the hash of the item."""
 
 _Rows = list[tuple[Slot, Stored]]
 
@@ -76,7 +81,8 @@ class ItemRange(NamedTuple):
     async def read(self, limit: int, deadline_ms: float) -> RecordPage:
         engine, table, selection, index, cursor = self
         page = await engine.store.read_page(table.items, selection, cursor, limit, deadline_ms)
-        records = await _build_records(engine, table, list_envelopes(table, page), deadline_ms)
+        found = [(slot, decode_envelope(stored.payload or b"")) for slot, stored in page.entries]
+        records = [each for _, each in await _build_records(engine, table, found, deadline_ms)]
         if index is not None:
             records = [each for each in records if index.find_key(each.key, each.value)]
         following = self._replace(cursor=page.cursor).read if page.cursor else None
@@ -108,45 +114,45 @@ class IndexRange(NamedTuple):
         if entries and page.cursor:  # the last position may have more rows
             first, edge = (index_rows.parse_position(entries[at][0]) for at in (0, -1))
             if first != edge:
-                entries = [each for each in entries if index_rows.parse_position(each[0]) != edge]
-                edge = index_rows.parse_position(entries[-1][0])
+                entries, last = entries.copy(), edge
+                while (edge := index_rows.parse_position(entries[-1][0])) == last:
+                    entries.pop()
             elif index_rows.is_cut(entries[0][0]):
                 group = await self._replace(edge=edge)._sort_group(rows.key, edge, deadline_ms)
                 return await group.read(limit, deadline_ms)
         slots = [_find_item(self.table, _parse_pointer(stored)) for _, stored in entries]
-        found = [
-            each
-            for each in await self.read_items(slots, deadline_ms)
-            if self._covers(each.sort, each.slot, edge)
-        ]
-        found.sort(key=lambda each: each[:2], reverse=self.selection.reverse)
+        found = self._keep_covered(await self.read_items(slots, deadline_ms), edge)
+        found.sort(key=itemgetter(0, 1), reverse=self.selection.reverse)
         following = self._replace(edge=edge).read if edge else None
         return RecordPage([each.record for each in found], following)
 
     async def read_items(self, slots: Iterable[Slot], deadline_ms: float) -> list["_Indexed"]:
         """Return those of the items that are in the queried partition of the index."""
+        find_key, partition = self.fields.find_key, self.selection.key
         return [
-            _Indexed(key.sort, index_rows.hash_item(slot), slot, record)
+            new_tuple(_Indexed, (key.sort, index_rows.hash_item(slot), slot, record))
             for slot, record in await _read_records(self.engine, self.table, slots, deadline_ms)
-            if (key := self.fields.find_key(record.key, record.value))
-            and key.partition == self.selection.key
+            if (key := find_key(record.key, record.value)) and key.partition == partition
         ]
 
-    def _covers(self, sort: bytes, slot: Slot, edge: bytes | None) -> bool:
-        position = index_rows.find_position(sort, slot)
+    def _keep_covered(self, items: list["_Indexed"], edge: bytes | None) -> list["_Indexed"]:
+        """Return the selected items that lie behind the previous page, and not behind `edge`."""
         low, high = (edge, self.edge) if self.selection.reverse else (self.edge, edge)
-        if position == self.edge or (low and position < low) or (high and position > high):
-            return False
-        return self._selects(sort, slot)
+        after, covered = self.after and _rank(self.after), []
+        for each in items:
+            rank = each[:2]
+            position = index_rows.find_position(*rank)
+            if position == self.edge or (low and position < low) or (high and position > high):
+                continue
+            if self._selects(rank, after):
+                covered.append(each)
+        return covered
 
-    def _selects(self, sort: bytes, slot: Slot) -> bool:
+    def _selects(self, rank: _Rank, after: _Rank | None) -> bool:
         _, start, stop, reverse = self.selection
-        if self.after is not None:
-            own = sort, index_rows.hash_item(slot)
-            after = self.after[0], index_rows.hash_item(self.after[1])
-            if own >= after if reverse else own <= after:
-                return False
-        return start <= sort and (stop is None or sort < stop)
+        if after is not None and (rank >= after if reverse else rank <= after):
+            return False
+        return start <= rank[0] and (stop is None or rank[0] < stop)
 
     async def _sort_group(self, key: bytes, group: bytes, deadline_ms: float) -> "_SortedGroup":
         """Order a cut group's unmarked rows. Only those of release 0.2.0 need their items."""
@@ -173,7 +179,8 @@ class IndexRange(NamedTuple):
 
     def sort_nominees(self, nominees: Iterable[_Nominee]) -> list[_Nominee]:
         """Return the selected ones, each once, in the query's order."""
-        selected = {each for each in nominees if self._selects(*each)}
+        after = self.after and _rank(self.after)
+        selected = {each for each in nominees if self._selects(_rank(each), after)}
         return sorted(selected, key=_rank, reverse=self.selection.reverse)
 
     def _select_tails(self, key: bytes, group: bytes) -> SortRange:
@@ -195,7 +202,7 @@ class IndexRange(NamedTuple):
         if stop is not None:
             group = index_rows.build_group(stop)
             stops.append(group if len(stop) < index_rows.GROUP_BYTES else _find_end(group))
-        position = self.after and index_rows.find_position(*self.after)
+        position = self.after and index_rows.find_position(*_rank(self.after))
         if reverse:
             stops += [_find_end(position)] if position else []
             stops += [self.edge] if self.edge else []
@@ -246,7 +253,7 @@ class _SortedGroup(NamedTuple):
         return RecordPage([records[each] for each in nominees if each in records], following)
 
 
-def _rank(nominee: _Nominee) -> tuple[bytes, bytes]:
+def _rank(nominee: _Nominee) -> _Rank:
     return nominee[0], index_rows.hash_item(nominee[1])
 
 
@@ -365,41 +372,48 @@ def _parse_pointer(stored: Stored) -> Pointer:
 
 
 def _find_item(table: OpenTable, pointer: Pointer) -> Slot:
-    return Slot(table.items, pointer.key, pointer.sort_key)
+    return new_tuple(Slot, (table.items, pointer.key, pointer.sort_key))
 
 
 async def _read_records(
     engine: Engine, table: OpenTable, nominated: Iterable[Slot], deadline_ms: float
 ) -> list[tuple[Slot, Record]]:
     slots = [*dict.fromkeys(nominated)]
-    envelopes = await run_all(engine.registers.read(slot, deadline_ms) for slot in slots)
-    found = [
-        (ItemLocation(table, envelope.long_key or slot.key, slot), envelope)
-        for slot, envelope in zip(slots, envelopes, strict=True)
-        if envelope is not None
-    ]
-    records = await _build_records(engine, table, found, deadline_ms)
-    return [(table.locate(*record[:2]).slot, record) for record in records]
+    envelopes = await engine.registers.read_direct(slots, deadline_ms)
+    if rest := [slot for slot in slots if slot not in envelopes]:
+        reads = (engine.registers.read(slot, deadline_ms) for slot in rest)
+        envelopes.update(zip(rest, await run_all(reads), strict=True))
+    found = [(slot, envelope) for slot in slots if (envelope := envelopes[slot]) is not None]
+    return await _build_records(engine, table, found, deadline_ms)
 
 
 async def _build_records(
-    engine: Engine, table: OpenTable, found: list[tuple[ItemLocation, Envelope]], deadline_ms: float
-) -> list[Record]:
+    engine: Engine, table: OpenTable, found: list[tuple[Slot, Envelope]], deadline_ms: float
+) -> list[tuple[Slot, Record]]:
     generation = (await engine.catalog.open(table.ref, deadline_ms)).generation
     doubtful = [
-        (item, envelope)
-        for item, envelope in found
+        (ItemLocation(table, envelope.long_key or slot.key, slot), envelope)
+        for slot, envelope in found
         if envelope.intent or envelope.generation < generation
     ]
-    resolved = await run_all(engine.items.find_image(*each, deadline_ms) for each in doubtful)
-    images = {item.slot: image for (item, _), image in zip(doubtful, resolved, strict=True)}
-    return await offload.compute(
-        lambda: [
-            Record(item.key, item.slot.sort_key, decode_image(image))
-            for item, envelope in found
-            if (image := images.get(item.slot, envelope.image)) is not None
-        ]
-    )
+    images: dict[Slot, bytes | None] = {}
+    if doubtful:
+        resolved = await run_all(engine.items.find_image(*each, deadline_ms) for each in doubtful)
+        images = {item.slot: image for (item, _), image in zip(doubtful, resolved, strict=True)}
+    return await offload.compute(_decode_records, found, images)
+
+
+def _decode_records(
+    found: list[tuple[Slot, Envelope]], images: dict[Slot, bytes | None]
+) -> list[tuple[Slot, Record]]:
+    """`images` take the place of those in their items' envelopes."""
+    records = []
+    for slot, envelope in found:
+        image = images.get(slot, envelope.image) if images else envelope.image
+        if image is not None:
+            fields = envelope.long_key or slot.key, slot.sort_key, decode_image(image)
+            records.append((slot, new_tuple(Record, fields)))
+    return records
 
 
 def _find_end(position: bytes) -> bytes:

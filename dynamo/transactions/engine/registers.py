@@ -9,7 +9,7 @@ at some moment since it was submitted. A successful swap proves that, and so doe
 
 import asyncio
 from collections import OrderedDict
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Sequence
 from typing import Any, NamedTuple, TypeVar
 
 from dynamo.errors import Code, Failure, OutcomeUnknown
@@ -123,6 +123,19 @@ class Registers:
         self.remember(slot, stored)
         return None if stored.payload is None else decode_envelope(stored.payload)
 
+    async def read_direct(
+        self, slots: Sequence[Slot], deadline_ms: float, *, allow_stale: bool = False
+    ) -> dict[Slot, Envelope | None]:
+        """Return the envelopes of those of one table's items that the store can read together."""
+        envelopes: dict[Slot, Envelope | None] = {}
+        found = await self._store.read_direct(slots, deadline_ms, allow_stale=allow_stale)
+        for slot, stored in zip(slots, found, strict=True):
+            if stored is not None:
+                self.remember(slot, stored)
+                payload = stored.payload
+                envelopes[slot] = None if payload is None else decode_envelope(payload)
+        return envelopes
+
     def recall(self, slot: Slot) -> Envelope | None:
         """Return an envelope that the item once had, if one is remembered."""
         payload = self._remembered.get(slot, ABSENT).payload
@@ -130,10 +143,12 @@ class Registers:
 
     def remember(self, slot: Slot, stored: Stored) -> None:
         remembered = self._remembered
-        if (previous := remembered.pop(slot, None)) is not None:
-            self._remembered_bytes -= _measure(slot, previous)
+        if (previous := remembered.get(slot)) is None:
+            self._remembered_bytes += _measure(slot, stored)
+        else:
+            self._remembered_bytes += len(stored.payload or b"") - len(previous.payload or b"")
+            remembered.move_to_end(slot)
         remembered[slot] = stored
-        self._remembered_bytes += _measure(slot, stored)
         while self._remembered_bytes > REMEMBERED_BYTES_MAX:
             self._remembered_bytes -= _measure(*remembered.popitem(last=False))
 

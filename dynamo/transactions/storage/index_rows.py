@@ -23,6 +23,7 @@ from dynamo.transactions.schema import Field, Index, encode_field, extract_field
 from dynamo.transactions.storage.composite_keys import join_parts
 from dynamo.transactions.storage.layout import compute_digest
 from dynamo.transactions.storage.port import Slot
+from dynamo.util.tuples import new_tuple
 
 GROUP_BYTES = 480
 ROW_ID_BYTES = 8
@@ -70,7 +71,7 @@ class IndexFields(NamedTuple):
             sort = _encode_key(value, self.sort) if self.sort else b""
         except InvalidRequest:
             return None
-        return None if partition is None or sort is None else IndexKey(partition, sort)
+        return None if partition is None or sort is None else new_tuple(IndexKey, (partition, sort))
 
     def check_change(self, old: Any, new: Any) -> None:
         """Raise InvalidRequest if a write gives a field an invalid value."""
@@ -137,9 +138,9 @@ def hash_item(item: Slot) -> bytes:
     return compute_digest(len(item.key).to_bytes(2, "big") + item.key + item.sort_key, _HASH_BYTES)
 
 
-def find_position(sort: bytes, item: Slot) -> bytes:
+def find_position(sort: bytes, item_hash: bytes) -> bytes:
     """Return the part of a row's sort key within which rows are not ordered."""
-    return build_group(sort) + (hash_item(item) if len(sort) < GROUP_BYTES else b"")
+    return build_group(sort) + (item_hash if len(sort) < GROUP_BYTES else b"")
 
 
 def is_cut(row: Slot) -> bool:

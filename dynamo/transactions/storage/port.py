@@ -141,6 +141,15 @@ class Store(Protocol):
     async def read(self, slot: Slot, deadline_ms: float, *, count_deletes: bool = False) -> Stored:
         """Read a register. With `count_deletes`, a deleted one has the version of its deletion."""
 
+    async def read_direct(
+        self, slots: Sequence[Slot], deadline_ms: float, *, allow_stale: bool = False
+    ) -> list[Stored | None]:
+        """Try to `read` registers of one table together. None is for each that needs a `read`.
+
+        With `allow_stale`, a result may be a content that the register had a few seconds ago.
+        """
+        return [None] * len(slots)
+
     async def swap(
         self, slot: Slot, payload: bytes | None, version: int, deadline_ms: float
     ) -> tuple[bool, Stored]:

@@ -43,6 +43,7 @@ from dynamo.ring.hashing import partition_of, token_of
 from dynamo.ring.ring import Ring
 from dynamo.transactions.storage.layout import CATALOG, find_prefix_end
 from dynamo.transactions.storage.port import ABSENT, Page, Segment, Slot, SortRange, Store, Stored
+from dynamo.util.tuples import new_tuple
 
 T = TypeVar("T")
 
@@ -385,13 +386,12 @@ class RetryingStore(Store):
 def _list_entries(
     id: int, table: TableConfig, items: Sequence[PageItem]
 ) -> list[tuple[Slot, Stored]]:
-    return [
-        (
-            Slot(id, *parse_item_key(key)[2:]),
-            Stored(payloads[0], int.from_bytes(context, "big") if table.is_strong else 0),
-        )
-        for key, payloads, context in items
-    ]
+    entries, is_strong = [], table.is_strong
+    for item, payloads, context in items:
+        _, _, key, sort_key = parse_item_key(item)
+        stored = new_tuple(Stored, (payloads[0], int.from_bytes(context) if is_strong else 0))
+        entries.append((new_tuple(Slot, (id, key, sort_key)), stored))
+    return entries
 
 
 def _narrow(scan: RangeScan, partition: int, prefix: bytes) -> RangeScan:

@@ -108,6 +108,14 @@ def serve(
             help="Create a strongly consistent global table when asked for an EVENTUAL one.",
         ),
     ] = False,
+    allow_stale_reads: Annotated[
+        bool,
+        typer.Option(
+            "--allow-stale-reads",
+            help="Let one replica answer reads by key that lack ConsistentRead, with a committed "
+            "value that is at most 5 s out of date.",
+        ),
+    ] = False,
     backup_location: Annotated[
         str | None,
         typer.Option(
@@ -163,7 +171,8 @@ def serve(
     if regions is None:
         regions = "" if ignore_environment else os.getenv("DYNAMO_REGIONS", "")
     connect_to = partial(_connect, seeds, tls_ca, tls_cert, tls_key, regions, ignore_environment)
-    replicas = ReplicaOptions(regions.split(",")[0].strip() or None, eventual_as_strong)
+    region = regions.split(",")[0].strip() or None
+    replicas = ReplicaOptions(region, eventual_as_strong, allow_stale_reads)
     listener = Listener(host, port, https_cert, https_key, allow_http, tuple(cors_origin or ()))
     run_worker = partial(_run_worker, connect_to, listener, replicas, backups)
     protect_standard_streams()

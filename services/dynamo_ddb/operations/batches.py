@@ -1,7 +1,7 @@
 """BatchGetItem and BatchWriteItem. Each item succeeds or fails by itself."""
 
 import asyncio
-from collections.abc import Awaitable, Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from typing import TypeVar
 
@@ -13,7 +13,13 @@ from dynamo_ddb.expressions import parse_expressions
 from dynamo_ddb.operations import writes
 from dynamo_ddb.operations.capacity import ConsumedCapacity
 from dynamo_ddb.operations.context import Context, Members
-from dynamo_ddb.operations.reads import Read, estimate_read_bytes, has_duplicates, measure_items
+from dynamo_ddb.operations.reads import (
+    Read,
+    estimate_read_bytes,
+    has_duplicates,
+    measure_items,
+    read_all,
+)
 from dynamo_ddb.operations.throttling import MaximumExceeded
 from dynamo_ddb.shapes.model import (
     OBJECT,
@@ -46,7 +52,7 @@ async def batch_get_item(context: Context, request: Members) -> Members:
     sources: list[tuple[str, Members]] = []
     reads: list[Read] = []
     for name, entry in tables.items():
-        keys = [await context.compute(normalize_item, key) for key in entry["Keys"]]
+        keys = await context.compute(_normalize_keys, entry["Keys"])
         projection = (await context.compute(parse_expressions, "GetItem", entry)).projection
         select = None if projection is None else projection.apply
         table = await context.open_table(name, "read")
@@ -90,7 +96,8 @@ async def batch_write_item(context: Context, request: Members) -> Members:
     planned = [build(await context.open_table(name, "write")) for name, build in builders]
     _check_actions(context, planned)
 
-    results = await _run_all(write.run_within_limits() for write in planned)
+    calls = [write.run_within_limits() for write in planned]
+    results = _keep_unprocessed(await asyncio.gather(*calls, return_exceptions=True))
     done = []
     unprocessed: Members = {}
     for write, (name, entry), result in zip(planned, sources, results, strict=True):
@@ -107,9 +114,7 @@ async def _read_until_full(reads: Sequence[Read]) -> list[Item | _Unprocessed | 
     results: list[Item | _Unprocessed | None] = []
     total = 0
     while wave := reads[len(results) : len(results) + CONCURRENT_GETS]:
-        items = await _run_all(
-            (read.run_within_limits() for read in wave), may_all_fail=bool(results)
-        )
+        items = _keep_unprocessed(await read_all(wave), may_all_fail=bool(results))
         for item, size in zip(items, await measure_items(wave, items), strict=True):
             if (total := total + size) > RESPONSE_BYTES_MAX:
                 return results
@@ -122,6 +127,10 @@ def _get_request_items(request: Members, operation: str) -> Members:
     if not tables:
         raise ValidationException(f"The requestItems parameter is required for {operation}")
     return tables
+
+
+def _normalize_keys(keys: list[object]) -> list[Item]:
+    return [normalize_item(key) for key in keys]
 
 
 def _parse_write(entry: Members) -> Callable[[Table], writes.Write]:
@@ -141,19 +150,24 @@ def _check_actions(context: Context, actions: Sequence[Read | writes.Write]) -> 
         action.authorize(context.caller)
 
 
-async def _run_all(
-    calls: Iterable[Awaitable[T]], *, may_all_fail: bool = False
+def _keep_unprocessed(
+    outcomes: Iterable[T | BaseException], *, may_all_fail: bool = False
 ) -> list[T | _Unprocessed]:
-    """Return each result, or the error of a call that was not applied and may be repeated."""
+    """Return each result, or the error of a call that was not applied and may be repeated.
+
+    Raises any other error.
+    """
     results: list[T | _Unprocessed] = []
-    for result in await asyncio.gather(*calls, return_exceptions=True):
-        if isinstance(result, BaseException) and (
-            isinstance(result, OutcomeUnknown)
-            or not isinstance(result, Unavailable | TransactionConflict | MaximumExceeded)
-        ):
-            raise result
+    refusals = []
+    for result in outcomes:
+        if isinstance(result, BaseException):
+            if isinstance(result, OutcomeUnknown) or not isinstance(
+                result, Unavailable | TransactionConflict | MaximumExceeded
+            ):
+                raise result
+            if not isinstance(result, TransactionConflict):
+                refusals.append(result)
         results.append(result)
-    refusals = [result for result in results if isinstance(result, Unavailable | MaximumExceeded)]
     if len(refusals) == len(results) and not may_all_fail:
         raise refusals[0]
     return results

@@ -1,6 +1,6 @@
 """Reads pages of a table or an index, for Query, Scan and PartiQL's SELECT."""
 
-from collections.abc import AsyncIterator, Callable
+from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import NamedTuple
 
@@ -12,7 +12,7 @@ from dynamo_ddb.expressions import KeyRange
 from dynamo_ddb.memory import MemoryBudget
 from dynamo_ddb.operations import throttling
 from dynamo_ddb.operations.capacity import ConsumedCapacity
-from dynamo_ddb.pacing import Pacer
+from dynamo_ddb.pacing import DENSE_ITEM_BYTES, Pacer
 from dynamo_ddb.tables.resume_keys import ResumeKeys
 from dynamo_ddb.tables.table import SecondaryIndex, Table
 
@@ -22,6 +22,9 @@ FETCHED_ITEMS = 64
 """About how many items the store returns at once, for the estimate of a page's memory."""
 TABLE_FETCH_BYTES = 4 << 20
 """The memory of a fetch from a table, which the nodes end at 1 MiB. An index's has no such end."""
+
+Fetch = Callable[[int], Awaitable[list[Record]]]
+"""Returns the next records, up to a count, and none at the end."""
 
 
 class Page(NamedTuple):
@@ -91,15 +94,15 @@ class PageSource:
 
     def query(
         self, keys: KeyRange, is_reversed: bool, after: Record | None, limit: int | None
-    ) -> AsyncIterator[Record]:
+    ) -> Fetch:
         store, key, start, stop = self.table.store, keys.partition, keys.start, keys.stop
         if self.index is None:
             return store.query(
                 key, ge=start, lt=stop, reverse=is_reversed, after=after, limit=limit
-            )
+            ).take_batch
         return store.query_index(
             self.index.name, key, ge=start, lt=stop, reverse=is_reversed, after=after, limit=limit
-        )
+        ).take_batch
 
     def scan(
         self,
@@ -108,15 +111,15 @@ class PageSource:
         limit: int | None,
         segment: int = 0,
         segments: int = 1,
-    ) -> AsyncIterator[Record]:
-        """The iterator raises InvalidRequest if `after` was handed out before a restore."""
+    ) -> Fetch:
+        """The result raises InvalidRequest if `after` was handed out before a restore."""
         index = self.index.name if self.index else None
         scan = self.table.name, index
         after = after and resume_keys.recall(scan, after)
         self._on_page_read = partial(resume_keys.advance, scan, after)
         return self.table.store.scan(
             segment=segment, segments=segments, index=index, after=after, limit=limit
-        )
+        ).take_batch
 
     def project(self, item: Item) -> Item:
         """Return the attributes that the source holds."""
@@ -124,36 +127,48 @@ class PageSource:
 
     async def read_page(
         self,
-        records: AsyncIterator[Record],
+        fetch: Fetch,
         limit: int | None,
-        select: Callable[[Item], Item | None],
+        select: Callable[[Item], Item | None] | None,
         capacity: ConsumedCapacity | None,
         memory: MemoryBudget,
     ) -> Page:
-        """Read one page. `select` filters and projects; a local index shows it whole items."""
+        """Read one page. `select` filters and projects; a local index shows it whole items.
+
+        Without it, the page has what the source holds.
+        """
         if self.table.limits:
             throttling.admit_read(self.table, self._is_consistent, self.index)
-        is_global = self.index is not None and self.index.is_global
+        index = self.index
+        is_global = index is not None and index.is_global
+        project = None if index is None or index.projected is None else index.project
         items: list[Item] = []
-        count, size, last_key, has_more = 0, 0, None, True
-        pacer = Pacer()
-        while has_more and last_key is None:  # Other requests get a turn after each fetch.
-            has_more, largest = False, 0
+        count, size, last_key, pacer = 0, 0, None, Pacer()
+        while last_key is None:  # Other requests get a turn after each fetch.
+            largest = 0
             async with memory.reserve(self._estimate_fetch_bytes(limit)):
-                async for record in records:
-                    entry = self.project(record.value)
-                    whole_size = item_size(record.value)
-                    count, largest = count + 1, max(largest, whole_size)
-                    size += whole_size if entry is record.value else item_size(entry)
-                    if (item := select(entry if is_global else record.value)) is not None:
+                if not (records := await fetch(FETCHED_ITEMS)):
+                    break
+                for record in records:
+                    entry = whole = record.value
+                    entry_size = whole_size = item_size(whole)
+                    if project is not None:
+                        entry_size = item_size(entry := project(whole))
+                    count, size = count + 1, size + entry_size
+                    if whole_size > largest:
+                        largest = whole_size
+                    if select is None:
+                        items.append(entry)
+                    elif (item := select(entry if is_global else whole)) is not None:
                         items.append(item)
-                    await pacer.pause_after(whole_size)
+                    if whole_size >= DENSE_ITEM_BYTES:
+                        await pacer.pause()
                     if count == limit or size >= PAGE_BYTES_MAX:
                         last_key = {name: entry[name] for name in self._key_names}
                         break
-                    if has_more := count % FETCHED_ITEMS == 0:
-                        break
             self.table.observe_item_size(largest)
+        if not count:
+            self.table.observe_item_size(0)
         if self._on_page_read is not None:
             self._on_page_read(None if last_key is None else record)
         if self.table.limits:

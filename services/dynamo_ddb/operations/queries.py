@@ -1,14 +1,12 @@
 """Query and Scan."""
 
-from collections.abc import AsyncIterator
-
 from dynamo.dynamodb.values import Item
 from dynamo_client import Record
 from dynamo_ddb.errors import ValidationException, invalid_parameter
 from dynamo_ddb.expressions import Expressions, KeyRange, matches, parse_expressions, plan_query
 from dynamo_ddb.operations.capacity import ConsumedCapacity
 from dynamo_ddb.operations.context import Context, Members
-from dynamo_ddb.operations.pages import PageSource
+from dynamo_ddb.operations.pages import Fetch, PageSource
 
 
 async def query(context: Context, request: Members) -> Members:
@@ -24,8 +22,8 @@ async def query(context: Context, request: Members) -> Members:
             problem = "is outside query boundaries based on provided conditions"
         raise ValidationException(f"The provided starting key {problem}")
     is_reversed = not request.get("ScanIndexForward", True)
-    records = source.query(keys, is_reversed, after, request.get("Limit"))
-    return await _respond(context, source, records, request, expressions)
+    fetch = source.query(keys, is_reversed, after, request.get("Limit"))
+    return await _respond(context, source, fetch, request, expressions)
 
 
 async def scan(context: Context, request: Members) -> Members:
@@ -33,10 +31,8 @@ async def scan(context: Context, request: Members) -> Members:
     expressions = await context.compute(parse_expressions, "Scan", request)
     source, after = await _open_source(context, request, expressions)
     source.authorize(context.caller, None)
-    records = source.scan(
-        context.catalog.resume_keys, after, request.get("Limit"), segment, segments
-    )
-    return await _respond(context, source, records, request, expressions)
+    fetch = source.scan(context.catalog.resume_keys, after, request.get("Limit"), segment, segments)
+    return await _respond(context, source, fetch, request, expressions)
 
 
 def _parse_segment(request: Members) -> tuple[int, int]:
@@ -92,7 +88,7 @@ async def _open_source(
 async def _respond(
     context: Context,
     source: PageSource,
-    records: AsyncIterator[Record],
+    fetch: Fetch,
     request: Members,
     expressions: Expressions,
 ) -> Members:
@@ -107,9 +103,9 @@ async def _respond(
         return item if is_whole else source.project(item)
 
     capacity = ConsumedCapacity.requested(request)
-    page = await source.read_page(
-        records, request.get("Limit"), select, capacity, context.catalog.read_memory
-    )
+    is_plain = condition is None and projection is None and not is_whole
+    limit, memory = request.get("Limit"), context.catalog.read_memory
+    page = await source.read_page(fetch, limit, None if is_plain else select, capacity, memory)
     response: Members = {"Count": len(page.items), "ScannedCount": page.scanned_count}
     if request.get("Select") != "COUNT":
         response["Items"] = page.items

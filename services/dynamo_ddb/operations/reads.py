@@ -1,14 +1,19 @@
 """Reads of one item by its key, for batches and transactions."""
 
-from collections.abc import Awaitable, Callable, Iterable
+import asyncio
+from collections import Counter
+from collections.abc import Awaitable, Callable, Iterable, Sequence
+from itertools import groupby
+from operator import attrgetter
 from typing import NamedTuple
 
 from dynamo.dynamodb.values import Item, item_size
+from dynamo_client import DynamoError
 from dynamo_ddb.auth.callers import Caller
 from dynamo_ddb.operations import throttling
 from dynamo_ddb.operations.context import Members
 from dynamo_ddb.operations.writes import Write
-from dynamo_ddb.pacing import Pacer
+from dynamo_ddb.pacing import DENSE_ITEM_BYTES, Pacer
 from dynamo_ddb.tables.table import Table
 
 
@@ -18,7 +23,7 @@ class Read(NamedTuple):
     select: Callable[[Item], Item | None] | None = None
     """Projects the item; its result is None if a filter rejects the item."""
     is_consistent: bool = False
-    """It decides only the cost."""
+    """It decides the cost, and whether a gateway that allows stale reads may make one."""
 
     def authorize(self, caller: Caller) -> None:
         """Raise AccessDeniedException unless a grant covers the item."""
@@ -41,7 +46,29 @@ class Read(NamedTuple):
 
 
 def estimate_read_bytes(reads: Iterable[Read]) -> int:
-    return sum(read.table.estimate_read_bytes(1) for read in reads)
+    counts = Counter([read.table for read in reads])
+    return sum(table.estimate_read_bytes(count) for table, count in counts.items())
+
+
+async def read_all(reads: Sequence[Read]) -> list[Item | BaseException | None]:
+    """Return the result or the error of each `run_within_limits`."""
+    groups = [[*group] for _, group in groupby(reads, attrgetter("table", "is_consistent"))]
+    if len(groups) == 1:
+        return await _read_group(groups[0])
+    return [
+        result for results in await asyncio.gather(*map(_read_group, groups)) for result in results
+    ]
+
+
+async def _read_group(reads: list[Read]) -> list[Item | BaseException | None]:
+    table = reads[0].table
+    if table.limits:
+        calls = [read.run_within_limits() for read in reads]
+        return await asyncio.gather(*calls, return_exceptions=True)
+    try:
+        return [*await table.get_items([read.stored_key for read in reads], reads[0].is_consistent)]
+    except DynamoError as error:
+        return [error] * len(reads)
 
 
 async def measure_items(reads: Iterable[Read], items: Iterable[object]) -> list[int]:
@@ -49,7 +76,8 @@ async def measure_items(reads: Iterable[Read], items: Iterable[object]) -> list[
     sizes, pacer = [], Pacer()
     for item in items:
         sizes.append(item_size(item) if isinstance(item, dict) else 0)
-        await pacer.pause_after(sizes[-1])
+        if sizes[-1] >= DENSE_ITEM_BYTES:
+            await pacer.pause()
     largest: dict[Table, int] = {}
     for read, size in zip(reads, sizes, strict=True):
         largest[read.table] = max(size, largest.get(read.table, 0))

@@ -2,7 +2,8 @@
 
 import asyncio
 from base64 import urlsafe_b64decode, urlsafe_b64encode
-from collections.abc import AsyncIterator, Sequence
+from collections import deque
+from collections.abc import Sequence
 from functools import partial
 from hashlib import sha256
 from typing import Any
@@ -24,7 +25,7 @@ from dynamo_ddb.operations import transactions, writes
 from dynamo_ddb.operations.capacity import ConsumedCapacity
 from dynamo_ddb.operations.context import Context, Members
 from dynamo_ddb.operations.failures import describe_failure
-from dynamo_ddb.operations.pages import PageSource
+from dynamo_ddb.operations.pages import Fetch, PageSource
 from dynamo_ddb.operations.reads import Read, has_duplicates
 from dynamo_ddb.operations.writes import Write
 
@@ -201,31 +202,40 @@ async def _select_page(
         after = source.parse_start(_decode_token(request))
     if plan.ranges is None:
         source.authorize(context.caller, None)
-        records = source.scan(context.catalog.resume_keys, after, limit)
+        fetch = source.scan(context.catalog.resume_keys, after, limit)
     else:
         for keys in plan.ranges:
             source.authorize(context.caller, keys)
-        records = _query_ranges(source, plan.ranges, plan.descending, after, limit)
+        fetch = _query_ranges(source, plan.ranges, plan.descending, after, limit)
     select = partial(_select, source, plan)
-    page = await source.read_page(records, limit, select, capacity, context.catalog.read_memory)
+    page = await source.read_page(fetch, limit, select, capacity, context.catalog.read_memory)
     if page.last_key is None:
         return {"Items": page.items}
     token = urlsafe_b64encode(msgspec.json.encode([_hash_statement(request), page.last_key]))
     return {"Items": page.items, "LastEvaluatedKey": page.last_key, "NextToken": token.decode()}
 
 
-async def _query_ranges(
+def _query_ranges(
     source: PageSource,
     ranges: Sequence[KeyRange],
     is_reversed: bool,
     after: Record | None,
     limit: int | None,
-) -> AsyncIterator[Record]:
+) -> Fetch:
+    fetches: deque[Fetch] = deque()
     for keys in ranges:
         if after is None or source.is_within(keys, after):
-            async for record in source.query(keys, is_reversed, after, limit):
-                yield record
+            fetches.append(source.query(keys, is_reversed, after, limit))
             after = None
+
+    async def fetch(count: int) -> list[Record]:
+        while fetches:
+            if records := await fetches[0](count):
+                return records
+            fetches.popleft()
+        return []
+
+    return fetch
 
 
 def _decode_token(request: Members) -> Any:

@@ -58,14 +58,14 @@ def get_item(
     """Read an item within the table's limits."""
     if table.limits:
         return _get_limited(table, stored_key, is_consistent)
-    return table.store.get(stored_key[0], sort_key=stored_key[1])
+    return table.get_item(stored_key, is_consistent)
 
 
 async def _get_limited(
     table: Table, stored_key: tuple[bytes, bytes], is_consistent: bool
 ) -> Item | None:
     admit_read(table, is_consistent)
-    item: Item | None = await table.store.get(stored_key[0], sort_key=stored_key[1])
+    item = await table.get_item(stored_key, is_consistent)
     charge_read(table, await offload.compute(item_size, item or {}), is_consistent)
     return item
 

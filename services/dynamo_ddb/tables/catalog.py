@@ -22,7 +22,8 @@ class Catalog:
 
     def __init__(self, database: Database, options: ReplicaOptions | None = None) -> None:
         self.transactions = database.transactions
-        self.replicas = Replicas(database, options or ReplicaOptions())
+        self._options = options or ReplicaOptions()
+        self.replicas = Replicas(database, self._options)
         self.encryption = Encryption(database)
         self.read_memory = MemoryBudget()
         """For requests that read many items."""
@@ -43,6 +44,7 @@ class Catalog:
             if table is None and len(self._tables) >= CACHED_TABLES_MAX:
                 del self._tables[next(iter(self._tables))]
             former, table = table, Table(info, self.transactions)
+            table.allows_stale_reads = self._options.allows_stale_reads
             kept = former.limits if former is not None and former.info.id == info.id else {}
             table.limits = build_limits(table.name, table.definition, self.replicas.region, kept)
             self._tables[name] = table

@@ -26,18 +26,20 @@ PARAMETERS = frozenset({"ReplicaUpdates", "GlobalTableWitnessUpdates", "MultiReg
 
 
 class ReplicaOptions(NamedTuple):
-    """How a gateway presents global tables."""
+    """How a gateway presents global tables, and how many replicas it reads."""
 
     region: str | None = None
     """Its own region, which `Replicas` omits; by default the first that it uses."""
     eventual_as_strong: bool = False
     """Whether a request for an eventually consistent global table gets a strong one."""
+    allows_stale_reads: bool = False
+    """Whether a read by key without `ConsistentRead` may be answered from one replica."""
 
 
 class Replicas:
     def __init__(self, database: Database, options: ReplicaOptions) -> None:
         self._database = database
-        self._region, self._eventual_as_strong = options
+        self._region, self._eventual_as_strong = options.region, options.eventual_as_strong
 
     @property
     def region(self) -> str | None:

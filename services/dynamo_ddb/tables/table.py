@@ -1,8 +1,10 @@
 """One version of a table, prepared for item operations."""
 
+from collections.abc import Awaitable, Sequence
+
 from dynamo.dynamodb.definition import IndexDefinition, build_schema, load_definition
 from dynamo.dynamodb.values import MAX_ITEM_BYTES, Item, KeySchema
-from dynamo_client import TableInfo, Transactions
+from dynamo_client import DynamoError, TableInfo, Transactions
 from dynamo_ddb.errors import ValidationException
 from dynamo_ddb.tables.throughput import Limits
 
@@ -44,6 +46,7 @@ class Table:
         self.is_active = info.state == "active" and self.transition is None
         self._item_bytes = 0
         self.limits: Limits = {}
+        self.allows_stale_reads = False
         self.store = transactions.table(info)
         self.indexes = {
             index.name: SecondaryIndex(index, self.schema) for index in self.definition.indexes
@@ -56,6 +59,24 @@ class Table:
     def estimate_read_bytes(self, items: int) -> int:
         """Return the memory that reading this many items may take, encoded and decoded."""
         return 2 * items * (self._item_bytes or MAX_ITEM_BYTES)
+
+    def get_item(self, key: tuple[bytes, bytes], is_consistent: bool) -> Awaitable[Item | None]:
+        """Read an item by its stored key."""
+        if is_consistent or not self.allows_stale_reads:
+            return self.store.get(key[0], sort_key=key[1])
+        return self._get_stale(key)
+
+    def get_items(
+        self, keys: Sequence[tuple[bytes, bytes]], is_consistent: bool
+    ) -> Awaitable[list[Item | DynamoError | None]]:
+        """Read items independently by their stored keys."""
+        return self.store.batch_get(keys, allow_stale=self.allows_stale_reads and not is_consistent)
+
+    async def _get_stale(self, key: tuple[bytes, bytes]) -> Item | None:
+        (item,) = await self.get_items([key], False)
+        if isinstance(item, DynamoError):
+            raise item
+        return item
 
     def encode_key(self, key: Item) -> tuple[bytes, bytes]:
         """Check a `Key` parameter, and return the store's partition key and sort key."""

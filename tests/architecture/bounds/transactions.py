@@ -23,6 +23,13 @@ TRANSACTIONS: tuple[Bound, ...] = (
         f"{_TEST}::test_small_bounds_lose_nothing",
     ),
     Bound(
+        "the ballots that let a client read from one replica",
+        ("dynamo_client._requests.stale_reads:DECIDED_BYTES_MAX",),
+        "the oldest are evicted, and their items are read from a majority",
+        "",
+        "simulation/test_batched_reads.py::test_old_ballots_are_evicted",
+    ),
+    Bound(
         "an item's unpublished changes and commit marks",
         (f"{_REGISTERS}:OUTBOX_MAX", f"{_REGISTERS}:MARKS_MAX"),
         "a write waits for their removal; Overloaded at its deadline",

@@ -94,6 +94,8 @@ class Plan(NamedTuple):
     """How many of the last gateways use the nodes' service instead of calling the engine."""
     geography: Geography | None = None
     """For a cluster with regions. The load then goes on until its events are over."""
+    reads_together: bool = False
+    """Whether index queries read their items in batches, which `slow_share` does not delay."""
 
 
 class Result(NamedTuple):
@@ -161,6 +163,7 @@ def draw_regional_plan(seed: int) -> Plan:
 def run_seed(seed: int, plan: Plan | None = None) -> Result:
     plan, counts = plan or draw_plan(seed), Counter[str]()
     simulation = Simulation(seed, plan.cluster)
+    simulation.reads_together = plan.reads_together
     if regions := plan.cluster.regions:
         clients = {f"g{at}": regions[at % len(regions)] for at in range(plan.gateways)}
         simulation.cluster.network.regions.update(clients | {CLIENT: regions[0]})
