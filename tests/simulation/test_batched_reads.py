@@ -81,6 +81,20 @@ def test_a_batch_has_a_result_for_each_key() -> None:
     run(scenario)
 
 
+@pytest.mark.parametrize("fault", ["pause", "kill"])
+def test_an_owner_that_fails_during_a_batch_costs_no_result(fault: str) -> None:
+    async def scenario(simulation: Simulation, db: Database, table: TransactionalTable) -> None:
+        keys = [f"k{number}" for number in range(40)]
+        await asyncio.gather(*(table.put(key, key) for key in keys))
+        prefer(db, "n2")
+        getattr(simulation.cluster.machines["n2"], fault)()
+        assert await table.batch_get(keys, timeout_ms=20_000) == keys
+        await simulation.until(lambda: not db._require_router().calls.in_flight)
+        assert not any(peer.in_flight for peer in db._require_router().links.peers.values())
+
+    run(scenario)
+
+
 def test_a_replica_that_missed_a_write_is_believed_only_for_a_while() -> None:
     async def scenario(simulation: Simulation, db: Database, table: TransactionalTable) -> None:
         await table.put("a", "old")

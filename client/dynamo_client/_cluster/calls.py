@@ -29,6 +29,10 @@ from dynamo_client.errors import FORKED, OTHER_LOOP, Closed
 OPEN_MAX = 4096
 """In-flight requests per client. Further ones queue in FIFO order until their deadline."""
 
+ID_BITS: Final = 48
+"""The width of a call's id. In the bits above it, a call may number its messages."""
+_ID_MASK: Final = (1 << ID_BITS) - 1
+
 TIMER_RESOLUTION_MS: Final = 2.0
 """Timer resolution. Lowering it causes more wake-ups."""
 
@@ -251,6 +255,10 @@ class Calls:
                     call.on_response(peer, message, now_ms)
                 elif message[0] == NEW_EPOCH:
                     self.on_epoch_announced(message[2])
+                elif type(message[1]) is int:
+                    call = calls.get(message[1] & _ID_MASK)
+                    if call is not None:
+                        call.on_response(peer, message, now_ms)
         except (ProtocolViolation, IndexError, TypeError) as error:
             if peer.link is not None:
                 peer.link.abort(f"protocol violation: {error}")

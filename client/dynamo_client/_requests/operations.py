@@ -50,9 +50,8 @@ from dynamo_client._requests.coordinated import CoordinatedCall
 from dynamo_client._requests.grouped_read import ReadCoalescer
 from dynamo_client._requests.partial_decode import decode_sole_value
 from dynamo_client._requests.quorum_read import ReplicaRead
-from dynamo_client._requests.register_read import RegisterRead, run_reads
+from dynamo_client._requests.register_read import RegisterRead
 from dynamo_client._requests.single import DirectCall
-from dynamo_client._requests.stale_reads import DecidedBallots
 from dynamo_client._requests.ttl import parse_ttl_ms
 from dynamo_client.codecs import RAW, Codec, decode_value, encode_value
 from dynamo_client.errors import OutcomeUnknown
@@ -144,7 +143,6 @@ class Operations:
     def __init__(self, router: Router, reads: Reads) -> None:
         self._router, self._calls, self._clock = router, router.calls, router.clock
         self._reads, self._coalescer = reads, ReadCoalescer(router)
-        self._decided = DecidedBallots()
         self.key_locks = KeyLocks()
 
     @property
@@ -583,28 +581,11 @@ class Operations:
         """Read a strong item from a majority of its owners; None if a coordinator is needed."""
         if self._reads == "server":
             return None
-        read = self._build_register_read(place, deadline_ms)
-        register = await self._calls.run(read, self._calls.now_ms())
-        return register if type(register) is Register else None
-
-    async def read_registers(
-        self, places: list[ItemLocation], deadline_ms: float, allow_stale: bool
-    ) -> list[Register | None]:
-        """Like `read_register` for each item, without a task for each.
-
-        With `allow_stale`, one owner suffices if it still has what a majority had a moment ago.
-        """
-        if self._reads == "server":
-            return [None] * len(places)
-        reads = [self._build_register_read(place, deadline_ms) for place in places]
-        if allow_stale:
-            return await self._decided.read(self._calls, reads)
-        return await run_reads(self._calls, reads)
-
-    def _build_register_read(self, place: ItemLocation, deadline_ms: float) -> RegisterRead:
         table, key, sort_key, partition, _ = place
         stored_key = item_key(partition, table.id, key, sort_key)
-        return RegisterRead(self._router, stored_key, partition, table.serving, deadline_ms)
+        read = RegisterRead(self._router, stored_key, partition, table.serving, deadline_ms)
+        register = await self._calls.run(read, self._calls.now_ms())
+        return register if type(register) is Register else None
 
     async def call_coordinator(
         self,

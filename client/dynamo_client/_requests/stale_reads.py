@@ -12,8 +12,7 @@ from typing import Any
 
 from dynamo.model.types import ItemKey
 from dynamo.strong.register import Register
-from dynamo_client._cluster.calls import Calls
-from dynamo_client._requests.register_read import RegisterRead, run_reads
+from dynamo_client._requests.register_batch import RegisterBatch
 
 STALE_MS_MAX = 5000.0
 """How long a majority's answer vouches for a ballot. Raising it lets more reads ask one owner, and
@@ -27,34 +26,34 @@ _ENTRY_BYTES = 400
 
 class DecidedBallots:
     def __init__(self) -> None:
-        self._known: OrderedDict[ItemKey, tuple[tuple[Any, ...] | None, float]] = OrderedDict()
-        """By item: the ballot, and when it stops counting."""
+        self._known: OrderedDict[ItemKey, tuple[Any, float]] = OrderedDict()
+        """By item: the ballot or None, and when it stops counting."""
         self._bytes = 0
 
-    async def read(self, calls: Calls, reads: list[RegisterRead]) -> list[Register | None]:
-        """Like `run_reads`. Where one owner's answer does not count, a majority is asked."""
-        started_ms = calls.now_ms()
-        for read in reads:
-            ballot, until_ms = self._known.get(read.key, (None, 0.0))
-            read.ballot = ballot if started_ms < until_ms else None
-        asks_one = [read.ballot is not None for read in reads]
-        registers = await run_reads(calls, reads)
-        again: dict[int, RegisterRead] = {}
-        for at, read in enumerate(reads):
+    async def read(self, batch: RegisterBatch, now_ms: float) -> list[Register | None]:
+        """Run a batch. Where one owner's answer does not count, a majority is asked."""
+        for at, key in enumerate(batch.keys):
+            ballot, until_ms = self._known.get(key, (None, 0.0))
+            batch.ballots[at] = ballot if now_ms < until_ms else None
+        asks_one = [ballot is not None for ballot in batch.ballots]
+        registers, again = await batch.run(), []
+        for at, register in enumerate(registers):
             if not asks_one[at]:
-                self._replace(read, started_ms)
-            elif registers[at] is None:
-                again[at] = read.renew()
-        repeated = await run_reads(calls, [*again.values()])
-        for (at, read), register in zip(again.items(), repeated, strict=True):
-            self._replace(read, started_ms)
-            registers[at] = register
+                self._replace(batch, at, now_ms)
+            elif register is None:
+                again.append(at)
+        if again:
+            repeated = batch.select(again)
+            for at, register in enumerate(await repeated.run()):
+                self._replace(repeated, at, now_ms)
+                registers[again[at]] = register
         return registers
 
-    def _replace(self, read: RegisterRead, started_ms: float) -> None:
-        """Keep what a read from a majority found. It has no ballot if they did not agree."""
-        if self._known.pop(read.key, None) is None:
-            self._bytes += _ENTRY_BYTES + len(read.key)
-        self._known[read.key] = read.ballot, started_ms + STALE_MS_MAX
+    def _replace(self, batch: RegisterBatch, at: int, started_ms: float) -> None:
+        """Keep the ballot that a read from a majority found, if they agreed."""
+        key, ballot = batch.keys[at], None if batch.registers[at] is None else batch.ballots[at]
+        if self._known.pop(key, None) is None:
+            self._bytes += _ENTRY_BYTES + len(key)
+        self._known[key] = ballot, started_ms + STALE_MS_MAX
         while self._bytes > DECIDED_BYTES_MAX:
             self._bytes -= _ENTRY_BYTES + len(self._known.popitem(last=False)[0])

@@ -138,11 +138,12 @@ class ClusterStore(RetryingStore):
         self, slots: Sequence[Slot], deadline_ms: float, *, allow_stale: bool = False
     ) -> list[Stored | None]:
         self._require_usable()
-        operations = self._operations
-        places = [operations.place(TableId(table), key, sort_key) for table, key, sort_key in slots]
+        if not slots:
+            return []
+        id, keys = TableId(slots[0].table), [slot[1:] for slot in slots]
         return [
             None if each is None else new_tuple(Stored, (each.payload, each.version))
-            for each in await operations.read_registers(places, deadline_ms, allow_stale)
+            for each in await self._operations.read_registers(id, keys, deadline_ms, allow_stale)
         ]
 
     async def get_row(self, slot: Slot, deadline_ms: float) -> bytes | None:

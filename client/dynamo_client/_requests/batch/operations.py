@@ -30,9 +30,11 @@ from dynamo.messages.batch import (
 )
 from dynamo.messages.kv import GET_RESPONSE, PUT_RESPONSE, Failed, failure_of
 from dynamo.messages.registry import parse
+from dynamo.model.types import TableId
 from dynamo.operations.overload import OverloadBackoff, is_transient_overload
 from dynamo.operations.retries import MARGIN_MS
 from dynamo.ring import partition_of, token_of
+from dynamo.strong.register import Register
 from dynamo.util.tuples import has_types
 from dynamo_client._cluster.peer import Peer
 from dynamo_client._cluster.router import Router, pick_available
@@ -56,6 +58,8 @@ from dynamo_client._requests.operations import (
     write_error,
 )
 from dynamo_client._requests.partial_decode import decode_sole_value
+from dynamo_client._requests.register_batch import RegisterBatch
+from dynamo_client._requests.stale_reads import DecidedBallots
 from dynamo_client._requests.ttl import parse_ttl_ms
 from dynamo_client.codecs import RAW, encode_value
 
@@ -105,6 +109,7 @@ class BatchOperations(Operations):
             InFlightLimit(IN_FLIGHT_ITEMS_MAX),
             SubBatchSender(self._calls),
         )
+        self._decided = DecidedBallots()
 
     async def get_batch(
         self,
@@ -158,6 +163,25 @@ class BatchOperations(Operations):
             for index, response in zip(failed, await asyncio.gather(*retries), strict=True):
                 results[index] = response
         return results
+
+    async def read_registers(
+        self,
+        id: TableId,
+        keys: Sequence[tuple[object, object]],
+        deadline_ms: float,
+        allow_stale: bool,
+    ) -> list[Register | None]:
+        """Like `read_register` for each (key, sort key).
+
+        With `allow_stale`, one owner suffices if it still has what a majority had a moment ago.
+        """
+        if self._reads == "server":
+            return [None] * len(keys)
+        places = self._locate_all(TableHandle(id, RAW), keys)
+        batch = RegisterBatch(self._router, places.item_keys(), places.table.serving, deadline_ms)
+        if allow_stale:
+            return await self._decided.read(batch, self._calls.now_ms())
+        return await batch.run()
 
     # reading
 
