@@ -2,8 +2,7 @@
 
 import asyncio
 from base64 import urlsafe_b64decode, urlsafe_b64encode
-from collections import deque
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from functools import partial
 from hashlib import sha256
 from typing import Any
@@ -222,17 +221,21 @@ def _query_ranges(
     after: Record | None,
     limit: int | None,
 ) -> Fetch:
-    fetches: deque[Fetch] = deque()
-    for keys in ranges:
-        if after is None or source.is_within(keys, after):
-            fetches.append(source.query(keys, is_reversed, after, limit))
-            after = None
+    def open_ranges(after: Record | None) -> Iterator[Fetch]:
+        for keys in ranges:
+            if after is None or source.is_within(keys, after):
+                yield source.query(keys, is_reversed, after, limit)
+                after = None
+
+    fetches = open_ranges(after)
+    current = next(fetches, None)
 
     async def fetch(count: int) -> list[Record]:
-        while fetches:
-            if records := await fetches[0](count):
+        nonlocal current
+        while current is not None:
+            if records := await current(count):
                 return records
-            fetches.popleft()
+            current = next(fetches, None)
         return []
 
     return fetch

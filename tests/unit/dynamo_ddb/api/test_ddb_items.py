@@ -288,3 +288,21 @@ def test_an_item_that_compresses_badly_is_stored(ddb: Client) -> None:
     ddb.put_item(TableName=table, Item={"pk": {"S": "a"}, "members": {"BS": [*members]}})
     item = ddb.get_item(TableName=table, Key={"pk": {"S": "a"}})["Item"]
     assert set(item["members"]["BS"]) == members
+
+
+def test_reads_of_many_items_span_fetches_ranges_and_tables(ddb: Client) -> None:
+    tables = [create_table(ddb, {"sk": "N"}) for _ in range(2)]
+    items = [wire(pk=key, sk=number) for key in "ac" for number in range(70)]
+    for table, stored in zip(tables, (items, items[:10]), strict=True):
+        for at in range(0, len(stored), 25):
+            puts = [{"PutRequest": {"Item": item}} for item in stored[at : at + 25]]
+            ddb.batch_write_item(RequestItems={table: puts})
+
+    request = {"Statement": f"""SELECT * FROM "{tables[0]}" WHERE pk IN ['a', 'b', 'c']"""}
+    first = ddb.execute_statement(**request, Limit=75)
+    second = ddb.execute_statement(**request, Limit=75, NextToken=first["NextToken"])
+    assert (first["Items"], second["Items"]) == (items[:75], items[75:])
+    assert "NextToken" not in second
+
+    found = ddb.batch_get_item(RequestItems={table: {"Keys": items[:40]} for table in tables})
+    assert found["Responses"] == {tables[0]: items[:40], tables[1]: items[:10]}
