@@ -144,6 +144,8 @@ class _Server:
             client_s = time.process_time() - client_s
         if stats.errors:
             raise CannotMeasure(f"requests to {self.name} failed: {stats.errors}")
+        if not stats.operations:  # this process was not scheduled before the time was over
+            return await self.measure(case, connection_count, 2 * seconds)
         await asyncio.sleep(SETTLE_S)
         server_s, scale = read_cpu_s(self._pids) - server_s, 1e6 / stats.operations
         return Sample(stats.ops_per_s, server_s * scale, client_s * scale)
