@@ -52,14 +52,14 @@ def advance_moves(schema: Schema, spare: Sequence[str], holders: int, limits: Li
     `spare`. To clear a region of them, leave it out; the nodes then keep off it for `HOLD_MS`.
     """
     targets = find_targets(schema.tables)
-    if not (shared := _find_shared_regions(schema, spare)):
+    if not (shared := find_shared_regions(schema, spare)):
         return schema
     if GATEWAY_JOBS in targets and len(targets) > 1:
         targets[GATEWAY_JOBS] = shared
     for old in filter(holds_items, schema.before):  # the other tables still cover the old regions
         if old.regions == targets[old.name.removeprefix(ITEMS_PREFIX)]:
             schema = _move(schema, schema.table(old.name), old.regions, holders, limits)
-    wanted = dict.fromkeys(SHARED, _find_shared_regions(schema, spare))
+    wanted = dict.fromkeys(SHARED, find_shared_regions(schema, spare))
     used = _list_used_regions(schema)
     for suffix, target in targets.items():
         span = choose_shared_regions([target, *used.get(suffix, ())], ())
@@ -120,7 +120,7 @@ def apply_internal_command(
     return schema.altered(name, options, holders, limits)
 
 
-def _find_shared_regions(schema: Schema, spare: Sequence[str]) -> Regions:
+def find_shared_regions(schema: Schema, spare: Sequence[str]) -> Regions:
     """Return where the shared tables belong; nothing if no table depends on them."""
     current = _find_regions(schema, CATALOG)
     targets = find_targets(schema.tables)
@@ -180,7 +180,7 @@ def _create(
             raise InvalidRequest(f"{name} is internal; create it with db.transactions.create_table")
         regions = _find_regions(schema, CATALOG)
         return schema.created(name, {**options, "regions": regions}, holders, limits)
-    shared = format_regions(_find_shared_regions(created, spare))
+    shared = format_regions(find_shared_regions(created, spare))
     reason = (
         f"the shared tx- tables must first move to {shared}, which they do while all members are "
         "up; the nodes then finish creating the table"
@@ -190,7 +190,7 @@ def _create(
 
 def _is_protected(schema: Schema, regions: Regions, spare: Sequence[str]) -> bool:
     """Return whether the shared tables survive what a table does, or as much as they can."""
-    best = dict(_find_shared_regions(schema, spare))
+    best = dict(find_shared_regions(schema, spare))
     return all(
         protects(table.regions, regions) or dict(table.regions) == best
         for table in (*schema.tables, *schema.before)

@@ -15,6 +15,7 @@ from dynamo.limits import Limits
 from dynamo.membership.reconfiguration.system_regions import (
     abandon_impossible_moves,
     advance_moves,
+    find_shared_regions,
     list_spare_regions,
 )
 from dynamo.membership.topology import Topology, with_schema
@@ -101,7 +102,8 @@ class SystemReplication:
         """The number of holders while a lowered N must stay; otherwise 0."""
         self._held_until_ms: float | None = None
         self._vacated: set[str] = set()
-        """The regions that the shared tables have just left, perhaps for a `region remove`."""
+        """The regions that the shared tables have just left for a `region remove`, although they
+        have a use for them."""
         self._planned = topology.schema
         self.follow(topology)
 
@@ -142,8 +144,10 @@ class SystemReplication:
 
     def _follow_regions(self, before: Topology) -> None:
         topology = self._topology
-        if vacated := _list_shared_regions(before) - _list_shared_regions(topology):
-            self._vacated, self._held_until_ms = vacated, None
+        if left := _list_shared_regions(before) - _list_shared_regions(topology):
+            wanted = find_shared_regions(topology.schema, list_spare_regions(topology))
+            if vacated := left.intersection(dict(wanted)):
+                self._vacated, self._held_until_ms = vacated, None
         self._planned = self._advance_moves()
         is_due = self._vacated or self._planned != topology.schema
         self._due_ms = 0.0 if is_due and not topology.is_joint else None
