@@ -62,7 +62,7 @@ async def test_a_secure_region_serves_its_users_while_it_is_isolated(tmp_path: P
             await db.strong("ledger").put("from eu", CANARY)
         alice = {"tls": site.anonymous, "access_key": key, **TIMEOUTS}
         async with connect(site.seeds, **alice) as db:
-            await poll(lambda: db.table("cart").get("from eu"), lambda item: item.value == CANARY)
+            await poll(lambda: db.table("cart").get("from eu"), lambda it: it.values == [CANARY])
         await poll(
             lambda: site.command("region", "status"),
             lambda found: [lag["lag_ms"] is not None for lag in found["lags"]] == [True, True],
@@ -96,7 +96,7 @@ async def test_a_secure_region_serves_its_users_while_it_is_isolated(tmp_path: P
         await cluster.start()
         site, eu = Site(cluster), cluster.seeds.split(",")[0]
         async with connect(eu, **alice) as db:
-            await poll(lambda: db.table("cart").get("from ap"), lambda item: item.value == CANARY)
+            await poll(lambda: db.table("cart").get("from ap"), lambda it: it.values == [CANARY])
         await poll(lambda: site.command("audit", "verify"), lambda found: found["intact"])
     files = [path for path in cluster.data.rglob("*") if path.is_file()]
     assert len(files) > 4 * 3
