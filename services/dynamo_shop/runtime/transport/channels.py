@@ -58,10 +58,16 @@ class RemoteChannel:
 
     def unary_unary(self, path: str, **codecs: Any) -> Method:
         method = self._backends.unary_unary(path, **codecs)
-        send = self._read if retries.is_read(path.rpartition("/")[2]) else self._send
+        name = path.rpartition("/")[2]
+        send = self._read if retries.is_read(name) else self._send
+        is_optional = retries.is_optional(name)
 
         async def call(request: Any, timeout: float) -> Any:
-            if not retries.IS_REPEAT.get():
+            if is_optional:
+                if self._is_failing:
+                    message = f"the {self._name} service is failing, so {name} was not sent"
+                    raise build_rpc_error(grpc.StatusCode.UNAVAILABLE, message)
+            elif not retries.IS_REPEAT.get():
                 self._budget.record_first_attempt()
             elif self._is_failing and not self._budget.allow_retry(loop_time_s()):
                 message = f"the {self._name} service is failing and its retry budget is spent"

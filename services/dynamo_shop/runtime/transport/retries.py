@@ -29,6 +29,11 @@ def is_read(method: str) -> bool:
     return _READ.fullmatch(method) is not None
 
 
+def is_optional(method: str) -> bool:
+    """Return whether RPCs of this name only save a later call some time (decision 303)."""
+    return method.startswith("Prepare")
+
+
 def draw_pauses_ms() -> Iterator[float]:
     """Yield an exponential backoff with jitter."""
     delay_ms = DELAY_MS
