@@ -1,4 +1,4 @@
-"""Direct reads of many strong items as one call, with one timer and no future for each item.
+"""Direct reads of many strong items as one call, with one timer and one future (decision 324).
 
 Invariant: as in `register_read`, an item's register is returned only if a majority of one epoch's
 owners report the same accepted ballot. If the caller names a ballot that it knows to be decided,
