@@ -5,7 +5,7 @@ import ssl
 from contextlib import closing
 from random import Random
 
-from dynamo_bench.chaos.lifecycle.deployment import NAMES, Deployment
+from dynamo_bench.chaos.lifecycle.deployment import ALL_NAMES, Deployment
 from dynamo_bench.chaos.lifecycle.events.backups import take_backup
 from dynamo_bench.chaos.lifecycle.events.event import Event
 from dynamo_bench.chaos.lifecycle.scenario import USER, Scenario
@@ -57,7 +57,7 @@ async def rotate_certificates(scenario: Scenario, rng: Random) -> str:
     new_client.load_cert_chain(directory / "client.probe.crt", directory / "client.probe.key")
     node_ports = [cluster.find_http_port(name) for name in cluster.members]
     await _wait_for_handshakes(cluster, node_ports, new_client, "does not trust the new CA")
-    await run("create-node", *NAMES, "--force")
+    await run("create-node", *ALL_NAMES, "--force")
     await run("create-client", "root", "--force")
     new_ca = ssl.create_default_context(cadata=authorities.partition(PEM_END)[0] + PEM_END)
     ports = [*node_ports, *(gateway.port for gateway in cluster.gateways)]
