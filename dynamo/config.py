@@ -317,10 +317,6 @@ class NodeConfig:
     """Processes that divide the node's data and load, one core each; `auto` is one per core, up to
     100. They use the native ports from `port` upwards, and share the other two. `limits` apply to
     each. After a restart with another number, the node moves its data between its workers."""
-    commit_delay_ms: int = 2
-    """The longest that a lone write waits for a second one to share its sync, in `fsync` mode.
-    Writes wait only while they are frequent enough for that to succeed: by default, from 700 a
-    second. Raising it saves CPU time and disk writes at lower rates; 0 gives the lowest latency."""
 
     def __post_init__(self) -> None:
         port = self.port if isinstance(self.port, int) else 0
@@ -348,7 +344,6 @@ class NodeConfig:
             raise ConfigError(f"{path}.weight", f"{self.weight!r} must be a number from 0 to 1e6")
         check_choice(f"{path}.durability", self.durability, get_args(Durability))
         check_integer(f"{path}.interval_ms", self.interval_ms, 1)
-        check_integer(f"{path}.commit_delay_ms", self.commit_delay_ms, 0, 20)
         check_boolean(f"{path}.tracing", self.tracing)
         if self.workers != "auto":
             _check_workers(f"{path}.workers", self.workers)

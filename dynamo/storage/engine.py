@@ -375,18 +375,17 @@ class LogEngine:
 
     # Groups
 
-    def count_waiting(self) -> int:
-        """Return about how many writes wait for a group; 0 only if there is no group to take."""
-        waiting = len(self._tokens) + len(self._sealed)
-        return waiting or self.forest.count_changes() // JOURNAL_GROUP_CHANGES
+    def has_work(self) -> bool:
+        """Return whether anything waits for a group."""
+        if self._sealed or self._pending:
+            return True
+        return self.forest.count_changes() >= JOURNAL_GROUP_CHANGES
 
     def take_group(self) -> Group | None:
         """Return the next group to run, or None if there is none or one is in flight."""
-        if self._in_flight is not None:
+        if self._in_flight is not None or not self.has_work():
             return None
         if not self._sealed:
-            if not self._pending and self.forest.count_changes() < JOURNAL_GROUP_CHANGES:
-                return None
             self._seal()
         writes, tokens, journal = self._sealed.popleft()
         self._number += 1

@@ -94,8 +94,8 @@ class Engine(RecordStore, Protocol):
     def follow_formats(self, source: FormatSource) -> None:
         """Consult `source` at the start of each checkpoint."""
 
-    def count_waiting(self) -> int:
-        """Return about how many writes wait for a group; 0 only if there is no group to take."""
+    def has_work(self) -> bool:
+        """Return whether anything waits for a group."""
 
     def take_group(self) -> WriteGroup | None:
         """Return the next group to run, or None if there is none or one is in flight."""

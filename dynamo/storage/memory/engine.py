@@ -157,8 +157,8 @@ class MemoryEngine:
         """Report that no disk is full."""
         return {"full": False}
 
-    def count_waiting(self) -> int:
-        return len(self._tokens)
+    def has_work(self) -> bool:
+        return bool(self._tokens)
 
     def take_group(self) -> MemoryGroup | None:
         if not self._tokens or self._in_flight is not None:

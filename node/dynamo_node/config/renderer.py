@@ -68,7 +68,7 @@ _SECURITY = """
 security: {security}
 """
 
-_NODE_SHARED = ("address", "zone", "durability", "interval_ms", "commit_delay_ms")
+_NODE_SHARED = ("address", "zone", "durability", "interval_ms")
 _NODE_SHOWN = ("address", "durability")
 _NODE_FIRST = ("port", "grpc_port", "metrics_port", "data")
 _TABLE_FIRST = ("id", "n", "r", "w", "conflict_rule")

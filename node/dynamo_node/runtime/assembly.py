@@ -130,8 +130,7 @@ async def running_node(
     node = Node(config, core, store, this_boot, me.name, metrics)
     async with AsyncExitStack() as stack:
         interval = me.interval_ms if me.durability == "interval" else None
-        delay_ms = me.commit_delay_ms if me.durability == "fsync" else 0
-        driver = StorageDriver(store, node.persisted, node.fail, metrics, interval, delay_ms)
+        driver = StorageDriver(store, node.persisted, node.fail, metrics, interval)
         replicas = KernelReplicas(lambda: node.kernel, ClientLoad(node).is_present)
         driver.background_share = replicas.measure_share
         stack.push_async_callback(_close_engine, store, node)

@@ -3,9 +3,8 @@
     writes ─▶ one group ─▶ log thread: one append, one fdatasync ─▶ Persisted
                            checkpoint thread: small synced slices with pauses between
 
-The next group accumulates while one syncs, so groups grow with load. While writes are frequent, a
-lone one may also wait briefly for a second (`commit_delay`). A failed sync is fatal, because the
-disk's content is unknown until a restart reads it.
+The next group accumulates while one syncs, so groups grow with load. A failed sync is fatal,
+because the disk's content is unknown until a restart reads it.
 
 When writes outrun checkpoints, the checkpoint first stops pausing, then log groups are delayed.
 Every kind of write waits for its group, so writers slow to the checkpoint's rate (decision 071).
@@ -24,7 +23,6 @@ from dynamo.metrics import Metrics
 from dynamo.storage.files import DiskFull
 from dynamo.storage.port import Engine, WriteGroup
 from dynamo_node.runtime.checkpoint_pace import PAUSE_S_MAX, choose_pause_share, measure_fill
-from dynamo_node.runtime.commit_delay import GROUP_WRITES_MIN, CommitDelay
 from dynamo_node.runtime.worker import Worker
 
 DISK_CHECK_S = 1.0
@@ -56,12 +54,10 @@ class StorageDriver:
         failed: Callable[[BaseException], None],
         metrics: Metrics,
         interval_ms: int | None,
-        commit_delay_ms: int = 0,
     ) -> None:
         """`persisted` receives the tokens of each durable group, and `failed` a fatal error.
 
         With `interval_ms`, groups are acknowledged unsynced and the log is synced at that interval.
-        `commit_delay_ms` is the longest that a lone write may wait for a second one.
         """
         self._engine, self._persisted, self._failed = engine, persisted, failed
         self._metrics, self._interval_ms = metrics, interval_ms
@@ -73,8 +69,6 @@ class StorageDriver:
         self.is_closing = False
         """Once set, no new work may be started on the engine."""
         self._busy = False
-        self._delay = CommitDelay(commit_delay_ms)
-        self._delay_timer: asyncio.TimerHandle | None = None
         self.background_share: Callable[[], float | None] = lambda: None
         """Returns the share of its full pace that client latency allows; None without clients."""
         self._checkpointing: asyncio.Task[None] | None = None
@@ -91,9 +85,8 @@ class StorageDriver:
 
     async def __aexit__(self, *_: object) -> None:
         """Finish the running group and checkpoint. The caller closes the engine."""
-        for timer in (*self._timers, self._retry, self._delay_timer):
-            if timer is not None:
-                timer.cancel()
+        for timer in (*self._timers, *([self._retry] if self._retry else [])):
+            timer.cancel()
         self.is_closing = True
         if self._checkpointing is not None:
             await asyncio.wait([self._checkpointing])
@@ -102,38 +95,16 @@ class StorageDriver:
 
     def kick(self) -> None:
         """Start a group for any pending writes, unless one is running."""
-        if not self._busy and self._is_group_ready():
+        if not self._busy and self._engine.has_work():
             self._busy = True
             self._loop.call_soon(self._next_group)
 
-    def _is_group_ready(self) -> bool:
-        """Return whether a group should start now. Starts and ends the wait of a lone write."""
-        waiting = self._engine.count_waiting()
-        if not waiting:
-            return False
-        if waiting < GROUP_WRITES_MIN and self._delay.is_on:
-            if self._delay_timer is None:
-                self._delay_timer = self._loop.call_later(self._delay.delay_s, self._end_delay)
-            return False
-        if self._delay_timer is not None:
-            self._delay_timer.cancel()
-            self._delay_timer = None
-            self._delay.record_success()
-        return True
-
-    def _end_delay(self) -> None:
-        self._delay_timer, self._busy = None, True
-        self._delay.record_expiry(time.perf_counter())
-        self._next_group()
-
     def _next_group(self) -> None:
-        waiting = self._engine.count_waiting()
         group = None if self.is_closing else self._engine.take_group()
         if group is None:
             self._busy = False
             return
         self._run(group)
-        self._delay.record_group(waiting, self._group_started_s)
 
     def _run(self, group: WriteGroup) -> None:
         self._group_started_s = time.perf_counter()
@@ -164,12 +135,10 @@ class StorageDriver:
         is_flushing = self._checkpointing is not None and not self._checkpoint_deferred
         if is_flushing and (delay_s := throttle_delay_s(measure_fill(self._engine.figures()))):
             self._loop.call_later(delay_s, self._next_group)
-        elif self._is_group_ready():
-            # Let the loop poll its sockets once before sealing the next group. The larger groups
-            # give 7 % more puts at 64 in flight.
-            self._loop.call_soon(self._loop.call_soon, self._next_group)
-        else:
-            self._busy = False
+            return
+        # Let the loop poll its sockets once before sealing the next group. The larger groups give 7
+        # % more puts at 64 in flight.
+        self._loop.call_soon(self._loop.call_soon, self._next_group)
 
     def _checkpoint_if_due(self) -> None:
         if self._checkpointing is None and not self.is_closing and self._engine.checkpoint_due():

@@ -645,7 +645,6 @@ OTHER_LIMITS: dict[str, str] = {
     **TRANSACTION_OTHER_LIMITS,
     **SHIPPING_OTHER_LIMITS,
     "dynamo.wire.frames:_COPIED_BYTES_MAX": "choice of algorithm",
-    "dynamo_node.runtime.commit_delay:CREDIT_MAX": "numeric range",
     "dynamo.model.restores:ID_GAP_MAX": "numeric range",
     "dynamo.membership.reconfiguration.restore_commands:TEXT_MAX": "length of a field",
     "dynamo.kernel.occupancy:STEPS_MAX": "work per request",

@@ -370,13 +370,13 @@ def test_pinned_view_is_stable(engine: Engine) -> None:
     assert first.damaged == 0
 
 
-def test_waiting_writes_are_counted_until_a_group_takes_them(engine: Engine) -> None:
-    assert engine.count_waiting() == 0
+def test_an_engine_has_work_until_a_group_takes_its_writes(engine: Engine) -> None:
+    assert not engine.has_work()
     engine.put(key("a"), b"1", 1)
     engine.put_meta("name", b"2")
-    assert engine.count_waiting() == 2
+    assert engine.has_work()
     run_groups(engine)
     engine.put(key("b"), bytes(OPTIONS.group_bytes_max + 1), None)  # this seals its group
-    assert engine.count_waiting() == 1
+    assert engine.has_work()
     run_groups(engine)
-    assert engine.count_waiting() == 0
+    assert not engine.has_work()
