@@ -6,6 +6,7 @@ from typing import Any
 from dynamo.component import Component, Decision, Handler
 from dynamo.coordination.request_ids import SHARED
 from dynamo.coordination.state import CoordinatorState
+from dynamo.kernel.scheduler import Scheduler
 from dynamo.messages import shipping
 from dynamo.messages.events import Send
 from dynamo.messages.kv import REPLICA_REFUSED, ReplicaRefused
@@ -69,14 +70,19 @@ class Shipping:
         )
         receiver = ShipmentReceiver(view, replica, SHARED, next_id)
         passes.is_backlog_arriving = lambda: receiver.is_backlog_arriving(now().monotonic_ms)
+        self._shipper = Shipper(view, self.outbox, replica, state.confirmations, SHARED, next_id)
         self.components: list[Component] = [
-            Shipper(view, self.outbox, replica, state.confirmations, SHARED, next_id),
+            self._shipper,
             receiver,
             WatermarkService(
                 view, self.outbox, state.watermarks, self.bounds, state.held_hints, facts
             ),
             CatchUpResponder(facts.epoch, passes, self._has_handed_off),
         ]
+
+    def attach(self, scheduler: Scheduler) -> None:
+        """Let a new write invalidate the shipper's cached deadline."""
+        self.outbox.on_first_write = lambda: scheduler.wake(self._shipper)
 
     def _list_neighbours(self) -> set[NodeId]:
         return set(self._view.list_members(self._view.region.name))

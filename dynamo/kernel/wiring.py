@@ -258,6 +258,8 @@ class Components:
         self.shipping: Shipping | None = self._build_shipping(previous)
         scheduled = self.list_scheduled()
         self.scheduler: Scheduler = Scheduler([*scheduled, self._build_throttle(scheduled)])
+        if self.shipping is not None:
+            self.shipping.attach(self.scheduler)
         self.responses = ResponseRouter(
             self.puts, self.gets, self.foreground, self.scheduler, reconfiguration
         )

@@ -6,7 +6,7 @@ Only a catch-up through anti-entropy makes it complete again (dynamo.regions.cat
 """
 
 from collections import OrderedDict
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from heapq import heappop, heappush
 from math import inf
 from typing import NamedTuple
@@ -158,6 +158,8 @@ class Outbox:
         self._window = window
         self.backlogs: dict[str, Backlog] = {}
         self._routes: dict[TableId, tuple[TableConfig, list[Backlog]]] = {}
+        self.on_first_write: Callable[[], object] = lambda: None
+        """Called when a write enters an empty backlog, which gives the shipper a deadline."""
 
     def set_regions(self, others: Iterable[Region], *, is_complete: bool) -> None:
         """Keep backlogs for exactly these regions. `is_complete` applies to new ones."""
@@ -197,6 +199,8 @@ class Outbox:
         awaited = {each.slot for each in backlogs} if has_gaps else None
         write = Write(key, record, base, now_ms, counted, awaited)
         for backlog in backlogs:
+            if not backlog.waiting:
+                self.on_first_write()
             earlier = backlog.waiting.get(key)
             backlog.put(write if earlier is None else self._combine(earlier, write, table))
 

@@ -586,7 +586,7 @@ class Node:
         if left_s <= 0:
             self.feed(Tick())
         elif self._wakeup is None:
-            self._wakeup = self._loop.call_later(max(left_s, TICK_S), self._on_wakeup)
+            self._wakeup = self._loop.call_later(left_s + POLL_S, self._on_wakeup)
             self._wakeup_ms = due_ms
 
     def _on_wakeup(self) -> None:

@@ -7,6 +7,7 @@ import pytest
 from simulated_shipping import CART, DOCUMENT, WITH_FALLBACKS, ShippingSimulation
 
 from dynamo.crdt.entries import Entry, Kind, encode_change
+from dynamo.limits import SHIPMENT_LINGER_MS, TICK_MS
 from dynamo.records.codec import decode_record
 from dynamo.regions import outbox, shipper
 from dynamo_client import Database
@@ -34,6 +35,20 @@ def test_every_kind_of_write_is_shipped() -> None:
         for item in items:
             (record,) = {simulation.get_record(node, *item) for node in ("eu1", "eu2", *US)}
             assert record is not None
+
+    ShippingSimulation().run(scenario)
+
+
+def test_a_lone_write_leaves_when_its_linger_ends() -> None:
+    async def scenario(simulation: ShippingSimulation, eu: Database) -> None:
+        await simulation.settle()
+        for number in range(20):
+            await simulation.put("eu1", CART, b"%d" % number, b"v")
+            backlog = simulation.get_kernel("eu1").state.outbox.backlogs["us"]
+            assert backlog.waiting
+            await simulation.passing(SHIPMENT_LINGER_MS + 2 * TICK_MS)
+            assert not backlog.waiting
+            await simulation.passing(number)
 
     ShippingSimulation().run(scenario)
 
