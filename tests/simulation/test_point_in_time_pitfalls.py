@@ -42,6 +42,7 @@ def test_a_missing_chunk_is_noticed_without_a_verification(tmp_path: Path) -> No
             listed = CliRunner().invoke(app, ["backup", "list", str(tmp_path)])
             assert (listed.exit_code, "restorable from" in listed.stdout) == (1, False)
             assert "is missing" in listed.stderr
+            assert await backups.list_periods(db, tmp_path) == []
             assert await restore_cart(db, tmp_path, await archiver.flush()) == {b"k"}
             assert len(list_ids(tmp_path)) == 2
 

@@ -108,7 +108,9 @@ async def list_periods(
     db: Database, location: str | Path, *, table: str | None = None, cluster: str | None = None
 ) -> list[Period]:
     """Return the periods to which the cluster, or one table, can be restored; oldest first."""
-    return (await load_timeline(db, str(location), cluster)).list_periods(table)
+    timeline = await load_timeline(db, str(location), cluster)
+    await asyncio.to_thread(timeline.drop_spans_with_missing_chunks)
+    return timeline.list_periods(table)
 
 
 async def stop_continuous(db: Database, location: str | Path) -> None:

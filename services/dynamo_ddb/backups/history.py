@@ -46,7 +46,7 @@ class History:
         loop = asyncio.get_running_loop()
         deadline_s, pause_s = loop.time() + wait_s, PERIOD_POLL_S
         while True:
-            found = await list_periods(self._database, self.location, table=table)
+            found = await list_periods(self._database, self.location, table)
             spans = [[round(time.timestamp() * 1000) for time in each[:2]] for each in found]
             periods = [(max(first, since_ms), last) for first, last in spans if last >= since_ms]
             if periods or loop.time() >= deadline_s:

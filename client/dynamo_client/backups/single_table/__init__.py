@@ -6,13 +6,13 @@ This is all that the DynamoDB gateway uses of the backup code.
 from dynamo.encryption.errors import KeyUnavailable
 from dynamo.encryption.key_file import load_keyring
 from dynamo.model.system_tables import GATEWAY_JOBS
-from dynamo_client.backups import list_periods, stop_continuous
+from dynamo_client.backups import stop_continuous
 from dynamo_client.backups.continuous.archiver import Archiver
 from dynamo_client.backups.repository.files import LocationError
 from dynamo_client.backups.repository.retention import Retention
 from dynamo_client.backups.single_table.archive import TableArchive, TableBackup
 from dynamo_client.backups.single_table.expiry import expire_archive
-from dynamo_client.backups.single_table.history import read_past_table
+from dynamo_client.backups.single_table.history import list_periods, read_past_table
 from dynamo_client.backups.single_table.loader import (
     Batches,
     can_close_tables,

@@ -6,13 +6,19 @@ from datetime import UTC, datetime
 from dynamo.encryption.keyring import Keyring
 from dynamo.transactions.schema import TableInfo
 from dynamo.transactions.storage import layout
-from dynamo_client.backups.continuous.replay import open_point
+from dynamo_client.backups.continuous.periods import Period
+from dynamo_client.backups.continuous.replay import load_timeline, open_point
 from dynamo_client.backups.single_table.loader import Batches
 from dynamo_client.backups.single_table.reader import decide_items
 from dynamo_client.backups.transactional import find_table
 from dynamo_client.database import Database
 
 BATCH_RECORDS = 1024
+
+
+async def list_periods(db: Database, location: str, table: str) -> list[Period]:
+    """Return the recorded periods. Checking a month's chunks would take too long for a request."""
+    return (await load_timeline(db, location)).list_periods(table)
 
 
 async def read_past_table(
