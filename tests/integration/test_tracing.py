@@ -119,6 +119,21 @@ async def test_one_trace_spans_client_coordinator_and_replicas(spans: Spans) -> 
         await spans.wait_for(*(f"app > Get > ReplicaGet@{name}" for name in cluster.names))
 
 
+async def test_every_item_of_a_batched_read_is_traced(spans: Spans) -> None:
+    async with cluster_of(True) as cluster, connect(cluster.seeds, **OPTIONS) as db:
+        table = db.transactions.table(await db.transactions.create_table("items"))
+        await table.get("a")
+        with application_span() as app:
+            await table.batch_get(["a", "b", "c"])
+    reads = [
+        span
+        for span in spans.get_finished_spans()
+        if span.context.trace_id == app.context.trace_id
+        and span.attributes.get("db.collection.name") == "tx.items"
+    ]
+    assert len(reads) >= 3
+
+
 async def test_a_node_without_tracing_is_sent_no_context(spans: Spans) -> None:
     async with cluster_of(True, False, True) as cluster, connect(cluster.seeds, **OPTIONS) as db:
         links = [set(cluster.node(name).links().values()) for name in cluster.names]

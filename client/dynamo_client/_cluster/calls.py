@@ -31,7 +31,7 @@ OPEN_MAX = 4096
 
 ID_BITS: Final = 48
 """The width of a call's id. In the bits above it, a call may number its messages."""
-_ID_MASK: Final = (1 << ID_BITS) - 1
+ID_MASK: Final = (1 << ID_BITS) - 1
 
 TIMER_RESOLUTION_MS: Final = 2.0
 """Timer resolution. Lowering it causes more wake-ups."""
@@ -256,7 +256,7 @@ class Calls:
                 elif message[0] == NEW_EPOCH:
                     self.on_epoch_announced(message[2])
                 elif type(message[1]) is int:
-                    call = calls.get(message[1] & _ID_MASK)
+                    call = calls.get(message[1] & ID_MASK)
                     if call is not None:
                         call.on_response(peer, message, now_ms)
         except (ProtocolViolation, IndexError, TypeError) as error:

@@ -8,7 +8,7 @@ from dynamo.errors import Failure
 from dynamo.tracing.propagation import TRACED, TRACED_KINDS, accepts_envelopes, write_headers
 from dynamo.tracing.spans import NODE, SYSTEM, get_tracer, mark_failed, name_code, name_request
 from dynamo.wire import Link, Message
-from dynamo_client._cluster.calls import Call
+from dynamo_client._cluster.calls import ID_MASK, Call
 
 
 class CallTracer:
@@ -42,7 +42,7 @@ class CallTracer:
         link.rewrite = partial(self._add_context, link)
 
     def _add_context(self, link: Link, message: Message) -> Message:
-        span = self._spans.get(message[1]) if message[0] in TRACED_KINDS else None
+        span = self._spans.get(message[1] & ID_MASK) if message[0] in TRACED_KINDS else None
         if span is None or link.their_hello is None:
             return message
         name = name_request(message[0])
