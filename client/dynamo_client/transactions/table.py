@@ -30,6 +30,9 @@ if TYPE_CHECKING:
 
 BATCH_KEYS_MAX = 100
 """Items in a `batch_get`, all of whose values are held at once."""
+CONCURRENT_READS = 25
+"""Items of a `batch_get` in flight. Raising it saves round trips, but a node closes the connection
+if its unsent responses exceed `link_bytes_max`, and a slow item is requested again."""
 
 
 class TransactionalTable:
@@ -73,12 +76,15 @@ class TransactionalTable:
         values: dict[int, Any] = {}
         if isinstance(tables, EngineTables):
             with suppress(DynamoError):  # each `get` reports its own
-                values = await tables.get_direct(
-                    self._ref, pairs, deadline_ms, allow_stale=allow_stale
-                )
+                for first in range(0, len(pairs), CONCURRENT_READS):
+                    wave = pairs[first : first + CONCURRENT_READS]
+                    found = await tables.get_direct(
+                        self._ref, wave, deadline_ms, allow_stale=allow_stale
+                    )
+                    values.update({first + at: value for at, value in found.items()})
         if rest := [at for at in range(len(pairs)) if at not in values]:
             gets = [partial(tables.get, Target(self._ref, *pairs[at]), deadline_ms) for at in rest]
-            values.update(zip(rest, await gather_results(gets), strict=True))
+            values.update(zip(rest, await gather_results(gets, CONCURRENT_READS), strict=True))
         return [values[at] for at in range(len(pairs))]
 
     async def put(

@@ -26,10 +26,12 @@ def check_count(items: int) -> None:
         raise InvalidRequest(f"the batch has {items} items, at most {BATCH_ITEMS_MAX}; split it")
 
 
-async def gather_results(operations: Sequence[Callable[[], Awaitable[T]]]) -> list[T | DynamoError]:
+async def gather_results(
+    operations: Sequence[Callable[[], Awaitable[T]]], concurrency: int = CONCURRENCY
+) -> list[T | DynamoError]:
     """Return each operation's result or error. Raises InvalidRequest if there are too many."""
     check_count(len(operations))
-    slots = asyncio.Semaphore(CONCURRENCY)
+    slots = asyncio.Semaphore(concurrency)
 
     async def run_one(operation: Callable[[], Awaitable[T]]) -> T | DynamoError:
         async with slots:
