@@ -49,12 +49,18 @@ async def rotate_certificates(scenario: Scenario, rng: Random) -> str:
     async def run(*arguments: str) -> None:
         await asyncio.to_thread(run_node_command, "certs", *arguments, "--dir", str(directory))
 
+    async def issue_client() -> ssl.SSLContext:
+        await run("create-client", "probe", "--force")
+        client = ssl.create_default_context(cafile=directory / "ca.crt")
+        client.load_cert_chain(directory / "client.probe.crt", directory / "client.probe.key")
+        return client
+
+    old_client = await issue_client()
     await run("create-ca", "--rotate")
-    await run("create-client", "probe", "--force")
+    new_client = await issue_client()
     authorities = (directory / "ca.crt").read_text()
-    cluster.probe_tls.load_verify_locations(cadata=authorities)
-    new_client = ssl.create_default_context(cadata=authorities)
-    new_client.load_cert_chain(directory / "client.probe.crt", directory / "client.probe.key")
+    for context in cluster.probe_tls, old_client:
+        context.load_verify_locations(cadata=authorities)
     node_ports = [cluster.find_http_port(name) for name in cluster.members]
     await _wait_for_handshakes(cluster, node_ports, new_client, "does not trust the new CA")
     await run("create-node", *ALL_NAMES, "--force")
@@ -62,7 +68,8 @@ async def rotate_certificates(scenario: Scenario, rng: Random) -> str:
     new_ca = ssl.create_default_context(cadata=authorities.partition(PEM_END)[0] + PEM_END)
     ports = [*node_ports, *(gateway.port for gateway in cluster.gateways)]
     await _wait_for_handshakes(cluster, ports, new_ca, "does not present its new certificate")
-    await run("retire-ca")
+    await run("retire-ca")  # Each node resets its connections when it notices.
+    await _wait_for_handshakes(cluster, node_ports, old_client, "trusts the old CA", succeed=False)
     return "the CA, the nodes, the gateways and root"
 
 
@@ -114,11 +121,11 @@ async def _try_key(cluster: Deployment, key: AccessKey) -> dict[str, str]:
 
 
 async def _wait_for_handshakes(
-    cluster: Deployment, ports: list[int], tls: ssl.SSLContext, problem: str
+    cluster: Deployment, ports: list[int], tls: ssl.SSLContext, problem: str, succeed: bool = True
 ) -> None:
     async def find_problem() -> Problem:
         for port in ports:
-            if await fetch_page(HOST, port, "/health", tls) is None:
+            if (await fetch_page(HOST, port, "/health", tls) is not None) != succeed:
                 return f"the process on port {port} {problem}"
         return None
 
