@@ -7,11 +7,13 @@ never read.
 """
 
 from collections.abc import Callable, Hashable
+from functools import partial
 from typing import Final
 
 from dynamo.model.types import ItemKey
 from dynamo.ports import Prefetcher
 from dynamo.storage import system
+from dynamo.storage.table.disk_speed import DiskSpeed
 from dynamo.storage.table.lmdb_table import LmdbTable
 from dynamo.storage.table.page_walk import WALK_ERRORS, Walk, walk_key_range, walk_keys, walk_range
 
@@ -22,6 +24,8 @@ WINDOW_MS: Final = 100.0
 GETS_PER_PAGE: Final = 16
 """Gets are prefetched while fewer gets than this reach the table for each page read from the disk.
 Raising it: fewer gets block, but a table that is mostly cached serves fewer."""
+FAST_DISK_GETS_PER_PAGE: Final = 1
+"""The same for a fast disk, where a walk takes about as long as waiting for a page."""
 GETS_TO_STOP: Final = 256
 """The sample of gets that can stop their prefetching."""
 RANGES_TO_STOP: Final = 32
@@ -45,19 +49,21 @@ class TablePrefetcher(Prefetcher):
         self._range_pages = 0
         """Pages read by walks of ranges, which say nothing about gets."""
         self._checked_pages = self._window_pages = self._window_gets = 0
-        self._window_end_ms = self._quiet_end_ms = 0.0
+        self._now_ms = self._window_end_ms = self._quiet_end_ms = 0.0
+        self._speed = DiskSpeed()
 
     def adapt(self, now_ms: float) -> None:
         if not self._is_supported:
             return
-        total = system.count_pages_read()
+        self._now_ms, total = now_ms, system.count_pages_read()
         if not self._quiet_end_ms:  # the first call from this thread
             self._window_pages = total - self._range_pages
         if total != self._checked_pages or not self._quiet_end_ms:
             self._checked_pages, self._quiet_end_ms = total, now_ms + QUIET_MS
         pages = total - self._range_pages - self._window_pages
         gets = self._table.gets - self._window_gets
-        is_cold = pages * GETS_PER_PAGE >= gets
+        gets_per_page = FAST_DISK_GETS_PER_PAGE if self._speed.is_fast(now_ms) else GETS_PER_PAGE
+        is_cold = pages * gets_per_page >= gets
         if pages >= PAGES_TO_START:
             self._ranges_left = RANGES_TO_STOP
             self._loads_keys |= is_cold
@@ -76,7 +82,9 @@ class TablePrefetcher(Prefetcher):
         if not self._loads_keys:
             self._walks.pop(keys, None)
             return True
-        return self._advance(keys, lambda: walk_keys(self._table.read_roots(), keys))
+        is_new = keys not in self._walks
+        poll = partial(self._advance, keys, lambda: walk_keys(self._table.read_roots(), keys))
+        return poll() or (is_new and len(keys) == 1 and self._speed.probe(poll, self._now_ms))
 
     def load_range(
         self, after: ItemKey, until: ItemKey, limit: int, *, reverse: bool = False
