@@ -52,6 +52,21 @@ class Acceptor:
         for server in self._servers:
             server.close()
 
+    async def stop(self) -> None:
+        """Like `close`, but first let every accepted connection reach its protocol.
+
+        Unlike uvloop, asyncio takes two turns for that, and leaks the socket if closed meanwhile.
+        """
+        loop = asyncio.get_running_loop()
+        try:
+            if isinstance(loop, asyncio.SelectorEventLoop):
+                for each in [each for server in self._servers for each in server.sockets]:
+                    loop.remove_reader(each.fileno())
+                await asyncio.sleep(0)
+                await asyncio.sleep(0)
+        finally:
+            self.close()
+
     async def wait_closed(self) -> None:
         for server in self._servers:
             await server.wait_closed()
@@ -60,7 +75,7 @@ class Acceptor:
         return self
 
     async def __aexit__(self, *error: object) -> None:
-        self.close()
+        await self.stop()
         await self.wait_closed()
 
 

@@ -144,7 +144,7 @@ class LinkSet:
             self._timer.cancel()
             self._timer = None
         for server in self._servers:
-            server.close()
+            await server.stop()
         while self.accepted or self.dialed:
             for link in [*self.accepted, *self.dialed]:
                 link.close(reason)

@@ -76,7 +76,7 @@ class HttpServer:
     async def stop(self) -> None:
         """Stop listening, answer the requests in progress, and close all connections."""
         self.is_stopping = True
-        self._listener.close()
+        await self._listener.stop()
         self._expiry.cancel()
         limit_s = time.monotonic() + DRAIN_TIMEOUT_S
         deadline_s = time.monotonic() + _CLOSE_TIMEOUT_S

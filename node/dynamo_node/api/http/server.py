@@ -80,7 +80,7 @@ class MetricsHttp:
     async def stop(self) -> None:
         """Stop listening and abort open connections."""
         assert self._server is not None, "the server was never started"
-        self._server.close()
+        await self._server.stop()
         for transport in list(self._open):
             transport.abort()
         if self._loading is not None and (runner := await self._loading) is not None:
