@@ -1,4 +1,4 @@
-"""`batch_get` of transactional tables: linearizable, or with `allow_stale` committed and recent."""
+"""Batched reads of transactional tables: linearizable, or if stale, committed and recent."""
 
 import asyncio
 import json
@@ -6,6 +6,7 @@ from bisect import bisect_left
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
+from operator import itemgetter
 from typing import Any
 
 import pytest
@@ -17,12 +18,14 @@ from dynamo_client import (
     Action,
     Database,
     DynamoError,
+    Index,
     InvalidRequest,
     TransactionalTable,
     UnknownTable,
 )
 from dynamo_client._requests import stale_reads
 from dynamo_client._requests.stale_reads import STALE_MS_MAX
+from dynamo_client.transactions.cluster_store import ClusterStore
 from dynamo_ddb.http.messages import Request
 from dynamo_ddb.service import Service
 from dynamo_ddb.tables.replicas import ReplicaOptions
@@ -93,6 +96,35 @@ def test_an_owner_that_fails_during_a_batch_costs_no_result(fault: str) -> None:
         assert not any(peer.in_flight for peer in db._require_router().links.peers.values())
 
     run(scenario)
+
+
+@pytest.mark.parametrize("fault", ["pause", "kill", "leave"])
+def test_an_index_query_repeats_the_reads_that_a_fault_interrupts(
+    fault: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    read_direct, registers = ClusterStore.read_direct, list[object]()
+
+    async def scenario(simulation: Simulation, db: Database, _: TransactionalTable) -> None:
+        async def read_under_fault(*arguments: Any, **options: Any) -> Any:
+            monkeypatch.undo()
+            if fault == "leave":
+                assert (await db.change_members("leave", "n2")).verdict == "won"
+            else:
+                prefer(db, "n2")
+                getattr(simulation.cluster.machines["n2"], fault)()
+            registers.extend(await read_direct(*arguments, **options))
+            return registers
+
+        info = await db.transactions.create_table("orders", indexes=[Index("by-user", "user")])
+        table = db.transactions.table(info)
+        values = [{"user": "u", "number": number} for number in range(20)]
+        await asyncio.gather(*(table.put(f"k{each['number']}", each) for each in values))
+        monkeypatch.setattr(ClusterStore, "read_direct", read_under_fault)
+        found = [each.value async for each in table.query_index("by-user", "u", timeout_ms=20_000)]
+        assert sorted(found, key=itemgetter("number")) == values
+
+    run(scenario, shape=CALM._replace(nodes=4))
+    assert None in registers
 
 
 def test_a_replica_that_missed_a_write_is_believed_only_for_a_while() -> None:
