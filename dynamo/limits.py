@@ -92,8 +92,9 @@ class NodeLimits:
     clients_max: int = 1024
     """Client connections; more are rejected. Each costs a descriptor and a few KiB."""
     link_bytes_max: int = 32 * MIB
-    """Unsent bytes per connection before it is closed. Raising it holds more memory for a stalled
-    peer; lowering it lets bursts of large values break links."""
+    """Unsent bytes per connection before it is closed; at three quarters, a client must retry its
+    large reads. Raising it holds more memory for a stalled peer; lowering it lets bursts of large
+    values break links between nodes."""
     clients_bytes_max: int = 256 * MIB
     """Buffered bytes of all clients before the largest user is disconnected. Raising it costs
     memory; lowering it disconnects clients during bursts."""

@@ -51,6 +51,8 @@ Must not exceed the threshold in dynamo.coordination.deadlines."""
 MEASURED_ONE_IN: Final = 4
 """Transit times are sampled for one in this many reads, at about 1 µs each. Raising it: less work
 under load; lowering it: rare delays show up sooner."""
+BACKLOG_BYTES: Final = 1 << 16
+"""From this many unsent bytes, a client that keeps reading them is not silent."""
 
 _PING: Final = pack_message((KIND_PING,))
 _PONG: Final = pack_message((KIND_PONG,))
@@ -84,6 +86,7 @@ class Link(Sender):
         "_my_hello",
         "_registry",
         "_requests_at_beat",
+        "_sent_at_beat",
         "_silent_ms",
         "_transit_times",
         "age_ms",
@@ -120,6 +123,7 @@ class Link(Sender):
         """An optional histogram that receives transit times in ms."""
         self._silent_ms = 0.0
         self._bytes_in_at_beat = self._controls_in = self._requests_at_beat = 0
+        self._sent_at_beat: int | None = None
         self._idle_ms = 0.0
         self.bytes_in = self.messages_in = 0
         self.their_hello: Hello | None = None
@@ -197,7 +201,8 @@ class Link(Sender):
             and (quickest_us := self._transit_times.quickest_us) is not None
         ):
             self.send((KIND_QUICKEST, quickest_us))
-        if self.bytes_in != self._bytes_in_at_beat:
+        is_draining = self.is_client and self._is_draining()
+        if is_draining or self.bytes_in != self._bytes_in_at_beat:
             self._bytes_in_at_beat, self._silent_ms = self.bytes_in, 0.0
             return
         self._silent_ms += elapsed_ms
@@ -289,6 +294,13 @@ class Link(Sender):
             return False
         self._idle_ms += elapsed_ms
         return self._idle_ms >= self._limits.client_idle_timeout_ms
+
+    def _is_draining(self) -> bool:
+        """Return whether the peer took bytes of a backlog, behind which a ping would wait."""
+        unsent, before = self._transport.get_write_buffer_size(), self._sent_at_beat
+        sent = self.bytes_out - unsent
+        self._sent_at_beat = sent if unsent >= BACKLOG_BYTES else None
+        return before is not None and sent > before
 
     def _half_close(self) -> None:
         """Half-close: a full close with unread data sends a reset, which can overtake the goodbye.

@@ -98,6 +98,11 @@ class Sender(asyncio.Protocol):
         return waiting + self._transport.get_write_buffer_size()
 
     @property
+    def outgoing_bytes_max(self) -> int:
+        """The unsent bytes at which the link is aborted."""
+        return self._limits.outgoing_bytes_max
+
+    @property
     def is_open(self) -> bool:
         return self._state == OPEN
 

@@ -151,7 +151,7 @@ async def test_waiting_reads_share_their_records(cluster: ClusterProcess) -> Non
 def _disconnect_reasons(cluster: ClusterProcess) -> list[str]:
     events = cluster.events("n1")
     reasons = [str(event["reason"]) for event in events if event["event"] == "client disconnected"]
-    assert all(reason == "send budget exceeded" for reason in reasons)
+    assert all(reason.startswith("silent for") for reason in reasons)
     return reasons
 
 

@@ -83,7 +83,7 @@ class FramesClient:
 
     async def next(self) -> Message | None:
         """Return the next message other than a ping or pong, or None once closed."""
-        while (raw := await self._raw()) is not None:
+        while (raw := await self.next_raw()) is not None:
             if raw[0] == KIND_PING:
                 self.send((KIND_PONG,))
             elif raw[0] != KIND_PONG:
@@ -93,12 +93,12 @@ class FramesClient:
     async def farewell(self) -> str:
         """Wait for the node to close the connection; return its reason, if it gave one."""
         async with asyncio.timeout(ANSWER_S):
-            while (raw := await self._raw()) is not None:
+            while (raw := await self.next_raw()) is not None:
                 if raw[0] == KIND_GOODBYE:
                     return str(raw[1])
         return ""
 
-    async def _raw(self) -> tuple[Any, ...] | None:
+    async def next_raw(self) -> tuple[Any, ...] | None:
         while not self._waiting:
             try:
                 data = await self._reader.read(1 << 16)

@@ -31,8 +31,8 @@ if TYPE_CHECKING:
 BATCH_KEYS_MAX = 100
 """Items in a `batch_get`, all of whose values are held at once."""
 CONCURRENT_READS = 25
-"""Items of a `batch_get` in flight. Raising it saves round trips, but a node closes the connection
-if its unsent responses exceed `link_bytes_max`, and a slow item is requested again."""
+"""Items of a `batch_get` in flight. Raising it saves round trips, but a node rejects large reads
+as its unsent responses near `link_bytes_max`, and a slow item is requested again."""
 
 
 class TransactionalTable:

@@ -17,9 +17,11 @@ from dynamo.kernel.released_clients import choose_fingerprint
 from dynamo.model.types import NodeId
 from dynamo.security.principals import Credentials
 from dynamo.wire import Callbacks, Hello, Link, LinkLimits, LinkSet, Message
+from dynamo.wire.frames import pack_message
 from dynamo.wire.handshake import RELAY_READY
 from dynamo_node.api.callers import read_link_credentials, speak_for
 from dynamo_node.network.discovery import Discovery
+from dynamo_node.network.send_budget import has_room
 from dynamo_node.network.tls import credentials_of
 from dynamo_node.runtime.node import Node
 
@@ -96,13 +98,22 @@ class Relays:
             if upstream.their_hello is not None:
                 client.close(f"the relay to {target} ended: {reason or 'connection closed'}")
 
-        callbacks = Callbacks(lambda _: hello, on_open, partial(_forward, client), on_lost)
+        callbacks = Callbacks(lambda _: hello, on_open, partial(self._respond, client), on_lost)
         try:
             async with LinkSet(callbacks, self._limits, credentials_of(self._node.tls)) as links:
                 await self._discovery.dial(links, target, hello)
                 await asyncio.Future()
         except ConnectionError as error:
             client.close(f"{self._node.me} cannot connect to {target}: {error}")
+
+    def _respond(self, client: Link, upstream: Link, messages: list[Message]) -> None:
+        """Pass responses on. The target cannot see that the client reads slowly."""
+        for message in messages:
+            data = pack_message(message)
+            if has_room(client, len(data)):
+                client.send_packed(data)
+            else:
+                self._node.send_to_client(client, message, len(data))
 
 
 def _forward(destination: Link, source: Link, messages: list[Message]) -> None:

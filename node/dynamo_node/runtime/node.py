@@ -75,6 +75,12 @@ from dynamo_node.api.callers import CURRENT_SESSION, read_link_credentials
 from dynamo_node.api.node_api import Request, Response
 from dynamo_node.api.retries import send_with_retries
 from dynamo_node.api.status import StatusSource
+from dynamo_node.network.send_budget import (
+    LARGE_RESPONSE_BYTES,
+    is_backlogged,
+    refuse_reads,
+    refuse_response,
+)
 from dynamo_node.network.tls import NodeTls
 from dynamo_node.observability.logs import AUDIT_EVENT
 from dynamo_node.runtime.peer_boots import PeerBoots
@@ -91,8 +97,8 @@ SPIN_S: Final = 0.001
 SSD is faster than a timer. Raising it: more CPU per cold read on a slow disk."""
 
 MESSAGES_AT_ONCE_MAX: Final = 32
-"""Messages of one frame handled between checks that the link is still open. Raising it buffers more
-responses for a client that has stopped reading; lowering it means more calls into the core."""
+"""Messages of one frame handled between checks of the link's send buffer. Raising it wastes more
+reads on a client that has stopped reading; lowering it means more calls into the core."""
 
 UNAUTHENTICATED_FRAME_BYTES: Final = 2 << 20
 """The largest frame from a caller without valid credentials. Decoding can take 70 times a frame's
@@ -243,6 +249,10 @@ class Node:
             if link.tag is None or not link.is_open:
                 return
             part = messages[first : first + MESSAGES_AT_ONCE_MAX]
+            if type(link.tag) is int and is_backlogged(link):
+                part, refusals = refuse_reads(part)
+                self.metrics.overloaded += len(refusals)
+                self._perform([Send(link.tag, refusal) for refusal in refusals])
             self.feed(new_tuple(Received, (link.tag, part, link.age_ms)))
 
     def _screen_released(self, link: Link, client: int, messages: list[Any]) -> list[Any]:
@@ -535,7 +545,11 @@ class Node:
                     message = effect.message
                     if type(message) in REVIEWED and effect.to in self._sessions:
                         message = self.guard.review(self._sessions[effect.to], message)
-                    link.send(message, estimate_size(message))
+                    size = estimate_size(message)
+                    if size < LARGE_RESPONSE_BYTES or type(effect.to) is not int:
+                        link.send(message, size)
+                    else:
+                        self.send_to_client(link, message, size)
             elif type(effect) is Broadcast:
                 self._broadcast(effect)
             else:
@@ -544,6 +558,14 @@ class Node:
                     sender = {"client" if isinstance(effect.to, int) else "peer": link.address}
                     log.warning("protocol violation", **sender, reason=effect.reason)
                     link.close(effect.reason)
+
+    def send_to_client(self, link: Link, response: Any, size: int) -> None:
+        """Send a response of about `size` bytes, or a refusal if the client has too many unread."""
+        if (refusal := refuse_response(link, response, size)) is None:
+            link.send(response, size)
+        else:
+            self.metrics.overloaded += 1
+            link.send(refusal)
 
     def _broadcast(self, effect: Broadcast) -> None:
         """Pack a message once, except a small put: that is cheaper to pack with each frame."""

@@ -68,7 +68,8 @@ class NativeTransactions:
         finally:
             self._open_bytes -= len(message.body)
         if (link := self._node.links().get(source)) is not None:
-            link.send(TransactionResponse(TRANSACTION_RESPONSE, message.id, kind, body), len(body))
+            response = TransactionResponse(TRANSACTION_RESPONSE, message.id, kind, body)
+            self._node.send_to_client(link, response, len(body))
 
 
 @asynccontextmanager

@@ -28,6 +28,14 @@ CONNECTIONS: tuple[Bound, ...] = (
         f"{_LINK_TEST}::test_peer_that_never_reads_is_disconnected",
     ),
     Bound(
+        "a client's unread responses, up to three quarters of `link_bytes_max`",
+        ("dynamo_node.network.send_budget:LARGE_RESPONSE_BYTES", "dynamo.wire.link:BACKLOG_BYTES"),
+        "large reads are rejected as Overloaded and retried until their deadline; a client that "
+        "neither reads nor sends is disconnected after `idle_timeout_ms`",
+        "dynamo_overloaded_total",
+        "integration/test_large_responses.py::test_every_read_gets_its_value_or_a_refusal",
+    ),
+    Bound(
         "messages batched per link and loop iteration",
         ("dynamo.wire.sender:OUTBOX_MAX",),
         "the frame is flushed early, as it is for large messages",
@@ -37,7 +45,8 @@ CONNECTIONS: tuple[Bound, ...] = (
     Bound(
         "messages of one frame processed at once",
         ("dynamo_node.runtime.node:MESSAGES_AT_ONCE_MAX",),
-        "the rest wait until the responses are queued, and are dropped if the link closes",
+        "the rest wait until the responses are queued; a client's reads are rejected if its send "
+        "buffer is then half full",
         "",
         "integration/test_memory_bounds.py::test_clients_that_never_read_are_cut_off",
     ),

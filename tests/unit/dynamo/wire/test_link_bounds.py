@@ -137,3 +137,32 @@ async def test_a_client_with_requests_stays(stack: AsyncExitStack) -> None:
     assert not lost.done()
     assert server.messages
     lost.cancel()
+
+
+class BackloggedTransport(asyncio.Transport):
+    unsent = 0
+
+    def get_write_buffer_size(self) -> int:
+        return self.unsent
+
+    def write(self, data: object) -> None:
+        pass
+
+    def abort(self) -> None:
+        pass
+
+
+async def test_a_client_that_drains_a_backlog_is_not_silent() -> None:
+    """Its ping waits behind the backlog. It is dropped once it stops reading."""
+    limits = LinkLimits(ping_interval_ms=500, idle_timeout_ms=2000)
+    link = Link(Server(limits).links._callbacks, limits, dialing=False)
+    transport = BackloggedTransport()
+    link.connection_made(transport)
+    link.data_received(encode_hello(CLIENT))
+    for unsent_mib in range(20, 1, -1):
+        transport.unsent = unsent_mib * MIB
+        link.beat(500)
+    assert link.is_open
+    for _ in range(4):
+        link.beat(500)
+    assert link.reason == "silent for 2000 ms"
