@@ -151,7 +151,7 @@ def up(
         bool, typer.Option("--restart/--no-restart", help="Restart nodes that exit.")
     ] = True,
     verbose: Annotated[
-        bool, typer.Option("--verbose", help="Show all log events, not only warnings.")
+        bool, typer.Option("--verbose", help="On a terminal, show all events, not only warnings.")
     ] = False,
     secure: Annotated[
         bool,

@@ -21,7 +21,7 @@ def check_port(port: int, config: ClusterConfig) -> None:
     if find_spec("httptools") is None:
         raise CannotStart("--dynamodb-port needs httptools; pip install 'dynamo-kv[dynamodb]'")
     for node in config.nodes:
-        if port in node.ports():
+        if any(port in worker.ports() for worker in node.list_workers()):
             raise CannotStart(f"--dynamodb-port {port} is a port of {node.name}; choose another")
     try:
         probe_port("127.0.0.1", port)

@@ -3,7 +3,7 @@
 import asyncio
 import sys
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
 
@@ -14,6 +14,7 @@ from dynamo.process.restarts import RestartPolicy
 from dynamo.process.signals import StopSignalHandler
 from dynamo.process.streams import protect_standard_streams
 from dynamo.process.supervisor import Supervisor
+from dynamo.process.workers.cores import count_cores
 from dynamo_node.local import dynamodb
 from dynamo_node.local.cluster_directory import ClusterDirectory
 from dynamo_node.local.ports import require_free
@@ -37,11 +38,12 @@ class UpOptions:
 def up(options: UpOptions) -> int:
     """Run until a stop signal and return the exit status. Raises ConfigError, CannotStart."""
     protect_standard_streams()
+    resolved = _resolve_workers(options.config)
     directory = ClusterDirectory(options.data)
     with directory.lock():
-        require_free(options.config.nodes)
+        require_free(resolved.nodes)
         if options.dynamodb_port is not None:
-            dynamodb.check_port(options.dynamodb_port, options.config)
+            dynamodb.check_port(options.dynamodb_port, resolved)
         config = directory.adopt(options.config, encrypts_new=options.dynamodb_port is not None)
         reporter = StatusReporter(config, directory, options.ready_file)
         reporter.prepare()
@@ -49,6 +51,17 @@ def up(options: UpOptions) -> int:
             return asyncio.run(_supervise(config, directory, reporter, options))
         finally:
             reporter.remove_ready_file()
+
+
+def _resolve_workers(config: ClusterConfig) -> ClusterConfig:
+    """Replace `auto` as the nodes will. Raises ConfigError if their ports then overlap."""
+    if all(node.workers != "auto" for node in config.nodes):
+        return config
+    from dynamo_node.runtime.run import AUTO_WORKERS_MAX  # slow to import
+
+    count = min(count_cores(), AUTO_WORKERS_MAX)
+    nodes = (replace(at, workers=count) if at.workers == "auto" else at for at in config.nodes)
+    return replace(config, nodes=tuple(nodes))
 
 
 async def _supervise(

@@ -13,7 +13,9 @@ from dynamo.process.workers.shared_buckets import SLOTS, SharedBuckets
 from dynamo.security.rate_limits import Bucket, charge
 from dynamo_node.config.loader import parse
 from dynamo_node.config.renderer import render
+from dynamo_node.local import dynamodb, up
 from dynamo_node.runtime import run
+from dynamo_node.runtime.directory import CannotStart
 
 
 def build_config(workers, second="{port: 7400, address: 10.0.0.2}"):
@@ -41,6 +43,19 @@ def test_an_invalid_number_of_workers_is_refused(text):
 def test_a_worker_may_not_take_another_port(workers, second):
     with pytest.raises(ConfigError, match="each worker uses one"):
         build_config(workers, second)
+
+
+def test_up_refuses_overlapping_auto_workers_before_it_writes(monkeypatch, tmp_path):
+    monkeypatch.setattr(up, "count_cores", lambda: 2)
+    monkeypatch.setattr(up, "protect_standard_streams", lambda: None)
+    with pytest.raises(ConfigError, match="each worker uses one"):
+        up.up(up.UpOptions(build_config("auto", "{port: 7401}"), tmp_path / "data"))
+    assert not (tmp_path / "data").exists()
+
+
+def test_the_gateway_of_up_may_not_take_a_workers_port():
+    with pytest.raises(CannotStart, match="is a port of n1"):
+        dynamodb.check_port(7401, build_config(2))
 
 
 @pytest.mark.parametrize(("cores", "option", "count"), [(6, None, 6), (192, None, 100), (6, 2, 2)])
