@@ -1,39 +1,53 @@
-"""Finds out whether the disk is so fast that waiting for it is cheaper than prefetching."""
+"""Follows the read latency of a disk, which decides whether prefetching beats waiting.
 
-import time
-from collections.abc import Callable
+The figures are the kernel's (Documentation/block/stat.rst). Timing reads in this process would also
+count its waits for the processor, so an overloaded node would take its disk for a slow one.
+"""
+
+import os
+from pathlib import Path
 from typing import Final
 
-PROBE_S: Final = 0.0005
-"""A cold get that ends within this time is quick. Raising it: more disks count as fast, and each
-probe holds the event loop for longer."""
-PROBE_INTERVAL_MS: Final = 50.0
-QUICK_POINTS, FAST_POINTS = 3, 9
-"""A slow probe loses one point, so a quarter must be quick. A busy processor spoils the others."""
-FAST_MS: Final = 10_000.0
-"""How long a verdict holds. Lowering it: a disk that has slowed down is noticed sooner."""
+SAMPLE_MS: Final = 500.0
+"""The least time between samples. Lowering it: a disk that has slowed down is noticed sooner."""
+SAMPLE_READS: Final = 32
+"""The fewest reads in a sample; the kernel reports their total time in whole milliseconds."""
+
+_READS, _READ_MS = 0, 3
+
+
+def find_statistics(path: str) -> Path:
+    """Return the counters of the device that holds `path`. Raises OSError.
+
+    The file does not exist for a file system without a single device, such as ZFS or NFS.
+    """
+    device = os.stat(path).st_dev
+    return Path(f"/sys/dev/block/{os.major(device)}:{os.minor(device)}/stat")
 
 
 class DiskSpeed:
-    """Times some cold gets by polling them. A disk is slow until it has proved to be fast."""
+    """The mean latency of a device's recent reads, by all processes."""
 
-    def __init__(self, clock_s: Callable[[], float] = time.perf_counter) -> None:
-        self._clock_s, self._points = clock_s, 0
-        self._probe_ms = self._fast_until_ms = 0.0
+    def __init__(self, statistics: Path) -> None:
+        self._statistics, self._due_ms = statistics, 0.0
+        self._previous: tuple[int, int] | None = None
+        self._read_ms = float("inf")
 
-    def is_fast(self, now_ms: float) -> bool:
-        return now_ms < self._fast_until_ms
+    def measure_read_ms(self, now_ms: float) -> float:
+        """Return the latency in the latest sample, or infinity if there is none."""
+        if now_ms >= self._due_ms:
+            self._due_ms = now_ms + SAMPLE_MS
+            try:
+                fields = self._statistics.read_bytes().split()
+                self._sample(int(fields[_READS]), int(fields[_READ_MS]))
+            except (OSError, ValueError, IndexError):
+                self._previous, self._read_ms = None, float("inf")
+        return self._read_ms
 
-    def probe(self, poll: Callable[[], bool], now_ms: float) -> bool:
-        """If a probe is due, poll a read that has just missed; return whether it has ended."""
-        if now_ms < self._probe_ms:
-            return False
-        self._probe_ms, end_s = now_ms + PROBE_INTERVAL_MS, self._clock_s() + PROBE_S
-        while True:
-            has_ended, is_late = poll(), self._clock_s() > end_s
-            if has_ended or is_late:
-                break
-        self._points = max(self._points + (-1 if is_late else QUICK_POINTS), 0)
-        if self._points >= FAST_POINTS:
-            self._points, self._fast_until_ms = 0, now_ms + FAST_MS
-        return has_ended
+    def _sample(self, reads: int, total_ms: int) -> None:
+        previous = self._previous
+        if previous is None or reads < previous[0] or total_ms < previous[1]:  # Counters wrap.
+            self._previous = reads, total_ms
+        elif reads - previous[0] >= SAMPLE_READS:
+            self._read_ms = (total_ms - previous[1]) / (reads - previous[0])
+            self._previous = reads, total_ms

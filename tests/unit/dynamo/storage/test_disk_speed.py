@@ -1,43 +1,49 @@
-"""A disk counts as fast only while cold gets end quickly."""
+"""A disk's read latency follows the kernel's counters, and is unknown without them."""
+
+from math import inf
+from pathlib import Path
 
 import pytest
 
-from dynamo.storage.table.disk_speed import FAST_MS, PROBE_INTERVAL_MS, PROBE_S, DiskSpeed
-
-POLL_S = 0.00002
+from dynamo.storage.table.disk_speed import SAMPLE_MS, DiskSpeed
 
 
-class Disk:
-    def __init__(self) -> None:
-        self.now_s = 0.0
-        self.speed = DiskSpeed(lambda: self.now_s)
-
-    def read(self, latency_s: float, now_ms: float) -> bool:
-        arrival_s = self.now_s + latency_s
-
-        def poll() -> bool:
-            self.now_s += POLL_S
-            return self.now_s >= arrival_s
-
-        return self.speed.probe(poll, now_ms)
+def measure(file: Path, samples: list[tuple[int, int] | str | None]) -> list[float]:
+    speed, latencies = DiskSpeed(file), []
+    for number, sample in enumerate(samples):
+        if sample is None:
+            file.unlink(missing_ok=True)
+        elif isinstance(sample, str):
+            file.write_text(sample)
+        else:
+            file.write_text(f"{sample[0]:8} 7 99999 {sample[1]:8} 55 0 440 9000 0 12 9100\n")
+        latencies.append(speed.measure_read_ms(number * SAMPLE_MS))
+    return latencies
 
 
-@pytest.mark.parametrize(
-    ("latencies_s", "is_fast"),
-    [([0.0002], True), ([0.0002, 0.004], True), ([0.001], False), ([0.0002, *[0.001] * 4], False)],
-)
-def test_the_verdict_follows_the_latencies_and_expires(
-    latencies_s: list[float], is_fast: bool
-) -> None:
-    disk = Disk()
-    for number, latency_s in enumerate(latencies_s * 10):
-        now_ms = number * PROBE_INTERVAL_MS
-        assert disk.read(latency_s, now_ms) == (latency_s < PROBE_S)
-    assert disk.speed.is_fast(now_ms) == is_fast
-    assert not disk.speed.is_fast(now_ms + FAST_MS)
+def test_each_sample_covers_only_the_reads_since_the_last(tmp_path: Path) -> None:
+    samples = [(5000, 90_000), (5100, 90_010), (5200, 90_410), (5300, 90_430)]
+    assert measure(tmp_path / "stat", samples) == [inf, 0.1, 4.0, 0.2]
 
 
-def test_a_stalled_disk_costs_one_short_probe_per_interval() -> None:
-    disk = Disk()
-    assert not any(disk.read(60.0, now_ms) for now_ms in range(int(PROBE_INTERVAL_MS)))
-    assert PROBE_S < disk.now_s <= PROBE_S + 2 * POLL_S
+def test_a_few_reads_wait_for_more(tmp_path: Path) -> None:
+    samples = [(0, 0), (100, 400), (110, 400), (150, 410)]
+    assert measure(tmp_path / "stat", samples) == [inf, 4.0, 4.0, 0.2]
+
+
+def test_a_counter_that_wraps_starts_a_new_sample(tmp_path: Path) -> None:
+    samples = [(0, 2**32 - 500), (100, 2**32 - 100), (200, 300), (300, 600)]
+    assert measure(tmp_path / "stat", samples) == [inf, 4.0, 4.0, 3.0]
+
+
+@pytest.mark.parametrize("broken", [None, "", "1 2", "a b c d"])
+def test_unreadable_counters_make_the_disk_slow(tmp_path: Path, broken: str | None) -> None:
+    assert measure(tmp_path / "stat", [(0, 0), (100, 10), broken]) == [inf, 0.1, inf]
+
+
+def test_the_counters_are_read_once_per_interval(tmp_path: Path) -> None:
+    speed = DiskSpeed(file := tmp_path / "stat")
+    file.write_text("0 0 0 0")
+    speed.measure_read_ms(0.0)
+    file.write_text("100 0 0 10")
+    assert [speed.measure_read_ms(ms) for ms in (SAMPLE_MS - 1, SAMPLE_MS)] == [inf, 0.1]

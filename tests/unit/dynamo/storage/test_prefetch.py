@@ -12,6 +12,7 @@ import pytest
 from dynamo.model.types import ItemKey
 from dynamo.storage import system
 from dynamo.storage.table import page_walk, prefetch
+from dynamo.storage.table.disk_speed import DiskSpeed
 from dynamo.storage.table.lmdb_table import LmdbTable
 from dynamo.storage.table.prefetch import TablePrefetcher
 
@@ -43,6 +44,14 @@ def table(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[LmdbTable]
 def patient_walks(monkeypatch: pytest.MonkeyPatch) -> None:
     """These tests poll much faster than a node does."""
     monkeypatch.setattr(page_walk, "WAITS_MAX", 10_000_000)
+
+
+class SteadyDisk(DiskSpeed):
+    def __init__(self, read_ms: float) -> None:
+        self.read_ms = read_ms
+
+    def measure_read_ms(self, now_ms: float) -> float:
+        return self.read_ms
 
 
 def wait_for(load: Callable[[], bool]) -> bool:
@@ -90,7 +99,7 @@ def test_a_scan_of_keys_loads_no_values(table: LmdbTable) -> None:
 
 @pytest.mark.slow
 def test_prefetching_stops_while_cached_and_resumes_on_faults(table: LmdbTable) -> None:
-    prefetcher = TablePrefetcher(table)
+    prefetcher = TablePrefetcher(table, SteadyDisk(prefetch.SLOW_READ_MS))
     prefetcher.adapt(1.0)
     for key in KEYS[:1] * 4 * prefetch.GETS_TO_STOP:
         table.get(key)
@@ -102,6 +111,23 @@ def test_prefetching_stops_while_cached_and_resumes_on_faults(table: LmdbTable) 
     prefetcher.adapt(prefetch.QUIET_MS + 3)
     assert prefetcher.is_active
     assert wait_for(partial(prefetcher.load_keys, tuple(KEYS[2000:2500])))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("read_ms", "is_worthwhile"), [(0.001, False), (5.0, True)])
+def test_a_partly_cached_table_is_prefetched_only_from_a_slow_disk(
+    table: LmdbTable, read_ms: float, is_worthwhile: bool
+) -> None:
+    prefetcher = TablePrefetcher(table, SteadyDisk(read_ms))
+    prefetcher.adapt(1.0)
+    for key in KEYS[: 2 * prefetch.GETS_TO_STOP]:
+        table.get(key)
+    prefetcher.adapt(2.0)
+    assert wait_for(partial(prefetcher.load_keys, tuple(KEYS[2900:]))) == is_worthwhile
+    for first in range(600, 600 + 50 * (prefetch.RANGES_TO_STOP + 8), 50):
+        wait_for(partial(prefetcher.load_range, KEYS[first], KEYS[-1], 50))
+    prefetcher.adapt(3.0)
+    assert prefetcher.is_active == is_worthwhile
 
 
 @pytest.mark.slow
