@@ -13,7 +13,7 @@ from dynamo.model.workers import WORKERS_MAX as WORKERS_MAX
 from dynamo.process.reporter import Reporter
 from dynamo.process.restarts import RestartPolicy
 from dynamo.process.supervisor import Supervisor
-from dynamo.process.workers.control import Answers, WorkerProgram
+from dynamo.process.workers.control import ANSWER_TIMEOUT_S, Answers, WorkerProgram
 from dynamo.process.workers.exposition import add_worker_label, merge_expositions
 
 STOP_TIMEOUT_S = 50.0
@@ -36,10 +36,23 @@ class _LogReporter(Reporter):
         sys.stderr.write(f"{line}\n")
 
 
+class HangDetector:
+    """Adds up a worker's silence, except while the parent was paused too, as with its container."""
+
+    def __init__(self, hung_after_s: float, now_s: float) -> None:
+        self._hung_after_s, self._polled_s, self._silent_s = hung_after_s, now_s, 0.0
+
+    def record_poll(self, now_s: float, *, is_silent: bool) -> bool:
+        """Return whether the worker is hung."""
+        elapsed_s, self._polled_s = min(now_s - self._polled_s, 2 * ANSWER_TIMEOUT_S), now_s
+        self._silent_s = self._silent_s + elapsed_s if is_silent else 0.0
+        return self._silent_s > self._hung_after_s
+
+
 class Worker:
     """One supervised process."""
 
-    def __init__(self, program: WorkerProgram) -> None:
+    def __init__(self, program: WorkerProgram, hung_after_s: float) -> None:
         self.program = program
         self.state: Any = None
         """Its latest answer to STATE; None while it does not answer."""
@@ -47,7 +60,7 @@ class Worker:
             [[program]], _LogReporter(""), _ALWAYS, stop_timeout_s=STOP_TIMEOUT_S
         )
         self.task = asyncio.create_task(self._supervisor.run())
-        self._is_stopping, self._answered_s = False, time.monotonic()
+        self._is_stopping, self._hangs = False, HangDetector(hung_after_s, time.monotonic())
 
     def stop(self) -> None:
         """Begin a graceful stop; `task` ends with it."""
@@ -58,25 +71,30 @@ class Worker:
     async def poll(self) -> None:
         """Refresh `state`, and kill the process if it hangs."""
         self.state = await self.program.ask(STATE)
-        if self.state is not None or not self.program.is_ready:
-            self._answered_s = time.monotonic()
-        elif time.monotonic() > self._answered_s + HUNG_AFTER_S:
+        is_silent = self.state is None and self.program.is_ready
+        if self._hangs.record_poll(time.monotonic(), is_silent=is_silent):
             self.program.kill()
 
 
 class WorkerPool:
     """Workers by number, from 1. The process that has the pool is worker 0."""
 
-    def __init__(self, module: str, build_settings: Callable[[int], object]) -> None:
+    def __init__(
+        self,
+        module: str,
+        build_settings: Callable[[int], object],
+        hung_after_s: float = HUNG_AFTER_S,
+    ) -> None:
         """`build_settings` takes a worker's number, and runs at each of its starts."""
         self._module, self._build_settings = module, build_settings
+        self._hung_after_s = hung_after_s
         self.workers: dict[int, Worker] = {}
 
     def start(self, index: int, name: str, shared_fds: Sequence[int], answers: Answers) -> None:
         """Start a worker, and restart it whenever it exits. It may ask for the `answers`."""
         settings = partial(self._build_settings, index)
         self.workers[index] = Worker(
-            WorkerProgram(name, self._module, settings, shared_fds, answers)
+            WorkerProgram(name, self._module, settings, shared_fds, answers), self._hung_after_s
         )
 
     async def remove(self, index: int) -> None:

@@ -18,6 +18,9 @@ from dynamo_ddb.workers.limits import share_limits
 
 MODULE = "dynamo_ddb.workers"
 POLL_S = 1.0
+HUNG_AFTER_S = 15.0
+"""A worker that answers nothing for this long is restarted. Until then the kernel gives it a share
+of the new connections. Lowering it mistakes a busy worker for a hung one."""
 START_POLL_S = 0.02
 START_TIMEOUT_S = 60.0
 """How long the gateway withholds its ready message for a worker that does not start."""
@@ -38,7 +41,7 @@ class FirstWorker:
     def __init__(self, count: int, options: object) -> None:
         """`options` is what a further worker calls with its `FurtherWorker`."""
         self._count, self._options, self._buckets = count, pickle.dumps(options), SharedBuckets()
-        self._pool = WorkerPool(MODULE, self._build_settings)
+        self._pool = WorkerPool(MODULE, self._build_settings, HUNG_AFTER_S)
         self._port = 0
         share_limits(self._buckets)
 
