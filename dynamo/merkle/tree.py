@@ -31,6 +31,7 @@ TREE_BYTES: Final = 8 * NODES
 CHILDREN_BYTES: Final = 8 * FANOUT
 """The wire size of one node's child hashes."""
 
+_SAMPLED_LEAVES: Final = 128
 _CHILDREN: Final = struct.Struct(f">{FANOUT}Q")
 _EMPTY: Final = array("Q", bytes(TREE_BYTES))
 """Shared and copied on first write, because each epoch creates hundreds of often empty trees."""
@@ -64,6 +65,10 @@ class HashTree:
     def is_untouched(self) -> bool:
         """Return whether the tree has never held an item."""
         return self._hashes is _EMPTY
+
+    def is_large(self) -> bool:
+        """Return whether most of a sample of leaves hold an item, which takes about 700 items."""
+        return self._hashes[-_SAMPLED_LEAVES:].count(0) < _SAMPLED_LEAVES // 2
 
     def is_dense(self) -> bool:
         """Return whether no leaf is empty, which takes about 7,000 items."""

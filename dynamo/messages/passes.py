@@ -127,7 +127,10 @@ PASS_DIFFERS = declare(PassDiffers, 248, check=_check_differs)
 
 
 class PullItems(NamedTuple):
-    """Request the items with after < key <= upto under `leaves` (a bitmap), except those `held`."""
+    """Request the items with after < key <= upto under `leaves` (a bitmap), except those `held`.
+
+    With an empty `upto`, it requests the recently written ones, and the response may omit any.
+    """
 
     kind: int
     id: int

@@ -213,6 +213,7 @@ class Replica:
                     raise _CannotStore
                 data, identical = self.joined(key, record, base)
             except _CannotStore:
+                self._metrics.replica_put_failed.count_instant()
                 refused.append(index)
                 continue
             whole &= partition_of_key(key) in self._ready

@@ -4,6 +4,7 @@
       ─▶ if there are few, pause and compare them again
       ─▶ in a large tree, exchange their recently written items and compare them again
       ─▶ list keys and hashes page by page ─▶ read and merge the peer's records, push those it lacks
+      ─▶ in a large tree, stop listing once the leaves are equal
 
 The diff is a generator that yields requests and pauses and is sent the responses. It holds one page
 of keys at a time. Both sides merge records and never overwrite them.
@@ -13,7 +14,7 @@ from collections.abc import Callable, Generator, Iterable
 from typing import Any, NamedTuple, TypeAlias, TypeVar
 
 from dynamo.errors import CorruptData
-from dynamo.merkle.tree import FIRST_LEAF, ROOT, is_leaf
+from dynamo.merkle.tree import FIRST_LEAF, ROOT, HashTree, is_leaf
 from dynamo.messages.anti_entropy import (
     COMPARE_NODES,
     LIST_ITEMS,
@@ -40,7 +41,7 @@ FEW_LEAVES = 64
 """Up to this many differing leaves may be in-flight writes and are compared again. Raising it costs
 bytes before a large repair; lowering it causes needless key listings under load."""
 RECHECKS = 4
-"""A large tree is compared up to this often while its differences shrink: under load a leaf often
+"""A dense tree is compared up to this often while its differences shrink: under load a leaf often
 differs twice by chance, and one leaf costs a scan of the partition's keys."""
 TREES_AT_ONCE = 16
 """Trees descended together, sharing one pause. Raising it is faster when many differ slightly;
@@ -118,7 +119,7 @@ class MerkleDiff(NamedTuple):
             tree_nodes = self._differing_children(unequal)
         leaves = _by_tree(tree_nodes)
         doubted = [
-            name for name in leaves if len(leaves[name]) <= FEW_LEAVES or self._is_large(name)
+            name for name in leaves if len(leaves[name]) <= FEW_LEAVES or self._is_dense(name)
         ]
         for _ in range(RECHECKS):
             if not doubted:
@@ -126,8 +127,12 @@ class MerkleDiff(NamedTuple):
             again = yield from self._compare_again({name: leaves[name] for name in doubted})
             shrunk = [name for name in again if again[name] and again[name] < leaves[name]]
             leaves |= again
-            doubted = [name for name in shrunk if self._is_large(name)]
-        large = {name: each for name, each in leaves.items() if each and self._is_large(name)}
+            doubted = [name for name in shrunk if self._is_dense(name)]
+        large = {
+            name: each
+            for name, each in leaves.items()
+            if each and (is_sparse(self.trees.tree(name), len(each)) or self._is_dense(name))
+        }
         for name, numbers in large.items():
             yield from self._repair_recent_items(name, numbers)
         if large:
@@ -139,11 +144,14 @@ class MerkleDiff(NamedTuple):
     def _compare_again(self, leaves: _Leaves) -> DiffSteps[_Leaves]:
         """Wait for in-flight writes, and return those of the leaves that still differ."""
         yield Pause(self.in_flight_ms)
-        late = [(name, FIRST_LEAF + leaf) for name in leaves for leaf in sorted(leaves[name])]
-        again = _by_tree((yield from self._compare(late)))
+        return (yield from self._compare_leaves(leaves))
+
+    def _compare_leaves(self, leaves: _Leaves) -> DiffSteps[_Leaves]:
+        nodes = [(name, FIRST_LEAF + leaf) for name in leaves for leaf in sorted(leaves[name])]
+        again = _by_tree((yield from self._compare(nodes)))
         return {name: again.get(name, frozenset()) for name in leaves}
 
-    def _is_large(self, name: TreeName) -> bool:
+    def _is_dense(self, name: TreeName) -> bool:
         tree = self.trees.tree(name)
         return tree is not None and tree.is_dense()
 
@@ -202,13 +210,13 @@ class MerkleDiff(NamedTuple):
 
     def _repair_items(self, name: TreeName, leaves: frozenset[int]) -> DiffSteps[None]:
         """Compare and repair the items under these leaves, one page at a time."""
-        packed = _pack_leaves(leaves)
         after, until = partition_bounds(name[0])
-        while after < until:
+        may_stop_early = is_sparse(self.trees.tree(name), len(leaves))
+        while leaves and after < until:
             while not self.trees.load_leaves(len(leaves), after, until):
                 yield Pause(PREFETCH_RETRY_MS)
             listed, end = self.trees.list_items(name, leaves, after, until)
-            request = ListItems(LIST_ITEMS, self.next_id(), *name, packed, after, end)
+            request = ListItems(LIST_ITEMS, self.next_id(), *name, _pack_leaves(leaves), after, end)
             response: ListItemsResponse = yield DiffRequest(request)
             end = min(end, response.upto)
             if end <= after:
@@ -231,6 +239,8 @@ class MerkleDiff(NamedTuple):
             yield from self._repair(push, read)
             yield Pause(self.pause_ms())
             after = end
+            if may_stop_early and local != remote and after < until:
+                leaves = (yield from self._compare_leaves({name: leaves}))[name]
 
     def _repair(self, push: list[ItemKey], read: list[ItemKey]) -> DiffSteps[None]:
         """Exchange records in batches of RECORDS_AT_ONCE."""
@@ -291,6 +301,11 @@ class MerkleDiff(NamedTuple):
                 continue
             if fingerprint(key, self.trees.held(key)) != fingerprint(key, record):
                 yield key
+
+
+def is_sparse(tree: HashTree | None, leaf_count: int) -> bool:
+    """Return whether a tree is large and differs in few leaves, so that a scan is mostly waste."""
+    return tree is not None and leaf_count <= FEW_LEAVES and tree.is_large()
 
 
 def _by_tree(tree_nodes: Iterable[TreeNode]) -> _Leaves:

@@ -1,8 +1,11 @@
 """Schedules anti-entropy sessions with co-owners (paper, section 4.7; decision 008).
 
 Each pair of owners is compared once per interval, and sooner after a link opens or a difference is
-found. A node takes part in one session at a time, so that two peers do not send it the same data;
-others get `busy`. If two nodes start with each other, the lower name proceeds.
+found. A node with large trees also compares soon after it refuses a write, while that is still in
+its peers' change index (decision 316).
+
+A node takes part in one session at a time, so that two peers do not send it the same data; others
+get `busy`. If two nodes start with each other, the lower name proceeds.
 
 Co-owners in other regions are left to `dynamo.repair.passes`.
 """
@@ -28,7 +31,7 @@ from dynamo.messages.events import Broadcast, Disconnect, Effect, Send, Source
 from dynamo.messages.kv import STATUS_RESPONSE, ReplicaPage, StatusResponse
 from dynamo.metrics import Metrics
 from dynamo.model.types import Instant, ItemKey, NodeId, PartitionId
-from dynamo.ports import MEMORY_FULL
+from dynamo.ports import DISK_FULL, MEMORY_FULL
 from dynamo.repair.anti_entropy.merkle_diff import (
     NO_REQUEST_ID,
     DiffResponse,
@@ -103,6 +106,10 @@ class AntiEntropy(Component):
         self._session: _Session | None = None
         self._pause_ms = PAUSE_MS
         self._build_ms = self._requested_ms = self._sync_target_ms = 0.0
+        self._has_large_tree = False
+        """As of the last session that this node began."""
+        self._refusals, self._refused_ms = metrics.replica_put_failed.count, 0.0
+        """The count of refused replica writes, and when a rise last made sessions due."""
         self._hashed_ms = 0.0
         """When the hashes in flight were read. A match proves equality only as of that time."""
 
@@ -127,6 +134,7 @@ class AntiEntropy(Component):
         for peer in self._follow_up_ms:
             if peer in up:
                 self._due_ms.setdefault(peer, now_ms + self._follow_up_ms[peer])
+        self._schedule_after_refusals(now_ms)
         if self._trees.unbuilt_count() and now_ms >= self._build_ms:
             self._trees.grow()
             self._build_ms = now_ms + self._pause_ms
@@ -149,6 +157,8 @@ class AntiEntropy(Component):
         return []
 
     def deadline(self) -> float | None:
+        if self._has_large_tree and self._refusals != self._metrics.replica_put_failed.count:
+            return 0.0
         deadlines = [self._build_ms] if self._trees.unbuilt_count() else []
         if self._session is None:
             free_ms = self._responder.free_ms()
@@ -202,6 +212,13 @@ class AntiEntropy(Component):
         session.answered = True
         return self._step(answer, now_ms)
 
+    def _schedule_after_refusals(self, now_ms: float) -> None:
+        """Make sessions due soon if a write was refused. A full disk could not take it anyway."""
+        before, self._refusals = self._refusals, self._metrics.replica_put_failed.count
+        if self._has_large_tree and before != self._refusals and self._trees.refusal() != DISK_FULL:
+            self._refused_ms, soon_ms = now_ms, now_ms + self._follow_up_min_ms
+            self._due_ms = {peer: min(due_ms, soon_ms) for peer, due_ms in self._due_ms.items()}
+
     def _begin(self, now_ms: float) -> list[Effect]:
         """Start the most overdue session, once all trees are built."""
         if self._trees.unbuilt_count() or self._responder.current_peer(now_ms) or not self._due_ms:
@@ -213,6 +230,8 @@ class AntiEntropy(Component):
         if not names or self._trees.refusal() == MEMORY_FULL:
             self._due_ms[peer] = now_ms + RETRY_MS
             return []
+        trees = map(self._trees.tree, self._trees.names())
+        self._has_large_tree = any(tree is not None and tree.is_large() for tree in trees)
         diff = MerkleDiff(
             self._trees,
             self._stable,
@@ -256,6 +275,8 @@ class AntiEntropy(Component):
         self._metrics.exchanges += 1
         if self._requested_ms > session.began_ms:
             self._due_ms[peer] = now_ms
+        elif self._refused_ms > session.began_ms:
+            self._due_ms[peer] = now_ms + self._follow_up_min_ms
         elif equal:
             self._follow_up_ms[peer] = self._follow_up_min_ms
             self._due_ms[peer] = now_ms + interval_ms

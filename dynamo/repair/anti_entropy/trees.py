@@ -335,9 +335,15 @@ class MerkleStore:
         self, name: TreeName, leaves: Collection[int]
     ) -> list[tuple[ItemKey, int]]:
         """Return the keys and hashes of the newest writes under `leaves`, in key order."""
-        keys = [key for key in self.recent_keys(name[0]) if self._is_under(name, leaves, key)]
-        rows = self._read_rows(sorted(keys[:ROWS_MAX]))
+        rows = self.read_recent_rows(name, leaves)
         return [(key, fingerprint(key, record)) for key, record in rows]
+
+    def read_recent_rows(
+        self, name: TreeName, leaves: Collection[int]
+    ) -> list[tuple[ItemKey, bytes]]:
+        """Return the records of the ROWS_MAX newest writes under `leaves`, in key order."""
+        keys = [key for key in self.recent_keys(name[0]) if self._is_under(name, leaves, key)]
+        return self._read_rows(sorted(keys[:ROWS_MAX]))
 
     def load_leaves(self, leaf_count: int, after: ItemKey, until: ItemKey) -> bool:
         """Prepare a `scan_leaves`, as a `Prefetcher` does."""

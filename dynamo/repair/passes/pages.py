@@ -60,6 +60,11 @@ def pack_leaves(leaves: Iterable[int]) -> bytes:
     return sum(1 << leaf for leaf in leaves).to_bytes(LEAVES // 8, "little").rstrip(b"\0")
 
 
+def unpack_leaves(leaves: bytes) -> frozenset[int]:
+    bitmap = int.from_bytes(leaves, "little")
+    return frozenset(leaf for leaf in range(bitmap.bit_length()) if bitmap >> leaf & 1)
+
+
 def count_leaves(leaves: bytes) -> int:
     return int.from_bytes(leaves, "little").bit_count()
 
@@ -71,10 +76,9 @@ def list_rows(
 
     `end` is sent to another region, so it is never the key of another placement's item.
     """
-    partition, bitmap = name[0], int.from_bytes(leaves, "little")
+    partition, numbers = name[0], unpack_leaves(leaves)
     first, until = partition_bounds(partition)
     end = min(upto, until)
-    numbers = frozenset(leaf for leaf in range(bitmap.bit_length()) if bitmap >> leaf & 1)
     rows, last = trees.scan_leaves(name, numbers, max(after, first), ItemKey(end + b"\0"))
     if last is not None:
         _, table_end = table_bounds(partition, table_of_key(last))

@@ -1,13 +1,14 @@
 """The initiator's side of a pass with one co-owner (decision 254).
 
     summaries ─▶ roots ─▶ pause ─▶ branches ─▶ pause ─▶ leaves ─▶ pause, compare them again
+      ─▶ in a large tree, pull their recently written items and compare them again
       ─▶ send the hashes of the local items under them ─▶ merge the records that come back
       ─▶ pause ─▶ fetch those of which only a header came, unless they have arrived meanwhile
 
 Invariant: when a tree is complete, this node has merged everything that the peer had in it when the
-pass began. Each leaf was equal at some later time, or empty at the peer, or its items were pulled.
-No two hashes need to match for that, so a pass ends under any write load. A record that either node
-finds corrupt meanwhile leaves its partition's trees incomplete.
+pass began. Each leaf was equal at some later time, apart from records already merged, or empty at
+the peer, or its items were pulled. No two hashes need to match for that, so a pass ends under any
+write load. A record that either node finds corrupt meanwhile leaves its partition incomplete.
 
 The work is split into tasks, which run concurrently. Each is a generator that yields steps.
 """
@@ -17,7 +18,7 @@ from collections.abc import Set as AbstractSet
 from typing import Any, NamedTuple, Protocol, TypeAlias, TypeVar
 
 from dynamo.errors import CorruptData
-from dynamo.merkle.tree import FANOUT, FIRST_LEAF, LEAVES, ROOT
+from dynamo.merkle.tree import FANOUT, FIRST_LEAF, LEAVES, ROOT, leaf_of
 from dynamo.messages.anti_entropy import KEYS_AT_ONCE_MAX, NODES_AT_ONCE_MAX, TreeNode
 from dynamo.messages.passes import (
     CHILDREN,
@@ -42,8 +43,9 @@ from dynamo.model.keys import partition_bounds
 from dynamo.model.types import ItemKey, NodeId, PartitionId
 from dynamo.ports import DISK_FULL, MEMORY_FULL, PREFETCH_RETRY_MS
 from dynamo.records.codec import decode_record, has_valid_digest
+from dynamo.records.fingerprint import fingerprint
 from dynamo.records.record import EMPTY_RECORD, Record, adds_values, supersedes
-from dynamo.repair.anti_entropy.merkle_diff import FEW_LEAVES, RECHECKS, Pause
+from dynamo.repair.anti_entropy.merkle_diff import FEW_LEAVES, RECHECKS, Pause, is_sparse
 from dynamo.repair.anti_entropy.trees import TreeName
 from dynamo.repair.gc.stable_vectors import SeenVector, newest_operation
 from dynamo.repair.passes.pages import (
@@ -55,6 +57,7 @@ from dynamo.repair.passes.pages import (
     pack_leaves,
     strip_payloads,
     summarize,
+    unpack_leaves,
 )
 from dynamo.repair.passes.responder import RECENT_MS
 from dynamo.repair.state import RepairState
@@ -202,8 +205,13 @@ class Puller:
             else:
                 yield from ((name, each) for each in find_lacking_children(tree, node, children))
 
-    def _compare(self, nodes: list[Node], wanted: int) -> Steps[dict[Node, bytes]]:
-        """Return the nodes whose hashes differ, each with the peer's children if `wanted`."""
+    def _compare(
+        self, nodes: list[Node], wanted: int, offsets: dict[Node, int] | None = None
+    ) -> Steps[dict[Node, bytes]]:
+        """Return the nodes whose hashes differ, each with the peer's children if `wanted`.
+
+        `offsets` are XORed into the local hashes. They need nodes that fit in one request.
+        """
         unequal: dict[Node, bytes] = {}
         for first in range(0, len(nodes), NODES_AT_ONCE_MAX):
             hashes: dict[Node, TreeNode] = {}
@@ -211,7 +219,9 @@ class Puller:
                 if (tree := self._trees.tree(name)) is None:
                     self.failed.add(name)
                 elif name not in self.failed:
-                    hashes[name, node] = (*name, node, hash_node(self._state, name, tree, node))
+                    hash = hash_node(self._state, name, tree, node)
+                    offset = offsets.get((name, node), 0) if offsets else 0
+                    hashes[name, node] = (*name, node, hash ^ offset)
             if not hashes:
                 continue
             own = {name: self._stable.losses_in(name[0]) for name, _ in hashes}
@@ -245,12 +255,51 @@ class Puller:
             yield Pause(WAIT_MS)
         self._host.pulling.add(name)
         try:
+            has_few_misses = is_sparse(self._trees.tree(name), count_leaves(leaves))
+            if has_few_misses:
+                leaves = yield from self._pull_recent(name, leaves)
             after, until = partition_bounds(name[0])
-            while after < until:
+            while leaves and after < until:
+                fetched = self.fetched
                 after = yield from self._pull_page(name, leaves, after, until)
+                if has_few_misses and self.fetched > fetched and after < until:
+                    leaves = yield from self._compare_leaves(name, leaves, {})
         finally:
             self._host.pulling.remove(name)
         self._complete([name])
+
+    def _pull_recent(self, name: TreeName, leaves: bytes) -> Steps[bytes]:
+        """Merge the items that either side wrote lately; return the leaves that need a scan."""
+        rows = self._trees.read_recent_rows(name, unpack_leaves(leaves))
+        page = yield from self._pull_items(name, leaves, ItemKey(b""), ItemKey(b""), rows)
+        yield from self._fetch(name, page.headers)
+        leaves = yield from self._compare_leaves(name, leaves, {})
+        # A leaf also differs if the peer is the one that missed a write, which no pull changes.
+        numbers = unpack_leaves(leaves)
+        keys = tuple(key for key, _ in rows if leaf_of(key) in numbers)[:KEYS_AT_ONCE_MAX]
+        if not keys or self._trees.refusal() == DISK_FULL:
+            return leaves
+        header = self._host.build_header(FETCH_ITEMS)
+        page = yield from self._merge(name, FetchItems(*header, *name, keys))
+        merged: dict[ItemKey, bytes | None] = {key: None for key in keys if key <= page.upto}
+        merged.update(page.items)
+        return (yield from self._compare_leaves(name, leaves, merged))
+
+    def _compare_leaves(
+        self, name: TreeName, leaves: bytes, merged: dict[ItemKey, bytes | None]
+    ) -> Steps[bytes]:
+        """Return the leaves that differ when the peer's `merged` records replace the local ones.
+
+        None stands for a key that the peer lacks. Under any other leaf, the peer has nothing new.
+        """
+        offsets: dict[Node, int] = {}
+        for key, record in merged.items():
+            node = name, FIRST_LEAF + leaf_of(key)
+            offset = fingerprint(key, self._trees.held(key)) ^ fingerprint(key, record)
+            offsets[node] = offsets.get(node, 0) ^ offset
+        nodes = [(name, FIRST_LEAF + leaf) for leaf in sorted(unpack_leaves(leaves))]
+        unequal = yield from self._compare(nodes, HASHES, offsets)
+        return pack_leaves(node - FIRST_LEAF for _, node in unequal)
 
     def _pull_page(
         self, name: TreeName, leaves: bytes, after: ItemKey, until: ItemKey
@@ -259,20 +308,27 @@ class Puller:
         while not self._trees.load_leaves(count_leaves(leaves), after, until):
             yield Pause(PREFETCH_RETRY_MS)
         rows, end = list_rows(self._trees, name, leaves, after, until)
-        held = b"".join(pack_item(*row) for row in rows)
-        is_full = self._trees.refusal() == DISK_FULL
-        header = self._host.build_header(PULL_ITEMS)
-        page = yield from self._merge(
-            name, PullItems(*header, *name, leaves, after, end, held, is_full)
-        )
+        page = yield from self._pull_items(name, leaves, after, end, rows)
         if page.upto <= after or page.losses.get(name[0]) == UNAVAILABLE:
             self.failed.add(name)
             return until
-        self._host.metrics.keys_compared += len(rows) + len(page.items)
         yield from self._fetch(name, page.headers)
         if page.upto < until:
             yield Pause(self._host.pause_ms)
         return min(end, page.upto)
+
+    def _pull_items(
+        self, name: TreeName, leaves: bytes, after: ItemKey, upto: ItemKey, rows: Rows
+    ) -> Steps[PulledItems]:
+        """Request and merge the items in a range that are not among the local `rows`."""
+        held = b"".join(pack_item(*row) for row in rows)
+        is_full = self._trees.refusal() == DISK_FULL
+        header = self._host.build_header(PULL_ITEMS)
+        page = yield from self._merge(
+            name, PullItems(*header, *name, leaves, after, upto, held, is_full)
+        )
+        self._host.metrics.keys_compared += len(rows) + len(page.items)
+        return page
 
     def _fetch(self, name: TreeName, encoded: Iterable[tuple[ItemKey, bytes]]) -> Steps[None]:
         """Fetch the records whose headers the local ones do not supersede."""

@@ -36,6 +36,7 @@ from dynamo.repair.passes.pages import (
     pack_children,
     strip_payloads,
     summarize,
+    unpack_leaves,
 )
 from dynamo.repair.state import RepairState
 
@@ -79,7 +80,10 @@ class PassResponder:
         rows: list[tuple[ItemKey, bytes]] = []
         end = request.upto
         if self._find_tree(peer, name) is not None:
-            rows, end = list_rows(self._trees, name, request.leaves, request.after, end)
+            if request.upto:
+                rows, end = list_rows(self._trees, name, request.leaves, request.after, end)
+            else:
+                rows = self._trees.read_recent_rows(name, unpack_leaves(request.leaves))
         mine = [identify(*row) for row in rows]
         held = {(leaf, hash): at_s for leaf, hash, at_s in ITEM.iter_unpack(request.held)}
         theirs_ms: dict[int, int] = {}  # by leaf, the last write of a version that is not here

@@ -6,7 +6,7 @@ import pytest
 from anti_entropy_replicas import TIMING, AntiEntropyReplicas
 from records import record
 
-from dynamo.merkle.tree import LEAVES, ROOT, leaf_of
+from dynamo.merkle.tree import ROOT
 from dynamo.messages.anti_entropy import (
     ANTI_ENTROPY_REQUEST,
     COMPARE_NODES,
@@ -24,7 +24,6 @@ from dynamo.messages.events import Broadcast
 from dynamo.messages.kv import ReplicaPage, ReplicaPut, StatusResponse
 from dynamo.model.keys import partition_bounds
 from dynamo.model.types import Instant, ItemKey, NodeId, PartitionId
-from dynamo.ports import COPIED
 from dynamo.repair.anti_entropy import merkle_diff, responder
 from dynamo.repair.anti_entropy.service import FOLLOW_UP_MS, PAUSE_MS, RESPONSE_TIMEOUT_MS, RETRY_MS
 from dynamo.repair.anti_entropy.trees import MerkleStore
@@ -447,58 +446,3 @@ def test_pushes_go_to_one_peer() -> None:
     world._perform = watched  # type: ignore[method-assign]
     assert_converges(world)
     assert [len(effect.to) for effect in seen] == [1]
-
-
-class ReadCounter:
-    """Wraps a store, and counts the keys and records that it returns."""
-
-    def __init__(self, store: Any, *, has_recent_keys: bool) -> None:
-        self._store, self._has_recent_keys = store, has_recent_keys
-        self.keys = self.records = 0
-
-    def __getattr__(self, name: str) -> Any:
-        return getattr(self._store, name)
-
-    def get(self, key: ItemKey) -> Any:
-        self.records += 1
-        return self._store.get(key)
-
-    def scan(self, *arguments: Any, **options: Any) -> Any:
-        rows = self._store.scan(*arguments, **options)
-        self.records += len(rows)
-        return rows
-
-    def scan_keys(self, *arguments: Any) -> Any:
-        keys = self._store.scan_keys(*arguments)
-        self.keys += len(keys)
-        return keys
-
-    def recent_keys(self, partition: PartitionId) -> Any:
-        return self._store.recent_keys(partition) if self._has_recent_keys else []
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("is_recent", [True, False])
-def test_a_missed_write_is_repaired_without_reading_its_partition(is_recent: bool) -> None:
-    world, data = AntiEntropyReplicas(partitions=1), record(1)
-    by_leaf = {leaf_of(world.key(b"%d" % n)): b"%d" % n for n in range(12_000)}
-    assert len(by_leaf) == LEAVES, "only a dense tree counts as large"
-    world.grow()
-    for owner in world.owners.values():
-        for key in by_leaf.values():
-            owner.trees.put(world.key(key), data, COPIED)
-    world.put("n1", by_leaf[5], 2)
-    world.put("n2", by_leaf[6], 2)
-    world.put("n1", b"only on n1")
-    world.put("n2", b"only on n2")
-    counters = []
-    for owner in world.owners.values():
-        group = owner.engine.take_group()
-        assert group is not None
-        owner.engine.synced(group)
-        counters.append(ReadCounter(owner.engine, has_recent_keys=is_recent))
-        owner.trees._store = counters[-1]
-    linked(world).pass_until_in_sync()
-    assert world.held("n1") == world.held("n2")
-    assert max(counter.records for counter in counters) < 30
-    assert all((counter.keys == 0) == is_recent for counter in counters)

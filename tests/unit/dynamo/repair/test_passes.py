@@ -10,11 +10,13 @@ import pytest
 from hint_holder import damage
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from read_counter import count_reads
 from records import record
 
 from dynamo.config import ClusterConfig, NodeConfig, TableConfig
 from dynamo.kernel.node_core import build_initial_topology
 from dynamo.limits import Limits, Timing
+from dynamo.merkle.tree import leaf_of
 from dynamo.messages.passes import (
     FETCH_ITEMS,
     HASHES,
@@ -29,7 +31,7 @@ from dynamo.messages.registry import parse
 from dynamo.metrics import Metrics
 from dynamo.model.keys import item_key, partition_bounds
 from dynamo.model.types import Instant, ItemKey, NodeId, PartitionId, TableId
-from dynamo.ports import DISK_FULL
+from dynamo.ports import COPIED, DISK_FULL
 from dynamo.records.codec import decode_record
 from dynamo.records.record import RetryWindow, supersedes
 from dynamo.repair.anti_entropy.trees import ROWS_MAX
@@ -267,3 +269,49 @@ def test_requests_in_flight_and_pages_are_bounded() -> None:
     assert pair.in_flight_max == TASKS_MAX
     sizes = [sum(len(data) for _, data in page.items) for page in pair.list_pages()]
     assert PAGE_BYTES_MAX / 2 < max(sizes) < PAGE_BYTES_MAX + 2 * len(KIB)
+
+
+LARGE = sorted(key_of(number) for number in range(2300))
+
+
+def build_large_pair() -> Pair:
+    """Return a pair with equal items that are not in the change index."""
+    pair, data = Pair(), record(1)
+    for key in LARGE:
+        for node in (pair.eu, pair.us):
+            node.trees.put(key, data, COPIED)
+    return pair
+
+
+@pytest.mark.parametrize("ahead", ["eu", "us"])
+def test_recent_misses_cause_no_scan_on_either_side(ahead: str) -> None:
+    pair, keys = build_large_pair(), (LARGE[-1], key_of(9999))
+    for key in keys:
+        getattr(pair, ahead).absorb(key, record(2, KIB))
+    counters = [count_reads(node.trees) for node in (pair.eu, pair.us)]
+    assert pair.run()
+    assert [counter.keys for counter in counters] == [0, 0]
+    assert max(counter.records for counter in counters) < 20
+    assert all(pair.us.store.get(key) == record(2, KIB) for key in keys)
+
+
+@pytest.mark.parametrize("ahead", ["eu", "us"])
+def test_a_recent_write_does_not_hide_an_old_miss_in_its_leaf(ahead: str) -> None:
+    pair = build_large_pair()
+    old = next(key for n in count(len(LARGE)) if leaf_of(key := key_of(n)) == leaf_of(LARGE[0]))
+    pair.eu.trees.put(old, record(1), COPIED)
+    getattr(pair, ahead).absorb(LARGE[0], record(2))
+    counters = [count_reads(node.trees) for node in (pair.eu, pair.us)]
+    assert pair.run()
+    assert all(counter.keys for counter in counters)
+    assert (pair.us.store.get(old), pair.us.store.get(LARGE[0])) == (record(1), record(2))
+
+
+def test_the_scan_for_old_misses_ends_at_the_last_one() -> None:
+    pair, keys = build_large_pair(), (LARGE[5], LARGE[2 * ROWS_MAX + 5])
+    for key in keys:
+        pair.eu.absorb(key, record(2))
+    counters = [count_reads(node.trees, has_recent_keys=False) for node in (pair.eu, pair.us)]
+    assert pair.run()
+    assert [counter.keys for counter in counters] == [3 * ROWS_MAX] * 2
+    assert all(pair.us.store.get(key) == record(2) for key in keys)

@@ -1,0 +1,80 @@
+"""How many rows anti-entropy reads to repair a few missed writes in a large partition."""
+
+import pytest
+from anti_entropy_replicas import TIMING, AntiEntropyReplicas
+from read_counter import ReadCounter, count_reads
+from records import record
+
+from dynamo.messages.kv import REPLICA_PUT, ReplicaPut
+from dynamo.ports import COPIED, DISK_FULL, MEMORY_FULL
+from dynamo.repair.anti_entropy.service import FOLLOW_UP_MS
+from dynamo.repair.anti_entropy.trees import ROWS_MAX
+
+KEYS = [b"%04d" % number for number in range(2300)]
+"""One of 256 partitions of 600,000 keys."""
+
+
+def build_world(keys: list[bytes] = KEYS) -> AntiEntropyReplicas:
+    """Return two equal replicas whose items are not in the change index."""
+    world, data = AntiEntropyReplicas(partitions=1), record(1)
+    world.grow()
+    for key in map(world.key, keys):
+        for owner in world.owners.values():
+            owner.trees.put(key, data, COPIED)
+    world.link()
+    return world
+
+
+def repair(world: AntiEntropyReplicas, *, is_recent: bool) -> list[ReadCounter]:
+    owners = world.owners.values()
+    counters = [count_reads(owner.trees, has_recent_keys=is_recent) for owner in owners]
+    world.pass_until_in_sync()
+    assert world.held("n1") == world.held("n2")
+    assert max(counter.records for counter in counters) < 50
+    return counters
+
+
+def test_recent_misses_are_repaired_without_a_scan() -> None:
+    world = build_world()
+    world.put("n1", KEYS[5], 2)
+    world.put("n2", KEYS[-5], 2)
+    world.put("n1", b"only on n1")
+    world.put("n2", b"only on n2")
+    assert [counter.keys for counter in repair(world, is_recent=True)] == [0, 0]
+
+
+@pytest.mark.parametrize("ahead", ["n1", "n2"])
+def test_the_scan_for_old_misses_ends_at_the_last_one(ahead: str) -> None:
+    world = build_world()
+    world.put(ahead, KEYS[5], 2)
+    world.put(ahead, KEYS[2 * ROWS_MAX + 5], 2)
+    assert [counter.keys for counter in repair(world, is_recent=False)] == [3 * ROWS_MAX] * 2
+
+
+@pytest.mark.parametrize(
+    ("size", "cause", "is_batch", "is_soon"),
+    [
+        (1000, MEMORY_FULL, False, True),
+        (1000, MEMORY_FULL, True, True),
+        (1000, DISK_FULL, False, False),
+        (100, MEMORY_FULL, False, False),
+    ],
+)
+def test_a_refused_write_is_repaired_soon(
+    size: int, cause: str, is_batch: bool, is_soon: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    world = build_world(KEYS[:size])
+    world.pass_until_in_sync()
+    node, key, wait_ms = world["n1"], world.key(KEYS[5]), FOLLOW_UP_MS + 500
+    assert wait_ms < TIMING.exchange_interval_ms - 500
+    world.put("n2", KEYS[5], 2)
+    with monkeypatch.context() as patch:
+        patch.setattr(node.engine, "refusal", lambda: cause)
+        if is_batch:
+            node.replica.store_many([(key, record(2), b"")])
+        else:
+            node.replica.put(world["n2"].name, ReplicaPut(REPLICA_PUT, 1, key, record(2), b""))
+        world.pass_ms(50)
+    assert node.engine.get(key) == record(1)
+    world.pass_ms(wait_ms)
+    assert (node.engine.get(key) == record(2)) == is_soon
