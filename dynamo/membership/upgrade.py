@@ -13,6 +13,7 @@ from dynamo.errors import CorruptData, IncompatiblePeer, InvalidRequest
 from dynamo.messages.events import Disconnect, Effect, Send
 from dynamo.messages.membership import PROTOCOL_STATE, ProtocolState
 from dynamo.model.types import Instant, NodeId
+from dynamo.model.workers import one_per_node
 from dynamo.ports import RecordStore
 from dynamo.protocol import PROTOCOL_10, PROTOCOL_MAX, PROTOCOL_MIN, ProtocolVersions
 
@@ -93,22 +94,27 @@ class UpgradeManager(Component):
         return int(self._store.get_meta(name) or PROTOCOL_MIN)
 
     def _bootstrap_version(self) -> int:
-        return min(self._bootstrapped.get(node, PROTOCOL_MIN) for node in self._members())
+        members = self._members()
+        if len(self._bootstrapped) < len(members):  # saves a pass over them for each new link
+            return PROTOCOL_MIN
+        return min(self._bootstrapped.get(node, PROTOCOL_MIN) for node in members)
 
     def _blockers(self) -> list[str]:
         links = self.versions.links
+        others = (node for node in self._members() if node != self._me)
         return [
             f"{node} supports only protocol {links[node]}"
             if node in links
             else f"{node} is unreachable"
-            for node in self._members()
-            if node != self._me and links.get(node, 0) < PROTOCOL_MAX
+            for node in one_per_node(at for at in others if links.get(at, 0) < PROTOCOL_MAX)
         ]
 
     def _merge(self, source: NodeId, message: ProtocolState, now: Instant) -> list[Effect]:
         if message.active > PROTOCOL_MAX:
             return [Disconnect(source, f"{self._me} does not support protocol {message.active}")]
         self._bootstrapped[source] = min(message.bootstrap, PROTOCOL_MAX)
+        if self.versions.active == PROTOCOL_MAX:
+            return []
         return self._activate(max(message.active, self._bootstrap_version()))
 
     def _activate(self, version: int) -> list[Effect]:

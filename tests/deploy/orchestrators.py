@@ -12,6 +12,7 @@ from typing import Protocol
 from containers import Container, Engine, eventually
 from deploy_files import DEPLOY, UNIT, Document, read_compose, read_image_commands, render_chart
 
+from dynamo.model.workers import name_worker
 from dynamo.util.addresses import format_address
 
 CLIENT = """
@@ -59,9 +60,10 @@ async def use_items(site: Orchestrator, action: str) -> None:
     await client_of(site).check("python", "-c", CLIENT, site.seeds, action)
 
 
-async def until_members(site: Orchestrator, replicas: int) -> Document:
+async def until_members(site: Orchestrator, replicas: int, workers: int = 1) -> Document:
     """Wait until exactly the first `replicas` nodes are ready members; return their status."""
     names, nodes = [site.name(index) for index in range(replicas)], {}
+    members = [name_worker(name, index) for name in names for index in range(workers)]
 
     async def is_ready(name: str) -> bool:
         assert site.engine.containers[name].processes[0].status is None, f"{name} has exited"
@@ -75,9 +77,9 @@ async def until_members(site: Orchestrator, replicas: int) -> Document:
         nodes.clear()
         nodes.update(json.loads(out).get("nodes", {}))
         states = {name: (node["state"], node.get("change")) for name, node in nodes.items()}
-        return states == dict.fromkeys(names, ("serving", None))
+        return states == dict.fromkeys(members, ("serving", None))
 
-    await eventually(is_settled, f"the members are {names}")
+    await eventually(is_settled, f"the members are {members}")
     return nodes
 
 
@@ -163,8 +165,8 @@ class _SharedFile:
 
     seeds = "n1:7400,n2:7400,n3:7400"
 
-    def __init__(self, engine: Engine, template: Path) -> None:
-        self.engine, self._template = engine, template.read_text()
+    def __init__(self, engine: Engine, template: str) -> None:
+        self.engine, self._template = engine, template
         self.config = engine.volume("config") / "cluster.yml"
         self.config.write_text(self._template)
         self.client_env: dict[str, str] = {}
@@ -196,7 +198,7 @@ class Compose(_SharedFile):
 
     def __init__(self, engine: Engine, *files: str) -> None:
         self.model = read_compose(*files)
-        super().__init__(engine, Path(self.model["configs"]["cluster"]["file"]))
+        super().__init__(engine, Path(self.model["configs"]["cluster"]["file"]).read_text())
 
     def start(self, name: str) -> None:
         services = self.model["services"]
@@ -229,8 +231,9 @@ class Compose(_SharedFile):
 class Systemd(_SharedFile):
     """The unit's ExecStart, on one host per node."""
 
-    def __init__(self, engine: Engine) -> None:
-        super().__init__(engine, DEPLOY / "compose/cluster.yml")
+    def __init__(self, engine: Engine, workers: int = 1) -> None:
+        template = (DEPLOY / "compose/cluster.yml").read_text()
+        super().__init__(engine, template.replace("node: {", f"node: {{workers: {workers}, "))
 
     def start(self, name: str) -> None:
         unit = dict(re.findall(r"^(\w+)=(.*)$", UNIT.read_text(), re.MULTILINE))

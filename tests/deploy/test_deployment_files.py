@@ -1,5 +1,6 @@
 """Schema and lint checks of the chart, the Compose file and the unit."""
 
+import re
 import sys
 from pathlib import Path
 
@@ -8,6 +9,7 @@ import pytest
 from deploy_files import CHART, UNIT, Document, needs, read_compose, render_chart, run_tool
 from typer.main import get_command
 
+from dynamo.process.workers.pool import STOP_TIMEOUT_S
 from dynamo_ddb.cli.commands import app
 from dynamo_node.config.loader import load, parse
 
@@ -76,6 +78,17 @@ def test_the_gateway_gets_its_backup_settings() -> None:
     mounts = {mount["mountPath"] for mount in container["volumeMounts"]}
     files = "backup_key_file", "https_cert", "tls_cert"
     assert {str(Path(options[name]).parent) for name in files} <= mounts
+
+
+def test_the_pod_and_the_unit_leave_the_workers_to_their_node() -> None:
+    objects = render_chart({"nodeDefaults": {"workers": 8}})
+    config = parse(objects["ConfigMap", "dynamo"]["data"]["cluster.yml"])
+    pods = objects["StatefulSet", "dynamo"]["spec"]
+    assert (pods["replicas"], len(config.members)) == (3, 24)
+    unit = dict(re.findall(r"^(\w+)=(.*)$", UNIT.read_text(), re.MULTILINE))
+    assert (unit["KillMode"], unit["OOMPolicy"]) == ("mixed", "continue")
+    assert int(unit["TimeoutStopSec"]) > STOP_TIMEOUT_S
+    assert pods["template"]["spec"]["terminationGracePeriodSeconds"] > STOP_TIMEOUT_S
 
 
 def test_settings_restart_the_pods_but_scaling_does_not() -> None:

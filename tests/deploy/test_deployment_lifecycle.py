@@ -179,6 +179,41 @@ async def test_systemd_unit(engine: Engine) -> None:
     await live_through_everything(Systemd(engine))
 
 
+async def restart_with_two_workers(site: Orchestrator, replicas: int) -> None:
+    """One signal stops a node's workers, one start brings them back, and they upgrade as one."""
+    await site.scale(replicas)
+    await until_members(site, replicas, workers=2)
+    await use_items(site, "write")
+    name = site.name(0)
+    pids = [int(file.read_text()) for file in list_files(site) if file.name == "node.pid"]
+    assert await site.engine.remove(name) == 0
+    assert [*map(Path.exists, (Path(f"/proc/{pid}") for pid in pids))] == [False, False]
+    site.start(name)
+    await until_members(site, replicas, workers=2)
+    upgrade = await client_of(site).check(
+        "dynamo", "--timeout-ms=10000", "--json", "upgrade", "status"
+    )
+    assert json.loads(upgrade)["nodes"].keys() == {*map(site.name, range(replicas))}
+    await use_items(site, "read")
+
+
+async def test_one_unit_runs_all_workers_of_a_node(engine: Engine) -> None:
+    await restart_with_two_workers(Systemd(engine, workers=2), 3)
+
+
+async def test_one_pod_runs_all_workers_of_a_node_and_leaves_with_them(engine: Engine) -> None:
+    values = {
+        "cluster": {"partitions": 16},
+        "tables": {"cart": {"n": 1, "r": 1, "w": 1}},
+        "nodeDefaults": {"workers": 2},
+    }
+    site = Kubernetes(engine, values, {})
+    await restart_with_two_workers(site, 2)
+    await site.scale(1)
+    await until_members(site, 1, workers=2)
+    await use_items(site, "read")
+
+
 async def test_helm_chart_on_ipv6_only_pods(engine: Engine) -> None:
     engine.uses_ipv6 = True
     site = Kubernetes(engine, TABLES, {})

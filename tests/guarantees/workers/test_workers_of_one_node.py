@@ -11,6 +11,7 @@ from dynamo.config import builtin
 from dynamo.coordination.writes.non_owner import assign_non_owner_slots
 from dynamo.membership.reconfiguration import epochs
 from dynamo.messages.kv import FAILED
+from dynamo.messages.membership import FINALIZE_UPGRADE
 from dynamo.model.cursors import (
     Cursor,
     CursorProblem,
@@ -98,6 +99,15 @@ def test_workers_wait_for_the_upgrade_to_be_finalized():
     response = MembershipCluster(old_release=(N3,)).admin(N1, "workers", N1, 2)
     assert response.verdict == "refused"
     assert "finalize" in response.text
+
+
+def test_a_refusal_to_finalize_names_a_stopped_node_once():
+    cluster = MembershipCluster()
+    set_workers(cluster, N2, 3)
+    stop_node(cluster, N2)
+    cluster.cores[N1].kernel.state.versions.active = PROTOCOL_MAX - 1
+    response = cluster.admin(N1, FINALIZE_UPGRADE)
+    assert (response.verdict, response.text.count(N2)) == ("refused", 1)
 
 
 def test_only_another_node_confirms_that_a_disk_was_not_rolled_back():

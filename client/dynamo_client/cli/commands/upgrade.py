@@ -5,12 +5,12 @@ from typing import Any
 import typer
 
 from dynamo.messages.membership import FINALIZE_UPGRADE
+from dynamo.model.workers import group_by_node
 from dynamo.protocol import PROTOCOL_10, PROTOCOL_MIN
 from dynamo_client.cli.application import app
 from dynamo_client.cli.output import DONE, NOT_APPLIED, format_columns
 from dynamo_client.cli.result import CommandResult
 from dynamo_client.cli.runner import run
-from dynamo_client.cli.worker_status import merge_statuses
 from dynamo_client.database import Database
 
 upgrade = typer.Typer(help="Inspect and complete a rolling upgrade.", no_args_is_help=True)
@@ -31,11 +31,20 @@ def finalize(context: typer.Context) -> None:
 
 async def _fetch_versions(db: Database) -> dict[str, Any]:
     """Return each node's versions, or None if it is unreachable."""
-    unreported = {"active": PROTOCOL_MIN, "supported": PROTOCOL_MIN}
+    statuses = (await db.status())["nodes"]
     return {
-        name: None if node["state"] == "unreachable" else node.get("protocol", unreported)
-        for name, node in merge_statuses((await db.status())["nodes"]).items()
+        node: _merge_versions([statuses[name] for name in workers])
+        for node, workers in group_by_node(statuses).items()
     }
+
+
+def _merge_versions(workers: list[dict[str, Any]]) -> dict[str, int] | None:
+    """A node is as old as its oldest worker, and `finalize` must reach every one."""
+    if any(worker["state"] == "unreachable" for worker in workers):
+        return None
+    unreported = {"active": PROTOCOL_MIN, "supported": PROTOCOL_MIN}
+    versions = [worker.get("protocol", unreported) for worker in workers]
+    return {name: min(each[name] for each in versions) for name in unreported}
 
 
 async def _report_status(db: Database) -> CommandResult:
