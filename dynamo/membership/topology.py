@@ -111,9 +111,9 @@ class Topology(NamedTuple):
     @property
     def members(self) -> tuple[NodeId, ...]:
         """All members, including joining and leaving ones."""
-        old = [member.node for member in self.ring.members]
-        new = [member.node for member in self.target.members] if self.target else []
-        return tuple(dict.fromkeys((*old, *new)))
+        if self.target is None:
+            return self.ring.names
+        return tuple(dict.fromkeys(self.ring.names + self.target.names))
 
     @property
     def is_recopying(self) -> bool:

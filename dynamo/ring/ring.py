@@ -96,9 +96,12 @@ class Ring:
     """The largest n that a table may have on this ring; with regions, in any one of them."""
     regions: tuple[Region, ...] = ()
     """Oldest first. Each partition lists their members in this order too."""
+    names: tuple[NodeId, ...] = field(init=False, repr=False, compare=False)
+    """The members' names, in their order."""
     _primaries: dict[Placement, _Lists] = field(init=False, repr=False, compare=False)
 
     def __post_init__(self) -> None:
+        object.__setattr__(self, "names", tuple([member.node for member in self.members]))
         # Sliced once per placement, because every request looks its preference list up.
         object.__setattr__(self, "_primaries", _share_primaries(self.owners, self._list_spans()))
 

@@ -1,6 +1,7 @@
 """Simulated machines, whose disks and clocks outlive the node processes that run on them."""
 
 from functools import lru_cache
+from itertools import combinations
 from random import Random
 
 from dynamo.config import ClusterConfig, TableConfig
@@ -12,6 +13,7 @@ from dynamo.model.keys import item_key, partition_of_key, table_of_key
 from dynamo.model.types import ItemKey, NodeId, TableId
 from dynamo.repair.recovery.boot import IDENTITY, decode_identity
 from dynamo.repair.recovery.rebuild import MISSING
+from dynamo.repair.recovery.rollback_detection import KnownBoots
 from dynamo.ring.hashing import partition_of, token_of
 from dynamo.ring.placement import plan
 from dynamo.ring.regions import plan_first_ring
@@ -20,7 +22,7 @@ from dynamo.ring.workers import split_node
 from dynamo.storage.files import DiskFull
 from dynamo.storage.port import EngineOptions
 from dynamo.testing.cluster.disk import PowerLost
-from dynamo.testing.cluster.network import DIALER, Network
+from dynamo.testing.cluster.network import DIALER, Connection, Network
 from dynamo.testing.cluster.node import REJOIN_REQUIRED, OutcomeChecker, Process
 from dynamo.testing.cluster.store import OPTIONS, Disk, Image, Violation
 from dynamo.testing.cluster.world import WallClock, World
@@ -55,6 +57,14 @@ class Machine:
         self.process = Process(self.cluster, self.name, self.disk, self.clock, self._on_exit)
         delay = START_MS * (0.5 + self._rng.random())
         self.cluster.world.at(delay, self._serve, self.process)
+
+    def start_unlinked(self) -> Process:
+        """Start the node at once. It dials nobody, and waits for `Links.adopt_all`."""
+        self.process = Process(self.cluster, self.name, self.disk, self.clock, self._on_exit)
+        self.process.validation_spacing = max(1, len(self.cluster.machines) // 100)
+        self.process.links.defer_dialing()
+        self._serve(self.process)
+        return self.process
 
     def kill(self) -> None:
         """SIGKILL: unsynced writes survive in the page cache."""
@@ -231,6 +241,25 @@ class Cluster:
             machine.disk.others = disks
             machine.disk.owners = machine.owners
             machine.disk.is_dropped = machine.is_table_dropped
+
+    def start_linked(self) -> None:
+        """Start every machine for the first time, with all links open.
+
+        For clusters of hundreds: each handshake costs a node time in proportion to the members, so
+        dialing takes cubic time. Links that break later are dialed as usual.
+        """
+        self.network.shared_rng = self.world.rng("routes")
+        processes = {name: machine.start_unlinked() for name, machine in self.machines.items()}
+        boots: dict[str, KnownBoots] = {}
+        for name, process in processes.items():
+            assert process.boot is not None, "the node has not started"
+            boots[name] = KnownBoots(process.boot.incarnation, process.boot.number)
+        links: dict[NodeId, dict[NodeId, Connection]] = {name: {} for name in processes}
+        for one, other in combinations(sorted(processes), 2):
+            connection = self.network.connect((one, other), (processes[one], processes[other]))
+            links[one][other] = links[other][one] = connection
+        for name, process in processes.items():
+            process.links.adopt_all(links.pop(name), boots)
 
     def adopted(self, topology: Topology) -> None:
         """Record a topology that a node adopted, and check that its epoch has no other (P10)."""

@@ -13,8 +13,10 @@ from typing import Any, Protocol
 
 from dynamo.config import ClusterConfig
 from dynamo.kernel.node_core import NodeCore
+from dynamo.membership.upgrade import ACTIVE_PROTOCOL
 from dynamo.messages.events import ClientGone, Event, PeerDown, PeerUp, Received, Source
 from dynamo.model.types import NodeId
+from dynamo.protocol import PROTOCOL_MAX
 from dynamo.repair.recovery.boot import ROLLED_BACK, Boot
 from dynamo.repair.recovery.rollback_detection import (
     KnownBoots,
@@ -90,6 +92,31 @@ class Links:
         for peer in self._environment.config.members:
             self._connect(peer.name)
 
+    def defer_dialing(self) -> None:
+        """Dial nobody until `adopt_all`. Call it before the process starts."""
+        self._reconnecting.update(peer.name for peer in self._environment.config.members)
+
+    def adopt_all(self, links: dict[NodeId, Connection], boots: dict[str, KnownBoots]) -> None:
+        """Open the links of a first start without handshakes, with one write and one event.
+
+        `boots` has those of all members. The components compare the connected peers with those
+        that they know, so one PeerUp makes them greet all.
+        """
+        owner = self._owner
+        assert owner.core is not None, "only a started node has links"
+        self._reconnecting.clear()
+        known: dict[str, KnownBoots] = {peer: boots[peer] for peer in links}
+        owner.store.engine.put_meta(PEER_BOOTS, encode_known_boots(known))
+        state = owner.core.kernel.state
+        state.versions.active = PROTOCOL_MAX  # saves a second message on each link
+        owner.store.engine.put_meta(ACTIVE_PROTOCOL, b"%d" % PROTOCOL_MAX)
+        for peer, connection in links.items():
+            self._register(connection, connection.names.index(owner.name), peer)
+            state.peers.linked(peer)
+            state.versions.links[peer] = PROTOCOL_MAX
+        if links:
+            owner.feed(PeerUp(next(iter(links))))
+
     def source(self, connection: Connection) -> Source | None:
         """Return the connection's peer or client, or None if it is not registered."""
         return self._sources.get(connection)
@@ -103,8 +130,8 @@ class Links:
     def is_fully_connected(self) -> bool:
         """Whether a link to every other member is open."""
         names = (member.name for member in self._environment.config.members)
-        members = (name for name in names if self._owner.knows(name))
-        return all(name == self._owner.name or name in self._by_source for name in members)
+        unlinked = (name for name in names if name not in self._by_source)
+        return all(name == self._owner.name or not self._owner.knows(name) for name in unlinked)
 
     def close_former_members(self) -> None:
         for source, (connection, side) in list(self._by_source.items()):

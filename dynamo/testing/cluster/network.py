@@ -9,7 +9,7 @@ refusals, so reporting a refused put as not applied relies on TCP's at-most-once
 """
 
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from random import Random
 from typing import Any, Protocol
 
@@ -83,6 +83,10 @@ class Network:
         """The region of each machine. Set it before the machine sends anything."""
         self.wan_ms = WAN_MS
         """The one-way delay between regions, likewise."""
+        self.shared_rng: Random | None = None
+        """If set, new routes draw from it: a stream of its own takes 2.5 kB per route."""
+        self.uncounted: Collection[int] = ()
+        """Kinds of message that the routes do not count, unless they are sent with others."""
         self.connections: dict[Connection, None] = {}
         self.counts: Counter[str] = Counter()
         """Messages that were duplicated, reordered or lost."""
@@ -92,10 +96,14 @@ class Network:
         route = self._routes.get((sender, receiver))
         if route is None:
             is_wan = self.regions.get(sender) != self.regions.get(receiver)
-            route = self._routes[sender, receiver] = Route(
-                self.world.rng(f"route {sender} {receiver}"), self.wan_ms if is_wan else 0.0
-            )
+            rng = self.shared_rng or self.world.rng(f"route {sender} {receiver}")
+            route = self._routes[sender, receiver] = Route(rng, self.wan_ms if is_wan else 0.0)
         return route
+
+    def count_traffic(self, names: Collection[str]) -> tuple[int, int]:
+        """Return the messages and bytes that these machines have sent to each other."""
+        routes = [at for (a, b), at in self._routes.items() if a in names and b in names]
+        return sum(route.messages for route in routes), sum(route.bytes for route in routes)
 
     def reaches(self, sender: str, receiver: str) -> bool:
         """Whether packets go both ways."""
@@ -175,8 +183,9 @@ class Connection:
         packed = _pack(messages)
         messages = unpackb(packed, use_list=False, strict_map_key=False)
         network, route, world = self._network, self._routes[side], self._network.world
-        route.messages += len(messages)
-        route.bytes += len(packed)
+        if not (network.uncounted and all(each[0] in network.uncounted for each in messages)):
+            route.messages += len(messages)
+            route.bytes += len(packed)
         due = max(world.now + network.latency_ms(route), self._last_due_ms[side])
         if route.reorder and not reliable and route.rng.random() < route.reorder:
             network.counts["reordered"] += 1

@@ -17,12 +17,7 @@ from dynamo.coordination.writes.outcomes import APPLIED, NOT_APPLIED
 from dynamo.errors import StorageFailed
 from dynamo.kernel.cold_reads import ColdReadGate
 from dynamo.kernel.kernel import Kernel
-from dynamo.kernel.node_core import (
-    NodeCore,
-    RejoinRequired,
-    build_initial_topology,
-    load_membership,
-)
+from dynamo.kernel.node_core import NodeCore, RejoinRequired, load_membership
 from dynamo.membership.reconfiguration.epochs import EPOCH_STATE
 from dynamo.membership.topology import Topology
 from dynamo.messages.batch import BATCH_PUT, BatchResponse
@@ -94,6 +89,7 @@ class ProcessEnvironment(LinkEnvironment, Protocol):
     """The part of the cluster that a process needs."""
 
     ring: Ring
+    first: Topology
     outcome_checker: OutcomeChecker
 
     def adopted(self, topology: Topology) -> None:
@@ -131,6 +127,8 @@ class Process:
         self._ticking = False
         self._alarm_ms: float | None = None
         self._events = 0
+        self.validation_spacing = 1
+        """A factor on the events between invariant checks, which visit every peer."""
         self._gate: ColdReadGate | None = None
         self._is_polling = False
 
@@ -164,9 +162,8 @@ class Process:
             read_boot_history(engine.get_meta),
         )
         lost = disk_state.damaged or disk_state.rolled_back
-        first = build_initial_topology(environment.ring, environment.config)
         membership = load_membership(
-            engine.get_meta, first, bootstrap or not (disk_state.fresh or lost)
+            engine.get_meta, environment.first, bootstrap or not (disk_state.fresh or lost)
         )
         ring = membership.state.topology.ring
         partitions = ring.primaries_of(self.name, ring.widest)
@@ -328,9 +325,9 @@ class Process:
             self._adopt_epoch()
             self.world.at(FORMER_MEMBER_GRACE_MS, self.post, self.links.close_former_members)
         self._events += 1
-        if self._events % VALIDATED_EVERY == 0:
+        if self._events % (VALIDATED_EVERY * self.validation_spacing) == 0:
             core.kernel.validate()
-        if self._events % BACKGROUND_VALIDATED_EVERY == 0:
+        if self._events % (BACKGROUND_VALIDATED_EVERY * self.validation_spacing) == 0:
             core.kernel.validate_background()
         self.store.kick()
         if not self._ticking:

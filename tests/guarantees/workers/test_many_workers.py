@@ -17,6 +17,7 @@ from dynamo.model.workers import node_of
 from dynamo.ring.placement import plan
 from dynamo.ring.ring import Member
 from dynamo.ring.workers import split_node
+from dynamo_bench.performance.suites.growth.costs import Usage
 from dynamo_bench.performance.suites.growth.simulated import SimulatedRun
 
 pytestmark = pytest.mark.long
@@ -32,6 +33,25 @@ def test_requests_cost_no_more_messages_with_96_workers():
     assert costs.operations["put"].messages < 4.5
     assert costs.operations["strong put"].messages < 9
     assert costs.idle.messages < 100
+
+
+def test_requests_succeed_after_a_node_of_32_workers_is_killed():
+    run = SimulatedRun(3, 32)
+    run.start()
+    for name, machine in run.cluster.machines.items():
+        if node_of(name) == "n2":
+            machine.kill()
+    costs = run.run_loads(Usage(0, 0))  # raises unless every response is correct
+    assert len([*filter(run.cluster.accepting, run.cluster.machines)]) == 64
+    assert costs["put"].messages >= 2
+    assert not run.cluster.has_hints(), "a node holds a second copy"
+
+
+def test_a_cluster_that_starts_with_open_links_serves_at_the_same_cost():
+    """The path of 1,000 workers, which take too long for the suite."""
+    costs = SimulatedRun(5, 26).measure(300.0)
+    assert 3 < costs.operations["put"].messages < 4.5
+    assert 6 < costs.operations["strong put"].messages < 9
 
 
 def test_one_of_25_nodes_changes_its_40_workers_alone():

@@ -1,5 +1,6 @@
 """The `growth` command."""
 
+import gc
 from pathlib import Path
 from typing import Annotated
 
@@ -61,7 +62,11 @@ def _measure(
         results.append(uvloop.run(measure_real(size, seconds, directory)))
     for size in simulated:
         log(f"{size} simulated nodes")
-        results.append(SimulatedRun(size, workers).measure(1000 * min(3 * seconds, 10.0)))
+        gc.disable()  # a million links are many objects to visit, and none is garbage
+        try:
+            results.append(SimulatedRun(size, workers).measure(1000 * min(3 * seconds, 10.0)))
+        finally:
+            gc.enable()
     return results
 
 

@@ -1,23 +1,25 @@
 """Counts the messages between simulated nodes, with the default timing and no faults.
 
 The simulator has no frames or link pings, so it counts fewer bytes than a real cluster. Gets are
-coordinated by a node, as for gRPC.
+coordinated by a node, as for gRPC, and must return what the puts wrote.
 """
 
 from collections.abc import Callable
 from dataclasses import replace
+from functools import partial
 from typing import Any
 
 from dynamo.config import builtin
 from dynamo.limits import Timing
-from dynamo.messages.kv import FAILED, GET, PUT, Get, Put
+from dynamo.messages.gossip import GOSSIP_PULL, GOSSIP_PUSH, PROBE, PROBE_RESPONSE
+from dynamo.messages.kv import GET, PUT, Get, GetResponse, Put, PutResponse
 from dynamo.messages.registry import Message
-from dynamo.messages.strong import STRONG_PUT, StrongPut
+from dynamo.messages.strong import STRONG_PUT, StrongPut, StrongResponse
 from dynamo.model.hlc import LOGICAL_BITS
 from dynamo.model.keys import partition_of_key
 from dynamo.model.types import TableId
 from dynamo.records.record import operation_id
-from dynamo.strong.register import ANY_VERSION
+from dynamo.strong.register import ANY_VERSION, Verdict
 from dynamo.testing.cluster.cluster import Cluster
 from dynamo.testing.cluster.world import WallClock, World
 from dynamo.testing.workloads.batches import LOST, UNREACHABLE
@@ -32,10 +34,14 @@ from dynamo_bench.performance.suites.growth.costs import (
 
 OPERATIONS, IN_FLIGHT = 1000, 16
 STEP_MS, START_MS_MAX, TIMEOUT_MS = 1.0, 60_000.0, 5000.0
+DIALING_MEMBERS_MAX = 128
+"""A larger cluster starts with its links open. Its probes outnumber the messages of a load and come
+in bursts, so they are left out by kind instead of being subtracted."""
+SWIM_KINDS = PROBE, PROBE_RESPONSE, GOSSIP_PUSH, GOSSIP_PULL
 
 
 class SimulatedRun:
-    """One cluster and a client that sends each request to the item's first owner."""
+    """One cluster and a client that sends each request to the item's first running owner."""
 
     def __init__(self, nodes: int, workers: int = 1) -> None:
         """With several `workers` in each node, the idle cost is that of one worker."""
@@ -46,35 +52,48 @@ class SimulatedRun:
                 replace(at, address=at.name, port=9000, workers=workers) for at in config.nodes
             ]
             config = replace(config, nodes=tuple(servers))
-        self._cluster = Cluster(self._world, config, self)
+        self._is_large = self._members > DIALING_MEMBERS_MAX
+        self.cluster = Cluster(self._world, config, self)
         self._tables = {table.name: table.id for table in config.tables}
-        self._calls, self._clock = Calls(self._cluster, "client"), WallClock(self._world)
+        self._calls, self._clock = Calls(self.cluster, "client"), WallClock(self._world)
 
     def check_reported_outcome(self, *_: object) -> None:
         """Outcomes are not checked in a run without faults."""
 
     def measure(self, idle_ms: float) -> Costs:
         """Idle, and then run each load. Raises CannotMeasure."""
-        for machine in self._cluster.machines.values():
-            machine.start()
-        while not self._cluster.is_quiet():
-            if self._world.now > START_MS_MAX:
-                raise CannotMeasure(f"a simulated cluster of {self._nodes} nodes did not start")
-            self._world.run_until(self._world.now + 100.0)
+        self.start()
         self._world.run_until(self._world.now + idle_ms / 2)  # the first comparisons
         before = self._read_usage()
         self._world.run_until(self._world.now + idle_ms)
         idle = self._read_usage().minus(before).times(1000 / (idle_ms * self._members))
+        return Costs(self._nodes, True, idle, self.run_loads(idle))
+
+    def start(self) -> None:
+        """Start the cluster, and wait until it is quiet. Raises CannotMeasure."""
+        if self._is_large:
+            self.cluster.start_linked()
+        else:
+            for machine in self.cluster.machines.values():
+                machine.start()
+        while not self.cluster.is_quiet():
+            if self._world.now > START_MS_MAX:
+                raise CannotMeasure(f"a simulated cluster of {self._nodes} nodes did not start")
+            self._world.run_until(self._world.now + 100.0)
+
+    def run_loads(self, idle: Usage) -> dict[str, Usage]:
+        """Return the cost of each kind of operation, beyond `idle`. Raises CannotMeasure."""
+        if self._is_large:
+            self.cluster.network.uncounted, idle = SWIM_KINDS, Usage(0, 0)
         loads = {
             "put": (self._build_put, "cart"),
             "get": (self._build_get, "cart"),
             "strong put": (self._build_strong_put, "ledger"),
         }
-        operations = {
+        return {
             name: self._run(build, self._tables[table], idle)
             for name, (build, table) in loads.items()
         }
-        return Costs(self._nodes, True, idle, operations)
 
     def _run(
         self, build: Callable[[TableId, bytes], Message], table: TableId, idle: Usage
@@ -84,18 +103,18 @@ class SimulatedRun:
 
         def send_next() -> None:
             if (key := next(keys, None)) is not None:
-                partition = partition_of_key(self._cluster.item(table, key))
-                owner = self._cluster.ring.owners[partition][0]
-                self._calls.call(owner, build(table, key), on_response, TIMEOUT_MS)
+                partition = partition_of_key(self.cluster.item(table, key))
+                owner = next(filter(self.cluster.accepting, self.cluster.ring.owners[partition]))
+                self._calls.call(owner, build(table, key), partial(on_response, key), TIMEOUT_MS)
 
-        def on_response(response: Any) -> None:
+        def on_response(key: bytes, response: Any) -> None:
             nonlocal done
-            if response in (LOST, UNREACHABLE) or response.kind == FAILED:
+            if response in (LOST, UNREACHABLE) or not _is_correct(key, response):
                 raise CannotMeasure(f"a simulated request failed: {response}")
             done += 1
             send_next()
 
-        for _ in range(IN_FLIGHT):
+        for _ in range(self._members // 4 if self._is_large else IN_FLIGHT):
             send_next()
         while done < OPERATIONS:
             self._world.run_until(self._world.now + STEP_MS)
@@ -103,12 +122,10 @@ class SimulatedRun:
         return compute_per_operation(self._read_usage().minus(before), idle, node_seconds, done)
 
     def _read_usage(self) -> Usage:
-        network, machines = self._cluster.network, self._cluster.machines
-        routes = [network.route(one, other) for one in machines for other in machines]
-        return Usage(sum(route.messages for route in routes), sum(route.bytes for route in routes))
+        return Usage(*self.cluster.network.count_traffic(self.cluster.machines))
 
     def _build_put(self, table: TableId, key: bytes) -> Message:
-        id, value = self._calls.next_id(), bytes(VALUE_BYTES)
+        id, value = self._calls.next_id(), _build_value(key)
         operation = operation_id(self._clock.wall_ms() << LOGICAL_BITS, 1, id)
         return Put(PUT, id, 0, 0, table, key, b"", None, value, operation, 0)
 
@@ -116,6 +133,18 @@ class SimulatedRun:
         return Get(GET, self._calls.next_id(), 0, 0, table, key, b"", 0)
 
     def _build_strong_put(self, table: TableId, key: bytes) -> Message:
-        id, value = self._calls.next_id(), bytes(VALUE_BYTES)
+        id, value = self._calls.next_id(), _build_value(key)
         operation = operation_id(self._clock.wall_ms() << LOGICAL_BITS, 1, id)
         return StrongPut(STRONG_PUT, id, 0, 0, table, key, b"", ANY_VERSION, value, operation)
+
+
+def _build_value(key: bytes) -> bytes:
+    return key.ljust(VALUE_BYTES)
+
+
+def _is_correct(key: bytes, response: Message) -> bool:
+    if isinstance(response, GetResponse):
+        return response.payloads == (_build_value(key),)
+    if isinstance(response, StrongResponse):
+        return response.verdict == Verdict.APPLIED
+    return isinstance(response, PutResponse)
