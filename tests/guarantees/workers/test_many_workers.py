@@ -1,6 +1,10 @@
 """The cost of a worker, a request and an epoch in clusters of 96 and 1,000 workers."""
 
+import json
+import subprocess
+import sys
 from collections import Counter, deque
+from pathlib import Path
 
 import pytest
 
@@ -47,11 +51,16 @@ def test_requests_succeed_after_a_node_of_32_workers_is_killed():
     assert not run.cluster.has_hints(), "a node holds a second copy"
 
 
-def test_a_cluster_that_starts_with_open_links_serves_at_the_same_cost():
-    """The path of 1,000 workers, which take too long for the suite."""
-    costs = SimulatedRun(5, 26).measure(300.0)
-    assert 3 < costs.operations["put"].messages < 4.5
-    assert 6 < costs.operations["strong put"].messages < 9
+def test_requests_cost_no_more_messages_with_1000_workers():
+    """Takes two CPU minutes and 5 GB, which a process of its own gives back."""
+    size = "--nodes=", "--simulated=25", "--workers=40", "--seconds=0.1"
+    command = Path(sys.executable).with_name("dynamo-bench"), "growth", *size, "--json"
+    (cluster,) = json.loads(subprocess.check_output(command, timeout=1200))["clusters"]
+    messages = {name: cost["messages"] for name, cost in cluster["costs"].items()}
+    assert 3 < messages["put"] < 4.5
+    assert 1 < messages["get"] < 2.5
+    assert 6 < messages["strong put"] < 9
+    assert 50 < messages["idle node, per s"] < 100
 
 
 def test_one_of_25_nodes_changes_its_40_workers_alone():
