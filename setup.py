@@ -64,6 +64,7 @@ HOT_MODULES = [
     "dynamo/wire/sender.py",
     "node/dynamo_node/runtime/node.py",
     "node/dynamo_node/runtime/storage_driver.py",
+    "dynamo/merkle/sketch.py",
     "dynamo/merkle/tree.py",
     "dynamo/merkle/forest.py",
     "dynamo/records/fingerprint.py",

@@ -211,6 +211,7 @@ class Components:
             self.replica.repair,
             next_page_id,
             metrics,
+            state.versions.links,
             self.passes,
         )
         self.gap_compaction = self._build_gap_compaction()

@@ -1,24 +1,25 @@
 """All Merkle trees of one store. They outlive ring epochs and restarts (decision 096).
 
-    checkpoint:  a snapshot of the leaves, stamped with the last log group that it covers
+    checkpoint:  a snapshot of leaves and sketches, stamped with the last log group that it covers
     log group:   a journal of the changes to the leaves that the group's writes caused
 
 A partition's *layout* lists the tables that are hashed, each with its N. There is one tree per N.
 
 Invariant: each tree is the XOR of the hashes of the records in its tables. Whatever could break
 that clears the partition, which is then scanned again. Replay may restore fewer tables than were
-hashed before a crash, but never a wrong hash.
+hashed before a crash, but never a wrong hash. A sketch may be wrong until the next audit.
 """
 
 import struct
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from typing import Final
 
 import msgpack
 from zlib_ng import zlib_ng
 
-from dynamo.merkle.tree import LEAVES, ROOT, HashTree
+from dynamo.merkle.sketch import KeySketch
+from dynamo.merkle.tree import LEAVES, ROOT, HashTree, leaf_of
 from dynamo.model.types import PartitionId, TableId
 
 Layout = dict[TableId, int]
@@ -28,7 +29,8 @@ SAVED_TREES_MAX: Final = 2048
 """Non-empty trees in a snapshot, 8 KiB each; the other partitions are scanned after a restart.
 Raising it: larger checkpoints on nodes that own thousands of partitions."""
 
-_FORMAT: Final = 1
+_FORMAT: Final = 2
+"""Format 1 has no sketches. Its release ignores a later one, and scans."""
 # A journal entry is two words: `partition · table · action`, and an argument. An action below
 # LEAVES is a leaf, and its argument is XORed into that leaf.
 _ACTION_BITS: Final = 12
@@ -36,7 +38,8 @@ _SET_N: Final = LEAVES
 _CLEAR: Final = LEAVES + 1
 _ENTRY: Final = struct.Struct("<QQ")
 
-_SavedPartition = tuple[int, list[tuple[int, int]], list[tuple[int, bytes]]]
+_SavedTree = tuple[int, bytes, tuple[bytes, ...]]
+_SavedPartition = tuple[int, list[tuple[int, int]], list[_SavedTree]]
 
 
 class Forest:
@@ -46,6 +49,8 @@ class Forest:
         """With `journaled`, the owner must call `take_journal` for every log group."""
         self._journaled = journaled
         self._journal: list[int] = []
+        self._delta_at: dict[bytes, int] = {}
+        """Each key's argument in the journal. One entry per key lets `replay` match them up."""
         self._layouts: dict[PartitionId, Layout] = {}
         self._trees: dict[PartitionId, dict[int, HashTree]] = {}
         self.by_prefix: dict[bytes, tuple[HashTree, int]] = {}
@@ -80,9 +85,14 @@ class Forest:
     def change(self, key: bytes, leaf: int, delta: int) -> None:
         """Account for the write of `key` that follows, whose table must be hashed."""
         tree, address = self.by_prefix[key[:6]]
-        tree.change(leaf, 0, delta)
+        tree.change_item(key, leaf, delta)
         self._hashed_key = key
-        if self._journaled:
+        if not self._journaled:
+            return
+        if key in self._delta_at:
+            self._journal[self._delta_at[key]] ^= delta
+        else:
+            self._delta_at[key] = len(self._journal) + 1
             self._journal += (address | leaf, delta)
 
     def check_write(self, key: bytes) -> None:
@@ -134,14 +144,23 @@ class Forest:
     def take_journal(self) -> bytes | None:
         """Return the changes since the last call, or None if there are no trees to keep."""
         words, self._journal = self._journal, []
+        self._delta_at.clear()
         return struct.pack(f"<{len(words)}Q", *words) if self._layouts else None
 
-    def replay(self, journal: bytes | None) -> None:
-        """Apply a log group's journal. A group without one, as older releases write, clears all."""
+    def replay(self, journal: bytes | None, written: Iterable[bytes | str] = ()) -> None:
+        """Apply a log group's journal. A group without one, as older releases write, clears all.
+
+        `written` has the group's keys in the order of their first writes.
+        """
         if journal is None:
             for partition in self.partitions():
                 self._clear(partition)
             return
+        keys_by_word: dict[int, list[bytes]] = {}
+        for key in written:
+            if isinstance(key, bytes):
+                address = int.from_bytes(key[:6], "big") << _ACTION_BITS
+                keys_by_word.setdefault(address | leaf_of(key), []).append(key)
         for word, argument in _ENTRY.iter_unpack(journal):
             prefix, action = word >> _ACTION_BITS, word & (1 << _ACTION_BITS) - 1
             if action == _CLEAR:
@@ -149,7 +168,8 @@ class Forest:
             elif action == _SET_N:
                 self._set_n(PartitionId(prefix >> 32), TableId(prefix & 0xFFFFFFFF), argument)
             elif (entry := self.by_prefix.get(prefix.to_bytes(6, "big"))) is not None:
-                entry[0].change(action, 0, argument)
+                keys = keys_by_word.get(word, [b""])
+                entry[0].change_item(keys.pop(0) if len(keys) > 1 else keys[0], action, argument)
 
     def snapshot(self, number: int) -> Callable[[], bytes]:
         """Copy the leaves as of log group `number`; return an encoder that any thread may call."""
@@ -160,20 +180,25 @@ class Forest:
     def restore(self, data: bytes, number: int) -> None:
         """Load a snapshot, unless the table has moved on from it or its format is unknown."""
         form, stamp, *fields = msgpack.unpackb(data)
-        if (form, stamp) != (_FORMAT, number):
+        if form not in (1, _FORMAT) or stamp != number:
             return
         self.next_audit, packed = fields
         for partition, layout, trees in msgpack.unpackb(zlib_ng.decompress(packed)):
             for table, n in layout:
                 self._set_n(partition, table, n)
-            for n, leaves in trees:
+            for n, leaves, *sums in trees:
                 self._trees[partition][n].load(leaves)
+                self._trees[partition][n].sketch = KeySketch(sums[0] if sums else ())
 
     def _copy_partitions(self) -> Iterator[_SavedPartition]:
         left = SAVED_TREES_MAX
         for partition, layout in self._layouts.items():
             trees = self._trees[partition]
-            saved = [(n, tree.dump()) for n, tree in trees.items() if not tree.is_untouched()]
+            saved = [
+                (n, tree.dump(), tree.sketch.dump())
+                for n, tree in trees.items()
+                if not tree.is_untouched()
+            ]
             if len(saved) <= left:
                 left -= len(saved)
                 yield partition, list(layout.items()), saved
@@ -201,6 +226,7 @@ class Forest:
     def _log(self, word: int, argument: int) -> None:
         if self._journaled:
             self._journal += (word, argument)
+            self._delta_at.clear()
 
 
 def _address(partition: int, table: int) -> int:

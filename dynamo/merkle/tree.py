@@ -19,6 +19,8 @@ from typing import Final
 
 import mmh3
 
+from dynamo.merkle.sketch import KeySketch
+
 FANOUT: Final = 32
 """Children of a node. A tree is three levels: raising it to 64 makes 4,096 leaves."""
 LEAVES: Final = FANOUT * FANOUT
@@ -31,6 +33,7 @@ TREE_BYTES: Final = 8 * NODES
 CHILDREN_BYTES: Final = 8 * FANOUT
 """The wire size of one node's child hashes."""
 
+_LEAVES: Final = struct.Struct(f">{LEAVES}Q")
 _SAMPLED_LEAVES: Final = 128
 _CHILDREN: Final = struct.Struct(f">{FANOUT}Q")
 _EMPTY: Final = array("Q", bytes(TREE_BYTES))
@@ -40,12 +43,18 @@ _EMPTY: Final = array("Q", bytes(TREE_BYTES))
 class HashTree:
     """The hashes of a set of items; the items themselves are not stored."""
 
-    __slots__ = ("_folded", "_hashes", "_root")
+    __slots__ = ("_folded", "_hashes", "_root", "sketch")
 
     def __init__(self) -> None:
         self._hashes = _EMPTY
         self._root = 0
         self._folded = True
+        self.sketch = KeySketch()
+
+    def change_item(self, key: bytes, leaf: int, delta: int) -> None:
+        """Account for a write in the key's leaf and in the sketch."""
+        self.change(leaf, 0, delta)
+        self.sketch.change(key, delta)
 
     def change(self, leaf: int, before: int, after: int) -> None:
         """Replace an item's hash in a leaf (0 <= leaf < LEAVES). An absent item has hash 0."""
@@ -61,6 +70,7 @@ class HashTree:
         for leaf, hashed in enumerate(other._hashes[FIRST_LEAF:]):
             if hashed:
                 self.change(leaf, 0, hashed)
+        self.sketch.merge(other.sketch)
 
     def is_untouched(self) -> bool:
         """Return whether the tree has never held an item."""
@@ -99,6 +109,17 @@ class HashTree:
         first = first_child(node)
         pairs = zip(self._child_hashes(node), _CHILDREN.unpack(theirs), strict=True)
         return [first + index for index, (one, other) in enumerate(pairs) if one != other]
+
+    def pack_leaves(self) -> bytes:
+        """Pack all leaves, for `locate` on another replica."""
+        return _LEAVES.pack(*self._hashes[FIRST_LEAF:])
+
+    def locate(self, leaves: bytes, sketch: KeySketch) -> list[bytes] | None:
+        """Return the keys in which another replica differs, or None if the sketches cannot tell."""
+        pairs = enumerate(zip(self._hashes[FIRST_LEAF:], _LEAVES.unpack(leaves), strict=True))
+        deltas = {leaf: mine ^ theirs for leaf, (mine, theirs) in pairs if mine != theirs}
+        keys = self.sketch.solve(sketch, list(deltas.values()))
+        return keys if keys is not None and list(map(leaf_of, keys)) == list(deltas) else None
 
     def _child_hashes(self, node: int) -> "array[int]":
         first = first_child(node)

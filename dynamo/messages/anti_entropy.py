@@ -1,6 +1,7 @@
 """Messages for anti-entropy and tombstone GC (dynamo.repair).
 
 CompareNodes ────────▶ NodesDiffer            descend the Merkle trees to differing leaves
+ReadSketch ──────────▶ TreeSketch             compute the keys of a few items that differ
 ListItems ───────────▶ ListItemsResponse      list the items under those leaves
 ReadItems ───────────▶ ReplicaPage            fetch the records that differ
 StableVectorRequest ─▶ StableVectorResponse   exchange stable version vectors
@@ -10,6 +11,7 @@ AntiEntropyRequest ──▶ StatusResponse         a client triggers a round
 
 from typing import Any, NamedTuple, TypeAlias
 
+from dynamo.merkle.sketch import KEY_BYTES_MAX, SUMS
 from dynamo.merkle.tree import CHILDREN_BYTES, LEAVES, NODES
 from dynamo.messages.permissions import CLUSTER_ADMIN
 from dynamo.messages.registry import declare
@@ -87,6 +89,12 @@ def _check_leaves(raw: tuple[Any, ...]) -> bool:
     return 0 <= raw[2] < 1 << 16 and len(raw[4]) % 2 == 0 and len(raw[4]) <= 2 * LEAVES
 
 
+def _check_sketch(raw: tuple[Any, ...]) -> bool:
+    return (len(raw[2]), len(raw[3])) in ((0, 0), (8 * LEAVES, SUMS)) and all(
+        type(each) is bytes and len(each) <= KEY_BYTES_MAX + 1 for each in raw[3]
+    )
+
+
 def _check_hashes(raw: tuple[Any, ...]) -> bool:
     return are_keyed_rows(raw[2], (bytes, int)) and _is_version_vector(raw[4])
 
@@ -161,6 +169,30 @@ class NodesDiffer(NamedTuple):
 
 
 NODES_DIFFER = declare(NodesDiffer, 47, check=_check_children)
+
+
+class ReadSketch(NamedTuple):
+    """Request a tree's leaves and sketch. It needs protocol 11."""
+
+    kind: int
+    id: int
+    partition: PartitionId
+    n: int
+
+
+READ_SKETCH = declare(ReadSketch, 243)
+
+
+class TreeSketch(NamedTuple):
+    """Both as of the same moment, or empty if the responder cannot compare the tree."""
+
+    kind: int
+    id: int
+    leaves: bytes
+    sums: tuple[bytes, ...]
+
+
+TREE_SKETCH = declare(TreeSketch, 244, check=_check_sketch)
 
 
 class ListItems(NamedTuple):

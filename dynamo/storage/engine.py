@@ -667,7 +667,7 @@ class LogEngine:
             return None
 
     def _replay(self, writes: Writes) -> None:
-        self.forest.replay(writes.pop(JOURNAL, None))
+        self.forest.replay(writes.pop(JOURNAL, None), writes)
         silent = {key for key, record in writes.items() if record is None or type(key) is str}
         self._changed.add(writes, silent, sum([len(record or b"") for record in writes.values()]))
         for key, record in writes.items():

@@ -16,6 +16,7 @@ from dynamo.messages.kv import ReplicaPage, ReplicaPut
 from dynamo.messages.registry import Message, parse
 from dynamo.metrics import Metrics
 from dynamo.model.types import Actor, Instant, ItemKey, NodeId, PartitionId, TableId
+from dynamo.protocol import PROTOCOL_MAX
 from dynamo.records.record import RetryWindow
 from dynamo.repair.anti_entropy.service import AntiEntropy
 from dynamo.repair.state import build_repair_state
@@ -62,8 +63,15 @@ class Owner:
         )
         self.replica = replica
         ids = count(first)
+        self.link_versions = {member.node: PROTOCOL_MAX for member in ring.members}
         self.exchange = AntiEntropy(
-            state, TIMING, self.ready, replica.absorb, lambda: next(ids), self.metrics
+            state,
+            TIMING,
+            self.ready,
+            replica.absorb,
+            lambda: next(ids),
+            self.metrics,
+            self.link_versions,
         )
         self.handlers = self.exchange.handlers()
         self.up: set[NodeId] = set()

@@ -3,6 +3,7 @@
     compare roots ─▶ pause for in-flight writes ─▶ descend to the leaves that still differ
       ─▶ if there are few, pause and compare them again
       ─▶ in a large tree, exchange their recently written items and compare them again
+      ─▶ if there are few, compute their keys from the sketches, and list only those
       ─▶ list keys and hashes page by page ─▶ read and merge the peer's records, push those it lacks
       ─▶ in a large tree, stop listing once the leaves are equal
 
@@ -14,17 +15,21 @@ from collections.abc import Callable, Generator, Iterable
 from typing import Any, NamedTuple, TypeAlias, TypeVar
 
 from dynamo.errors import CorruptData
-from dynamo.merkle.tree import FIRST_LEAF, ROOT, HashTree, is_leaf
+from dynamo.merkle.sketch import UNKNOWNS_MAX
+from dynamo.merkle.tree import FIRST_LEAF, ROOT, HashTree, is_leaf, leaf_of
 from dynamo.messages.anti_entropy import (
     COMPARE_NODES,
     LIST_ITEMS,
     NODES_AT_ONCE_MAX,
     READ_ITEMS,
+    READ_SKETCH,
     CompareNodes,
     ListItems,
     ListItemsResponse,
     NodesDiffer,
     ReadItems,
+    ReadSketch,
+    TreeSketch,
 )
 from dynamo.messages.kv import REPLICA_PUT, ReplicaPage, ReplicaPut
 from dynamo.metrics import Metrics
@@ -58,7 +63,7 @@ NO_REQUEST_ID = 0
 class DiffRequest(NamedTuple):
     """Send `pushed`, then `message`, and resume with the response."""
 
-    message: CompareNodes | ListItems | ReadItems
+    message: CompareNodes | ReadSketch | ListItems | ReadItems
     pushed: tuple[ReplicaPut, ...] = ()
 
     @property
@@ -70,9 +75,10 @@ class Pause(NamedTuple):
     ms: float
 
 
-DiffResponse: TypeAlias = NodesDiffer | ListItemsResponse | ReplicaPage
+DiffResponse: TypeAlias = NodesDiffer | TreeSketch | ListItemsResponse | ReplicaPage
 _RESPONSE_TYPES: dict[type[Any], type[DiffResponse]] = {
     CompareNodes: NodesDiffer,
+    ReadSketch: TreeSketch,
     ListItems: ListItemsResponse,
     ReadItems: ReplicaPage,
 }
@@ -97,6 +103,8 @@ class MerkleDiff(NamedTuple):
     """How long to wait for in-flight writes."""
     pause_ms: Callable[[], float]
     """Returns the current pause between pages."""
+    has_sketches: bool
+    """Whether the peer knows `ReadSketch`."""
 
     def walk(self, names: list[TreeName]) -> DiffSteps[bool]:
         """Compare and repair these trees, and return whether all were already equal.
@@ -138,8 +146,8 @@ class MerkleDiff(NamedTuple):
         if large:
             leaves |= yield from self._compare_again(large)
         for name, numbers in leaves.items():
-            if numbers:
-                yield from self._repair_items(name, numbers)
+            if numbers and not (yield from self._repair_located_items(name, numbers)):
+                yield from self._repair_items(name, numbers, *partition_bounds(name[0]))
 
     def _compare_again(self, leaves: _Leaves) -> DiffSteps[_Leaves]:
         """Wait for in-flight writes, and return those of the leaves that still differ."""
@@ -208,9 +216,21 @@ class MerkleDiff(NamedTuple):
         yield from self._repair(push, read)
         yield Pause(self.pause_ms())
 
-    def _repair_items(self, name: TreeName, leaves: frozenset[int]) -> DiffSteps[None]:
-        """Compare and repair the items under these leaves, one page at a time."""
-        after, until = partition_bounds(name[0])
+    def _repair_located_items(self, name: TreeName, leaves: frozenset[int]) -> DiffSteps[bool]:
+        """Repair these leaves without a scan, and return whether the sketches allowed it."""
+        if not self.has_sketches or not is_locatable(self.trees.tree(name), len(leaves)):
+            return False
+        sketch: TreeSketch = yield DiffRequest(ReadSketch(READ_SKETCH, self.next_id(), *name))
+        keys = self.trees.locate(name, sketch.leaves, sketch.sums)
+        for key in keys or ():
+            if (leaf := leaf_of(key)) in leaves:  # the others are writes in flight
+                yield from self._repair_items(name, frozenset([leaf]), _just_below(key), key)
+        return keys is not None
+
+    def _repair_items(
+        self, name: TreeName, leaves: frozenset[int], after: ItemKey, until: ItemKey
+    ) -> DiffSteps[None]:
+        """Repair the items under these leaves with after < key <= until, one page at a time."""
         may_stop_early = is_sparse(self.trees.tree(name), len(leaves))
         while leaves and after < until:
             while not self.trees.load_leaves(len(leaves), after, until):
@@ -306,6 +326,16 @@ class MerkleDiff(NamedTuple):
 def is_sparse(tree: HashTree | None, leaf_count: int) -> bool:
     """Return whether a tree is large and differs in few leaves, so that a scan is mostly waste."""
     return tree is not None and leaf_count <= FEW_LEAVES and tree.is_large()
+
+
+def is_locatable(tree: HashTree | None, leaf_count: int) -> bool:
+    """Return whether a sketch may spare a scan. A small tree's scan costs less than its sketch."""
+    return leaf_count <= UNKNOWNS_MAX and is_sparse(tree, leaf_count)
+
+
+def _just_below(key: ItemKey) -> ItemKey:
+    """Return an exclusive lower bound with hardly any key between it and `key`."""
+    return ItemKey(key[:-1] + bytes([key[-1] - 1]) + b"\xff" * 8 if key[-1] else key[:-1])
 
 
 def _by_tree(tree_nodes: Iterable[TreeNode]) -> _Leaves:

@@ -10,12 +10,15 @@ from dynamo.merkle.tree import ROOT, is_leaf
 from dynamo.messages.anti_entropy import (
     LIST_ITEMS_RESPONSE,
     NODES_DIFFER,
+    TREE_SKETCH,
     Children,
     CompareNodes,
     ListItems,
     ListItemsResponse,
     NodesDiffer,
     ReadItems,
+    ReadSketch,
+    TreeSketch,
 )
 from dynamo.messages.kv import REPLICA_PAGE, ReplicaPage
 from dynamo.model.types import ItemKey, NodeId, PartitionId
@@ -76,6 +79,15 @@ class AntiEntropyResponder:
             elif node == ROOT:
                 self._in_sync.equal(peer, name, now_ms)
         return NodesDiffer(NODES_DIFFER, request.id, False, tuple(unequal), floors)
+
+    def read_sketch(self, peer: NodeId, request: ReadSketch, now_ms: float) -> TreeSketch:
+        """Return a tree's leaves and sketch. A sketch reveals keys, so only a co-owner gets it."""
+        self._renew(peer, now_ms)
+        name = request.partition, request.n
+        is_shared = name[0] in self._ready and self._in_sync.is_shared(peer, name)
+        if not is_shared or (tree := self._trees.tree(name)) is None:
+            return TreeSketch(TREE_SKETCH, request.id, b"", ())
+        return TreeSketch(TREE_SKETCH, request.id, tree.pack_leaves(), tree.sketch.dump())
 
     def list_items(self, peer: NodeId, request: ListItems, now_ms: float) -> ListItemsResponse:
         """Return the keys and hashes under the requested leaves."""

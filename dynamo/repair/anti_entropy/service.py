@@ -10,7 +10,7 @@ get `busy`. If two nodes start with each other, the lower name proceeds.
 Co-owners in other regions are left to `dynamo.repair.passes`.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from collections.abc import Set as AbstractSet
 from typing import Any, Protocol
 
@@ -26,12 +26,15 @@ from dynamo.messages.anti_entropy import (
     ListItemsResponse,
     NodesDiffer,
     ReadItems,
+    ReadSketch,
+    TreeSketch,
 )
 from dynamo.messages.events import Broadcast, Disconnect, Effect, Send, Source
 from dynamo.messages.kv import STATUS_RESPONSE, ReplicaPage, StatusResponse
 from dynamo.metrics import Metrics
 from dynamo.model.types import Instant, ItemKey, NodeId, PartitionId
 from dynamo.ports import DISK_FULL, MEMORY_FULL
+from dynamo.protocol import PROTOCOL_11, PROTOCOL_MIN
 from dynamo.repair.anti_entropy.merkle_diff import (
     NO_REQUEST_ID,
     DiffResponse,
@@ -60,6 +63,9 @@ class RegionalPasses(Protocol):
     def request_all(self) -> None:
         """Start a pass with every co-owner."""
 
+    def on_response(self, source: NodeId, response: TreeSketch, now: Instant) -> list[Effect]:
+        """Continue the pass that waits for this response, if any."""
+
 
 class _Session:
     """A comparison that this node began."""
@@ -87,12 +93,14 @@ class AntiEntropy(Component):
         absorb: Callable[[ItemKey, bytes], bool],
         next_id: Callable[[], int],
         metrics: Metrics,
+        link_versions: Mapping[NodeId, int],
         passes: RegionalPasses | None = None,
     ) -> None:
         """`ready` is the live set of readable partitions. `absorb` merges a record locally and
         returns whether anything changed; it raises CorruptData."""
         remote = passes.remote if passes else ()
         self._request_passes = passes.request_all if passes else lambda: None
+        self._passes, self._link_versions = passes, link_versions
         self._me, self._timing, self._metrics = known.writer.node, timing, metrics
         self._trees, self._in_sync, self._stable, _ = known
         self._ready = ready
@@ -122,9 +130,11 @@ class AntiEntropy(Component):
         return {
             AntiEntropyRequest: self._on_repair_request,
             CompareNodes: self._on_compare,
+            ReadSketch: self._on_read_sketch,
             ListItems: self._on_list,
             ReadItems: self._on_read,
             NodesDiffer: self.answer,
+            TreeSketch: self._on_sketch,
             ListItemsResponse: self.answer,
         }
 
@@ -212,6 +222,11 @@ class AntiEntropy(Component):
         session.answered = True
         return self._step(answer, now_ms)
 
+    def _on_sketch(self, source: NodeId, sketch: TreeSketch, now: Instant) -> list[Effect]:
+        """Sessions and passes both ask for sketches; their request ids differ."""
+        effects = self._passes.on_response(source, sketch, now) if self._passes else []
+        return effects + self.answer(source, sketch, now)
+
     def _schedule_after_refusals(self, now_ms: float) -> None:
         """Make sessions due soon if a write was refused. A full disk could not take it anyway."""
         before, self._refusals = self._refusals, self._metrics.replica_put_failed.count
@@ -242,6 +257,7 @@ class AntiEntropy(Component):
             # A pause that outlasts the responder's reservation lets comparisons abort each other.
             min(float(self._timing.repair_delay_ms), SERVING_MS / 2),
             lambda: self._pause_ms,
+            self._link_versions.get(peer, PROTOCOL_MIN) >= PROTOCOL_11,
         )
         self._session = _Session(peer, diff.walk(names), now_ms)
         return self._step(None, now_ms)
@@ -318,6 +334,9 @@ class AntiEntropy(Component):
                 return [Send(source, NodesDiffer(NODES_DIFFER, request.id, True, ()))]
             self._abort(now_ms + RETRY_MS)
         return [Send(source, self._responder.compare(source, request, now_ms))]
+
+    def _on_read_sketch(self, source: NodeId, request: ReadSketch, now: Instant) -> list[Effect]:
+        return [Send(source, self._responder.read_sketch(source, request, now.monotonic_ms))]
 
     def _on_list(self, source: NodeId, request: ListItems, now: Instant) -> list[Effect]:
         return [Send(source, self._responder.list_items(source, request, now.monotonic_ms))]

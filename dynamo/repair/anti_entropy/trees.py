@@ -10,14 +10,21 @@ Invariant: a built tree matches the store. While a partition is being scanned or
 or before the cursor update the result; later keys are left to the scan.
 """
 
-from collections.abc import Callable, Collection, Hashable
+from collections.abc import Callable, Collection, Hashable, Sequence
 from typing import Any, Final
 
 from dynamo.config import TableConfig
 from dynamo.errors import CorruptData
 from dynamo.merkle.forest import Forest, Layout
+from dynamo.merkle.sketch import KeySketch
 from dynamo.merkle.tree import HashTree, leaf_of
-from dynamo.model.keys import partition_bounds, partition_of_key, table_bounds, table_of_key
+from dynamo.model.keys import (
+    ITEM_KEY_BYTES_MIN,
+    partition_bounds,
+    partition_of_key,
+    table_bounds,
+    table_of_key,
+)
 from dynamo.model.tombstone_runs import TombstoneRuns
 from dynamo.model.types import ItemKey, NodeId, PartitionId, TableId
 from dynamo.ports import (
@@ -69,7 +76,7 @@ class _Scan:
         for n in self._factors.get(table_of_key(key), []):
             if n not in self.found:
                 self.found[n] = HashTree()
-            self.found[n].change(leaf_of(key), 0, delta)
+            self.found[n].change_item(key, leaf_of(key), delta)
 
     def advance(self, last: ItemKey) -> None:
         """Move the cursor to `last`, or further if that is in a table that stays as it is."""
@@ -110,6 +117,8 @@ class MerkleStore:
         self._audit_first = self._audit_cursor = _NO_KEY
         self._audit_root = 0
         """The XOR of the hashes of the records between those two keys."""
+        self._audit_sketches: dict[int, KeySketch] = {}
+        """Their sketches, by placement."""
         self._last_key = _NO_KEY
         self._last_record: bytes | None = None
         self.set_tables(tables)
@@ -257,23 +266,32 @@ class MerkleStore:
         """Check the trees against the `rows` that a sweep has just read after a key.
 
         Saved hashes would otherwise hide a record that the disk lost without a checksum error.
+        The sketches are replaced, because release 0.2.0 saved none.
         """
         first, _ = partition_bounds(partition)
         if after == first and partition not in self._unbuilt:
             self._audit_first, self._audit_cursor, self._audit_root = first, first, 0
+            self._audit_sketches = {n: KeySketch() for n in self.forest.layout(partition).values()}
         if last:
             self.forest.next_audit = partition + 1
         if (self._audit_first, self._audit_cursor) != (first, after):
             return
         for key, record in rows:
             if key[:6] in self.forest.by_prefix:
-                self._audit_root ^= fingerprint(key, record)
+                self._add_to_audit(key, fingerprint(key, record))
         if not last:
             self._audit_cursor = rows[-1][0]
             return
         self._audit_first = self._audit_cursor = _NO_KEY
         if self._audit_root != self.forest.combined_root(partition):
             self._invalidate(partition)
+            return
+        for n, sketch in self._audit_sketches.items():
+            self.forest.tree(partition, n).sketch = sketch
+
+    def _add_to_audit(self, key: ItemKey, delta: int) -> None:
+        self._audit_root ^= delta
+        self._audit_sketches[self.copies[table_of_key(key)]].change(key, delta)
 
     def _drop_unneeded_trees(self, partition: PartitionId) -> None:
         """Remove the trees that keep none of their tables, which takes no scan."""
@@ -330,6 +348,16 @@ class MerkleStore:
         upto = min(upto, until)
         rows, last = self.scan_leaves(name, leaves, max(after, first), ItemKey(upto + b"\x00"))
         return [(key, fingerprint(key, record)) for key, record in rows], last or upto
+
+    def locate(self, name: TreeName, leaves: bytes, sums: Sequence[bytes]) -> list[ItemKey] | None:
+        """Return, in order, the keys in which a peer's tree differs; None if it takes a scan."""
+        tree = self.tree(name)
+        found = tree.locate(leaves, KeySketch(sums)) if tree is not None and leaves else None
+        if found is None:
+            return None
+        keys = sorted([ItemKey(key) for key in found])
+        is_valid = all(len(key) >= ITEM_KEY_BYTES_MIN and self.covers(name, key) for key in keys)
+        return keys if is_valid else None
 
     def list_recent_items(
         self, name: TreeName, leaves: Collection[int]
@@ -411,7 +439,7 @@ class MerkleStore:
         if is_hashed:
             self.forest.change(key, leaf_of(key), delta)
             if key <= self._audit_cursor and key > self._audit_first:
-                self._audit_root ^= delta
+                self._add_to_audit(key, delta)
 
     def _invalidate(self, partition: PartitionId) -> None:
         """Rebuild a partition's trees, because a lost record's hash cannot be removed."""

@@ -2,6 +2,7 @@
 
     summaries ─▶ roots ─▶ pause ─▶ branches ─▶ pause ─▶ leaves ─▶ pause, compare them again
       ─▶ in a large tree, pull their recently written items and compare them again
+      ─▶ if there are few, compute their keys from the sketches, fetch those and compare again
       ─▶ send the hashes of the local items under them ─▶ merge the records that come back
       ─▶ pause ─▶ fetch those of which only a header came, unless they have arrived meanwhile
 
@@ -19,7 +20,14 @@ from typing import Any, NamedTuple, Protocol, TypeAlias, TypeVar
 
 from dynamo.errors import CorruptData
 from dynamo.merkle.tree import FANOUT, FIRST_LEAF, LEAVES, ROOT, leaf_of
-from dynamo.messages.anti_entropy import KEYS_AT_ONCE_MAX, NODES_AT_ONCE_MAX, TreeNode
+from dynamo.messages.anti_entropy import (
+    KEYS_AT_ONCE_MAX,
+    NODES_AT_ONCE_MAX,
+    READ_SKETCH,
+    ReadSketch,
+    TreeNode,
+    TreeSketch,
+)
 from dynamo.messages.passes import (
     CHILDREN,
     COMPARE_PASS,
@@ -45,7 +53,13 @@ from dynamo.ports import DISK_FULL, MEMORY_FULL, PREFETCH_RETRY_MS
 from dynamo.records.codec import decode_record, has_valid_digest
 from dynamo.records.fingerprint import fingerprint
 from dynamo.records.record import EMPTY_RECORD, Record, adds_values, supersedes
-from dynamo.repair.anti_entropy.merkle_diff import FEW_LEAVES, RECHECKS, Pause, is_sparse
+from dynamo.repair.anti_entropy.merkle_diff import (
+    FEW_LEAVES,
+    RECHECKS,
+    Pause,
+    is_locatable,
+    is_sparse,
+)
 from dynamo.repair.anti_entropy.trees import TreeName
 from dynamo.repair.gc.stable_vectors import SeenVector, newest_operation
 from dynamo.repair.passes.pages import (
@@ -258,6 +272,8 @@ class Puller:
             has_few_misses = is_sparse(self._trees.tree(name), count_leaves(leaves))
             if has_few_misses:
                 leaves = yield from self._pull_recent(name, leaves)
+            if leaves and is_locatable(self._trees.tree(name), count_leaves(leaves)):
+                leaves = yield from self._pull_located(name, leaves)
             after, until = partition_bounds(name[0])
             while leaves and after < until:
                 fetched = self.fetched
@@ -279,11 +295,33 @@ class Puller:
         keys = tuple(key for key, _ in rows if leaf_of(key) in numbers)[:KEYS_AT_ONCE_MAX]
         if not keys or self._trees.refusal() == DISK_FULL:
             return leaves
-        header = self._host.build_header(FETCH_ITEMS)
-        page = yield from self._merge(name, FetchItems(*header, *name, keys))
-        merged: dict[ItemKey, bytes | None] = {key: None for key in keys if key <= page.upto}
-        merged.update(page.items)
+        merged = yield from self._fetch_page(name, keys)
         return (yield from self._compare_leaves(name, leaves, merged))
+
+    def _pull_located(self, name: TreeName, leaves: bytes) -> Steps[bytes]:
+        """Merge the items that the sketches point to; return the leaves that need a scan."""
+        if self._trees.refusal() == DISK_FULL:
+            return leaves
+        request = ReadSketch(*self._host.build_header(READ_SKETCH)[:2], *name)
+        sketch: TreeSketch = yield Ask(self.peer, request, TreeSketch)
+        located = self._trees.locate(name, sketch.leaves, sketch.sums)
+        if located is None:
+            return leaves
+        numbers = unpack_leaves(leaves)
+        merged: dict[ItemKey, bytes | None] = {}
+        while keys := [key for key in located if leaf_of(key) in numbers and key not in merged]:
+            merged |= yield from self._fetch_page(name, keys)
+        return (yield from self._compare_leaves(name, leaves, merged))
+
+    def _fetch_page(
+        self, name: TreeName, keys: Sequence[ItemKey]
+    ) -> Steps[dict[ItemKey, bytes | None]]:
+        """Merge and return the peer's records of the first keys, with None for those it lacks."""
+        request = FetchItems(*self._host.build_header(FETCH_ITEMS), *name, tuple(keys))
+        page = yield from self._merge(name, request)
+        if page.upto < keys[0]:
+            raise CorruptData("a page of fetched records ends before its first key")
+        return {key: None for key in keys if key <= page.upto} | dict(page.items)
 
     def _compare_leaves(
         self, name: TreeName, leaves: bytes, merged: dict[ItemKey, bytes | None]
@@ -340,12 +378,8 @@ class Puller:
             headers = {key: each for key, each in headers.items() if self._needs(name, key, each)}
         keys = sorted(headers)
         while keys:
-            header = self._host.build_header(FETCH_ITEMS)
-            request = FetchItems(*header, *name, tuple(keys[:KEYS_AT_ONCE_MAX]))
-            page = yield from self._merge(name, request)
-            if page.upto < keys[0]:
-                raise CorruptData("a page of fetched records ends before its first key")
-            keys = [key for key in keys if key > page.upto]
+            merged = yield from self._fetch_page(name, keys[:KEYS_AT_ONCE_MAX])
+            keys = [key for key in keys if key not in merged]
 
     def _needs(self, name: TreeName, key: ItemKey, theirs: Record) -> bool:
         """Return whether to merge the peer's record. A full disk has room only for deletes."""

@@ -157,7 +157,7 @@ class Passes(Component):
     def handlers(self) -> dict[type[Any], Handler]:
         requests = dict.fromkeys((CatchUpQuery, ComparePass, PullItems, FetchItems), self._respond)
         responses = (CatchUpTrees, PassDiffers, PulledItems, PassDeclined)
-        return {**requests, **dict.fromkeys(responses, self._on_response)}
+        return {**requests, **dict.fromkeys(responses, self.on_response)}
 
     def pace(self, share: float) -> None:
         assert 0 < share <= 1, "share out of range"
@@ -290,7 +290,7 @@ class Passes(Component):
             or (node not in self.remote and self._agendas[node].linked_ms is not None)
         ]
 
-    def _on_response(self, source: NodeId, response: Message, now: Instant) -> list[Effect]:
+    def on_response(self, source: NodeId, response: Message, now: Instant) -> list[Effect]:
         for running in self._running.values():
             if running.waits_for(source, response[1]):
                 return self._run(running, partial(running.answer, response), now.monotonic_ms)

@@ -70,9 +70,11 @@ def find_stale_trees(store: RecordStore) -> set[PartitionId]:
         fresh = {n: HashTree() for n in layout.values()}
         for key, record in store.scan(*partition_bounds(partition), 1 << 30):
             if n := layout.get(table_of_key(key)):
-                fresh[n].change(leaf_of(key), 0, fingerprint(key, record))
-        if any(tree.dump() != store.forest.tree(partition, n).dump() for n, tree in fresh.items()):
-            stale.add(partition)
+                fresh[n].change_item(key, leaf_of(key), fingerprint(key, record))
+        for n, tree in fresh.items():
+            kept = store.forest.tree(partition, n)
+            if (tree.dump(), tree.sketch.dump()) != (kept.dump(), kept.sketch.dump()):
+                stale.add(partition)
     return stale
 
 

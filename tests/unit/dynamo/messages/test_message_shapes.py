@@ -75,6 +75,8 @@ SAMPLES: list[Any] = [
     m.ReplicaPage(m.REPLICA_PAGE, 19, ((KEY, b"record"),), True, False, FLOORS),  # type: ignore[arg-type]
     x.CompareNodes(x.COMPARE_NODES, 20, ((65535, 3, 1056, (1 << 64) - 1),), FLOORS),  # type: ignore[arg-type]
     x.NodesDiffer(x.NODES_DIFFER, 20, False, ((1, 3, 0, bytes(256)), (1, 3, 40, b"")), FLOORS),  # type: ignore[arg-type]
+    x.ReadSketch(x.READ_SKETCH, 21, 7, 3),
+    x.TreeSketch(x.TREE_SKETCH, 21, bytes(8192), (KEY,) * 16),
     x.ListItems(x.LIST_ITEMS, 21, 7, 3, b"\x00\x01", b"", b"\x00\x08"),  # type: ignore[arg-type]
     x.ListItemsResponse(x.LIST_ITEMS_RESPONSE, 21, ((KEY, 5),), KEY, {"n1/a": 5}),  # type: ignore[arg-type]
     x.ReadItems(x.READ_ITEMS, 22, (KEY, KEY)),  # type: ignore[arg-type]
@@ -298,6 +300,10 @@ def test_every_kind_has_a_sample_and_a_parser() -> None:
         (passes.PULL_ITEMS, 1, 1, False, 1, 3, b"", b"", KEY, bytes(13), False),
         (passes.FETCH_ITEMS, 1, 1, False, 1, 3, ()),
         (passes.PULLED_ITEMS, 1, {}, ((b"short", b"record"),), (), KEY),
+        (x.TREE_SKETCH, 1, bytes(8), (KEY,) * 16),
+        (x.TREE_SKETCH, 1, bytes(8192), (KEY,)),
+        (x.TREE_SKETCH, 1, bytes(8192), (5,) * 16),
+        (x.TREE_SKETCH, 1, bytes(8192), (bytes(5000),) * 16),
         (x.LIST_ITEMS, 1, -1, 3, b"", b"", b""),
         (x.LIST_ITEMS, 1, 1, 3, b"\x00", b"", b""),
         (x.LIST_ITEMS, 1, 1, 3, bytes(2050), b"", b""),

@@ -5,8 +5,11 @@ from anti_entropy_replicas import TIMING, AntiEntropyReplicas
 from read_counter import ReadCounter, count_reads
 from records import record
 
+from dynamo.merkle.sketch import KeySketch
+from dynamo.messages.anti_entropy import READ_SKETCH, ReadSketch
 from dynamo.messages.kv import REPLICA_PUT, ReplicaPut
 from dynamo.ports import COPIED, DISK_FULL, MEMORY_FULL
+from dynamo.protocol import PROTOCOL_10
 from dynamo.repair.anti_entropy.service import FOLLOW_UP_MS
 from dynamo.repair.anti_entropy.trees import ROWS_MAX
 
@@ -44,11 +47,44 @@ def test_recent_misses_are_repaired_without_a_scan() -> None:
 
 
 @pytest.mark.parametrize("ahead", ["n1", "n2"])
-def test_the_scan_for_old_misses_ends_at_the_last_one(ahead: str) -> None:
+@pytest.mark.parametrize("missed", [[KEYS[-1]], [b"new"], [b"new\0", *KEYS[::300]]], ids=str)
+def test_old_misses_are_repaired_without_a_scan(ahead: str, missed: list[bytes]) -> None:
     world = build_world()
+    for key in missed:
+        world.put(ahead, key, 2)
+    assert max(counter.keys for counter in repair(world, is_recent=False)) <= len(missed)
+
+
+def test_a_key_that_always_differs_causes_no_scan() -> None:
+    world = build_world()
+    world.put("n2", KEYS[-1], 2)
+    counters = [count_reads(owner.trees) for owner in world.owners.values()]
+    for counter in range(2, 1000):
+        world.put("n1", KEYS[0], counter)
+        world.pass_ms(5)
+    assert world["n1"].engine.get(world.key(KEYS[-1])) == record(2)
+    assert max(counter.keys for counter in counters) < 20
+
+
+def test_only_a_co_owner_gets_a_sketch() -> None:
+    world = build_world(KEYS[:5])
+    request = ReadSketch(READ_SKETCH, 1, *world.tree_of(KEYS[0]))
+    assert any(world.ask("n1", request, "n2")[0].message.sums)
+    assert world.ask("n1", request, "n9")[0].message[2:] == (b"", ())
+
+
+@pytest.mark.parametrize("ahead", ["n1", "n2"])
+@pytest.mark.parametrize("cause", ["older release", "wrong sketch"])
+def test_without_sketches_the_scan_ends_at_the_last_miss(ahead: str, cause: str) -> None:
+    world = build_world()
+    if cause == "older release":
+        world["n1"].link_versions["n2"] = world["n2"].link_versions["n1"] = PROTOCOL_10
+    else:
+        world["n2"].trees.tree(world.tree_of(KEYS[0])).sketch = KeySketch()
     world.put(ahead, KEYS[5], 2)
     world.put(ahead, KEYS[2 * ROWS_MAX + 5], 2)
     assert [counter.keys for counter in repair(world, is_recent=False)] == [3 * ROWS_MAX] * 2
+    assert bool(world.sent["ReadSketch"]) == (cause == "wrong sketch")
 
 
 @pytest.mark.parametrize(

@@ -16,6 +16,7 @@ from records import record
 from dynamo.config import ClusterConfig, NodeConfig, TableConfig
 from dynamo.kernel.node_core import build_initial_topology
 from dynamo.limits import Limits, Timing
+from dynamo.merkle.sketch import KeySketch
 from dynamo.merkle.tree import leaf_of
 from dynamo.messages.passes import (
     FETCH_ITEMS,
@@ -34,6 +35,7 @@ from dynamo.model.types import Instant, ItemKey, NodeId, PartitionId, TableId
 from dynamo.ports import COPIED, DISK_FULL
 from dynamo.records.codec import decode_record
 from dynamo.records.record import RetryWindow, supersedes
+from dynamo.repair.anti_entropy.service import AntiEntropy
 from dynamo.repair.anti_entropy.trees import ROWS_MAX
 from dynamo.repair.passes.puller import ALL_LEAVES
 from dynamo.repair.passes.responder import PAGE_BYTES_MAX
@@ -85,6 +87,10 @@ class Node:
         self.passes = Passes(
             self.local, self.state, self.ready, self.absorb, ids, now, lambda _: 80
         )
+        sessions = AntiEntropy(
+            self.state, Timing(), self.ready, self.absorb, ids, metrics, {}, self.passes
+        )
+        self.handlers = sessions.handlers() | self.passes.handlers()
 
 
 class Pair:
@@ -107,7 +113,7 @@ class Pair:
             while requests:
                 self.in_flight_max = max(self.in_flight_max, len(requests))
                 response = self.ask(requests.popleft().message)
-                requests += passes.handlers()[type(response)](EU, response, self.now)
+                requests += self.us.handlers[type(response)](EU, response, self.now)
                 passes.validate()
             if self.is_syncing and (group := self.us.store.take_group()) is not None:
                 for token in filter(None, self.us.store.synced(group)):
@@ -117,7 +123,7 @@ class Pair:
 
     def ask(self, request: Any) -> Any:
         self.before_response(request)
-        handler = self.eu.passes.handlers()[type(request)]
+        handler = self.eu.handlers[type(request)]
         (send,) = handler(US, parse(tuple(request)), self.now)
         self.responses.append(parse(tuple(send.message)))
         return send.message
@@ -301,14 +307,27 @@ def test_a_recent_write_does_not_hide_an_old_miss_in_its_leaf(ahead: str) -> Non
     old = next(key for n in count(len(LARGE)) if leaf_of(key := key_of(n)) == leaf_of(LARGE[0]))
     pair.eu.trees.put(old, record(1), COPIED)
     getattr(pair, ahead).absorb(LARGE[0], record(2))
-    counters = [count_reads(node.trees) for node in (pair.eu, pair.us)]
+    for node in (pair.eu, pair.us):
+        count_reads(node.trees)  # indexes the recent write
     assert pair.run()
-    assert all(counter.keys for counter in counters)
     assert (pair.us.store.get(old), pair.us.store.get(LARGE[0])) == (record(1), record(2))
 
 
-def test_the_scan_for_old_misses_ends_at_the_last_one() -> None:
+@pytest.mark.parametrize("ahead", ["eu", "us"])
+def test_old_misses_cause_no_scan_on_either_side(ahead: str) -> None:
+    pair, keys = build_large_pair(), (LARGE[5], LARGE[-1], key_of(9999))
+    data = record(2, bytes(PAGE_BYTES_MAX))
+    for key in keys:
+        getattr(pair, ahead).absorb(key, data)
+    counters = [count_reads(node.trees, has_recent_keys=False) for node in (pair.eu, pair.us)]
+    assert pair.run()
+    assert [counter.keys for counter in counters] == [0, 0]
+    assert all(pair.us.store.get(key) == data for key in keys)
+
+
+def test_with_a_wrong_sketch_the_scan_ends_at_the_last_miss() -> None:
     pair, keys = build_large_pair(), (LARGE[5], LARGE[2 * ROWS_MAX + 5])
+    pair.eu.trees.tree(TREE).sketch = KeySketch()
     for key in keys:
         pair.eu.absorb(key, record(2))
     counters = [count_reads(node.trees, has_recent_keys=False) for node in (pair.eu, pair.us)]

@@ -7,6 +7,7 @@ from test_engine_model import WEIGHTS, History
 
 from dynamo.config import TableConfig
 from dynamo.merkle import forest
+from dynamo.merkle.tree import leaf_of
 from dynamo.model.keys import item_key, partition_bounds, table_of_key
 from dynamo.model.types import ItemKey, NodeId, PartitionId, TableId
 from dynamo.repair.anti_entropy import trees
@@ -180,6 +181,41 @@ def test_trees_are_rebuilt_after_an_older_release_wrote(
     for _ in range(2):
         history.kill()
         assert history.trees.unbuilt_count() == Q
+    finish(history)
+
+
+def test_replay_tells_apart_the_keys_of_one_leaf(history: TreeHistory) -> None:
+    keys = [item_key(PartitionId(1), TableId(1), b"%d" % number, b"") for number in range(5000)]
+    first, second, *_ = (key for key in keys if leaf_of(key) == leaf_of(keys[0]))
+    for key in (first, first, second, first):
+        history.trees.put(key, history.random.randbytes(40), None)
+    history.store.write({first: b"a" * 40, second: b"b" * 40}, history.trees)
+    history.kill()
+    assert history.trees.unbuilt_count() == 0
+    finish(history)
+
+
+@patches_core
+def test_trees_of_format_1_are_kept_and_the_audit_adds_their_sketches(
+    history: TreeHistory, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    copy = forest.Forest._copy_partitions
+    with monkeypatch.context() as patch:
+        patch.setattr(forest, "_FORMAT", 1)
+        patch.setattr(
+            forest.Forest,
+            "_copy_partitions",
+            lambda self: [(*each[:2], [tree[:2] for tree in each[2]]) for each in copy(self)],
+        )
+        history.put()
+        history.store.checkpoint()
+    history.kill()
+    assert history.trees.unbuilt_count() == 0
+    assert find_stale_trees(history.store.engine)
+    for _ in range(40):
+        history.audit()
+        history.put()
+    assert not history.lost
     finish(history)
 
 

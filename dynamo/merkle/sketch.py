@@ -1,0 +1,79 @@
+"""A sketch from which two replicas can compute the keys of a few items that differ (decision 316).
+
+Invariant: sum j is the XOR of the keys of the items whose hash has bit j set.
+
+Let one item differ under a leaf, and let d be the XOR of both replicas' hashes of that leaf. Their
+sums j then differ by the item's key exactly if d has bit j. With several such leaves, the sums form
+a system of linear equations over GF(2), whose unknowns are the keys.
+
+A sketch is only a hint: a wrong one fails the checks in `solve`, and repair scans instead.
+"""
+
+from collections.abc import Sequence
+from typing import Final
+
+SUMS: Final = 16
+"""Equations. A write updates half of them on average."""
+UNKNOWNS_MAX: Final = 12
+"""The spare equations check the solution."""
+KEY_BYTES_MAX: Final = 4096
+"""Longer keys, which the default limits refuse, cannot be located."""
+
+_LOW_BITS: Final = [[bit for bit in range(8) if byte >> bit & 1] for byte in range(256)]
+_HIGH_BITS: Final = [[8 + bit for bit in bits] for bits in _LOW_BITS]
+
+
+class KeySketch:
+    """The sums of one Merkle tree. Its size depends only on the longest key."""
+
+    __slots__ = ("_sums",)
+
+    def __init__(self, dumped: Sequence[bytes] = ()) -> None:
+        """Start empty, or from the result of `dump`."""
+        self._sums = [int.from_bytes(each, "big") for each in dumped] if dumped else [0] * SUMS
+
+    def change(self, key: bytes, delta: int) -> None:
+        """Account for a write; `delta` is the XOR of the item's old and new hash."""
+        number = int.from_bytes(b"\x01" + key[:KEY_BYTES_MAX], "big")  # 01 keeps leading zeros
+        sums = self._sums
+        for bit in _LOW_BITS[delta & 0xFF]:
+            sums[bit] ^= number
+        for bit in _HIGH_BITS[delta >> 8 & 0xFF]:
+            sums[bit] ^= number
+
+    def merge(self, other: "KeySketch") -> None:
+        """XOR another sketch in: this adds its items, or removes those that are in both."""
+        self._sums = [one ^ two for one, two in zip(self._sums, other._sums, strict=True)]
+
+    def dump(self) -> tuple[bytes, ...]:
+        return tuple([_to_bytes(each) for each in self._sums])
+
+    def solve(self, other: "KeySketch", deltas: list[int]) -> list[bytes] | None:
+        """Return the key that each leaf's delta stands for, or None without a unique solution."""
+        if len(deltas) > UNKNOWNS_MAX:
+            return None
+        rows = [
+            (_gather_bit(deltas, bit), self._sums[bit] ^ other._sums[bit]) for bit in range(SUMS)
+        ]
+        for column in range(len(deltas)):  # Gauss-Jordan elimination
+            candidates = [at for at in range(column, SUMS) if rows[at][0] >> column & 1]
+            if not candidates:
+                return None
+            pivot = rows.pop(candidates[0])
+            rows = [
+                (mask ^ pivot[0], total ^ pivot[1]) if mask >> column & 1 else (mask, total)
+                for mask, total in rows
+            ]
+            rows.insert(column, pivot)
+        if any(total for _, total in rows[len(deltas) :]):
+            return None
+        return [_to_bytes(total)[1:] for _, total in rows[: len(deltas)]]
+
+
+def _gather_bit(deltas: list[int], bit: int) -> int:
+    """Return a mask of the deltas that have this bit."""
+    return sum([(delta >> bit & 1) << index for index, delta in enumerate(deltas)])
+
+
+def _to_bytes(number: int) -> bytes:
+    return number.to_bytes((number.bit_length() + 7) // 8, "big")
