@@ -4,11 +4,16 @@ import asyncio
 import time
 from collections.abc import Callable
 from dataclasses import dataclass
-from signal import SIGHUP, SIGINT, SIGTERM
+from signal import SIG_IGN, SIGHUP, SIGINT, SIGTERM, Signals, getsignal
 
 DUPLICATE_WINDOW_S = 0.3
 """Wrappers such as `timeout` forward a second copy of a Ctrl-C. Raising it ignores a quick second
 Ctrl-C; lowering it lets a single one kill."""
+
+
+def list_termination_signals() -> tuple[Signals, ...]:
+    """Return SIGTERM, and SIGHUP unless it is ignored, as under `nohup`."""
+    return (SIGTERM,) if getsignal(SIGHUP) == SIG_IGN else (SIGTERM, SIGHUP)
 
 
 @dataclass
@@ -21,8 +26,8 @@ class StopSignalHandler:
     _first_s: float | None = None
 
     def install(self) -> None:
-        """Handle SIGINT, SIGTERM and SIGHUP on the running loop."""
-        for number in (SIGINT, SIGTERM, SIGHUP):
+        """Handle SIGINT and the termination signals on the running loop."""
+        for number in (SIGINT, *list_termination_signals()):
             asyncio.get_running_loop().add_signal_handler(number, self)
 
     def __call__(self) -> None:
@@ -35,7 +40,7 @@ class StopSignalHandler:
 
 
 def stop_signal() -> asyncio.Future[None]:
-    """Return a future that completes on the first SIGTERM or SIGINT."""
+    """Return a future that completes on the first SIGINT or termination signal."""
     loop = asyncio.get_running_loop()
     stop: asyncio.Future[None] = loop.create_future()
 
@@ -43,6 +48,6 @@ def stop_signal() -> asyncio.Future[None]:
         if not stop.done():
             stop.set_result(None)
 
-    for number in (SIGTERM, SIGINT):
+    for number in (SIGINT, *list_termination_signals()):
         loop.add_signal_handler(number, on_signal)
     return stop

@@ -12,6 +12,7 @@ from typing import Annotated, Any, NoReturn
 import typer
 
 from dynamo.errors import InvalidRequest, Unavailable
+from dynamo.process.signals import list_termination_signals
 from dynamo.util.durations import duration_ms
 from dynamo.util.quantities import format_count
 from dynamo_client.backups import stop_continuous
@@ -147,7 +148,7 @@ def schedule(
         return await job.back_up(db)
 
     stopping = threading.Event()
-    signal.signal(signal.SIGTERM, lambda *_: stopping.set())
+    _set_on_termination(stopping)
     while not stopping.wait(max(wait_s, 0)):
         started_s, status = time.monotonic(), DONE
         try:
@@ -344,7 +345,8 @@ class _Job:
             on_backup=lambda made, pruned: show(self.context, _report_backup(made, pruned)),
         )
         stopping = asyncio.Event()
-        asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, stopping.set)
+        for number in list_termination_signals():
+            asyncio.get_running_loop().add_signal_handler(number, stopping.set)
         tasks = [asyncio.create_task(archiver.run()), asyncio.create_task(stopping.wait())]
         await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
         if tasks[0].done():
@@ -366,9 +368,14 @@ def _archive_until_stopped(job: _Job, every: str) -> NoReturn:
         except typer.Exit as ended:
             if ended.exit_code in (DONE, WRONG_USAGE):
                 raise
-        signal.signal(signal.SIGTERM, lambda *_: stopping.set())
+        _set_on_termination(stopping)
         if stopping.wait(RECONNECT_S):
             raise typer.Exit(DONE)
+
+
+def _set_on_termination(stopping: threading.Event) -> None:
+    for number in list_termination_signals():
+        signal.signal(number, lambda *_: stopping.set())
 
 
 def _report_backup(made: Backup, pruned: list[str]) -> CommandResult:
