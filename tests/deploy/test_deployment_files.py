@@ -85,9 +85,10 @@ def test_the_pod_and_the_unit_leave_the_workers_to_their_node() -> None:
     config = parse(objects["ConfigMap", "dynamo"]["data"]["cluster.yml"])
     pods = objects["StatefulSet", "dynamo"]["spec"]
     assert (pods["replicas"], len(config.members)) == (3, 24)
-    unit = dict(re.findall(r"^(\w+)=(.*)$", UNIT.read_text(), re.MULTILINE))
-    assert (unit["KillMode"], unit["OOMPolicy"]) == ("mixed", "continue")
-    assert int(unit["TimeoutStopSec"]) > STOP_TIMEOUT_S
+    for file in (UNIT, UNIT.with_name("dynamo-ddb.service")):
+        unit = dict(re.findall(r"^(\w+)=(.*)$", file.read_text(), re.MULTILINE))
+        assert (unit["KillMode"], unit["OOMPolicy"]) == ("mixed", "continue")
+        assert int(unit["TimeoutStopSec"]) > STOP_TIMEOUT_S
     assert pods["template"]["spec"]["terminationGracePeriodSeconds"] > STOP_TIMEOUT_S
 
 
