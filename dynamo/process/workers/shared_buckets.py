@@ -8,6 +8,7 @@ import mmap
 import os
 import struct
 import tempfile
+import time
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from math import inf
@@ -21,6 +22,9 @@ __all__ = ["Bucket", "SharedBuckets"]
 SLOTS = 16_384
 """Limits that are tracked at once. Beyond that the least recently used ones start full again."""
 PROBES = 8
+LOCK_TIMEOUT_S = 0.1
+"""How long a worker waits for a frozen holder of the lock, once per stall. Until the lock is free
+again, each worker applies the limits on its own."""
 
 _SLOT = struct.Struct("=Qdd")
 """The hash of the subject, or 0; the tokens; the last refill, on the machine's monotonic clock."""
@@ -33,12 +37,16 @@ class SharedBuckets:
         """Use the memory that was inherited as `fd`, or create it. Raises OSError."""
         self.fd = _create_memory() if fd is None else fd
         self._memory = mmap.mmap(self.fd, SLOTS * _SLOT.size)
+        self._is_stalled = False
 
     @contextmanager
     def hold(self, buckets: Sequence[Bucket]) -> Iterator[None]:
         """Give `buckets` their shared state, and store it afterwards. The body must not wait."""
         keys = [mmh3.hash64(bucket.subject, signed=False)[0] or 1 for bucket in buckets]
-        fcntl.lockf(self.fd, fcntl.LOCK_EX)  # unlike a mutex, it is released if its holder dies
+        self._is_stalled = not self._lock(0 if self._is_stalled else LOCK_TIMEOUT_S)
+        if self._is_stalled:
+            yield
+            return
         try:
             for bucket, key in zip(buckets, keys, strict=True):
                 stored, tokens, refilled_ms = _SLOT.unpack_from(self._memory, self._find(key))
@@ -54,6 +62,19 @@ class SharedBuckets:
     def close(self) -> None:
         self._memory.close()
         os.close(self.fd)
+
+    def _lock(self, timeout_s: float) -> bool:
+        """Return whether the lock was taken. Unlike a mutex, it is released if its holder dies."""
+        deadline_s = time.monotonic() + timeout_s
+        while True:
+            try:
+                fcntl.lockf(self.fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            except (BlockingIOError, PermissionError):
+                if time.monotonic() >= deadline_s:
+                    return False
+                os.sched_yield()  # a running holder needs microseconds, and `lockf` has no timeout
+            else:
+                return True
 
     def _find(self, key: int) -> int:
         """Return the offset of the key's slot, or else of a free or the least recently used one."""
