@@ -123,11 +123,19 @@ def python_command(module: str, *arguments: str) -> Sequence[str]:
     return (sys.executable, "-P", "-m", module, *arguments)
 
 
-def tie_to_parent(command: Sequence[str]) -> Sequence[str]:
-    """Wrap `command` so that, on Linux, it gets SIGTERM when the starting thread exits."""
+def tie_to_parent(command: Sequence[str], number: Signals = SIGTERM) -> Sequence[str]:
+    """Wrap `command` so that, on Linux, it gets a signal when the starting thread exits."""
     if sys.platform == "linux":
         script = Path(__file__).with_name("exec_tied.py")
-        command = (sys.executable, "-I", "-S", str(script), str(os.getpid()), *command)
+        command = (
+            sys.executable,
+            "-I",
+            "-S",
+            str(script),
+            str(os.getpid()),
+            str(number.value),
+            *command,
+        )
     return command
 
 

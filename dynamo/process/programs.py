@@ -6,6 +6,7 @@ import socket
 from collections.abc import Callable, Coroutine, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager, suppress
 from pathlib import Path
+from signal import SIGCONT, Signals
 from typing import Any, NamedTuple, Protocol
 
 from dynamo.process.child import ChildProcess, LineHandler, tie_to_parent
@@ -45,6 +46,8 @@ class SocketProgram(NamedTuple):
     name: str
     build_command: Callable[[int], Sequence[str]]
     inherited_fds: Sequence[int] = ()
+    orphan_signal: Signals = SIGCONT
+    """Sent on Linux when the supervisor exits. SIGCONT lets a stopped process notice and drain."""
 
     @contextmanager
     def start(self, on_line: LineHandler) -> Iterator[tuple[ChildProcess, Readiness]]:
@@ -54,7 +57,8 @@ class SocketProgram(NamedTuple):
             with child_end:
                 fd = child_end.fileno()
                 fds = (fd, *self.inherited_fds)
-                child = ChildProcess(self.build_command(fd), on_stderr=on_line, pass_fds=fds)
+                command = tie_to_parent(self.build_command(fd), self.orphan_signal)
+                child = ChildProcess(command, on_stderr=on_line, pass_fds=fds)
             parent_end.setblocking(False)
             yield child, _read_report(parent_end)
 

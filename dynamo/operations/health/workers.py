@@ -49,7 +49,9 @@ def check_workers(cluster: ClusterReport) -> Iterator[Finding]:
                 "warning",
                 f"{len(down)} of the {len(names)} workers of {node} cannot be reached: "
                 f"{format_names(down)} ({first.address}: {first.reason})",
-                f"{node} restarts its workers, and its log says why one fails. Check that the "
+                f"The first worker of {node} may be hung; restart {node}."
+                if node in down
+                else f"{node} restarts its workers, and its log says why one fails. Check that the "
                 "firewall admits one native port for each worker.",
                 node,
             )

@@ -9,6 +9,7 @@ Both ends belong to one server and one user, so messages are trusted.
 
 import asyncio
 import inspect
+import os
 import socket
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
@@ -44,8 +45,8 @@ class Channel:
         while True:
             for message in self._unpacker:
                 return message
-            data = await asyncio.get_running_loop().sock_recv(self._connection, 1 << 16)
-            if not data:
+            await self._wait_until_readable()
+            if not (data := self._connection.recv(1 << 16)):
                 raise ConnectionResetError("the other process has exited")
             self._unpacker.feed(data)
 
@@ -68,9 +69,22 @@ class Channel:
                 answer = answers[question]() if question in answers else None
                 await self.send((id, await answer if inspect.isawaitable(answer) else answer))
 
+    async def _wait_until_readable(self) -> None:
+        """`sock_recv` would drop the bytes that arrive together with a cancellation."""
+        loop, readable = asyncio.get_running_loop(), asyncio.Event()
+        loop.add_reader(self._connection, readable.set)
+        try:
+            await readable.wait()
+        finally:
+            loop.remove_reader(self._connection)
+
 
 class WorkerProgram:
-    """A program for a `Supervisor`, run as `python -m MODULE NAME FD FD READINESS_FD`."""
+    """A program for a `Supervisor`, run as `python -m MODULE NAME FD FD STDERR_FD READINESS_FD`.
+
+    On Linux it is killed when the thread that started it exits: a hung orphan would keep its port
+    and its directory from the next start.
+    """
 
     def __init__(
         self,
@@ -95,11 +109,12 @@ class WorkerProgram:
     def start(self, on_line: LineHandler) -> Iterator[tuple[ChildProcess, Readiness]]:
         """Start the process and forward all its output."""
         (asking, asked), (answering, answered) = socket.socketpair(), socket.socketpair()
-        fds = asked.fileno(), answered.fileno()
+        fds = asked.fileno(), answered.fileno(), os.dup(2)
         program = SocketProgram(
             self.name,
             lambda ready_fd: python_command(self._module, self.name, *map(str, (*fds, ready_fd))),
             (*fds, *self._shared_fds),
+            orphan_signal=SIGKILL,
         )
         answerer = asyncio.create_task(Channel(answering).answer(self._answers))
         answerer.add_done_callback(lambda _: answering.close())
@@ -111,6 +126,7 @@ class WorkerProgram:
         finally:
             self._ready = None
             answerer.cancel()
+            os.close(fds[-1])
 
     async def ask(self, question: str) -> Any:
         """Return the worker's answer, or None if it is not ready or does not answer in time."""

@@ -4,6 +4,7 @@ import asyncio
 import sys
 import time
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from functools import partial
 from typing import Any
 
@@ -11,7 +12,7 @@ import structlog
 
 from dynamo.model.workers import WORKERS_MAX as WORKERS_MAX
 from dynamo.process.reporter import Reporter
-from dynamo.process.restarts import RestartPolicy
+from dynamo.process.restarts import DELAY_S_MAX, RestartPolicy
 from dynamo.process.supervisor import Supervisor
 from dynamo.process.workers.control import ANSWER_TIMEOUT_S, Answers, WorkerProgram
 from dynamo.process.workers.exposition import add_worker_label, merge_expositions
@@ -37,7 +38,7 @@ class _LogReporter(Reporter):
 
 
 class HangDetector:
-    """Adds up a worker's silence, except while the parent was paused too, as with its container."""
+    """Adds up a worker's silence, except while both processes were paused, as in a container."""
 
     def __init__(self, hung_after_s: float, now_s: float) -> None:
         self._hung_after_s, self._polled_s, self._silent_s = hung_after_s, now_s, 0.0
@@ -56,24 +57,37 @@ class Worker:
         self.program = program
         self.state: Any = None
         """Its latest answer to STATE; None while it does not answer."""
-        self._supervisor = Supervisor(
-            [[program]], _LogReporter(""), _ALWAYS, stop_timeout_s=STOP_TIMEOUT_S
-        )
-        self.task = asyncio.create_task(self._supervisor.run())
-        self._is_stopping, self._hangs = False, HangDetector(hung_after_s, time.monotonic())
+        self._supervisor: Supervisor | None = None
+        self._stopping, self._hangs = asyncio.Event(), HangDetector(hung_after_s, time.monotonic())
+        self.task = asyncio.create_task(self._run())
 
     def stop(self) -> None:
         """Begin a graceful stop; `task` ends with it."""
-        if not self._is_stopping:
-            self._is_stopping = True
+        if self._supervisor is not None and not self._stopping.is_set():
             self._supervisor.stop()
+        self._stopping.set()
 
     async def poll(self) -> None:
         """Refresh `state`, and kill the process if it hangs."""
         self.state = await self.program.ask(STATE)
         is_silent = self.state is None and self.program.is_ready
         if self._hangs.record_poll(time.monotonic(), is_silent=is_silent):
+            structlog.get_logger().error("killing a hung worker", worker=self.program.name)
             self.program.kill()
+
+    async def _run(self) -> None:
+        """A supervisor gives up if it cannot create a process, as for lack of memory."""
+        reporter = _LogReporter("")
+        while not self._stopping.is_set():
+            self._supervisor = Supervisor(
+                [[self.program]], reporter, _ALWAYS, stop_timeout_s=STOP_TIMEOUT_S
+            )
+            try:
+                await self._supervisor.run()
+            except OSError as error:
+                reporter.print_status(f"{self.program.name} cannot be started: {error}; retrying")
+                with suppress(TimeoutError):
+                    await asyncio.wait_for(self._stopping.wait(), DELAY_S_MAX)
 
 
 class WorkerPool:
@@ -93,6 +107,7 @@ class WorkerPool:
     def start(self, index: int, name: str, shared_fds: Sequence[int], answers: Answers) -> None:
         """Start a worker, and restart it whenever it exits. It may ask for the `answers`."""
         settings = partial(self._build_settings, index)
+        answers = {STATE: lambda: True, **answers}
         self.workers[index] = Worker(
             WorkerProgram(name, self._module, settings, shared_fds, answers), self._hung_after_s
         )
@@ -104,7 +119,7 @@ class WorkerPool:
         del self.workers[index]
 
     async def poll(self) -> None:
-        """Refresh each worker's state. Raises OSError if a process could not be created."""
+        """Refresh each worker's state, and raise what has ended a supervisor."""
         for worker in self.workers.values():
             if worker.task.done():
                 worker.task.result()

@@ -87,6 +87,7 @@ async def serve(
             _run_beside(stack, node, workers.run())
         elif parent is not None:
             _run_beside(stack, node, parent.report(node))
+            _run_beside(stack, node, parent.watchdog.run())
             await stack.enter_async_context(run_servers(node, me))
         is_new = starter is not None and not node.engine.get_meta(WAS_MEMBER)
         _warn_of_reduced_budget(node, me)

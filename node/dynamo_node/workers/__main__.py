@@ -10,6 +10,7 @@ from typing import Any
 from dynamo.config import ConfigError
 from dynamo.process.command import Command
 from dynamo.process.workers.control import Channel
+from dynamo.process.workers.watchdog import Watchdog
 from dynamo_node.config.loader import parse
 from dynamo_node.runtime.daemon import serve
 from dynamo_node.runtime.directory import CannotStart
@@ -17,15 +18,16 @@ from dynamo_node.runtime.run import RunOptions, run
 from dynamo_node.workers.parent import Parent, WorkerSettings
 
 
-def main(name: str, channel_fd: str, reverse_fd: str, readiness_fd: str) -> int:
+def main(name: str, channel_fd: str, reverse_fd: str, stderr_fd: str, readiness_fd: str) -> int:
     """Serve until SIGTERM or the first worker's exit, and return the exit status."""
     channel = Channel(socket.socket(fileno=int(channel_fd)))
+    watchdog = Watchdog(Channel(socket.socket(fileno=int(reverse_fd))), int(stderr_fd))
     try:
         received: Any = asyncio.run(channel.receive())
         settings = WorkerSettings(*received)
         options = RunOptions(parse(settings.config), name, lifeline_fd=int(readiness_fd))
         options = replace(options, log_format=settings.log_format, log_level=settings.log_level)
-        return run(options, partial(serve, parent=Parent(channel, settings)))
+        return run(options, partial(serve, parent=Parent(channel, settings, watchdog)))
     except (CannotStart, ConfigError, OSError) as error:
         Command(f"dynamo-node {name}", "node", ()).fail(error)
 

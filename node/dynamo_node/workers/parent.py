@@ -12,6 +12,7 @@ from dynamo.process.workers.control import Channel
 from dynamo.process.workers.exposition import add_worker_label
 from dynamo.process.workers.pool import METRICS, STATE
 from dynamo.process.workers.shared_buckets import SharedBuckets
+from dynamo.process.workers.watchdog import Watchdog
 from dynamo.security.rate_limits import Bucket, charge
 from dynamo_node.observability.logs import LogFormat, LogLevel
 from dynamo_node.runtime.assembly import Origin
@@ -38,8 +39,8 @@ class WorkerState(NamedTuple):
 class Parent:
     """A further worker's view of the first."""
 
-    def __init__(self, channel: Channel, settings: WorkerSettings) -> None:
-        self._channel, self._settings = channel, settings
+    def __init__(self, channel: Channel, settings: WorkerSettings, watchdog: Watchdog) -> None:
+        self._channel, self._settings, self.watchdog = channel, settings, watchdog
         self._buckets = SharedBuckets(settings.buckets_fd)
 
     async def find_origin(self, is_fresh: bool) -> Origin:

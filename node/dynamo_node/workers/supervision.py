@@ -60,7 +60,7 @@ class NodeWorkers:
         return not self._is_founding() and all(map(self._read_state, self._owning))
 
     async def run(self) -> None:
-        """Follow the ring until cancelled. Raises OSError if no process can be created."""
+        """Follow the ring until cancelled."""
         while True:
             self._read_ring()
             for index in sorted(self._listed - self.pool.workers.keys()):

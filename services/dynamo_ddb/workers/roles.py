@@ -4,9 +4,11 @@ A scrape may reach any worker, so a further one asks the first for the metrics o
 """
 
 import asyncio
+import os
 import pickle
 from collections.abc import Callable
 from contextlib import suppress
+from signal import SIGTERM
 from typing import NamedTuple
 
 from dynamo.process.ports import probe_port
@@ -14,6 +16,7 @@ from dynamo.process.workers.control import ANSWER_TIMEOUT_S, Channel
 from dynamo.process.workers.exposition import add_worker_label
 from dynamo.process.workers.pool import METRICS, STATE, WorkerPool
 from dynamo.process.workers.shared_buckets import SharedBuckets
+from dynamo.process.workers.watchdog import Watchdog
 from dynamo_ddb.workers.limits import share_limits
 
 MODULE = "dynamo_ddb.workers"
@@ -79,9 +82,11 @@ class FirstWorker:
 
 
 class FurtherWorker:
-    def __init__(self, settings: WorkerSettings, questions: Channel, to_first: Channel) -> None:
+    def __init__(
+        self, settings: WorkerSettings, questions: Channel, to_first: Channel, watchdog: Watchdog
+    ) -> None:
         self._port, self._index = settings.port, settings.number
-        self._questions, self._to_first = questions, to_first
+        self._questions, self._to_first, self._watchdog = questions, to_first, watchdog
         share_limits(SharedBuckets(settings.buckets_fd))
 
     def choose_port(self, host: str, port: int) -> int:
@@ -91,10 +96,13 @@ class FurtherWorker:
         """Only the first worker has others to start."""
 
     async def run(self, render: Render) -> None:
-        """Answer the first worker until cancelled."""
-        await self._questions.answer(
-            {STATE: lambda: True, METRICS: lambda: add_worker_label(render(), self._index)}
-        )
+        """Answer and watch the first worker until cancelled."""
+        answers = {STATE: lambda: True, METRICS: lambda: add_worker_label(render(), self._index)}
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(self._questions.answer(answers))
+            await self._watchdog.run()
+            # If the first worker has survived, leave it the port, so that liveness probes fail.
+            os.kill(os.getpid(), SIGTERM)
 
     async def merge_metrics(self, own: bytes) -> bytes:
         merged: bytes | None = await self._to_first.ask(METRICS, 2 * ANSWER_TIMEOUT_S)

@@ -48,6 +48,12 @@ def test_a_node_that_is_down_or_lacks_a_worker_is_reported_once():
         assert cluster.count_workers("n1") == (2 - len(down), 2)
 
 
+def test_only_a_missing_first_worker_needs_a_restart():
+    for down in ("n1", "n1+1"):
+        ((_, finding),) = diagnose(build_report(down)).findings
+        assert ("restart n1" in str(finding)) == (down == "n1")
+
+
 def test_quorums_are_judged_by_the_workers_that_are_down():
     assert diagnose(build_report("n1", "n1+1", "n2+1")).verdict("quorums") == "critical"
     losses = [each for each in predict_losses(build_report("n1+1")) if each.domain.kind == "node"]

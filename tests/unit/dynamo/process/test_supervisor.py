@@ -7,11 +7,12 @@ import sys
 from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager
 from pathlib import Path
-from signal import SIGKILL, SIGTERM
+from signal import SIGKILL, SIGSTOP, SIGTERM
 from typing import Any
 
 import pytest
 from cluster_process import DEADLINE_S, ENVIRONMENT, until
+from cluster_process import run as run_program
 
 from dynamo.process.child import LINE_BYTES_MAX, ChildProcess
 from dynamo.process.programs import Program, SocketProgram
@@ -140,13 +141,13 @@ async def test_failed_startup_stops_everything(uses_file: bool, tmp_path: Path) 
 
 
 @pytest.mark.parametrize("can_spawn", [False, True])
-async def test_spawn_or_callback_error_stops_everything(can_spawn: bool, tmp_path: Path) -> None:
+async def test_spawn_or_callback_error_stops_everything(can_spawn: bool) -> None:
     async def on_started() -> None:
         raise LookupError
 
     run = Recorder()
-    second = server("b") if can_spawn else SocketProgram("b", lambda fd: [str(tmp_path / "none")])
-    with pytest.raises(LookupError if can_spawn else FileNotFoundError):
+    second = server("b") if can_spawn else SocketProgram("b", lambda fd: ["too long" * 2**19])
+    with pytest.raises(LookupError if can_spawn else OSError):
         await Supervisor([[server("a")], [second]], run, POLICY).run(on_started)
     assert run.output[-1] == "a stopped"
 
@@ -217,6 +218,7 @@ asyncio.run(main())
     await until(parent.output_tail, "both programs are ready")
     handles = [os.pidfd_open(int(pid)) for pid in parent.output_tail().split()]
     assert len(handles) == 2
+    os.kill(int(parent.output_tail().split()[1]), SIGSTOP)
     parent.signal(SIGKILL)
     await parent.wait()
     for handle in handles:
@@ -235,6 +237,21 @@ def test_backoff_doubles_to_its_maximum_with_jitter() -> None:
     for failures in range(1, 13):
         ceiling_s = min(0.1 * 2**failures, DELAY_S_MAX)
         assert ceiling_s / 2 <= RestartPolicy().choose_delay_s(failures) <= ceiling_s
+
+
+@pytest.mark.parametrize("install", ["stop_signal()", "StopSignalHandler(len, len).install()"])
+@pytest.mark.parametrize("wrapper", ["env", "nohup"])
+async def test_sighup_is_handled_unless_it_was_ignored(wrapper: str, install: str) -> None:
+    script = f"""
+import asyncio, signal
+from dynamo.process.signals import StopSignalHandler, stop_signal
+async def main():
+    {install}
+    print(callable(signal.getsignal(signal.SIGHUP)))
+asyncio.run(main())
+"""
+    program = await run_program(wrapper, sys.executable, "-S", "-c", script)
+    assert program.out == [str(wrapper != "nohup")]
 
 
 def test_duplicate_signal_is_ignored() -> None:

@@ -1,0 +1,70 @@
+"""What SIGHUP, and SIGKILL of a parent, do to real servers and their workers."""
+
+import os
+import select
+import sys
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from signal import SIGHUP, SIGKILL, SIGSTOP, SIGTERM, pidfd_send_signal
+
+import pytest
+from cluster_process import ClusterProcess, Program, until
+from test_workers import WorkerCluster
+
+pytestmark = [pytest.mark.integration, pytest.mark.long]
+
+SERVE = (sys.executable, "-P", "-m", "dynamo_ddb", "serve", "--port=0", "--workers=2", "--seeds")
+
+
+def find_child(pid):
+    return int(Path(f"/proc/{pid}/task/{pid}/children").read_text())
+
+
+@contextmanager
+def frozen(pid):
+    """Yield a function that returns whether the process has exited."""
+    handle = os.pidfd_open(pid)
+    try:
+        pidfd_send_signal(handle, SIGSTOP)
+        yield lambda: select.select([handle], [], [], 0)[0]
+    finally:
+        with suppress(ProcessLookupError):
+            pidfd_send_signal(handle, SIGKILL)
+        os.close(handle)
+
+
+async def test_a_node_restarts_although_a_worker_was_frozen(tmp_path):
+    async with WorkerCluster(tmp_path / "data", (2, 1, 1)) as cluster:
+        with frozen(cluster.read_worker_pid("n1", 1)) as has_exited:
+            killed = cluster.kill("n1")
+            await until(has_exited, "the frozen worker exits")
+        await cluster.until_serving(not_by=killed)
+
+
+@pytest.mark.parametrize("number", [SIGHUP, SIGKILL])
+async def test_no_worker_outlives_its_gateway(tmp_path, number):
+    async with ClusterProcess(tmp_path / "data", 1) as cluster:
+        gateway = Program(*SERVE, cluster.seeds)
+        try:
+            await until(lambda: gateway.out, "the gateway listens")
+            first = find_child(gateway.pid)
+            further = find_child(first)
+            if number == SIGHUP:
+                os.kill(first, number)
+                assert await gateway.ended() == 0
+                with pytest.raises(ProcessLookupError):
+                    os.kill(further, 0)
+            else:
+                with frozen(further) as has_exited:
+                    os.kill(first, number)
+                    await until(has_exited, "the frozen worker exits")
+        finally:
+            gateway.signal(SIGTERM)
+            await gateway.ended()
+
+
+async def test_sighup_stops_a_node_cleanly(tmp_path):
+    async with ClusterProcess(tmp_path / "data", 1, "--no-restart") as cluster:
+        os.kill(cluster.pid("n1"), SIGHUP)
+        await cluster.up.ended()
+        assert "(exit status 0)" in cluster.up.all_output()
