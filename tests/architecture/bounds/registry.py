@@ -322,6 +322,13 @@ OPERATIONS: tuple[Bound, ...] = (
         "unit/dynamo/storage/test_saved_trees.py::test_a_snapshot_is_bounded",
     ),
     Bound(
+        "keys that a Merkle tree's sketch can locate",
+        ("dynamo.merkle.sketch:UNKNOWNS_MAX", "dynamo.merkle.sketch:KEY_BYTES_MAX"),
+        "repair scans the partition's keys",
+        "",
+        "unit/dynamo/merkle/test_key_sketch.py::test_too_many_or_too_long_keys_have_no_solution",
+    ),
+    Bound(
         "records transferred per anti-entropy step",
         (
             "dynamo.repair.anti_entropy.merkle_diff:PUSH_BYTES_MAX",

@@ -47,7 +47,7 @@ def test_few_keys_are_nearly_always_located(count: int, found_min: int) -> None:
     assert sum(each == set(keys) for each, keys in zip(found, samples, strict=True)) >= found_min
 
 
-def test_too_many_keys_or_too_long_a_key_have_no_solution() -> None:
+def test_too_many_or_too_long_keys_have_no_solution() -> None:
     assert locate(HashTree(), build_tree(dict.fromkeys(KEYS[:30], 1))) is None
     assert locate(HashTree(), build_tree({b"k" * (KEY_BYTES_MAX + 1): 1})) is None
 
