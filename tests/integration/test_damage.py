@@ -210,7 +210,7 @@ async def test_corrupt_table_triggers_a_rebuild(nodes: DamagedCluster, how: str)
     await nodes.assert_complete("n2")
 
 
-@pytest.mark.parametrize("name", ["n2", "n3"])
+@pytest.mark.parametrize("name", ["n2", pytest.param("n3", marks=pytest.mark.long)])
 async def test_rolled_back_disk_is_detected(nodes: DamagedCluster, name: str) -> None:
     """Peers remember a later boot. n2 dials n3, so both ends of a link must detect that."""
     directory = await nodes.stop(name, signal.SIGKILL)

@@ -16,6 +16,7 @@ def run(*arguments: str) -> Any:
     return json.loads(result.stdout)
 
 
+@pytest.mark.long
 def test_simulated_cost_of_an_operation_does_not_grow() -> None:
     small, large = run("growth", "--nodes", "", "--simulated", "3,8", "--seconds", "0.1")[
         "clusters"

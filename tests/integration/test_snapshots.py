@@ -64,7 +64,7 @@ async def collect_digests(db: Database) -> dict[tuple[int, int], set[int]]:
     return found
 
 
-@pytest.mark.parametrize("nodes", [1, 5])
+@pytest.mark.parametrize("nodes", [1, pytest.param(5, marks=pytest.mark.long)])
 async def test_restore_into_another_cluster_size(db: Database, tmp_path: Path, nodes: int) -> None:
     await fill(db)
     made = await take_snapshot(db, str(tmp_path / "backup"), progress())

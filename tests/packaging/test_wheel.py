@@ -1,7 +1,6 @@
 """The built wheel works outside the checkout, with no extra and with each extra alone."""
 
 import json
-import os
 import subprocess
 import tomllib
 from collections.abc import Callable, Iterator
@@ -21,7 +20,7 @@ from dynamo_bench.shop.process import FIRST_NODE, PORT_GROUPS, PORTS_EACH, free_
 pytestmark = [pytest.mark.integration, pytest.mark.slow]
 
 PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
-DOWNLOADS = () if os.environ.get("CI") else pytest.mark.long
+DOWNLOADS = pytest.mark.long
 """The mark of extras that the development environment lacks."""
 OPTIONAL_MODULES = {
     "dynamo.inputs.dates": "bench",
