@@ -203,7 +203,7 @@ class Components:
 
         next_page_id = self._new_ids(0)  # Pages are routed by id, not by tag.
         self.rebuild = self._build_rebuild(next_page_id)
-        self.passes = self._build_passes()
+        self.passes = self._build_passes(next_page_id)
         self.anti_entropy = AntiEntropy(
             self.repair,
             config.timing,
@@ -415,7 +415,7 @@ class Components:
             self._epoch.reconfiguration.holds,
         )
 
-    def _build_passes(self) -> Passes | None:
+    def _build_passes(self, next_id: Callable[[], int]) -> Passes | None:
         state = self.state
         if not state.ring.regions:
             return None
@@ -424,7 +424,7 @@ class Components:
             self.repair,
             self.readable.ready,
             self.replica.repair,
-            self._new_ids(0),
+            next_id,
             self._now,
             state.peers.round_trips.to_node_ms,
         )

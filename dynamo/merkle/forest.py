@@ -26,8 +26,8 @@ Layout = dict[TableId, int]
 """N by table."""
 
 SAVED_TREES_MAX: Final = 2048
-"""Non-empty trees in a snapshot, 8 KiB each; the other partitions are scanned after a restart.
-Raising it: larger checkpoints on nodes that own thousands of partitions."""
+"""Non-empty trees in a snapshot, each 8 KiB plus 16 keys; the other partitions are scanned after a
+restart. Raising it: larger checkpoints on nodes that own thousands of partitions."""
 
 _FORMAT: Final = 2
 """Format 1 has no sketches. Its release ignores a later one, and scans."""

@@ -6,7 +6,7 @@ Let one item differ under a leaf, and let d be the XOR of both replicas' hashes 
 sums j then differ by the item's key exactly if d has bit j. With several such leaves, the sums form
 a system of linear equations over GF(2), whose unknowns are the keys.
 
-A sketch is only a hint: a wrong one fails the checks in `solve`, and repair scans instead.
+A sketch is only a hint. Repair scans a leaf that has no solution, or that its solution did not fix.
 """
 
 from collections.abc import Sequence

@@ -146,8 +146,10 @@ class MerkleDiff(NamedTuple):
         if large:
             leaves |= yield from self._compare_again(large)
         for name, numbers in leaves.items():
-            if numbers and not (yield from self._repair_located_items(name, numbers)):
-                yield from self._repair_items(name, numbers, *partition_bounds(name[0]))
+            left = numbers
+            if left and self.has_sketches and is_locatable(self.trees.tree(name), len(left)):
+                left = yield from self._repair_located_items(name, left)
+            yield from self._repair_items(name, left, *partition_bounds(name[0]))
 
     def _compare_again(self, leaves: _Leaves) -> DiffSteps[_Leaves]:
         """Wait for in-flight writes, and return those of the leaves that still differ."""
@@ -216,16 +218,22 @@ class MerkleDiff(NamedTuple):
         yield from self._repair(push, read)
         yield Pause(self.pause_ms())
 
-    def _repair_located_items(self, name: TreeName, leaves: frozenset[int]) -> DiffSteps[bool]:
-        """Repair these leaves without a scan, and return whether the sketches allowed it."""
-        if not self.has_sketches or not is_locatable(self.trees.tree(name), len(leaves)):
-            return False
+    def _repair_located_items(
+        self, name: TreeName, leaves: frozenset[int]
+    ) -> DiffSteps[frozenset[int]]:
+        """Repair the items that the sketches point to; return the leaves that need a scan."""
         sketch: TreeSketch = yield DiffRequest(ReadSketch(READ_SKETCH, self.next_id(), *name))
-        keys = self.trees.locate(name, sketch.leaves, sketch.sums)
-        for key in keys or ():
-            if (leaf := leaf_of(key)) in leaves:  # the others are writes in flight
-                yield from self._repair_items(name, frozenset([leaf]), _just_below(key), key)
-        return keys is not None
+        keys, tree = self.trees.locate(name, sketch.leaves, sketch.sums), self.trees.tree(name)
+        if keys is None or tree is None:
+            return leaves
+        located = {leaf_of(key): key for key in keys if leaf_of(key) in leaves}
+        before = {leaf: tree.hash(FIRST_LEAF + leaf) for leaf in located}
+        for leaf, key in located.items():
+            yield from self._repair_items(name, frozenset([leaf]), _just_below(key), key)
+        # A leaf that has changed may be a hot key's, and is left to the next session. One that has
+        # not and still differs was located wrongly.
+        unchanged = [leaf for leaf in located if tree.hash(FIRST_LEAF + leaf) == before[leaf]]
+        return (yield from self._compare_leaves({name: frozenset(unchanged)}))[name]
 
     def _repair_items(
         self, name: TreeName, leaves: frozenset[int], after: ItemKey, until: ItemKey

@@ -223,7 +223,7 @@ class AntiEntropy(Component):
         return self._step(answer, now_ms)
 
     def _on_sketch(self, source: NodeId, sketch: TreeSketch, now: Instant) -> list[Effect]:
-        """Sessions and passes both ask for sketches; their request ids differ."""
+        """Sessions and passes both ask for sketches; they draw from one sequence of ids."""
         effects = self._passes.on_response(source, sketch, now) if self._passes else []
         return effects + self.answer(source, sketch, now)
 

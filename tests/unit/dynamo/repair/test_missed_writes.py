@@ -1,11 +1,14 @@
 """How many rows anti-entropy reads to repair a few missed writes in a large partition."""
 
+from itertools import count
+
 import pytest
 from anti_entropy_replicas import TIMING, AntiEntropyReplicas
 from read_counter import ReadCounter, count_reads
 from records import record
 
-from dynamo.merkle.sketch import KeySketch
+from dynamo.merkle.sketch import KEY_BYTES_MAX, KeySketch
+from dynamo.merkle.tree import leaf_of
 from dynamo.messages.anti_entropy import READ_SKETCH, ReadSketch
 from dynamo.messages.kv import REPLICA_PUT, ReplicaPut
 from dynamo.ports import COPIED, DISK_FULL, MEMORY_FULL
@@ -64,6 +67,16 @@ def test_a_key_that_always_differs_causes_no_scan() -> None:
         world.pass_ms(5)
     assert world["n1"].engine.get(world.key(KEYS[-1])) == record(2)
     assert max(counter.keys for counter in counters) < 20
+
+
+@pytest.mark.parametrize("ahead", ["n1", "n2"])
+def test_a_wrong_solution_does_not_prevent_the_scan(ahead: str) -> None:
+    """A sketch truncates a long key, and this one's truncated form has the same leaf."""
+    world = build_world()
+    keys = (b"k" * KEY_BYTES_MAX + b"%d" % number for number in count())
+    leaf = leaf_of(world.key(next(keys))[:KEY_BYTES_MAX])
+    world.put(ahead, next(key for key in keys if leaf_of(world.key(key)) == leaf))
+    assert min(counter.keys for counter in repair(world, is_recent=False)) >= len(KEYS)
 
 
 def test_only_a_co_owner_gets_a_sketch() -> None:
