@@ -1,11 +1,11 @@
-"""What SIGHUP, and SIGKILL of a parent, do to real servers and their workers."""
+"""What signals do to real servers and their workers."""
 
 import os
 import select
 import sys
 from contextlib import contextmanager, suppress
 from pathlib import Path
-from signal import SIGHUP, SIGKILL, SIGSTOP, SIGTERM, pidfd_send_signal
+from signal import SIGCONT, SIGHUP, SIGKILL, SIGSTOP, SIGTERM, pidfd_send_signal
 
 import pytest
 from cluster_process import ClusterProcess, Program, until
@@ -16,8 +16,13 @@ pytestmark = [pytest.mark.integration, pytest.mark.long]
 SERVE = (sys.executable, "-P", "-m", "dynamo_ddb", "serve", "--port=0", "--workers=2", "--seeds")
 
 
+def list_children(pid):
+    return [int(child) for child in Path(f"/proc/{pid}/task/{pid}/children").read_text().split()]
+
+
 def find_child(pid):
-    return int(Path(f"/proc/{pid}/task/{pid}/children").read_text())
+    (child,) = list_children(pid)
+    return child
 
 
 @contextmanager
@@ -58,6 +63,23 @@ async def test_no_worker_outlives_its_gateway(tmp_path, number):
                 with frozen(further) as has_exited:
                     os.kill(first, number)
                     await until(has_exited, "the frozen worker exits")
+        finally:
+            gateway.signal(SIGTERM)
+            await gateway.ended()
+
+
+async def test_a_gateway_that_is_starting_its_workers_stops_cleanly(tmp_path):
+    async with ClusterProcess(tmp_path / "data", 1) as cluster:
+        gateway = Program(*SERVE, cluster.seeds)
+        try:
+            await until(lambda: list_children(gateway.pid), "the gateway starts")
+            first = find_child(gateway.pid)
+            await until(lambda: list_children(first), "the first worker listens")
+            further = find_child(first)
+            with frozen(further):
+                os.kill(first, SIGTERM)
+                os.kill(further, SIGCONT)
+                assert await gateway.ended() == 0
         finally:
             gateway.signal(SIGTERM)
             await gateway.ended()

@@ -1,10 +1,11 @@
 """The commands and options of `dynamo-ddb`."""
 
+import asyncio
 import ctypes
 import gc
 import os
 from collections.abc import Callable
-from contextlib import suppress
+from contextlib import AsyncExitStack, suppress
 from functools import partial
 from pathlib import Path
 from typing import Annotated
@@ -272,8 +273,15 @@ async def _serve(
     worker: Worker | None,
     supervisor: ReadinessSocket | None,
 ) -> None:
-    async with database, running_gateway(database, listener, replicas, backups, worker) as gateway:
-        stop = stop_signal()
+    async with database, AsyncExitStack() as stack:
+        stop = stop_signal()  # the first worker already serves while it starts the others
+        running = running_gateway(database, listener, replicas, backups, worker)
+        starting = asyncio.create_task(stack.enter_async_context(running))
+        stop.add_done_callback(lambda _: starting.cancel())
+        await asyncio.wait([starting])
+        if starting.cancelled():
+            return
+        gateway = starting.result()
         # Requests allocate many short-lived containers and almost no cycles.
         gc.freeze()
         gc.set_threshold(20_000)
