@@ -20,7 +20,11 @@ from dynamo.storage.system import preallocate, sync_data, sync_file
 SECTOR_BYTES = 512
 """The unit that a disk writes atomically."""
 
-_ZEROS = bytes(1 << 20)
+FILL_BYTES = 2 << 20
+"""The zeros written to a new file between two syncs. Raising it: a sync of the log waits longer
+behind them, 200 ms for a whole segment; lowering it: more syncs."""
+
+_ZEROS = bytes(FILL_BYTES)
 NO_ROOM = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG)
 
 
@@ -135,6 +139,8 @@ class OsFiles:
                 offset = size if reserved and not written else 0
                 while offset < size:
                     offset += os.pwrite(handle, _ZEROS[: size - offset], offset)
+                    if offset < size:
+                        sync_data(handle)
                 sync_file(handle)
                 # The zeros are cached in large folios, which every small write would have to walk.
                 _uncache(handle, 0, size)

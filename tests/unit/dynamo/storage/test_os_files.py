@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from dynamo.errors import StorageFailed
-from dynamo.storage.files import DirectoryInUse, DiskFull, OsFiles
+from dynamo.storage.files import FILL_BYTES, DirectoryInUse, DiskFull, OsFiles
 
 
 @pytest.fixture
@@ -21,6 +21,20 @@ def test_created_file_is_allocated_and_zeroed(files: OsFiles, tmp_path: Path) ->
     assert files.read("log") == bytes(size)
     assert (tmp_path / "log").stat().st_blocks * 512 >= size
     assert files.size("log") == size
+
+
+def test_a_large_file_is_synced_in_steps(files: OsFiles, monkeypatch: pytest.MonkeyPatch) -> None:
+    unsynced, write = [0], os.pwrite
+
+    def count_write(handle: int, data: bytes, offset: int) -> int:
+        unsynced[-1] += len(data)
+        return write(handle, data, offset)
+
+    monkeypatch.setattr(os, "pwrite", count_write)
+    for name in ("sync_data", "sync_file"):
+        monkeypatch.setattr(f"dynamo.storage.files.{name}", lambda handle: unsynced.append(0))
+    files.create("log", 2 * FILL_BYTES + 512)
+    assert unsynced == [FILL_BYTES, FILL_BYTES, 512, 0]
 
 
 def test_write_then_read(files: OsFiles) -> None:
