@@ -1,7 +1,9 @@
 # `make run` starts a three-node cluster. CONTRIBUTING.md describes the other targets.
 
-PYTHON ?= $(shell for python in python3 python3.15 python3.14 python3.13 python3.12 python3.11; do \
-    $$python -c '$(CHECK_VERSION)' 2>/dev/null && echo $$python && exit; done; echo python3)
+# CI prefers the distribution's build, which runs the tests a fifth faster than pyenv's default one.
+PYTHONS := $(if $(CI),/usr/bin/python3) python3 python3.15 python3.14 python3.13 python3.12 python3.11
+PYTHON ?= $(shell for python in $(PYTHONS); do \
+    $$python -c 'import ensurepip; $(CHECK_VERSION)' 2>/dev/null && echo $$python && exit; done; echo python3)
 CHECK_VERSION := import sys; sys.exit(sys.version_info < (3, 11))
 VENV := .venv
 BIN := $(VENV)/bin
@@ -56,7 +58,7 @@ test-fast: tidy
 # Adds the long tests (more seeds, every mutation, the larger process tests) and all Hypothesis examples.
 test-all: export ALL_EXAMPLES = 1
 test-all: test
-	$(BIN)/pytest -q -m long -n 2
+	$(BIN)/pytest -q -m long -n 3 --dist worksteal
 
 # Tests against other programs; CONTRIBUTING.md lists them.
 test-external: $(INSTALLED)
