@@ -16,7 +16,8 @@ DEPTH_MAX = 512
 
 _TOO_DEEP = f"nested too deeply; at most {DEPTH_MAX} levels are allowed"
 _FILLER = re.compile(r"(?:[\s\ufeff]+|(?:#|//)[^\r\n]*)*")
-_SCAN_START = re.compile(r'\{\s*(?:"\w+"\s*:\s*\w+\s*,\s*)*+"Items"\s*:\s*\[')
+# Before Python 3.11.5, a possessive repeat of this group keeps the text of its failed last try.
+_SCAN_START = re.compile(r'\{\s*(?:"\w+"\s*:\s*\w+\s*,\s*){0,100}"Items"\s*:\s*\[')
 _TOKEN_CHARS = 32
 
 
