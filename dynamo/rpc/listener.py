@@ -8,6 +8,7 @@ from typing import Any
 
 from grpc import StatusCode
 
+from dynamo.process.grace import grace_period
 from dynamo.process.listening import bind_sockets
 from dynamo.rpc.call import Call
 from dynamo.rpc.connection import ROUND_TRIP_S, Connection, log
@@ -94,10 +95,9 @@ class Listener:
                     self._take(listening.accept()[0])  # Closing would reset the backlog.
         for connection in self._connections:
             connection.shut_down()
-        with suppress(TimeoutError):
-            async with asyncio.timeout(2 * ROUND_TRIP_S if grace_s else 0):
-                while sum(c.has_last_call for c in self._connections) < len(self._clients):
-                    await asyncio.sleep(STOP_POLL_S)
+        async with grace_period(2 * ROUND_TRIP_S if grace_s else 0):
+            while sum(c.has_last_call for c in self._connections) < len(self._clients):
+                await asyncio.sleep(STOP_POLL_S)
         if self._clients:
             await asyncio.wait(self._clients, timeout=grace_s)
         if self._grpcio is not None:

@@ -12,6 +12,7 @@ from contextlib import suppress
 from types import TracebackType
 from typing import Final
 
+from dynamo.process.grace import grace_period
 from dynamo.process.listening import Acceptor, accept_connections
 from dynamo.wire.handshake import Hello
 from dynamo.wire.limits import LinkLimits
@@ -150,9 +151,8 @@ class LinkSet:
                 link.close(reason)
             self._emptied.clear()
             # Repeat to catch connections that were still being established.
-            with suppress(TimeoutError):
-                async with asyncio.timeout(self.limits.goodbye_timeout_ms / 1000):
-                    await self._emptied.wait()
+            async with grace_period(self.limits.goodbye_timeout_ms / 1000):
+                await self._emptied.wait()
         for server in self._servers:
             await server.wait_closed()
         self._servers.clear()

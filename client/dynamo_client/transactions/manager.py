@@ -7,6 +7,7 @@ from typing import Any, TypeVar, get_args
 
 from dynamo.errors import AccessDenied, InvalidRequest
 from dynamo.model.system_tables import ITEMS_PREFIX, is_internal
+from dynamo.process.grace import grace_period
 from dynamo.protocol import PROTOCOL_11
 from dynamo.security.transactional import QUALIFIER, list_names, list_readers, qualify
 from dynamo.transactions.engine.catalog import TableRef
@@ -389,9 +390,8 @@ class Transactions:
 
     async def _close(self) -> None:
         try:
-            with suppress(TimeoutError):
-                async with asyncio.timeout(CLOSE_TIMEOUT_MS / 1000):
-                    await self._latest_engine.background.flush()
+            async with grace_period(CLOSE_TIMEOUT_MS / 1000):
+                await self._latest_engine.background.flush()
         finally:
             await self._latest_engine.background.cancel()
 

@@ -4,16 +4,15 @@
 messages fail with RESOURCE_EXHAUSTED; excess connections are closed.
 """
 
-import asyncio
 import secrets
 import time
-from contextlib import suppress
 from functools import partial
 from typing import Any
 
 from grpc_health.v1 import health, health_pb2, health_pb2_grpc
 from grpc_reflection.v1alpha import reflection, reflection_pb2_grpc
 
+from dynamo.process.grace import grace_period
 from dynamo.rpc.health import HealthServicer
 from dynamo.rpc.listener import Listener, TraceCall
 from dynamo.rpc.options import GrpcOptions as GrpcOptions
@@ -83,9 +82,8 @@ class GrpcServer:
     async def stop(self, grace_s: float) -> None:
         """Report NOT_SERVING, reject new calls, and wait up to `grace_s` for open ones."""
         await self._health.enter_graceful_shutdown()
-        with suppress(TimeoutError):
-            async with asyncio.timeout(grace_s):
-                await self._api.drain()
+        async with grace_period(grace_s):
+            await self._api.drain()
         # A longer grace period would wait for health watchers, which never finish.
         await self._server.stop(FINAL_FLUSH_S)
 

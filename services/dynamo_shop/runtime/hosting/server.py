@@ -4,10 +4,8 @@ Every resource that a client can consume is bounded. Excess calls and oversized 
 RESOURCE_EXHAUSTED; excess connections are closed.
 """
 
-import asyncio
 import errno
 from collections.abc import Iterable, Mapping, Sequence
-from contextlib import suppress
 from dataclasses import replace
 from typing import NamedTuple, cast
 
@@ -15,6 +13,7 @@ import grpc.aio
 from grpc_health.v1 import health, health_pb2, health_pb2_grpc
 from grpc_reflection.v1alpha import reflection, reflection_pb2_grpc
 
+from dynamo.process.grace import grace_period
 from dynamo.rpc.health import HealthServicer
 from dynamo.rpc.listener import Listener
 from dynamo.rpc.options import GrpcOptions
@@ -73,9 +72,8 @@ class ShopServer:
     async def stop(self, grace_s: float) -> None:
         """Report NOT_SERVING, reject new calls and wait up to `grace_s` for in-flight ones."""
         await self._health.enter_graceful_shutdown()
-        with suppress(TimeoutError):
-            async with asyncio.timeout(grace_s):
-                await self._calls.drain()
+        async with grace_period(grace_s):
+            await self._calls.drain()
         # gRPC's own grace period would wait for health watchers, which never disconnect.
         await self._server.stop(FLUSH_GRACE_S)
 
