@@ -35,7 +35,7 @@ from dynamo.wire.tls import Credentials, Tls
 from dynamo_client._cluster.calls import CLOSED, Calls
 from dynamo_client._cluster.clock import ClusterClock
 from dynamo_client._cluster.connections import ConnectionPool
-from dynamo_client._cluster.discovery import fetch_first_view, wait_for_dials
+from dynamo_client._cluster.discovery import catch_up, fetch_first_view, wait_for_dials
 from dynamo_client._cluster.failover import RegionMonitor
 from dynamo_client._cluster.regions import Regions, parse_regions
 from dynamo_client._cluster.router import Router
@@ -506,6 +506,7 @@ class Database:
         self._stack.push_async_callback(monitor.close)
         await monitor.open()
         await wait_for_dials(links, router.list_local_peers())
+        await catch_up(router)
         return router
 
     async def _request_all(

@@ -173,6 +173,7 @@ async def test_a_node_joins_is_killed_while_it_copies_and_leaves_again(tmp_path:
             await joiner.serves()
             await linked_everywhere(db, 4)
             await load.check(r=3)
+            with_n1 = db.view()
             async with load:
                 await member(cluster, "commit", "leave", "n1", "--wait")
                 await until(lambda: db.ring().epoch == 6, "the client knows the ring without n1")
@@ -180,10 +181,25 @@ async def test_a_node_joins_is_killed_while_it_copies_and_leaves_again(tmp_path:
             await load.check(r=3)
             status = await db.status()
             assert {node["state"] for node in status["nodes"].values()} == {"serving"}
+            await _check_stale_seed(status["nodes"]["n2"]["address"], with_n1)
             await _check_rejoin(cluster, db, load)
             await _check_not_restarted(cluster)
         finally:
             await joiner.stop()
+
+
+async def _check_stale_seed(seed: str, stale_view: Any) -> None:
+    """A client opens with the current members although its seed, like one that left, is behind."""
+
+    async def fetch_stale_view(*_: Any) -> Any:
+        return stale_view
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr("dynamo_client.database.fetch_first_view", fetch_stale_view)
+        patch.setattr("dynamo_client._cluster.discovery.SETTLE_S", 30)
+        patch.setattr("dynamo_client._cluster.discovery.REFRESH_TIMEOUT_MS", 30_000)
+        async with connect(seed) as db:
+            assert [held.node for held in db.ring().members] == ["n2", "n3", "n4"]
 
 
 async def _check_rejoin(cluster: ClusterProcess, db: Database, load: Load) -> None:

@@ -16,7 +16,7 @@ from dynamo_client._cluster.calls import Calls
 from dynamo_client._cluster.clock import ClusterClock
 from dynamo_client._cluster.connections import ConnectionPool
 from dynamo_client._cluster.peer import Peer
-from dynamo_client._cluster.router import fetch_view
+from dynamo_client._cluster.router import REFRESH_TIMEOUT_MS, Router, fetch_view
 from dynamo_client._cluster.seeds import Seed
 from dynamo_client._cluster.view import View
 from dynamo_client.errors import NoNodeAnswered
@@ -72,6 +72,23 @@ async def wait_for_dials(links: ConnectionPool, peers: list[Peer]) -> None:
         with suppress(TimeoutError):
             async with asyncio.timeout(SETTLE_S):
                 await asyncio.gather(*(links.wait_for_dial(peer) for peer in undecided))
+
+
+async def catch_up(router: Router) -> None:
+    """Adopt the newest epoch that a linked node has announced in its handshake.
+
+    The seed may be behind, and stays so if it has left the cluster but still runs.
+    """
+    epochs = {
+        peer: peer.link.their_hello.epoch
+        for peer in router.links.peers.values()
+        if peer.link is not None and peer.link.their_hello is not None
+    }
+    newest = max(epochs, key=epochs.__getitem__, default=None)
+    if newest is not None and epochs[newest] > router.view.ring.epoch:
+        with suppress(DynamoError):
+            router.adopt(await fetch_view(router.calls, router.clock, newest, REFRESH_TIMEOUT_MS))
+        await wait_for_dials(router.links, router.list_local_peers())
 
 
 def _combine_errors(seeds: tuple[Seed, ...], errors: dict[Seed, BaseException]) -> Exception:
