@@ -366,6 +366,7 @@ def choose_timeout_ms(remaining_s: float | None, default_ms: int) -> int:
     if remaining_s is None:
         return default_ms
     remaining_ms = min(int(remaining_s * 1000), DEADLINE_MS_MAX)
+    remaining_ms -= remaining_ms // 100  # grpcio rounds its timeout up to three digits
     return remaining_ms - min(remaining_ms // 10, RESPONSE_MARGIN_MS_MAX)
 
 

@@ -337,6 +337,11 @@ async def test_the_node_gets_a_little_less_time_than_the_caller_has(
     assert most * 0.8 < node.requests[0][1] < most
 
 
+@pytest.mark.parametrize(("caller_ms", "sent_s"), [(1001, 1.01), (10_001, 10.1), (50_001, 50.1)])
+def test_a_timeout_that_the_client_rounded_up_still_ends_first_on_the_node(caller_ms, sent_s):
+    assert choose_timeout_ms(sent_s, DEADLINE_MS_DEFAULT) < caller_ms - 30
+
+
 async def test_a_node_that_does_not_answer_leaves_a_write_unknown(
     node: ScriptedNode, client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
