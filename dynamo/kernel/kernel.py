@@ -32,6 +32,7 @@ from dynamo.messages.events import (
     PeerUp,
     Persisted,
     Received,
+    Reinstate,
     Send,
     Source,
     Tick,
@@ -130,6 +131,8 @@ class Kernel:
             peers.lost(event.node)
             for component in self._all:
                 self._perform(component.lost(event.node, event.reason, now_ms), now)
+        elif isinstance(event, Reinstate):
+            self._perform(self._scheduler.wake(self.components.strong).reinstate(event, now), now)
         else:
             assert isinstance(event, ClientGone), "unknown event"
             for component in self._all:

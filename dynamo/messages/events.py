@@ -5,7 +5,7 @@ from typing import Any, NamedTuple, TypeAlias
 
 from dynamo.messages.registry import Message
 from dynamo.model.cluster_time import ClockReading
-from dynamo.model.types import NodeId
+from dynamo.model.types import ItemKey, NodeId
 from dynamo.protocol import PROTOCOL_MAX
 
 Source: TypeAlias = NodeId | int
@@ -64,7 +64,19 @@ class Tick(NamedTuple):
     """A timer deadline passed."""
 
 
-Event: TypeAlias = Received | Persisted | PeerUp | PeerDown | ClientGone | Tick
+class Reinstate(NamedTuple):
+    """Return a register from a quarantined store. It is answered like a client's `StrongPut`."""
+
+    source: int
+    id: int
+    key: ItemKey
+    register: bytes
+    newest_stamp: int | None
+    """Refuse if operations after this stamp have been forgotten, unless it is None."""
+    replaces_tombstone: bool
+
+
+Event: TypeAlias = Received | Persisted | PeerUp | PeerDown | ClientGone | Tick | Reinstate
 
 
 class Send(NamedTuple):

@@ -56,6 +56,7 @@ from dynamo.strong.register import (
     mark_deleted,
     merge_absent,
 )
+from dynamo.strong.reinstatement import reinstate
 from dynamo.strong.requests import CoordinatorView, RequestTracker, StrongRequest, read
 from dynamo.strong.reserve import NO_ROOM, adds_data, surely_adds_data
 from dynamo.util.round_trips import RoundTrips
@@ -331,6 +332,8 @@ class Proposer:
     def _apply(self, register: Register, request: StrongRequest) -> tuple[Register, ChangeOutcome]:
         """Return the register after a request, and the request's outcome."""
         if request.change is None:
+            if request.reinstatement is not None:
+                return reinstate(register, request.reinstatement)
             if request.mark_ms:
                 register = mark_deleted(register, request.mark_ms)
             return register, read(request, register)

@@ -5,7 +5,7 @@ from typing import Any, Protocol, TypeAlias
 
 from dynamo.config import Limits, TableConfig, Timing
 from dynamo.errors import Code, Failure
-from dynamo.messages.events import Effect, Send, Source
+from dynamo.messages.events import Effect, Reinstate, Send, Source
 from dynamo.messages.kv import failed
 from dynamo.messages.registry import Message
 from dynamo.messages.strong import (
@@ -94,6 +94,7 @@ class StrongRequest:
         "key",
         "mark_ms",
         "message",
+        "reinstatement",
         "source",
         "started_ms",
         "tried",
@@ -112,6 +113,7 @@ class StrongRequest:
         self.mark_ms = 0
         """If set, the wall-clock time with which to mark the item if it is deleted."""
         self.counts_deletes = False
+        self.reinstatement: Reinstate | None = None
         self.message: ItemMessage | None = None
         """Set if the request may be forwarded, along with its deadline."""
         self.until_ms = now_ms
@@ -220,6 +222,7 @@ class RequestTracker:
         if not request.is_open:
             return False
         request.is_open, request.change, request.message = False, None, None
+        request.reinstatement = None
         if request.source == INTERNAL_SOURCE:
             return False
         self.in_flight -= 1

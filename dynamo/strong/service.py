@@ -14,7 +14,7 @@ from typing import Any, Final
 
 from dynamo.component import Component, Decision, Handler
 from dynamo.errors import Code, CorruptData, Failure
-from dynamo.messages.events import Broadcast, Effect, Send, Source
+from dynamo.messages.events import Broadcast, Effect, Reinstate, Send, Source
 from dynamo.messages.kv import Failed
 from dynamo.messages.strong import (
     ACCEPTOR_STATE_REQUEST,
@@ -216,6 +216,15 @@ class StrongCoordinator(Component):
         if key not in self._repairs and len(self._repairs) < REPAIRS_MAX:
             self._repairs.add(key)
             self._timers.add(now_ms + REPAIR_DELAY_MS, partial(self._run_repair, key, mark_ms))
+
+    def reinstate(self, event: Reinstate, now: Instant) -> list[Effect]:
+        """Run a round for a recovered register. No other node can, so it is never forwarded."""
+        get = StrongGet(STRONG_GET, event.id, 0, 0, *parse_item_key(event.key)[1:])
+        request = self._admit(event.source, get, now)
+        if isinstance(request, list):
+            return request
+        request.message, request.reinstatement = None, event
+        return self._proposer.add(request, now.monotonic_ms)
 
     def _run_repair(self, key: ItemKey, mark_ms: int, now_ms: float) -> list[Effect]:
         self._repairs.discard(key)

@@ -46,8 +46,6 @@ async def test_recover_keeps_old_data_and_later_writes(
         await db.table("cart").put("new", "since")
     assert run_command("verify", tmp_path) == 0
     assert run_command("recover", tmp_path) == 0
-    assert verify_store(str(tmp_path / "n1" / "recovered-1")).records >= 2
-    assert recover_node(tmp_path / "n1").sources == []
     async with cluster.running() as db:
         cart = db.table("cart")
         assert (await cart.get("old", r=3)).value == "old before"
@@ -55,6 +53,9 @@ async def test_recover_keeps_old_data_and_later_writes(
         assert sorted((await cart.get("both", r=3)).values) == ["both before", "since"]
         assert (await db.strong("accounts").get("alice")).value == 100
         await db.create_table("needs_votes", timeout_ms=TIMEOUT_MS)
+        await until((tmp_path / "n1" / "recovered-1").exists, "the store has left quarantine")
+    assert verify_store(str(tmp_path / "n1" / "recovered-1")).records >= 2
+    assert recover_node(tmp_path / "n1").sources == []
 
 
 @pytest.mark.long

@@ -1,25 +1,36 @@
 """`verify` and `recover` on damaged files, for data that has no other replica."""
 
+import asyncio
 import shutil
-from collections.abc import Iterator
-from itertools import product
+from collections.abc import Awaitable, Callable
+from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import Any, TypeVar
 
 import pytest
 from cluster_process import until
+from ddb_clients import create_client, create_table, wire
 from recovery_cluster import TIMEOUT_MS, Cluster, run_command, use_small_segments
 
-from dynamo.model.keys import register_key
-from dynamo.model.types import NodeId
+from dynamo.messages.strong import STRONG_PUT, StrongPut
+from dynamo.model.keys import is_register_key, item_of_register, parse_item_key
+from dynamo.model.types import ItemKey, NodeId
+from dynamo.records.record import operation_id
 from dynamo.repair.gc.stable_vectors import ALL_DOTS
 from dynamo.repair.handoff.hints import hint_key
-from dynamo.strong.stored import read_register
-from dynamo_client import Conflict, Database
+from dynamo.storage.offline import read_store
+from dynamo.strong.register import NEVER, Verdict
+from dynamo_client import KEEP, Action, Database, Field, Index
 from dynamo_client.cli.commands.repair import repair
+from dynamo_ddb.threaded import ThreadedGateway
 from dynamo_node.recovery import quarantine
+from dynamo_node.recovery.plan import load_plan, save_plan
+from dynamo_node.recovery.reinstate import reinstate_registers
+from dynamo_node.runtime.node import Node
 
 pytestmark = [pytest.mark.integration, pytest.mark.slow]
+
+T = TypeVar("T")
 
 KEYS = [f"key {number}" for number in range(18)]
 SINGLE: dict[str, Any] = {"n": 1, "r": 1, "w": 1, "timeout_ms": TIMEOUT_MS}
@@ -44,7 +55,7 @@ async def resize(cluster: Cluster, db: Database, n: int, *names: str) -> None:
         return is_agreed and not (topologies[0].is_joint or topologies[0].schema.before)
 
     for name in names:
-        quorums = {} if name in ("strong", "orders") else {"r": n // 2 + 1, "w": n // 2 + 1}
+        quorums = {} if name in ("strong", "orders", "ddb") else {"r": n // 2 + 1, "w": n // 2 + 1}
         await db.alter_table(name, n=n, timeout_ms=TIMEOUT_MS, **quorums)
         await until(is_settled, f"{name} has n={n}", 60)
 
@@ -84,71 +95,115 @@ async def test_items_return_after_n_rose(
         assert [await db.table("crdt").counter(key).get() for key in KEYS] == [6, 5] * 9
 
 
-def read_stored(cluster: Cluster, db: Database) -> Iterator[bytes | None]:
-    """Yield what each node's store has for the items of `strong` that were never deleted."""
-    for node, key in product(cluster.nodes, KEYS[1::2]):
-        item = node.kernel.state.place(db.view().by_name["strong"].id, key.encode(), b"")[1]
-        record = node.engine.get(register_key(item))
-        yield record and read_register(record).payload
+def list_registers(store: Path) -> list[ItemKey]:
+    with read_store(str(store)) as source:
+        keys = [ItemKey(key) for key, _ in source.records()]
+    return [item_of_register(key) for key in keys if is_register_key(key)]
 
 
-async def test_strong_items_return_after_n_rose(
+async def decide(node: Node, key: ItemKey) -> None:
+    """Have a quorum accept an item's current state, as a read does if an owner is late."""
+    operation = operation_id(node.wall_ms() << 16, 1, 1)
+    put = StrongPut(STRONG_PUT, 0, 0, 0, *parse_item_key(key)[1:], NEVER, None, operation, False)
+    assert (await node.call(put, TIMEOUT_MS, is_trusted=True)).verdict == Verdict.CONFLICT
+
+
+async def wait_until_reinstated(root: Path) -> None:
+    await until(lambda: load_plan(root) is None, "the node has carried out its plan", 60)
+
+
+def use_dynamodb(cluster: Cluster, work: Callable[[Any], T]) -> Awaitable[T]:
+    def run() -> T:
+        with ThreadedGateway(cluster.local.seeds) as gateway:
+            return work(create_client(gateway.endpoint))
+
+    return asyncio.to_thread(run)
+
+
+def fill_dynamodb(client: Any) -> None:
+    for key in KEYS:
+        client.put_item(TableName="ddb", Item=wire(pk=key))
+
+
+async def test_strong_items_return_although_they_were_decided_absent(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    cluster = Cluster(tmp_path, 3)
+    cluster, root, names = Cluster(tmp_path, 3), tmp_path / "n3", ("strong", "orders", "ddb")
     async with cluster.running() as db:
         await db.create_table("strong", conflict_rule="strong", **SINGLE)
+        await db.transactions.create_table("orders", indexes=[Index("by-tag", "tag")])
+        await use_dynamodb(cluster, partial(create_table, TableName="ddb"))
+        await resize(cluster, db, 1, "orders", "ddb")
+        await use_dynamodb(cluster, fill_dynamodb)
+        for key in KEYS:
+            for value in range(3):
+                await db.strong("strong").put(key, value)
+            await db.transactions.table("orders").put(key, {"tag": "old"})
+            await db.transactions.table("orders").put(key, {"tag": "new", "size": 1})
+    damage_header(root)
+    async with cluster.running() as db:
+        await resize(cluster, db, 3, *names)
+        assert not all([(await db.strong("strong").get(key)).found for key in KEYS])
+        for key in KEYS[::2]:
+            await db.strong("strong").put(key, 3)
+            await db.strong("strong").delete(key)
+        await db.transactions.sweep("orders")  # deletes the index rows of the missing items
+        await db.transactions.create_index("orders", Index("by-size", Field("size", "number")))
+        for key in list_registers(root / "damaged-1"):
+            await decide(cluster.nodes[0], key)
+    run_command("recover", root)
+    output = capsys.readouterr().out
+    assert "ONLY COPIES" not in output
+    assert "the node reinstates the items of strong, tx.ddb, tx.orders" in output
+    assert [path.name for path in root.glob("*ed-1")] == ["damaged-1"]
+    async with cluster.running() as db:
+        await wait_until_reinstated(root)
+        found = [await db.strong("strong").get(key) for key in KEYS]
+        assert [each.version for each in found] == [0, 3] * 9
+        assert [each.value for each in found[1::2]] == [2] * 9
+        for index, value in ("by-tag", "new"), ("by-size", 1):
+            records = db.transactions.table("orders").query_index(index, value)
+            assert sorted([each.key.decode() async for each in records]) == sorted(KEYS)
+        scanned = await use_dynamodb(cluster, lambda client: client.scan(TableName="ddb"))
+        assert sorted(item["pk"]["S"] for item in scanned["Items"]) == sorted(KEYS)
+    assert [path.name for path in root.glob("*ed-1")] == ["recovered-1"]
+
+
+async def test_items_that_a_transaction_found_missing_stay_in_quarantine_until_consent(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    cluster, root = Cluster(tmp_path, 3), tmp_path / "n3"
+    async with cluster.running() as db:
         await db.transactions.create_table("orders")
         await resize(cluster, db, 1, "orders")
         for key in KEYS:
-            await db.strong("strong").put(key, 1)
             await db.transactions.table("orders").put(key, 1)
-    damage_header(tmp_path / "n3")
+    damage_header(root)
     async with cluster.running() as db:
-        await resize(cluster, db, 3, "strong", "orders")
-        for key in KEYS[::2]:
-            for table in (db.strong("strong"), db.transactions.table("orders")):
-                await table.put(key, 2)
-                await table.delete(key)
-        # Not by a read, which may fall back to a round and decide that the item is absent.
-        assert not all(read_stored(cluster, db))
+        await resize(cluster, db, 3, "orders")
         await cluster.wait_until_confirmed()
-    run_command("recover", tmp_path / "n3")
-    output = capsys.readouterr().out
-    assert "ONLY COPIES" not in output
-    assert "only this node has the recovered items of strong, tx.orders" in output
-    assert [path.name for path in (tmp_path / "n3").glob("*ed-1")] == ["recovered-1"]
+    run_command("recover", root)
+    assert "ONLY COPIES" not in capsys.readouterr().out
+    plan = load_plan(root)
+    save_plan(root, None)  # so that the transaction comes first
     async with cluster.running() as db:
+        table = db.transactions.table("orders")
+        checks = [Action(table, key, lambda value: KEEP) for key in KEYS]
+        await db.transactions.write([Action(table, "primary", lambda value: 1), *checks])
+        await db.transactions.flush()
+        await db.transactions.sweep("orders")
+        save_plan(root, plan)
+        await reinstate_registers(cluster.nodes[2], root)
+        assert None in [await table.get(key) for key in KEYS]
         await cluster.wait_until_confirmed()
-        assert all(read_stored(cluster, db))
-        assert [key for key in KEYS if (await db.strong("strong").get(key)).found] == KEYS[1::2]
-        assert [await db.transactions.table("orders").get(key) for key in KEYS] == [None, 1] * 9
-
-
-async def test_strong_items_that_were_decided_absent_return_through_n_1(
-    tmp_path: Path, capsys: pytest.CaptureFixture[str]
-) -> None:
-    cluster = Cluster(tmp_path, 3)
+    assert [path.name for path in root.glob("*ed-1")] == ["damaged-1"]
+    run_command("recover", root)
+    assert "of tx.orders: these are the ONLY COPIES" in capsys.readouterr().out
+    run_command("recover", root, "--despite-deletes")
     async with cluster.running() as db:
-        await db.create_table("strong", conflict_rule="strong", **SINGLE)
-        for key in KEYS:
-            await db.strong("strong").put(key, 1)
-    damage_header(tmp_path / "n3")
-    async with cluster.running() as db:
-        await resize(cluster, db, 3, "strong")
-        for key in KEYS:
-            with pytest.raises(Conflict):
-                await db.strong("strong").put(key, 2, if_version=99)
-        await cluster.wait_until_confirmed()
-    assert run_command("recover", tmp_path / "n3") == 1
-    output = capsys.readouterr().out
-    assert "KEEP this copy" in output
-    assert "of strong: these are the ONLY COPIES" in output
-    async with cluster.running() as db:
-        await resize(cluster, db, 1, "strong")
-    run_command("recover", tmp_path / "n3")
-    async with cluster.running() as db:
-        assert [(await db.strong("strong").get(key)).value for key in KEYS] == [1] * len(KEYS)
+        await wait_until_reinstated(root)
+        assert [await db.transactions.table("orders").get(key) for key in KEYS] == [1] * len(KEYS)
+    assert [path.name for path in root.glob("*ed-1")] == ["recovered-1"]
 
 
 async def test_only_copies_need_consent_once_tombstones_were_collected(

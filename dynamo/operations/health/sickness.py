@@ -33,7 +33,8 @@ def check_disk_health(cluster: ClusterReport) -> Iterator[Finding]:
                 f"{name} has quarantined {format_names(vitals.quarantined)}, which may hold "
                 "writes that no other node has",
                 f"Stop {name} and run `dynamo-node recover` on its directory, or delete the "
-                "quarantined store if its data is not needed.",
+                "quarantined store if its data is not needed. After a recovery, wait until the "
+                "node has reinstated the items.",
                 name,
             )
 

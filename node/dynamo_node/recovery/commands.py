@@ -146,16 +146,16 @@ def _recover_node(root: Path, keyring: Keyring | None, **options: bool) -> bool:
         _print_findings(source.path, source.findings)
         must_keep = source.conflicts or any(each.has_only_copies for each in report.sources)
         advice = "KEEP this copy" if must_keep else "delete this copy after checking the data"
+        if not must_keep and any(each.pending for each in report.sources):
+            advice = "KEEP this copy until the node has renamed it to recovered-N"
         typer.echo(f"  merged {source.merged:,} records; {advice}")
         for table in source.conflicts:
             typer.echo(f"  table {table} was not recovered: it conflicts with the current tables")
         for name, reason, count in sorted(source.omitted, key=itemgetter(0)):
             typer.echo(f"  skipped {count:,} records{name and f' of {name}'}: {reason.value}")
-        if source.shared:
-            typer.echo(
-                f"  only this node has the recovered items of {', '.join(source.shared)}: "
-                "start it, and keep clients away until `dynamo doctor` reports complete copies"
-            )
+        if source.pending:
+            names = ", ".join(sorted(table.name for table in source.pending.values()))
+            typer.echo(f"  the node reinstates the items of {names} from this copy once it runs")
         if source.has_audit_log:
             typer.echo("  skipped the audit log: it cannot be merged into another")
     if report.partitions_missing:

@@ -7,14 +7,16 @@ from typing import NamedTuple
 from dynamo.config import TableConfig
 from dynamo.limits import Limits
 from dynamo.model.causal_history import History
-from dynamo.model.keys import is_register_key, item_of_register, table_of_key
-from dynamo.model.types import Actor, ItemKey, TableId
+from dynamo.model.keys import is_register_key, item_of_register, partition_of_key, table_of_key
+from dynamo.model.system_tables import ITEMS_PREFIX
+from dynamo.model.types import Actor, ItemKey, PartitionId, TableId
 from dynamo.records.codec import decode_record, encode_record
 from dynamo.records.record import EMPTY_RECORD, Record, RetryWindow, merge, restrict_record
 from dynamo.repair.handoff.hints import is_hint_key, parse_hint_key
 from dynamo.storage.port import Engine
 from dynamo.strong.acceptor import Acceptor
-from dynamo.strong.register import Register, decode_register
+from dynamo.strong.register import decode_register
+from dynamo.strong.reinstatement import is_unwritten
 from dynamo_node.recovery.selection import Omission, Selection
 
 _WINDOW = RetryWindow(Limits().operations_max, Limits().retry_window_ms)
@@ -23,8 +25,8 @@ _WINDOW = RetryWindow(Limits().operations_max, Limits().retry_window_ms)
 class MergeCounts(NamedTuple):
     merged: int
     omitted: Counter[tuple[TableId, Omission]]
-    shared: set[str]
-    """The strong tables whose other owners have yet to copy what was merged."""
+    pending: dict[TableId, set[PartitionId]]
+    """Where the running node must reinstate the registers."""
 
 
 def merge_records(
@@ -39,7 +41,7 @@ def merge_records(
     `rename` gives the writer under which an only copy returns.
     """
     by_id, count = {table.id: table for table in tables}, 0
-    omitted, shared = Counter[tuple[TableId, Omission]](), set[str]()
+    omitted, pending = Counter[tuple[TableId, Omission]](), dict[TableId, set[PartitionId]]()
     for stored_key, old in records:
         key = ItemKey(stored_key)
         item = _item_key(key)
@@ -50,24 +52,27 @@ def merge_records(
             continue
         table, current = by_id[id], engine.get(key)
         is_only_copy = selection.is_only_copy(id, item)
-        if selection.is_shared(id, item):
-            if _is_outvoted(current, old):
-                omitted[id, Omission.OTHER_VOTERS] += 1
-                continue
-            shared.add(table.name)
-            absent = Acceptor(selection.find_absent_promise(id))
-            held = absent if current is None else Acceptor.decoded(current)
-            merged = held.copied(Acceptor.decoded(old)).encoded()
-        elif table.is_strong:
-            merged = _merge_registers(current, old, is_only_copy=is_only_copy)
-        else:
+        if not table.is_strong:
             merged = _merge(table, current, old, rename if is_only_copy else None)
+        elif not selection.was_missing(id, item):
+            merged = _merge_registers(current, old, replaces_absence=False)
+        else:
+            is_shared = selection.is_shared(id, item)
+            if is_shared or table.name.startswith(ITEMS_PREFIX):
+                pending.setdefault(id, set()).add(partition_of_key(item))
+            if selection.is_hidden(table, current, old):
+                omitted[id, Omission.MAYBE_DELETED] += 1
+                continue
+            if is_shared and is_only_copy:  # no vote of this node alone can return it
+                count += 1
+                continue
+            merged = _merge_registers(current, old, replaces_absence=not is_shared)
         if merged != current:
             engine.put(key, merged, None)
         count += 1
         if engine.checkpoint_due():
             flush(engine)
-    return MergeCounts(count, omitted, shared)
+    return MergeCounts(count, omitted, pending)
 
 
 def flush(engine: Engine) -> None:
@@ -114,26 +119,13 @@ def _reissue(old: Record, mine: Record, rename: Callable[[Actor], Actor]) -> Rec
     return restrict_record(old._replace(history=history), values, old.operations)
 
 
-def _merge_registers(stored: bytes | None, quarantined: bytes, *, is_only_copy: bool) -> bytes:
+def _merge_registers(stored: bytes | None, quarantined: bytes, *, replaces_absence: bool) -> bytes:
     if stored is None or stored == quarantined:
         return quarantined
     current, old = Acceptor.decoded(stored), Acceptor.decoded(quarantined)
     # A vote of the current store is the later one, even if a new bootstrap reset the ballots.
     has_voted = bool(current.value) and current.is_vote
     newer = current if has_voted or current.accepted > old.accepted else old
-    if is_only_copy and _is_unwritten(decode_register(current.value)):
+    if replaces_absence and is_unwritten(decode_register(current.value)):
         newer = old  # a round has only recorded that the item was missing
     return newer._replace(promised=max(current.promised, old.promised)).encoded()
-
-
-def _is_outvoted(stored: bytes | None, quarantined: bytes) -> bool:
-    """Return whether the owners have since decided, without a write, that the item is absent."""
-    if stored is None:
-        return False
-    current, old = Acceptor.decoded(stored), Acceptor.decoded(quarantined)
-    is_absent = bool(current.value) and _is_unwritten(decode_register(current.value))
-    return is_absent and decode_register(old.value).payload is not None
-
-
-def _is_unwritten(register: Register) -> bool:
-    return register.payload is None and not any(version for _, version in register.outcomes)

@@ -1,10 +1,12 @@
 """Bring a stopped node's quarantined stores back into service.
 
 Sources are only read. Metadata is written after all records, and sources are renamed last, so an
-interrupted recovery can be run again. So can one that had to leave out the only copies of items.
+interrupted recovery can be run again. So can one that had to leave out the only copies of items. If
+registers need a round, the running node renames the sources instead (`reinstate`).
 """
 
 import time
+from collections.abc import Mapping
 from functools import cache, partial
 from hashlib import blake2b
 from pathlib import Path
@@ -15,7 +17,7 @@ from dynamo.errors import StorageFailed
 from dynamo.membership.reconfiguration.epochs import EpochState
 from dynamo.membership.reconfiguration.paxos import Acceptor
 from dynamo.membership.upgrade import has_protocol_10
-from dynamo.model.types import Actor, NodeId
+from dynamo.model.types import Actor, NodeId, TableId
 from dynamo.model.workers import count_nodes
 from dynamo.repair.recovery.boot import IDENTITY, DiskState, boot
 from dynamo.security.replication import POLICY, load_policy
@@ -24,6 +26,7 @@ from dynamo.storage.opening import open_engine
 from dynamo.storage.port import Engine, EngineOptions
 from dynamo_node.recovery import metadata, quarantine
 from dynamo_node.recovery.metadata import NodeMetadata, Partitions
+from dynamo_node.recovery.plan import Plan, StorePlan, TablePlan, save_plan
 from dynamo_node.recovery.records import flush, merge_records
 from dynamo_node.recovery.selection import (
     Omission,
@@ -57,8 +60,8 @@ class SourceReport(NamedTuple):
     omitted: tuple[Omitted, ...] = ()
     has_audit_log: bool = False
     """An audit log is a hash chain, which cannot be merged into another."""
-    shared: tuple[str, ...] = ()
-    """Strong tables whose recovered items the other owners have yet to copy."""
+    pending: Mapping[TableId, TablePlan] = {}
+    """The registers that the node reinstates once it runs."""
 
     @property
     def has_only_copies(self) -> bool:
@@ -102,17 +105,21 @@ def recover_node(
                 pass  # a missing key must stop the recovery before it creates a plaintext store
         engine, _ = open_engine(str(root), _OPTIONS, keyring, has_protocol_10)
         try:
-            merger = _Merger(node, engine, Overrides(merge_all, despite_deletes))
-            reports = []
+            overrides = Overrides(merge_all, despite_deletes)
+            merger, reports, plans = _Merger(node, engine, overrides), [], []
             for path in stores:
                 with read_store(str(path), keyring) as source:
-                    stamp = find_newest_stamp(source) if merger.has_single_copies(source) else 0
+                    stamp = find_newest_stamp(source) if merger.may_be_missed(source) else 0
                 with read_store(str(path), keyring) as source:
                     reports.append(merger.merge_store(path, source, stamp))
+                plans.append(StorePlan(path.name, stamp, dict(reports[-1].pending)))
             missing = merger.commit()
         finally:
             engine.close()  # not a clean stop: either store may have ended in a crash
-        if any(each.has_only_copies for each in reports):
+        is_complete = not any(each.has_only_copies for each in reports)
+        is_pending = any(each.tables for each in plans)
+        save_plan(root, Plan(plans, overrides.accepts_deleted, is_complete) if is_pending else None)
+        if is_pending or not is_complete:
             return RecoveryReport(reports[::-1], missing)
         # Oldest first: an older store must never be judged without its successor.
         kept = [each._replace(path=quarantine.mark_recovered(each.path)) for each in reports[::-1]]
@@ -128,12 +135,15 @@ class _Merger:
         self._overrides = overrides
         self._current = metadata.read_metadata(node, engine.get_meta)
         self._successor = self._current
+        self._has_started_over = self._current is not None and self._current.started_over()
         self._rebuilt: Partitions = frozenset()
         self._is_complete = True
         self._membership_ended = False
 
-    def has_single_copies(self, source: OfflineStore) -> bool:
-        """Return whether a table has N=1 in the quarantined or in the current store."""
+    def may_be_missed(self, source: OfflineStore) -> bool:
+        """Return whether the node has started over, or a table has N=1 in either store."""
+        if self._has_started_over:
+            return True
         stores = metadata.read_metadata(self._node, source.states.get), self._current
         return any(list_unreplicated(each) for each in stores if each is not None)
 
@@ -161,10 +171,16 @@ class _Merger:
         ids = {table.id for table in old.topology.schema.tables if table not in conflicts}
         tables = [table for table in topology.schema.tables if table.id in ids]
         selection = Selection(
-            old, combined, self._rebuilt, self._engine.get_meta, newest_stamp, self._overrides
+            old,
+            combined,
+            self._rebuilt,
+            self._engine.get_meta,
+            newest_stamp,
+            self._overrides,
+            has_started_over=self._has_started_over,
         )
         rename = cache(partial(_name_writer, self._node, old.identity))
-        merged, counts, shared = merge_records(
+        merged, counts, selected = merge_records(
             self._engine, source.records(), tables, selection, rename
         )
 
@@ -189,8 +205,9 @@ class _Merger:
         )
         has_audit_log = any(name.startswith("audit ") for name in source.states)
         left_out = [each.name for each in conflicts]
+        pending = {id: TablePlan(names[id], frozenset(each)) for id, each in selected.items()}
         return SourceReport(
-            path, source.findings, merged, left_out, omitted, has_audit_log, tuple(sorted(shared))
+            path, source.findings, merged, left_out, omitted, has_audit_log, pending
         )
 
     def commit(self) -> int:

@@ -11,17 +11,18 @@ from typing import NamedTuple
 import msgpack
 
 from dynamo.config import TableConfig
-from dynamo.membership.upgrade import ACTIVE_PROTOCOL
 from dynamo.model.keys import is_register_key, partition_of_key
 from dynamo.model.placements import count_owners
+from dynamo.model.system_tables import ITEMS_PREFIX
 from dynamo.model.types import ItemKey, PartitionId, TableId
-from dynamo.protocol import PROTOCOL_12, PROTOCOL_MIN
 from dynamo.records.codec import decode_record
 from dynamo.repair.gc.stable_vectors import newest_operation
 from dynamo.storage.offline import OfflineStore
-from dynamo.strong.acceptor import Acceptor, Ballot
+from dynamo.strong.acceptor import Acceptor
 from dynamo.strong.gc.floors import FLOORS, NO_FLOOR, Floor, decode_floors
-from dynamo.strong.promises import FENCE
+from dynamo.strong.register import decode_register
+from dynamo.strong.reinstatement import is_unwritten
+from dynamo.transactions.storage.envelope import decode_envelope
 from dynamo_node.recovery.metadata import GetMeta, NodeMetadata, Partitions
 
 
@@ -32,19 +33,15 @@ class Omission(Enum):
     DROPPED = "the table no longer exists"
     CONFLICT = "the table conflicts with the current tables"
     ENDED = "from an earlier membership; --all merges them"
-    DELETES_COLLECTED = (
+    MAYBE_DELETED = (
         "these are the ONLY COPIES, but some may have been deleted since; "
         "--despite-deletes merges them"
-    )
-    OTHER_VOTERS = (
-        "these are the ONLY COPIES, and the table's new owners would outvote them; start the node, "
-        "alter the table to n=1 with --wait, recover again, and then raise n"
     )
 
     @property
     def loses_data(self) -> bool:
         """Whether the records exist nowhere else, so that their store must be kept."""
-        return self in (Omission.DELETES_COLLECTED, Omission.OTHER_VOTERS)
+        return self is Omission.MAYBE_DELETED
 
 
 class Overrides(NamedTuple):
@@ -52,6 +49,11 @@ class Overrides(NamedTuple):
 
     merge_all: bool = False
     despite_deletes: bool = False
+
+    @property
+    def accepts_deleted(self) -> bool:
+        """Whether only copies return even if they may have been deleted."""
+        return self.merge_all or self.despite_deletes
 
 
 class Selection:
@@ -65,8 +67,13 @@ class Selection:
         get_meta: GetMeta,
         newest_stamp: int,
         overrides: Overrides,
+        *,
+        has_started_over: bool,
     ) -> None:
-        """`merged` and `get_meta` describe the current store, and `newest_stamp` the old one."""
+        """`merged` and `get_meta` describe the current store, and `newest_stamp` the old one.
+
+        `has_started_over`: the node was forced or bootstrapped into service without the old store.
+        """
         self._merged, self._rebuilt, self._get_meta = merged, rebuilt, get_meta
         self._newest_stamp, self._overrides = newest_stamp, overrides
         self._tables = {table.id: table for table in merged.topology.schema.effective_tables()}
@@ -74,6 +81,7 @@ class Selection:
         self._register_floors = decode_floors(get_meta(FLOORS) or b"")
         self._omissions: dict[tuple[TableId, PartitionId], Omission | None] = {}
         self._shared: dict[tuple[TableId, PartitionId], bool] = {}
+        self._has_started_over = has_started_over
 
     def is_only_copy(self, table: TableId, item: ItemKey) -> bool:
         """Return whether the rebuild of the item's partition had no replica to copy it from."""
@@ -86,19 +94,23 @@ class Selection:
             self._omissions[name] = self._judge(self._tables[table], name[1])
         return self._omissions[name]
 
+    def was_missing(self, table: TableId, item: ItemKey) -> bool:
+        """Return whether the cluster may have served without the item."""
+        return self._has_started_over or self.is_only_copy(table, item)
+
     def is_shared(self, table: TableId, item: ItemKey) -> bool:
-        """Return whether an only copy returns to a register that has other owners by now."""
-        config, partition = self._tables[table], partition_of_key(item)
-        if (name := (table, partition)) not in self._shared:
-            is_register = config.is_strong and self.is_only_copy(table, item)
-            self._shared[name] = is_register and not self._is_only_voter(config, partition)
+        """Return whether the item has another owner than this node."""
+        if (name := (table, partition_of_key(item))) not in self._shared:
+            self._shared[name] = not self._is_only_voter(self._tables[table], name[1])
         return self._shared[name]
 
-    def find_absent_promise(self, table: TableId) -> Ballot:
-        """Return a ballot above all that the current store has promised for an absent register."""
-        stored = self._get_meta(FENCE)
-        epoch, counter = msgpack.unpackb(stored) if stored else (0, 0)
-        return max(Ballot(epoch, counter, ""), self._register_floors.get(table, NO_FLOOR).promised)
+    def is_hidden(self, table: TableConfig, stored: bytes | None, quarantined: bytes) -> bool:
+        """Return whether a missing register needs consent to replace the stored one."""
+        if stored is None or self._overrides.accepts_deleted:
+            return False
+        current, old = (decode_register(Acceptor.decoded(at).value) for at in (stored, quarantined))
+        is_written = not is_unwritten(current) and current[:2] != old[:2]
+        return is_written and old.payload is not None and may_hide_item(table.name, current.payload)
 
     def _judge(self, table: TableConfig, partition: PartitionId) -> Omission | None:
         overrides = self._overrides
@@ -106,13 +118,9 @@ class Selection:
             return None
         if table.id not in self._unreplicated:
             return None if overrides.merge_all else Omission.REBUILT
-        if table.is_strong and not (
-            self._is_only_voter(table, partition) or self._can_spread(table, partition)
-        ):
-            return Omission.OTHER_VOTERS
-        is_accepted = overrides.merge_all or overrides.despite_deletes
-        if not is_accepted and self._find_floor(table, partition) > self._newest_stamp:
-            return Omission.DELETES_COLLECTED
+        is_doubtful = self._find_floor(table, partition) > self._newest_stamp
+        if is_doubtful and not overrides.accepts_deleted:
+            return Omission.MAYBE_DELETED
         return None
 
     def _is_only_voter(self, table: TableConfig, partition: PartitionId) -> bool:
@@ -124,23 +132,20 @@ class Selection:
         }
         return owners == {self._merged.node}
 
-    def _can_spread(self, table: TableConfig, partition: PartitionId) -> bool:
-        """Return whether anti-entropy will copy this node's registers to the other owners.
-
-        They return as copies (decision 327), which are no votes and lose to later writes.
-        """
-        topology = self._merged.topology
-        return (
-            int(self._get_meta(ACTIVE_PROTOCOL) or PROTOCOL_MIN) >= PROTOCOL_12
-            and topology.target is None
-            and self._merged.node in topology.ring.preference_list(partition, table.placement)
-        )
-
     def _find_floor(self, table: TableConfig, partition: PartitionId) -> int:
         """Return the stamp of the newest tombstone that the current store has collected."""
         if table.is_strong:
             return self._register_floors.get(table.id, NO_FLOOR).stamp
         return _read_floor(self._get_meta(f"settled {partition} {table.placement}"))
+
+
+def may_hide_item(table: str, payload: bytes | None) -> bool:
+    """Return whether a written register has no item, although nobody may have deleted it.
+
+    A transaction that checks a missing item, or aborts, leaves the same register as a delete.
+    """
+    is_transactional = table.startswith(ITEMS_PREFIX)
+    return is_transactional and (payload is None or decode_envelope(payload).image is None)
 
 
 def list_unreplicated(store: NodeMetadata, *, is_settled: bool = False) -> set[TableId]:

@@ -60,6 +60,7 @@ from dynamo_node.network.tls import NodeTls, credentials_of
 from dynamo_node.observability.diagnostics import DiagnosticsSource
 from dynamo_node.observability.traffic import TrafficHistory
 from dynamo_node.observability.vitals.monitor import VitalsMonitor
+from dynamo_node.recovery.reinstate import reinstate_registers
 from dynamo_node.runtime.directory import CannotStart
 from dynamo_node.runtime.engines import mark_suspect, open_store
 from dynamo_node.runtime.node import Node
@@ -164,7 +165,15 @@ async def running_node(
         await listen(links, me, tls)
         dialing = asyncio.create_task(keep_linked(node, links, discovery, config.timing))
         stack.push_async_callback(_cancel_and_wait, dialing)
-        async with run_engine(node) as node.transactions, serve_transactions(node):
+        async with (
+            run_engine(node) as node.transactions,
+            serve_transactions(node),
+            AsyncExitStack() as jobs,
+        ):
+            if engine is None and me.durability != "memory":
+                reinstating = asyncio.create_task(reinstate_registers(node, Path(me.data)))
+                reinstating.add_done_callback(node.fail_on_error)
+                jobs.push_async_callback(_cancel_and_wait, reinstating)
             yield node
         await _drain(node, config.timing.drain_timeout_ms)
 

@@ -1,0 +1,43 @@
+"""The change that returns a register from a quarantined store to its item (decision 335).
+
+Invariant: it replaces only a register that no write has changed since the old one was lost. It runs
+in an ordinary round, so it also follows every round that has found the item absent meanwhile.
+Repeating it changes nothing.
+"""
+
+from dynamo.messages.events import Reinstate
+from dynamo.strong.register import ChangeOutcome, Register, Verdict, decode_register
+
+
+def is_unwritten(register: Register) -> bool:
+    """Return whether the item is absent, and its register remembers no applied change."""
+    return register.payload is None and not any(version for _, version in register.outcomes)
+
+
+def reinstate(register: Register, change: Reinstate) -> tuple[Register, ChangeOutcome]:
+    """Return the register after the change, and the outcome. Raises CorruptData.
+
+    CONFLICT means that a later write stands; if it is not final, another round must follow.
+    FORGOTTEN means that the item may have been deleted since, and its tombstone collected.
+    """
+    old = decode_register(change.register)
+    is_replaceable = is_unwritten(register) or (
+        change.replaces_tombstone and register.payload is None and old.payload is not None
+    )
+    # Undecided steps are numbered back from the newest version, which must then not skip any.
+    if not is_replaceable or register.steps is not None:
+        conflict = Verdict.CONFLICT, register.version, register.payload, not is_replaceable
+        return register, ChangeOutcome(*conflict)
+    if change.newest_stamp is not None and register.floor > change.newest_stamp:
+        return register, ChangeOutcome(Verdict.FORGOTTEN, register.floor)
+    has_value = old.payload is not None
+    after = Register(
+        changes=max(old.changes, register.changes + has_value),
+        payload=old.payload,
+        floor=max(old.floor, register.floor),
+        outcomes=tuple(sorted((dict(old.outcomes) | dict(register.outcomes)).items())),
+        base=register.base,
+        steps=() if has_value else None,
+        expires_ms=old.expires_ms if has_value else register.expires_ms,
+    )
+    return after, ChangeOutcome(Verdict.APPLIED, after.version, after.payload)
