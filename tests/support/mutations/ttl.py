@@ -6,6 +6,7 @@ from typing import Any
 from dynamo.coordination.reads.quorum_read import QuorumRead
 from dynamo.coordination.writes import documents, touch
 from dynamo.model.cluster_time import ClusterTime
+from dynamo.model.types import Instant
 from dynamo.records import codec
 from dynamo.records import record as records
 from dynamo.records.expiry_times import NEVER
@@ -15,7 +16,12 @@ from dynamo.testing.runner.scenario import TIMING, ScenarioConfig
 from dynamo.testing.workloads.ttl import TTL_SKEW_MS
 from mutations.mutation import Mutation
 
-_reap = TtlReaper.reap
+_reap, _convert = TtlReaper.reap, ClusterTime.convert
+
+
+def _use_local_clock(self: ClusterTime, local: Instant) -> Instant:
+    _convert(self, local)  # the status and the peers still need its record of the local clock
+    return local
 
 
 def _reap_without_comparing(self: TtlReaper, key: Any, data: bytes, up: Any) -> None:
@@ -69,7 +75,7 @@ _DOCUMENTS = _VALUES._replace(ttl_clients=0, document_ttl_clients=8)
 MUTATIONS = {
     "nodes use their own clocks": Mutation(
         "A node with a fast clock hides live values, and one with a slow clock shortens TTLs.",
-        ((ClusterTime, "convert", lambda _, local: local),),
+        ((ClusterTime, "convert", _use_local_clock),),
         _VALUES._replace(wrong_clock=True, kinds=("delay",)),
     ),
     "value reaped without comparing replicas": Mutation(
