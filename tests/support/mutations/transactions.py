@@ -5,7 +5,7 @@ from contextlib import suppress
 from typing import Any, NamedTuple
 
 from msgspec.structs import replace
-from transaction_simulation.scenario import CLUSTER, EAGER_CLEANUP, IMPATIENT, Plan
+from transaction_simulation.scenario import EAGER_CLEANUP, IMPATIENT, Plan
 
 from dynamo.repair.backup.snapshot import SnapshotService
 from dynamo.transactions import tables
@@ -34,13 +34,13 @@ from mutations.mutation import Mutation, Patch
 _prepare, _install, _upgrade = edits.prepare, edits._install, edits.upgrade
 _swap, _add_rows = ClusterStore.swap, IndexWriter.add
 _trace_image, _begin = Items.trace_image, SnapshotSources.begin
+_read_status = IntentRecovery.read_status
 
 SHORT = Plan(bursts=4, rest_s=0.3, client_faults=(1, 6, 0, 0, 0, 0), stale_gateways=0)
 TRANSFERS = SHORT._replace(mix=Mix(4, 0, 0, 2, 1, 0))
 FLAGS = SHORT._replace(mix=Mix(0, 4, 1, 1, 0, 1))
 KILLS, PAUSES = (1, 0, 0, 0, 0, 0), (0, 1, 0, 0, 0, 0)
 ISOLATION = (0, 0, 0, 0, 0, 1)
-DELAYED = CLUSTER._replace(kinds=("delay",), tracks=2)
 STALE = FLAGS._replace(bursts=6, rest_s=0.8, stale_gateways=2, client_faults=PAUSES)
 
 
@@ -54,12 +54,28 @@ def build_case(claim: str, effect: str, *patches: Patch, plan: Plan, seed: int =
     return Case(claim, Mutation(effect, patches, seed=seed), plan)
 
 
+async def wait(seconds: float) -> None:
+    due = asyncio.Event()
+    asyncio.get_running_loop().call_later(seconds, due.set)
+    await due.wait()
+
+
 async def begin_late_on_one_node(self: SnapshotSources, node: str, *arguments: Any) -> Any:
     """Not a bug: it widens the time in which only the holds keep the views consistent."""
-    due = asyncio.Event()
-    asyncio.get_running_loop().call_later(0.1 if node == "n1" else 0, due.set)
-    await due.wait()
+    await wait(0.1 if node == "n1" else 0)
     return await _begin(self, node, *arguments)
+
+
+async def swap_late(self: ClusterStore, *arguments: Any) -> Any:
+    """Not a bug: intents outlive their commit long enough for later reads to meet them."""
+    await wait(0.015)
+    return await _swap(self, *arguments)
+
+
+async def read_status_late(self: IntentRecovery, *arguments: Any) -> CommitStatus:
+    """Not a bug: a reader that has met an intent asks only after the mark is gone."""
+    await wait(0.06)
+    return await _read_status(self, *arguments)
 
 
 async def abort_without_fence(
@@ -198,9 +214,15 @@ CASES = {
         "A slow reader returns the old value after the commit mark was removed.",
         (Items, "trace_image", trust_status),
         plan=TRANSFERS._replace(
-            mix=Mix(2, 0, 0, 8, 0, 0), slow_share=0.15, settings=(EAGER_CLEANUP,)
+            mix=Mix(1, 0, 0, 8, 0, 0),
+            clients=12,
+            burst_s=0.5,
+            settings=(
+                EAGER_CLEANUP,
+                (ClusterStore, "swap", swap_late),
+                (IntentRecovery, "read_status", read_status_late),
+            ),
         ),
-        seed=4,
     ),
     "late inserts are not logged": build_case(
         LOGGED,
@@ -249,11 +271,11 @@ CASES = {
         "Transactions continue while the nodes pin their data.",
         (SnapshotService, "holds", lambda *_: ""),
         plan=TRANSFERS._replace(
-            cluster=DELAYED._replace(nodes=6),
+            cluster=TRANSFERS.cluster._replace(nodes=6),
+            burst_s=0.4,
             has_snapshot=True,
             rest_s=0.05,
             settings=((SnapshotSources, "begin", begin_late_on_one_node),),
         ),
-        seed=2,
     ),
 }

@@ -30,10 +30,10 @@ from dynamo.transactions.engine import change_log, commit, edits, recovery, regi
 from dynamo.transactions.engine.recovery import IntentRecovery
 from dynamo.transactions.upkeep import backfill, due_items, node_upkeep
 from dynamo_bench.chaos.checks.verdicts import Verdict
-from dynamo_bench.chaos.transactions.checks import RESTORED, check_history
+from dynamo_bench.chaos.transactions.checks import LOGGED, RESTORED, check_history
 from dynamo_bench.chaos.transactions.history import EARLY, LATE, History
 from dynamo_bench.chaos.transactions.workload import Mix, Workload
-from dynamo_client import Database, Unavailable, backups
+from dynamo_client import CursorTooOld, Database, Unavailable, backups
 from dynamo_client.transactions.cluster_store import ClusterStore
 from transaction_simulation.gateways import DURATIONS_MS, SimulatedGateway
 from transaction_simulation.regions import GLOBAL, Geography, run_events
@@ -237,7 +237,10 @@ class _Run:
         history = self.snapshot_history
         async with self._start(simulation, history, gateways=1) as (workload, _):
             await workload.extend()
-            return await self._check(workload, history)
+            try:
+                return await self._check(workload, history)
+            except CursorTooOld as error:  # the snapshot has a log's head without all its records
+                return [Verdict(LOGGED, False, f"a restored log has a gap: {error}")]
 
     async def _check(self, workload: Workload, history: History) -> list[Verdict]:
         final = await workload.read_final_state()
