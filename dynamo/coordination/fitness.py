@@ -12,6 +12,7 @@ kinds starts at most every SHARED_MS.
 from typing import Any
 
 from dynamo.component import Component, Decision, Handler, OnDurable
+from dynamo.coordination.forwarding import Forwarder
 from dynamo.coordination.state import CoordinatorState
 from dynamo.messages.events import Send, Source
 from dynamo.messages.fitness import FITNESS_PROBE, FITNESS_REPORT, FitnessProbe, FitnessReport
@@ -41,8 +42,8 @@ class _Check:
 
 
 class FitnessService(Component):
-    def __init__(self, state: CoordinatorState) -> None:
-        self._state = state
+    def __init__(self, state: CoordinatorState, forwarder: Forwarder) -> None:
+        self._state, self._forwarder = state, forwarder
         self._checks: dict[bool, _Check] = {}
         """The latest check, by whether it is for clients."""
         self._is_syncing = False
@@ -125,6 +126,10 @@ class FitnessService(Component):
             probe, outliers = Probe(node, -report.id), self._state.peers.outliers
             outliers.record_probe(probe, now.monotonic_ms, is_healthy=report.is_fit)
             return []
+        forwarded = self._forwarder.take_report(node, report, now.monotonic_ms)
+        return [*forwarded, *self._continue_check(node, report)]
+
+    def _continue_check(self, node: NodeId, report: FitnessReport) -> list[Decision]:
         check = self._checks.get(True)
         if check is None or check.is_fit is not None:
             return []

@@ -4,7 +4,11 @@ Ring-aware clients do not need it, but a gRPC client may contact any node. Forwa
 number and time. If the owner disconnects or times out, a write's outcome is `unknown`.
 
 A request fails early if its owner becomes suspect while another is not, so that the caller has time
-to retry. A counter increment waits, because no other owner would accept its retry.
+to retry.
+
+A counter increment without an idempotency key cannot be retried (decision 330). It goes to the
+first owner that passes a probe. If that one becomes suspect, the others get a marked copy. They
+acknowledge it if the increment has reached them, and never apply it.
 """
 
 from typing import NamedTuple
@@ -16,6 +20,7 @@ from dynamo.coordination.state import TIMER_GRAIN_MS, CoordinatorState
 from dynamo.crdt.changes import increments_counter
 from dynamo.errors import Code, Failure
 from dynamo.messages.events import Effect, Send, Source
+from dynamo.messages.fitness import FITNESS_PROBE, FitnessProbe, FitnessReport
 from dynamo.messages.kv import (
     Failed,
     Get,
@@ -27,6 +32,8 @@ from dynamo.messages.kv import (
     failed,
 )
 from dynamo.model.types import NodeId
+from dynamo.protocol import PROTOCOL_12, PROTOCOL_MIN
+from dynamo.records.idempotency import is_keyed
 from dynamo.util.timers import TimerWheel
 
 ForwardedResponse = PutResponse | GetResponse | OutcomeResponse | Failed
@@ -35,6 +42,8 @@ GRACE_MS = 100
 """Extra wait beyond the deadline, so that the owner's more precise error can arrive."""
 CHECK_MS = 50.0
 """The interval between checks of an owner that has not responded."""
+FIT_MS = 5.0
+"""How long a passed probe or an acknowledged increment spares the next increment its probe."""
 
 
 class _Forward(NamedTuple):
@@ -48,6 +57,16 @@ class _Forward(NamedTuple):
     """The owners that could take a retry."""
 
 
+class _Increment:
+    """A forwarded request that no second owner may apply."""
+
+    def __init__(self, request: Put, owners: list[NodeId]) -> None:
+        self.request, self.owners = request, owners
+        self.probed = 0
+        """How many of the owners have been probed."""
+        self.is_sent = self.is_copied = False
+
+
 class Forwarder(Component):
     """Relays requests to owners and their responses back."""
 
@@ -57,6 +76,8 @@ class Forwarder(Component):
         self._open: dict[int, _Forward] = {}
         self._requests: set[tuple[Source, int]] = set()
         """The source and original id of each open request, to detect duplicates."""
+        self._increments: dict[int, _Increment] = {}
+        self._fit_until_ms: dict[NodeId, float] = {}
         self._timers: TimerWheel[int] = TimerWheel(TIMER_GRAIN_MS)
 
     def should_coordinate(
@@ -110,12 +131,14 @@ class Forwarder(Component):
             return [Send(source, failed(request.id, full))]
         id = self.next_id()
         until_ms = now_ms + state.timeout_ms(request.deadline_ms) + GRACE_MS
-        others = tuple(linked[1:]) if self._is_repeatable(request) else ()
-        is_write = isinstance(request, Put)
+        others, is_write = tuple(linked[1:]), isinstance(request, Put)
         self._open[id] = _Forward(source, request.id, linked[0], is_write, now_ms, until_ms, others)
         self._requests.add((source, request.id))
-        self._timers.add(now_ms + CHECK_MS, id)
         state.metrics.forwards += 1
+        if others and isinstance(request, Put) and self._may_count_twice(request):
+            self._increments[id] = _Increment(request, linked)
+            return self._probe_next(id, now_ms)
+        self._timers.add(now_ms + CHECK_MS, id)
         return [Send(linked[0], request._replace(id=id))]
 
     def next_id(self) -> int:
@@ -123,14 +146,28 @@ class Forwarder(Component):
         self._last += 1
         return self._last
 
-    def answer(self, node: NodeId, answer: ForwardedResponse) -> list[Effect]:
+    def answer(self, node: NodeId, answer: ForwardedResponse, now_ms: float) -> list[Effect]:
         """Relay the owner's response under the client's original request id."""
         id = answer.id
         forward = self._open.get(id)
-        if forward is None or forward.owner != node:
+        if forward is None:
+            return []
+        if id in self._increments and isinstance(answer, PutResponse):
+            self._fit_until_ms[node] = now_ms + FIT_MS
+        elif forward.owner != node:
             return []
         self._close(id)
         return [Send(forward.source, answer._replace(id=forward.request_id))]
+
+    def take_report(self, node: NodeId, report: FitnessReport, now_ms: float) -> list[Effect]:
+        """Send the increment that waits for this report, if there is one."""
+        increment = self._increments.get(report.id)
+        if increment is None or increment.is_sent or node not in increment.owners:
+            return []
+        if not report.is_fit:
+            return []
+        self._fit_until_ms[node] = now_ms + FIT_MS
+        return self._send_increment(report.id, node, now_ms)
 
     def lost(self, node: NodeId, reason: str, now_ms: float) -> list[Effect]:
         gone = [id for id, forward in self._open.items() if forward.owner == node]
@@ -155,23 +192,59 @@ class Forwarder(Component):
         limit = self._state.config.node(self._state.me).limits.forwards_max
         assert len(self._open) <= limit, "too many requests are being forwarded"
 
-    def _is_repeatable(self, request: Put | Get | OutcomeRequest) -> bool:
-        if not isinstance(request, Put) or request.payload is None:
-            return True
+    def _may_count_twice(self, request: Put) -> bool:
+        if request.payload is None or is_keyed(request.operation):
+            return False
         is_document = self._state.tables[request.table].conflict_rule == "crdt"
-        return not (is_document and increments_counter(request.payload))
+        return is_document and increments_counter(request.payload)
 
     def _check(self, id: int, now_ms: float) -> list[Effect]:
         forward, peers = self._open[id], self._state.peers
         if now_ms >= forward.until_ms:
             return self._fail(id, Code.DEADLINE_EXCEEDED)
         peers.note_latency(forward.owner, now_ms - forward.sent_ms)
-        if peers.is_suspect(forward.owner, now_ms) and any(
-            node in peers.up and not peers.is_suspect(node, now_ms) for node in forward.alternatives
-        ):
+        increment = self._increments.get(id)
+        if increment is not None and not increment.is_sent:
+            return self._probe_next(id, now_ms)
+        others = forward.alternatives if peers.is_suspect(forward.owner, now_ms) else ()
+        healthy = [
+            node for node in others if node in peers.up and not peers.is_suspect(node, now_ms)
+        ]
+        if healthy and increment is None:
             return self._fail(id, Code.NOT_SERVING)
         self._timers.add(min(now_ms + CHECK_MS, forward.until_ms), id)
-        return []
+        if not healthy or increment is None or increment.is_copied:
+            return []
+        increment.is_copied = True
+        copy = self._address(id, now_ms)._replace(retried=True)
+        return [Send(node, copy) for node in healthy]
+
+    def _probe_next(self, id: int, now_ms: float) -> list[Effect]:
+        """Probe the next owner. If none has passed, a minority may still accept the increment."""
+        state, increment, forward = self._state, self._increments[id], self._open[id]
+        owners = [node for node in increment.owners[increment.probed :] if node in state.peers.up]
+        node = owners[0] if owners else state.peers.by_preference(increment.owners, now_ms)[0]
+        wait_ms = CHECK_MS + state.peers.round_trips.to_node_ms(node)
+        self._timers.add(min(now_ms + wait_ms, forward.until_ms), id)
+        can_probe = state.versions.links.get(node, PROTOCOL_MIN) >= PROTOCOL_12
+        has_time = now_ms + 2 * wait_ms < forward.until_ms - GRACE_MS
+        if not (owners and can_probe and has_time) or now_ms < self._fit_until_ms.get(node, 0.0):
+            return self._send_increment(id, node, now_ms)
+        increment.probed = increment.owners.index(node) + 1
+        self._open[id] = forward._replace(owner=node, sent_ms=now_ms)
+        return [Send(node, FitnessProbe(FITNESS_PROBE, id))]
+
+    def _send_increment(self, id: int, owner: NodeId, now_ms: float) -> list[Effect]:
+        increment = self._increments[id]
+        increment.is_sent = True
+        others = tuple([node for node in increment.owners if node != owner])
+        self._open[id] = self._open[id]._replace(owner=owner, sent_ms=now_ms, alternatives=others)
+        return [Send(owner, self._address(id, now_ms))]
+
+    def _address(self, id: int, now_ms: float) -> Put:
+        """Return an increment with its forwarded id and the time that it has left."""
+        left_ms = max(int(self._open[id].until_ms - GRACE_MS - now_ms), 1)
+        return self._increments[id].request._replace(id=id, deadline_ms=left_ms)
 
     def _is_first_hop(self, source: Source) -> bool:
         """Return whether the source is a client, or this node on behalf of a client's batch."""
@@ -179,11 +252,13 @@ class Forwarder(Component):
 
     def _close(self, id: int) -> _Forward:
         forward = self._open.pop(id)
+        self._increments.pop(id, None)
         self._requests.discard((forward.source, forward.request_id))
         return forward
 
     def _fail(self, id: int, code: Code) -> list[Effect]:
+        is_sent = id not in self._increments or self._increments[id].is_sent
         forward = self._close(id)
         causes = ((forward.owner, "link lost or no answer in time"),)
-        failure = Failure(code, OWNER_SILENT, causes=causes, unknown=forward.write)
+        failure = Failure(code, OWNER_SILENT, causes=causes, unknown=forward.write and is_sent)
         return [Send(forward.source, failed(forward.request_id, failure))]

@@ -400,7 +400,7 @@ class Kernel:
         """Route the response to a batch item or to a forwarded request."""
         if source == self._me:
             return self.components.batches.complete_item(message)
-        return self.components.forwarder.answer(source, message)
+        return self.components.forwarder.answer(source, message, now.monotonic_ms)
 
     def _reject(self, source: Source, message: Message, now: Instant) -> list[Effect]:
         return [Disconnect(source, f"{type(message).__name__} is not allowed on this connection")]

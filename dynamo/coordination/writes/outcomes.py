@@ -2,6 +2,7 @@
 
     read the item's records and hints from all members (decision 020)
       one has the write     -> replicate the merge; `applied` once W owners have it durably
+                               (a member that is late is then not waited for)
       all respond, none has -> write a fence to all N owners, then read the non-owners again;
                                `not applied` if they still lack it
       otherwise             -> `unknown`; the client can retry later
@@ -16,9 +17,11 @@ from a removed node, which the lookup does not read.
 """
 
 from collections.abc import Callable
+from contextlib import suppress
 
 from dynamo.component import Component, Decision
 from dynamo.coordination.failures import RING_CHANGED
+from dynamo.coordination.peers import SUSPECT_AFTER_MS
 from dynamo.coordination.reads.quorum_read import QuorumRead
 from dynamo.coordination.request_ids import OUTCOMES, RequestIds
 from dynamo.coordination.state import TIMER_GRAIN_MS, CoordinatorState
@@ -111,6 +114,9 @@ class OutcomeCoordinator(Component):
         self._ids = RequestIds(OUTCOMES, state.identity.first_request())
         self._open: dict[int, _PendingLookup] = {}
         self._timers: TimerWheel[int] = TimerWheel(TIMER_GRAIN_MS)
+        self._late_timers: TimerWheel[int] = TimerWheel(TIMER_GRAIN_MS)
+        self._found: set[int] = set()
+        """The lookups that have found their write, and still await other members."""
         self._now_ms = 0.0
         """Time of the current call, for latency metrics."""
 
@@ -140,6 +146,7 @@ class OutcomeCoordinator(Component):
         asked = self._send_reads(lookup, (*owners, *others))
         if state.me in owners and ready:
             lookup.read.ask(state.me)
+            self._note_if_found(self._ids.last, lookup, self._read_all_copies(key)[0])
         return asked + self._decide(self._ids.last, lookup)
 
     def answered(
@@ -150,6 +157,7 @@ class OutcomeCoordinator(Component):
         if lookup is None or lookup.pending:
             return []
         lookup.read.answer(node, record)
+        self._note_if_found(id, lookup, record)
         return self._decide(id, lookup)
 
     def acknowledged(
@@ -194,16 +202,26 @@ class OutcomeCoordinator(Component):
             self._state.metrics.outcome_failed.observe(now_ms - lookup.started_ms)
             decisions.append(Send(lookup.source, failed(lookup.request.id, RING_CHANGED)))
         self._open.clear()
+        self._found.clear()
         return decisions
 
     def advance(self, up: set[NodeId], now_ms: float) -> list[Decision]:
         """Respond `unknown` to lookups that timed out."""
         self._now_ms = now_ms
         due = [id for id in self._timers.due(now_ms) if id in self._open]
-        return [each for id in due for each in self._close(id, UNKNOWN)]
+        decisions = [each for id in due for each in self._close(id, UNKNOWN)]
+        for id in self._late_timers.due(now_ms):
+            if id in self._found:
+                decisions += self._stop_waiting(id, self._open[id])
+        return decisions
 
     def deadline(self) -> float | None:
-        return self._timers.deadline()
+        due_ms = self._timers.deadline()
+        if not self._found:
+            return due_ms
+        self._late_timers.skip_to(self._found)
+        deadlines = due_ms, self._late_timers.deadline()
+        return min([each for each in deadlines if each is not None], default=None)
 
     def admitted(self) -> int:
         return len(self._open)
@@ -217,6 +235,23 @@ class OutcomeCoordinator(Component):
         for node in peers:
             lookup.read.ask(node)
         return [Broadcast(peers, ReplicaGet(REPLICA_GET, id, lookup.key, None))]
+
+    def _note_if_found(self, id: int, lookup: _PendingLookup, record: bytes | None) -> None:
+        """Limit the wait for the other members, whose responses cannot undo an applied write."""
+        if record is None or lookup.verdict or id in self._found:
+            return
+        operation = lookup.request.operation
+        with suppress(CorruptData):
+            held = decode_record(record)
+            if operation_state(held, resolve_operation(held, operation)) not in (FENCED, None):
+                wait_ms = SUSPECT_AFTER_MS + self._state.peers.round_trips.longest_ms
+                self._late_timers.add(min(lookup.started_ms + wait_ms, lookup.until_ms), id)
+                self._found.add(id)
+
+    def _stop_waiting(self, id: int, lookup: _PendingLookup) -> list[Decision]:
+        for node in [node for node in lookup.read.pending if node != self._state.me]:
+            lookup.read.refuse(node, "no answer in time")
+        return self._decide(id, lookup)
 
     def _read_local(self, lookup: _PendingLookup) -> None:
         record, error = self._read_all_copies(lookup.key)
@@ -235,6 +270,7 @@ class OutcomeCoordinator(Component):
             self._read_local(lookup)
         if read.pending:
             return []
+        self._found.discard(id)
         if not read.answers:
             return self._close(id, UNKNOWN)
         state, operation = self._state, lookup.request.operation
@@ -323,6 +359,7 @@ class OutcomeCoordinator(Component):
 
     def _close(self, id: int, status: str) -> list[Decision]:
         lookup = self._open.pop(id)
+        self._found.discard(id)
         self._state.admission.leave(lookup.source)
         metrics, took_ms = self._state.metrics, self._now_ms - lookup.started_ms
         (metrics.outcome_unknown if status == UNKNOWN else metrics.outcome_ok).observe(took_ms)

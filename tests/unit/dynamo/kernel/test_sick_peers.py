@@ -9,18 +9,32 @@ import pytest
 from dynamo.config import TableConfig, builtin
 from dynamo.coordination import fitness
 from dynamo.coordination.failures import OWNER_SILENT
+from dynamo.crdt.entries import Entry, Kind, encode_changes
 from dynamo.errors import Code
 from dynamo.messages.fitness import FITNESS_PROBE, FitnessProbe
-from dynamo.messages.kv import GET, PUT, Failed, Get, GetResponse, Put, PutResponse, ReplicaGet
+from dynamo.messages.kv import (
+    GET,
+    OUTCOME_REQUEST,
+    PUT,
+    Failed,
+    Get,
+    GetResponse,
+    OutcomeRequest,
+    Put,
+    PutResponse,
+    ReplicaGet,
+    ReplicaPut,
+)
 from dynamo.messages.strong import STRONG_PUT, StrongPut, StrongResponse
 from dynamo.model.types import NodeId, OperationId, TableId
 from dynamo.protocol import PROTOCOL_11
+from dynamo.records.idempotency import keyed_operation
 from dynamo.records.record import operation_id
 from dynamo.testing.cluster.in_memory import CART, Envelope, InMemoryCluster
 from dynamo.util.concurrency_limit import LIMIT_MIN
 
 N1, N2, N3 = NodeId("n1"), NodeId("n2"), NodeId("n3")
-STRONG = TableId(20)
+STRONG, COUNTERS = TableId(20), TableId(21)
 STEP_MS = 5
 
 
@@ -30,7 +44,8 @@ class Ward(InMemoryCluster):
     def __init__(self, nodes: int = 3) -> None:
         config = builtin(nodes, id="00" * 8)
         strong = TableConfig("registers", STRONG, conflict_rule="strong")
-        super().__init__(replace(config, tables=(*config.tables, strong)), validate=True)
+        counters = TableConfig("counters", COUNTERS, conflict_rule="crdt")
+        super().__init__(replace(config, tables=(*config.tables, strong, counters)), validate=True)
         self.frozen: set[NodeId] = set()
         self.hung: set[NodeId] = set()
         self.held: list[Envelope] = []
@@ -72,6 +87,28 @@ class Ward(InMemoryCluster):
 
     def put(self, key: bytes = b"k") -> Put:
         return Put(PUT, self.next_id(), 0, 0, CART, key, b"", None, b"v", self._operation(), 0)
+
+    def increment(self) -> Put:
+        payload = encode_changes([Entry((), Kind.COUNTER, 1)])
+        return self.put()._replace(table=COUNTERS, payload=payload)
+
+    def count(self, at: str) -> int:
+        return len(self.wait_for(at, self.get()._replace(table=COUNTERS, r=3), 500).payloads)
+
+    def list_owners_first(self) -> list[NodeId]:
+        owners = self.ring.preference_list(self.place(b"k", COUNTERS)[0], 3)
+        return [*owners, *(set(self.cores) - set(owners))]
+
+    def freeze_after_storing(self, at: str, put: Put, owner: NodeId) -> None:
+        """Freeze the coordinator once it has sent the write on, before any acknowledgement."""
+        self.feed_message(at, put)
+        for _ in range(20):
+            self.persist()
+            if any(type(each.message) is ReplicaPut for each in self.wires):
+                self.frozen.add(owner)
+                return self.settle()
+            self.deliver_round()
+        raise AssertionError("the write was not replicated")
 
     def strong_put(self) -> StrongPut:
         fields = STRONG, b"k", b"", -1, b"v", self._operation()
@@ -177,6 +214,60 @@ def test_a_forwarded_request_leaves_a_frozen_owner_in_time_for_a_retry(is_write:
     assert failure.unknown is is_write
     retry = request._replace(id=ward.next_id())
     assert isinstance(ward.wait_for(other, retry, 50), PutResponse | GetResponse)
+
+
+@pytest.mark.parametrize("is_keyed", [False, True])
+def test_an_increment_is_not_lost_to_an_owner_that_froze_before_it_was_forwarded(is_keyed):
+    ward = Ward(4)
+    first, *_, other = ward.list_owners_first()
+    put = ward.increment()
+    ward.frozen.add(first)
+    if is_keyed:  # the node's API repeats it
+        put = put._replace(operation=keyed_operation(ward.now(N1).wall_ms << 16, b"order-1"))
+        assert ward.wait_for(other, put, 300).message == OWNER_SILENT
+        put = put._replace(id=ward.next_id(), retried=True)
+    assert isinstance(ward.wait_for(other, put, 300), PutResponse)
+    ward.thaw()
+    ward.run(500)
+    assert ward.count(other) == 1
+
+
+def test_a_forwarded_increment_succeeds_if_its_owner_froze_after_passing_it_on() -> None:
+    ward = Ward(4)
+    first, *_, other = ward.list_owners_first()
+    ward.freeze_after_storing(other, put := ward.increment(), first)
+    assert put.id not in ward.answers
+    ward.run(500)
+    assert isinstance(ward.answers.get(put.id), PutResponse)
+    ward.thaw()
+    ward.run(500)
+    assert ward.count(other) == 1
+
+
+def test_no_second_owner_applies_a_forwarded_increment() -> None:
+    ward = Ward(4)
+    first, second, _, other = ward.list_owners_first()
+    assert isinstance(ward.ask(other, ward.increment()), PutResponse)
+    ward.frozen.add(first)
+    assert ward.wait_for(other, put := ward.increment(), 500) is None
+    assert len(ward.wait_for(second, ward.get()._replace(table=COUNTERS), 500).payloads) == 1
+    ward.thaw()
+    ward.run(100)
+    assert isinstance(ward.answers[put.id], PutResponse)
+
+
+@pytest.mark.parametrize("nodes", [3, 4])
+def test_a_lookup_finds_a_write_without_its_frozen_coordinator(nodes: int) -> None:
+    ward = Ward(nodes)
+    first, *_, other = ward.list_owners_first()
+    ward.freeze_after_storing(first, put := ward.increment(), first)
+    lookup = OutcomeRequest(
+        OUTCOME_REQUEST, ward.next_id(), 0, 0, COUNTERS, b"k", b"", put.operation
+    )
+    response = ward.wait_for(other, lookup, 300)
+    if isinstance(response, Failed):  # a non-owner has first tried the frozen owner
+        response = ward.wait_for(other, lookup._replace(id=ward.next_id()), 300)
+    assert response.state == "applied"
 
 
 def test_a_node_sheds_what_it_cannot_finish_in_time() -> None:
