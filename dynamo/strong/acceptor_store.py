@@ -136,6 +136,9 @@ class AcceptorStore(Component):
         """Return the newest state, durable or not. A corrupt register has promised the fence."""
         return self._read(key) or self._build_fenced(key)
 
+    def is_durable(self, key: ItemKey) -> bool:
+        return self._store.is_durable(register_key(key))
+
     def find_tombstones(
         self, epoch: int, tombstones: Iterable[Tombstone]
     ) -> dict[ItemKey, Acceptor]:
@@ -178,7 +181,7 @@ class AcceptorStore(Component):
 
     def catch_up(self, key: ItemKey, data: bytes) -> bool:
         """Like `copy`, at a voter. It must not replace a vote that awaits its own log entry."""
-        if not self._store.is_durable(register_key(key)) or self._store.refusal() is not None:
+        if not self.is_durable(key) or self._store.refusal() is not None:
             return False
         self._promises.raise_fence_over(Acceptor.decoded(data).accepted)
         return self.copy(key, data)

@@ -44,6 +44,9 @@ class RegisterCatchUp:
         """Return whether a co-owner's register, or its header, is ahead. Raises CorruptData."""
         return Acceptor.decoded(record).accepted > self._acceptors.held(key).accepted
 
+    def is_unsynced(self, key: ItemKey) -> bool:
+        return not self._acceptors.is_durable(key)
+
     def count_removals(self, partition: PartitionId) -> int:
         return self._acceptors.removals.get(partition, 0)
 

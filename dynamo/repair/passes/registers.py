@@ -33,7 +33,7 @@ from dynamo.protocol import PROTOCOL_12, PROTOCOL_MIN
 from dynamo.repair.anti_entropy.merkle_diff import Pause
 from dynamo.repair.anti_entropy.trees import TreeName
 from dynamo.repair.passes.pages import ITEM
-from dynamo.repair.passes.puller import WAIT_MS, Ask, Puller, Steps
+from dynamo.repair.passes.puller import WAIT_MS, Ask, Puller, Rows, Steps
 from dynamo.repair.passes.responder import SAVING_BYTES_MIN, PassResponder
 from dynamo.repair.passes.service import INTERVALS, LocalNode, Passes
 from dynamo.repair.passes.tasks import RunningPass
@@ -41,6 +41,11 @@ from dynamo.repair.state import RegisterState
 
 LOCAL_PULLS = 2
 """Trees pulled at once without regions. Raising it speeds up a catch-up and raises client p99."""
+OVERDUE_DELAY_MS = 50.0
+"""The delay of an epoch's first pass if none has finished for an exchange interval. The peer needs
+a moment to adopt the epoch."""
+UNSYNCED_WAITS = 8
+"""Pauses for a local register that is being written, before its tree is left to the next pass."""
 
 
 class Registers(Protocol):
@@ -49,6 +54,8 @@ class Registers(Protocol):
     def build_header(self, record: bytes) -> bytes: ...
 
     def is_newer(self, key: ItemKey, record: bytes) -> bool: ...
+
+    def is_unsynced(self, key: ItemKey) -> bool: ...
 
     def count_removals(self, partition: PartitionId) -> int: ...
 
@@ -70,10 +77,16 @@ class RegisterPasses(Passes):
         now: Callable[[], Instant],
         round_trip_ms: Callable[[NodeId], float],
         link_versions: Mapping[NodeId, int],
+        previous: "RegisterPasses | None" = None,
     ) -> None:
         """`ready` are the partitions in which this node is a complete owner."""
         super().__init__(node, state, ready, lambda key, record: False, next_id, now, round_trip_ms)
         self.registers, self._link_versions = registers, link_versions
+        waiting = previous._waiting_since_ms if previous else {}
+        self._waiting_since_ms: dict[NodeId, float] = {
+            peer: waiting[peer] for peer in self._agendas if peer in waiting
+        }
+        """By linked peer, the start of the first epoch that has not finished a pass with it."""
         self._responder = self._register_responder = _RegisterResponder(state, ready, registers)
         self._far, self.remote = self.remote, frozenset()
         for agenda in self._agendas.values():  # nothing is shipped, so there is no backlog to await
@@ -109,8 +122,22 @@ class RegisterPasses(Passes):
         able = {peer for peer in up if links.get(peer, PROTOCOL_MIN) >= PROTOCOL_12}
         for peer, agenda in self._agendas.items():
             if peer in able and agenda.linked_ms is None:
-                agenda.due_ms = agenda.regular_ms = now_ms + self._first_delay_ms
+                delay_ms = self._first_delay_ms
+                if agenda.names:
+                    waited_ms = now_ms - self._waiting_since_ms.setdefault(peer, now_ms)
+                    if waited_ms >= self._node.timing.exchange_interval_ms:
+                        delay_ms = min(delay_ms, OVERDUE_DELAY_MS)
+                agenda.due_ms = agenda.regular_ms = now_ms + delay_ms
         return super().advance(able, now_ms)
+
+    def lost(self, node: NodeId, reason: str, now_ms: float) -> list[Effect]:
+        self._waiting_since_ms.pop(node, None)
+        return super().lost(node, reason, now_ms)
+
+    def _end(self, running: RunningPass, now_ms: float) -> None:
+        if running.is_over() and not running.puller.failed:
+            self._waiting_since_ms.pop(running.puller.peer, None)
+        super()._end(running, now_ms)
 
     def _match_when_durable(self, puller: Puller, names: Sequence[TreeName]) -> None:
         """A pass that copied nothing causes no sync: no collection rests on its matches."""
@@ -171,18 +198,34 @@ class _RegisterPuller(Puller):
         removals, metrics = self._registers.count_removals(name[0]), self._host.metrics
         page: PulledItems = yield Ask(self.peer, request, PulledItems)
         self._check_losses(name, page.losses)
-        for key, record in page.items:
-            metrics.exchange_bytes += len(record)
+        metrics.exchange_bytes += sum(len(record) for _, record in page.items)
+        rows = self._copy(name, page.items, removals)
+        # A hot item is always unsynced and a little behind, but soon overtakes this page's value.
+        for _ in range(UNSYNCED_WAITS):
+            if not rows:
+                break
+            yield self._in_flight
+            rows = self._copy(name, rows, removals)
+        if rows:
+            self.failed.add(name)
+        if page.items:
+            yield Pause(self._host.pause_ms)
+        return page
+
+    def _copy(self, name: TreeName, rows: Iterable[tuple[ItemKey, bytes]], removals: int) -> Rows:
+        """Copy the newer registers, and return those that must wait for a local sync."""
+        unsynced: Rows = []
+        for key, record in rows:
             if not self._is_newer(name, key, record):
                 continue
             if self._registers.copy(key, record, removals):
                 self.fetched += 1
-                metrics.keys_repaired += 1
+                self._host.metrics.keys_repaired += 1
+            elif self._registers.is_unsynced(key):
+                unsynced.append((key, record))
             else:
                 self.failed.add(name)
-        if page.items:
-            yield Pause(self._host.pause_ms)
-        return page
+        return unsynced
 
     def _is_newer(self, name: TreeName, key: ItemKey, record: bytes) -> bool:
         return self._trees.covers(name, key) and self._registers.is_newer(key, record)

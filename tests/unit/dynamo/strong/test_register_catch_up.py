@@ -5,7 +5,7 @@ from membership_cluster import N1, N2, N3, MembershipCluster
 from test_votes import KEYS, LEDGER, item
 
 from dynamo.messages.anti_entropy import ANTI_ENTROPY_REQUEST, AntiEntropyRequest
-from dynamo.messages.strong import STRONG_GET, STRONG_PUT, StrongGet, StrongPut
+from dynamo.messages.strong import STRONG_GET, STRONG_PUT, AcceptRequest, StrongGet, StrongPut
 from dynamo.model.keys import partition_of_key, register_key
 from dynamo.records.record import operation_id
 from dynamo.strong.acceptor import Acceptor
@@ -13,8 +13,8 @@ from dynamo.strong.register import ANY_VERSION
 from dynamo.strong.stored import read_register
 
 
-def write_all(cluster, value):
-    for key in KEYS:
+def write_all(cluster, value, keys=KEYS):
+    for key in keys:
         id = cluster.next_id()
         change = (ANY_VERSION, value, operation_id(1 << 40 | id, 1, id), False)
         assert cluster.ask(N1, StrongPut(STRONG_PUT, id, 0, 0, LEDGER, key, b"", *change)).version
@@ -97,4 +97,49 @@ def test_an_older_release_is_reported_and_compared_after_its_upgrade():
     cluster.unlink(N1, N3, "upgraded")
     cluster.link(N1, N3)
     cluster.pass_ms(2500)
+    assert stored(cluster, N3) == {b"new"}
+
+
+class LaggingOwner(MembershipCluster):
+    """n3 gets each accept one step late, and has always an unsynced one."""
+
+    is_lagging = False
+
+    def receive(self, envelope):
+        if self.is_lagging and envelope.to == N3 and type(envelope.message) is AcceptRequest:
+            self.late.append(envelope)
+            return False
+        return super().receive(envelope)
+
+    def persist_node(self, name):
+        return not (self.is_lagging and name == N3) and super().persist_node(name)
+
+    def write_late(self):
+        self.is_lagging = False
+        self.settle()
+        for envelope in getattr(self, "late", ()):
+            self.receive(envelope)
+        self.is_lagging, self.late = True, []
+        write_all(self, b"hot", KEYS[:1])
+        self.pass_ms(50)
+
+
+@pytest.mark.slow
+def test_a_repair_completes_beside_a_hot_item():
+    cluster = LaggingOwner()
+    for _ in range(3):
+        cluster.write_late()
+    cluster.ask(N3, AntiEntropyRequest(ANTI_ENTROPY_REQUEST, cluster.next_id()))
+    for _ in range(60):
+        cluster.write_late()
+    assert is_in_sync(cluster, N3)
+
+
+@pytest.mark.slow
+def test_constant_quorum_changes_do_not_stall_a_catch_up():
+    cluster = MembershipCluster(exchange_interval_ms=2000)
+    miss(cluster, b"new")
+    for change in range(8):
+        assert cluster.admin(N1, "alter table", "cart", {"r": 3 - change % 2}).verdict == "won"
+        cluster.pass_ms(500)
     assert stored(cluster, N3) == {b"new"}
