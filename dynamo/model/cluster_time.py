@@ -31,10 +31,12 @@ STEP_HOLD_MS: Final = 3_600_000
 a wrong clock; lowering it follows a corrected one sooner."""
 STEP_MS_MIN: Final = 20.0
 """A smaller difference between the wall and monotonic clocks is noise from reading them in turn."""
-GAP_MS_MIN: Final = 30_000
+GAP_MS_MIN: Final = 2000
 """After this long without an event, the monotonic clock may have jumped, and the time must be
 confirmed again. Raising it lets a longer jump expire values early; lowering it delays expiry after
 shorter pauses."""
+UNTIMED_GAP_MS_MIN: Final = 30_000
+"""The same until `expect_timers`, for a driver that skips the timers of an idle node."""
 TOLERANCE_MS_MIN: Final = 100
 """Clocks this close agree even if `skew_ms_max` is smaller."""
 
@@ -66,7 +68,8 @@ class ClusterTime:
         self, skew_ms_max: int = 500, handshake_ms_max: int = 2000, timer_ms_max: int = 1000
     ) -> None:
         """`timer_ms_max` is the longest time between two events of an idle node."""
-        self._gap_ms = max(GAP_MS_MIN, 2 * timer_ms_max)
+        self._timer_ms_max = timer_ms_max
+        self._gap_ms = max(UNTIMED_GAP_MS_MIN, 2 * timer_ms_max)
         self._last_ms, self._resumed_ms = inf, -inf
         """The monotonic times of the latest event, and of the first one after the latest gap."""
         self._tolerance_ms = max(skew_ms_max, TOLERANCE_MS_MIN)
@@ -89,6 +92,10 @@ class ClusterTime:
         """Added to each TTL while a later clock may be the correct one."""
         self.read_suspended_ms: Callable[[], float] = float
         """Returns how long the machine has slept, which the monotonic clock leaves out."""
+
+    def expect_timers(self) -> None:
+        """Declare that every timer fires, so that even a short gap between events is suspect."""
+        self._gap_ms = max(GAP_MS_MIN, 2 * self._timer_ms_max)
 
     def set_hosts(self, me: NodeId, hosts: Mapping[NodeId, str]) -> None:
         """Set the host of each member, and drop the samples of former members."""
@@ -145,6 +152,11 @@ class ClusterTime:
     def is_checked(self) -> bool:
         """Return whether the time cannot be ahead because of the local clock alone."""
         return self.source != "unchecked"
+
+    def is_checked_at(self, monotonic_ms: float) -> bool:
+        """Like `is_checked`, for a time from `peek_ms`, which may be the first after a gap."""
+        has_gap = monotonic_ms - self._last_ms > self._gap_ms and self._host_count > 1
+        return not has_gap and self.is_checked()
 
     def latest_ms(self, wall_ms: int) -> int:
         """Return the cluster time of the linked node furthest ahead, given this node's."""

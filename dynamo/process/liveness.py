@@ -7,8 +7,8 @@ import asyncio
 import faulthandler
 import os
 import socket
-from collections.abc import Callable, Mapping
-from contextlib import suppress
+from collections.abc import AsyncIterator, Callable, Mapping
+from contextlib import asynccontextmanager, suppress
 from typing import NamedTuple
 
 STARTUP_S = 3600.0
@@ -27,8 +27,23 @@ class LivenessTimer(NamedTuple):
         """Reset the timer for the time that a start may take."""
         self.reset(max(STARTUP_S, self.timeout_s))
 
+    def allow_shutdown(self) -> None:
+        """Reset the timer for a stop that was requested. Whoever asked has a timeout for it."""
+        self.allow_startup()
+
+    @asynccontextmanager
+    async def waiting_to_start(self) -> AsyncIterator[None]:
+        """Allow a wait of any length within the context, as long as the event loop runs."""
+        patient = self._replace(timeout_s=max(STARTUP_S, self.timeout_s))
+        resetting = asyncio.create_task(patient.keep_resetting())
+        try:
+            yield
+        finally:
+            resetting.cancel()
+            self.allow_startup()
+
     async def keep_resetting(self, is_progressing: Callable[[], bool] = lambda: True) -> None:
-        """Run until cancelled. A shutdown then has `timeout_s` to finish."""
+        """Run until cancelled. The shutdown after a failure then has `timeout_s` to finish."""
         self.reset(self.timeout_s)
         while True:
             await asyncio.sleep(self.timeout_s / RESETS_PER_TIMEOUT)

@@ -105,6 +105,9 @@ async def test_a_hung_worker_is_replaced_without_its_node(tmp_path: Path) -> Non
         await until(lambda: int(pid_file.read_text()) != hung, "another process starts", 60)
         await manager.until_reset()
         assert node.status is None
+        node.signal(signal.SIGTERM)
+        assert await asyncio.wait_for(node.wait(), DEADLINE_S) == 0
+        await until(lambda: manager.timeouts_s[-1] == STARTUP_S, "the stop is not limited")
 
 
 async def test_a_blocked_node_exits_where_nothing_else_would_end_it(tmp_path: Path) -> None:

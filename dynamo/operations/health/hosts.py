@@ -68,7 +68,8 @@ def check_clocks(cluster: ClusterReport) -> Iterator[Finding]:
         elif clock.source == "unchecked":
             yield Finding(
                 "warning",
-                f"{name} has reached no other host since its start, so its clock is unchecked",
+                f"{name} has reached no other host since its start or a pause, "
+                "so its clock is unchecked",
                 "It deletes no expired values until then. Check the other nodes and the network.",
                 name,
             )

@@ -63,8 +63,8 @@ class Worker:
 
     @property
     def is_silent(self) -> bool:
-        """Whether it does not answer, although it is not starting or being restarted."""
-        return self.state is None and self.program.is_ready
+        """Whether it does not answer, although it is not starting, stopping or being restarted."""
+        return self.state is None and self.program.is_ready and not self._stopping.is_set()
 
     def stop(self) -> None:
         """Begin a graceful stop; `task` ends with it."""

@@ -79,6 +79,10 @@ class Store(Protocol):
     def wall_ms(self) -> int:
         """Return the cluster's time since 1970. A server's worker thread may call this too."""
 
+    def is_time_checked(self) -> bool:
+        """Return False if the time that `wall_ms` has just returned may be ahead after a jump."""
+        return True
+
     def is_superseded(self) -> bool:
         """Return whether a restore has replaced the catalog. The store then refuses all work."""
         return False

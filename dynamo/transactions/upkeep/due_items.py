@@ -64,6 +64,7 @@ class DueItems(ABC):
         self._running: dict[Slot, int] = {}
         """When the work on each item in progress began."""
         self._failed_due_s = self._failed_until_s = 0
+        self._checked_s = engine.store.wall_ms() // 1000
 
     @abstractmethod
     def applies_to(self, definition: Definition) -> bool: ...
@@ -152,7 +153,11 @@ class DueItems(ABC):
         return self._replicas.find_rank(slot.table, self._replicas.find_partition(slot))
 
     def _now_s(self) -> int:
-        return self._store.wall_ms() // 1000
+        """The time stands still while it is unchecked, or a jump would empty the agendas."""
+        now_s = self._store.wall_ms() // 1000
+        if self._store.is_time_checked():
+            self._checked_s = now_s
+        return self._checked_s
 
 
 class Expiries(DueItems):
@@ -172,8 +177,9 @@ class Expiries(DueItems):
     async def _work(self, item: ItemLocation, deadline_ms: float) -> bool:
         if sum(map(len, self._engine.publisher.list_queues(item.table.name))) > UNPUBLISHED_ITEMS:
             await asyncio.sleep(POLL_S)
+        was_checked = self._store.is_time_checked()
         await expire_item(self._engine, item, deadline_ms)
-        return True
+        return was_checked and self._store.is_time_checked()
 
 
 class AbandonedChanges(DueItems):

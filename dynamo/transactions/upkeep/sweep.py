@@ -202,7 +202,7 @@ def _delete_if_expired(engine: Engine, field: Field, value: Any) -> Any:
 def _has_expired(engine: Engine, field: Field, value: Any) -> bool:
     now_s = engine.store.wall_ms() // 1000
     expiry_s = find_expiry_s(field, value, now_s)
-    return expiry_s is not None and expiry_s <= now_s
+    return expiry_s is not None and expiry_s <= now_s and engine.store.is_time_checked()
 
 
 async def _is_dead(

@@ -7,6 +7,7 @@ import shlex
 import sys
 from collections.abc import Callable, Coroutine
 from contextlib import AsyncExitStack, suppress
+from functools import partial
 from typing import Any
 
 import structlog
@@ -74,6 +75,8 @@ async def serve(
     starter = None if auto is None else AutoStart(config, name, auto, stop)
     find_origin = starter.find_origin if starter else fetch_origin_from(join, config, name)
     find_origin = parent.find_origin if parent else find_origin
+    if liveness is not None and find_origin is not None:
+        find_origin = partial(_find_patiently, liveness, find_origin)
     must_be_member = join is None and parent is None
     async with AsyncExitStack() as stack:
         last = await stack.enter_async_context(AsyncExitStack())
@@ -93,6 +96,7 @@ async def serve(
             await stack.enter_async_context(run_servers(node, me, workers.is_serving, merge))
             stack.callback(workers.pool.stop)
             _run_beside(stack, node, workers.run())
+            _run_beside(stack, node, workers.watch())
             if liveness is not None:
                 liveness.reset(liveness.timeout_s)  # the loop may hang before the task first runs
                 _run_beside(stack, node, liveness.keep_resetting(workers.pool.is_responsive))
@@ -122,8 +126,16 @@ async def serve(
         await asyncio.wait([stop, node.failed], return_when=asyncio.FIRST_COMPLETED)
         if node.failed.done():
             node.failed.result()
+        if liveness is not None:
+            liveness.allow_shutdown()
     if must_be_member and starter is None:
         _require_member(node, me, None)
+
+
+async def _find_patiently(liveness: LivenessTimer, find: OriginFinder, is_fresh: bool) -> Origin:
+    """The other hosts of a new cluster may start any time later."""
+    async with liveness.waiting_to_start():
+        return await find(is_fresh)
 
 
 def _run_beside(stack: AsyncExitStack, node: Node, job: Coroutine[Any, Any, None]) -> None:

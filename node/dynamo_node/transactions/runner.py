@@ -43,7 +43,12 @@ async def run_engine(node: Node) -> AsyncIterator[NodeEngine]:
     skew_ms_max = node.config.timing.skew_ms_max
     ids = OperationIds(secrets.randbits(64), skew_ms_max, node.wall_ms)
     api = ApiService(TrustedNode(node), ids, calls_max=1)
-    engine = NodeEngine(api, lambda: node.kernel.state.protocol, lambda: node.kernel.state.ring)
+    engine = NodeEngine(
+        api,
+        lambda: node.kernel.state.protocol,
+        lambda: node.kernel.state.ring,
+        node.is_time_checked,
+    )
     task = asyncio.create_task(_maintain(node, engine), name="transactional upkeep")
     task.add_done_callback(node.fail_on_error)
     try:

@@ -38,7 +38,11 @@ _READ, _WRITE = ReadOptions(strict=True), WriteOptions(strict=True)
 
 class NodeStore(RetryingStore):
     def __init__(
-        self, api: ApiService, get_protocol: Callable[[], int], get_ring: Callable[[], Ring]
+        self,
+        api: ApiService,
+        get_protocol: Callable[[], int],
+        get_ring: Callable[[], Ring],
+        is_time_checked: Callable[[], bool],
     ) -> None:
         """`api` must be on a node interface that skips the guard."""
         self._api, self._strong, self._batches = api, StrongService(api), BatchService(api)
@@ -48,12 +52,16 @@ class NodeStore(RetryingStore):
         self.deletions_kept_ms = config.limits.retry_window_ms
         self.sort_key_bytes = config.limits.sort_key_bytes_max
         self._is_supported, self._find_ring = False, get_ring
+        self._is_time_checked = is_time_checked
 
     def now_ms(self) -> float:
         return ASYNCIO.now_ms()
 
     def wall_ms(self) -> int:
         return self._api.ids.wall_ms()
+
+    def is_time_checked(self) -> bool:
+        return self._is_time_checked()
 
     @property
     def partitions(self) -> int:
@@ -64,7 +72,7 @@ class NodeStore(RetryingStore):
         return self._get_protocol()
 
     def renew(self) -> "NodeStore":
-        return NodeStore(self._api, self._get_protocol, self._find_ring)
+        return NodeStore(self._api, self._get_protocol, self._find_ring, self._is_time_checked)
 
     async def require_support(self) -> None:
         if not self._is_supported:
@@ -191,9 +199,13 @@ class NodeEngine:
     """Holds the engine, and replaces it after a restore, which voids all that it remembers."""
 
     def __init__(
-        self, api: ApiService, get_protocol: Callable[[], int], get_ring: Callable[[], Ring]
+        self,
+        api: ApiService,
+        get_protocol: Callable[[], int],
+        get_ring: Callable[[], Ring],
+        is_time_checked: Callable[[], bool],
     ) -> None:
-        self._engine = Engine(NodeStore(api, get_protocol, get_ring))
+        self._engine = Engine(NodeStore(api, get_protocol, get_ring, is_time_checked))
         self.upkeep: NodeUpkeep | None = None
         """Set while the node maintains transactional tables."""
 

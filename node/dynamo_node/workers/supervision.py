@@ -65,12 +65,16 @@ class NodeWorkers:
             self._read_ring()
             for index in sorted(self._listed - self.pool.workers.keys()):
                 self._start(index)
-            if self.pool.workers:
-                await self.pool.poll()
-                await self._stop_removed()
+            await self._stop_removed()
             await self._scaling.advance(self._measure_used_bytes)
             is_plain = not self.pool.workers and self._scaling.wanted == 1
             await asyncio.sleep(IDLE_POLL_S if is_plain else POLL_S)
+
+    async def watch(self) -> None:
+        """Poll the workers until cancelled. `run` cannot: a retirement or a proposal takes long."""
+        while True:
+            await self.pool.poll()
+            await asyncio.sleep(POLL_S if self.pool.workers else IDLE_POLL_S)
 
     async def close(self) -> None:
         """Stop the further workers, and wait for their exit."""

@@ -10,8 +10,10 @@ import re
 import time
 from typing import NamedTuple
 
+from dynamo.model.workers import node_of
 from dynamo.process.workers.shared_buckets import Bucket
 from dynamo_client import Database
+from dynamo_ddb.auth import sigv4
 from dynamo_ddb.auth.callers import Caller
 from dynamo_ddb.auth.sigv4 import derive_signing_key, parse_signature, verify_signature
 from dynamo_ddb.clock import now_s
@@ -44,7 +46,7 @@ class Authenticator:
 
     async def authenticate(self, request: Request, service: str = "dynamodb") -> Caller:
         """Return the signer. Raises DynamoDBError, or Unavailable if no node answers."""
-        signature = parse_signature(request, now_s(), service)
+        signature = parse_signature(request, self._is_recent, service)
         lookup = self._find_lookup(signature.key_id, signature.scope)
         signer = lookup.result() if lookup.done() else await asyncio.shield(lookup)
         if signer is None:
@@ -66,6 +68,13 @@ class Authenticator:
             if signer is not None and hmac.compare_digest(signer.signing_key, presented):
                 return
         raise UnrecognizedClientException("Send a valid key as `Authorization: Bearer ID:SECRET`")
+
+    def _is_recent(self, signed_s: float) -> bool:
+        """A cluster on one host ignores a step of its clock for an hour, even a correction."""
+        if abs(signed_s - now_s()) <= sigv4.CLOCK_SKEW_S:
+            return True
+        hosts = {each.host or node_of(each.node) for each in self._database.view().ring.members}
+        return len(hosts) == 1 and abs(signed_s - time.time()) <= sigv4.CLOCK_SKEW_S
 
     def _find_lookup(self, key_id: str, scope: str) -> "asyncio.Task[_Signer | None]":
         now_s, key = time.monotonic(), (key_id, scope)

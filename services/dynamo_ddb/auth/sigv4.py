@@ -2,6 +2,7 @@
 
 import hmac
 import re
+from collections.abc import Callable
 from datetime import datetime
 from functools import lru_cache, partial, reduce
 from hashlib import sha256
@@ -35,8 +36,10 @@ class Signature(NamedTuple):
     digest: bytes
 
 
-def parse_signature(request: Request, now_s: float, service: str = "dynamodb") -> Signature:
-    """Return the request's signature if its form, scope and time are acceptable."""
+def parse_signature(
+    request: Request, is_recent: Callable[[float], bool], service: str = "dynamodb"
+) -> Signature:
+    """Return the request's signature if its form, scope and Unix time are acceptable."""
     header = request.headers.get(b"authorization")
     if header is None:
         raise MissingAuthenticationTokenException("Request is missing Authentication Token")
@@ -51,7 +54,7 @@ def parse_signature(request: Request, now_s: float, service: str = "dynamodb") -
     if b"host" not in names or (service == "dynamodb" and b"x-amz-target" not in names):
         raise IncompleteSignatureException("'Host' and 'X-Amz-Target' must be signed headers")
     timestamp = request.headers.get(b"x-amz-date", b"")
-    if abs(_parse_timestamp(timestamp) - now_s) > CLOCK_SKEW_S:
+    if not is_recent(_parse_timestamp(timestamp)):
         raise InvalidSignatureException(
             f"Signature expired: {timestamp.decode()} is more than 15 minutes from the gateway's "
             "time; check both clocks",

@@ -239,6 +239,19 @@ def test_a_jump_of_the_monotonic_clock_deletes_no_strong_item(
     assert get("n1") is None
 
 
+def test_a_jump_of_a_few_seconds_is_noticed_before_and_at_the_next_event() -> None:
+    cluster = new_cluster()
+    item = next(table.id for table in cluster.config.tables if table.is_strong), KEY, b""
+    fields = *item, ANY_VERSION, b"v", cluster.operation(), False
+    assert cluster.ask("n1", StrongPut(STRONG_PUT, cluster.next_id(), 0, 0, *fields, ttl_ms=3000))
+    clock, (monotonic_ms, wall_ms) = cluster.cores["n1"].clock, cluster.now("n1")
+    clock.expect_timers()
+    assert clock.is_checked_at(monotonic_ms + 2000)
+    assert not clock.is_checked_at(monotonic_ms + 5000)
+    cluster.now = lambda name: Instant(monotonic_ms + 5000, wall_ms + 5000)
+    assert cluster.ask("n1", StrongGet(STRONG_GET, cluster.next_id(), 0, 0, *item)).payload == b"v"
+
+
 def test_a_paused_node_does_not_return_to_its_wrong_clock() -> None:
     cluster = new_cluster()
     done(cluster.put("n1", KEY, b"v", table=SESSION, ttl_ms=10 * MINUTE_MS))

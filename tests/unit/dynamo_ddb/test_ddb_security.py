@@ -1,6 +1,7 @@
 """SigV4, grants and TLS on a secured cluster, and the limits of an unsecured gateway."""
 
 import ssl
+import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing
 from http.client import HTTPSConnection
@@ -24,6 +25,8 @@ from ddb_backups import (
 from ddb_clients import Client, create_client, create_table, placeholders, poll, refused, wire
 
 from dynamo.errors import Code, Failure
+from dynamo.model.types import NodeId
+from dynamo.ring.ring import Member
 from dynamo_client import RAW, AccessDenied, InvalidRequest, Tls, sync
 from dynamo_ddb.auth import authenticator, sigv4
 from dynamo_ddb.auth.denials import DenialReporter
@@ -129,6 +132,18 @@ async def test_denials_are_bounded_and_wait_for_a_node() -> None:
     for _ in range(3):
         await reporter.flush()
     assert reports == [(20, 80), (20, 80)]
+
+
+@pytest.mark.parametrize("hosts", ["aa", "ab"])
+async def test_a_gateway_trusts_its_own_clock_only_for_a_cluster_on_one_host(
+    hosts: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    members = [Member(NodeId(f"n{at}"), host, "", 1.0) for at, host in enumerate(hosts)]
+    view = SimpleNamespace(ring=SimpleNamespace(members=members))
+    is_recent = authenticator.Authenticator(SimpleNamespace(view=lambda: view))._is_recent
+    monkeypatch.setattr(authenticator, "now_s", lambda: time.time() - 7200)
+    verdicts = [is_recent(time.time() - age_s) for age_s in (7200, 3600, 0)]
+    assert verdicts == [True, False, hosts == "aa"]
 
 
 def test_only_an_intact_recent_signature_of_a_valid_key_is_accepted(

@@ -65,6 +65,19 @@ async def test_a_worker_is_started_once_a_process_can_be_created(monkeypatch):
         await pool.close()
 
 
+@pytest.mark.slow
+async def test_a_worker_that_is_being_stopped_is_not_silent():
+    pool = WorkerPool("fake_worker", lambda index: None)
+    pool.start(1, "further", [], {})
+    try:
+        await until(lambda: pool.workers[1].program.is_ready, "the worker runs")
+        assert not pool.is_responsive(), "it has answered no poll"
+        pool.stop()
+        assert pool.is_responsive()
+    finally:
+        await pool.close()
+
+
 @pytest.mark.parametrize("turns", range(4))
 async def test_a_cancelled_receive_loses_no_message(turns):
     near, far = socket.socketpair()

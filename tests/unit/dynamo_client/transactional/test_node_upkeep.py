@@ -10,9 +10,11 @@ from virtual_loop import passing
 
 from dynamo.errors import Overloaded
 from dynamo.strong.reserve import NO_ROOM
+from dynamo.transactions.engine.catalog import TableRef
 from dynamo.transactions.storage.port import Slot, Stored
 from dynamo.transactions.upkeep import directory, due_items, node_upkeep
 from dynamo.transactions.upkeep.agenda import Agenda
+from dynamo.transactions.upkeep.sweep import sweep_items
 from dynamo_client import Action, Field, Index, Unavailable
 
 pytestmark = pytest.mark.slow
@@ -69,6 +71,23 @@ async def test_an_item_expires_on_time_after_a_bulk_expiry_and_without_a_scan():
         assert count_items(cluster) == 1001
         assert nodes.take_requests()["page"] == 0
         assert [node.rows_scanned for node in nodes.all] == scanned
+
+
+@virtually
+async def test_a_jump_of_a_nodes_time_expires_nothing_early_or_late():
+    cluster, _, _ = await create(5, 30, expiry=UNTIL)
+    async with run_nodes(cluster, 1) as nodes:
+        await passing(5)
+        (node,) = nodes.all
+        wall_ms = node.store.wall_ms
+        node.store.wall_ms, node.store.is_time_checked = lambda: wall_ms() + 10**8, lambda: False
+        await sweep_items(node.engine, TableRef("t"))
+        await passing(2)
+        del node.store.wall_ms, node.store.is_time_checked
+        await passing(20)
+        assert count_items(cluster) == 5
+        await passing(5)
+        assert count_items(cluster) == 0
 
 
 @virtually
