@@ -1,6 +1,5 @@
 """The `dynamo-bench` application and its smaller commands."""
 
-import asyncio
 import tempfile
 from pathlib import Path
 from typing import Annotated
@@ -170,7 +169,10 @@ def shop(
     duration: Annotated[float, typer.Option(min=0.1, help="Seconds to measure.")] = 10,
     as_json: Json = False,
 ) -> None:
-    """Benchmark the cart service of a running shop over gRPC."""
+    """Benchmark the cart service of a running shop over gRPC.
+
+    It uses new carts with random ids, and erases them afterwards.
+    """
 
     async def measure() -> LatencyStats:
         async with open_cart_load(address) as load:
@@ -179,7 +181,7 @@ def shop(
                     workload, concurrency=concurrency, seconds=duration, progress=progress
                 )
 
-    stats = asyncio.run(measure())
+    stats = run_interruptibly(measure())
     if as_json:
         output.print_json({**stats.as_json(), "workload": workload, "concurrency": concurrency})
     else:
@@ -191,7 +193,7 @@ def replay(
     context: typer.Context,
     file: Annotated[Path, typer.Argument(exists=True, dir_okay=False, help="Retail CSV or XLSX.")],
     seeds: Seeds = LOCAL_SEED,
-    table: Annotated[str, typer.Option(help="Table without an earlier replay in it.")] = "cart",
+    table: Annotated[str, typer.Option(help="Table whose settings to use.")] = "cart",
     lines: Annotated[int | None, typer.Option(min=1, help="Read at most this many lines.")] = None,
     in_flight: Annotated[int, typer.Option(min=1, help="Invoices at a time.")] = 64,
     verify_only: Annotated[
@@ -210,7 +212,8 @@ def replay(
 ) -> None:
     """Replay invoices as carts and verify that no line is lost or duplicated.
 
-    If the table holds other items, the carts go to a scratch table, which is dropped afterwards.
+    It uses a scratch table. Unless the real table holds other items, that stays for --verify-only
+    for a day.
     """
     if regions:
         unused = ("seeds", "verify_only", "in_place")
@@ -220,16 +223,24 @@ def replay(
         raise typer.Exit(0 if show_regional_replay(file, lines, in_flight, as_json) else 1)
 
     async def run_replay() -> tuple[LatencyStats | None, CartComparison]:
-        async with connect(seeds) as db:
-            stays = verify_only or in_place or await holds_only_replays(db.table(table))
-            async with choose_tables(db, [table], in_place=stays) as (name,):
-                replayer = Replayer(db, db.table(name), in_flight=in_flight)
-                written = None
-                if not verify_only:
-                    with progress_bar("writing carts") as progress:
-                        written = await replayer.write(invoices, progress)
-                with progress_bar("reading back") as progress:
-                    return written, await replayer.compare(invoices, progress)
+        async with (
+            connect(seeds) as db,
+            choose_tables(
+                db,
+                "replay",
+                [table],
+                is_unused=lambda: holds_only_replays(db.table(table)),
+                in_place=in_place,
+                verify_only=verify_only,
+            ) as (name,),
+        ):
+            replayer = Replayer(db, db.table(name), in_flight=in_flight)
+            written = None
+            if not verify_only:
+                with progress_bar("writing carts") as progress:
+                    written = await replayer.write(invoices, progress)
+            with progress_bar("reading back") as progress:
+                return written, await replayer.compare(invoices, progress)
 
     written, comparison = run_interruptibly(run_replay())
     if as_json:

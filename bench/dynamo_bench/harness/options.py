@@ -46,6 +46,13 @@ def refuse_options(context: typer.Context, names: Collection[str], reason: str) 
             )
 
 
+def warn_unused(context: typer.Context, names: Collection[str], reason: str) -> None:
+    """Like `refuse_options`, for command lines that a release accepted."""
+    for parameter in context.command.params:
+        if parameter.name in names and is_given(context, parameter.name or ""):
+            typer.echo(f"{parameter.opts[0]} has no effect: {reason}.", err=True)
+
+
 def parse_choices(text: str, choices: Iterable[T], option: str) -> list[T]:
     """Return the listed choices without duplicates. Raises BadParameter."""
     known = {str(each): each for each in choices}

@@ -12,6 +12,7 @@ import signal
 import socket
 from collections.abc import AsyncIterator, Coroutine
 from contextlib import asynccontextmanager, suppress
+from functools import cache
 from hashlib import blake2b
 from pathlib import Path
 from typing import Annotated, Any, TypeVar
@@ -33,7 +34,10 @@ LIFETIME_S = 24 * 3600
 table."""
 CHANGE_TIMEOUT_MS = 30_000
 SETTLING_POLL_S = 0.1
-_NAME = re.compile(rf"{PREFIX}([0-9a-f]{{8}})-([0-9]{{1,7}})-([0-9]{{1,12}})-[0-9a-f]{{6}}")
+_NAME = re.compile(
+    rf"{PREFIX}(?P<machine>[0-9a-f]{{8}})-(?P<pid>[0-9]{{1,7}})-(?P<expires_s>[0-9]{{1,12}})"
+    r"-[0-9a-f]{6}(?P<label>-for-[0-9a-f]{8})?"
+)
 
 InPlace = Annotated[
     bool,
@@ -42,6 +46,10 @@ InPlace = Annotated[
         help="Write to the real table, whatever it holds. This can overwrite its items.",
     ),
 ]
+
+
+class CannotCreate(CannotMeasure):
+    """The user may not create tables."""
 
 
 def run_interruptibly(main: Coroutine[Any, Any, T]) -> T:
@@ -63,15 +71,15 @@ def run_interruptibly(main: Coroutine[Any, Any, T]) -> T:
 
 @asynccontextmanager
 async def scratch_table(
-    db: Database, template: TableTemplate, planned_s: float = 0
+    db: Database, template: TableTemplate, planned_s: float = 0, *, kept_for: str = ""
 ) -> AsyncIterator[TableTemplate]:
     """Yield an empty table like `template`, and drop it afterwards, also when cancelled.
 
-    Raises CannotMeasure if the user may not create tables, or DynamoError.
+    With `kept_for`, a block that ends normally leaves the table for `find_kept`, until it expires
+    or the next one for that purpose replaces it. Raises CannotMeasure or DynamoError.
     """
-    await drop_abandoned(db)
-    expires_s = round(db.time_ms() / 1000 + planned_s + LIFETIME_S)
-    name = build_scratch_name(identify_machine(), os.getpid(), expires_s)
+    await drop_abandoned(db, kept_for)
+    name, is_kept = build_own_name(db, planned_s) + _label(kept_for), False
     # Without its metadata, the copy of a DynamoDB table is not visible to DynamoDB clients.
     spec = template.spec and template.spec._replace(metadata=None)
     scratch = TableTemplate(name, template.config, spec)
@@ -79,26 +87,53 @@ async def scratch_table(
     try:
         await asyncio.shield(creation)
         yield scratch
+        is_kept = bool(kept_for)
     finally:
         await asyncio.gather(creation, return_exceptions=True)  # or it could follow the drop
-        await _drop(db, name, is_transactional=spec is not None)
+        if not is_kept:
+            await _drop(db, name, is_transactional=spec is not None)
 
 
-async def drop_abandoned(db: Database) -> None:
-    """Drop the scratch tables whose process has ended, or that have expired."""
-    machine, now_s = identify_machine(), db.time_ms() / 1000
+async def find_kept(db: Database, purpose: str) -> str | None:
+    """Return the name of the newest table that was kept for this purpose."""
+    matches = filter(None, map(_NAME.fullmatch, await db.tables()))
+    kept = [
+        (int(each["expires_s"]), each[0]) for each in matches if each["label"] == _label(purpose)
+    ]
+    return max(kept)[1] if kept else None
+
+
+async def drop_abandoned(db: Database, replaced: str = "") -> None:
+    """Drop the abandoned scratch tables, including those kept for the purpose `replaced`."""
     for stored in await db.tables():
         name = stored.removeprefix(ITEMS_PREFIX)
-        if match := _NAME.fullmatch(name):
-            has_ended = match[1] == machine and not _is_running(int(match[2]))
-            if has_ended or int(match[3]) < now_s:
-                await _drop(db, name, is_transactional=name != stored)
+        if is_abandoned(name, db.time_ms() / 1000, replaced):
+            await _drop(db, name, is_transactional=name != stored)
+
+
+def is_scratch_name(name: str) -> bool:
+    return _NAME.fullmatch(name) is not None
+
+
+def is_abandoned(name: str, now_s: float, replaced: str = "") -> bool:
+    """Return whether a scratch name has expired, or its process has ended without keeping it."""
+    if not (match := _NAME.fullmatch(name)):
+        return False
+    has_ended = match["machine"] == identify_machine() and not _is_running(int(match["pid"]))
+    is_kept = match["label"] not in (None, _label(replaced))
+    return (has_ended and not is_kept) or int(match["expires_s"]) < now_s
+
+
+def build_own_name(db: Database, planned_s: float) -> str:
+    expires_s = round(db.time_ms() / 1000 + planned_s + LIFETIME_S)
+    return build_scratch_name(identify_machine(), os.getpid(), expires_s)
 
 
 def build_scratch_name(machine: str, pid: int, expires_s: int) -> str:
     return f"{PREFIX}{machine}-{pid}-{expires_s}-{secrets.token_hex(3)}"
 
 
+@cache
 def identify_machine() -> str:
     """Return a tag that is equal only for processes that can see each other's ids."""
     parts = [socket.gethostname()]
@@ -108,6 +143,10 @@ def identify_machine() -> str:
     return blake2b("".join(parts).encode(), digest_size=4).hexdigest()
 
 
+def _label(purpose: str) -> str:
+    return purpose and f"-for-{blake2b(purpose.encode(), digest_size=4).hexdigest()}"
+
+
 async def _create(db: Database, table: TableTemplate) -> None:
     try:
         if table.spec is None:
@@ -115,7 +154,7 @@ async def _create(db: Database, table: TableTemplate) -> None:
         else:
             await _create_transactional(db, table)
     except AccessDenied as error:
-        raise CannotMeasure(
+        raise CannotCreate(
             f"cannot create a scratch table: {error}; use a user who may create and drop tables"
         ) from error
 

@@ -26,7 +26,9 @@ class TableTemplate(NamedTuple):
     def list_settings(self) -> dict[str, Any]:
         """Return the arguments of `create_table`."""
         settings = get_settings(self.config)
-        unused = ("n",) if self.config.regions else ("regions", "quorum")
+        unused = ["n"] if self.config.regions else ["regions", "quorum"]
+        if self.config.compression == "none":  # release 0.1.0 refuses the setting
+            unused.append("compression")
         return {
             name: each for name, each in settings.items() if name not in ("name", "id", *unused)
         }

@@ -11,15 +11,18 @@ from typing import Any, Literal
 
 import grpc
 import grpc.aio
+import typer
 
+from dynamo_bench.harness.concurrency import for_each
 from dynamo_bench.harness.measure import LatencyStats, Operate, Progress, closed_loop
-from dynamo_protos.shop import cart_pb2, cart_pb2_grpc
+from dynamo_protos.shop import cart_pb2, cart_pb2_grpc, privacy_pb2
 
 CartWorkload = Literal["add", "get", "hot"]
 
 ADDITIONS, ADDITIONS_HOT = 10, 500
 PRODUCTS = 20
 TIMEOUT_S = 5.0
+ERASURES_IN_FLIGHT = 32
 
 
 class CallFailed(Exception):
@@ -32,14 +35,23 @@ class CallFailed(Exception):
 
 @asynccontextmanager
 async def open_cart_load(address: str) -> "AsyncIterator[CartLoad]":
+    """Yield a load, and erase its carts afterwards, also when cancelled."""
     async with grpc.aio.insecure_channel(address) as channel:
-        yield CartLoad(cart_pb2_grpc.CartServiceStub(channel))
+        load = CartLoad(cart_pb2_grpc.CartServiceStub(channel))
+        try:
+            yield load
+        finally:
+            try:
+                await load.erase()
+            except CallFailed as error:  # it must not hide the result
+                typer.echo(f"Could not erase the carts, which will expire: {error}", err=True)
 
 
 class CartLoad:
     def __init__(self, carts: Any) -> None:
         self._carts = carts
         self._run = uuid.uuid4().hex
+        self._used: set[str] = set()
 
     async def measure(
         self,
@@ -58,6 +70,15 @@ class CartLoad:
         else:
             workers = [self._adder("hot", ADDITIONS_HOT)] * concurrency
         return await closed_loop(workers, seconds, progress)
+
+    async def erase(self) -> None:
+        """Erase every cart that this load has written to. Raises CallFailed."""
+
+        def erase_one(cart_id: str) -> Awaitable[Any]:
+            request = privacy_pb2.UserDataRequest(user_id=cart_id)
+            return _await_call(self._carts.EraseUserData(request, timeout=TIMEOUT_S))
+
+        await for_each(self._used, erase_one, in_flight=ERASURES_IN_FLIGHT)
 
     async def _reader(self, name: str) -> Operate:
         add = self._adder(name, ADDITIONS)
@@ -78,6 +99,7 @@ class CartLoad:
                 request_id=str(uuid.uuid4()),
             )
             added += 1
+            self._used.add(request.cart_id)
             await _await_call(self._carts.AddItem(request, timeout=TIMEOUT_S))
 
         return add

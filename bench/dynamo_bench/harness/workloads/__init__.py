@@ -19,4 +19,4 @@ Workload = Literal[
     "replay",
 ]
 """Defined in `dynamo_bench.harness.workloads.mixes`."""
-Distribution = Literal["zipfian", "latest", "uniform"]
+Distribution = Literal["zipfian", "latest", "uniform", "hotspot", "sequential", "exponential"]

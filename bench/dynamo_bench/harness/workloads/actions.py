@@ -14,7 +14,7 @@ DRAW_BLOCK = 4096
 SCAN_ITEMS = 100
 """Maximum scan length."""
 
-Order = Literal["drawn", "latest", "in turn"]
+Order = Literal["drawn", "latest", "sequential"]
 
 
 class Action(NamedTuple):
@@ -38,6 +38,13 @@ class Profile(NamedTuple):
     """For scans: spread items over this many keys, using sort keys. 0 gives each its own key."""
     scan_items: int = SCAN_ITEMS
 
+    def shrink(self, count: int) -> "Profile":
+        """Keep the first `count` items. The latter half of them get the others' requests too."""
+        own = count // 2
+        spread = sum(self.weights[count:]) / (count - own)
+        weights = [*self.weights[:own], *(each + spread for each in self.weights[own:count])]
+        return self._replace(sizes=self.sizes[:count], weights=weights)
+
     def action(self, kind: str, number: int) -> Action:
         """Build an action on item `number`; numbers past the initial items are inserts."""
         size = self.sizes[number % len(self.sizes)]
@@ -53,8 +60,8 @@ def generate_actions(
     """Yield actions forever for one 1-based process. Processes insert disjoint items."""
     kinds, count, inserted = list(profile.mix), len(profile.sizes), 0
     numbers = (
-        cycle(range(process - 1, count, processes))
-        if profile.order == "in turn"
+        cycle(range((process - 1) % count, count, processes))
+        if profile.order == "sequential"
         else _sample_indexes(profile.weights, random)
     )
     lengths = _sample_indexes([1.0] * profile.scan_items, random)

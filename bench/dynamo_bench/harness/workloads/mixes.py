@@ -13,7 +13,7 @@ and `catalog` derive from invoices (`tuning/workloads/shopping.py`).
 """
 
 from collections.abc import Mapping
-from typing import Literal, NamedTuple
+from typing import NamedTuple
 
 from dynamo_bench.harness.workloads import Distribution, Workload
 from dynamo_bench.harness.workloads.actions import SCAN_ITEMS, Order, Profile
@@ -28,19 +28,40 @@ TRACE: Workload = "trace"
 """Samples from the statistics of a trace."""
 REPLAY: Workload = "replay"
 """Follows a trace exactly, and so has no profile."""
+_ORDERS: Mapping[Distribution, Order] = {
+    "latest": "latest",
+    "exponential": "latest",
+    "sequential": "sequential",
+}
+
+
+class HotSet(NamedTuple):
+    """A share of the items, and the share of the requests that it gets."""
+
+    items: float
+    requests: float
+
+
+HOT_SETS: Mapping[Distribution, HotSet] = {
+    "hotspot": HotSet(0.2, 0.8),
+    "exponential": HotSet(6 / 7, 0.95),
+}
+"""YCSB's defaults. With `exponential`, the newest items are the hot ones."""
 
 
 class Mix(NamedTuple):
     shares: Mapping[str, float]
-    distribution: Distribution | Literal["in turn"] = "zipfian"
+    distribution: Distribution = "zipfian"
     value_bytes: int = YCSB_BYTES
     scan_items: int = SCAN_ITEMS
+    hot: HotSet | None = None
+    """None selects the distribution's entry in `HOT_SETS`."""
 
 
 MIXES: dict[Workload, Mix] = {
-    "put": Mix({"update": 1}, "in turn", PLAIN_BYTES),
-    "get": Mix({"read": 1}, "in turn", PLAIN_BYTES),
-    "mixed": Mix({"read": 0.5, "update": 0.5}, "in turn", PLAIN_BYTES),
+    "put": Mix({"update": 1}, "sequential", PLAIN_BYTES),
+    "get": Mix({"read": 1}, "sequential", PLAIN_BYTES),
+    "mixed": Mix({"read": 0.5, "update": 0.5}, "sequential", PLAIN_BYTES),
     "ycsb-a": Mix({"read": 0.5, "update": 0.5}),
     "ycsb-b": Mix({"read": 0.95, "update": 0.05}),
     "ycsb-c": Mix({"read": 1}),
@@ -59,9 +80,22 @@ def build_mix_profile(
     """Build the profile of one of `MIXES`; None selects its default."""
     mix = name if isinstance(name, Mix) else MIXES[name]
     chosen = distribution or mix.distribution
-    order: Order = chosen if chosen in ("latest", "in turn") else "drawn"
-    weights = [1.0 if chosen == "uniform" else rank**-ZIPF for rank in range(1, keys + 1)]
+    weights = _weigh(chosen, keys, mix.hot if chosen == mix.distribution else None)
+    order = _ORDERS.get(chosen, "drawn")
     threads = max(1, keys // max(POSTS, mix.scan_items)) if "scan" in mix.shares else 0
     return Profile(
         mix.shares, [value_bytes or mix.value_bytes] * keys, weights, order, threads, mix.scan_items
     )
+
+
+def _weigh(distribution: Distribution, keys: int, hot: HotSet | None) -> list[float]:
+    if distribution not in HOT_SETS:
+        skew = ZIPF if distribution in ("zipfian", "latest") else 0.0
+        return [rank**-skew for rank in range(1, keys + 1)]
+    items, requests = hot or HOT_SETS[distribution]
+    if distribution == "exponential":
+        return [(1 - requests) ** (rank / (items * keys)) for rank in range(keys)]
+    count = int(items * keys)
+    if count in (0, keys):
+        return [1.0] * keys
+    return [requests / count] * count + [(1 - requests) / (keys - count)] * (keys - count)

@@ -56,8 +56,8 @@ def retail(
 ) -> None:
     """Load invoices as orders, stock and carts, and verify all totals.
 
-    The load is idempotent: run it again to resume after an interruption. If the tables hold other
-    items, it goes to scratch tables, which are dropped afterwards.
+    It uses scratch tables. Unless the real tables hold other items, they stay for --verify-only
+    for a day. With --in-place, run it again to resume after an interruption.
     """
     totals = OrderTotals(
         parse_orders(read_rows(file, lines))
@@ -77,10 +77,14 @@ def retail(
     async def run() -> RetailResult:
         async with connect(seeds, timeout_ms=TIMEOUT_MS) as db:
             orders = parse_orders(read_rows(file, lines))
-            stays = (
-                verify_only or in_place or await holds_only_load(RetailTables(db), orders, totals)
-            )
-            async with choose_tables(db, NAMES, in_place=stays) as names:
+            async with choose_tables(
+                db,
+                "retail",
+                NAMES,
+                is_unused=lambda: holds_only_load(RetailTables(db), orders, totals),
+                in_place=in_place,
+                verify_only=verify_only,
+            ) as names:
                 return await load(RetailTables(db, names))
 
     result = run_interruptibly(run())

@@ -1,42 +1,67 @@
-"""Tells the items that `replay` and `retail` loaded earlier from anybody else's.
+"""Chooses the tables of `replay` and `retail`, and tells their items from anybody else's.
 
-These two commands leave their items for `--verify-only` and for queries, but only in tables that
-hold nothing else. Otherwise they use scratch tables.
+Both load into scratch tables. Those stay for `--verify-only`, unless the real tables are in use.
 """
 
 from collections import Counter
-from collections.abc import AsyncIterator, Iterable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
 from typing import Any
 
 import typer
 
-from dynamo_bench.harness.scratch import scratch_table
+from dynamo_bench.harness.scratch import CannotCreate, drop_abandoned, find_kept, scratch_table
 from dynamo_bench.harness.tables import fetch_template
 from dynamo_bench.performance.retail.accounts import Order, OrderTotals
 from dynamo_bench.performance.retail.tables import RetailTables, decode_order
-from dynamo_client import CannotDecode, Database, Table
+from dynamo_client import AccessDenied, CannotDecode, Database, Table
 
-_NOT_OURS = (CannotDecode, TypeError, ValueError, LookupError, AttributeError)
-"""What reading an item of another shape raises."""
+_NOT_OURS = (AccessDenied, CannotDecode, TypeError, ValueError, LookupError, AttributeError)
+"""What reading somebody else's items raises."""
 
 
 @asynccontextmanager
 async def choose_tables(
-    db: Database, names: Sequence[str], *, in_place: bool
+    db: Database,
+    command: str,
+    names: Sequence[str],
+    *,
+    is_unused: Callable[[], Awaitable[bool]],
+    in_place: bool,
+    verify_only: bool,
 ) -> AsyncIterator[Sequence[str]]:
-    """Yield `names` if `in_place`, and otherwise the names of scratch copies."""
-    if in_place:
-        yield names
+    """Yield the tables to use for `names`. Raises CannotMeasure or DynamoError.
+
+    `is_unused` returns whether the real tables hold nothing but this command's items. Only then
+    does a user who may not create tables get them without `in_place`.
+    """
+    purposes, real = [f"{command} {name}" for name in names], ", ".join(names)
+    if verify_only:
+        kept = [] if in_place else [name for at in purposes if (name := await find_kept(db, at))]
+        chosen = kept if len(kept) == len(names) else names
+        typer.echo(f"Verifying {', '.join(chosen)}.", err=True)
+        yield chosen
         return
-    typer.echo(
-        f"Using scratch tables, because this command did not load the items in {', '.join(names)}. "
-        "Pass --in-place to write there anyway.",
-        err=True,
-    )
     async with AsyncExitStack() as stack:
-        templates = [await fetch_template(db, name) for name in names]
-        yield [(await stack.enter_async_context(scratch_table(db, t))).name for t in templates]
+        copies: list[str] = []
+        keeps = not in_place and await is_unused()
+        for name, purpose in zip(names, purposes, strict=True):
+            await drop_abandoned(db, purpose)  # or --verify-only would find an earlier load
+            if in_place:
+                continue
+            template = await fetch_template(db, name)
+            copy = scratch_table(db, template, kept_for=purpose if keeps else "")
+            try:
+                copies.append((await stack.enter_async_context(copy)).name)
+            except CannotCreate as error:
+                if not keeps or copies:
+                    raise CannotCreate(f"{error}, or pass --in-place to write to {real}") from None
+                typer.echo(f"You may not create tables; using the unused {real}.", err=True)
+                break
+        if copies:
+            fate = "kept for --verify-only for a day" if keeps else "dropped afterwards"
+            typer.echo(f"Using {', '.join(copies)}, {fate}; --in-place writes to {real}.", err=True)
+        yield copies or names
 
 
 async def holds_only_replays(table: Table) -> bool:

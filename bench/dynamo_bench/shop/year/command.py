@@ -11,6 +11,7 @@ from rich.text import Text
 
 from dynamo.terminal import escape_controls
 from dynamo_bench.harness import output
+from dynamo_bench.harness.cluster import CannotMeasure
 from dynamo_bench.harness.options import Json
 from dynamo_bench.harness.output import create_console
 from dynamo_bench.harness.progress import progress_bar
@@ -18,7 +19,7 @@ from dynamo_bench.performance.retail.accounts import parse_orders
 from dynamo_bench.performance.retail.dataset import read_rows
 from dynamo_bench.shop.process import ShopProcess
 from dynamo_bench.shop.year.plan import YearPlan
-from dynamo_bench.shop.year.replay import YearReplayer, YearResult
+from dynamo_bench.shop.year.replay import YearReplayer, YearResult, find_real_product
 from dynamo_protos.shop import vault_pb2, vault_pb2_grpc
 
 CARD = "4242 4242 4242 4242"
@@ -38,11 +39,19 @@ def shop_year(
     at_once: Annotated[int, typer.Option(min=1, max=256, help="Customers at a time.")] = 32,
     own: Annotated[bool, typer.Option("--own", help="Start a temporary shop for the run.")] = False,
     as_json: Json = False,
+    in_place: Annotated[
+        bool, typer.Option("--in-place", help="Use the shop even if it sells other products.")
+    ] = False,
 ) -> None:
-    """Replay real purchases and returns through the shop and verify the totals."""
+    """Replay real purchases and returns through the shop and verify the totals.
+
+    Its products, orders and payments remain, so it refuses a shop with a catalog of its own.
+    """
     plan = YearPlan(parse_orders(read_rows(file, lines)))
     outcome = uvloop.run(
-        _run_in_temporary_shop(plan, at_once) if own else _run(plan, address, vault, at_once)
+        _run_in_temporary_shop(plan, at_once)
+        if own
+        else _run(plan, address, vault, at_once, in_place=in_place)
     )
     facts = as_facts(plan, outcome)
     if as_json:
@@ -59,7 +68,15 @@ async def _run_in_temporary_shop(plan: YearPlan, at_once: int) -> YearResult:
         return await _run(plan, shop.facts["shop"], shop.facts["vault"], at_once)
 
 
-async def _run(plan: YearPlan, address: str, vault: str, at_once: int) -> YearResult:
+async def _run(
+    plan: YearPlan, address: str, vault: str, at_once: int, *, in_place: bool = False
+) -> YearResult:
+    async with grpc.aio.insecure_channel(address) as channel:
+        if not in_place and (product := await find_real_product(channel)):
+            raise CannotMeasure(
+                f"the shop at {address} sells {product!r}, and the replay would add products and "
+                "orders and use its customers' carts; pass --own, or --in-place to do so anyway"
+            )
     async with grpc.aio.insecure_channel(vault) as channel:
         stub: Any = vault_pb2_grpc.VaultServiceStub(channel)
         card = vault_pb2.TokenizeRequest(

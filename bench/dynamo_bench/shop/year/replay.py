@@ -35,6 +35,11 @@ STOCK = 10_000_000
 TIMEOUT_S, ATTEMPTS, PAUSE_S = 10.0, 120, 0.5
 OFFERS_AT_ONCE = 64
 CURRENCY = "GBP"
+SAMPLE_PRODUCTS = {
+    *("OLJCESPC7Z", "66VCHSJNUP", "1YMWWN1N4O", "L9ECAV7KIM", "2ZYFJ3GM2N"),
+    *("0PUK6V6EV0", "LS4PSXUNUM", "9SIQT8TOJO", "6E92ZMYYFZ"),
+}
+"""What `dynamo-shop up` adds to a new shop."""
 _RETRYABLE = ("UNAVAILABLE", "DEADLINE_EXCEEDED", "RESOURCE_EXHAUSTED", "ABORTED")
 
 
@@ -219,6 +224,21 @@ class YearReplayer:
             token = page.next_page_token
             if not token:
                 return total, ordered
+
+
+async def find_real_product(channel: grpc.aio.Channel) -> str | None:
+    """Return a product that is neither a sample nor from a replay. Raises AioRpcError."""
+    catalog: Any = catalog_pb2_grpc.CatalogServiceStub(channel)
+    token = b""
+    while True:
+        request = catalog_pb2.ListProductsRequest(limit=100, page_token=token)
+        page = await catalog.ListProducts(request, timeout=TIMEOUT_S)
+        for each in page.products:
+            is_replayed = "@" in each.product_id and each.name == each.product_id
+            if not (is_replayed or each.product_id in SAMPLE_PRODUCTS):
+                return str(each.product_id)
+        if not (token := page.next_page_token):
+            return None
 
 
 async def _call_with_retries(method: Any, request: Any) -> Any:

@@ -5,6 +5,7 @@ import re
 from itertools import combinations
 from pathlib import Path
 from statistics import fmean
+from unicodedata import combining, normalize
 
 from dynamo.inputs.errors import InputError
 from dynamo.inputs.numbers import parse_decimal
@@ -43,7 +44,10 @@ def read_matrix(file: Path, regions: list[str]) -> str:
                     round_trip_ms = float(parse_decimal(cell.removesuffix("ms"), separator))
                 except ValueError as error:
                     raise InputError(source.name, number, str(error)) from None
-                names |= dict.fromkeys(pair := (_name_region(first), column))
+                if not all(pair := (_name_region(first), column)):
+                    problem = f"name the row and the column of {cell} with Latin letters or digits"
+                    raise InputError(source.name, number, problem)
+                names |= dict.fromkeys(pair)
                 taken.setdefault(frozenset(pair), []).append(round_trip_ms)
     pairs = [*combinations(regions or names, 2)]
     if not pairs:
@@ -55,4 +59,5 @@ def read_matrix(file: Path, regions: list[str]) -> str:
 
 
 def _name_region(text: str) -> str:
-    return re.sub(r"[^a-z0-9]+", "-", text.lower()).strip("-")
+    letters = (each for each in normalize("NFKD", text) if not combining(each))
+    return re.sub(r"[^a-z0-9]+", "-", "".join(letters).lower()).strip("-")

@@ -12,10 +12,17 @@ from dynamo.config import Durability
 from dynamo_bench.harness import output
 from dynamo_bench.harness.cluster import CannotMeasure
 from dynamo_bench.harness.measure import Progress, report_elapsed
-from dynamo_bench.harness.options import REPLICA_COUNTS, Directory, parse_choices
+from dynamo_bench.harness.options import (
+    REPLICA_COUNTS,
+    Directory,
+    is_given,
+    parse_choices,
+    warn_unused,
+)
 from dynamo_bench.harness.progress import create_step_logger, progress_bar
 from dynamo_bench.harness.result import BenchResult, load_results
 from dynamo_bench.harness.workloads import Workload
+from dynamo_bench.harness.workloads.mixes import MIXES
 from dynamo_bench.tuning.sweep.grid import SweepPoint, build_grid, estimate_point_s
 from dynamo_bench.tuning.sweep.network_faults import DELAYS, FAULTS, BadDelays, load_matrix
 from dynamo_bench.tuning.sweep.report import result_tables
@@ -50,6 +57,7 @@ Quick = Annotated[
 
 
 def sweep(
+    context: typer.Context,
     to: Output,
     n: Ns = "3",
     workloads: Workloads = "ycsb-a",
@@ -73,8 +81,14 @@ def sweep(
     from dynamo_bench.tuning.sweep.measuring import SweepOptions
 
     if quick:
+        warn_unused(context, ("faults", "delays"), "--quick has neither faults nor delays")
         faults, delays, seconds = FAULTS[0], next(iter(DELAYS)), min(seconds, QUICK_S)
+    if file and not is_given(context, "workloads"):
+        workloads = "trace"
     points = _parse_grid(n, workloads, faults, delays)
+    if file and all(point.workload in MIXES for point in points):
+        problem = "these workloads read no file; omit --workloads, or add trace"
+        raise typer.BadParameter(problem, param_hint="--file")
     copies = max(point.n for point in points)
     nodes = nodes or max(3, copies)
     if nodes < copies:

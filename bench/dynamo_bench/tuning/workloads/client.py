@@ -2,8 +2,7 @@
 
 fill(in_flight)                        write this process's share of the items
 prefetch(in_flight)                    read the contexts of the other items
-work(begin, warm_up_s, seconds, ...)   closed loop (in_flight), open loop (rate)
-                                       or trace replay (speed_up)
+work(begin, warm_up_s, seconds, ...)   closed loop (in_flight), open loop (rate) or replay
 """
 
 import asyncio
@@ -13,7 +12,7 @@ import time
 from collections import Counter, deque
 from collections.abc import Callable, Iterator
 from contextlib import suppress
-from itertools import takewhile
+from functools import partial
 from pathlib import Path
 from random import Random
 from typing import Any
@@ -31,7 +30,7 @@ from dynamo_bench.harness.workloads.mixes import REPLAY
 from dynamo_bench.performance.retail.dataset import BadRetailFile
 from dynamo_bench.tuning.workloads.items import Items, SiblingItems, open_items
 from dynamo_bench.tuning.workloads.load_client import LatencyRecorder, LoadClient
-from dynamo_bench.tuning.workloads.trace import BadTrace, build_profile, initial_items, read_trace
+from dynamo_bench.tuning.workloads.trace import BadTrace, build_profile, initial_items, pace_trace
 from dynamo_client import DynamoError, connect
 
 CONNECT_MS = 10_000
@@ -48,20 +47,25 @@ class CommandHandler:
         self._file = Path(spec["file"]) if spec["file"] else None
         self._waiting = deque[Action]()
         """Trace actions that are due."""
+        self._prefix, self._is_replay = spec["key_prefix"].encode(), spec["workload"] == REPLAY
         window_s = spec["warm_up_s"] + spec["seconds"]
-        if spec["workload"] == REPLAY:
+        self._read_window = partial(
+            pace_trace, self._file, window_s, spec["speed_up"], spec["rate"]
+        )
+        if self._is_replay:
             self._list_items: Callable[[], Iterator[Action]] = lambda: initial_items(
-                action for _, action in self._read_window(spec["speed_up"] * window_s)
+                self._add_prefix(action) for _, action in self._read_window()
             )
             self._actions: Iterator[Action] = iter(self._waiting.popleft, None)
             return
         profile_args = spec["keys"], spec["value_bytes"], spec["distribution"], self._file
         profile = build_profile(spec["workload"], *profile_args)
         self._list_items = lambda: (
-            profile.action("update", at) for at in range(len(profile.sizes))
+            self._add_prefix(profile.action("update", at)) for at in range(len(profile.sizes))
         )
         random = np.random.default_rng(self._random.getrandbits(64))
-        self._actions = generate_actions(profile, self._process, self._processes, random)
+        actions = generate_actions(profile, self._process, self._processes, random)
+        self._actions = map(self._add_prefix, actions) if self._prefix else actions
 
     async def handle_command(self, do: str, **arguments: Any) -> Reply:
         reply: Reply = await getattr(self, f"_{do}")(**arguments)
@@ -95,7 +99,6 @@ class CommandHandler:
         seconds: float,
         in_flight: int | None = None,
         rate: float | None = None,
-        speed_up: float | None = None,
     ) -> Reply:
         execute, clock = self._client.execute, time.monotonic
         self._client.recorder = LatencyRecorder(begin + warm_up_s, seconds)
@@ -108,25 +111,25 @@ class CommandHandler:
             with suppress(DynamoError):  # already recorded
                 await execute(next(self._actions), intended_s)
 
-        if in_flight:
+        if self._is_replay:
+            await open_loop(run_scheduled, self._schedule_replay(), begin, clock)
+        elif in_flight:
             await asyncio.sleep(begin - clock())
             await closed_loop([run_now] * in_flight, seconds)
-        elif rate:
-            await open_loop(run_scheduled, arrivals(self._random, rate, seconds), begin, clock)
         else:
-            assert speed_up, "pass in_flight, rate or speed_up"
-            await open_loop(run_scheduled, self._schedule_replay(speed_up, seconds), begin, clock)
+            assert rate, "pass in_flight or rate"
+            await open_loop(run_scheduled, arrivals(self._random, rate, seconds), begin, clock)
         return self._client.recorder.as_json()
 
-    def _read_window(self, until_s: float) -> Iterator[tuple[float, Action]]:
-        return takewhile(lambda each: each[0] < until_s, read_trace(self._file))
+    def _add_prefix(self, action: Action) -> Action:
+        return action._replace(key=self._prefix + action.key) if self._prefix else action
 
-    def _schedule_replay(self, speed_up: float, seconds: float) -> Iterator[float]:
+    def _schedule_replay(self) -> Iterator[float]:
         """Yield start times for this process's share, split by key to keep each key's order."""
-        for at_s, action in self._read_window(speed_up * seconds):
+        for at_s, action in self._read_window():
             if crc32(action.key) % self._processes == self._process - 1:
-                self._waiting.append(action)
-                yield at_s / speed_up
+                self._waiting.append(self._add_prefix(action))
+                yield at_s
 
 
 async def run(spec: dict[str, Any]) -> None:

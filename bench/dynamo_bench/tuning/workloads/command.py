@@ -1,7 +1,7 @@
 """The `run` command."""
 
 import tempfile
-from contextlib import nullcontext
+from contextlib import AsyncExitStack
 from pathlib import Path
 from typing import Annotated
 
@@ -15,21 +15,24 @@ from dynamo.model.workers import count_nodes
 from dynamo_bench.harness import output
 from dynamo_bench.harness.cluster import CannotMeasure
 from dynamo_bench.harness.load import ReadMode
-from dynamo_bench.harness.options import LOCAL_SEED, Json, Seeds, is_given
+from dynamo_bench.harness.options import LOCAL_SEED, Json, Seeds, is_given, warn_unused
 from dynamo_bench.harness.progress import create_step_logger, progress_bar
 from dynamo_bench.harness.result import BenchResult, ClusterSetup
-from dynamo_bench.harness.scratch import InPlace, run_interruptibly, scratch_table
+from dynamo_bench.harness.scratch import CannotCreate, InPlace, run_interruptibly, scratch_table
 from dynamo_bench.harness.tables import TableTemplate, fetch_template
 from dynamo_bench.harness.workloads import Distribution, Workload
 from dynamo_bench.harness.workloads.mixes import MIXES
+from dynamo_bench.tuning.workloads.borrowing import borrow_table
 from dynamo_bench.tuning.workloads.driver import LoadDriver, LoadPlan
-from dynamo_bench.tuning.workloads.trace import read_trace
+from dynamo_bench.tuning.workloads.trace import pace_trace
 from dynamo_bench.tuning.workloads.ycsb import read_ycsb
 from dynamo_client import Database, connect
 
 Rate = Annotated[
     float | None,
-    typer.Option(min=0.1, help="Open loop: operations per second. Overrides --concurrency."),
+    typer.Option(
+        min=0.1, help="Open loop: operations per second. Overrides --concurrency and --speed-up."
+    ),
 ]
 ValueBytes = Annotated[
     int | None, typer.Option(min=1, help="Value size. [default: set by the workload]")
@@ -85,9 +88,14 @@ def run(
         unset = {name: each for name, each in ycsb.options.items() if not is_given(context, name)}
         keys, concurrency = unset.get("keys", keys), unset.get("concurrency", concurrency)
         rate, duration = unset.get("rate", rate), unset.get("duration", duration)
-    elif workload == "replay":
-        warm_up = _check_replay(file, speed_up, warm_up, duration)
-    if rate is None and concurrency > keys:
+    elif workload not in MIXES:
+        warn_unused(context, ("keys", "value_bytes", "distribution"), "the file sets the items")
+    follows_times = workload == "replay" and rate is None
+    if not follows_times:
+        warn_unused(context, ("speed_up",), "it applies to a replay without --rate")
+    if follows_times or rate:
+        warn_unused(context, ("concurrency",), "this is an open loop")
+    elif concurrency > keys:
         raise typer.BadParameter("must not exceed --keys", param_hint="--concurrency")
     plan = LoadPlan(
         workload,
@@ -99,12 +107,14 @@ def run(
         processes=processes,
         concurrency=concurrency,
         rate=rate,
-        speed_up=speed_up if workload == "replay" else None,
+        speed_up=speed_up if follows_times else None,
         reads=reads,
         warm_up_s=warm_up,
         seconds=duration,
     )
-    result = run_interruptibly(_measure(seeds, plan, in_place))
+    if workload == "replay":
+        plan = plan._replace(warm_up_s=_check_replay(file, plan))
+    result = run_interruptibly(measure_plan(seeds, plan, in_place=in_place))
     if save:
         result.save(save)
     if as_json:
@@ -115,29 +125,32 @@ def run(
         raise CannotMeasure("no operation succeeded in the measured time")
 
 
-def _check_replay(file: Path | None, speed_up: float, warm_up_s: float, seconds: float) -> float:
+def _check_replay(file: Path | None, plan: LoadPlan) -> float:
     """Validate the rows that will be replayed, and return a warm-up that leaves some to measure."""
-    last_s = 0.0
-    for at_s, _ in read_trace(file):
-        if at_s / speed_up >= warm_up_s + seconds:
-            break
-        last_s = at_s / speed_up
-    if last_s >= warm_up_s:
-        return warm_up_s
-    typer.echo(f"Skipping the warm-up, which would take all at --speed-up {speed_up:g}.", err=True)
+    rows = pace_trace(file, plan.warm_up_s + plan.seconds, plan.speed_up, plan.rate)
+    if max(at_s for at_s, _ in rows) >= plan.warm_up_s:
+        return plan.warm_up_s
+    typer.echo("Skipping the warm-up, which would take the whole trace at this speed.", err=True)
     return 0.0
 
 
-async def _measure(seeds: str, plan: LoadPlan, in_place: bool) -> BenchResult:
-    async with connect(seeds) as db:
+async def measure_plan(seeds: str, plan: LoadPlan, *, in_place: bool = False) -> BenchResult:
+    """Raises CannotMeasure or DynamoError."""
+    async with connect(seeds) as db, AsyncExitStack() as stack:
         real = await fetch_template(db, plan.table)
         config, nodes = real.config, count_nodes(each.node for each in db.ring().members)
         setup = ClusterSetup(nodes, config.n, config.r, config.w, config.sloppy, None)
+        table, prefix, planned_s = real, "", plan.warm_up_s + plan.seconds
         if in_place:
             _require_writable(db, real)
-        planned_s = plan.warm_up_s + plan.seconds
-        async with nullcontext(real) if in_place else scratch_table(db, real, planned_s) as table:
-            result = await _drive(seeds, plan._replace(table=table.name, kind=table.kind), setup)
+        else:
+            try:
+                table = await stack.enter_async_context(scratch_table(db, real, planned_s))
+            except CannotCreate:
+                _require_writable(db, real)
+                prefix = await stack.enter_async_context(borrow_table(db, real, planned_s))
+        placed = plan._replace(table=table.name, kind=table.kind, key_prefix=prefix)
+        result = await _drive(seeds, placed, setup)
     return result._replace(traffic=result.traffic._replace(table=plan.table))
 
 
@@ -146,7 +159,7 @@ def _require_writable(db: Database, table: TableTemplate) -> None:
     if table.spec is not None and is_definition(table.spec.metadata):
         raise CannotMeasure(
             f"{table.name} is a DynamoDB table, whose clients could not read the benchmark's "
-            "items; omit --in-place"
+            "items; omit --in-place, and use a user who may create tables"
         )
 
 

@@ -49,13 +49,14 @@ class LoadPlan(NamedTuple):
     rate: float | None = None
     """Open-loop operations per second; overrides `concurrency`."""
     speed_up: float | None = None
-    """Trace replay speed; overrides `rate` and `concurrency`."""
+    """Trace replay speed. Without it, a replay is evenly paced at `rate`."""
     reads: ReadMode = "client"
     warm_up_s: float = 2.0
     seconds: float = 10.0
     seed: int = 1
     kind: str = "siblings"
     """The table's `TableTemplate.kind`."""
+    key_prefix: str = ""
 
 
 class LoadDriver:
@@ -97,7 +98,7 @@ class LoadDriver:
         plan = self._plan
         mode: dict[str, Any] = {"in_flight": self._per_process(plan.concurrency)}
         if plan.speed_up:
-            mode = {"speed_up": plan.speed_up}
+            mode = {}
         elif plan.rate:
             mode = {"rate": plan.rate / plan.processes}
         merged = merge_measurements(

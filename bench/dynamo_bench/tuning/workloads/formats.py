@@ -26,6 +26,8 @@ OPERATIONS = {
 VALUE_BYTES_MAX = 16 << 20
 EPOCH_S_MAX = 1e11
 """A larger time since 1970 is in ms, µs or ns."""
+SPREADSHEET_DAYS = range(36_526, 54_789)
+"""The serial numbers of the years 2000 to 2049."""
 
 
 class TraceRow(NamedTuple):
@@ -41,6 +43,11 @@ def parse_own(table: InputTable, header: list[str]) -> Iterator[TraceRow]:
     for line, (at, operation, key, size) in table.select(header):
         try:
             at_s = _parse_time_s(at, table.separator)
+            if previous_s < 0 and header[0] == "timestamp" and int(at_s) in SPREADSHEET_DAYS:
+                raise ValueError(
+                    f"{at} may be a spreadsheet's date; write YYYY-MM-DD HH:MM:SS, or name a "
+                    "column of seconds at_s"
+                )
             if at_s < previous_s:
                 raise ValueError(f"the time {at} is before the line above; sort the lines by time")
             action = _parse_action(operation, key, size, table.separator)
@@ -64,9 +71,11 @@ def parse_meta(table: InputTable) -> Iterator[TraceRow]:
 
 
 def is_twitter(line: str) -> bool:
-    """Twitter's traces have no header."""
-    cells = line.strip().split(",")
-    return len(cells) >= TWITTER_FIELDS and cells[0].isdecimal() and cells[-2] in OPERATIONS
+    """Twitter's traces have no header. One bad cell does not hide the format."""
+    cells = [cell.strip().lower() for cell in line.split(",")]
+    return len(cells) >= TWITTER_FIELDS and (
+        cells[-2] in OPERATIONS or (cells[0].isdecimal() and cells[-1].isdecimal())
+    )
 
 
 def parse_twitter(name: str, lines: Iterable[str]) -> Iterator[TraceRow]:

@@ -6,14 +6,20 @@ from zlib import crc32
 
 from dynamo.transactions.schema import list_fields
 from dynamo_bench.harness.contexts import ContextCache
-from dynamo_bench.harness.ports import Table
-from dynamo_client import RAW, Database, Field, StrongTable, TransactionalTable
-from dynamo_client import Table as ClientTable
+from dynamo_client import RAW, Database, Field, StrongTable, Table, TransactionalTable
 
 Change = Callable[[Sequence[Any]], bytes]
 """Maps an item's values to its new one."""
 FIELD = "value"
 """Holds the bytes in a CRDT map or a transactional item."""
+
+
+class Keyed(Protocol):
+    @property
+    def key(self) -> bytes: ...
+
+    @property
+    def sort_key(self) -> bytes: ...
 
 
 class Items(Protocol):
@@ -30,6 +36,8 @@ class Items(Protocol):
     async def delete(self, key: bytes, sort_key: bytes) -> None: ...
 
     def scan(self, key: bytes, start: bytes, limit: int) -> AsyncIterator[Sequence[Any]]: ...
+
+    def list_all(self) -> AsyncIterator[Keyed]: ...
 
 
 async def open_items(db: Database, name: str, kind: str, contexts_max: int | None = None) -> Items:
@@ -70,6 +78,9 @@ class LastWriteItems:
         async for item in self._table.query(key, start=start, limit=limit):
             yield item.values
 
+    def list_all(self) -> AsyncIterator[Keyed]:
+        return self._table.scan()
+
 
 class SiblingItems(LastWriteItems):
     """An update uses this client's latest context, and reads first if it has none."""
@@ -97,12 +108,8 @@ class SiblingItems(LastWriteItems):
 class DocumentItems(LastWriteItems):
     """Each item is a CRDT map with one register."""
 
-    def __init__(self, table: ClientTable) -> None:
-        super().__init__(table)
-        self._documents = table
-
     async def update(self, key: bytes, sort_key: bytes, value: bytes) -> None:
-        await self._documents.map(key, sort_key=sort_key).register(FIELD).put(value)
+        await self._table.map(key, sort_key=sort_key).register(FIELD).put(value)
 
     async def modify(self, key: bytes, sort_key: bytes, change: Change) -> None:
         await self.update(key, sort_key, change(await self.read(key, sort_key)))
@@ -130,6 +137,9 @@ class StrongItems:
         async for entry in self._table.query(key, start=start, limit=limit):
             yield [entry.value]
 
+    def list_all(self) -> AsyncIterator[Keyed]:
+        return self._table.scan()
+
 
 class TransactionalItems:
     """Each item has the fields of the table's indexes, so that it pays for its index rows."""
@@ -156,6 +166,9 @@ class TransactionalItems:
     async def scan(self, key: bytes, start: bytes, limit: int) -> AsyncIterator[Sequence[Any]]:
         async for record in self._table.query(key, start=start, limit=limit):
             yield [record.value]
+
+    def list_all(self) -> AsyncIterator[Keyed]:
+        return self._table.scan()
 
     def _build_item(self, key: bytes, value: bytes) -> dict[str, Any]:
         item: dict[str, Any] = {}

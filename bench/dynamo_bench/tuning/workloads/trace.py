@@ -45,7 +45,9 @@ def read_trace(file: Path | None = None, *, needs_times: bool = True) -> Iterato
     try:
         for at_s, action, repeats in _read_rows(file):
             if at_s is None and needs_times:
-                raise BadTrace(f"{file} has no times; use it with `run --workload trace`")
+                raise BadTrace(
+                    f"{file} has no times; use `run --workload trace`, or replay it with --rate"
+                )
             first_s = (at_s or 0.0) if first_s is None else first_s
             latest_s = max(latest_s, (at_s or 0.0) - first_s)
             for _ in range(repeats):
@@ -56,26 +58,43 @@ def read_trace(file: Path | None = None, *, needs_times: bool = True) -> Iterato
         raise BadTrace(f"{file} has no operations")
 
 
+def pace_trace(
+    file: Path | None, seconds: float, speed_up: float | None, rate: float | None
+) -> Iterator[TimedAction]:
+    """Yield the first `seconds` of a replay: by the trace's times, or else evenly at `rate`."""
+    for number, (at_s, action) in enumerate(read_trace(file, needs_times=bool(speed_up))):
+        start_s = at_s / speed_up if speed_up else number / (rate or 1)
+        if start_s >= seconds:
+            return
+        yield start_s, action
+
+
 def derive_profile(actions: Iterable[Action]) -> Profile:
-    """Derive the operation mix, key popularity and mean sizes."""
-    kinds, touched, sizes = Counter[str](), Counter[int](), Counter[int]()
-    total_bytes = 0
+    """Derive the operation mix, key popularity and mean sizes. Misses and deletes have no size."""
+    kinds, touched = Counter[str](), Counter[int]()
+    sizes, sized = Counter[int](), Counter[int]()
+    total_bytes = total_sized = 0
     for kind, key, size, _ in actions:
         kinds[kind] += 1
-        touched[hash(key)] += 1
-        sizes[hash(key)] += size
-        total_bytes += size
+        touched[number := hash(key)] += 1
+        if size:
+            sizes[number] += size
+            sized[number] += 1
+            total_bytes, total_sized = total_bytes + size, total_sized + 1
         if len(touched) >= 2 * PROFILE_KEYS_MAX:
             touched = Counter(dict(touched.most_common(PROFILE_KEYS_MAX)))
-            sizes = Counter({each: sizes[each] for each in touched})
+            sizes, sized = (Counter({at: each[at] for at in touched}) for each in (sizes, sized))
     if not touched:
         raise BadTrace("the file has no operations of this workload")
-    popular = touched.most_common(PROFILE_KEYS_MAX)
-    means = [max(1, round(sizes[each] / count)) for each, count in popular]
+    popular, usual = touched.most_common(PROFILE_KEYS_MAX), total_bytes / (total_sized or 1)
+    means = [max(1, round(sizes[at] / sized[at] if sized[at] else usual)) for at, _ in popular]
     weights = [float(count) for _, count in popular]
     if rare := kinds.total() - sum(weights):
-        rare_bytes = total_bytes - sum(sizes[each] for each, _ in popular)
-        means += [max(1, round(rare_bytes / rare))] * PROFILE_KEYS_MAX
+        rare_bytes = total_bytes - sum(sizes[at] for at, _ in popular)
+        rare_sized = total_sized - sum(sized[at] for at, _ in popular)
+        means += [
+            max(1, round(rare_bytes / rare_sized if rare_sized else usual))
+        ] * PROFILE_KEYS_MAX
         weights += [rare / PROFILE_KEYS_MAX] * PROFILE_KEYS_MAX
     return Profile({kind: count / kinds.total() for kind, count in kinds.items()}, means, weights)
 

@@ -4,12 +4,12 @@ import re
 from itertools import islice
 from math import isfinite
 from pathlib import Path
-from typing import NamedTuple
+from typing import NamedTuple, get_args
 
 from dynamo.inputs.errors import InputError, warn
 from dynamo.inputs.source import open_source
 from dynamo_bench.harness.workloads import Distribution
-from dynamo_bench.harness.workloads.mixes import Mix
+from dynamo_bench.harness.workloads.mixes import HOT_SETS, HotSet, Mix
 
 SHARES = {
     "readproportion": ("read", 0.95),
@@ -26,7 +26,12 @@ OPTIONS = {
     "maxexecutiontime": "duration",
 }
 """The properties that stand for an option of `run`."""
-DISTRIBUTIONS: tuple[Distribution, ...] = ("uniform", "zipfian", "latest")
+DISTRIBUTIONS: tuple[Distribution, ...] = get_args(Distribution)
+HOT_PROPERTIES = {
+    "hotspot": ("hotspotdatafraction", "hotspotopnfraction", 1),
+    "exponential": ("exponential.frac", "exponential.percentile", 100),
+}
+"""The properties that give a `HotSet`, and the second one's value for all requests."""
 LINES_MAX = 10_000
 _PROPERTY = re.compile(r"([^\s=:]+)\s*[=:]?\s*(.*)")
 _TYPICAL = re.compile(rf"\s*(workload|{'|'.join([*SHARES, *OPTIONS])})\s*[=:]")
@@ -65,12 +70,25 @@ def read_ycsb(file: Path) -> YcsbWorkload | None:
     if not any(shares.values()):
         raise InputError(str(file), None, "all proportions are 0; raise one")
     at, name = found.pop("requestdistribution", (0, "uniform"))
+    name = name.lower()
     if not (known := [each for each in DISTRIBUTIONS if each == name]):
         problem = f"requestdistribution {name!r} is not supported; use {', '.join(DISTRIBUTIONS)}"
         raise InputError(str(file), at, problem)
+    hot = None
+    if usual := HOT_SETS.get(known[0]):
+        items, requests, whole = HOT_PROPERTIES[name]
+        hot = HotSet(
+            take(items, usual.items, whole=False),
+            take(requests, usual.requests * whole, whole=False) / whole,
+        )
+        if name == "hotspot" and max(hot) > 1:
+            raise InputError(str(file), at, f"{items} and {requests} must be at most 1")
+        if name == "exponential" and not (hot.items and 0 < hot.requests < 1):
+            problem = f"{items} must be above 0, and {requests} between 0 and 100"
+            raise InputError(str(file), at, problem)
     value_bytes = int(take("fieldcount", 10) * take("fieldlength", 100))
     used = {kind: share for kind, share in shares.items() if share}
-    mix = Mix(used, known[0], value_bytes, max(1, int(take("maxscanlength", 1000))))
+    mix = Mix(used, known[0], value_bytes, max(1, int(take("maxscanlength", 1000))), hot)
     options = {option: int(value) for name, option in OPTIONS.items() if (value := take(name, 0))}
     if unused := sorted(found.keys() - {"workload"}):
         warn(str(file), f"these properties have no effect: {', '.join(unused)}")

@@ -63,14 +63,16 @@ async def test_run_prints_and_saves_json(cluster: Cluster, tmp_path: Path) -> No
 
 
 @pytest.mark.long
-async def test_replay_is_exact_and_cannot_be_repeated(cluster: Cluster) -> None:
+async def test_replay_is_exact_and_leaves_the_real_table_empty(cluster: Cluster) -> None:
     arguments = ["replay", str(SAMPLE), "--seeds", cluster.seeds, "--lines", str(LINES)]
     status, replayed, err = await bench(*arguments)
     assert status == 0, err
     assert (replayed["lines"], replayed["missing"], replayed["twice"]) == (LINES, 0, 0)
     assert replayed["lines_per_s"] > 0
-    assert (await bench(*arguments))[0] == 1
     assert (await bench(*arguments, "--verify-only"))[1]["exact"]
+    async with connect(cluster.seeds) as db:
+        assert [entry async for entry in db.table("cart").scan()] == []
+    assert [(await bench(*arguments, "--in-place"))[0] for _ in range(2)] == [0, 1]
 
 
 async def test_verify_only_reports_missing_lines(cluster: Cluster) -> None:
@@ -123,3 +125,33 @@ async def test_real_items_survive_every_way_a_run_ends(
         assert [entry.values async for entry in db.table("cart").scan()] == [[["tea"]]]
         assert (await bench(*replay, "--in-place"))[0] == 0
         assert len((await db.table("cart", RAW).get("alice")).value) == 40
+
+
+@pytest.mark.long
+async def test_a_user_who_may_not_create_tables_can_use_an_empty_one(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    trace = tmp_path / "trace.csv"
+    trace.write_text("at_s,operation,key,bytes\n0,update,alice,40\n" + "9999,read,alice,40\n" * 50)
+    run = ("run", "--workload", "replay", "--file", str(trace), "--rate", "10", "--duration", "1")
+    replay = ("replay", str(SAMPLE), "--lines", "5")
+    async with (
+        LocalCluster(1, secure=True) as cluster,
+        connect(cluster.seeds, tls=cluster.tls, timeout_ms=30_000) as db,
+    ):
+        await db.security.create_role("tester")
+        await db.security.grant("tester", "write", "cart")
+        await db.security.create_user("ann", roles=["tester"])
+        tls = cluster.client_tls("ann")
+        for name, value in (("SEEDS", cluster.seeds), ("TLS_CA", tls.ca), ("TLS_CERT", tls.cert)):
+            monkeypatch.setenv(f"DYNAMO_{name}", str(value))
+        status, measured, err = await bench(*run, "--warm-up", "0")
+        assert status == 0, err
+        assert (measured["rate"], measured["operations"]) == (10, 10)
+        assert [entry async for entry in db.table("cart").scan()] == []
+        assert (await bench(*replay))[0] == 0
+        await db.table("cart").put("alice", ["tea"])
+        for arguments in (run, replay):
+            status, _, err = await bench(*arguments)
+            assert (status, "--in-place" in err) == (1, True), err
+        assert (await db.table("cart").get("alice")).values == [["tea"]]

@@ -4,6 +4,7 @@ import asyncio
 import os
 from collections.abc import Awaitable, Callable
 from dataclasses import replace
+from functools import partial
 from typing import Any
 
 import pytest
@@ -12,14 +13,21 @@ from simulated_loop import Simulation
 from table_kinds import TABLE, Document, DynamoDB, LastWriteWins, Sibling, Strong, Transactional
 
 from dynamo.testing.runner.scenario import TABLES, TIMING, ScenarioConfig
+from dynamo_bench.harness import scratch as scratch_module
+from dynamo_bench.harness.cluster import CannotMeasure
 from dynamo_bench.harness.scratch import PREFIX, build_scratch_name, identify_machine, scratch_table
 from dynamo_bench.harness.tables import fetch_template
 from dynamo_bench.harness.workloads.actions import Action
 from dynamo_bench.performance.retail.accounts import OrderTotals, parse_orders
 from dynamo_bench.performance.retail.dataset import SAMPLE, group_invoices, read_rows
-from dynamo_bench.performance.retail.ownership import holds_only_load, holds_only_replays
+from dynamo_bench.performance.retail.ownership import (
+    choose_tables,
+    holds_only_load,
+    holds_only_replays,
+)
 from dynamo_bench.performance.retail.replay import Replayer
 from dynamo_bench.performance.retail.tables import NAMES, RetailTables
+from dynamo_bench.tuning.workloads.borrowing import borrow_table
 from dynamo_bench.tuning.workloads.items import open_items
 from dynamo_bench.tuning.workloads.load_client import LatencyRecorder, LoadClient
 from dynamo_client import Database, Field, Index
@@ -137,6 +145,56 @@ def test_only_abandoned_tables_are_removed() -> None:
         async with scratch_table(db, await fetch_template(db, TABLES[0].name)):
             pass
         assert await list_scratch(db) == sorted(kept)
+
+    simulate(scenario)
+
+
+def test_a_load_stays_for_verification_only_beside_an_unused_table(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(scratch_module, "_is_running", lambda _: False)
+
+    async def scenario(db: Database) -> None:
+        real = TABLES[0].name
+
+        async def choose(*, in_place: bool = False, verify_only: bool = False) -> str:
+            flags = {"in_place": in_place, "verify_only": verify_only}
+            is_unused = partial(holds_only_replays, db.table(real))
+            async with choose_tables(db, "replay", [real], is_unused=is_unused, **flags) as (name,):
+                return name
+
+        first, second = await choose(), await choose()
+        async with scratch_table(db, await fetch_template(db, real)):
+            pass
+        assert first != second
+        assert await list_scratch(db) == [second] == [await choose(verify_only=True)]
+        assert await choose(verify_only=True, in_place=True) == real
+        assert await choose(in_place=True) == await choose(verify_only=True) == real
+        await db.table(real).put("alice", ["tea"])
+        assert await choose() != real
+        assert await list_scratch(db) == []
+
+    simulate(scenario)
+
+
+@pytest.mark.parametrize("kind", [Sibling, LastWriteWins, Document, Strong, Transactional])
+def test_a_borrowed_table_is_left_as_it_was(kind: Any) -> None:
+    async def scenario(db: Database) -> None:
+        real = kind(db)
+        await real.create()
+        template, later_s = await fetch_template(db, TABLE), db.time_ms() // 1000 + 60
+        items = await open_items(db, TABLE, template.kind)
+        killed = build_scratch_name(identify_machine(), NO_SUCH_PID, later_s)
+        running = f"{build_scratch_name('0' * 8, 1, later_s)}/k".encode()
+        for key in (f"{killed}/k".encode(), running, b"item7"):
+            await items.insert(key, b"", b"v")
+        async with borrow_table(db, template, 0) as prefix:
+            await items.insert(f"{prefix}k".encode(), b"s", b"v")
+            await real.put("k", "real")
+        assert {item.key async for item in items.list_all()} == {running, b"item7", b"k"}
+        with pytest.raises(CannotMeasure, match="--in-place"):
+            async with borrow_table(db, template, 0):
+                pass
 
     simulate(scenario)
 

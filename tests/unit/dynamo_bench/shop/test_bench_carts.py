@@ -8,7 +8,8 @@ import grpc
 import grpc.aio
 import pytest
 
-from dynamo_bench.shop.carts import ADDITIONS, ADDITIONS_HOT, CartLoad, CartWorkload
+from dynamo_bench.shop.carts import ADDITIONS, ADDITIONS_HOT, CartLoad, CartWorkload, open_cart_load
+from dynamo_protos.shop import cart_pb2_grpc
 
 pytestmark = pytest.mark.usefixtures("counted_time")
 
@@ -26,6 +27,9 @@ class FakeCartService:
             raise self.error
         self.added[request.cart_id] += 1
         self.request_ids.append(request.request_id)
+
+    async def EraseUserData(self, request: Any, *, timeout: float) -> None:
+        del self.added[request.user_id]
 
     async def GetCart(self, request: Any, *, timeout: float) -> None:
         await asyncio.sleep(0)
@@ -73,3 +77,22 @@ async def test_a_failure_counts_under_its_code() -> None:
     stats = await run(FakeCartService(error), "add")
     assert stats.operations == 0
     assert list(stats.errors) == ["UNAVAILABLE"]
+
+
+async def test_a_cancelled_load_erases_its_carts_and_no_others(
+    monkeypatch: pytest.MonkeyPatch, closed_address: str
+) -> None:
+    carts = FakeCartService()
+    carts.added["alice"] = 1
+    monkeypatch.setattr(cart_pb2_grpc, "CartServiceStub", lambda _: carts)
+
+    async def measure() -> None:
+        async with open_cart_load(closed_address) as load:
+            await load.measure("add", concurrency=3, seconds=1000)
+
+    task = asyncio.create_task(measure())
+    while len(carts.added) < 10:
+        await asyncio.sleep(0)
+    task.cancel()
+    await asyncio.wait([task])
+    assert carts.added == {"alice": 1}

@@ -11,8 +11,9 @@ from shop_server import whole_shop
 from dynamo_bench.performance.retail.accounts import ANONYMOUS, Line, Order, parse_orders
 from dynamo_bench.performance.retail.dataset import read_rows
 from dynamo_bench.shop.year.plan import PIECES_MAX, PRODUCTS_MAX, Purchase, Return, YearPlan
-from dynamo_bench.shop.year.replay import YearReplayer
-from dynamo_protos.shop import vault_pb2, vault_pb2_grpc
+from dynamo_bench.shop.year.replay import SAMPLE_PRODUCTS, YearReplayer, find_real_product
+from dynamo_protos.shop import catalog_pb2, catalog_pb2_grpc, common_pb2, vault_pb2, vault_pb2_grpc
+from dynamo_shop.domain.products.samples import read_sample_products
 
 
 def order(*lines: tuple[str, int, str], invoice: str = "1", customer: str = "ann") -> Order:
@@ -60,6 +61,10 @@ def test_cancelled_invoice_is_one_refund() -> None:
     assert back.pieces == purchase.pieces
 
 
+def test_the_replay_knows_the_sample_products() -> None:
+    assert {product["id"] for product in read_sample_products()} == SAMPLE_PRODUCTS
+
+
 @pytest.mark.slow
 async def test_the_shop_agrees_with_the_file(tmp_path: Path) -> None:
     with as_file(files("dynamo_bench").joinpath("data/online_retail_20000.csv.gz")) as path:
@@ -77,5 +82,11 @@ async def test_the_shop_agrees_with_the_file(tmp_path: Path) -> None:
         )
         token = (await vault.Tokenize(card)).card_token
         outcome = await YearReplayer(shop.channel, token).replay(plan, 4)
+        assert await find_real_product(shop.channel) is None
+        catalog: Any = catalog_pb2_grpc.CatalogServiceStub(shop.channel)  # type: ignore[no-untyped-call]
+        price = common_pb2.Money(currency_code="GBP", units=1)
+        tea = catalog_pb2.Product(product_id="zz-tea", name="Tea", price=price)
+        await catalog.PutProduct(catalog_pb2.PutProductRequest(product=tea))
+        assert await find_real_product(shop.channel) == "zz-tea"
     assert outcome.differences == []
     assert (outcome.purchases, outcome.returns) == (len(outcome.checkout_ms), outcome.returns)

@@ -1,15 +1,18 @@
 """Users' traces, YCSB property files and RTT matrices."""
 
+from collections import Counter
+from itertools import islice
 from pathlib import Path
 
+import numpy as np
 import pytest
 from bench_samples import run_bench
 
 from dynamo.inputs.errors import InputError
-from dynamo_bench.harness.workloads.actions import Action
+from dynamo_bench.harness.workloads.actions import Action, generate_actions
 from dynamo_bench.tuning.regions.matrix import read_matrix
 from dynamo_bench.tuning.workloads import trace
-from dynamo_bench.tuning.workloads.trace import BadTrace, derive_profile, read_trace
+from dynamo_bench.tuning.workloads.trace import BadTrace, derive_profile, pace_trace, read_trace
 from dynamo_bench.tuning.workloads.ycsb import read_ycsb
 
 OWN = "timestamp,operation,key,bytes\n{},GET,a,5\n{},set,a,7\n{},delete,a,\n"
@@ -43,11 +46,21 @@ def test_a_trace_without_times_has_a_profile_but_no_replay(tmp_path: Path) -> No
     assert trace.build_profile("trace", 1, file=file).mix == {"read": 0.75, "update": 0.25}
     with pytest.raises(BadTrace, match="no times"):
         list(read_trace(file))
+    assert [at_s for at_s, _ in pace_trace(file, 0.25, None, 10)] == [0, 0.1, 0.2]
 
 
-def test_a_bad_twitter_row_is_named(tmp_path: Path) -> None:
-    with pytest.raises(BadTrace, match="line 2: unknown operation"):
-        list(read_trace(write(tmp_path, "0,a,b,3,5,1,get,0\n0,a,1,5,1,sell,0\n")))
+@pytest.mark.parametrize(
+    ("text", "problem"),
+    [
+        ("0,a,b,3,5,1,get,0\n0,a,1,5,1,sell,0\n", "line 2: unknown operation"),
+        ("0,a,1,5,1,sell,0\n", "line 1: unknown operation"),
+        ("n/a,a,1,5,1, GET,0\n", "line 1: 'n/a'"),
+        (OWN.format(45352.41667, 45352.41669, 45365.4), "line 2: .* spreadsheet"),
+    ],
+)
+def test_a_bad_row_is_named(tmp_path: Path, text: str, problem: str) -> None:
+    with pytest.raises(BadTrace, match=problem):
+        list(read_trace(write(tmp_path, text)))
 
 
 def test_a_profile_is_bounded_and_keeps_hot_keys(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -57,10 +70,52 @@ def test_a_profile_is_bounded_and_keeps_hot_keys(monkeypatch: pytest.MonkeyPatch
     assert (len(weights), weights[0], sum(weights)) == (20, 500, pytest.approx(1000))
 
 
+def test_misses_and_deletes_do_not_lower_the_value_size() -> None:
+    actions = [Action("read", b"a", 0), Action("update", b"a", 90), Action("delete", b"b", 0)]
+    assert derive_profile(actions).sizes == [90, 90]
+
+
+def test_a_shrunk_profile_keeps_the_share_of_its_hot_keys() -> None:
+    profile = trace.build_profile("ycsb-a", 1000)
+    small = profile.shrink(10)
+    assert (len(small.sizes), len(small.weights), small.weights[:5]) == (
+        10,
+        10,
+        profile.weights[:5],
+    )
+    assert sum(small.weights) == pytest.approx(sum(profile.weights))
+
+
+@pytest.mark.parametrize(
+    ("properties", "items", "share"),
+    [
+        ("hotspot", range(20), 0.8),
+        ("hotspot\nhotspotdatafraction=0.05\nhotspotopnfraction=0.5", range(5), 0.5),
+        ("exponential\nexponential.frac=0.1\nexponential.percentile=90", range(90, 100), 0.9),
+        ("sequential", range(30), 0.3),
+    ],
+)
+def test_ycsb_distributions(tmp_path: Path, properties: str, items: range, share: float) -> None:
+    file = write(tmp_path, f"readproportion=1\nrequestdistribution={properties}\n")
+    profile = trace.build_profile("trace", 100, file=file)
+    actions = islice(generate_actions(profile, 1, 1, np.random.default_rng(1)), 4000)
+    counts = Counter(int(action.key.removeprefix(b"item")) for action in actions)
+    assert sum(counts[at] for at in items) / 4000 == pytest.approx(share, abs=0.02)
+    assert properties != "sequential" or [*counts] == [*range(100)]
+
+
+@pytest.mark.parametrize(
+    "properties", ["hotspot\nhotspotopnfraction=80", "exponential\nexponential.frac=0", "pareto"]
+)
+def test_a_bad_ycsb_distribution_is_named(tmp_path: Path, properties: str) -> None:
+    with pytest.raises(InputError, match="line 2"):
+        read_ycsb(write(tmp_path, f"readproportion=1\nrequestdistribution={properties}\n"))
+
+
 def test_ycsb_properties(tmp_path: Path) -> None:
     text = "# mine\nrecordcount = 500\nreadproportion=0.5\nupdateproportion: 0\nscanproportion=.5\n"
     workload = read_ycsb(write(tmp_path, text + "fieldcount=2\nmaxscanlength=7\n"))
-    assert workload == (({"read": 0.5, "scan": 0.5}, "uniform", 200, 7), {"keys": 500})
+    assert workload == (({"read": 0.5, "scan": 0.5}, "uniform", 200, 7, None), {"keys": 500})
     with pytest.raises(InputError, match="line 6: fieldcount"):
         read_ycsb(write(tmp_path, text + "fieldcount=many\n"))
 
@@ -68,7 +123,7 @@ def test_ycsb_properties(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     "text",
     [
-        ",North A,b,c\nNorth A,,79ms,5\nb,81,,\n",
+        ",Nörth A,b,c\nNorth A,,79ms,5\nb,81,,\n",
         "Title\n\n| Source | b |\n|---|---|\n| North A | 79 |\n| b |  |\n\n"
         "| Source | North A |\n|---|---|\n| b | 81 |\n| c | 5 |\n",
     ],
@@ -79,6 +134,12 @@ def test_rtt_matrices(tmp_path: Path, text: str) -> None:
         read_matrix(write(tmp_path, text), [])
 
 
+def test_a_region_without_a_usable_name_is_refused(tmp_path: Path) -> None:
+    with pytest.raises(InputError, match="line 2"):
+        read_matrix(write(tmp_path, ",a\n東京,80\n"), [])
+
+
 def test_a_file_is_never_ignored(tmp_path: Path, closed_address: str) -> None:
     options = "--seeds", closed_address, "--file", str(write(tmp_path, OWN.format(0, 1, 2)))
     assert run_bench("run", *options, "--workload", "ycsb-a") == 2
+    assert run_bench("sweep", str(tmp_path / "out"), *options[2:], "--workloads", "ycsb-a") == 2
