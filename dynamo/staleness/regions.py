@@ -7,6 +7,7 @@ has an owner. A strong write is coordinated in the home region, and takes one ro
 """
 
 from collections.abc import Iterable, Mapping, Sequence
+from functools import partial
 from itertools import product
 from math import inf
 from typing import Literal, NamedTuple
@@ -16,7 +17,14 @@ import numpy as np
 from dynamo.limits import SHIPMENT_LINGER_MS, TICK_MS
 from dynamo.staleness.fits import Fit
 from dynamo.staleness.store import ClusterModel, Sampler, simulate_cluster
-from dynamo.staleness.wars import TAIL_QUANTILE, Array, Trials, build_trials, find_quantile
+from dynamo.staleness.wars import (
+    TAIL_QUANTILE,
+    Array,
+    Trials,
+    build_trials,
+    estimate_error_ms,
+    find_quantile,
+)
 
 NODES_PER_REGION = 3
 
@@ -32,6 +40,8 @@ class RegionalModel(NamedTuple):
     """By region, each partition's preference list."""
     client_ms: float = 0.0
     """The round trip from a client to a node of its own region."""
+    samples: tuple[int, int] = (0, 0)
+    """The measurements behind the delays of reads and of writes; 0 for published delays."""
 
     def list_nodes(self, region: str) -> Sequence[int]:
         return self.lists[region][0]
@@ -81,6 +91,8 @@ class RegionOutlook(NamedTuple):
     """The share of reads that miss a write from any region, at each of the model's ages."""
     rpo_ms: float
     """The age beyond which 99.9 % of writes survive this region's loss; infinite if none does."""
+    errors_ms: tuple[float, float] = (0.0, 0.0)
+    """The sampling errors of the read and the write p99."""
 
 
 def build_majority_design(kind: Kind, regions: Regions) -> TableDesign:
@@ -187,6 +199,10 @@ class RegionalSimulator:
             1 - float(np.mean(trials.find_served(r, w))),
             self._find_stale_shares(design, serving, writers),
             self._find_rpo_ms(design, region),
+            (
+                estimate_error_ms(partial(find_quantile, reads), self._model.samples[0]),
+                estimate_error_ms(partial(find_quantile, writes), self._model.samples[1]),
+            ),
         )
 
     def _find_stale_shares(

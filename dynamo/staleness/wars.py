@@ -14,7 +14,8 @@ One set of samples therefore covers every R, W and t. Repair and later writes ar
 store is fresher. A dead replica has infinite delays, and trials that need it count as failed.
 """
 
-from math import comb, isfinite, nan
+from collections.abc import Callable
+from math import comb, inf, isfinite, nan, sqrt
 from typing import NamedTuple, TypeAlias
 
 import numpy as np
@@ -25,7 +26,7 @@ from dynamo.staleness.fits import Buckets, Delays, Fit, Pareto, Samples
 Array: TypeAlias = npt.NDArray[np.float64]
 Order: TypeAlias = npt.NDArray[np.int64]
 
-TAIL_QUANTILE = 0.999
+P99, TAIL_QUANTILE = 0.99, 0.999
 
 
 class Trials(NamedTuple):
@@ -86,6 +87,17 @@ def find_quantile(samples: Array, share: float) -> float:
     """Return a quantile of the finite samples, or NaN if there are none."""
     finite = samples[np.isfinite(samples)]
     return float(np.quantile(finite, share)) if len(finite) else nan
+
+
+def estimate_error_ms(quantile: Callable[[float], float], count: int) -> float:
+    """Return half the 95 % confidence interval of a p99 of `count` measurements; 0 without any.
+
+    The rank of a sample's p99 is binomial. Below 100 samples, nothing bounds it.
+    """
+    if count < 100:
+        return inf if count else 0.0
+    spread = 1.96 * sqrt(P99 * (1 - P99) / count)
+    return (quantile(min(P99 + spread, 1 - 0.5 / count)) - quantile(P99 - spread)) / 2
 
 
 def simulate_wars(

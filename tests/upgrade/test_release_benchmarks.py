@@ -1,11 +1,16 @@
-"""`dynamo-bench dynamodb` and `transactions` can measure a release, at their smallest size."""
+"""`dynamo-bench` can measure and tune a release, at its smallest size."""
 
 import json
+import sys
 from pathlib import Path
+from typing import Any
 
 import pytest
+from cluster_process import run
 
 from dynamo_bench.cli import main
+from dynamo_bench.harness.cluster import Cluster
+from dynamo_bench.harness.releases import build_python_command, extract_release
 
 pytestmark = [pytest.mark.integration, pytest.mark.long]
 
@@ -33,3 +38,23 @@ def test_every_case_has_its_ratios(
     assert caught.value.code == 0, output.err
     ratios = json.loads(output.out)["release_ratios"]
     assert [set(each) for each in ratios.values()] == [figures] * cases
+
+
+@pytest.mark.parametrize("release", ["3d7d69b", "1f54060", RELEASE])
+async def test_the_nodes_of_each_release_can_be_tuned(release: str, tmp_path: Path) -> None:
+    python = build_python_command(extract_release(release, tmp_path, Path(__file__).parents[2]))
+    program = str(Path(sys.executable).with_name("dynamo-bench"))
+    async with Cluster(tmp_path, python=python) as cluster:
+
+        async def bench(*arguments: str) -> dict[str, Any]:
+            result = await run(
+                program, *arguments, "--seeds", cluster.seeds, "--json", cwd=tmp_path
+            )
+            assert result.status == 0, result.all_output()
+            return dict(json.loads("".join(result.out)))
+
+        options = "--keys", "10", "--rate", "200", "--duration", "1", "--warm-up", "0"
+        assert (await bench("run", *options))["operations"] > 0
+        advice = await bench("tune", "--trial", "--seconds", "2", "--rate", "300")
+        assert advice["proposed"]["modelled"]["write_p50_ms"] > 0
+        assert len((await bench("predict", "--trials", "1000"))["cells"]) == 9

@@ -1,20 +1,19 @@
 """The measured or predicted behaviour of each quorum configuration."""
 
 from bisect import bisect
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from functools import partial
 from itertools import product
-from math import inf, isnan, nan, sqrt
+from math import inf, isnan, nan
 from typing import Any, NamedTuple
 
 import numpy as np
 from hdrh.histogram import HdrHistogram
 
-from dynamo.staleness.wars import Array, Trials, find_quantile
+from dynamo.staleness.wars import P99, Array, Trials, estimate_error_ms, find_quantile
 from dynamo_bench.harness.measure import build_histogram
 from dynamo_bench.harness.result import READING, WRITING, BenchResult
 
-P99 = 0.99
 AGES_MS = (0.0, *np.geomspace(0.1, 100_000, 121).tolist())
 """Write ages at which the model is evaluated; values between them are interpolated."""
 
@@ -104,23 +103,15 @@ def with_latencies(
         if len(samples):
             quantile = partial(find_quantile, samples)
             figures |= {f"{name}_p50_ms": quantile(0.5), f"{name}_p99_ms": quantile(P99)}
-            figures[f"{name}_error_ms"] = _estimate_error_ms(quantile, count)
+            figures[f"{name}_error_ms"] = estimate_error_ms(quantile, count)
     return choice._replace(**figures)
-
-
-def _estimate_error_ms(quantile: Callable[[float], float], count: int) -> float:
-    """The rank of a sample's p99 is binomial. Below 100 samples, nothing bounds it."""
-    if count < 100:
-        return inf if count else 0.0
-    spread = 1.96 * sqrt(P99 * (1 - P99) / count)
-    return (quantile(min(P99 + spread, 1 - 0.5 / count)) - quantile(P99 - spread)) / 2
 
 
 def _estimate_result_error_ms(result: BenchResult, kinds: Sequence[str]) -> float:
     histogram = build_histogram()
     for kind in result.kinds.keys() & kinds:
         histogram.add(HdrHistogram.decode(result.kinds[kind].histogram))
-    return _estimate_error_ms(
+    return estimate_error_ms(
         lambda share: histogram.get_value_at_percentile(100 * share) / 1000,
         histogram.get_total_count(),
     )

@@ -13,6 +13,7 @@ from dynamo_bench.harness.options import (
     is_given,
     parse_choices,
     refuse_options,
+    warn_unused,
 )
 from dynamo_bench.harness.result import load_results
 from dynamo_bench.harness.scratch import run_interruptibly
@@ -124,6 +125,10 @@ def tune(
         seeds = None  # the command line overrides the environment
     if not seeds:
         refuse_options(context, ("trial", "report"), "needs a running cluster; add --seeds")
+    if sweep:
+        warn_unused(context, ("n",), "the sweep sets N")
+    else:
+        warn_unused(context, ("workload", "delays"), "it selects among the results of a sweep")
     if not trial:
         refuse_options(context, ("rate", "seconds"), "applies to a trial; add --trial")
     sources = sum(each is not None for each in (sweep, fit, seeds))

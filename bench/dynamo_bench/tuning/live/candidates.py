@@ -3,14 +3,14 @@
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 from math import inf
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 import numpy as np
 
 from dynamo.config import QuorumScope, TableConfig
 from dynamo.staleness.fits import Samples
 from dynamo.staleness.regions import Kind, RegionalModel, TableDesign
-from dynamo.staleness.store import ClusterModel, sample_indexed, simulate_cluster
+from dynamo.staleness.store import ClusterModel, Sampler, sample_indexed, simulate_cluster
 from dynamo.staleness.wars import Array
 from dynamo_bench.tuning.advice import Advice, rank_choices
 from dynamo_bench.tuning.choices import AGES_MS, QuorumChoice, choices_from_model, with_latencies
@@ -31,6 +31,10 @@ class Candidate(NamedTuple):
     """With regions, as this client's region sees it."""
     lacks: tuple[str, ...]
     """Unmet requirements."""
+    overall: QuorumChoice | None = None
+    """With regions: the latencies and their errors, averaged over all users."""
+    modelled: QuorumChoice | None = None
+    """After a trial: what `choice` was before."""
 
 
 class Ranking(NamedTuple):
@@ -117,11 +121,18 @@ def rank_placements(
         choice = QuorumChoice(
             config.n, config.r, config.w, here.read_p99_ms, here.write_p99_ms, stale, {}
         )._replace(read_p50_ms=here.read_p50_ms, write_p50_ms=here.write_p50_ms)
-        return Candidate(config, choice, row.lacks)
+        figures = [
+            users[each.region] * np.array((each.read_p99_ms, each.write_p99_ms, *each.errors_ms))
+            for each in row.outlooks
+            if users[each.region]
+        ]
+        names = "read_p99_ms", "write_p99_ms", "read_error_ms", "write_error_ms"
+        means: dict[str, Any] = dict(zip(names, np.sum(figures, axis=0).tolist(), strict=True))
+        return Candidate(config, choice, row.lacks, choice._replace(**means))
 
     hops_ms = [each for samples in live.round_trips_ms.values() for each in samples]
     rows = rank_designs(
-        model._replace(client_ms=float(np.median(hops_ms))),
+        model._replace(client_ms=float(np.median(hops_ms)), samples=live.count_samples()),
         users,
         requirements,
         traffic,
@@ -144,14 +155,13 @@ def _model_quorums(live: LiveCluster, n: int) -> list[QuorumChoice]:
     model, random = build_model(live.report, live.pages, n), np.random.default_rng(1)
     assert isinstance(model, ClusterModel), "the cluster has no regions"
     trials = simulate_cluster(model, TRIALS, random)
-    reads, hops = _sample_client(live, model, random)
-    probes = sum(map(len, live.round_trips_ms.values()))
-    stored = sum(page.get("", {}).get(inf, 0) for page in live.pages.values())
+    reads, writes = _sample_client(live, model, random)
+    read_samples, write_samples = live.count_samples()
     return [
         with_latencies(
             choice._replace(failed={"none": 1 - float(trials.find_served(*choice[1:3]).mean())}),
-            (reads[choice.r - 1], probes),
-            (trials.committed[choice.w - 1] + hops, min(probes, int(stored))),
+            (reads[choice.r - 1], read_samples),
+            (writes[choice.w - 1], write_samples),
         )
         for choice in _list_possible(choices_from_model(trials), live.table.config)
     ]
@@ -164,7 +174,7 @@ def _list_possible(choices: Sequence[QuorumChoice], table: TableConfig) -> Itera
 def _sample_client(
     live: LiveCluster, model: ClusterModel, random: np.random.Generator
 ) -> tuple[Array, Array]:
-    """Return the time to read the R nearest owners, by R, and the round trip to a coordinator."""
+    """Return read times by R, from the nearest owners, and write times by W, via the first."""
     names = [*live.pages, *[""] * len(model.dead)]
     samples = [Samples(tuple(live.round_trips_ms.get(name, (inf,)))) for name in names]
     owners = np.array(model.owners)
@@ -172,5 +182,8 @@ def _sample_client(
     taken = sample_indexed(samples, replicas, random)
     medians = np.array([np.median(each.ms) for each in samples])
     nearest = np.take_along_axis(taken, np.argsort(medians[replicas], axis=0), axis=0)
-    first_live = np.argmax(np.isfinite(taken), axis=0)
-    return np.maximum.accumulate(nearest, axis=0), taken[first_live, np.arange(TRIALS)]
+    first_live = np.argmax(np.isfinite(taken), axis=0)[None]
+    coordinator = np.take_along_axis(replicas, first_live, axis=0)
+    _, acknowledged = Sampler(model, random).write(coordinator, replicas)
+    writes = np.sort(acknowledged, axis=0) + np.take_along_axis(taken, first_live, axis=0)
+    return np.maximum.accumulate(nearest, axis=0), writes

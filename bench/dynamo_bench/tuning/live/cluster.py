@@ -1,11 +1,15 @@
 """Observes a running cluster, one of its tables, and this client's distance from the nodes."""
 
+import asyncio
 import time
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
+from math import inf
+from random import Random
 from typing import NamedTuple
 
 from dynamo.config import ConfigError, ConflictRule, TableConfig
+from dynamo.messages.membership import TOPOLOGY_REQUEST, TOPOLOGY_RESPONSE
 from dynamo.messages.security import POLICY_RESPONSE, WHO_AM_I
 from dynamo.model.types import NodeId, TableId
 from dynamo.operations.health.findings import ClusterReport
@@ -17,6 +21,8 @@ from dynamo_client import Database, Unavailable, UnknownTable
 PROBES = 300
 """Round trips to each node."""
 PROBE_S_MAX = 5.0
+PROBES_PER_S = 300
+"""To all nodes together. Back to back, they would miss the time that a process takes to wake."""
 
 
 class LiveCluster(NamedTuple):
@@ -29,6 +35,12 @@ class LiveCluster(NamedTuple):
     """From this client to each reachable node of its region."""
     region: str
 
+    def count_samples(self) -> tuple[int, int]:
+        """Return how many measurements the model's read and write latencies rest on."""
+        probes = sum(map(len, self.round_trips_ms.values()))
+        stored = sum(page.get("", {}).get(inf, 0) for page in self.pages.values())
+        return probes, min(probes, int(stored))
+
 
 async def observe(db: Database, name: str, *, strong: bool) -> LiveCluster:
     """Only reads. With `strong`, a table of another kind counts as missing. Raises DynamoError."""
@@ -40,7 +52,7 @@ async def observe(db: Database, name: str, *, strong: bool) -> LiveCluster:
     report, region = await fetch_delays(db), db.region or ""
     pages = read_pages(report)
     near = [node for node in pages if report.region_of(node) == region]
-    round_trips_ms = await _probe(db, near)
+    round_trips_ms = await _probe(db, report, near)
     if table is None or (strong and not table.config.is_strong):
         planned = _plan_table(report, name, region, strong=strong)
         return LiveCluster(report, pages, planned, False, round_trips_ms, region)
@@ -60,18 +72,26 @@ def _plan_table(report: ClusterReport, name: str, region: str, *, strong: bool) 
     return TableTemplate(name, config)
 
 
-async def _probe(db: Database, nodes: Sequence[str]) -> dict[str, list[float]]:
-    """Time a request that needs no grant and no disk, one at a time."""
+async def _probe(
+    db: Database, report: ClusterReport, nodes: Sequence[str]
+) -> dict[str, list[float]]:
+    """Time a request that needs no grant and no disk."""
     taken: dict[str, list[float]] = {}
-    until_s = time.monotonic() + PROBE_S_MAX
-    for _ in range(PROBES):
-        for node in nodes:
+    until_s, random = time.monotonic() + PROBE_S_MAX, Random(1)
+
+    async def probe(node: str) -> None:
+        is_old = report.nodes[node].host is None  # release 0.1.0 has no WhoAmI
+        kinds = (TOPOLOGY_REQUEST, TOPOLOGY_RESPONSE) if is_old else (WHO_AM_I, POLICY_RESPONSE)
+        for _ in range(PROBES):
+            await asyncio.sleep(random.uniform(0, 2 * len(nodes) / PROBES_PER_S))
             began_s = time.monotonic()
             with suppress(Unavailable):
-                await db.ask(NodeId(node), WHO_AM_I, POLICY_RESPONSE)
+                await db.ask(NodeId(node), *kinds)
                 taken.setdefault(node, []).append((time.monotonic() - began_s) * 1000)
-        if time.monotonic() > until_s:
-            break
+            if time.monotonic() > until_s:
+                return
+
+    await asyncio.gather(*map(probe, nodes))
     if not taken:
         raise CannotMeasure("no node of this client's region responds; check `dynamo status`")
     return taken

@@ -25,11 +25,13 @@ class Side(NamedTuple):
     survives: Sequence[FaultTolerance]
 
     def as_json(self) -> dict[str, Any]:
-        config, choice, lacks = self.candidate
+        config, choice, lacks, *_ = self.candidate
         stale, probes = choice.probed or (None, None)
+        modelled = self.candidate.modelled or choice
         return {
             "settings": list_settings(config),
             **{name: round_figure(getattr(choice, name)) for name in LATENCIES},
+            "modelled": {name: round_figure(getattr(modelled, name)) for name in LATENCIES},
             "p_stale_at_0": round_figure(choice.stale_after(0)),
             "stale_probes": stale,
             "probes": probes,
@@ -39,7 +41,7 @@ class Side(NamedTuple):
         }
 
     def describe(self) -> dict[str, str]:
-        config, choice, lacks = self.candidate
+        config, choice, lacks, *_ = self.candidate
         cells = {"settings": format_settings(config)}
         for name in LATENCIES:
             cells[name.replace("_", " ")] = format_figure(getattr(choice, name), ",.2f")

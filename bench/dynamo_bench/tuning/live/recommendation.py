@@ -93,11 +93,15 @@ async def recommend(db: Database, question: Question) -> Recommendation:
     qualified = [each for each in ranking.candidates if not each.lacks]
     if not question.requirements.tolerance:  # W=1 competes only if nothing else qualifies
         qualified = [each for each in qualified if each.config.w > 1] or qualified
-    if _has_regions(live):  # this client cannot measure for the users of other regions
-        qualified = qualified[:1]
-    if question.trial and (qualified or present):
-        present, qualified = await _try(db, present, qualified, question, question.trial)
     best, rivals = _choose(present, qualified, question.traffic)
+    if question.trial and (qualified or present):
+        if best and _has_regions(live):  # this client cannot measure for other regions' users
+            present, left = await _try(db, present, [best], question, question.trial)
+            rivals = rivals if left and left[0].config == best.config else []
+            best = next(iter(left), None)
+        else:
+            present, qualified = await _try(db, present, qualified, question, question.trial)
+            best, rivals = _choose(present, qualified, question.traffic)
     analysis = SurvivalAnalysis(live.report)
 
     def describe(title: str, candidate: Candidate | None) -> Side | None:
@@ -168,7 +172,10 @@ async def _try(
         lacks = tuple(find_unmet(choice, requirements, traffic, lambda *_: ()))
         modelled = {*find_unmet(tried[config].choice, requirements, traffic, lambda *_: ())}
         earlier = [each for each in tried[config].lacks if each not in modelled]
-        tried[config] = Candidate(config, choice, tuple(dict.fromkeys([*earlier, *lacks])))
+        unmet = tuple(dict.fromkeys([*earlier, *lacks]))
+        tried[config] = tried[config]._replace(
+            choice=choice, lacks=unmet, modelled=tried[config].choice
+        )
     left = [tried[config] for config in contenders if not tried[config].lacks]
     if present and not (own := tried[present.config]).lacks and not left:
         left = [own]
@@ -185,7 +192,11 @@ def _choose(
     first, share = qualified[0], traffic.read_share
     close = [
         first,
-        *(each for each in qualified[1:] if is_too_close(first.choice, each.choice, share)),
+        *(
+            each
+            for each in qualified[1:]
+            if is_too_close(first.overall or first.choice, each.overall or each.choice, share)
+        ),
     ]
     best = next((each for each in close if present and each.config == present.config), first)
     return best, [each for each in close if each is not best]
@@ -217,6 +228,7 @@ def _explain_ties(
         others = "; ".join(format_settings(each.config) for each in rivals[:RIVALS_SHOWN])
         others += "; …" * (len(rivals) > RIVALS_SHOWN)
         remedy = "raise --rate or --seconds" if question.trial else "use --trial"
+        remedy = "retry after more traffic" if best.overall else remedy
         yield (
             f"The measurements are too noisy to rank {format_settings(best.config)} against "
             f"{others}. For more samples, {remedy}."

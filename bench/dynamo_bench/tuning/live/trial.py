@@ -91,14 +91,15 @@ async def run_trial(
     """
     fill_s = FILL_SHARE * plan.seconds
     keys = max(1, min(len(plan.profile.sizes), round(fill_s * plan.rate / len(candidates))))
-    profile = plan.profile._replace(
-        sizes=plan.profile.sizes[:keys], weights=plan.profile.weights[:keys]
-    )
+    profile = plan.profile.shrink(keys)
     async with AsyncExitStack() as stack:
         subjects = [_Subject(await _open(stack, db, each.config)) for each in candidates]
         initial = ((each, profile.action("update", at)) for at in range(keys) for each in subjects)
-        actions = generate_actions(profile, 1, 1, np.random.default_rng(1))
-        turns = ((at, each, action) for at, action in enumerate(actions, 1) for each in subjects)
+        streams = {  # with a shared one, writes would come in bursts and wait for each other
+            each: generate_actions(profile, 1, 1, np.random.default_rng(seed))
+            for seed, each in enumerate(subjects)
+        }
+        turns = ((at, each, next(streams[each])) for at in count(1) for each in subjects)
 
         async def fill(_: float) -> None:
             subject, action = next(initial)

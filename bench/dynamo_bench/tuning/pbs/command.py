@@ -7,7 +7,7 @@ import typer
 import uvloop
 
 from dynamo_bench.harness import output
-from dynamo_bench.harness.options import SEEDS_VARIABLE, Json, is_given
+from dynamo_bench.harness.options import SEEDS_VARIABLE, Json, is_given, warn_unused
 from dynamo_bench.harness.progress import create_step_logger
 from dynamo_bench.tuning.pbs.faults import Fault, FaultKind
 from dynamo_bench.tuning.pbs.report import curves_table, latencies_table, predictions_table
@@ -101,6 +101,12 @@ def predict(
     fit = fit or (DEFAULT_FIT if rtt and not (seeds or verify) else None)
     if sum((fit is not None, seeds is not None, verify)) != 1:
         raise typer.BadParameter("pass exactly one of --fit, --seeds and --verify")
+    if fit:
+        warn_unused(context, ("seconds",), "--fit watches no cluster")
+    if not verify:
+        warn_unused(context, ("delay_ms",), "it applies to --verify")
+    if fault is not FaultKind.SLOW_NODE:
+        warn_unused(context, ("slow_ms",), "it applies to --fault slow-node")
     rtt = expand_matrix(rtt, users)
     parameters: dict[str, Any] = {"n": n, "trials": trials, "seed": seed}
     struck = Fault(fault, region, slow_ms)

@@ -30,7 +30,7 @@ from dynamo.ring.workers import split_node
 from dynamo_bench.harness.tables import TableTemplate
 from dynamo_bench.harness.workloads.mixes import build_mix_profile
 from dynamo_bench.tuning.advice import is_too_close
-from dynamo_bench.tuning.live import candidates, cluster, comparison
+from dynamo_bench.tuning.live import candidates, cluster, comparison, recommendation
 from dynamo_bench.tuning.live.candidates import rank_placements, rank_quorums
 from dynamo_bench.tuning.live.cluster import LiveCluster
 from dynamo_bench.tuning.live.recommendation import Question, recommend, show
@@ -110,7 +110,7 @@ def test_tune_accepts_exactly_what_doctor_would_call_safe(
     zones, hosts = map("".join, zip(*places, strict=True))
     layout: dict[str, Any] = {"hosts": hosts, "workers": workers, "down": down}
     ranking = rank_quorums(build_live(zones, table, **layout), None, survive(1, unit), EVEN)
-    for config, _, lacks in (ranking.present, *ranking.candidates):
+    for config, _, lacks, *_ in (ranking.present, *ranking.candidates):
         losses = predict_losses(build_live(zones, config, **layout).report)
         harmed = any(loss.impacts for loss in losses if loss.domain.kind == unit)
         assert any(unit in problem for problem in lacks) == harmed, (config, lacks)
@@ -190,6 +190,35 @@ def test_differences_within_the_sampling_error_are_not_ranked() -> None:
     one = base._replace(read_p99_ms=2, read_error_ms=0.5, write_error_ms=100)
     assert is_too_close(one, one._replace(read_p99_ms=2.5), 0.5)
     assert not is_too_close(one, one._replace(read_p99_ms=3), 0.5)
+
+
+@pytest.mark.parametrize(("probes", "is_noisy"), [(20, True), (300, False)])
+async def test_placements_are_not_ranked_on_too_few_samples(
+    probes: int, is_noisy: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    live = build_live("abcabc", replace(CART, regions=(("e", 3),)), regions="eeeuuu")
+    live = live._replace(round_trips_ms={"n1": [1.0] * probes})
+
+    async def observe(*_: object, **__: object) -> LiveCluster:
+        return live
+
+    monkeypatch.setattr(recommendation, "observe", observe)
+    db: Any = None
+    advice = await recommend(db, Question("cart", Requirements(), EVEN))
+    assert advice.proposed
+    assert any("too noisy" in note for note in advice.notes) == is_noisy
+    assert (advice.command is None) == is_noisy
+
+
+def test_a_write_pays_for_the_way_to_its_own_coordinator() -> None:
+    """n3 is 20 ms from the other nodes and from the client, so its writes cross twice."""
+    live, far = build_live("aab", CART), {0.00999: 0.0, 0.01: 500.0, inf: 500.0}
+    pages = {name: {**page, "n3": far} for name, page in live.pages.items()}
+    pages["n3"] |= {"n1": far, "n2": far}
+    round_trips_ms = {"n1": [1.0], "n2": [1.0], "n3": [20.0]}
+    live = live._replace(pages=pages, round_trips_ms=round_trips_ms)
+    choice = rank_quorums(live, None, Requirements(), EVEN).present.choice
+    assert (choice.write_p50_ms, choice.write_p99_ms) == pytest.approx((4, 41), abs=0.1)
 
 
 def test_a_quiet_link_borrows_only_from_links_between_the_same_zones() -> None:
