@@ -22,6 +22,8 @@ HOT_MODULES = [
     "dynamo/kernel/requests.py",
     "dynamo/kernel/scheduler.py",
     "dynamo/coordination/hot_keys.py",
+    "dynamo/coordination/item_requests.py",
+    "dynamo/coordination/load_meter.py",
     "dynamo/messages/registry.py",
     "dynamo/messages/validation.py",
     "dynamo/messages/factories.py",

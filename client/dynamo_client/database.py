@@ -26,6 +26,7 @@ from dynamo.messages.membership import (
     AdminResponse,
 )
 from dynamo.model.types import NodeId
+from dynamo.operations.load.summary import LoadReport
 from dynamo.records.operation_token import decode_operation
 from dynamo.ring import Ring
 from dynamo.security.access_keys import AccessKey
@@ -44,7 +45,7 @@ from dynamo_client._cluster.seeds import Seed, parse_seeds
 from dynamo_client._cluster.table_lookup import TableLookup
 from dynamo_client._cluster.urls import find_url
 from dynamo_client._cluster.view import View
-from dynamo_client._requests import admin
+from dynamo_client._requests import admin, load
 from dynamo_client._requests.batch.operations import BatchOperations
 from dynamo_client._requests.item_operations import ItemOperations
 from dynamo_client._requests.operations import READS, Reads
@@ -325,6 +326,27 @@ class Database:
             "tables": admin.describe_tables(self._require_router()),
             "nodes": nodes,
         }
+
+    async def load_report(
+        self, table: str | None = None, *, seconds: int = 10, wait_s: float | None = 3.0
+    ) -> LoadReport:
+        """Return the load of the last 2 to 60 `seconds`, by table, key and client.
+
+        It covers one `table`, or all that the user may read. The nodes count the stored items on
+        request; after `wait_s` their figures are extrapolated, and None starts no count. Raises
+        UnknownTable, PermissionDenied, or Unavailable if no member answers.
+        """
+        return await load.fetch_load(self._router_for_request(), self.ask, table, seconds, wait_s)
+
+    async def configure_log(
+        self, *, level: str | None = None, slow_ms: int | None = None, node: str | None = None
+    ) -> LoadReport:
+        """Set the log `level`, or the duration from which a request is slow, until a restart.
+
+        It applies to one `node` with its workers, or to all. The result has only `members` and
+        `missing`. Raises InvalidRequest, PermissionDenied, or Unavailable if no member answers.
+        """
+        return await load.configure_log(self._router_for_request(), self.ask, level, slow_ms, node)
 
     async def repair(self, *, timeout_ms: float | None = None) -> dict[str, Any]:
         """Start anti-entropy on every node, without waiting for it to finish.

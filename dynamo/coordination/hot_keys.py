@@ -15,10 +15,8 @@ from collections.abc import Iterator, Sequence
 from math import log
 from typing import Any, Final, NamedTuple
 
+from dynamo.coordination.item_requests import BATCHES, LAYOUTS, MALFORMED, count_items, find_item
 from dynamo.coordination.state import CoordinatorState
-from dynamo.messages.batch import ReplicaGets
-from dynamo.messages.kv import Get, Put, ReplicaGet, ReplicaPut
-from dynamo.messages.registry import parse
 from dynamo.model.keys import item_key_bytes_max, parse_item_key
 from dynamo.model.types import ItemKey
 
@@ -93,16 +91,14 @@ class HotKeys:
     def sample(self, messages: Sequence[tuple[Any, ...]], now_ms: float) -> None:
         """Take the samples that fall in this frame, whose messages must all be valid."""
         while self.ahead < 0:
-            self.ahead += self._add_sample(self._extract_key(messages[self.ahead]), now_ms)
+            self.ahead += self._add_sample(self._extract_key(messages[self.ahead], None), now_ms)
 
     def sample_items(self, message: Any, now_ms: float) -> None:
-        """Sample a ReplicaGets or ReplicaPuts as if each item were a message."""
-        is_read = isinstance(message, ReplicaGets)
-        items: tuple[Any, ...] = message.keys if is_read else message.items
-        self._items_ahead -= len(items)
+        """Sample a batch as if each item were a message."""
+        self._items_ahead -= count_items(message)
         while self._items_ahead < 0:
-            item = items[self._items_ahead]
-            self._items_ahead += self._add_sample(item if is_read else item[0], now_ms)
+            key = self._extract_key(message, self._items_ahead)
+            self._items_ahead += self._add_sample(key, now_ms)
 
     def status(self, now_ms: float, region: str = "") -> list[dict[str, Any]]:
         """Return the hottest items with lower bounds on their traffic share and request rate.
@@ -114,7 +110,7 @@ class HotKeys:
 
     def _add_sample(self, key: ItemKey | None, now_ms: float) -> int:
         """Count the key if it is valid, and return the distance to the next sample."""
-        if key is not None and self._is_valid(key):
+        if key is not None and len(key) <= self._key_bytes_max:
             self._hitters.add(key, self._weight(now_ms))
         # Skip 1 to 127 messages (Knuth's MMIX generator), since workloads may be periodic.
         self._random = (self._random * 6364136223846793005 + 1442695040888963407) % (1 << 64)
@@ -126,6 +122,8 @@ class HotKeys:
             if weight < max(SAMPLES_MIN * sample_weight, SHARE_MIN * hitters.total):
                 return
             _, table, partition_key, sort_key = parse_item_key(key)
+            if table not in tables:
+                continue
             if not readers.issubset([name for name, _ in tables[table].regions]):
                 partition_key = sort_key = b""
             yield {
@@ -146,15 +144,14 @@ class HotKeys:
             self._since_ms, exponent = now_ms, 0.0
         return float(2.0**exponent)
 
-    def _extract_key(self, raw: tuple[Any, ...]) -> ItemKey | None:
-        """Return the item key that a message reads or writes, if any."""
-        message = parse(raw)
-        if isinstance(message, Get | Put) and message.table in self._state.tables:
-            return self._state.place(message.table, message.key, message.sort_key)[1]
-        return message.key if isinstance(message, ReplicaGet | ReplicaPut) else None
-
-    def _is_valid(self, key: ItemKey) -> bool:
+    def _extract_key(self, raw: tuple[Any, ...], index: int | None) -> ItemKey | None:
+        """Return the key that a message reads or writes, if any. A batch needs an `index`."""
+        if raw[0] not in LAYOUTS or (index is None and raw[0] in BATCHES):
+            return None
         try:
-            return len(key) <= self._key_bytes_max and parse_item_key(key)[1] in self._state.tables
-        except ValueError:  # A client may send a malformed key.
-            return False
+            item = find_item(raw, index or 0)
+        except MALFORMED:  # A client may send a malformed key.
+            return None
+        if item is None or item[0] not in self._state.tables:
+            return None
+        return self._state.place(item[0], item[1], item[2])[1]

@@ -7,6 +7,7 @@ from dynamo.config import ClusterConfig, TableConfig
 from dynamo.coordination.admission import AdmissionControl
 from dynamo.coordination.failures import ARRIVED_LATE
 from dynamo.coordination.identity import Identity
+from dynamo.coordination.load_meter import LoadMeter
 from dynamo.coordination.peers import Peers
 from dynamo.coordination.request_ids import SHARED, RequestIds
 from dynamo.coordination.tables import Tables
@@ -83,6 +84,7 @@ class CoordinatorState:
         "identity",
         "is_paused",
         "limits",
+        "load",
         "me",
         "metrics",
         "outbox",
@@ -111,7 +113,7 @@ class CoordinatorState:
         collected: GcWatermarks,
         previous: "CoordinatorState | None" = None,
     ) -> None:
-        """Peer state, admission counts and fenced keys carry over from the `previous` epoch."""
+        """Peer state, counts and fenced keys carry over from the `previous` epoch."""
         self.config, self.identity, self.store = config, identity, store
         self.rings, self.ring = rings, rings.ring
         self.is_paused = False
@@ -134,6 +136,7 @@ class CoordinatorState:
             if previous is None
             else previous.admission
         )
+        self.load: LoadMeter = LoadMeter(self.me) if previous is None else previous.load
         self.fenced: FencedKeys = FencedKeys() if previous is None else previous.fenced
         self.watermarks: Watermarks = Watermarks() if previous is None else previous.watermarks
         self.held_hints: dict[NodeId, HeldHints] = {}

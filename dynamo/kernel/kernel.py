@@ -16,10 +16,10 @@ from dynamo.config import ClusterConfig
 from dynamo.coordination.batch import can_share_group
 from dynamo.coordination.hot_keys import HotKeys
 from dynamo.coordination.identity import Identity
+from dynamo.coordination.item_requests import BATCHES
 from dynamo.coordination.writes.grouped import COALESCED_MIN
 from dynamo.errors import ProtocolViolation
 from dynamo.kernel.wiring import Components, EpochContext
-from dynamo.messages.batch import ReplicaGets, ReplicaPuts
 from dynamo.messages.diagnostics import RegionalStatusRequest
 from dynamo.messages.events import (
     Ack,
@@ -293,7 +293,7 @@ class Kernel:
                 decisions = handlers[kind](source, message, now)
                 if decisions:
                     self._perform(decisions, now)
-                if kind is ReplicaGets or kind is ReplicaPuts:
+                if raw[0] in BATCHES:
                     self._hot_keys.sample_items(message, now.monotonic_ms)
             if puts:
                 self._start_puts(source, puts, now)

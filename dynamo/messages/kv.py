@@ -32,6 +32,8 @@ from dynamo.model.types import ItemKey, NodeId, OperationId, PartitionId, Stamp,
 
 DIGEST_ONLY: Final = b""
 """As `ReplicaGet.known`: respond with the digest only."""
+REPEATED: Final = b"\x00"
+"""As `ReplicaGet.known`, which matches no digest: load reports have counted this read already."""
 
 
 def _check_page(raw: tuple[Any, ...]) -> bool:

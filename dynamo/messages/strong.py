@@ -13,7 +13,7 @@ An acceptor may instead respond with BallotRejected or ReplicaRefused. A ballot 
 epoch, counter, proposer).
 """
 
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple, TypeAlias
 
 from dynamo.messages.permissions import READ_ITEM, READ_STORED_KEY, WRITE_ITEM
 from dynamo.messages.registry import declare
@@ -185,6 +185,11 @@ JOINER_ACCEPT = declare(AcceptRequest, 360, check=check_accept)
 joining node that has asked for it with the refusal AWAITS_OLD_OWNERS. Protocol 12."""
 AWAITS_OLD_OWNERS = "is joining, and votes after the old owners"
 """A wire value: do not reword it."""
+
+
+ASKED_ALONE: Final = (0, 0, "alone")
+"""As `known`: the client asks no other owner, so the request counts as a whole read in load
+reports. No acceptor has this ballot."""
 
 
 class AcceptorStateRequest(NamedTuple):

@@ -100,6 +100,11 @@ def build_query_range(
     return RangeScan(KeyRange(ItemKey(after), ItemKey(until), reverse))
 
 
+def cut_to_partition_key(after: ItemKey) -> ItemKey:
+    """Return the item key without a sort key from which a query's lower bound was built."""
+    return ItemKey(after[:6] + (after[6:] + b"\x01").partition(b"\x00\x01")[0] + b"\x00\x01")
+
+
 def build_scan_range(table: TableId, partitions: int) -> RangeScan:
     """Select all items of a table."""
     return RangeScan(KeyRange(*table_bounds(PartitionId(0), table)), partitions)

@@ -25,6 +25,7 @@ from dynamo.security import transactional
 from dynamo.security.audit.service import AuditService
 from dynamo.security.authorization import TABLE_BYTES, Targets, authorize, deny, find_targets
 from dynamo.security.commands import describe_grant, describe_policy
+from dynamo.security.policy import ALL_TABLES
 from dynamo.security.principals import Credentials, Directory, Principal
 from dynamo.security.rate_limits import Bucket, charge, update_buckets
 from dynamo.security.replication import PolicyService
@@ -215,9 +216,24 @@ class Guard:
         hottest = [
             item
             for item in status["hottest"]
-            if escape_key(item["key"]).startswith(self._readable(session, item["table"]))
+            if escape_key(item["key"]).startswith(self.find_shown_prefixes(session, item["table"]))
         ]
         return {**status, "hottest": hottest}
+
+    def find_shown_prefixes(self, session: AuthSession, table: str) -> tuple[bytes, ...]:
+        """Return the escaped prefixes of a stored table's keys that reports may show the caller."""
+        if not self.is_enforcing:
+            return (b"",)
+        principal = self.find_principal(session)
+        return (
+            transactional.find_stored_prefixes(principal, table, self._names) if principal else ()
+        )
+
+    def may_see_callers(self, session: AuthSession) -> bool:
+        """Return whether reports may name other users and their addresses."""
+        principal = self.find_principal(session)
+        is_admin = principal is not None and b"" in principal.prefixes(ALL_TABLES, Access.ADMIN)
+        return is_admin or not self.is_enforcing
 
     def _rebuild(self) -> None:
         policies = self._policies

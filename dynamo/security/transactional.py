@@ -46,6 +46,21 @@ def find_prefixes(
     return principal.find_prefixes(list_names(table, plain), access)
 
 
+def find_stored_prefixes(
+    principal: Principal, stored: str, plain: Container[str]
+) -> tuple[bytes, ...]:
+    """Return the escaped prefixes of a stored table's keys that the principal may read.
+
+    A grant on a transactional table covers the keys in the table that stores its items.
+    """
+    names = {stored}
+    for grant in principal.grants:
+        name = grant.table.removeprefix(QUALIFIER)
+        if name_items(name) == stored:
+            names.update(list_names(name, plain))
+    return principal.find_prefixes(names, Access.READ)
+
+
 def authorize_needs(
     principal: Principal, needs: Iterable[Need], plain: Container[str]
 ) -> Failure | None:

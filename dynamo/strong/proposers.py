@@ -39,6 +39,7 @@ from dynamo.messages.strong import (
     PrepareRequest,
 )
 from dynamo.model.keys import partition_of_key, table_of_key
+from dynamo.model.load import Wait
 from dynamo.model.types import ItemKey, NodeId, PartitionId
 from dynamo.ports import BEHIND, DISK_FULL, UNKNOWN_TABLE
 from dynamo.protocol import PROTOCOL_11
@@ -80,6 +81,9 @@ PREPARED_MAX = 10_000
 PREPARING_MAX = 1024
 """`prepare` does nothing while this many items have a round in progress."""
 
+LONG_PHASE_SHARE = 0.1
+"""A phase can be blamed for a slow request if it takes this share of the slow threshold."""
+
 Timers = TimerWheel[Callable[[float], list[Effect]]]
 
 
@@ -89,6 +93,7 @@ class _ItemQueue:
     __slots__ = (
         "early_attempts",
         "key",
+        "phase_ms",
         "proposed",
         "rejections",
         "request_id",
@@ -106,6 +111,8 @@ class _ItemQueue:
         self.round: WriteRound | None = None
         self.request_id = 0
         """The id of the current phase; 0 during backoff."""
+        self.phase_ms = 0.0
+        """When that phase began."""
         self.rejections = 0
         """Consecutive rounds lost to other proposers."""
         self.early_attempts = 0
@@ -192,6 +199,7 @@ class Proposer:
         effects: list[Effect] = []
         for id in self._phase_timers.due(now_ms):
             if (item := self._by_request_id.get(id)) is not None:
+                self._note_phase(item, None, now_ms)
                 self._requeue(item)
                 effects += self._start_round(item, now_ms)
         return effects
@@ -204,6 +212,7 @@ class Proposer:
         accepted, value = new_tuple(Ballot, message.ballot), message.value
         if not item.round.promised(node, accepted, value, voted=message.voted):
             return []
+        self._note_phase(item, node, now_ms)
         item.early_attempts = 0
         if item.waiting:
             return self._propose(item, now_ms)
@@ -217,6 +226,7 @@ class Proposer:
             return []
         if not item.round.accepted(node):
             return self._ask_joiners(item, item.round) if item.round.joiners else []
+        self._note_phase(item, node, now_ms)
         if not item.uses_reserve:  # else a put must learn of the full disks before it is proposed
             self._remember_promise(item)
         item.uses_reserve = False
@@ -249,6 +259,20 @@ class Proposer:
             due_ms = now_ms + wait_ms + self._round_trips.longest_ms
             self._timers.add(due_ms, partial(self._abandon_phase, id, now_ms))
         return []
+
+    def explain_timeout(self, request: StrongRequest, now_ms: float) -> bool:
+        """Blame the item's current phase, if any. Return whether this node is its proposer."""
+        item = self._items.get(request.key)
+        if item is not None and item.request_id:
+            request.note_wait(_describe_phase(item, None), item.phase_ms, now_ms)
+        return item is not None
+
+    def _note_phase(self, item: _ItemQueue, last: NodeId | None, now_ms: float) -> None:
+        """Tell the item's requests of a long phase, which `last` has ended by its vote."""
+        if now_ms - item.phase_ms >= self._state.load.slow_ms * LONG_PHASE_SHARE:
+            wait = _describe_phase(item, last)
+            for request in item.waiting + [each for each, _ in item.proposed]:
+                request.note_wait(wait, item.phase_ms, now_ms)
 
     def _ask_joiners(self, item: _ItemQueue, proposed: WriteRound) -> list[Effect]:
         if not (joiners := proposed.release_joiners()):
@@ -384,6 +408,7 @@ class Proposer:
         self._by_request_id.pop(item.request_id, None)
         item.request_id = id = self._next_id()
         self._by_request_id[id] = item
+        item.phase_ms = now_ms
         self._phase_timers.add(now_ms + ROUND_MS + self._round_trips.longest_ms, id)
         reachable = self.reachable(item.voter_set)
         for node in item.voter_set.nodes:
@@ -473,6 +498,14 @@ def quorum_failure(voter_set: VoterSet, causes: dict[NodeId, str]) -> Failure:
     code = Code.WRONG_RING if BEHIND in causes.values() else Code.QUORUM_NOT_REACHED
     asked, refusals = len(voter_set.nodes), tuple(causes.items())
     return Failure(code, "", voter_set.needed, asked - len(refusals), asked, refusals)
+
+
+def _describe_phase(item: _ItemQueue, last: NodeId | None) -> Wait:
+    assert item.round is not None, "no round"
+    nodes = item.round.list_pending()
+    if last is not None:
+        nodes.insert(0, last)
+    return Wait("accept" if item.round.is_proposed else "prepare", tuple(nodes))
 
 
 def _batch_order(request: StrongRequest) -> bytes:

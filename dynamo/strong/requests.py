@@ -21,6 +21,7 @@ from dynamo.messages.versions import StrongVersions
 from dynamo.metrics import Histogram, Metrics
 from dynamo.model.cursors import OldMajorities
 from dynamo.model.keys import table_of_key
+from dynamo.model.load import READ, WRITE, Wait
 from dynamo.model.types import Instant, ItemKey, NodeId, PartitionId, TableId
 from dynamo.ports import RecordStore
 from dynamo.protocol import PROTOCOL_10
@@ -54,6 +55,7 @@ class CoordinatorView(Protocol):
     store: RecordStore
     peers: Any
     admission: Any
+    load: Any
 
     @property
     def protocol(self) -> int:
@@ -91,7 +93,9 @@ class StrongRequest:
         "counts_deletes",
         "id",
         "is_open",
+        "is_timed",
         "key",
+        "longest",
         "mark_ms",
         "message",
         "reinstatement",
@@ -99,6 +103,7 @@ class StrongRequest:
         "started_ms",
         "tried",
         "until_ms",
+        "waited_ms",
     )
 
     def __init__(
@@ -117,6 +122,18 @@ class StrongRequest:
         self.message: ItemMessage | None = None
         """Set if the request may be forwarded, along with its deadline."""
         self.until_ms = now_ms
+        self.is_timed = False
+        """Whether load reports include it."""
+        self.waited_ms = 0.0
+        self.longest: tuple[float, Wait] | None = None
+        """The time spent in long phases, and the longest of them."""
+
+    def note_wait(self, wait: Wait, since_ms: float, now_ms: float) -> None:
+        """Account for a phase that began at `since_ms`, or when this request did."""
+        took_ms = now_ms - max(since_ms, self.started_ms)
+        self.waited_ms += took_ms
+        if self.longest is None or took_ms > self.longest[0]:
+            self.longest = took_ms, wait
 
 
 class RequestTracker:
@@ -141,7 +158,9 @@ class RequestTracker:
         _, key = state.place(message.table, message.key, message.sort_key)
         self.in_flight += 1
         change = self._to_change(message, now.wall_ms)
-        return StrongRequest(source, message.id, key, change, now.monotonic_ms)
+        request = StrongRequest(source, message.id, key, change, now.monotonic_ms)
+        request.is_timed = type(message) is not StrongVersions
+        return request
 
     def complete(
         self, request: StrongRequest, outcome: ChangeOutcome, now_ms: float
@@ -157,6 +176,7 @@ class RequestTracker:
     def answer(self, request: StrongRequest, response: Message, now_ms: float) -> list[Effect]:
         """Send a successful response."""
         histogram, _, _ = self._histograms(request.change)
+        self._time(request, now_ms, has_failed=False)
         if not self._close(request):
             return []
         took_ms, state = now_ms - request.started_ms, self._state
@@ -172,6 +192,7 @@ class RequestTracker:
     def fail(self, request: StrongRequest, failure: Failure, now_ms: float) -> list[Effect]:
         """Send a failure, marked unknown if the change may have been applied."""
         change = request.change
+        self._time(request, now_ms, has_failed=True)
         if not self._close(request):
             return []
         unknown = change is not None and (
@@ -180,6 +201,19 @@ class RequestTracker:
         _, not_applied, uncertain = self._histograms(change)
         (uncertain if unknown else not_applied).observe(now_ms - request.started_ms)
         return [Send(request.source, failed(request.id, failure._replace(unknown=unknown)))]
+
+    def _time(self, request: StrongRequest, now_ms: float, *, has_failed: bool) -> None:
+        """Time that no long phase explains went to backoff and to the item's other rounds."""
+        if not (request.is_timed and request.is_open):
+            return
+        load, key, started_ms = self._state.load, request.key, request.started_ms
+        operation = READ if request.change is None else WRITE
+        if load.time(operation, key, started_ms, now_ms):
+            wait = Wait("contention", ())
+            if request.longest is not None and 2 * request.waited_ms >= now_ms - started_ms:
+                wait = request.longest[1]
+            sender = request.source, request.id
+            load.log_slow(operation, key, sender, started_ms, now_ms, wait, failed=has_failed)
 
     def _is_known_here(self, key: ItemKey, change: RegisterChange) -> bool:
         """Return whether the local register mentions another attempt of this change."""

@@ -34,12 +34,20 @@ from dynamo.messages.strong import (
 )
 from dynamo.messages.versions import ReplicaVersionsResponse, StrongVersions
 from dynamo.model.keys import parse_item_key, table_of_key
+from dynamo.model.load import Wait
 from dynamo.model.types import Instant, ItemKey, NodeId
 from dynamo.records.record import RetryWindow
 from dynamo.strong.acceptor import NO_BALLOT, Acceptor, Ballot
 from dynamo.strong.acceptor_store import ONLY_COPIED
 from dynamo.strong.ballot_round import ReadRound
-from dynamo.strong.proposers import GRAIN_MS, ROUND_MS, Proposer, Timers, quorum_failure
+from dynamo.strong.proposers import (
+    GRAIN_MS,
+    LONG_PHASE_SHARE,
+    ROUND_MS,
+    Proposer,
+    Timers,
+    quorum_failure,
+)
 from dynamo.strong.register import apply_expiry, decode_register
 from dynamo.strong.requests import (
     INTERNAL_SOURCE,
@@ -337,8 +345,24 @@ class StrongCoordinator(Component):
         return request
 
     def _expire(self, request: StrongRequest, now_ms: float) -> list[Effect]:
+        if request.is_open and request.is_timed:
+            self._explain_timeout(request, now_ms)
         failure = Failure(Code.DEADLINE_EXCEEDED, "no majority of the owners answered in time")
         return self._requests.fail(request, failure, now_ms)
+
+    def _explain_timeout(self, request: StrongRequest, now_ms: float) -> None:
+        if request.change is None:
+            for pending in self._reads.values():
+                if pending.request is request:
+                    self._note_read(pending, [], now_ms)
+                    return
+        if not self._proposer.explain_timeout(request, now_ms):
+            request.note_wait(Wait("forward", ()), 0.0, now_ms)
+
+    def _note_read(self, pending: _PendingRead, last: list[NodeId], now_ms: float) -> None:
+        if now_ms - pending.request.started_ms >= self._state.load.slow_ms * LONG_PHASE_SHARE:
+            nodes = tuple(last + sorted(pending.read_round.silent))
+            pending.request.note_wait(Wait("read", nodes), 0.0, now_ms)
 
     def _on_acceptor_state(
         self, node: NodeId, message: AcceptorStateResponse, now: Instant
@@ -350,6 +374,7 @@ class StrongCoordinator(Component):
         if value is None:
             return self._continue_read(message.id, now_ms)
         del self._reads[message.id]
+        self._note_read(pending, [node], now_ms)
         try:
             register = decode_register(value)
         except CorruptData as error:
@@ -393,6 +418,7 @@ class StrongCoordinator(Component):
         pending = self._reads.pop(id, None)
         if pending is None or not pending.request.is_open:
             return []
+        self._note_read(pending, [], now_ms)
         for node in pending.read_round.silent:
             self._state.peers.note_latency(node, now_ms - pending.request.started_ms)
         return self._propose(pending.request, now_ms)

@@ -158,6 +158,7 @@ class GroupedRead(ReplicaRead):
             self._router, key, partition, self._n, self._quorum, self.deadline_ms, future
         )
         read._generation = self._generation  # N and R are those of the group's ring
+        read.is_counted = bool(self._read.asked)
         calls.hedging.budget.earn()
         calls.begin(read, now_ms)
 

@@ -15,6 +15,7 @@ from dynamo.coordination.reads.quorum_read import QuorumRead
 from dynamo.errors import Code, Failure, ProtocolViolation
 from dynamo.messages.kv import (
     DIGEST_ONLY,
+    REPEATED,
     REPLICA_DIGEST,
     REPLICA_GET,
     REPLICA_RECORD,
@@ -51,6 +52,7 @@ class ReplicaRead:
         "deadline_ms",
         "future",
         "id",
+        "is_counted",
         "key",
     )
 
@@ -74,6 +76,8 @@ class ReplicaRead:
         self._digest_peers: list[Peer] = []
         self._hedge_ms = inf
         self._hedged = False
+        self.is_counted = False
+        """Whether a node has counted this read in its load report."""
 
     def advance(self, now_ms: float) -> None:
         """Send to as many more owners as the quorum needs, best first."""
@@ -184,6 +188,10 @@ class ReplicaRead:
         assert peer.link is not None, "only linked nodes are asked"
         self._sent_ms[peer] = now_ms
         peer.record_request(now_ms)
+        if known is None:
+            if self.is_counted:
+                known = REPEATED
+            self.is_counted = True
         peer.link.send((REPLICA_GET, self.id, self.key, known))
 
     def _compare_digests(self, now_ms: float) -> None:

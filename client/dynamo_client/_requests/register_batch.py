@@ -11,7 +11,7 @@ from typing import Any, Final
 
 from dynamo.errors import ProtocolViolation
 from dynamo.messages.kv import REPLICA_REFUSED
-from dynamo.messages.strong import ACCEPTOR_STATE_REQUEST, ACCEPTOR_STATE_RESPONSE
+from dynamo.messages.strong import ACCEPTOR_STATE_REQUEST, ACCEPTOR_STATE_RESPONSE, ASKED_ALONE
 from dynamo.messages.validation import is_ballot
 from dynamo.model.keys import partition_of_key
 from dynamo.model.types import ItemKey
@@ -67,7 +67,8 @@ class RegisterBatch:
             needed = len(owners) // 2 + 1 if self.ballots[at] is None else 1
             asked = usable[:needed] if len(usable) >= needed else []
             self._pending.append(asked)
-            request = ACCEPTOR_STATE_REQUEST, self.id | at << ID_BITS, key, epoch, _NO_BALLOT
+            known = _NO_BALLOT if self.ballots[at] is None else ASKED_ALONE
+            request = ACCEPTOR_STATE_REQUEST, self.id | at << ID_BITS, key, epoch, known
             for peer in asked:
                 assert peer.link is not None, "only linked nodes are asked"
                 peer.record_request(now_ms)

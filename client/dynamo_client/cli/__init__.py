@@ -15,6 +15,7 @@ from dynamo_client.cli.commands import (  # noqa: F401 (importing a module regis
     documents,
     export,
     items,
+    load,
     members,
     query,
     regions,

@@ -14,7 +14,7 @@ SECTIONS = {
     "Queries and change streams": ("query", "scan", "watch", "groups"),
     "CRDTs": ("count", "add", "remove", "field"),
     "Tables and backups": ("table", "export", "import", "snapshot", "backup", "restore"),
-    "Monitoring": ("status", "doctor", "ring", "hints", "transfers"),
+    "Monitoring": ("status", "doctor", "load", "log", "ring", "hints", "transfers"),
     "Security": ("user", "role", "limit", "audit"),
     "Maintenance": ("member", "region", "repair", "compact", "upgrade"),
 }

@@ -79,6 +79,8 @@ class Client:
     tables = forward(Database.tables)
     outcome = forward(Database.outcome)
     status = forward(Database.status)
+    load_report = forward(Database.load_report)
+    configure_log = forward(Database.configure_log)
     repair = forward(Database.repair)
 
     async def close(self) -> None:

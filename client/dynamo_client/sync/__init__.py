@@ -41,6 +41,7 @@ from dynamo.errors import (
     ValueTooLarge,
     WrongCluster,
 )
+from dynamo.operations.load.summary import LoadReport
 from dynamo.ring import Ring
 from dynamo.security.access_keys import AccessKey
 from dynamo.transactions.errors import (
@@ -314,6 +315,22 @@ class Database:
     def status(self, *, timeout_ms: float | None = None) -> dict[str, Any]:
         """Return the state of the ring, the tables and each node."""
         return self._connector.wait(lambda: self._database.status(timeout_ms=timeout_ms))
+
+    def load_report(
+        self, table: str | None = None, *, seconds: int = 10, wait_s: float | None = 3.0
+    ) -> LoadReport:
+        """Return the load of the last 2 to 60 `seconds`, by table, key and client."""
+        return self._connector.wait(
+            lambda: self._database.load_report(table, seconds=seconds, wait_s=wait_s)
+        )
+
+    def configure_log(
+        self, *, level: str | None = None, slow_ms: int | None = None, node: str | None = None
+    ) -> LoadReport:
+        """Set the log `level`, or the duration from which a request is slow, until a restart."""
+        return self._connector.wait(
+            lambda: self._database.configure_log(level=level, slow_ms=slow_ms, node=node)
+        )
 
     def repair(self, *, timeout_ms: float | None = None) -> dict[str, Any]:
         """Start anti-entropy on every node, without waiting for it to finish."""

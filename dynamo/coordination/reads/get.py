@@ -42,6 +42,7 @@ from dynamo.messages.kv import (
     failed,
 )
 from dynamo.model.keys import partition_of_key
+from dynamo.model.load import READ, Wait
 from dynamo.model.types import Instant, ItemKey, NodeId, Stamp
 from dynamo.ports import CORRUPT
 from dynamo.records.codec import DIGEST_BYTES, encode_context, encode_record, live_payloads
@@ -356,6 +357,8 @@ class GetCoordinator(Component):
                 return self._write_back(id, get, get.repair, record, holders, now_ms)
         self._close(id, get)
         state.metrics.get_ok.observe(now_ms - get.started_ms)
+        if state.load.time(READ, get.key, get.started_ms, now_ms):
+            self._log_slow(get, now_ms, has_failed=False)
         if state.region is not None:
             state.note_latency(get.table, now_ms - get.started_ms)
         payloads = live_payloads(record, table.conflict_rule, get.wall_ms)
@@ -366,6 +369,16 @@ class GetCoordinator(Component):
         if (behind or get.damaged) and not (get.fallbacks_added and self._is_non_owner(get)):
             return [Send(get.source, response), NeedsRepair(get.key)]
         return [Send(get.source, response)]
+
+    def _log_slow(self, get: _PendingGet, now_ms: float, *, has_failed: bool) -> None:
+        """Name the replicas that took at least half of the time; a hedge may have been quick."""
+        last = [] if has_failed else [get.read.answers[-1][0]]
+        half_ms = (get.started_ms + now_ms) / 2
+        nodes = [at for at in last + get.read.pending if get.sent_ms.get(at, 0.0) <= half_ms]
+        sender, wait = (get.source, get.request_id), Wait("read", tuple(nodes))
+        self._state.load.log_slow(
+            READ, get.key, sender, get.started_ms, now_ms, wait, failed=has_failed
+        )
 
     def _holders(self, get: _PendingGet, behind: tuple[NodeId, ...]) -> list[NodeId]:
         """Return the responders that hold the merged record durably.
@@ -424,4 +437,6 @@ class GetCoordinator(Component):
     ) -> list[Decision]:
         self._close(id, get)
         self._state.metrics.get_failed.observe(now_ms - get.started_ms)
+        if self._state.load.time(READ, get.key, get.started_ms, now_ms):
+            self._log_slow(get, now_ms, has_failed=True)
         return [Send(get.source, failed(get.request_id, read_failure(get.read, code, message)))]

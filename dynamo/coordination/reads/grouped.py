@@ -24,6 +24,7 @@ from dynamo.messages.batch import (
 )
 from dynamo.messages.events import Send
 from dynamo.messages.kv import GET_RESPONSE, GetResponse, failed
+from dynamo.model.load import READ, Wait
 from dynamo.model.types import Instant, ItemKey, NodeId
 from dynamo.protocol import PROTOCOL_10
 from dynamo.records.codec import DIGEST_BYTES, decode_record, encode_context, live_payloads
@@ -165,7 +166,7 @@ class GroupedGets(Component):
 
     def _ask(self, group: _Group, now_ms: float) -> list[Decision]:
         if not group.pending:
-            return self._complete(group, now_ms)
+            return self._complete(group, [], now_ms)
         state = self._state
         id = state.shared_ids.next()
         self._open[id] = group
@@ -190,7 +191,7 @@ class GroupedGets(Component):
         if group.pending:
             return []
         del self._open[message.id]
-        return self._complete(group, now.monotonic_ms)
+        return self._complete(group, [node], now.monotonic_ms)
 
     def _find_unconfirmed(self, group: _Group, message: ReplicaRecords) -> list[int]:
         positions, found = list(message.refused), message.found
@@ -206,9 +207,9 @@ class GroupedGets(Component):
         if group is None:
             return []
         group.differs.update(range(len(group.items)))
-        return self._complete(group, now_ms)
+        return self._complete(group, list(group.pending), now_ms)
 
-    def _complete(self, group: _Group, now_ms: float) -> list[Decision]:
+    def _complete(self, group: _Group, awaited: list[NodeId], now_ms: float) -> list[Decision]:
         """Answer the confirmed items, and give the others the remaining time as single gets."""
         state, decisions = self._state, list[Decision]()
         state.admission.leave(state.me, len(group.items))
@@ -224,6 +225,10 @@ class GroupedGets(Component):
                 decisions += self._answer(group.batch, index, response)
         state.metrics.get_ok.observe(took_ms, answered)
         state.note_latency(group.request.table, took_ms, answered)
+        key, started_ms = group.items[0][1], group.started.monotonic_ms
+        if state.load.time(READ, key, started_ms, now_ms, answered):
+            sender, wait = (group.batch.source, group.batch.id), Wait("read", tuple(awaited))
+            state.load.log_slow(READ, key, sender, started_ms, now_ms, wait, items=len(group.items))
         return decisions
 
     def _render(self, group: _Group, key: ItemKey, data: bytes | None) -> GetResponse | None:

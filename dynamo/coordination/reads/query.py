@@ -52,8 +52,10 @@ from dynamo.messages.query import (
     digest_of,
 )
 from dynamo.model.keys import partition_of_key, table_bounds, table_of_key
-from dynamo.model.ranges import KeyRange
-from dynamo.model.types import Instant, NodeId, Stamp
+from dynamo.model.load import QUERY as QUERY_OPERATION
+from dynamo.model.load import Wait
+from dynamo.model.ranges import KeyRange, cut_to_partition_key
+from dynamo.model.types import Instant, ItemKey, NodeId, Stamp
 from dynamo.protocol import PROTOCOL_10, PROTOCOL_MIN
 from dynamo.util.timers import TimerWheel
 
@@ -281,7 +283,7 @@ class QueryCoordinator(Component):
             page = merged_page(query.answers, rule, state.window, reverse=request.reverse)
         except CorruptData as error:
             return self._fail(id, Code.CORRUPT_DATA, now_ms, str(error))
-        self._close(id)
+        self._close(id, now_ms)
         state.metrics.query_ok.observe(now_ms - query.started_ms)
         items, upto, stamp = select_visible(
             page, request.limit, PAGE_BYTES_MAX, rule, query.wall_ms
@@ -296,7 +298,7 @@ class QueryCoordinator(Component):
     def _finish_empty(self, id: int, query: _PendingQuery, now_ms: float) -> list[Decision]:
         """Respond to a scan that found no row, skipping the empty partitions that follow."""
         state, request, elapsed_ms = self._state, query.request, now_ms - query.started_ms
-        self._close(id)
+        self._close(id, now_ms)
         state.metrics.query_ok.observe(elapsed_ms)
         page = Send(query.source, QueryResponse(QUERY_RESPONSE, request.id, (), NO_KEY, Stamp(0)))
         table, partition = (
@@ -324,18 +326,29 @@ class QueryCoordinator(Component):
                     requests.append(self._ask(id, query, now_ms))
             if requests or (query.read.pending and now_ms < query.tiebreak_until_ms):
                 return requests
-        self._close(id)
+        self._close(id, now_ms)
         self._state.metrics.query_ok.observe(now_ms - query.started_ms)
         items = strong_items(votes, self._votes)
         response = QueryResponse(QUERY_RESPONSE, query.request.id, items, upto, Stamp(0))
         return [Send(query.source, response)]
 
-    def _close(self, id: int) -> None:
-        self._state.admission.leave(self._open.pop(id).source)
+    def _close(self, id: int, now_ms: float) -> None:
+        query, load = self._open.pop(id), self._state.load
+        self._state.admission.leave(query.source)
+        after, until, _ = query.key_range
+        if load.time(QUERY_OPERATION, after, query.started_ms, now_ms):
+            key, has_failed = ItemKey(after[:6]), not query.read.reached
+            if after[:6] == until[:6]:  # a query: name its partition key
+                key = cut_to_partition_key(after)
+            nodes = query.read.pending or [node for node, _ in query.answers[-1:]]
+            sender, wait = (query.source, query.request.id), Wait("read", tuple(nodes))
+            load.log_slow(
+                QUERY_OPERATION, key, sender, query.started_ms, now_ms, wait, failed=has_failed
+            )
 
     def _fail(self, id: int, code: Code, now_ms: float, message: str = "") -> list[Decision]:
         query = self._open[id]
-        self._close(id)
+        self._close(id, now_ms)
         self._state.metrics.query_failed.observe(now_ms - query.started_ms)
         failure = read_failure(query.read, code, message)
         return [Send(query.source, failed(query.request.id, failure))]

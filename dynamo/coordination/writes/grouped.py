@@ -32,6 +32,7 @@ from dynamo.messages.factories import put_response, send
 from dynamo.messages.kv import Put, failed
 from dynamo.messages.registry import Message
 from dynamo.model.keys import partition_of_key
+from dynamo.model.load import WRITE, Wait
 from dynamo.model.types import Instant, ItemKey, NodeId, PartitionId
 from dynamo.ports import BARRIER
 from dynamo.records.idempotency import is_keyed
@@ -199,6 +200,7 @@ class GroupedPuts:
         for index in refused:
             self._detach(group, index, now_ms, results)
         if group.acks == group.needed and not group.answered:
+            self._time(group, [node], now_ms, is_over=True)
             self._respond(group, now_ms, results)
         if not group.pending:
             self._settle(id, group, results)
@@ -377,6 +379,27 @@ class GroupedPuts:
         self._in_flight -= len(items)
         self._ship(group, now_ms)
 
+    def _time(self, group: _Group, last: list[NodeId], now_ms: float, *, is_over: bool) -> None:
+        """`last` has the node that completed the quorum. Single puts time themselves."""
+        load, batch = self._state.load, group.batch
+        items = [item for item in group.items if item is not None]
+        count = len(items)
+        if items and load.time(
+            WRITE, items[0].key, group.started_ms, now_ms, count if is_over else 0
+        ):
+            sender = batch.source, items[0].put.id if batch.is_coalesced else batch.id
+            wait, is_lost = Wait("write", tuple(last + group.pending)), is_over and not last
+            load.log_slow(
+                WRITE,
+                items[0].key,
+                sender,
+                group.started_ms,
+                now_ms,
+                wait,
+                items=count,
+                failed=is_lost,
+            )
+
     def _ship(self, group: _Group, now_ms: float) -> None:
         outbox = self._state.outbox
         if outbox is None:
@@ -402,6 +425,8 @@ class GroupedPuts:
     def _split(self, id: int, group: _Group, now_ms: float, results: list[GroupResult]) -> None:
         """Continue all of a group's items as single puts."""
         del self._open[id]
+        if not group.answered:
+            self._time(group, [], now_ms, is_over=False)
         for index in range(len(group.items)):
             self._detach(group, index, now_ms, results)
 
@@ -424,6 +449,7 @@ class GroupedPuts:
         """Report an unknown outcome for each unanswered item."""
         if group.answered:
             return
+        self._time(group, [], now_ms, is_over=True)
         self._ship(group, now_ms)
         causes = tuple([(str(node), TIMED_OUT) for node in group.pending])
         needed, asked = group.needed, len(group.owners)

@@ -42,6 +42,7 @@ from dynamo.messages.events import Send, Source
 from dynamo.messages.factories import broadcast, put_response, replica_put, send
 from dynamo.messages.kv import HINT_PUT, HintPut, Put, failed
 from dynamo.model.keys import partition_of_key, table_of_key
+from dynamo.model.load import WRITE, Wait
 from dynamo.model.types import Instant, ItemKey, NodeId
 from dynamo.ports import OTHER_BASE, UNSURE
 from dynamo.records.codec import decode_record
@@ -153,6 +154,8 @@ class PutCoordinator(Component):
         put.whole &= whole
         hint_puts = [] if put.fallbacks is None else self._fill_slot(id, put, node)
         if put.acknowledged == put.needed and not put.answered:
+            if self._state.load.time(WRITE, put.key, put.started_ms, now_ms):
+                self._log_slow(put, [node], now_ms)
             return hint_puts + self._respond(id, put, now_ms)
         if put.answered:
             return hint_puts if put.pending else hint_puts + self._settle(id, put)
@@ -476,6 +479,8 @@ class PutCoordinator(Component):
         del self._open[id]
         self._state.admission.leave(put.source)
         self._state.metrics.put_unknown.observe(now_ms - put.started_ms)
+        if self._state.load.time(WRITE, put.key, put.started_ms, now_ms):
+            self._log_slow(put, [], now_ms)
         causes = (*put.causes, *((node, TIMED_OUT) for node in put.pending))
         failure = Failure(code, "", put.needed, put.acknowledged, put.asked, causes, unknown=True)
         answer = Send(put.source, failed(put.request_id, failure))
@@ -483,6 +488,16 @@ class PutCoordinator(Component):
             return [answer]
         self._ship(put, now_ms)
         return [answer, NeedsRepair(put.key)]
+
+    def _log_slow(self, put: _PendingPut, last: list[NodeId], now_ms: float) -> None:
+        """`last` has the node that completed the quorum. If it is a fallback, it was not slow."""
+        replaced = [node for node, cause in put.causes if cause == "slow"]
+        is_hinted = put.fallbacks is not None and bool(last) and last[0] in put.fallbacks.owner_of
+        wait = Wait("write", tuple((replaced if is_hinted and replaced else last) + put.pending))
+        sender = put.source, put.request_id
+        self._state.load.log_slow(
+            WRITE, put.key, sender, put.started_ms, now_ms, wait, failed=not last
+        )
 
     def _ship(self, put: _PendingPut, now_ms: float) -> None:
         outbox, built = self._state.outbox, put.built

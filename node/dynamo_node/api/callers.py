@@ -7,6 +7,7 @@ from dataclasses import replace
 
 from dynamo.config import SecurityConfig
 from dynamo.errors import InvalidRequest
+from dynamo.model.load import Caller
 from dynamo.security.access_keys import AccessKey
 from dynamo.security.guard import AuthSession
 from dynamo.security.principals import Credentials
@@ -15,6 +16,13 @@ from dynamo.wire.tls import CertificateIdentity
 
 CURRENT_SESSION: ContextVar[AuthSession | None] = ContextVar("session", default=None)
 """Read by `Node.call`. Without a session, the caller is anonymous."""
+CURRENT_CALLER: ContextVar[Caller | None] = ContextVar("caller", default=None)
+"""For whom load reports count the node's own calls. Upkeep has none, and is not counted."""
+
+
+def build_caller(address: str, program: str, user: str = "") -> Caller:
+    """Describe a client without its port, which differs for each connection."""
+    return Caller(address.rpartition(":")[0] or address, program, user)
 
 
 def read_credentials(

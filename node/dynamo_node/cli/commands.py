@@ -227,7 +227,7 @@ def run(
         str, typer.Option(metavar="auto|json|text", help="auto: text on a terminal, else json.")
     ] = "auto",
     log_level: Annotated[
-        str, typer.Option(metavar="info|warning", help="Minimum log level.")
+        str, typer.Option(metavar="debug|info|warning", help="Minimum log level.")
     ] = "info",
     watchdog_s: Annotated[
         int | None,
@@ -245,9 +245,9 @@ def run(
     formats: dict[str, LogFormat] = {"auto": "auto", "json": "json", "text": "text"}
     if log_format not in formats:
         raise typer.BadParameter("must be auto, json or text", param_hint="--log-format")
-    levels: dict[str, LogLevel] = {"info": "info", "warning": "warning"}
+    levels: dict[str, LogLevel] = {"debug": "debug", "info": "info", "warning": "warning"}
     if log_level not in levels:
-        raise typer.BadParameter("must be info or warning", param_hint="--log-level")
+        raise typer.BadParameter("must be debug, info or warning", param_hint="--log-level")
     if auto and bootstrap:
         raise typer.BadParameter("cannot be combined with --auto", param_hint="--bootstrap")
     if (zone or host) and not auto:

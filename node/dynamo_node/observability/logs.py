@@ -18,7 +18,7 @@ from dynamo.model.workers import index_of
 from dynamo.terminal import escape_controls
 
 LogFormat = Literal["auto", "json", "text"]
-LogLevel = Literal["info", "warning"]
+LogLevel = Literal["debug", "info", "warning"]
 
 PERIOD_S = 10.0
 REPEATS_MAX = 20
@@ -30,7 +30,11 @@ KINDS_MAX = 1000
 AUDIT_EVENT = "audit"
 """Never dropped, or denials could hide an admin action. The audit service limits denials itself."""
 
-_LEVELS: dict[LogLevel, int] = {"info": logging.INFO, "warning": logging.WARNING}
+_DROPPED: dict[LogLevel, tuple[str, ...]] = {
+    "debug": (),
+    "info": ("debug",),
+    "warning": ("debug", "info"),
+}
 
 
 _settings: list[tuple[LogFormat, LogLevel]] = [("json", "info")]
@@ -39,6 +43,11 @@ _settings: list[tuple[LogFormat, LogLevel]] = [("json", "info")]
 def read_settings() -> tuple[LogFormat, LogLevel]:
     """Return the format and level in use, for the processes whose output this one forwards."""
     return _settings[0]
+
+
+def set_level(level: LogLevel) -> None:
+    """Change the level of this process, and of the workers that it starts later."""
+    _settings[0] = _settings[0][0], level
 
 
 def configure(node: str, log_format: LogFormat = "auto", level: LogLevel = "info") -> None:
@@ -53,8 +62,8 @@ def configure(node: str, log_format: LogFormat = "auto", level: LogLevel = "info
         structlog.processors.TimeStamper(fmt="iso", utc=True),
     ]
     structlog.configure(
-        processors=[RateLimiter(), *shared, *_build_renderers(text, terminal)],
-        wrapper_class=structlog.make_filtering_bound_logger(_LEVELS[level]),
+        processors=[_apply_level, RateLimiter(), *shared, *_build_renderers(text, terminal)],
+        wrapper_class=structlog.make_filtering_bound_logger(logging.DEBUG),
         logger_factory=structlog.PrintLoggerFactory(sys.stderr),
         cache_logger_on_first_use=True,
     )
@@ -97,6 +106,13 @@ class RateLimiter:
         if count >= limit:
             raise structlog.DropEvent
         return event
+
+
+def _apply_level(logger: object, method: str, event: EventDict) -> EventDict:
+    """Loggers are cached, so the level cannot be part of their class."""
+    if method in _DROPPED[_settings[0][1]]:
+        raise structlog.DropEvent
+    return event
 
 
 def _add_node_name(node: str, logger: object, method: str, event: EventDict) -> EventDict:

@@ -57,7 +57,9 @@ from dynamo_node.network.descriptors import ConnectionBudget
 from dynamo_node.network.discovery import Discovery
 from dynamo_node.network.relay import Relays
 from dynamo_node.network.tls import NodeTls, credentials_of
+from dynamo_node.observability.census import Census
 from dynamo_node.observability.diagnostics import DiagnosticsSource
+from dynamo_node.observability.load import LoadSource
 from dynamo_node.observability.traffic import TrafficHistory
 from dynamo_node.observability.vitals.monitor import VitalsMonitor
 from dynamo_node.recovery.reinstate import reinstate_registers
@@ -152,6 +154,9 @@ async def running_node(
         node.status = LocalStatus(node, budget)
         traffic = stack.enter_context(TrafficHistory(metrics))
         core.diagnostics.describe = DiagnosticsSource(node, traffic, budget.clients).describe
+        load = LoadSource(node, await stack.enter_async_context(Census(node)))
+        core.diagnostics.describe_load = load.describe
+        core.diagnostics.configure_log = load.configure_log
         limits = _build_link_limits(config, me, budget)
         relays = await stack.enter_async_context(Relays(node, discovery, limits, budget.relays))
         callbacks = _announce_roster(_build_callbacks(node, me.shaping), roster)

@@ -19,6 +19,7 @@ from dynamo.transactions.engine.wiring import Engine
 from dynamo.transactions.service.server import TransactionService
 from dynamo.transactions.service.wire import pack_error, unpack_request
 from dynamo.transactions.storage.envelope import pack
+from dynamo_node.api.callers import CURRENT_CALLER
 from dynamo_node.runtime.node import Node
 from dynamo_node.transactions.callers import GuardedCaller
 
@@ -55,6 +56,7 @@ class NativeTransactions:
     async def _respond(
         self, source: Source, caller: GuardedCaller, message: TransactionRequest
     ) -> None:
+        CURRENT_CALLER.set(self._node.find_caller(source, message.id))
         try:
             timeout_ms = min(message.deadline_ms, TIMEOUT_MS_MAX)
             reply = await self._service.serve(caller, unpack_request(message.body), timeout_ms)

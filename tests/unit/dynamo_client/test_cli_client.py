@@ -20,6 +20,7 @@ from dynamo.messages.kv import GET, PUT
 from dynamo_client.cli import app
 from dynamo_client.cli.commands.status import describe_hot_keys
 from dynamo_client.cli.input import read_value
+from dynamo_client.cli.key_names import KeyNames
 
 Dynamo = Callable[..., Any]
 
@@ -188,7 +189,7 @@ def test_json_output(dynamo: Dynamo) -> None:
 def test_hot_keys_are_named() -> None:
     item = {"table": "cart", "key": b"alice", "sort_key": b"", "share": 0.314, "per_second": 5200}
     nodes = {"n1": {"hottest": [item]}, "n2": {"state": "unreachable"}}
-    assert describe_hot_keys(nodes) == ["hot at n1: cart alice, 31% (5200/s)"]
+    assert describe_hot_keys(nodes, {}, KeyNames()) == ["hot at n1: cart alice, 31% (5200/s)"]
 
 
 def test_status_and_ring_as_text(dynamo: Dynamo) -> None:

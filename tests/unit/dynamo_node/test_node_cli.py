@@ -143,6 +143,17 @@ def test_repeated_library_warning_is_dropped_without_raising(
     assert capsys.readouterr().err.count("send failed") == logs.REPEATS_MAX
 
 
+@pytest.mark.usefixtures("_logging_restored")
+def test_the_level_of_a_logger_in_use_changes(capsys: pytest.CaptureFixture[str]) -> None:
+    logs.configure("n7")
+    log = structlog.get_logger()
+    for level, count in ("debug", 3), ("warning", 1), ("info", 2):
+        logs.set_level(level)
+        for emit in log.debug, log.info, log.warning:
+            emit("event")
+        assert len(capsys.readouterr().err.splitlines()) == count
+
+
 def test_repeated_events_are_dropped_and_counted() -> None:
     now_s = 100.0
     limiter = logs.RateLimiter(lambda: now_s)

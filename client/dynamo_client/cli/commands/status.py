@@ -6,7 +6,6 @@ from typing import Any
 import msgspec
 import typer
 
-from dynamo.codecs.json_view import format_value
 from dynamo.config import format_regions
 from dynamo.model.placements import build_placement
 from dynamo.model.system_tables import map_visible_names
@@ -17,6 +16,7 @@ from dynamo.ring.joint import Rings
 from dynamo.ring.placement import slots_of
 from dynamo.ring.workers import count_workers, merge_ring
 from dynamo_client.cli.application import app
+from dynamo_client.cli.key_names import KeyNames, fetch_key_names
 from dynamo_client.cli.output import DONE, format_columns
 from dynamo_client.cli.result import CommandResult
 from dynamo_client.cli.runner import run
@@ -76,7 +76,11 @@ async def _report_status(db: Database) -> CommandResult:
         for name, stored in map_visible_names(report["tables"]).items()
     ]
     head = f"cluster {report['cluster']}, ring epoch {report['ring_epoch']}"
-    remarks = [*describe_restores(nodes), *describe_skew(nodes), *describe_hot_keys(nodes)]
+    visible = {stored: name for name, stored in map_visible_names(report["tables"]).items()}
+    hot = {item["table"] for node in nodes.values() for item in node.get("hottest", ())}
+    names = await fetch_key_names(db, [visible[table] for table in hot if table in visible])
+    remarks = [*describe_restores(nodes), *describe_skew(nodes)]
+    remarks += describe_hot_keys(nodes, visible, names)
     return CommandResult(DONE, report, [head, "", *format_columns(rows), "", *tables, *remarks])
 
 
@@ -126,16 +130,21 @@ def describe_skew(nodes: dict[str, Any]) -> list[str]:
     return [report] if apart_ms >= SKEW_REPORTED_MS else []
 
 
-def describe_hot_keys(nodes: dict[str, Any]) -> list[str]:
+def describe_hot_keys(nodes: dict[str, Any], visible: dict[str, str], names: KeyNames) -> list[str]:
     """Describe each node's most requested keys: `hot at n1: cart alice, 31% (5200/s)`."""
-    return [
-        f"hot at {name}: {item['table']} "
-        + (format_value(item["key"]) if item["key"] else "(key shown only in its regions)")
-        + (f" {format_value(item['sort_key'])}" if item["sort_key"] else "")
-        + f", {item['share']:.0%} ({item['per_second']}/s)"
-        for name, node in nodes.items()
-        for item in node.get("hottest", ())
-    ]
+    lines = []
+    for name, node in nodes.items():
+        for item in node.get("hottest", ()):
+            table, key = (
+                visible.get(item["table"], item["table"]),
+                "(key shown only in its regions)",
+            )
+            if item["key"]:
+                key = names.format(table, item["key"], item["sort_key"])
+            lines.append(
+                f"hot at {name}: {table} {key}, {item['share']:.0%} ({item['per_second']}/s)"
+            )
+    return lines
 
 
 def describe_peer_views(name: str, nodes: dict[str, Any]) -> str:

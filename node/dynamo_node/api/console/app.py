@@ -14,16 +14,19 @@ from aiohttp import web
 from aiohttp.typedefs import Handler
 
 from dynamo.errors import AccessDenied, DynamoError, InvalidRequest, RateLimited, Unauthenticated
+from dynamo.model.system_tables import map_visible_names
 from dynamo.operations.health.loss_summary import NAMES_SHOWN
+from dynamo.operations.load.summary import rank_items
 from dynamo_node.api.console.access import SECURITY_HEADERS, PageError, Viewer, admit, check_site
 from dynamo_node.api.console.browser import KeyBrowser
 from dynamo_node.api.console.data.grants import DirectRoles
+from dynamo_node.api.console.data.load import fetch_cluster_load
 from dynamo_node.api.console.data.long_names import LongNames
 from dynamo_node.api.console.data.members import LINKS_MAX, Connect, MemberDialer
 from dynamo_node.api.console.data.monitor import Monitor, read_wall_ms
 from dynamo_node.api.console.data.predictions import Predictor, select_region
 from dynamo_node.api.console.data.table_list import TableList
-from dynamo_node.api.console.data.transactions import TransactionReader
+from dynamo_node.api.console.data.transactions import TableDetails, TransactionReader
 from dynamo_node.api.console.sessions import SessionStore
 from dynamo_node.api.console.views.rendering import PAGES, STATIC_FILES, render_page
 from dynamo_node.api.node_api import ServedNode
@@ -32,6 +35,7 @@ PAGE_TIMEOUT_S = 4.0
 """Below the HTTP port's timeout, so that the viewer gets an error page."""
 TABLES_SHOWN = 50
 """Transactional tables per page. Each costs a read of the catalog at every refresh."""
+SLOW_SHOWN = 20
 
 _OWN_PAGE = re.compile(r"/console([/?][!-~]*)?")
 
@@ -72,6 +76,7 @@ class Console:
             "failures": self._load_failures,
             "regions": self._load_failures,
             "keys": self._load_keys,
+            "load": self._load_traffic,
             "quorums": self._load_quorums,
             "tables": self._load_tables,
         }
@@ -183,6 +188,38 @@ class Console:
         details = await TransactionReader(connect, self._node.status.me).describe_all(readable)
         following = shown[-1].name if len(rest) > len(shown) else ""
         return context | {"shown": shown, "details": details, "after": after, "next": following}
+
+    async def _load_traffic(self, connect: Connect, viewer: Viewer, query: Query) -> Context:
+        context, load = await asyncio.gather(
+            self._load_cluster(connect, viewer, query), fetch_cluster_load(self._node, connect)
+        )
+        selected = query.get("table", b"").decode(errors="replace")
+        shown = {
+            name: table
+            for name, table in load.tables.items()
+            if (name == selected if selected else "internal" in query or not table.is_internal)
+        }
+        slow = [each for each in load.slow if selected in ("", each.table)][:SLOW_SHOWN]
+        named = {each.table for each in slow}
+        for kind, field in ("hottest", "per_s"), ("largest", "bytes"):
+            named.update(name for name, _ in rank_items(shown, kind, field))
+        stored = map_visible_names([table.name for table in self._node.tables()])
+        visible = {table: name for name, table in stored.items()}
+        labels = {
+            each.name: visible.get(each.items.name) for each in context["tables"].transactional
+        }
+        reader = TransactionReader(connect, self._node.status.me)
+        details = await reader.describe_all([name for name in labels if labels[name] in named])
+        models = {
+            labels[at]: it.model for at, it in details.items() if isinstance(it, TableDetails)
+        }
+        return context | {
+            "load": load,
+            "shown": shown,
+            "selected": selected,
+            "slow": slow,
+            "models": models,
+        }
 
     async def _load_quorums(self, connect: Connect, viewer: Viewer, query: Query) -> Context:
         context = await self._load_cluster(connect, viewer, query, with_delays=True)

@@ -14,7 +14,7 @@ from grpc.aio import ServicerContext
 from dynamo.errors import DynamoError
 from dynamo.rpc.encoding import CallAborted
 from dynamo.security.principals import Credentials
-from dynamo_node.api.callers import CURRENT_SESSION, read_credentials
+from dynamo_node.api.callers import CURRENT_CALLER, CURRENT_SESSION, build_caller, read_credentials
 from dynamo_node.api.grpc.errors import render_status
 from dynamo_node.api.service import (
     DEADLINE_MS_DEFAULT,
@@ -91,10 +91,13 @@ def authenticate_early(api: ApiService, call: Any) -> None:
 
 
 def _authenticate(api: ApiService, call: Any) -> None:
+    user = ""
     if api.guard is not None and api.guard.is_active:
         session = api.guard.open_session(_read_credentials(call))
         CURRENT_SESSION.set(session)  # Each call has a task, and so a context, of its own.
         api.guard.authenticate(session)
+        user = session.user
+    CURRENT_CALLER.set(build_caller(call.connection.address, "gRPC", user))
 
 
 def _begin_call(api: ApiService, context: Context, default_ms: int) -> int:

@@ -3,7 +3,7 @@
 from typing import Any
 
 import pytest
-from single_node import SingleNode
+from single_node import CART, SingleNode
 
 from dynamo.coordination.hot_keys import (
     COUNTERS_MAX,
@@ -12,7 +12,11 @@ from dynamo.coordination.hot_keys import (
     SHOWN_MAX,
     HeavyHitters,
 )
+from dynamo.messages.batch import BATCH_GET
 from dynamo.messages.kv import REPLICA_GET, ReplicaGet
+from dynamo.messages.query import QUERY_KEYS
+from dynamo.messages.strong import ACCEPTOR_STATE_REQUEST, STRONG_GET
+from dynamo.model.ranges import build_query_range
 from dynamo.model.types import ItemKey, TableId
 
 CLIENT = 7
@@ -59,6 +63,21 @@ def test_puts_and_replica_reads_are_sampled(world: SingleNode) -> None:
         world.feed_message(CLIENT, world.put(HOT, b"", context=b""), request)
         world.persist()
     assert {item["key"] for item in hottest(world)} == {HOT, b"bob"}
+
+
+@pytest.mark.parametrize("kind", ["strong", "direct", "query", "batch"])
+def test_every_kind_of_read_is_sampled(world: SingleNode, kind: str) -> None:
+    ledger = next(table.id for table in world.config.tables if table.is_strong)
+    partition, key = world.place(HOT, ledger)
+    span = build_query_range(partition, ledger, HOT, sort_key_bytes_max=9).span
+    request = {
+        "strong": (STRONG_GET, 1, 0, 0, ledger, HOT, b""),
+        "direct": (ACCEPTOR_STATE_REQUEST, 1, key, 1, (0, 0, "")),
+        "query": (QUERY_KEYS, 1, 0, 0, *span, 10),
+        "batch": (BATCH_GET, 1, 0, 0, CART, ((HOT, b""),), 0, False, False),
+    }[kind]
+    world.feed_message(CLIENT, *[request] * 1000)
+    assert [(item["key"], item["share"]) for item in hottest(world)] == [(HOT, 1.0)]
 
 
 def test_old_samples_decay(world: SingleNode) -> None:

@@ -66,6 +66,7 @@ ALLOWED: dict[str, set[str]] = {
     "OccupancyRequest": ADMINS,
     "RestoreAccess": USERS,
     "CompactRequest": ADMINS,
+    "ConfigureLog": ADMINS,
     "AntiEntropyRequest": ADMINS,
     "AdminRequest": ADMINS,
     "PolicyCommand": ADMINS,
@@ -84,6 +85,7 @@ ALLOWED: dict[str, set[str]] = {
     "WhoAmI": USERS,
     "DiagnosticsRequest": USERS,
     "RegionalStatusRequest": USERS,
+    "LoadRequest": USERS,
     "TransactionRequest": USERS,
     "ClientEpoch": EVERYBODY,
 }

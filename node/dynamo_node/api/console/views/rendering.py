@@ -14,6 +14,8 @@ from dynamo.operations.health.diagnosis import diagnose
 from dynamo.operations.health.loss_summary import format_names, summarize_losses
 from dynamo.operations.health.losses import predict_losses
 from dynamo.operations.health.regions import format_lag, report_regions
+from dynamo.operations.load.summary import rank_items
+from dynamo.table_model import format_reported_keys
 from dynamo.terminal import escape_controls
 from dynamo.util.quantities import format_bytes, format_count, format_elapsed
 from dynamo_node.api.console.views import charts, numbers, records, replicas, ring, values
@@ -26,6 +28,7 @@ PAGES = {
     "failures": "Failures",
     "storage": "Storage",
     "tables": "Tables",
+    "load": "Load",
     "keys": "Keys",
     "quorums": "Quorums",
 }
@@ -91,6 +94,8 @@ _ENVIRONMENT.globals.update(
     static=_locate_static,
     charts=charts,
     records=records,
+    rank_items=rank_items,
+    format_reported_keys=format_reported_keys,
     predict_losses=predict_losses,
     summarize_losses=summarize_losses,
     report_copies=report_copies,
@@ -112,6 +117,7 @@ _ENVIRONMENT.filters.update(
     percent=numbers.format_percent,
     utc=numbers.format_utc,
     key=values.format_key,
+    encode=str.encode,
     value=values.decode_value,
     parts=parse_item_key,
     code=_mark_code,
