@@ -42,6 +42,7 @@ FURTHER = {
         "snapshot create_backup restore abort_restore restore_table restore_users "
         "list_periods stop_continuous export_table import_table",
     ),
+    "Load reports": ("dynamo.operations.load.summary", "LoadReport TableLoad"),
     "Clusters for tests": ("dynamo_node", "LocalCluster ThreadedCluster"),
 }
 # Members without an underscore that only the package itself calls.

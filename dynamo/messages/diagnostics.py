@@ -52,7 +52,7 @@ class LoadRequest(NamedTuple):
     kind: int
     id: int
     seconds: int
-    table: str
+    table_name: str
     """A stored table's name; empty for all."""
     region: str
     """The sender's. Keys are named if it stores their table; without one, if all regions do."""

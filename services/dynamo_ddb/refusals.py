@@ -30,7 +30,7 @@ KINESIS = Feature(
     ("EnableKinesisStreamingDestination", "UpdateKinesisStreamingDestination"),
 )
 CONTRIBUTOR_INSIGHTS = Feature(
-    "Contributor insights", "see each node's hottest keys in `dynamo --json status`"
+    "Contributor insights", "see a table's hottest keys with `dynamo load`"
 )
 LEGACY_GLOBAL_TABLES = Feature(
     "Global tables of version 2017",

@@ -41,7 +41,7 @@ class _Reader:
         state, self._user = node.kernel.state, session.user
         self._regions = {request.region} if request.region else {r.name for r in state.ring.regions}
         self._sees_callers = node.guard.may_see_callers(session)
-        asked = [each for each in state.tables.values() if request.table in ("", each.name)]
+        asked = [each for each in state.tables.values() if request.table_name in ("", each.name)]
         self._prefixes = {t.id: node.guard.find_shown_prefixes(session, t.name) for t in asked}
         self.tables = {table.id: table for table in asked if self._prefixes[table.id]}
 

@@ -12,6 +12,7 @@ from typing import Any
 import grpc
 import pytest
 import pytest_asyncio
+from cluster_process import pause
 from ddb_clients import build_key_schema, build_types, create_client
 from secure_cluster import SecureCluster, secure_cluster
 from served_console import ConsoleClient, serve_console
@@ -123,7 +124,7 @@ async def test_sizes_and_siblings_of_every_kind(cluster: SecureCluster) -> None:
     for _ in range(3):
         await tables[0].put("split", b"v")
     while (report := await fetch(db)).tables["strong"].items != 10:  # its last owner may lag
-        await asyncio.sleep(0.05)
+        await pause()
     for name, extra in ("siblings", 1), ("lww", 0), ("strong", 0):
         load = report.tables[name]
         assert (load.items, load.bytes) == (10 + extra, 9 * 103 + 5003 + 8 * extra)
@@ -247,5 +248,5 @@ async def test_a_missing_member_is_named_and_its_partitions_are_counted() -> Non
         await db.table("session").batch_put([(f"k{number}", 1) for number in range(100)], w=3)
         await cluster.stop("n3")
         while (report := await fetch(db, "session")).tables["session"].counted_share != 1:
-            await asyncio.sleep(0.05)
+            await pause()
     assert (report.tables["session"].items, list(report.missing)) == (100, ["n3"])
