@@ -113,6 +113,9 @@ def test_tune_accepts_exactly_what_doctor_would_call_safe(
     for config, _, lacks, *_ in (ranking.present, *ranking.candidates):
         losses = predict_losses(build_live(zones, config, **layout).report)
         harmed = any(loss.impacts for loss in losses if loss.domain.kind == unit)
+        strict = predict_losses(build_live(zones, replace(config, sloppy=False), **layout).report)
+        impacts = [each for loss in strict if loss.domain.kind == unit for each in loss.impacts]
+        harmed |= any(each.impact.unreadable for each in impacts)
         assert any(unit in problem for problem in lacks) == harmed, (config, lacks)
 
 
@@ -129,6 +132,13 @@ def test_surviving_a_zone_depends_on_the_zones(zones: str, expected: str | None)
     best = rank_quorums(build_live(zones, CART), None, survive(1, "zone"), EVEN).candidates[0]
     assert bool(best.lacks) == (expected is None)
     assert expected is None or comparison.format_settings(best.config).endswith(expected)
+
+
+def test_fallback_nodes_do_not_keep_a_table_readable() -> None:
+    analysis = SurvivalAnalysis(build_live("aaabbb", CART).report)
+    survived = [analysis.list_survived(replace(CART, r=r, w=3)) for r in (1, 2, 3)]
+    assert [FaultTolerance(1, "zone") in each for each in survived] == [True, False, False]
+    assert survived[2] == []
 
 
 def test_latencies_include_the_way_from_the_client() -> None:
