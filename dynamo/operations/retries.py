@@ -10,6 +10,7 @@
     connection lost           ELSEWHERE                    ELSEWHERE, on reconnect
     quorum not reached        ELSEWHERE if the failure     END
                               names one of them, else END
+    the same after wrong ring ELSEWHERE                    LATER, once
     anything else             END                          END
 
 END becomes WAIT while another attempt is pending. Hedging, backoff and the retry budget are the
@@ -47,7 +48,7 @@ _RETRY_ELSEWHERE = (*_RETRY_LATER, Code.CORRUPT_DATA)
 class Attempts:
     """The retry state of one request."""
 
-    __slots__ = ("_open", "causes", "failure", "is_write", "pending", "tried")
+    __slots__ = ("_is_ring_changing", "_open", "causes", "failure", "is_write", "pending", "tried")
 
     def __init__(self, is_write: bool, is_open: bool = False) -> None:
         self.is_write = is_write
@@ -60,6 +61,8 @@ class Attempts:
         self.failure: Failure | None = None
         """The most recent failure response."""
         self._open = is_open
+        self._is_ring_changing = False
+        """If so, a missed quorum may only mean that a new owner is not yet linked to the others."""
 
     @property
     def is_open(self) -> bool:
@@ -87,9 +90,13 @@ class Attempts:
         code = failure.code
         if code == Code.RATE_LIMITED:
             return RetryStep.LATER
+        self._is_ring_changing |= code == Code.WRONG_RING
         if code == Code.QUORUM_NOT_REACHED:
             if is_transient_overload(failure):
                 return RetryStep.LATER
+            if self._is_ring_changing:
+                self._is_ring_changing = bool(others)
+                return RetryStep.ELSEWHERE if others else RetryStep.LATER
             unreachable = {name for name, _ in failure.causes}
             return self._elsewhere_or_end(any(other in unreachable for other in others))
         if code in _RETRY_LATER and not others:

@@ -42,6 +42,17 @@ def test_rejection_selects_the_retry_step(
     assert not attempts.is_open
 
 
+def test_a_missed_quorum_during_a_ring_change_gets_one_more_round() -> None:
+    """A joining owner cannot reach a node that has not learnt of it yet."""
+    unlinked = Failure(Code.QUORUM_NOT_REACHED, causes=(("n9", "unreachable"),))
+    attempts = write(N1, N2, N3)
+    attempts.refused(N1, Failure(Code.WRONG_RING), [N2, N3])
+    assert attempts.refused(N2, unlinked, [N3]) is RetryStep.ELSEWHERE
+    assert attempts.refused(N3, unlinked, []) is RetryStep.LATER
+    attempts.sent(N1)
+    assert attempts.refused(N1, unlinked, [N2, N3]) is RetryStep.END
+
+
 def test_missed_quorum_fails_over_to_a_reachable_owner() -> None:
     failure = Failure(Code.QUORUM_NOT_REACHED, causes=(("n2", "unreachable"),))
     assert write(N1).refused(N1, failure, [N2]) is RetryStep.ELSEWHERE
