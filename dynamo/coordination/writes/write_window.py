@@ -7,10 +7,15 @@ without the window a burst of large values would disconnect healthy peers.
 One write forwarded by a peer is admitted even when the window is full. Otherwise two nodes whose
 windows are full of writes forwarded to each other would wait until those writes time out.
 
+While small requests arrive too, large writes yield to them: the window is narrower, and closed
+while the memtable is filling up. A put yields for at most a third of its timeout. A batch does not
+yield, because it has often spent much of its timeout in the client.
+
 To the rest of the node a queued write is one that spent longer in the network: it is released with
 its age, and `dynamo.coordination.deadlines` rejects it if its deadline has passed.
 """
 
+from collections.abc import Callable
 from typing import Any, Final, NamedTuple
 
 from dynamo.coordination.admission import RETRY_AFTER_MS
@@ -24,6 +29,16 @@ LARGE_WRITE_BYTES: Final = 4096
 """Smaller writes bypass the window; the limits on operations in flight bound them."""
 QUEUED_BYTES_MAX: Final = 128 << 20
 """Raising it: more memory; lowering it: clients must send more of a burst a second time."""
+SHARED_WINDOW_BYTES: Final = 512 << 10
+"""The window beside small requests. Raising it: they wait behind more bytes in links and log
+groups; lowering it: less throughput of large writes on slow disks and over long distances."""
+SHARED_FILL_MAX: Final = 0.7
+"""The memtable fill that closes that window. It must be below the fill at which the node delays
+every write."""
+SHARED_MS: Final = 1000.0
+"""How long the window stays narrow after a small request."""
+YIELD_SHARE: Final = 1 / 3
+YIELD_MS_MAX: Final = 300.0
 
 _VALUE_FIELDS: Final = {
     PUT: Put._fields.index("payload"),
@@ -43,13 +58,16 @@ class _QueuedWrite(NamedTuple):
     message: tuple[Any, ...]
     size: int
     sent_ms: float
+    yields_until_ms: float
 
 
 class WriteWindow:
     """The large writes of one node, by connection and request id."""
 
-    def __init__(self, window_bytes: int) -> None:
-        self._free_bytes = window_bytes
+    def __init__(self, window_bytes: int, measure_fill: Callable[[], float] = lambda: 0.0) -> None:
+        """`measure_fill` returns how full the memtable is, from 0 to 1."""
+        self._window_bytes = self._free_bytes = window_bytes
+        self._measure_fill, self._shared_until_ms = measure_fill, 0.0
         self._admitted: dict[tuple[Source, int], int] = {}
         self._queue: dict[tuple[Source, int], _QueuedWrite] = {}
         self._queued_bytes = 0
@@ -63,7 +81,13 @@ class WriteWindow:
         for message in event.messages:
             if message and message[0] in _WRITES and _value_bytes(message) >= LARGE_WRITE_BYTES:
                 return self._admit_large(event, now_ms)
+        if type(event.source) is int:
+            self._shared_until_ms = now_ms + SHARED_MS
         return event, []
+
+    def is_yielding(self) -> bool:
+        """Return whether a queued write may start later without any response making space."""
+        return bool(self._queue) and self._free_bytes > 0
 
     def complete(self, effects: list[Effect]) -> None:
         """Free the space of the writes that these effects answer."""
@@ -86,12 +110,11 @@ class WriteWindow:
         """Admit and return the next queued write, if one may start."""
         if not self._queue:
             return None
-        if self._free_bytes > 0:
-            request = next(iter(self._queue))
-        elif self._forwarded and self._overdraft not in self._admitted:
+        request = next(iter(self._queue))
+        if not self._has_space(now_ms, self._queue[request].yields_until_ms):
+            if not self._forwarded or self._overdraft in self._admitted:
+                return None
             request = self._overdraft = next(iter(self._forwarded))
-        else:
-            return None
         self._forwarded.pop(request, None)
         write = self._queue.pop(request)
         self._queued_bytes -= write.size
@@ -109,11 +132,13 @@ class WriteWindow:
             request = event.source, message[1]
             if request in self._admitted or request in self._queue:
                 continue  # A duplicate: the response to the original answers both.
-            if self._free_bytes > 0 and not self._queue:
+            sent_ms = now_ms - event.age_ms
+            until_ms = sent_ms + _limit_yield_ms(message[0], message[2])
+            if not self._queue and self._has_space(now_ms, until_ms):
                 self._reserve(request, size)
                 admitted.append(message)
             elif self._queued_bytes + size <= QUEUED_BYTES_MAX:
-                self._queue[request] = _QueuedWrite(message, size, now_ms - event.age_ms)
+                self._queue[request] = _QueuedWrite(message, size, sent_ms, until_ms)
                 self._queued_bytes += size
                 if not isinstance(event.source, int):
                     self._forwarded[request] = None
@@ -121,9 +146,24 @@ class WriteWindow:
                 rejections.append(Send(event.source, failed(message[1], _QUEUE_FULL)))
         return Received(event.source, admitted, event.age_ms), rejections
 
+    def _has_space(self, now_ms: float, yields_until_ms: float) -> bool:
+        if self._free_bytes <= 0 or now_ms >= min(yields_until_ms, self._shared_until_ms):
+            return self._free_bytes > 0
+        admitted_bytes = self._window_bytes - self._free_bytes
+        return admitted_bytes < SHARED_WINDOW_BYTES and self._measure_fill() < SHARED_FILL_MAX
+
     def _reserve(self, request: tuple[Source, int], size: int) -> None:
         self._admitted[request] = size
         self._free_bytes -= size
+
+
+def _limit_yield_ms(kind: int, timeout_ms: object) -> float:
+    """`timeout_ms` is a field of an unparsed message, and 0 for the default."""
+    if kind == BATCH_PUT:
+        return 0.0
+    if type(timeout_ms) is int and timeout_ms > 0:
+        return min(YIELD_SHARE * timeout_ms, YIELD_MS_MAX)
+    return YIELD_MS_MAX
 
 
 def _value_bytes(message: Any) -> int:

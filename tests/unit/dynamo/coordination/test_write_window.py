@@ -4,7 +4,12 @@ from typing import Any
 
 import pytest
 
-from dynamo.coordination.writes.write_window import QUEUED_BYTES_MAX, WriteWindow
+from dynamo.coordination.writes.write_window import (
+    QUEUED_BYTES_MAX,
+    SHARED_FILL_MAX,
+    SHARED_MS,
+    WriteWindow,
+)
 from dynamo.errors import Code, Failure
 from dynamo.messages.batch import BATCH_PUT
 from dynamo.messages.events import Received, Send
@@ -71,3 +76,41 @@ def test_forwarded_writes_pass_a_full_window_one_at_a_time() -> None:
         window.complete([Send(peer, failed(id, Failure(Code.DEADLINE_EXCEEDED)))])
     window.disconnect(peer)
     assert window.release(0.0) is None
+
+
+def shared_window(fill: list[float]) -> WriteWindow:
+    """Return a wide window that has just seen a small request."""
+    window = WriteWindow(10 * len(VALUE), lambda: fill[0])
+    window.admit(Received(OTHER_CLIENT, [put(0, b"small")]), 0.0)
+    return window
+
+
+def test_large_puts_take_turns_only_beside_small_requests() -> None:
+    burst = Received(CLIENT, [put(1), put(2)])
+    assert len(shared_window([0.0]).admit(burst, SHARED_MS)[0].messages) == 2
+    window = shared_window([0.0])
+    assert len(window.admit(burst, 0.0)[0].messages) == 1
+    assert window.release(1.0) is None
+    window.complete([Send(CLIENT, failed(1, Failure(Code.DEADLINE_EXCEEDED)))])
+    assert window.release(2.0) == Received(CLIENT, (put(2),), 2.0)
+
+
+def test_a_large_put_waits_for_the_checkpoint_but_a_batch_does_not() -> None:
+    window = shared_window(fill := [SHARED_FILL_MAX])
+    batch = put(1, kind=BATCH_PUT)
+    assert window.admit(Received(CLIENT, [batch]), 0.0)[0].messages == [batch]
+    window.complete([Send(CLIENT, failed(1, Failure(Code.DEADLINE_EXCEEDED)))])
+    assert window.admit(Received(CLIENT, [put(2)]), 0.0)[0].messages == []
+    assert window.is_yielding()
+    assert window.release(1.0) is None
+    fill[0] = 0.1
+    assert window.release(2.0) == Received(CLIENT, (put(2),), 2.0)
+    assert not window.is_yielding()
+
+
+@pytest.mark.parametrize(("timeout_ms", "limit_ms"), [(90, 30), (9000, 300), (0, 300), ("", 300)])
+def test_a_put_yields_for_part_of_its_timeout(timeout_ms: object, limit_ms: float) -> None:
+    window, message = shared_window([1.0]), (PUT, 1, timeout_ms, *put(1)[3:])
+    window.admit(Received(CLIENT, [message]), 0.0)
+    assert window.release(limit_ms - 1) is None
+    assert window.release(limit_ms) == Received(CLIENT, (message,), limit_ms)
