@@ -394,6 +394,7 @@ class StrongTable:
         return await self._read(place, deadline_ms)
 
     async def _read(self, place: ItemLocation, deadline_ms: float) -> tuple[bytes | None, int]:
+        self._operations.reject_if_overloaded(deadline_ms)
         response = await self._operations.call_coordinator(STRONG_GET, place, (), deadline_ms)
         if type(response) is Failure:
             raise response.error()
@@ -420,6 +421,7 @@ class StrongTable:
     ) -> int:
         operations, ahead_ms, trailer = self._operations, 0, (parse_ttl_ms(ttl),)
         operations.check(place, payload)
+        operations.reject_if_overloaded(deadline_ms)
         stamp_min = 0
         while True:
             operation = restamp(operations.new_operation(ahead_ms), stamp_min)

@@ -9,8 +9,8 @@ from typing import NamedTuple
 import pytest
 from virtual_loop import passing, run_virtually
 
-from dynamo.errors import Code, Failure
-from dynamo_client._cluster.calls import Calls
+from dynamo.errors import Code, Failure, Overloaded
+from dynamo_client._cluster.calls import EARLY_REJECTIONS_MAX, Calls
 from dynamo_client._requests.single import DirectCall
 
 CAPACITY_PER_MS = 2
@@ -161,3 +161,26 @@ def test_a_write_that_may_have_been_applied_is_not_shed() -> None:
         return await asyncio.gather(*(server.send(is_retry=True) for _ in range(100)))
 
     assert all(result is True for result in run_virtually(scenario()))
+
+
+def test_a_caller_that_retries_early_rejections_at_once_cannot_block_the_loop() -> None:
+    async def scenario() -> None:
+        server = Server()
+        calls = server.calls
+        assert not calls.early_rejections
+        await server.offer(3, 1500)
+        for _ in range(200):
+            server.send()
+        await asyncio.sleep(0)
+        for _ in range(EARLY_REJECTIONS_MAX):
+            calls.reject_early(calls.now_ms() + 100 * TIMEOUT_MS)
+            with pytest.raises(Overloaded, match="more requests waiting"):
+                calls.reject_early(calls.now_ms() + TIMEOUT_MS)
+        assert not calls.early_rejections
+        await server.send()
+        await passing(2)
+        assert calls.early_rejections
+        calls.reject_early(calls.now_ms() + TIMEOUT_MS)
+        assert not calls.early_rejections
+
+    run_virtually(scenario())

@@ -18,6 +18,7 @@ from typing import Any, NamedTuple
 
 import uvloop
 
+from dynamo.process.gc_tuning import reduce_gc_work
 from dynamo_bench.harness.arrivals import arrivals, open_loop
 from dynamo_bench.harness.clients import Reply, serve
 from dynamo_bench.harness.measure import closed_loop
@@ -128,4 +129,5 @@ async def run(spec: dict[str, Any]) -> None:
 
 
 if __name__ == "__main__":
+    reduce_gc_work()
     uvloop.run(run(json.loads(sys.argv[1])))
