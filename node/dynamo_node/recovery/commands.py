@@ -61,7 +61,7 @@ def recover(
         bool,
         typer.Option(
             "--despite-deletes",
-            help="Merge the items that had one replica, even if tombstones were collected since. "
+            help="Merge the items that had one replica, even if they may have been deleted since. "
             "Deleted items of those tables may reappear.",
         ),
     ] = False,
