@@ -10,7 +10,6 @@ import re
 import time
 from typing import NamedTuple
 
-from dynamo.model.workers import node_of
 from dynamo.process.workers.shared_buckets import Bucket
 from dynamo_client import Database
 from dynamo_ddb.auth import sigv4
@@ -73,7 +72,7 @@ class Authenticator:
         """A cluster on one host ignores a step of its clock for an hour, even a correction."""
         if abs(signed_s - now_s()) <= sigv4.CLOCK_SKEW_S:
             return True
-        hosts = {each.host or node_of(each.node) for each in self._database.view().ring.members}
+        hosts = {each.host or each.node for each in self._database.view().ring.members}
         return len(hosts) == 1 and abs(signed_s - time.time()) <= sigv4.CLOCK_SKEW_S
 
     def _find_lookup(self, key_id: str, scope: str) -> "asyncio.Task[_Signer | None]":
