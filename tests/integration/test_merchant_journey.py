@@ -6,15 +6,20 @@ It saves screenshots at desktop and phone widths. To keep them, run it with
 
 import asyncio
 import base64
+import csv
 import re
+from decimal import Decimal
 from pathlib import Path
 
+import grpc.aio
 import pytest
 from browser import open_browser
 from selenium.webdriver import Chrome
 from storefront_tab import Tab
 
 from dynamo_bench.shop.process import ShopProcess
+from dynamo_protos.shop import provider_pb2, provider_pb2_grpc
+from dynamo_shop.domain.money import from_message
 
 pytestmark = [pytest.mark.integration, pytest.mark.slow, pytest.mark.long, pytest.mark.external]
 
@@ -47,6 +52,7 @@ class Journey:
         self.open_shop()
         number = self.buy()
         self.fulfil(number)
+        self.check_export()
         self.follow_order(number)
         log = self.browser.get_log("browser")
         assert [entry for entry in log if entry["source"] in ("security", "javascript")] == []
@@ -126,6 +132,12 @@ class Journey:
         assert staff.text.count("Amount: €10.00") == 1
         self.look("order-refunded")
 
+    def check_export(self) -> None:
+        text = self.browser.execute_script("return fetch('/staff/orders.csv').then(r => r.text())")
+        (row,) = csv.DictReader(text.splitlines())
+        assert (row["tax"], row["credit_tax"], row["credit_notes"]) == ("9.00", "1.67", "CN-000001")
+        self.exported = {"capture": Decimal(row["total"]), "refund": Decimal(row["credit_total"])}
+
     def follow_order(self, number: str) -> None:
         ann, mails = self.ann, Path(self.shop.facts["mails"])
         ann.open("/find-order", "Find an order")
@@ -137,6 +149,11 @@ class Journey:
         ann.press("Invoice INV-000001", "Tax at 20%: €9.00 on a net amount of €45.00")
         assert all(part in ann.text for part in ("Atelier Bleu", "FR00123456789", "Ann Lee"))
         self.look("invoice")
+        ann.press("credit note CN-000001", "Total credited: €10.00")
+        assert "This includes €1.67 of tax" in ann.text
+        self.look("credit-note")
+        ann.open("/account/privacy", "Invoices and credit notes keep")
+        self.look("privacy")
 
         def is_mailed(_: object) -> bool:
             texts = [file.read_text() for file in mails.glob("*.eml")]
@@ -166,4 +183,10 @@ class Journey:
 async def test_a_merchant_opens_a_shop_and_serves_an_order(tmp_path: Path) -> None:
     with open_browser() as browser:
         async with ShopProcess(directory=tmp_path) as shop:
-            await asyncio.to_thread(Journey(shop, browser, tmp_path).run)
+            await asyncio.to_thread((journey := Journey(shop, browser, tmp_path)).run)
+            async with grpc.aio.insecure_channel(shop.facts["provider"]) as channel:
+                provider = provider_pb2_grpc.ProviderServiceStub(channel)
+                ledger = await provider.ListLedger(provider_pb2.ListLedgerRequest(), timeout=30)
+    for kind, amount in journey.exported.items():
+        moved = [each for each in ledger.entries if (each.kind, each.result) == (kind, "succeeded")]
+        assert sum(from_message("amount", each.amount).amount for each in moved) == amount

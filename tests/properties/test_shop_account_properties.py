@@ -227,6 +227,9 @@ class Story:
         repaid = stripe.refunded + stripe.charged_back + _cents(account.paid_by_hand)
         promised = await self.count_promised()
         assert promised <= repaid
+        credited = sum(_cents(read_amount(order, each.total)) for each in order.credits)
+        due = max(promised, stripe.refunded + self.by_hand)
+        assert credited == min(due, stripe.intent["amount"])
         if not self.was_repaid_after_cash:
             assert repaid <= stripe.intent["amount"]
             assert not self.by_hand or repaid <= promised + self.separate

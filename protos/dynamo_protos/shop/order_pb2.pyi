@@ -200,6 +200,7 @@ class Order(_message.Message):
     LATE_FAILURES_FIELD_NUMBER: _builtins.int
     REINSTATED_FIELD_NUMBER: _builtins.int
     SHIPS_ANYWAY_FIELD_NUMBER: _builtins.int
+    CREDITS_FIELD_NUMBER: _builtins.int
     order_id: _builtins.str
     user_id: _builtins.str
     email: _builtins.str
@@ -271,6 +272,10 @@ class Order(_message.Message):
     def reinstated(self) -> _containers.RepeatedCompositeFieldContainer[Global___PaymentShare]:
         """What each payment has regained in disputes that the shop won. `chargebacks` excludes it."""
 
+    @_builtins.property
+    def credits(self) -> _containers.RepeatedCompositeFieldContainer[Global___Credit]:
+        """Output only. What a cancellation, returns and refunds have taken off the sale, oldest first."""
+
     def __init__(
         self,
         *,
@@ -302,14 +307,60 @@ class Order(_message.Message):
         late_failures: _abc.Iterable[Global___LateFailure] | None = ...,
         reinstated: _abc.Iterable[Global___PaymentShare] | None = ...,
         ships_anyway: _builtins.bool = ...,
+        credits: _abc.Iterable[Global___Credit] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "breakdown", b"breakdown", "shipping_cost", b"shipping_cost", "total", b"total", "tracking", b"tracking"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "breakdown", b"breakdown", "chargebacks", b"chargebacks", "choreographed", b"choreographed", "email", b"email", "fulfilment_state", b"fulfilment_state", "history", b"history", "invoice_number", b"invoice_number", "late_failures", b"late_failures", "lines", b"lines", "number", b"number", "order_id", b"order_id", "payment_id", b"payment_id", "payment_state", b"payment_state", "payments", b"payments", "placed_ms", b"placed_ms", "refunds", b"refunds", "reinstated", b"reinstated", "returns", b"returns", "shipping_cost", b"shipping_cost", "shipping_option", b"shipping_option", "ships_anyway", b"ships_anyway", "staff_refunds", b"staff_refunds", "state", b"state", "total", b"total", "tracking", b"tracking", "tracking_id", b"tracking_id", "user_id", b"user_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "breakdown", b"breakdown", "chargebacks", b"chargebacks", "choreographed", b"choreographed", "credits", b"credits", "email", b"email", "fulfilment_state", b"fulfilment_state", "history", b"history", "invoice_number", b"invoice_number", "late_failures", b"late_failures", "lines", b"lines", "number", b"number", "order_id", b"order_id", "payment_id", b"payment_id", "payment_state", b"payment_state", "payments", b"payments", "placed_ms", b"placed_ms", "refunds", b"refunds", "reinstated", b"reinstated", "returns", b"returns", "shipping_cost", b"shipping_cost", "shipping_option", b"shipping_option", "ships_anyway", b"ships_anyway", "staff_refunds", b"staff_refunds", "state", b"state", "total", b"total", "tracking", b"tracking", "tracking_id", b"tracking_id", "user_id", b"user_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___Order: _TypeAlias = Order  # noqa: Y015
+
+@_typing.final
+class Credit(_message.Message):
+    """A reduction of a sale and its tax. Its amounts never change. If the order has an invoice, it is
+    issued as a credit note that corrects that invoice.
+    """
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    TOTAL_FIELD_NUMBER: _builtins.int
+    TAX_FIELD_NUMBER: _builtins.int
+    TAX_SHARES_FIELD_NUMBER: _builtins.int
+    AT_MS_FIELD_NUMBER: _builtins.int
+    NUMBER_FIELD_NUMBER: _builtins.int
+    ISSUED_MS_FIELD_NUMBER: _builtins.int
+    at_ms: _builtins.int
+    """Unix milliseconds. For a refund under an earlier release, the time of the order's last event."""
+    number: _builtins.str
+    """The credit note's: CN-000001 and so on, without gaps. Empty until it is issued."""
+    issued_ms: _builtins.int
+    @_builtins.property
+    def total(self) -> _common_pb2.Money:
+        """Includes `tax`."""
+
+    @_builtins.property
+    def tax(self) -> _common_pb2.Money: ...
+    @_builtins.property
+    def tax_shares(self) -> _containers.RepeatedCompositeFieldContainer[_pricing_pb2.TaxShare]: ...
+    def __init__(
+        self,
+        *,
+        total: _common_pb2.Money | None = ...,
+        tax: _common_pb2.Money | None = ...,
+        tax_shares: _abc.Iterable[_pricing_pb2.TaxShare] | None = ...,
+        at_ms: _builtins.int = ...,
+        number: _builtins.str = ...,
+        issued_ms: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["tax", b"tax", "total", b"total"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["at_ms", b"at_ms", "issued_ms", b"issued_ms", "number", b"number", "tax", b"tax", "tax_shares", b"tax_shares", "total", b"total"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___Credit: _TypeAlias = Credit  # noqa: Y015
 
 @_typing.final
 class LateFailure(_message.Message):
@@ -469,6 +520,7 @@ class OrderReturn(_message.Message):
     REPAID_SEPARATELY_FIELD_NUMBER: _builtins.int
     DECLINED_PAYMENT_IDS_FIELD_NUMBER: _builtins.int
     FOLLOWS_DISPUTE_FIELD_NUMBER: _builtins.int
+    IS_IN_CREDITS_FIELD_NUMBER: _builtins.int
     return_id: _builtins.str
     """The request id of RequestReturn or RefundOrder."""
     reason: _builtins.str
@@ -483,6 +535,8 @@ class OrderReturn(_message.Message):
     """Added by the shop, as REFUND_FAILED: the rest of a cancelled order's disputed payment, or a
     credited chargeback that the shop has won back.
     """
+    is_in_credits: _builtins.bool
+    """The order's `credits` account for this return."""
     @_builtins.property
     def lines(self) -> _containers.RepeatedCompositeFieldContainer[_common_pb2.Line]: ...
     @_builtins.property
@@ -533,10 +587,11 @@ class OrderReturn(_message.Message):
         repaid_separately: _common_pb2.Money | None = ...,
         declined_payment_ids: _abc.Iterable[_builtins.str] | None = ...,
         follows_dispute: _builtins.bool = ...,
+        is_in_credits: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["credited", b"credited", "declined", b"declined", "refund", b"refund", "repaid_separately", b"repaid_separately"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["credited", b"credited", "damaged", b"damaged", "declined", b"declined", "declined_payment_ids", b"declined_payment_ids", "follows_dispute", b"follows_dispute", "lines", b"lines", "payments", b"payments", "reason", b"reason", "refund", b"refund", "refund_retries", b"refund_retries", "rejection_note", b"rejection_note", "repaid_separately", b"repaid_separately", "return_id", b"return_id", "settlement_note", b"settlement_note", "state", b"state"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["credited", b"credited", "damaged", b"damaged", "declined", b"declined", "declined_payment_ids", b"declined_payment_ids", "follows_dispute", b"follows_dispute", "is_in_credits", b"is_in_credits", "lines", b"lines", "payments", b"payments", "reason", b"reason", "refund", b"refund", "refund_retries", b"refund_retries", "rejection_note", b"rejection_note", "repaid_separately", b"repaid_separately", "return_id", b"return_id", "settlement_note", b"settlement_note", "state", b"state"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -273,7 +273,7 @@ class OrderServiceServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def IssueInvoice(self, request, context):
-        """Returns the order's invoice, and first issues it if there is none. FAILED_PRECONDITION with
+        """Returns the order's invoice, and first issues it and its credit notes. FAILED_PRECONDITION with
         reason NOT_PAID, ORDER_CANCELLED, or NO_BUSINESS_DETAILS until the shop has a name and address.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)

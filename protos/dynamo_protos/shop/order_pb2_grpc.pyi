@@ -92,7 +92,7 @@ class OrderServiceStub:
     ListOpenReturns: _grpc.UnaryUnaryMultiCallable[_order_pb2.ListOpenReturnsRequest, _order_pb2.ListOrdersResponse]
     """Lists the orders that await a returned parcel or a refund, oldest order first."""
     IssueInvoice: _grpc.UnaryUnaryMultiCallable[_order_pb2.GetOrderRequest, _order_pb2.Invoice]
-    """Returns the order's invoice, and first issues it if there is none. FAILED_PRECONDITION with
+    """Returns the order's invoice, and first issues it and its credit notes. FAILED_PRECONDITION with
     reason NOT_PAID, ORDER_CANCELLED, or NO_BUSINESS_DETAILS until the shop has a name and address.
     """
     GetInvoice: _grpc.UnaryUnaryMultiCallable[_order_pb2.GetOrderRequest, _order_pb2.Invoice]
@@ -168,7 +168,7 @@ class OrderServiceAsyncStub(OrderServiceStub):
     ListOpenReturns: _aio.UnaryUnaryMultiCallable[_order_pb2.ListOpenReturnsRequest, _order_pb2.ListOrdersResponse]  # type: ignore[assignment]
     """Lists the orders that await a returned parcel or a refund, oldest order first."""
     IssueInvoice: _aio.UnaryUnaryMultiCallable[_order_pb2.GetOrderRequest, _order_pb2.Invoice]  # type: ignore[assignment]
-    """Returns the order's invoice, and first issues it if there is none. FAILED_PRECONDITION with
+    """Returns the order's invoice, and first issues it and its credit notes. FAILED_PRECONDITION with
     reason NOT_PAID, ORDER_CANCELLED, or NO_BUSINESS_DETAILS until the shop has a name and address.
     """
     GetInvoice: _aio.UnaryUnaryMultiCallable[_order_pb2.GetOrderRequest, _order_pb2.Invoice]  # type: ignore[assignment]
@@ -343,7 +343,7 @@ class OrderServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _order_pb2.GetOrderRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_order_pb2.Invoice, _abc.Awaitable[_order_pb2.Invoice]]:
-        """Returns the order's invoice, and first issues it if there is none. FAILED_PRECONDITION with
+        """Returns the order's invoice, and first issues it and its credit notes. FAILED_PRECONDITION with
         reason NOT_PAID, ORDER_CANCELLED, or NO_BUSINESS_DETAILS until the shop has a name and address.
         """
 

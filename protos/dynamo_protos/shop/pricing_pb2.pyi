@@ -243,10 +243,11 @@ class Charge(_message.Message):
     TAX_FIELD_NUMBER: _builtins.int
     TOTAL_FIELD_NUMBER: _builtins.int
     TAX_PERCENT_FIELD_NUMBER: _builtins.int
+    TAX_SHARES_FIELD_NUMBER: _builtins.int
     product_id: _builtins.str
     quantity: _builtins.int
     tax_percent: _builtins.str
-    """The rate of `tax`. Empty if none applies, and in orders of earlier releases."""
+    """The rate of `tax`. Empty if none or several apply, and in orders of earlier releases."""
     @_builtins.property
     def unit_price(self) -> _common_pb2.Money: ...
     @_builtins.property
@@ -256,6 +257,10 @@ class Charge(_message.Message):
     @_builtins.property
     def total(self) -> _common_pb2.Money:
         """What the customer pays: unit_price * quantity - discount, plus tax unless it is included."""
+
+    @_builtins.property
+    def tax_shares(self) -> _containers.RepeatedCompositeFieldContainer[Global___TaxShare]:
+        """Set if shipping is divided among several rates. They add up to `total` and `tax`."""
 
     def __init__(
         self,
@@ -267,14 +272,47 @@ class Charge(_message.Message):
         tax: _common_pb2.Money | None = ...,
         total: _common_pb2.Money | None = ...,
         tax_percent: _builtins.str = ...,
+        tax_shares: _abc.Iterable[Global___TaxShare] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["discount", b"discount", "tax", b"tax", "total", b"total", "unit_price", b"unit_price"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["discount", b"discount", "product_id", b"product_id", "quantity", b"quantity", "tax", b"tax", "tax_percent", b"tax_percent", "total", b"total", "unit_price", b"unit_price"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["discount", b"discount", "product_id", b"product_id", "quantity", b"quantity", "tax", b"tax", "tax_percent", b"tax_percent", "tax_shares", b"tax_shares", "total", b"total", "unit_price", b"unit_price"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___Charge: _TypeAlias = Charge  # noqa: Y015
+
+@_typing.final
+class TaxShare(_message.Message):
+    """The part of an amount that has one tax rate."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    TAX_PERCENT_FIELD_NUMBER: _builtins.int
+    TOTAL_FIELD_NUMBER: _builtins.int
+    TAX_FIELD_NUMBER: _builtins.int
+    tax_percent: _builtins.str
+    """Empty if no rate applies, or it is unknown."""
+    @_builtins.property
+    def total(self) -> _common_pb2.Money:
+        """Includes `tax`."""
+
+    @_builtins.property
+    def tax(self) -> _common_pb2.Money: ...
+    def __init__(
+        self,
+        *,
+        tax_percent: _builtins.str = ...,
+        total: _common_pb2.Money | None = ...,
+        tax: _common_pb2.Money | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["tax", b"tax", "total", b"total"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["tax", b"tax", "tax_percent", b"tax_percent", "total", b"total"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___TaxShare: _TypeAlias = TaxShare  # noqa: Y015
 
 @_typing.final
 class AppliedPromotion(_message.Message):
@@ -594,7 +632,9 @@ class TaxRate(_message.Message):
     included: _builtins.bool
     """Whether prices contain the tax. The same for all rates of a country."""
     taxes_shipping: _builtins.bool
-    """Whether shipping is taxed too. Only for a rate without a category."""
+    """Whether shipping is taxed too. Shipping is divided among the goods by value. A part has its
+    goods' rate if that sets this field, or else the rate without a category if that does.
+    """
     def __init__(
         self,
         *,

@@ -58,7 +58,8 @@ def query(
         str,
         typer.Argument(
             metavar="SQL",
-            help="A DuckDB query over orders, order_lines, order_events, payment_events and "
+            help="A DuckDB query over orders, order_lines, order_credits, order_events, "
+            "payment_events and "
             "revenue.",
         ),
     ] = "FROM revenue",

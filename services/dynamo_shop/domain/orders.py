@@ -89,6 +89,10 @@ def list_open(order: Order) -> list[order_pb2.OrderReturn]:
     return [each for each in accepted if each.state != order_pb2.RETURN_STATE_REFUNDED]
 
 
+def has_refund_in_flight(order: Order) -> bool:
+    return any(each.state == order_pb2.RETURN_STATE_RECEIVED for each in list_refunds(order))
+
+
 def sum_refunds(order: Order, returns: Iterable[order_pb2.OrderReturn]) -> Money:
     return total(order.total.currency_code, (from_message("refund", r.refund) for r in returns))
 

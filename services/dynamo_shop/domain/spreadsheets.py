@@ -4,7 +4,7 @@ from datetime import UTC, datetime
 
 from dynamo_protos.shop.order_pb2 import Order
 from dynamo_shop.domain.json_messages import format_amount, get_enum_names
-from dynamo_shop.domain.money import Money, as_message
+from dynamo_shop.domain.money import Money, as_message, total
 from dynamo_shop.domain.order_accounts import owed_total
 from dynamo_shop.domain.orders import (
     charged_back_total,
@@ -18,7 +18,7 @@ ORDER_COLUMNS = (
     *("number", "order_id", "placed_at_utc", "invoice", "fulfilment", "payment"),
     *("name", "email", "country", "state", "products", "currency"),
     *("items", "shipping", "discount", "tax", "tax_included", "total", "refunded", "charged_back"),
-    "refund_owed",
+    *("refund_owed", "credit_total", "credit_tax", "credit_notes"),
 )
 _FORMULA_STARTS = tuple("=+-@\uff1d\uff0b\uff0d\uff20")
 """With their full-width forms, which East Asian versions of Excel accept."""
@@ -44,13 +44,17 @@ def build_order_row(order: Order) -> list[str]:
     texts += [order.address.name, order.email, order.address.country, order.address.state]
     texts += [products, order.total.currency_code]
     stated = order.shipping_cost, order.breakdown.discount, order.breakdown.tax, order.total
-    *parts, total = (read_amount(order, each) for each in stated)
+    credits = [each.total for each in order.credits], [each.tax for each in order.credits]
+    code = order.total.currency_code
+    *parts, paid = (read_amount(order, each) for each in stated)
     return [
         *map(escape_formula, texts),
         *map(_format, (items_total(order), *parts)),
         "yes" if order.breakdown.tax_included else "no",
-        *map(_format, (total, delivered_refunds_total(order), charged_back_total(order))),
+        *map(_format, (paid, delivered_refunds_total(order), charged_back_total(order))),
         _format(owed_total(order)),
+        *(_format(total(code, (read_amount(order, each) for each in sums))) for sums in credits),
+        " ".join(each.number for each in order.credits if each.number),
     ]
 
 

@@ -13,6 +13,7 @@ from dynamo_shop.domain.errors import Busy
 from dynamo_shop.domain.money import Money, as_message, from_message
 from dynamo_shop.domain.order_accounts import derive_account, find_disputed, shortfall_total
 from dynamo_shop.domain.orders import (
+    has_refund_in_flight,
     list_received,
     list_refunds,
     payments_of,
@@ -27,7 +28,7 @@ class RefundInFlight(Busy):
 
 def balance_order(order: Order) -> Order:
     """Restore the invariant. Every change of a stored order ends with this."""
-    if not (order.refunds or find_disputed(order)) or _has_refund_in_flight(order):
+    if not (order.refunds or find_disputed(order)) or has_refund_in_flight(order):
         return order
     for each in list_refunds(order):
         # Without `declined_payment_ids`, nothing says which card's part to lower.
@@ -51,7 +52,7 @@ def find_surplus(order: Order) -> Money:
 
 
 def check_no_refund_in_flight(order: Order) -> None:
-    if _has_refund_in_flight(order):
+    if has_refund_in_flight(order):
         raise RefundInFlight("another refund of this order is being paid; try again")
 
 
@@ -94,10 +95,6 @@ def choose_payments(order: Order, refund: Money) -> list[PaymentShare]:
     disputed = {each.payment_id for each in order.chargebacks}
     payable = Counter({id: nanos for id, nanos in unspent.items() if id not in disputed})
     return _divide(refund, payable, unspent, paid)
-
-
-def _has_refund_in_flight(order: Order) -> bool:
-    return any(each.state == order_pb2.RETURN_STATE_RECEIVED for each in list_refunds(order))
 
 
 def _credit_declined(order: Order, refund: OrderReturn) -> None:

@@ -185,7 +185,8 @@ def _build_email_key(email: str) -> str:
 def _list_texts(order: Order) -> list[str]:
     own = [order.number, order.email, order.address.name, order.tracking.number, order.tracking_id]
     products = [text for line in order.lines for text in (line.name, line.product_id)]
-    return [*own, order.invoice_number, order.address.postal_code, *products]
+    documents = order.invoice_number, *(each.number for each in order.credits)
+    return [*own, *documents, order.address.postal_code, *products]
 
 
 def _fold(text: str) -> str:

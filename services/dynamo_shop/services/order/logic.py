@@ -22,6 +22,7 @@ from dynamo_shop.domain.errors import (
 )
 from dynamo_shop.domain.ids import check_id
 from dynamo_shop.domain.money import as_message, from_message, total
+from dynamo_shop.domain.order_credits import extend_credits
 from dynamo_shop.domain.order_numbers import derive_order_number
 from dynamo_shop.domain.orders import (
     is_cancelled,
@@ -84,7 +85,7 @@ def confirm_order(submitted: Order) -> Order:
     order = Order()
     order.CopyFrom(submitted)
     del order.refunds[:], order.chargebacks[:], order.returns[:], order.history[:]
-    del order.staff_refunds[:], order.late_failures[:], order.reinstated[:]
+    del order.staff_refunds[:], order.late_failures[:], order.reinstated[:], order.credits[:]
     order.ClearField("tracking")
     order.invoice_number, order.ships_anyway = "", False
     order.number = derive_order_number(order.order_id)
@@ -295,7 +296,7 @@ def as_value(order: Order, published: int = 0) -> list[Any]:
 
 
 def from_value(value: Any) -> Order:
-    """Decode a stored order. Format 1 has no history, so it is derived from the states."""
+    """Decode a stored order. History and credits that an earlier release omitted are derived."""
     try:
         format, data, *_ = value
         order = Order.FromString(data)
@@ -306,6 +307,7 @@ def from_value(value: Any) -> Order:
         extend_history(Order(), order, order.placed_ms)
     elif format != _FORMAT:
         raise UnsupportedFormat("order", format)
+    extend_credits(order, order.history[-1].at_ms if order.history else order.placed_ms)
     return order
 
 

@@ -23,6 +23,7 @@ from dynamo_client import Conflict, DynamoError
 from dynamo_protos.shop.events_pb2 import Event
 from dynamo_protos.shop.order_pb2 import Order, OrderChange, OrderEvent
 from dynamo_shop.domain.errors import InvalidPageToken, NotFound, PeerFailed, ShopError
+from dynamo_shop.domain.order_credits import extend_credits
 from dynamo_shop.runtime import events
 from dynamo_shop.runtime.failures import after_first_write
 from dynamo_shop.runtime.long_poll import Waiters
@@ -143,6 +144,7 @@ class OrderRecords:
                 stored = await self._load(id, deadline)
                 continue
             extend_history(stored.order, after, self._wall_ms())
+            extend_credits(after, self._wall_ms())
             if not is_protected:
                 await self._protect_events(id, deadline)
                 is_protected = True

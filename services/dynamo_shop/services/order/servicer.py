@@ -74,7 +74,7 @@ class OrderService(order_pb2_grpc.OrderServiceServicer):
         self._user_index = host.tables.table(USER_INDEX.name)
         self._open_returns = OpenReturns(host, self._orders)
         self._returns = ReturnSettlement(host.peers, self._orders)
-        self._invoices = Invoices(host)
+        self._invoices = Invoices(host, self._orders)
         self._directory = OrderDirectory(host, self._orders)
         self._fulfilment = Fulfilment(host, self._orders, self._dispatcher, self._directory)
 
@@ -149,8 +149,7 @@ class OrderService(order_pb2_grpc.OrderServiceServicer):
         deadline = Deadline(timeout_ms)
         order = await self._orders.change(request.order_id, advance, deadline)
         with after_first_write():
-            await self._open_returns.update_all(order, deadline)
-        return order
+            return await self._follow_up(order, deadline)
 
     @write_rpc
     async def CompleteOrder(
@@ -175,8 +174,7 @@ class OrderService(order_pb2_grpc.OrderServiceServicer):
             await self._dispatcher.cancel_job(id, deadline)
         with after_first_write():
             order = await self._orders.change(id, cancel_order, deadline)
-            await self._open_returns.update_all(order, deadline)
-        return order
+            return await self._follow_up(order, deadline)
 
     @slow_write_rpc
     async def ShipOrder(
@@ -246,13 +244,9 @@ class OrderService(order_pb2_grpc.OrderServiceServicer):
         id, deadline = request.order_id, Deadline(timeout_ms)
         check_id("order_id", id)
         invoice = await self._invoices.issue(await self._orders.load(id, deadline), deadline)
-
-        def note_number(order: order_pb2.Order) -> order_pb2.Order:
-            order.invoice_number = invoice.number
-            return order
-
         with after_first_write():
-            await self._orders.change(id, note_number, deadline, will_retry=True)
+            order = await self._invoices.link(invoice, deadline)
+            await self._invoices.issue_credit_notes(order, deadline)
         return invoice
 
     @read_rpc
@@ -306,8 +300,7 @@ class OrderService(order_pb2_grpc.OrderServiceServicer):
     async def _on_timer(self, id: str, _: int) -> None:
         deadline = Deadline(TIMER_TIMEOUT_MS)
         if order := await self._orders.publish_rest(id, deadline):
-            order = await self._returns.settle(order, deadline)
-            await self._open_returns.update_all(order, deadline)
+            await self._follow_up(await self._returns.settle(order, deadline), deadline)
 
     async def _pay_refund(
         self,
@@ -340,9 +333,12 @@ class OrderService(order_pb2_grpc.OrderServiceServicer):
             order = await self._orders.change(id, change, deadline, will_retry=True)
         with after_first_write():
             await self._open_returns.update(order, return_id, deadline)
-            order = await self._returns.settle(order, deadline)
-            await self._open_returns.update_all(order, deadline)
-        return order
+            return await self._follow_up(await self._returns.settle(order, deadline), deadline)
+
+    async def _follow_up(self, order: order_pb2.Order, deadline: Deadline) -> order_pb2.Order:
+        """List the debts and issue the credit notes that a change of the account has left."""
+        await self._open_returns.update_all(order, deadline)
+        return await self._invoices.issue_credit_notes(order, deadline)
 
     async def _prepare(self, order: order_pb2.Order, deadline: Deadline) -> None:
         """Index an order before it is stored, so that an erasure finds every stored one."""

@@ -29,6 +29,14 @@ class BasketItem(NamedTuple):
         return self.unit_price.times(self.quantity)
 
 
+class TaxedPart(NamedTuple):
+    """The part of an item that has one rate. `total` includes `tax`."""
+
+    percent: str
+    total: Money
+    tax: Money
+
+
 def parse_decimal(field: str, text: str, low: str, high: str) -> Decimal:
     if not _DECIMAL.fullmatch(text) or not Decimal(low) <= Decimal(text) <= Decimal(high):
         raise InvalidArgument(
@@ -84,7 +92,7 @@ def build_breakdown(
     net: Sequence[Money],
     taxes: Sequence[Money],
     tax_included: bool,
-    tax_percents: Sequence[str],
+    taxed_parts: Sequence[Sequence[TaxedPart]],
 ) -> pricing_pb2.Breakdown:
     """`net` holds each item's amount after discounts."""
     currency = net[0].currency_code
@@ -97,12 +105,11 @@ def build_breakdown(
             discount=as_message(item.amount - amount),
             tax=as_message(tax),
             total=as_message(paid),
-            tax_percent=percent,
         )
-        for item, amount, tax, paid, percent in zip(
-            items, net, taxes, due, tax_percents, strict=True
-        )
+        for item, amount, tax, paid in zip(items, net, taxes, due, strict=True)
     ]
+    for charge, paid, parts in zip(charges, due, taxed_parts, strict=True):
+        _record_rates(charge, paid, parts)
     subtotal = total(currency, (item.amount for item in items[:-1]))
     return pricing_pb2.Breakdown(
         lines=charges[:-1],
@@ -113,3 +120,13 @@ def build_breakdown(
         tax_included=tax_included,
         total=as_message(total(currency, due)),
     )
+
+
+def _record_rates(charge: pricing_pb2.Charge, paid: Money, parts: Sequence[TaxedPart]) -> None:
+    if (untaxed := paid - total(paid.currency_code, (each.total for each in parts))).nanos:
+        parts = [*parts, TaxedPart("", untaxed, untaxed.times(0))]
+    if len(parts) == 1:
+        charge.tax_percent = parts[0].percent
+        return
+    for percent, amount, tax in parts:
+        charge.tax_shares.add(tax_percent=percent, total=as_message(amount), tax=as_message(tax))

@@ -1,6 +1,6 @@
 """Tax by destination. It is rounded once per rate, then allocated to that rate's lines."""
 
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Mapping, Sequence
 from decimal import Decimal
 from typing import NamedTuple, TypeAlias
@@ -10,7 +10,7 @@ from dynamo_shop.domain.countries import CountryRules, load_rules
 from dynamo_shop.domain.errors import InvalidArgument
 from dynamo_shop.domain.money import Money, allocate, total
 from dynamo_shop.domain.places import compact, parse_country
-from dynamo_shop.services.pricing.basket import BasketItem, parse_decimal, scale
+from dynamo_shop.services.pricing.basket import BasketItem, TaxedPart, parse_decimal, scale
 
 
 class Rate(NamedTuple):
@@ -41,10 +41,6 @@ def parse_tax_table(table: pricing_pb2.TaxTable) -> TaxRates:
             raise InvalidArgument(
                 "rates.included", f"included must be the same for all rates of {row.country!r}"
             )
-        if row.category and row.taxes_shipping:
-            raise InvalidArgument(
-                "rates.taxes_shipping", "set taxes_shipping on a rate without a category"
-            )
         percent = parse_decimal("rates.percent", row.percent, "0", "100")
         state = _identify_state(load_rules(country), row.state)
         rates[scope] = Rate(*scope[:2], state, percent, row.included, row.taxes_shipping)
@@ -68,31 +64,54 @@ def check_states(table: pricing_pb2.TaxTable) -> None:
 
 def compute_tax(
     table: TaxRates, address: common_pb2.Address, items: Sequence[BasketItem], net: Sequence[Money]
-) -> tuple[list[Money], bool, list[str]]:
-    """Return each item's tax on its `net` amount, whether that contains it, and each percentage.
+) -> tuple[list[Money], bool, list[list[TaxedPart]]]:
+    """Return each item's tax on its `net` amount, whether that contains it, and its taxed parts.
 
     A misspelling or an omission must not avoid tax, so an address that lacks a part on which its
     rate depends is InvalidArgument.
     """
     currency = net[0].currency_code
-    taxes, percents = [Money(currency, 0)] * len(items), [""] * len(items)
+    parts: list[list[TaxedPart]] = [[] for _ in items]
     if not table or not address.country:
-        return taxes, False, percents
+        return [Money(currency, 0)] * len(items), False, parts
     country = parse_country("address.country", address.country)
     rates = _select_rates(table.get(country, ()), load_rules(country), address)
     included = any(rate.included for rate in rates)
-    groups: defaultdict[Decimal, list[int]] = defaultdict(list)
+    groups: defaultdict[Decimal, list[tuple[int, Money]]] = defaultdict(list)
     for at, item in enumerate(items):
-        rate = next((r for r in rates if not r.category or r.category in item.categories), None)
-        if rate is not None and (item.product_id or rate.taxes_shipping):
-            groups[rate.percent].append(at)
+        if not item.product_id:
+            for percent, amount in _divide_shipping(rates, items, net, net[at]).items():
+                groups[percent].append((at, amount))
+        elif rate := _find_rate(rates, item.categories):
+            groups[rate.percent].append((at, net[at]))
     for percent, members in groups.items():
-        base = total(currency, (net[at] for at in members))
+        base = total(currency, (amount for _, amount in members))
         tax = scale(base, percent, 100 + percent if included else 100)
-        shares = allocate(tax, [net[at].nanos for at in members])
-        for at, share in zip(members, shares, strict=True):
-            taxes[at], percents[at] = share, f"{percent.normalize():f}"
-    return taxes, included, percents
+        shares = allocate(tax, [amount.nanos for _, amount in members])
+        for (at, amount), share in zip(members, shares, strict=True):
+            paid = amount if included else amount + share
+            parts[at].append(TaxedPart(f"{percent.normalize():f}", paid, share))
+    return [total(currency, (part.tax for part in each)) for each in parts], included, parts
+
+
+def _find_rate(rates: Sequence[Rate], categories: frozenset[str]) -> Rate | None:
+    return next((each for each in rates if not each.category or each.category in categories), None)
+
+
+def _divide_shipping(
+    rates: Sequence[Rate], items: Sequence[BasketItem], net: Sequence[Money], cost: Money
+) -> dict[Decimal, Money]:
+    """Return the taxed parts by percentage. Goods count by value, or if all are free by units."""
+    goods = [(item, amount) for item, amount in zip(items, net, strict=True) if item.product_id]
+    are_free = not any(amount.nanos for _, amount in goods)
+    general, weights = _find_rate(rates, frozenset()), Counter[Decimal | None]()
+    for item, amount in goods:
+        candidates = _find_rate(rates, item.categories), general
+        percent = next((each.percent for each in candidates if each and each.taxes_shipping), None)
+        weights[percent] += item.quantity if are_free else amount.nanos
+    weights = +weights
+    shares = zip(weights, allocate(cost, list(weights.values())), strict=True)
+    return {percent: share for percent, share in shares if percent is not None}
 
 
 def _select_rates(

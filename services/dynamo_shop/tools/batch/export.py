@@ -105,6 +105,10 @@ def _convert_order(entry: StrongEntry) -> Iterator[tuple[str, Row]]:
             read_amount(order, each).amount for each in (charge.total, charge.discount, charge.tax)
         )
         yield "order_lines", (id, number, *ordered, *paid)
+    for number, credit in enumerate(order.credits, 1):
+        for share in credit.tax_shares:
+            credited = _to_decimal(share.total), _to_decimal(share.tax)
+            yield "order_credits", (id, number, share.tax_percent, credit.at_ms, *credited)
     for event in order.history:
         yield "order_events", (id, event.sequence, event.kind, event.at_ms)
 

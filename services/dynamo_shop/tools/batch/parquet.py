@@ -64,6 +64,17 @@ DATASETS = {
             "tax": _AMOUNT,
         },
     ),
+    "order_credits": Dataset(
+        3,
+        {
+            "order_id": _TEXT,
+            "credit": _NUMBER,
+            "tax_percent": _TEXT,
+            "happened_at": _TIME,
+            "total": _AMOUNT,
+            "tax": _AMOUNT,
+        },
+    ),
     "order_events": Dataset(
         2, {"order_id": _TEXT, "sequence": _NUMBER, "kind": _TEXT, "happened_at": _TIME}
     ),
@@ -169,6 +180,8 @@ def run_query(directory: Path, query: str) -> tuple[list[str], list[Row]]:
     with duckdb.connect(config=_OFFLINE) as sql:
         for name in DATASETS:
             if not (files := _list_files(directory, name)):
+                if name == "order_credits" and name not in query.lower():
+                    continue  # an export by release 0.3.0 has none
                 raise NotFound(f"{directory} has no {name}; run `dynamo-shop analytics export`")
             with _reading(directory):
                 sql.read_parquet(files, union_by_name=True).create_view(name)

@@ -1,6 +1,7 @@
 """Orders, with tracking, cancellation, returns and invoices. Staff can open any order."""
 
 from collections import Counter
+from collections.abc import Sequence
 from functools import partial
 from typing import Any
 from urllib.parse import quote
@@ -8,9 +9,10 @@ from urllib.parse import quote
 from starlette.responses import Response
 
 from dynamo_protos.shop import order_pb2
-from dynamo_protos.shop.pricing_pb2 import Charge
-from dynamo_shop.domain.money import Money, as_message
+from dynamo_protos.shop.pricing_pb2 import TaxShare
+from dynamo_shop.domain.money import as_message
 from dynamo_shop.domain.order_accounts import derive_account, refundable_total
+from dynamo_shop.domain.order_credits import list_tax_shares
 from dynamo_shop.domain.orders import (
     charged_back_total,
     delivered_refunds_total,
@@ -22,7 +24,7 @@ from dynamo_shop.domain.orders import (
     list_charges,
     read_amount,
 )
-from dynamo_shop.gateway.errors import invalid
+from dynamo_shop.gateway.errors import invalid, not_found
 from dynamo_shop.gateway.routes.order import (
     CANCEL,
     GET_INVOICE,
@@ -90,26 +92,38 @@ async def issue_invoice(view: View) -> Response:
 
 async def show_invoice(view: View) -> Response:
     invoice = await view.run(GET_INVOICE, **view.params)
-    charges = list_charges(invoice.order)
     return await view.render(
         "account/invoice.html",
         invoice=invoice,
-        charges=charges,
-        taxes=_sum_by_rate(invoice.order, charges),
+        credit=None,
+        charges=list_charges(invoice.order),
+        taxes=_list_taxes(invoice.order, list_tax_shares(invoice.order)),
+        credits=(await view.run(GET_ORDER, **view.params)).credits,
     )
 
 
-def _sum_by_rate(order: Any, charges: list[Charge]) -> list[tuple[str, Any, Any]]:
-    """Return each rate with its net amount and its tax, if the order has tax."""
-    sums: dict[str, tuple[Money, Money]] = {}
-    for charge in charges:
-        paid, tax = read_amount(order, charge.total), read_amount(order, charge.tax)
-        if paid.nanos:
-            net, taxed = sums.get(charge.tax_percent, (tax.times(0), tax.times(0)))
-            sums[charge.tax_percent] = net + paid - tax, taxed + tax
-    if not any(tax.nanos for _, tax in sums.values()):
+async def show_credit_note(view: View) -> Response:
+    order = await view.run(GET_ORDER, order_id=view.params["order_id"])
+    credit = next((each for each in order.credits if each.number == view.params["number"]), None)
+    if credit is None:
+        raise not_found()
+    return await view.render(
+        "account/credit_note.html",
+        invoice=await view.run(GET_INVOICE, order_id=order.order_id),
+        credit=credit,
+        taxes=_list_taxes(order, credit.tax_shares),
+    )
+
+
+def _list_taxes(order: Any, shares: Sequence[TaxShare]) -> list[tuple[str, Any, Any]]:
+    """Return each rate with its net amount and its tax, if there is any tax."""
+    if not any(read_amount(order, each.tax).nanos for each in shares):
         return []
-    return [(rate, as_message(net), as_message(tax)) for rate, (net, tax) in sums.items()]
+    nets = (read_amount(order, each.total) - read_amount(order, each.tax) for each in shares)
+    return [
+        (each.tax_percent, as_message(net), each.tax)
+        for each, net in zip(shares, nets, strict=True)
+    ]
 
 
 async def has_simulated_worker(view: View) -> bool:
@@ -146,4 +160,5 @@ PAGES = (
     _Action("POST /orders/{order_id}/returns", "change_own", request_return),
     _Action("POST /orders/{order_id}/invoice", "change_own", issue_invoice),
     Page("GET /orders/{order_id}/invoice", "read_own", show_invoice),
+    Page("GET /orders/{order_id}/credit-notes/{number}", "read_own", show_credit_note),
 )

@@ -69,9 +69,6 @@ async def _store(view: View, read: TaxTable, rows: list[dict[str, Any]], notice:
         if "rates.included" in error.fields:
             problem = "match the country's other rates, or edit one of them to change them all"
             raise invalid({"included": problem}) from None
-        if "rates.taxes_shipping" in error.fields:
-            problem = "shipping has no category; tick this on the rate without one"
-            raise invalid({"taxes_shipping": problem}) from None
         raise
     return view.redirect(PATH, notice)
 

@@ -1,0 +1,106 @@
+"""What cancellations and refunds take off a sale, by tax rate (240).
+
+Invariant: at no rate do an order's credits exceed what was sold, and they equal it once the whole
+order is refunded. A chargeback is not a credit unless it repays a promise: the sale still stands.
+"""
+
+from collections import Counter
+from collections.abc import Iterable
+
+from dynamo_protos.shop import order_pb2
+from dynamo_protos.shop.order_pb2 import Order, OrderReturn
+from dynamo_protos.shop.pricing_pb2 import Charge, TaxShare
+from dynamo_shop.domain.money import Money, allocate, as_message
+from dynamo_shop.domain.order_accounts import derive_account
+from dynamo_shop.domain.orders import (
+    count_units,
+    has_refund_in_flight,
+    is_cancelled,
+    list_charges,
+    list_received,
+    read_amount,
+)
+
+
+def list_tax_shares(order: Order) -> list[TaxShare]:
+    """Return what was sold at each rate."""
+    totals, taxes = _sum_by_rate(order, _list_sold(order))
+    return [_build_share(order, rate, nanos, taxes[rate]) for rate, nanos in totals.items()]
+
+
+def extend_credits(order: Order, now_ms: int) -> None:
+    """Add a credit for what has been promised or refunded since the last one.
+
+    A return is credited at the rates of its goods. Any other amount is spread over what is left.
+    """
+    if not (order.refunds or order.returns or order.staff_refunds or is_cancelled(order)):
+        return
+    if has_refund_in_flight(order) and not is_cancelled(order):  # the account may count it twice
+        return
+    left, tax_left = _sum_by_rate(order, _list_sold(order))
+    credited, credited_tax = _sum_by_rate(order, (s for c in order.credits for s in c.tax_shares))
+    left, tax_left = left - credited, tax_left - credited_tax
+    due_nanos, returned = _count_due_nanos(order) - credited.total(), Counter[str]()
+    for each in list_received(order.returns):
+        if not each.is_in_credits:
+            each.is_in_credits = True
+            returned += _weigh_return(order, each)
+    parts = _take(order, due_nanos, returned & left)
+    parts += _take(order, due_nanos - parts.total(), left - parts)
+    if not parts:
+        return
+    code, shares = order.total.currency_code, []
+    for rate, nanos in parts.items():
+        tax = Money(code, tax_left[rate] * nanos // left[rate])
+        shares.append(_build_share(order, rate, nanos, min(tax.rounded().nanos, tax_left[rate])))
+    tax_nanos = sum(read_amount(order, each.tax).nanos for each in shares)
+    whole = _build_share(order, "", parts.total(), tax_nanos)
+    order.credits.append(
+        order_pb2.Credit(total=whole.total, tax=whole.tax, tax_shares=shares, at_ms=now_ms)
+    )
+
+
+def _count_due_nanos(order: Order) -> int:
+    if is_cancelled(order) or order.payment_state == order_pb2.ORDER_PAYMENT_STATE_REFUNDED:
+        return read_amount(order, order.total).nanos
+    account = derive_account(order)
+    return max(account.promised, account.refunded + account.paid_by_hand + account.unpaid).nanos
+
+
+def _weigh_return(order: Order, goods: OrderReturn) -> Counter[str]:
+    """Return the price of the returned units by rate."""
+    units, weights = count_units(goods.lines), Counter[str]()
+    for charge in list_charges(order)[:-1]:
+        paid = read_amount(order, charge.total)
+        part = paid._replace(nanos=paid.nanos * units[charge.product_id] // (charge.quantity or 1))
+        weights[charge.tax_percent] += part.rounded().nanos
+    return weights
+
+
+def _take(order: Order, nanos: int, limits: Counter[str]) -> Counter[str]:
+    """Spread up to `nanos` over the limits in proportion."""
+    if nanos >= limits.total():
+        return +limits
+    amount = Money(order.total.currency_code, max(nanos, 0))
+    shares = zip(limits, allocate(amount, list(limits.values())), strict=True)
+    return Counter({rate: share.nanos for rate, share in shares}) & limits
+
+
+def _list_sold(order: Order) -> list[Charge | TaxShare]:
+    return [share for charge in list_charges(order) for share in charge.tax_shares or [charge]]
+
+
+def _sum_by_rate(
+    order: Order, shares: Iterable[Charge | TaxShare]
+) -> tuple[Counter[str], Counter[str]]:
+    """Return the totals and their taxes, in nanos."""
+    totals, taxes = Counter[str](), Counter[str]()
+    for each in shares:
+        totals[each.tax_percent] += read_amount(order, each.total).nanos
+        taxes[each.tax_percent] += read_amount(order, each.tax).nanos
+    return +totals, taxes
+
+
+def _build_share(order: Order, rate: str, nanos: int, tax_nanos: int) -> TaxShare:
+    total, tax = (as_message(Money(order.total.currency_code, n)) for n in (nanos, tax_nanos))
+    return TaxShare(tax_percent=rate, total=total, tax=tax)
