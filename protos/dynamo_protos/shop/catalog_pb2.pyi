@@ -349,7 +349,9 @@ class ScheduledPrice(_message.Message):
     PRICE_FIELD_NUMBER: _builtins.int
     product_id: _builtins.str
     at_ms: _builtins.int
-    """Unix milliseconds. The price changes at the first full minute from then on, and not before the call's deadline."""
+    """Unix milliseconds. Reads by id and purchases use the price from then on. ListProducts and the change feed
+    follow at the next full minute, and not before the call's deadline.
+    """
     @_builtins.property
     def price(self) -> _common_pb2.Money: ...
     def __init__(

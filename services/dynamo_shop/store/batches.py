@@ -3,8 +3,9 @@
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from dynamo_client import DynamoError, Table, Write
+from dynamo_client import DynamoError, Item, Table, Write
 from dynamo_shop.util.concurrency import split_batches
+from dynamo_shop.util.deadline import Deadline
 
 BATCH_ITEMS, TIMEOUT_MS = 500, 5_000
 
@@ -37,3 +38,16 @@ class ItemBatch:
             for result in await self._table.batch_put(part, timeout_ms=TIMEOUT_MS):
                 if isinstance(result, DynamoError):
                     raise result
+
+
+async def read_batch(
+    table: Table, ids: Sequence[str], r: int | None, deadline: Deadline
+) -> dict[str, Item]:
+    """Read items by id. Raises the first item's DynamoError."""
+    items = {}
+    results = await table.batch_get(ids, r=r, timeout_ms=deadline.left_ms())
+    for id, result in zip(ids, results, strict=True):
+        if isinstance(result, DynamoError):
+            raise result
+        items[id] = result
+    return items

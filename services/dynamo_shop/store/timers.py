@@ -1,6 +1,8 @@
 """Durable timers, stored in a table and polled by every process.
 
     key: kind/minute    sort key: due time/id    value: when the timer was first set
+    key: kind           sort key: due/hour       marks an hour that has timers
+    key: kind           sort key: start          value: the oldest minute that may have timers
 
 Set a timer before the write that may need recovery: a stock hold, a saga, a provider request. A
 timer is deleted only after its handler returns, so a crash cannot lose it. Several processes may
@@ -8,13 +10,15 @@ fire the same timer, so handlers must be idempotent.
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
+from itertools import chain
 from typing import TypeAlias
 
 import structlog
+from cachetools import LRUCache
 
-from dynamo_client import DynamoError, Entry, Table
+from dynamo_client import DynamoError, Entry, PermissionDenied, Table
 from dynamo_shop.domain.errors import ShopError
 from dynamo_shop.store.tables import TableSpec
 from dynamo_shop.util.concurrency import for_each
@@ -41,7 +45,10 @@ RETRY_DELAY_MS = 5_000
 ROUNDING_MS = 1_000
 """Rescheduled times are rounded up to this, so that processes which fire the same timer together
 write the same successor."""
-_START = "start"
+HOUR_MS = 60 * SLOT_MS
+"""After a longer pause, only the marked hours are read."""
+_REMEMBERED_HOURS = 256
+_START, _MARK = "start", "due/"
 _DIGITS = 15
 
 TimerHandler: TypeAlias = Callable[[str, int], Awaitable[int | None]]
@@ -59,15 +66,16 @@ class DurableTimers:
     def __init__(self, table: Table, kind: str, wall_ms: Callable[[], int]) -> None:
         self._table, self._kind, self._wall_ms = table, kind, wall_ms
         self._has_start = False
+        self._marked: LRUCache[int, bool] = LRUCache(_REMEMBERED_HOURS)
         self._fired_until_ms = 0
         """The last poll fired every timer it found up to this time."""
 
     async def set(self, id: str, due_ms: int, timeout_ms: float | None = None) -> None:
         """Schedule the handler for `id` at `due_ms`. Raises DynamoError."""
         if not self._has_start:
-            if await self._read_start_ms() is None:
+            if (await self._read_start())[0] is None:
                 first_ms = min(due_ms, self._wall_ms())  # others may set earlier ones
-                await self._table.put(self._kind, first_ms // SLOT_MS * SLOT_MS, sort_key=_START)
+                await self._write_start(first_ms // SLOT_MS * SLOT_MS, True)
             self._has_start = True
         await self._set(id, due_ms, self._wall_ms(), timeout_ms)
 
@@ -98,18 +106,22 @@ class DurableTimers:
 
     async def fire_due(self, handler: TimerHandler) -> int:
         """Sweep all open slots and return the number of timers fired. Raises DynamoError."""
-        now_ms, stored_ms, fired = self._wall_ms(), await self._read_start_ms(), 0
+        now_ms, (stored_ms, is_marked), fired = self._wall_ms(), await self._read_start(), 0
         latest_ms = (now_ms - LATE_MS - SLOT_MS) // SLOT_MS * SLOT_MS
         start_ms = latest_ms if stored_ms is None else min(stored_ms, latest_ms)
-        fired_until_ms = now_ms
-        for slot_ms in range(start_ms, now_ms + 1, SLOT_MS):
+        missed: Iterable[int] = range(start_ms, latest_ms, SLOT_MS)
+        if latest_ms - start_ms > HOUR_MS and (is_marked := is_marked or await self._mark_all()):
+            missed = await self._list_marked_slots(start_ms, latest_ms)
+        fired_until_ms, open_ms = now_ms, now_ms
+        for slot_ms in chain(missed, range(latest_ms, now_ms + 1, SLOT_MS)):
             fired_in_slot, reached_ms = await self._fire_slot(slot_ms, now_ms, handler)
             fired, fired_until_ms = fired + fired_in_slot, min(fired_until_ms, reached_ms)
-            is_over = fired_in_slot == 0 and slot_ms + SLOT_MS + LATE_MS < now_ms
-            if is_over and slot_ms == start_ms:
-                start_ms += SLOT_MS
-        if start_ms != stored_ms:
-            await self._table.put(self._kind, start_ms, sort_key=_START)
+            if fired_in_slot or slot_ms + SLOT_MS + LATE_MS >= now_ms:
+                open_ms = min(open_ms, slot_ms)
+        if open_ms != stored_ms:
+            await self._write_start(open_ms, is_marked)
+        if stored_ms is not None and open_ms // HOUR_MS > stored_ms // HOUR_MS:
+            await self._delete_marks(open_ms - HOUR_MS)
         self._fired_until_ms = fired_until_ms
         return fired
 
@@ -143,15 +155,47 @@ class DurableTimers:
     async def _set(
         self, id: str, due_ms: int, since_ms: int, timeout_ms: float | None = None
     ) -> None:
+        await self._mark(due_ms, timeout_ms)
         sort_key = _sort_key(due_ms, id)
         await self._table.put(
             self._slot(due_ms), since_ms, sort_key=sort_key, timeout_ms=timeout_ms
         )
 
-    async def _read_start_ms(self) -> int | None:
-        """Read the start of the oldest slot that may hold timers, if recorded."""
+    async def _mark(self, due_ms: int, timeout_ms: float | None = None) -> None:
+        if (hour := due_ms // HOUR_MS) not in self._marked:
+            await self._table.put(self._kind, 0, sort_key=_mark_key(due_ms), timeout_ms=timeout_ms)
+            self._marked[hour] = True
+
+    async def _mark_all(self) -> bool:
+        """Mark the timers of earlier releases. A secured shop's services may not scan for them."""
+        try:
+            async for entry in self._table.scan():
+                if entry.key.startswith(f"{self._kind}/".encode()):
+                    await self._mark(int(entry.sort_key[:_DIGITS]))
+        except PermissionDenied:
+            return False
+        return True
+
+    async def _list_marked_slots(self, start_ms: int, stop_ms: int) -> list[int]:
+        first, stop = _mark_key(start_ms), _mark_key(stop_ms + HOUR_MS)
+        slots_ms: list[int] = []
+        async for mark in self._table.query(self._kind, start=first, stop=stop):
+            hour_ms = int(mark.sort_key[len(_MARK) :]) * HOUR_MS
+            slots_ms += range(max(hour_ms, start_ms), min(hour_ms + HOUR_MS, stop_ms), SLOT_MS)
+        return slots_ms
+
+    async def _delete_marks(self, before_ms: int) -> None:
+        async for mark in self._table.query(self._kind, start=_MARK, stop=_mark_key(before_ms)):
+            await self._table.delete(self._kind, mark.context, sort_key=mark.sort_key)
+
+    async def _read_start(self) -> tuple[int | None, bool]:
+        """Return the oldest slot that may hold timers, if recorded, and whether all have marks."""
         values = (await self._table.get(self._kind, sort_key=_START)).values
-        return int(values[0]) if values else None
+        return (int(values[0]), isinstance(values[0], str)) if values else (None, True)
+
+    async def _write_start(self, start_ms: int, is_marked: bool) -> None:
+        """Releases up to 0.3.0 set no marks. They accept the text, and replace it with a number."""
+        await self._table.put(self._kind, str(start_ms) if is_marked else start_ms, sort_key=_START)
 
     def _slot(self, at_ms: int) -> str:
         return f"{self._kind}/{at_ms // SLOT_MS}"
@@ -173,3 +217,7 @@ async def _run_handler(
 
 def _sort_key(due_ms: int, id: str) -> str:
     return f"{due_ms:0{_DIGITS}}/{id}"
+
+
+def _mark_key(due_ms: int) -> str:
+    return f"{_MARK}{due_ms // HOUR_MS:0{_DIGITS}}"

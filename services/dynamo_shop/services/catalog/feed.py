@@ -17,7 +17,7 @@ from dynamo_protos.shop import catalog_pb2
 from dynamo_shop.domain.errors import InvalidArgument, UnreadableValue
 from dynamo_shop.services.catalog.merging import resolve_product
 from dynamo_shop.services.catalog.messages import to_proto
-from dynamo_shop.services.catalog.reader import read_batch
+from dynamo_shop.store.batches import read_batch
 from dynamo_shop.util.deadline import Deadline
 
 RESPONSE_BYTES_MAX = 3 << 20

@@ -10,12 +10,15 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, NamedTuple
 
-from dynamo_client import CursorTooOld, DynamoError, Item, Table
+from dynamo_client import CursorTooOld, Table
 from dynamo_protos.shop import catalog_pb2
 from dynamo_shop.domain.errors import UnreadableValue
 from dynamo_shop.services.catalog.merging import StampedProduct, resolve_stamped
 from dynamo_shop.services.catalog.messages import to_proto
+from dynamo_shop.services.catalog.schedules import PriceSchedules
+from dynamo_shop.store.batches import read_batch
 from dynamo_shop.util.cache import Cache
+from dynamo_shop.util.concurrency import await_both
 from dynamo_shop.util.deadline import Deadline
 
 CACHED_PRODUCTS_MAX = 2_000
@@ -31,7 +34,8 @@ class _Cached(NamedTuple):
 
 
 class ProductReader:
-    def __init__(self, table: Table, overlapping_r: int) -> None:
+    def __init__(self, table: Table, overlapping_r: int, schedules: PriceSchedules) -> None:
+        self._schedules = schedules
         self._table, self._r = table, overlapping_r
         self._products = Cache[str, _Cached](CACHED_PRODUCTS_MAX, CACHE_TTL_S)
         self._lists = Cache[tuple[str, str], list[str]](CACHED_LISTS_MAX, CACHE_TTL_S)
@@ -41,7 +45,13 @@ class ProductReader:
         found = {id: self._products.peek(id) for id in ids}
         if misses := [id for id, cached in found.items() if cached is None]:
             found |= zip(misses, await self._load(misses, deadline), strict=True)
-        return [cached.proto for cached in found.values() if cached and cached.proto.name]
+        known = {id: cached for id, cached in found.items() if cached and cached.proto.name}
+        stamped = {id: cached.stamped for id, cached in known.items()}
+        due = await self._schedules.find_due_prices(stamped, deadline)
+        return [
+            to_proto(cached.stamped.product._replace(price=due[id])) if id in due else cached.proto
+            for id, cached in known.items()
+        ]
 
     async def list_ids(self, index: Table, key: str, limit: int, deadline: Deadline) -> list[str]:
         """Return the product ids in one partition of an index table."""
@@ -59,6 +69,7 @@ class ProductReader:
         if stamped.product.name:
             self._products.put(id, _Cached(stamped, to_proto(stamped.product)))
         self._lists.clear()
+        self._schedules.forget(id)
 
     async def follow_changes(self) -> None:
         """Apply the writes of other processes until cancelled. Raises DynamoError."""
@@ -88,7 +99,8 @@ class ProductReader:
 
         async def read_queued() -> dict[str, StampedProduct]:
             taken, queued[:] = queued[:], []
-            return await self._read_store(taken, deadline)
+            schedules = self._schedules.load(taken, deadline)  # saves `read` a round trip
+            return (await await_both(self._read_store(taken, deadline), schedules))[0]
 
         async def load(id: str) -> _Cached:
             nonlocal batch
@@ -108,16 +120,3 @@ class ProductReader:
         if misses := [id for id, item in items.items() if not item.values]:
             items |= await read_batch(self._table, misses, self._r, deadline)
         return {id: resolve_stamped(item.values) for id, item in items.items()}
-
-
-async def read_batch(
-    table: Table, ids: Sequence[str], r: int | None, deadline: Deadline
-) -> dict[str, Item]:
-    """Read items by id. Raises the first item's DynamoError."""
-    items = {}
-    results = await table.batch_get(ids, r=r, timeout_ms=deadline.left_ms())
-    for id, result in zip(ids, results, strict=True):
-        if isinstance(result, DynamoError):
-            raise result
-        items[id] = result
-    return items

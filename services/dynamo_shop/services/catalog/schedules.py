@@ -2,7 +2,7 @@
 
 A timer writes the new price into the product, so search, pricing and the change feed see an
 ordinary edit. A change applies only while the product has one of its schedule's prices; any other
-price is a later decision by staff.
+price is a later decision by staff. Reads apply a change whose timer is late.
 """
 
 from collections.abc import Mapping, Sequence
@@ -12,10 +12,12 @@ from dynamo_protos.shop import catalog_pb2
 from dynamo_shop.domain.errors import InvalidArgument, LimitExceeded
 from dynamo_shop.domain.money import Money, from_message
 from dynamo_shop.runtime.service import ServiceHost
-from dynamo_shop.services.catalog.logic import Product
-from dynamo_shop.services.catalog.reader import read_batch
+from dynamo_shop.services.catalog.logic import NO_PRICE, Product
+from dynamo_shop.services.catalog.merging import FIELDS, StampedProduct
+from dynamo_shop.store.batches import read_batch
 from dynamo_shop.store.tables import TableSpec
 from dynamo_shop.store.timers import LATE_MS, TIMERS, DurableTimers
+from dynamo_shop.util.cache import Cache
 from dynamo_shop.util.concurrency import for_each
 from dynamo_shop.util.deadline import Deadline
 
@@ -39,6 +41,13 @@ class PriceSchedule(NamedTuple):
             return None
         return prices.get(at_ms)
 
+    def find_due_price(self, stored: StampedProduct, now_ms: int) -> Money | None:
+        """Return the price of a change that has become due since the price was last written."""
+        at_ms = max((at_ms for at_ms, _ in self.changes if at_ms <= now_ms), default=0)
+        if at_ms <= stored.stamps[FIELDS.index("price")]:
+            return None
+        return self.find_price(stored.product.price, at_ms, now_ms)
+
     def list_pending(self, current: Money, now_ms: int) -> list[tuple[int, Money]]:
         """Return the future changes, and one that is due but whose timer has not fired yet."""
         return [
@@ -47,6 +56,9 @@ class PriceSchedule(NamedTuple):
             if self.find_price(current, at_ms, now_ms) is not None
             and (at_ms > now_ms or (price != current and at_ms > now_ms - LATE_MS))
         ]
+
+
+_EMPTY = PriceSchedule(NO_PRICE, ())
 
 
 def parse_schedules(
@@ -77,9 +89,33 @@ def parse_schedules(
 class PriceSchedules:
     """Every method may raise DynamoError."""
 
-    def __init__(self, host: ServiceHost) -> None:
+    def __init__(self, host: ServiceHost, cache_size: int, cache_ttl_s: float) -> None:
         self._table, self._wall_ms = host.tables.table(SCHEDULES.name), host.wall_ms
         self.timers = DurableTimers(host.tables.table(TIMERS.name), "price", host.wall_ms)
+        self._cache = Cache[str, PriceSchedule](cache_size, cache_ttl_s)
+
+    async def load(self, ids: Sequence[str], deadline: Deadline) -> dict[str, PriceSchedule]:
+        """Read through a cache. A product without a schedule gets an empty one."""
+        found = {id: each for id in ids if (each := self._cache.peek(id)) is not None}
+        if misses := [id for id in ids if id not in found]:
+            for id, item in (await read_batch(self._table, misses, 1, deadline)).items():
+                found[id] = _from_value(item.values[0]) if item.values else _EMPTY
+                self._cache.put(id, found[id])
+        return found
+
+    async def find_due_prices(
+        self, products: Mapping[str, StampedProduct], deadline: Deadline
+    ) -> dict[str, Money]:
+        """Return the prices that late timers have yet to write."""
+        schedules, now_ms = await self.load(list(products), deadline), self._wall_ms()
+        return {
+            id: price
+            for id, schedule in schedules.items()
+            if schedule.changes and (price := schedule.find_due_price(products[id], now_ms))
+        }
+
+    def forget(self, id: str) -> None:
+        self._cache.invalidate(id)
 
     async def replace(
         self, ids: Sequence[str], schedules: Mapping[str, PriceSchedule], deadline: Deadline
@@ -96,6 +132,7 @@ class PriceSchedules:
                 await self._table.put(id, _as_value(schedule), timeout_ms=deadline.left_ms())
             elif items[id].values:
                 await self._table.delete(id, timeout_ms=deadline.left_ms())
+            self.forget(id)
 
         await for_each(ids, replace_one, WRITE_CONCURRENCY)
 

@@ -33,10 +33,12 @@ from dynamo_shop.services.catalog.merging import (
     StampedProduct,
     merge_siblings,
     resolve_product,
+    resolve_stamped,
 )
 from dynamo_shop.services.catalog.messages import from_proto, to_proto
-from dynamo_shop.services.catalog.reader import ProductReader, read_batch
+from dynamo_shop.services.catalog.reader import CACHE_TTL_S, CACHED_PRODUCTS_MAX, ProductReader
 from dynamo_shop.services.catalog.schedules import SCHEDULES, PriceSchedules, parse_schedules
+from dynamo_shop.store.batches import read_batch
 from dynamo_shop.store.idempotency import choose_once
 from dynamo_shop.store.paging import scan_page
 from dynamo_shop.store.read_models import ReadModel, Row
@@ -67,8 +69,8 @@ class CatalogService(catalog_pb2_grpc.CatalogServiceServicer):
         self._tables = host.tables
         self._keys = host.tables.strong(KEYS.name)
         self._r = host.tables.overlapping_r(PRODUCTS.name)
-        self._reader = ProductReader(self._table, self._r)
-        self.schedules = PriceSchedules(host)
+        self.schedules = PriceSchedules(host, CACHED_PRODUCTS_MAX, CACHE_TTL_S)
+        self._reader = ProductReader(self._table, self._r, self.schedules)
 
     async def follow_changes(self) -> None:
         await self._reader.follow_changes()
@@ -121,7 +123,10 @@ class CatalogService(catalog_pb2_grpc.CatalogServiceServicer):
             raise NotFound(f"there is no product {id!r}")
         stored = catalog_pb2.StoredProduct(product=to_proto(product))
         if schedule := await self.schedules.read(id, deadline):
-            for at_ms, price in schedule.list_pending(product.price, self._wall_ms()):
+            now_ms = self._wall_ms()
+            current = schedule.find_due_price(resolve_stamped(item.values), now_ms) or product.price
+            stored.product.price.CopyFrom(as_message(current))
+            for at_ms, price in schedule.list_pending(current, now_ms):
                 stored.scheduled_prices.add(product_id=id, at_ms=at_ms, price=as_message(price))
         return stored
 

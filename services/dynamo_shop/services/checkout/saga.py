@@ -363,6 +363,8 @@ class Saga:
     def _on_answer(self, answer: str, now_ms: int) -> list[Effect]:
         if self.log.entries[-1][:2] != (SagaStep.AUTHORIZE, "waiting"):
             return []
+        if now_ms >= self.log.until_ms:  # its timer is late
+            return self._resume(now_ms)
         self.log = self.log._replace(answer=answer)
         return self._retry(now_ms)
 

@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import AsyncIterator
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -14,6 +15,7 @@ from dynamo_shop.services.catalog import feed, reader
 from dynamo_shop.services.catalog.logic import ATTRIBUTES_MAX
 from dynamo_shop.services.catalog.merging import NOTHING, merge_siblings
 from dynamo_shop.services.catalog.messages import from_proto
+from dynamo_shop.services.catalog.schedules import SCHEDULES, PriceSchedules
 from dynamo_shop.services.catalog.servicer import PUT_BATCH_MAX
 from dynamo_shop.util.deadline import Deadline
 
@@ -115,6 +117,11 @@ async def test_variants_follow_their_group(shop: Shop, monkeypatch: pytest.Monke
     assert (await list_ids("shirt"), await list_ids("top")) == (["s"], ["m"])
 
 
+def build_reader(store: MemoryStore) -> reader.ProductReader:
+    host: Any = SimpleNamespace(tables=store, wall_ms=lambda: 0)
+    return reader.ProductReader(store.table("p"), 2, PriceSchedules(host, 10, 60))
+
+
 async def test_a_stampede_reads_the_store_once_and_the_cache_is_bounded(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -128,17 +135,17 @@ async def test_a_stampede_reads_the_store_once_and_the_cache_is_bounded(
         await store.table("p").put(id, NOTHING.replace(from_proto(product(id)), 1).as_value())
     store.fault_hook = count_reads
     monkeypatch.setattr(reader, "CACHED_PRODUCTS_MAX", 2)
-    products, deadline = reader.ProductReader(store.table("p"), 2), Deadline(60_000)
+    products, deadline = build_reader(store), Deadline(60_000)
     results = await asyncio.gather(*(products.read(["a", "b"], deadline) for _ in range(50)))
     assert results == [[product("a"), product("b")]] * 50
-    assert len(reads) == 1
+    assert sorted(reads) == ["p", SCHEDULES.name]
     for id in "ca":
         await products.read([id], deadline)
-    assert len(reads) == 3
+    assert reads.count("p") == 3
 
 
 async def test_a_late_report_does_not_undo_a_local_write() -> None:
-    products = reader.ProductReader(MemoryStore().table("p"), 2)
+    products = build_reader(MemoryStore())
     old = NOTHING.replace(from_proto(product("mug")), 1)
     products.remember("mug", old.replace(from_proto(product("mug", "Cup")), 2))
     products.remember("mug", old)

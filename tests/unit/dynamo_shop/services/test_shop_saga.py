@@ -154,3 +154,10 @@ def test_saga_terminates_after_any_events(
 def test_malformed_log_is_rejected(value: object) -> None:
     with pytest.raises((TypeError, ValueError)):
         saga.from_value(value)  # type: ignore[arg-type]
+
+
+def test_a_late_answer_is_refused_before_its_timer_fires() -> None:
+    machine = Saga(start_log(0))
+    feed(machine, *[SUCCESS] * 3, Challenged("who?"))
+    assert feed(machine, Answered("me"), now_ms=2 * saga.CHALLENGE_MS) == [SagaStep.VOID]
+    assert machine.log.reason == "CHALLENGE_EXPIRED"

@@ -3,11 +3,14 @@
 import asyncio
 from typing import Any
 
+import pytest
 from shop_store import MemoryStore
 from virtual_loop import passing, run_virtually
 
+from dynamo_client import PermissionDenied
 from dynamo_shop.domain.errors import Busy
 from dynamo_shop.store.timers import (
+    HOUR_MS,
     LATE_MS,
     RETRY_DELAY_MS,
     SLOT_MS,
@@ -24,6 +27,7 @@ class TimerHarness:
 
     def __init__(self) -> None:
         table: Any = MemoryStore().table("shop_alarm")
+        self.table = table
         self.now_ms = NOW_MS
         self.timers, self.seen = DurableTimers(table, "hold", lambda: self.now_ms), list[str]()
         self.again_ms: int | None = None
@@ -60,6 +64,35 @@ async def test_timers_survive_days_of_downtime() -> None:
     assert await harness.fire_at(NOW_MS + 3000 * SLOT_MS) == ["a", "b"]
     await harness.timers.set("slow", NOW_MS + 3000 * SLOT_MS - LATE_MS)
     assert await harness.fire_at(NOW_MS + 3000 * SLOT_MS) == ["slow"]
+
+
+@pytest.mark.parametrize("history", ["new", "released", "released and secured"])
+async def test_catching_up_reads_only_the_hours_that_have_timers(history: str) -> None:
+    harness, queries = TimerHarness(), list[str]()
+    table, query = harness.table, harness.table.query
+    for id, hours in (("a", 7), ("b", 40), ("later", 90)):
+        due_ms = NOW_MS + hours * HOUR_MS
+        if history == "new":
+            await harness.timers.set(id, due_ms)
+        else:
+            await table.put("hold", NOW_MS, sort_key="start")
+            await table.put(f"hold/{due_ms // SLOT_MS}", NOW_MS, sort_key=f"{due_ms:015}/{id}")
+
+    def count_query(key: str, **options: Any) -> Any:
+        queries.append(key)
+        return query(key, **options)
+
+    def deny() -> None:
+        raise PermissionDenied("no grant for the whole table")
+
+    table.query = count_query
+    if history != "released":
+        table.scan = deny
+    for hours, due in ((50, ["a", "b"]), (50, []), (100, ["later"]), (100, [])):
+        queries.clear()
+        assert await harness.fire_at(NOW_MS + hours * HOUR_MS) == due
+        assert len(queries) < 150 or "secured" in history
+    assert not [mark async for mark in query("hold", start="due/", stop="due0")]
 
 
 async def test_rescheduled_and_failed_timers_fire_again() -> None:

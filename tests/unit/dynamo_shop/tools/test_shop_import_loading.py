@@ -177,3 +177,20 @@ async def test_images_are_copied_and_a_failure_keeps_the_old_ones(shop: Importin
     files["/b.gif"] = b"<html>Log in</html>"
     (failure,) = await load()
     assert "https://old.test/b.gif" in failure
+
+
+async def test_prices_do_not_wait_for_their_timers(shop: ImportingShop) -> None:
+    async def read_prices(minute: int) -> set[int]:
+        shop.now = START + timedelta(minutes=minute)
+        batch = catalog_pb2.BatchGetProductsRequest(product_ids=["mug"])
+        (sold,) = (await shop.catalog.BatchGetProducts(batch)).products
+        get = catalog_pb2.GetStoredProductRequest(product_id="mug")
+        return {sold.price.units, (await shop.catalog.GetStoredProduct(get)).product.price.units}
+
+    await shop.load(SALE)
+    assert [await read_prices(minute) for minute in (9, 10)] == [{20}, {15}]
+    assert await shop.read_price_at(11) == 15
+    assert [await read_prices(minute) for minute in (19, 20, 43_200)] == [{15}, {20}, {20}]
+    again = catalog_pb2.PutProductRequest(product=product("mug", price="15"), only=["price"])
+    await shop.catalog.PutProduct(again)
+    assert await read_prices(43_201) == {15}, "staff have chosen it after the sale"
