@@ -75,6 +75,9 @@ class StoredProduct(_message.Message):
 
     PRODUCT_FIELD_NUMBER: _builtins.int
     SCHEDULED_PRICES_FIELD_NUMBER: _builtins.int
+    VERSION_FIELD_NUMBER: _builtins.int
+    version: _builtins.str
+    """Changes with the product and its schedule. See BatchPutProductsRequest."""
     @_builtins.property
     def product(self) -> Global___Product: ...
     @_builtins.property
@@ -86,10 +89,11 @@ class StoredProduct(_message.Message):
         *,
         product: Global___Product | None = ...,
         scheduled_prices: _abc.Iterable[Global___ScheduledPrice] | None = ...,
+        version: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["product", b"product"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["product", b"product", "scheduled_prices", b"scheduled_prices"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["product", b"product", "scheduled_prices", b"scheduled_prices", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -311,6 +315,11 @@ class BatchPutProductsRequest(_message.Message):
     PRODUCTS_FIELD_NUMBER: _builtins.int
     ONLY_FIELD_NUMBER: _builtins.int
     SCHEDULED_PRICES_FIELD_NUMBER: _builtins.int
+    EXPECTED_VERSION_FIELD_NUMBER: _builtins.int
+    expected_version: _builtins.str
+    """Optional, for a batch of one: the version from GetStoredProduct, or empty for an unknown product.
+    FAILED_PRECONDITION with reason VERSION_CHANGED if it differs. Such calls take turns.
+    """
     @_builtins.property
     def products(self) -> _containers.RepeatedCompositeFieldContainer[Global___Product]:
         """1 to 200, each once."""
@@ -329,12 +338,15 @@ class BatchPutProductsRequest(_message.Message):
         products: _abc.Iterable[Global___Product] | None = ...,
         only: _abc.Iterable[_builtins.str] | None = ...,
         scheduled_prices: _abc.Iterable[Global___ScheduledPrice] | None = ...,
+        expected_version: _builtins.str | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_expected_version", b"_expected_version", "expected_version", b"expected_version"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["only", b"only", "products", b"products", "scheduled_prices", b"scheduled_prices"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_expected_version", b"_expected_version", "expected_version", b"expected_version", "only", b"only", "products", b"products", "scheduled_prices", b"scheduled_prices"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
+    _WhichOneofReturnType__expected_version: _TypeAlias = _typing.Literal["expected_version"]  # noqa: Y015
+    _WhichOneofArgType__expected_version: _TypeAlias = _typing.Literal["_expected_version", b"_expected_version"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__expected_version) -> _WhichOneofReturnType__expected_version | None: ...
 
 Global___BatchPutProductsRequest: _TypeAlias = BatchPutProductsRequest  # noqa: Y015
 

@@ -403,6 +403,7 @@ class AdjustRequest(_message.Message):
     REASON_FIELD_NUMBER: _builtins.int
     REQUEST_ID_FIELD_NUMBER: _builtins.int
     WAREHOUSE_ID_FIELD_NUMBER: _builtins.int
+    EXPECTED_ON_HAND_FIELD_NUMBER: _builtins.int
     product_id: _builtins.str
     difference: _builtins.int
     """Negative to reduce the stock."""
@@ -411,6 +412,8 @@ class AdjustRequest(_message.Message):
     request_id: _builtins.str
     warehouse_id: _builtins.str
     """Empty means `default`."""
+    expected_on_hand: _builtins.int
+    """Optional, for a count: FAILED_PRECONDITION with reason STOCK_CHANGED unless this is on_hand."""
     def __init__(
         self,
         *,
@@ -419,12 +422,15 @@ class AdjustRequest(_message.Message):
         reason: _builtins.str = ...,
         request_id: _builtins.str = ...,
         warehouse_id: _builtins.str = ...,
+        expected_on_hand: _builtins.int | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_expected_on_hand", b"_expected_on_hand", "expected_on_hand", b"expected_on_hand"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["difference", b"difference", "product_id", b"product_id", "reason", b"reason", "request_id", b"request_id", "warehouse_id", b"warehouse_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_expected_on_hand", b"_expected_on_hand", "difference", b"difference", "expected_on_hand", b"expected_on_hand", "product_id", b"product_id", "reason", b"reason", "request_id", b"request_id", "warehouse_id", b"warehouse_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
+    _WhichOneofReturnType__expected_on_hand: _TypeAlias = _typing.Literal["expected_on_hand"]  # noqa: Y015
+    _WhichOneofArgType__expected_on_hand: _TypeAlias = _typing.Literal["_expected_on_hand", b"_expected_on_hand"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__expected_on_hand) -> _WhichOneofReturnType__expected_on_hand | None: ...
 
 Global___AdjustRequest: _TypeAlias = AdjustRequest  # noqa: Y015
 

@@ -200,7 +200,8 @@ class OrderServiceServicer(object):
 
     def ShipOrder(self, request, context):
         """Packs and ships a paid order with a carrier that staff booked themselves, or corrects the
-        tracking of a shipped one. Idempotent. FAILED_PRECONDITION with reason NOT_PAID or
+        tracking of a shipped one. Issues its invoice if it can.
+        Idempotent. FAILED_PRECONDITION with reason NOT_PAID or
         ORDER_CANCELLED, JOB_CANCELLED during a cancellation, or ON_HOLD; see ShipOrderRequest.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)

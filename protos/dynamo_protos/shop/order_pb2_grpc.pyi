@@ -56,7 +56,8 @@ class OrderServiceStub:
     """
     ShipOrder: _grpc.UnaryUnaryMultiCallable[_order_pb2.ShipOrderRequest, _order_pb2.Order]
     """Packs and ships a paid order with a carrier that staff booked themselves, or corrects the
-    tracking of a shipped one. Idempotent. FAILED_PRECONDITION with reason NOT_PAID or
+    tracking of a shipped one. Issues its invoice if it can.
+    Idempotent. FAILED_PRECONDITION with reason NOT_PAID or
     ORDER_CANCELLED, JOB_CANCELLED during a cancellation, or ON_HOLD; see ShipOrderRequest.
     """
     CompleteOrder: _grpc.UnaryUnaryMultiCallable[_order_pb2.CompleteOrderRequest, _order_pb2.Order]
@@ -132,7 +133,8 @@ class OrderServiceAsyncStub(OrderServiceStub):
     """
     ShipOrder: _aio.UnaryUnaryMultiCallable[_order_pb2.ShipOrderRequest, _order_pb2.Order]  # type: ignore[assignment]
     """Packs and ships a paid order with a carrier that staff booked themselves, or corrects the
-    tracking of a shipped one. Idempotent. FAILED_PRECONDITION with reason NOT_PAID or
+    tracking of a shipped one. Issues its invoice if it can.
+    Idempotent. FAILED_PRECONDITION with reason NOT_PAID or
     ORDER_CANCELLED, JOB_CANCELLED during a cancellation, or ON_HOLD; see ShipOrderRequest.
     """
     CompleteOrder: _aio.UnaryUnaryMultiCallable[_order_pb2.CompleteOrderRequest, _order_pb2.Order]  # type: ignore[assignment]
@@ -253,7 +255,8 @@ class OrderServiceServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_order_pb2.Order, _abc.Awaitable[_order_pb2.Order]]:
         """Packs and ships a paid order with a carrier that staff booked themselves, or corrects the
-        tracking of a shipped one. Idempotent. FAILED_PRECONDITION with reason NOT_PAID or
+        tracking of a shipped one. Issues its invoice if it can.
+        Idempotent. FAILED_PRECONDITION with reason NOT_PAID or
         ORDER_CANCELLED, JOB_CANCELLED during a cancellation, or ON_HOLD; see ShipOrderRequest.
         """
 

@@ -63,6 +63,13 @@ def merge_edits(form: Form, stored: Values) -> set[str]:
     return {name for name, text in stored.items() if form[name] != text}
 
 
+def check_unchanged(name: str, shown: str, stored: str, typed: str) -> None:
+    """Raise HttpError if a form with a single value would replace somebody else's edit."""
+    if shown and stored not in (shown, typed):
+        problem = f"somebody else has changed this to {stored}. Save again to replace it"
+        raise HttpError(409, "EDIT_CONFLICT", problem, {name: problem})
+
+
 def find_row(rows: Sequence[Message], key: str) -> int | None:
     """Return the index of the row with this `hash_message`."""
     return next((at for at, row in enumerate(rows) if hash_message(row) == key), None)

@@ -1,6 +1,7 @@
 """A submitted form: its texts, their conversion to JSON values, and its errors."""
 
 import re
+import unicodedata
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 
@@ -12,6 +13,12 @@ from dynamo_shop.gateway.errors import HttpError, invalid
 from dynamo_shop.gateway.storefront.wording import FIELD_OF_REASON, explain, rephrase
 
 _SECRET = re.compile("(number|security_code|password)$")
+_NUMBER = re.compile(
+    r"(?P<sign>[+-]?)(?=[.,]?[0-9])"
+    r"(?P<whole>[0-9]*|[1-9][0-9]{0,2}(?P<group>[ '\u2019.,])[0-9]{3}(?:(?P=group)[0-9]{3})*)"
+    r"(?:(?P<point>[.,])(?P<fraction>[0-9]*))?"
+)
+_AMBIGUOUS = re.compile("[+-]?[1-9][0-9]{0,2},[0-9]{3}")
 
 
 @dataclass
@@ -53,16 +60,26 @@ class Form:
         """Raises HttpError."""
         if not self[name] and default is not None:
             return default
-        if not re.fullmatch("[+-]?[0-9]{1,9}", self[name]):
+        if not re.fullmatch("-?[0-9]{1,9}", text := self.read_decimal(name)):
             raise invalid({name: "enter a whole number of up to 9 digits"})
-        return int(self[name])
+        return int(text)
 
     def read_decimal(self, name: str) -> str:
-        """Accept a decimal comma, the only separator on many phones' keypads.
+        """Return a number as `-1200.5`. Every number field is read through this.
 
-        `1,200` is left alone, because it may mean thousands.
+        Other texts stay as they are, as does `1,200`, which may mean thousands or a fraction.
         """
-        return re.sub(r"^([0-9]+),([0-9]{1,2})(?![0-9])", r"\1.\2", self[name])
+        text = unicodedata.normalize("NFKC", self[name]).replace("\N{MINUS SIGN}", "-")
+        match = _NUMBER.fullmatch(text)
+        if not match or _AMBIGUOUS.fullmatch(text) or match["group"] == (match["point"] or ""):
+            return self[name]
+        whole, fraction = re.sub("[^0-9]", "", match["whole"]) or "0", match["fraction"] or ""
+        has_fraction = fraction not in ("", "0", "00")  # `1.000` must not become one unit
+        return f"{match['sign'].strip('+')}{whole}{f'.{fraction}' if has_fraction else ''}"
+
+    def read_percent(self, name: str) -> str:
+        """Like `read_decimal`, with an optional percent sign."""
+        return Form([(name, self[name].removesuffix("%"))]).read_decimal(name)
 
     def parse_money(self, name: str, currency_code: str) -> dict[str, str] | None:
         """Return None for an empty field. Raises HttpError."""

@@ -97,6 +97,8 @@ _FIELD_NAME = re.compile(
 
 
 def explain(error: HttpError) -> str:
+    if "lines" in error.fields:  # the message names the item
+        return rephrase(str(error))
     if error.reason in REASONS and not (error.unknown and error.reason == REGION_ISOLATED):
         return REASONS[error.reason]
     if error.status < 500:

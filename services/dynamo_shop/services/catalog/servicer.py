@@ -18,8 +18,8 @@ from typing import Any, TypeAlias
 
 from dynamo_client import DynamoError, Write
 from dynamo_protos.shop import catalog_pb2, catalog_pb2_grpc
-from dynamo_shop.domain.errors import InvalidArgument, LimitExceeded, NotFound
-from dynamo_shop.domain.ids import check_id
+from dynamo_shop.domain.errors import FailedPrecondition, InvalidArgument, LimitExceeded, NotFound
+from dynamo_shop.domain.ids import check_id, hash_message
 from dynamo_shop.domain.money import as_message
 from dynamo_shop.domain.products.listings import apply_listing, parse_market
 from dynamo_shop.domain.products.offers import OFFER_OF, is_offer
@@ -44,6 +44,7 @@ from dynamo_shop.store.paging import scan_page
 from dynamo_shop.store.read_models import ReadModel, Row
 from dynamo_shop.store.tables import KEYS, Tables, TableSpec
 from dynamo_shop.store.timers import declare_timers
+from dynamo_shop.store.turns import take_turn
 from dynamo_shop.util.deadline import Deadline
 
 PRODUCTS = TableSpec("shop_product", "siblings", {"r": 1})
@@ -116,11 +117,15 @@ class CatalogService(catalog_pb2_grpc.CatalogServiceServicer):
     async def GetStoredProduct(
         self, request: catalog_pb2.GetStoredProductRequest, timeout_ms: float
     ) -> catalog_pb2.StoredProduct:
-        id, deadline = request.product_id, Deadline(timeout_ms)
-        check_id("product_id", id)
+        check_id("product_id", request.product_id)
+        if stored := await self._find_stored(request.product_id, Deadline(timeout_ms)):
+            return stored
+        raise NotFound(f"there is no product {request.product_id!r}")
+
+    async def _find_stored(self, id: str, deadline: Deadline) -> catalog_pb2.StoredProduct | None:
         item = await self._table.get(id, r=self._r, timeout_ms=deadline.left_ms())
         if (product := resolve_product(item.values)) is None:
-            raise NotFound(f"there is no product {id!r}")
+            return None
         stored = catalog_pb2.StoredProduct(product=to_proto(product))
         if schedule := await self.schedules.read(id, deadline):
             now_ms = self._wall_ms()
@@ -128,6 +133,7 @@ class CatalogService(catalog_pb2_grpc.CatalogServiceServicer):
             stored.product.price.CopyFrom(as_message(current))
             for at_ms, price in schedule.list_pending(current, now_ms):
                 stored.scheduled_prices.add(product_id=id, at_ms=at_ms, price=as_message(price))
+        stored.version = hash_message(stored)
         return stored
 
     @read_rpc
@@ -208,8 +214,26 @@ class CatalogService(catalog_pb2_grpc.CatalogServiceServicer):
     async def BatchPutProducts(
         self, request: catalog_pb2.BatchPutProductsRequest, timeout_ms: float
     ) -> catalog_pb2.BatchPutProductsResponse:
-        fields, deadline = parse_field_mask(request.only), Deadline(timeout_ms)
-        updates = _parse_batch(request.products)
+        updates, deadline = _parse_batch(request.products), Deadline(timeout_ms)
+        if not request.HasField("expected_version"):
+            return await self._put_batch(request, updates, deadline)
+        id, *others = updates
+        if others:
+            raise InvalidArgument("expected_version", "expected_version needs a batch of one")
+        async with take_turn(self._keys, f"editing {id}", deadline):
+            stored = await self._find_stored(id, deadline)
+            if request.expected_version != (stored.version if stored else ""):
+                message = f"somebody else has changed {id!r}; read it again"
+                raise FailedPrecondition("VERSION_CHANGED", message)
+            return await self._put_batch(request, updates, deadline)
+
+    async def _put_batch(
+        self,
+        request: catalog_pb2.BatchPutProductsRequest,
+        updates: dict[str, Product],
+        deadline: Deadline,
+    ) -> catalog_pb2.BatchPutProductsResponse:
+        fields = parse_field_mask(request.only)
         priced = updates if not fields or "price" in fields else {}
         schedules = parse_schedules(request.scheduled_prices, priced)
         items = await read_batch(self._table, list(updates), self._r, deadline)

@@ -12,6 +12,7 @@ import hashlib
 import re
 from collections import Counter
 from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
 from functools import partial
 from typing import NamedTuple
 
@@ -143,6 +144,14 @@ async def find_shortages(
     return +shortages
 
 
+def _block(reason: str, product: catalog_pb2.Product, problem: str) -> FailedPrecondition:
+    """Name the item that prevents a purchase."""
+    name = f"{product.name[:80]!r} ({product.product_id})" if product.name else product.product_id
+    error = FailedPrecondition(reason, f"the item {name} {problem}; remove it from the cart")
+    error.field = "lines"
+    return error
+
+
 async def _list_none(user_id: str, deadline: Deadline) -> Sequence[order_pb2.Order]:
     return ()
 
@@ -187,7 +196,14 @@ class QuoteBuilder:
         prices: dict[str, Money] = {}
 
         async def convert(product: catalog_pb2.Product) -> None:
-            prices[product.product_id] = await self._convert(product.price, currency_code, deadline)
+            try:
+                price = await self._convert(product.price, currency_code, deadline)
+            except (FailedPrecondition, PeerFailed) as error:
+                if error.reason not in ("RATE_MISSING", "RATE_STALE"):
+                    raise
+                problem = f"cannot be bought now: its price in {product.price.currency_code}"
+                raise _block(error.reason, product, f"{problem} has no current rate") from None
+            prices[product.product_id] = price
 
         await for_each(list(products.values()), convert, CONVERSION_CONCURRENCY)
         shipping = self._peers.stub("shipping", shipping_pb2_grpc.ShippingServiceStub)
@@ -288,9 +304,13 @@ class QuoteBuilder:
         )
         missing = [id for response in responses for id in response.missing]
         if missing:
-            raise FailedPrecondition(
-                "PRODUCT_GONE", f"{missing[0]!r} is no longer sold; remove it from the cart"
-            )
+            gone = catalog_pb2.Product(product_id=missing[0])
+            with suppress(PeerFailed):  # its id names it too
+                get = catalog_pb2.GetProductRequest(product_id=missing[0], even_removed=True)
+                gone = await call_peer(catalog.GetProduct, get, deadline.left_ms())
+            is_elsewhere = gone.name and not gone.removed
+            where = "not sold in that country" if is_elsewhere else "no longer sold"
+            raise _block("PRODUCT_GONE", gone, f"is {where}")
         return {each.product_id: each for response in responses for each in response.products}
 
     async def _convert(

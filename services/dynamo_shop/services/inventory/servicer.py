@@ -150,7 +150,9 @@ class InventoryService(inventory_pb2_grpc.InventoryServiceServicer):
     ) -> inventory_pb2.Stock:
         check_quantity("difference", abs(request.difference))
         shares, deadline = _assign(request.warehouse_id, request.difference), Deadline(timeout_ms)
-        return await self._adjust(request.product_id, shares, request.request_id, deadline)
+        id, seen = request.request_id, request.expected_on_hand
+        expected = seen if request.HasField("expected_on_hand") else None
+        return await self._adjust(request.product_id, shares, id, deadline, expected)
 
     @write_rpc
     async def Transfer(
@@ -235,15 +237,23 @@ class InventoryService(inventory_pb2_grpc.InventoryServiceServicer):
         return shares if sum(shares.values()) == request.quantity else {}
 
     async def _adjust(
-        self, product_id: str, shares: Mapping[str, int], request_id: str, deadline: Deadline
+        self,
+        product_id: str,
+        shares: Mapping[str, int],
+        request_id: str,
+        deadline: Deadline,
+        expected_on_hand: int | None = None,
     ) -> inventory_pb2.Stock:
         check_id("request_id", request_id)
         difference, now_ms = sum(shares.values()), self._wall_ms()
-        return await self._change(
-            product_id,
-            lambda stock: stock.apply_change(difference, request_id, now_ms, shares),
-            deadline,
-        )
+
+        def apply(stock: Stock) -> Stock:
+            if request_id not in stock.changes and expected_on_hand not in (None, stock.on_hand):
+                message = f"the stock is now {stock.on_hand:,}, not {expected_on_hand:,}; check it"
+                raise FailedPrecondition("STOCK_CHANGED", message)
+            return stock.apply_change(difference, request_id, now_ms, shares)
+
+        return await self._change(product_id, apply, deadline)
 
     async def _change(
         self, product_id: str, change: Callable[[Stock], Stock], deadline: Deadline

@@ -9,14 +9,17 @@ entry against the order itself.
 
 import asyncio
 from collections.abc import AsyncIterator, Callable
+from contextlib import suppress
 from functools import partial
 
+from dynamo_client import DynamoError
 from dynamo_protos.shop import order_pb2, order_pb2_grpc, privacy_pb2
 from dynamo_shop.domain.errors import (
     FailedPrecondition,
     InvalidArgument,
     LimitExceeded,
     NotFound,
+    ShopError,
 )
 from dynamo_shop.domain.ids import check_id
 from dynamo_shop.domain.json_messages import build_user_record
@@ -181,7 +184,14 @@ class OrderService(order_pb2_grpc.OrderServiceServicer):
         self, request: order_pb2.ShipOrderRequest, timeout_ms: float
     ) -> order_pb2.Order:
         check_id("order_id", request.order_id)
-        return await self._fulfilment.ship(request, Deadline(timeout_ms))
+        deadline = Deadline(timeout_ms)
+        order = await self._fulfilment.ship(request, deadline)
+        if not order.invoice_number:
+            with suppress(ShopError, DynamoError):  # it has shipped; IssueInvoice says what failed
+                invoice = await self._invoices.issue(order, deadline)
+                order = await self._invoices.link(invoice, deadline)
+                order = await self._invoices.issue_credit_notes(order, deadline)
+        return order
 
     @slow_write_rpc
     async def RefundOrder(

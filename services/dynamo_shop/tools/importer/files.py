@@ -8,6 +8,7 @@ from dynamo.inputs.tables import MissingColumns, read_table
 from dynamo_shop.domain.errors import InvalidArgument
 from dynamo_shop.tools.importer import columns, invoices, merchant, xml_feeds
 from dynamo_shop.tools.importer.contents import FileContents, ReadOptions
+from dynamo_shop.tools.importer.short_rows import PaddedSource
 
 
 def read_product_file(
@@ -19,7 +20,8 @@ def read_product_file(
             if xml_feeds.is_xml(source):
                 table = xml_feeds.read_feed(source)
             else:
-                table = read_table(source, *invoices.HEADERS, *columns.HEADERS)
+                padded = PaddedSource(source.name, source.format, source.stream, source.encoding)
+                table = read_table(padded, *invoices.HEADERS, *columns.HEADERS)
             if any(map(table.has, invoices.HEADERS)):
                 return invoices.derive_products(table, currency)
             return merchant.read_products(table, currency, options or ReadOptions())

@@ -251,3 +251,35 @@ async def test_staff_give_and_remove_access(web: Web, sam: Shopper) -> None:
         await sam.submit("/setup/staff", email="ann@example.com", **typed)
         roles = (await web.call("user.GetUser", user_id=ann.user_id)).roles
         assert (roles == (await web.call("user.GetUser", user_id=sam.user_id)).roles) == is_staff
+
+
+async def test_simultaneous_saves_are_detected(web: Web, sam: Shopper) -> None:
+    kim = await Shopper(web).register("kim", "staff")
+
+    async def save_both(url: str, ending: str, *edits: dict[str, str]) -> list[int]:
+        forms = [(await each.open(url)).find_form(ending) for each in (sam, kim)]
+        sent = (
+            each.client.post(action, data=values | typed)
+            for each, (action, values), typed in zip((sam, kim), forms, edits, strict=True)
+        )
+        return [response.status_code for response in await asyncio.gather(*sent)]
+
+    assert await save_both(MUG, "/edit", {"stock": "500"}, {"stock": "500"}) == [200, 200]
+    assert (await read_product(web))[1] == 500
+    statuses = await save_both(MUG, "/edit", {"stock": "7"}, {"stock": "8"})
+    assert (sorted(statuses), (await read_product(web))[1]) == ([200, 409], 7 + statuses.index(200))
+    statuses = await save_both(MUG, "/edit", {"price": "20"}, {"price": "21"})
+    assert sorted(statuses) == [200, 409]
+    assert (await read_product(web))[0].product.price.units == 20 + statuses.index(200)
+    assert await save_both(MUG, "/edit", {"brand": "Acme"}, {"name": "Cup"}) == [200, 200]
+    values = {"value": "11"}, {"value": "12,0"}
+    assert sorted(await save_both("/staff/settings", "cancel_window_s", *values)) == [200, 409]
+
+
+async def test_an_item_without_an_exchange_rate_is_named(web: Web, sam: Shopper) -> None:
+    await sam.add_to_cart("mug")
+    await sam.open("/staff/currencies")
+    await sam.submit("/staff/currencies", shop_currency_code="EUR")
+    await sam.open("/cart")
+    await sam.reload_until("(mug) cannot be bought now")
+    assert not sam.page.find_links("/checkout")

@@ -141,6 +141,15 @@ async def test_a_number_that_a_crash_left_uncopied_is_used_once(shop: JourneySce
     assert [await list_numbers(shop, id) for id in (ann, bob)] == [["CN-000001"], ["CN-000002"]]
 
 
+@in_shop
+async def test_shipping_over_the_api_issues_the_invoice(shop: JourneyScenario) -> None:
+    await buy_invoiced(shop)
+    id = (await shop.buy("ann", shipping_option="standard")).order_id
+    await passing(2)
+    ship = order_pb2.ShipOrderRequest(order_id=id, tracking={"carrier": "DHL"})
+    assert (await shop.ask("order", "ShipOrder", ship)).invoice_number == "INV-000001"
+
+
 @pytest.mark.slow
 async def test_pages_show_the_credit_note_and_the_payment_mode(tmp_path: Path) -> None:
     async with running_storefront(tmp_path) as web:

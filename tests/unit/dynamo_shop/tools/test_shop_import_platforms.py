@@ -278,3 +278,12 @@ def test_xml_feed(read: Any) -> None:
     for bad in (lines[:-1], ['<?xml version="1.0"?><!DOCTYPE rss [<!ENTITY a "b">]><rss/>']):
         with pytest.raises(InvalidArgument, match=r"XML|entity"):
             read(*bad)
+
+
+def test_woocommerce_rows_may_lack_the_columns_that_later_pages_added(read: Any) -> None:
+    header = "Type,SKU,Name,Description,Stock,Regular price,Attribute 1 name,Attribute 1 value(s)"
+    late = "simple,T,Towel,,2,7,Material,Linen"
+    contents = read(header, 'simple,M,Mug,"Two\nlines",3,9.50', late, "simple,C,Cup,,1,4")
+    assert list_stock(contents) == {"M": 3, "T": 2, "C": 1}
+    with pytest.raises(InvalidArgument, match="5 fields"):
+        read(header, "simple,M,Mug,,3", late)

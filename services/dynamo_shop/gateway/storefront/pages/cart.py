@@ -2,10 +2,12 @@
 
 import asyncio
 from functools import partial
+from typing import Any
 from urllib.parse import urlencode
 
 from starlette.responses import Response
 
+from dynamo_shop.gateway.errors import HttpError
 from dynamo_shop.gateway.routes.cart import ADD_ITEM, GET_CART, REMOVE_ITEM, SET_QUANTITY
 from dynamo_shop.gateway.routes.checkout import CREATE_QUOTE
 from dynamo_shop.gateway.routes.recommendation import FOR_YOU
@@ -28,9 +30,9 @@ async def show_cart(view: View) -> Response:
     view.cart_units, ids = sum(line.quantity for line in lines), [line.product_id for line in lines]
     if not lines:
         return await view.render("cart.html", lines=lines)
-    products, quote, row = await asyncio.gather(
+    products, (quote, obstacle), row = await asyncio.gather(
         view.attempt(fetch_products(view, ids)),
-        view.attempt(view.run(CREATE_QUOTE, currency_code=view.currency)),
+        _quote_cart(view),
         build_row(
             view, "You may also like", view.run(FOR_YOU, product_ids=ids[:20], limit=ROW_LENGTH)
         ),
@@ -40,7 +42,17 @@ async def show_cart(view: View) -> Response:
     }
     row = omit_groups(row, products or [])
     gone = [] if products is None else [id for id in ids if id not in tiles]
-    return await view.render("cart.html", lines=lines, tiles=tiles, gone=gone, quote=quote, row=row)
+    return await view.render(
+        "cart.html", lines=lines, tiles=tiles, gone=gone, quote=quote, obstacle=obstacle, row=row
+    )
+
+
+async def _quote_cart(view: View) -> tuple[Any, HttpError | None]:
+    """Return the quote if there is one, and the error if an item prevents it."""
+    try:
+        return await view.run(CREATE_QUOTE, currency_code=view.currency), None
+    except HttpError as error:
+        return None, error if "lines" in error.fields else None
 
 
 async def add_item(view: View) -> Response:

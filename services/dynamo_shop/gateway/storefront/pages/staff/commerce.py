@@ -38,7 +38,7 @@ async def create_promotion(view: View) -> Response:
         PUT_PROMOTION,
         promotion_id=form["key"],
         **form.pick("name", "code", "kind"),
-        percent=form.read_decimal("percent"),
+        percent=form.read_percent("percent"),
         **{name: form.parse_money(name, view.currency) for name in ("amount", "min_subtotal")},
         **{name: form.parse_integer(name, default=0) for name in _COUNTS},
         categories=[name.strip() for name in form["categories"].split(",") if name.strip()],

@@ -19,6 +19,7 @@ from dynamo_shop.gateway.routes.currency import (
     PUT_SETTINGS,
     list_unchargeable,
 )
+from dynamo_shop.gateway.storefront.editing import check_unchanged
 from dynamo_shop.gateway.storefront.page import declare_staff_page, find_route
 from dynamo_shop.gateway.storefront.pages.staff.commerce import LIST_PROMOTIONS
 from dynamo_shop.gateway.storefront.rendering import LOCALE
@@ -51,6 +52,8 @@ async def choose_shop_currency(view: View) -> Response:
     code, days = view.form["shop_currency_code"], view.form.parse_integer("max_rate_age_days", 0)
 
     def change(settings: dict[str, Any]) -> None:
+        stored_days = str(settings["max_rate_age_days"] or view.form["shown"])
+        check_unchanged("max_rate_age_days", view.form["shown"], stored_days, str(days))
         if code != settings["shop_currency_code"]:
             settings.update(rates=[], offered_currency_codes=[])
         settings.update(shop_currency_code=code, max_rate_age_days=days)
@@ -62,11 +65,12 @@ async def save_rate(view: View) -> Response:
     code = view.params.get("currency_code") or view.form["currency_code"]
 
     def change(settings: dict[str, Any]) -> None:
-        rate = {"currency_code": code, "rate": view.form["rate"]}
+        form = view.form
+        typed = form["rate"] if form["rate"] == form["shown"] else form.read_decimal("rate")
+        rate = {"currency_code": code, "rate": typed}
         old = next((each for each in settings["rates"] if each["currency_code"] == code), None)
-        if old and view.form["shown"] and old["rate"] not in (view.form["shown"], rate["rate"]):
-            problem = f"somebody else has changed this to {old['rate']}. Save again to replace it"
-            raise HttpError(409, "EDIT_CONFLICT", problem, {"rate": problem})
+        if old:
+            check_unchanged("rate", form["shown"], old["rate"], typed)
         if old and old["rate"] == rate["rate"] and not view.form["renew"]:
             rate = old  # offering a currency must not make its old rate look current
         _drop(code, settings)

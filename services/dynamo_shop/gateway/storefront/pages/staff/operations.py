@@ -15,6 +15,7 @@ from dynamo_shop.gateway.routes.payment import (
     SETTLE_FAILED_REFUND,
 )
 from dynamo_shop.gateway.routes.sagas import CLOSE, LIST_STUCK, PARK, RETRY
+from dynamo_shop.gateway.storefront.editing import check_unchanged
 from dynamo_shop.gateway.storefront.page import build_action, declare_staff_page
 from dynamo_shop.gateway.storefront.view import View
 
@@ -43,6 +44,16 @@ async def show_settings(view: View) -> Response:
     return await view.render("staff/settings.html", config=await view.run(GET_CONFIG))
 
 
+async def save_setting(view: View) -> Response:
+    form, config = view.form, await view.run(GET_CONFIG)
+    value = form.read_decimal("value")
+    for each in config.settings:
+        if each.name == view.params["name"]:
+            check_unchanged("value", form["shown"], each.value, value)
+    await view.run(SET_SETTING, **view.params, value=value, expected_version=config.version)
+    return view.redirect(view.here, "saved")
+
+
 _Stuck = partial(declare_staff_page, form_page=show_stuck)
 PAGES = (
     declare_staff_page("GET /staff", show_kpis),
@@ -57,7 +68,5 @@ PAGES = (
     ),
     _Stuck("POST /staff/dead-letters", build_action(REDRIVE, "done", "queue", "message_id")),
     declare_staff_page("GET /staff/settings", show_settings),
-    declare_staff_page(
-        "POST /staff/settings/{name}", build_action(SET_SETTING, "saved", "value"), show_settings
-    ),
+    declare_staff_page("POST /staff/settings/{name}", save_setting, show_settings),
 )

@@ -10,7 +10,6 @@ from dynamo_shop.gateway.routes.order import (
     COMPLETE,
     COMPLETE_RETURN,
     GET_ORDER,
-    ISSUE_INVOICE,
     REFUND,
     REJECT_RETURN,
     RETRY_REFUND,
@@ -25,7 +24,6 @@ REPORT = find_route("POST /api/admin/shipments/{tracking_id}/reports")
 
 
 async def ship(view: View) -> Response:
-    """Also issues the invoice, if the shop's details allow it."""
     try:
         # A field named `number` would be treated as a card's, and not be shown again.
         tracking = view.form.pick("carrier", "url") | {"number": view.form["parcel"]}
@@ -33,7 +31,6 @@ async def ship(view: View) -> Response:
     except HttpError as error:
         error.fields = {name.replace("number", "parcel"): why for name, why in error.fields.items()}
         raise
-    await view.attempt(view.run(ISSUE_INVOICE, **view.params))
     return view.redirect(view.here, "shipped")
 
 

@@ -16,8 +16,14 @@ from dynamo_shop.domain.products.offers import is_offer
 from dynamo_shop.gateway.errors import HttpError, invalid, not_found
 from dynamo_shop.gateway.routes.catalog import GET_STORED_PRODUCT, LIST_VARIANTS, PUT_PRODUCTS
 from dynamo_shop.gateway.routes.search import SEARCH
-from dynamo_shop.gateway.storefront.editing import Values, declare_editor, merge_edits, upload_image
-from dynamo_shop.gateway.storefront.page import declare_staff_page, find_route
+from dynamo_shop.gateway.storefront.editing import (
+    SEEN,
+    Values,
+    declare_editor,
+    merge_edits,
+    upload_image,
+)
+from dynamo_shop.gateway.storefront.page import Handler, declare_staff_page, find_route
 from dynamo_shop.gateway.storefront.product_forms import (
     DETAILS,
     PRICE_FIELDS,
@@ -37,6 +43,7 @@ ADJUST = find_route("POST /api/admin/stock/{product_id}/adjustments")
 PATH = "/staff/products"
 PAGE_LENGTH, SCANS = 40, 10
 """A page scans on, at most SCANS times, while it has found only offers and removed products."""
+RACES = 3
 
 
 async def show_products(view: View) -> Response:
@@ -71,8 +78,13 @@ async def show_new_product(view: View) -> Response:
 
 
 async def create_product(view: View) -> Response:
-    form, base = view.form, (await _read_base(view)).product
     await _apply_photo_edits(view)
+    return await _repeat_after_races(_create, view)
+
+
+async def _create(view: View) -> Response:
+    form, stored = view.form, await _read_base(view)
+    base = stored.product
     id = _check_new_id(form["product_id"] or derive_id(form["name"], form["key"]))
     fields, schedule = _parse(view, {*DETAILS, "price", "stock"}, base)
     units, group_id = fields.pop("stock"), base.group_id or base.product_id
@@ -84,8 +96,8 @@ async def create_product(view: View) -> Response:
     if (existing := await _find_stored(view, id)) is None:
         if group_id and not base.group_id:
             name = name_variant(base.name, base.attributes, [sibling])
-            await _write(view, base, {"group_id": group_id, "name": name}, [])
-        await _write(view, Product(), fields, schedule)
+            await _write(view, stored, {"group_id": group_id, "name": name}, [])
+        await _write(view, StoredProduct(), fields, schedule)
     elif not _is_repeat(existing.product, fields):
         raise invalid({"product_id": "a product has this SKU; find it in the list to edit it"})
     if not (stock := await _read_stock(view, id)).on_hand and not stock.sold:
@@ -99,9 +111,24 @@ async def show_product(view: View) -> Response:
 
 
 async def save_product(view: View) -> Response:
+    await _apply_photo_edits(view)
+    return await _repeat_after_races(_save, view)
+
+
+async def _repeat_after_races(save: Handler, view: View) -> Response:
+    """If another save came first, compare the form with its result, field by field."""
+    for _ in range(RACES):
+        try:
+            return await save(view)
+        except HttpError as error:
+            if error.reason != "VERSION_CHANGED":
+                raise
+    return await save(view)
+
+
+async def _save(view: View) -> Response:
     """Write only the fields that the form changes, so that others' edits to the rest survive."""
     form = view.form
-    await _apply_photo_edits(view)
     stored, stock = await _read_edited(view)
     product, typed_in = stored.product, form["currency_code"]
     changed = merge_edits(form, read_values(stored, stock.on_hand))
@@ -120,7 +147,7 @@ async def save_product(view: View) -> Response:
     if "price" not in fields:
         schedule = to_json(stored)["scheduled_prices"]
     if fields or product.removed:
-        await _write(view, product, fields, schedule)
+        await _write(view, stored, fields, schedule)
     if units is not None:
         await _set_stock(view, stock, units)
     return view.redirect(view.path, "saved")
@@ -240,14 +267,24 @@ def _check_stock(stock: Stock, units: int) -> None:
 async def _set_stock(view: View, stock: Stock, units: int) -> None:
     if difference := units - stock.on_hand:
         view.visit.idempotency_key = f"{view.form['key'][:32]}/{stock.on_hand}/{units}"
-        await view.run(ADJUST, product_id=stock.product_id, difference=difference)
+        id, seen = stock.product_id, stock.on_hand
+        try:
+            await view.run(ADJUST, product_id=id, difference=difference, expected_on_hand=seen)
+        except HttpError as error:
+            if error.reason != "STOCK_CHANGED":
+                raise
+            if (on_hand := (await _read_stock(view, id)).on_hand) != units:
+                view.form[SEEN] = read_values(await _read_own(view, id), on_hand).seen
+                problem = f"it has just changed to {on_hand:,}. Save again to replace that"
+                raise HttpError(409, "EDIT_CONFLICT", problem, {"stock": problem}) from None
     view.shared.sold_out.clear()
 
 
 async def _write(
-    view: View, product: Product, fields: dict[str, Any], schedule: list[dict[str, Any]]
+    view: View, stored: StoredProduct, fields: dict[str, Any], schedule: list[dict[str, Any]]
 ) -> None:
     """A new or removed product is written whole."""
+    product = stored.product
     after = to_json(product) | fields
     is_whole = product.removed or not product.name
     scheduled = [each | {"product_id": after["product_id"]} for each in schedule]
@@ -255,6 +292,7 @@ async def _write(
         await view.run(
             PUT_PRODUCTS,
             products=[after],
+            expected_version=stored.version,
             only=[] if is_whole else sorted(fields.keys() - {"regular_price"}),
             scheduled_prices=scheduled if is_whole or "price" in fields else [],
         )

@@ -34,7 +34,7 @@ async def save_rate(view: View) -> Response:
     rate = TaxRate(
         **form.pick("state", "postal_prefix", "category"),
         country=find_country(form["country"]) or form["country"],
-        percent=form.read_decimal("percent").rstrip("% "),
+        percent=form.read_percent("percent"),
         included=bool(form["included"]),
         taxes_shipping=bool(form["taxes_shipping"]),
     )

@@ -1,0 +1,42 @@
+"""Complete the short rows of a WooCommerce export.
+
+WooCommerce exports in pages and writes the header last, so a row lacks the attribute, download and
+meta columns that later pages added. A row that ends before those columns is still an error.
+"""
+
+import csv
+import re
+from collections.abc import Iterator
+from contextlib import suppress
+from dataclasses import dataclass
+
+from dynamo.inputs.source import RECORD_CHARS_MAX, Source
+
+_ADDED_COLUMN = re.compile(r"(Attribute|Download) \d+ |Meta: ")
+
+
+@dataclass(frozen=True)
+class PaddedSource(Source):
+    def lines(self, *, lossy: bool = False) -> Iterator[str]:
+        lines, taken = super().lines(lossy=lossy), list[str]()
+
+        def take() -> Iterator[str]:
+            chars = 0
+            for line in lines:
+                chars = chars * bool(taken) + len(line)
+                taken.append(line)
+                if chars > RECORD_CHARS_MAX:
+                    return
+                yield line
+
+        with suppress(csv.Error):  # the table's reader reports it, with its line
+            rows = csv.reader(take(), strict=True)
+            header = next(rows, [])
+            added = [at for at, title in enumerate(header) if _ADDED_COLUMN.match(title)]
+            for cells in rows if added else ():
+                if added[0] <= len(cells) < len(header):
+                    taken[-1] = taken[-1].rstrip("\r\n") + "," * (len(header) - len(cells)) + "\n"
+                yield from taken
+                taken.clear()
+        yield from taken
+        yield from lines
