@@ -528,11 +528,13 @@ class ListStockRequest(_message.Message):
     PAGE_TOKEN_FIELD_NUMBER: _builtins.int
     ONLY_SHORT_FIELD_NUMBER: _builtins.int
     limit: _builtins.int
-    """Records to examine: 1 to 200; 0 means 50."""
+    """1 to 200; 0 means 50."""
     page_token: _builtins.bytes
     """The previous response's next_page_token."""
     only_short: _builtins.bool
-    """Omit products that are IN_STOCK. A page may then be empty and still have a successor."""
+    """Omit products that are IN_STOCK. A page is short and has a successor only if half the
+    deadline passes before it is full.
+    """
     def __init__(
         self,
         *,

@@ -24,7 +24,7 @@ _sym_db = _symbol_database.Default()
 
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1e\x64ynamo_protos/shop/media.proto\x12\x07shop.v1\"C\n\x05Media\x12\x10\n\x08media_id\x18\x01 \x01(\t\x12\x14\n\x0c\x63ontent_type\x18\x02 \x01(\t\x12\x12\n\nsize_bytes\x18\x03 \x01(\x03\"\x1f\n\x0fPutChunkRequest\x12\x0c\n\x04\x64\x61ta\x18\x01 \x01(\x0c\"$\n\x10PutChunkResponse\x12\x10\n\x08\x63hunk_id\x18\x01 \x01(\t\"$\n\x0fPutMediaRequest\x12\x11\n\tchunk_ids\x18\x01 \x03(\t\"#\n\x0fGetMediaRequest\x12\x10\n\x08media_id\x18\x01 \x01(\t\"4\n\x10ReadMediaRequest\x12\x10\n\x08media_id\x18\x01 \x01(\t\x12\x0e\n\x06offset\x18\x02 \x01(\x03\"!\n\x11ReadMediaResponse\x12\x0c\n\x04\x64\x61ta\x18\x01 \x01(\x0c\x32\xff\x01\n\x0cMediaService\x12?\n\x08PutChunk\x12\x18.shop.v1.PutChunkRequest\x1a\x19.shop.v1.PutChunkResponse\x12\x34\n\x08PutMedia\x12\x18.shop.v1.PutMediaRequest\x1a\x0e.shop.v1.Media\x12\x34\n\x08GetMedia\x12\x18.shop.v1.GetMediaRequest\x1a\x0e.shop.v1.Media\x12\x42\n\tReadMedia\x12\x19.shop.v1.ReadMediaRequest\x1a\x1a.shop.v1.ReadMediaResponseB,\n\x07shop.v1B\x0fMediaOuterClassZ\x10\x64ynamo-kv/shopv1b\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1e\x64ynamo_protos/shop/media.proto\x12\x07shop.v1\"[\n\x05Media\x12\x10\n\x08media_id\x18\x01 \x01(\t\x12\x14\n\x0c\x63ontent_type\x18\x02 \x01(\t\x12\x12\n\nsize_bytes\x18\x03 \x01(\x03\x12\x16\n\x0eis_provisional\x18\x04 \x01(\x08\"\x1f\n\x0fPutChunkRequest\x12\x0c\n\x04\x64\x61ta\x18\x01 \x01(\x0c\"$\n\x10PutChunkResponse\x12\x10\n\x08\x63hunk_id\x18\x01 \x01(\t\"$\n\x0fPutMediaRequest\x12\x11\n\tchunk_ids\x18\x01 \x03(\t\"#\n\x0fGetMediaRequest\x12\x10\n\x08media_id\x18\x01 \x01(\t\"4\n\x10ReadMediaRequest\x12\x10\n\x08media_id\x18\x01 \x01(\t\x12\x0e\n\x06offset\x18\x02 \x01(\x03\"!\n\x11ReadMediaResponse\x12\x0c\n\x04\x64\x61ta\x18\x01 \x01(\x0c\x32\xb9\x02\n\x0cMediaService\x12?\n\x08PutChunk\x12\x18.shop.v1.PutChunkRequest\x1a\x19.shop.v1.PutChunkResponse\x12\x34\n\x08PutMedia\x12\x18.shop.v1.PutMediaRequest\x1a\x0e.shop.v1.Media\x12\x34\n\x08GetMedia\x12\x18.shop.v1.GetMediaRequest\x1a\x0e.shop.v1.Media\x12\x38\n\x0cGetThumbnail\x12\x18.shop.v1.GetMediaRequest\x1a\x0e.shop.v1.Media\x12\x42\n\tReadMedia\x12\x19.shop.v1.ReadMediaRequest\x1a\x1a.shop.v1.ReadMediaResponseB,\n\x07shop.v1B\x0fMediaOuterClassZ\x10\x64ynamo-kv/shopv1b\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -33,19 +33,19 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['DESCRIPTOR']._loaded_options = None
   _globals['DESCRIPTOR']._serialized_options = b'\n\007shop.v1B\017MediaOuterClassZ\020dynamo-kv/shopv1'
   _globals['_MEDIA']._serialized_start=43
-  _globals['_MEDIA']._serialized_end=110
-  _globals['_PUTCHUNKREQUEST']._serialized_start=112
-  _globals['_PUTCHUNKREQUEST']._serialized_end=143
-  _globals['_PUTCHUNKRESPONSE']._serialized_start=145
-  _globals['_PUTCHUNKRESPONSE']._serialized_end=181
-  _globals['_PUTMEDIAREQUEST']._serialized_start=183
-  _globals['_PUTMEDIAREQUEST']._serialized_end=219
-  _globals['_GETMEDIAREQUEST']._serialized_start=221
-  _globals['_GETMEDIAREQUEST']._serialized_end=256
-  _globals['_READMEDIAREQUEST']._serialized_start=258
-  _globals['_READMEDIAREQUEST']._serialized_end=310
-  _globals['_READMEDIARESPONSE']._serialized_start=312
-  _globals['_READMEDIARESPONSE']._serialized_end=345
-  _globals['_MEDIASERVICE']._serialized_start=348
-  _globals['_MEDIASERVICE']._serialized_end=603
+  _globals['_MEDIA']._serialized_end=134
+  _globals['_PUTCHUNKREQUEST']._serialized_start=136
+  _globals['_PUTCHUNKREQUEST']._serialized_end=167
+  _globals['_PUTCHUNKRESPONSE']._serialized_start=169
+  _globals['_PUTCHUNKRESPONSE']._serialized_end=205
+  _globals['_PUTMEDIAREQUEST']._serialized_start=207
+  _globals['_PUTMEDIAREQUEST']._serialized_end=243
+  _globals['_GETMEDIAREQUEST']._serialized_start=245
+  _globals['_GETMEDIAREQUEST']._serialized_end=280
+  _globals['_READMEDIAREQUEST']._serialized_start=282
+  _globals['_READMEDIAREQUEST']._serialized_end=334
+  _globals['_READMEDIARESPONSE']._serialized_start=336
+  _globals['_READMEDIARESPONSE']._serialized_end=369
+  _globals['_MEDIASERVICE']._serialized_start=372
+  _globals['_MEDIASERVICE']._serialized_end=685
 # @@protoc_insertion_point(module_scope)

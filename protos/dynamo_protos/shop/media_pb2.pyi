@@ -25,21 +25,25 @@ class Media(_message.Message):
     MEDIA_ID_FIELD_NUMBER: _builtins.int
     CONTENT_TYPE_FIELD_NUMBER: _builtins.int
     SIZE_BYTES_FIELD_NUMBER: _builtins.int
+    IS_PROVISIONAL_FIELD_NUMBER: _builtins.int
     media_id: _builtins.str
     """The SHA-256 of the content, in hexadecimal."""
     content_type: _builtins.str
     """Detected from the content."""
     size_bytes: _builtins.int
+    is_provisional: _builtins.bool
+    """From GetThumbnail: this is the original, because its thumbnail is not ready. Do not cache it."""
     def __init__(
         self,
         *,
         media_id: _builtins.str = ...,
         content_type: _builtins.str = ...,
         size_bytes: _builtins.int = ...,
+        is_provisional: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["content_type", b"content_type", "media_id", b"media_id", "size_bytes", b"size_bytes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["content_type", b"content_type", "is_provisional", b"is_provisional", "media_id", b"media_id", "size_bytes", b"size_bytes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

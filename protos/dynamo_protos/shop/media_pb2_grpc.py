@@ -49,6 +49,11 @@ class MediaServiceStub(object):
                 request_serializer=dynamo__protos_dot_shop_dot_media__pb2.GetMediaRequest.SerializeToString,
                 response_deserializer=dynamo__protos_dot_shop_dot_media__pb2.Media.FromString,
                 _registered_method=True)
+        self.GetThumbnail = channel.unary_unary(
+                '/shop.v1.MediaService/GetThumbnail',
+                request_serializer=dynamo__protos_dot_shop_dot_media__pb2.GetMediaRequest.SerializeToString,
+                response_deserializer=dynamo__protos_dot_shop_dot_media__pb2.Media.FromString,
+                _registered_method=True)
         self.ReadMedia = channel.unary_unary(
                 '/shop.v1.MediaService/ReadMedia',
                 request_serializer=dynamo__protos_dot_shop_dot_media__pb2.ReadMediaRequest.SerializeToString,
@@ -80,6 +85,14 @@ class MediaServiceServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def GetThumbnail(self, request, context):
+        """Returns a copy of an image that fits 640 pixels, which the first call makes and stores. A video,
+        a small image or one that cannot be decoded stands for itself.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def ReadMedia(self, request, context):
         """Returns the bytes from `offset` to the end of their chunk; nothing at the end of the file.
         """
@@ -102,6 +115,11 @@ def add_MediaServiceServicer_to_server(servicer, server):
             ),
             'GetMedia': grpc.unary_unary_rpc_method_handler(
                     servicer.GetMedia,
+                    request_deserializer=dynamo__protos_dot_shop_dot_media__pb2.GetMediaRequest.FromString,
+                    response_serializer=dynamo__protos_dot_shop_dot_media__pb2.Media.SerializeToString,
+            ),
+            'GetThumbnail': grpc.unary_unary_rpc_method_handler(
+                    servicer.GetThumbnail,
                     request_deserializer=dynamo__protos_dot_shop_dot_media__pb2.GetMediaRequest.FromString,
                     response_serializer=dynamo__protos_dot_shop_dot_media__pb2.Media.SerializeToString,
             ),
@@ -190,6 +208,33 @@ class MediaService(object):
             request,
             target,
             '/shop.v1.MediaService/GetMedia',
+            dynamo__protos_dot_shop_dot_media__pb2.GetMediaRequest.SerializeToString,
+            dynamo__protos_dot_shop_dot_media__pb2.Media.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def GetThumbnail(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/shop.v1.MediaService/GetThumbnail',
             dynamo__protos_dot_shop_dot_media__pb2.GetMediaRequest.SerializeToString,
             dynamo__protos_dot_shop_dot_media__pb2.Media.FromString,
             options,

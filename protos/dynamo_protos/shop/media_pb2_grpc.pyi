@@ -38,6 +38,10 @@ class MediaServiceStub:
     WebM.
     """
     GetMedia: _grpc.UnaryUnaryMultiCallable[_media_pb2.GetMediaRequest, _media_pb2.Media]
+    GetThumbnail: _grpc.UnaryUnaryMultiCallable[_media_pb2.GetMediaRequest, _media_pb2.Media]
+    """Returns a copy of an image that fits 640 pixels, which the first call makes and stores. A video,
+    a small image or one that cannot be decoded stands for itself.
+    """
     ReadMedia: _grpc.UnaryUnaryMultiCallable[_media_pb2.ReadMediaRequest, _media_pb2.ReadMediaResponse]
     """Returns the bytes from `offset` to the end of their chunk; nothing at the end of the file."""
 
@@ -51,6 +55,10 @@ class MediaServiceAsyncStub(MediaServiceStub):
     WebM.
     """
     GetMedia: _aio.UnaryUnaryMultiCallable[_media_pb2.GetMediaRequest, _media_pb2.Media]  # type: ignore[assignment]
+    GetThumbnail: _aio.UnaryUnaryMultiCallable[_media_pb2.GetMediaRequest, _media_pb2.Media]  # type: ignore[assignment]
+    """Returns a copy of an image that fits 640 pixels, which the first call makes and stores. A video,
+    a small image or one that cannot be decoded stands for itself.
+    """
     ReadMedia: _aio.UnaryUnaryMultiCallable[_media_pb2.ReadMediaRequest, _media_pb2.ReadMediaResponse]  # type: ignore[assignment]
     """Returns the bytes from `offset` to the end of their chunk; nothing at the end of the file."""
 
@@ -79,6 +87,16 @@ class MediaServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _media_pb2.GetMediaRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_media_pb2.Media, _abc.Awaitable[_media_pb2.Media]]: ...
+
+    @_abc_1.abstractmethod
+    def GetThumbnail(
+        self,
+        request: _media_pb2.GetMediaRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_media_pb2.Media, _abc.Awaitable[_media_pb2.Media]]:
+        """Returns a copy of an image that fits 640 pixels, which the first call makes and stores. A video,
+        a small image or one that cannot be decoded stands for itself.
+        """
 
     @_abc_1.abstractmethod
     def ReadMedia(

@@ -1,11 +1,12 @@
 """Page sizes and page tokens of listing RPCs."""
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 
 from dynamo_client import Entry, InvalidRequest, StrongTable, Table
 from dynamo_shop.domain.errors import InvalidArgument, InvalidPageToken
+from dynamo_shop.util.deadline import Deadline
 
-_TOKEN_CHARS = 200
+_TOKEN_CHARS, _SCAN_ENTRIES = 200, 500
 
 
 def parse_limit(limit: int, default: int, most: int) -> int:
@@ -38,3 +39,24 @@ async def scan_page(
         if not page_token:
             raise
         raise InvalidPageToken() from None
+
+
+async def scan_matching(
+    table: Table | StrongTable,
+    is_wanted: Callable[[Entry], bool],
+    limit: int,
+    page_token: bytes,
+    timeout_ms: float,
+) -> tuple[list[Entry], bytes]:
+    """Like `scan_page` with a filter. Scans on until the page is full or half the time is used."""
+    deadline, found, count = Deadline(timeout_ms), list[Entry](), limit
+    while True:
+        entries, token = await scan_page(table, count, page_token, deadline.left_ms())
+        places, room = [at for at, e in enumerate(entries) if is_wanted(e)], limit - len(found)
+        if len(places) > room:  # read them again, for a token that skips no match
+            count = places[room]
+            continue
+        found += [entries[at] for at in places]
+        if not token or len(found) == limit or deadline.left_ms() < timeout_ms / 2:
+            return found, token
+        page_token, count = token, _SCAN_ENTRIES

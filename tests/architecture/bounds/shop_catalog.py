@@ -35,6 +35,13 @@ SHOP_CATALOG: tuple[Bound, ...] = (
         f"{_DETAILS_TEST}::test_a_stampede_reads_the_store_once_and_the_cache_is_bounded",
     ),
     Bound(
+        "thumbnails that wait to be drawn",
+        ("dynamo_shop.services.media.servicer:PENDING_THUMBNAILS_MAX",),
+        "the original is served, and not cached",
+        "",
+        "unit/dynamo_shop/services/test_shop_media.py::test_a_thumbnail_is_drawn_once",
+    ),
+    Bound(
         "response of the catalog's change feed",
         ("dynamo_shop.services.catalog.feed:RESPONSE_BYTES_MAX",),
         "the rest follows in the next response",

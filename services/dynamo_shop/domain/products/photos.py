@@ -1,6 +1,7 @@
 """Remove metadata from images before they are published. Decoding blocks, so use a thread."""
 
 import io
+from contextlib import suppress
 from typing import Any
 
 from PIL import ExifTags, Image, ImageOps, ImageSequence
@@ -11,6 +12,7 @@ PIXELS_MAX = 64_000_000
 """Of all frames together. Decoding takes up to four bytes for each."""
 SIDE_PIXELS_MAX = 2560
 QUALITY = 90
+THUMBNAIL_PIXELS, THUMBNAIL_QUALITY = 640, 80
 
 _FORMATS = ("JPEG", "PNG", "GIF", "WEBP", "AVIF")
 _DECODING_ERRORS = (OSError, SyntaxError, ValueError, EOFError, RuntimeError)
@@ -53,6 +55,22 @@ def remove_location(data: bytes) -> bytes:
     except _DECODING_ERRORS:
         return data
     return prepare_photo(data) if is_located else data
+
+
+def draw_thumbnail(data: bytes) -> bytes:
+    """Return the first frame as a small WebP image, or `data` if that is smaller or unreadable."""
+    errors = Image.DecompressionBombError, *_DECODING_ERRORS
+    with suppress(*errors), Image.open(io.BytesIO(data), formats=_FORMATS) as image:
+        if image.width * image.height <= PIXELS_MAX:
+            profile = image.info.get("icc_profile") if image.mode.startswith("RGB") else None
+            image.draft(None, (THUMBNAIL_PIXELS, THUMBNAIL_PIXELS))
+            small = ImageOps.exif_transpose(image)
+            small = small.convert("RGBA" if small.has_transparency_data else "RGB")
+            small.thumbnail((THUMBNAIL_PIXELS, THUMBNAIL_PIXELS))
+            small.info, output = {}, io.BytesIO()
+            small.save(output, "WEBP", quality=THUMBNAIL_QUALITY, icc_profile=profile or b"")
+            return min(data, output.getvalue(), key=len)
+    return data
 
 
 def _encode(image: Image.Image, format: str, is_animated: bool) -> bytes:

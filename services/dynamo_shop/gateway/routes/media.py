@@ -48,6 +48,8 @@ async def _download(visit: "Visit", media: media_pb2.Media) -> Response:
     asked, size = visit.connection.headers, media.size_bytes
     etag = f'"{media.media_id}"'
     headers = {**_HEADERS, "etag": etag}
+    if media.is_provisional:
+        headers["cache-control"] = "no-store"
     if is_current(asked, etag):
         return Response(status_code=304, headers=headers)
     is_head = visit.connection.scope["method"] == "HEAD"
@@ -95,6 +97,13 @@ ROUTES = (
         "media.GetMedia",
         "browse",
         "Download an image or video. Supports If-None-Match, Range and If-Range.",
+        respond=_download,
+    ),
+    Route(
+        "GET /media/{media_id}/thumbnail",
+        "media.GetThumbnail",
+        "browse",
+        "Download a copy of an image that fits 640 pixels.",
         respond=_download,
     ),
     Route(

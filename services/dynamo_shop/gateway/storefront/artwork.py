@@ -80,6 +80,11 @@ def find_picture(product: catalog_pb2.Product) -> str:
     return product.picture if product.picture.startswith(("https://", "/media/")) else ""
 
 
+def link_thumbnail(url: str) -> str:
+    """Only the shop's own files have thumbnails."""
+    return f"{url}/thumbnail" if re.fullmatch("/media/[0-9a-f]{64}", url) else url
+
+
 def choose_artwork(name: str, categories: Iterable[str] = ()) -> Artwork:
     return _choose(name.lower().removesuffix(" (marketplace)"), " ".join(categories).lower())
 

@@ -20,7 +20,12 @@ from dynamo_shop.domain.json_messages import format_amount, get_enum_names
 from dynamo_shop.domain.money import NANOS, Money, as_message, from_message, total
 from dynamo_shop.domain.order_accounts import find_hold, owed_total
 from dynamo_shop.domain.orders import owed_for
-from dynamo_shop.gateway.storefront.artwork import Artwork, choose_artwork, find_picture
+from dynamo_shop.gateway.storefront.artwork import (
+    Artwork,
+    choose_artwork,
+    find_picture,
+    link_thumbnail,
+)
 from dynamo_shop.gateway.storefront.variants import name_group
 from dynamo_shop.gateway.storefront.wording import explain
 
@@ -75,6 +80,7 @@ def load_templates() -> jinja2.Environment:
         "picture": find_picture,
         "segment": lambda text: quote(text, safe=""),
         "subtotal": _add_lines,
+        "thumbnail": link_thumbnail,
         "times": lambda money, count: as_message(from_message("price", money).times(count)),
         "utc": lambda at_ms: datetime.fromtimestamp(at_ms // 1000, UTC),
     }

@@ -16,7 +16,7 @@ from copy import deepcopy
 from functools import partial
 from typing import Any, TypeAlias
 
-from dynamo_client import DynamoError, Write
+from dynamo_client import DynamoError, Entry, Write
 from dynamo_protos.shop import catalog_pb2, catalog_pb2_grpc
 from dynamo_shop.domain.errors import FailedPrecondition, InvalidArgument, LimitExceeded, NotFound
 from dynamo_shop.domain.ids import check_id, hash_message
@@ -40,7 +40,7 @@ from dynamo_shop.services.catalog.reader import CACHE_TTL_S, CACHED_PRODUCTS_MAX
 from dynamo_shop.services.catalog.schedules import SCHEDULES, PriceSchedules, parse_schedules
 from dynamo_shop.store.batches import read_batch
 from dynamo_shop.store.idempotency import choose_once
-from dynamo_shop.store.paging import scan_page
+from dynamo_shop.store.paging import scan_matching
 from dynamo_shop.store.read_models import ReadModel, Row
 from dynamo_shop.store.tables import KEYS, Tables, TableSpec
 from dynamo_shop.store.timers import declare_timers
@@ -184,7 +184,12 @@ class CatalogService(catalog_pb2_grpc.CatalogServiceServicer):
         limit = request.limit or PAGE_DEFAULT
         if not 1 <= limit <= PAGE_MAX:
             raise LimitExceeded(f"limit {limit} is not within 1 to {PAGE_MAX}")
-        entries, next_token = await scan_page(self._table, limit, request.page_token, timeout_ms)
+
+        def is_sold(entry: Entry) -> bool:
+            return (resolve_product(entry.values) or NOTHING.product).is_on_sale
+
+        token = request.page_token
+        entries, next_token = await scan_matching(self._table, is_sold, limit, token, timeout_ms)
         products = [resolve_product(entry.values) for entry in entries]
         return catalog_pb2.ListProductsResponse(
             products=_render_on_sale(products), next_page_token=next_token

@@ -5,6 +5,7 @@ from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 
+from dynamo_client import Entry
 from dynamo_protos.shop import common_pb2, inventory_pb2, inventory_pb2_grpc
 from dynamo_shop.domain.errors import FailedPrecondition, InvalidArgument, LimitExceeded
 from dynamo_shop.domain.ids import DEFAULT_WAREHOUSE, check_id
@@ -15,6 +16,7 @@ from dynamo_shop.services.inventory.levels import LevelEvents, render_stock
 from dynamo_shop.services.inventory.logic import (
     TTL_MS_MIN,
     WAREHOUSES_MAX,
+    Level,
     Reservation,
     ReservationState,
     Stock,
@@ -26,7 +28,7 @@ from dynamo_shop.services.inventory.records import stock_from_value
 from dynamo_shop.services.inventory.reservations import RESERVATIONS, STOCKS, Reservations
 from dynamo_shop.services.inventory.routing import take_units
 from dynamo_shop.store.idempotency import get_first_call_ms
-from dynamo_shop.store.paging import parse_limit, scan_page
+from dynamo_shop.store.paging import parse_limit, scan_matching
 from dynamo_shop.store.tables import KEYS
 from dynamo_shop.store.timers import declare_timers
 from dynamo_shop.util.deadline import Deadline
@@ -75,10 +77,13 @@ class InventoryService(inventory_pb2_grpc.InventoryServiceServicer):
         self, request: inventory_pb2.ListStockRequest, timeout_ms: float
     ) -> inventory_pb2.ListStockResponse:
         limit, now_ms = parse_limit(request.limit, PAGE_DEFAULT, PAGE_MAX), self._wall_ms()
-        entries, token = await scan_page(self._stocks, limit, request.page_token, timeout_ms)
+
+        def is_wanted(entry: Entry) -> bool:
+            return not request.only_short or stock_from_value(entry.value).level != Level.IN_STOCK
+
+        token = request.page_token
+        entries, token = await scan_matching(self._stocks, is_wanted, limit, token, timeout_ms)
         stocks = [render_stock(e.key.decode(), stock_from_value(e.value), now_ms) for e in entries]
-        if request.only_short:
-            stocks = [each for each in stocks if each.level != inventory_pb2.STOCK_LEVEL_IN_STOCK]
         return inventory_pb2.ListStockResponse(stocks=stocks, next_page_token=token)
 
     @write_rpc

@@ -2,16 +2,27 @@
 
     shop_media_chunk   SHA-256 of a chunk  -> its bytes
     shop_media         SHA-256 of a file   -> content type, and the id and size of each chunk
+                       thumbnail/SHA-256   -> the id of its thumbnail
 
 A file is written after its chunks and never changes. Every chunk is verified when it is read.
 """
 
+import asyncio
 import hashlib
+from contextlib import suppress
 from functools import partial
 from typing import NamedTuple
 
+from dynamo_client import DynamoError
 from dynamo_protos.shop import media_pb2, media_pb2_grpc
-from dynamo_shop.domain.errors import InvalidArgument, MalformedRecord, NotFound, UnreadableValue
+from dynamo_shop.domain.errors import (
+    InvalidArgument,
+    MalformedRecord,
+    NotFound,
+    ShopError,
+    UnreadableValue,
+)
+from dynamo_shop.domain.products.photos import draw_thumbnail
 from dynamo_shop.runtime.calls import read_rpc, write_rpc
 from dynamo_shop.runtime.service import Service, ServiceHost
 from dynamo_shop.runtime.traffic import Traffic
@@ -25,6 +36,8 @@ FILES = TableSpec("shop_media", "lww")
 
 CHUNK_BYTES_MAX, CHUNKS_MAX = 256 * 1024, 256
 CACHED_FILES_MAX, CACHE_TTL_S = 1_000, 600.0
+PENDING_THUMBNAILS_MAX, THUMBNAIL_TIMEOUT_MS = 64, 30_000
+"""One is drawn at a time, because decoding takes much memory."""
 _FORMAT = 1
 
 
@@ -42,6 +55,9 @@ class MediaService(media_pb2_grpc.MediaServiceServicer):
         self.calls = host.calls
         self._chunks, self._files = host.tables.table(CHUNKS.name), host.tables.table(FILES.name)
         self._cache = Cache[str, _File](CACHED_FILES_MAX, CACHE_TTL_S)
+        self._thumbnails = Cache[str, str](CACHED_FILES_MAX, CACHE_TTL_S)
+        self._pending: dict[str, asyncio.Task[None]] = {}
+        self._drawing = asyncio.Lock()
 
     @write_rpc
     async def PutChunk(
@@ -70,9 +86,30 @@ class MediaService(media_pb2_grpc.MediaServiceServicer):
             head += data[: HEAD_BYTES - len(head)]
             chunks.append((chunk_id, len(data)))
         file, media_id = _File(detect_content_type(head), chunks), digest.hexdigest()
-        value = [_FORMAT, file.content_type, [list(chunk) for chunk in chunks]]
-        await self._files.put(media_id, value, timeout_ms=deadline.left_ms())
+        await self._store(media_id, file, deadline)
         return file.describe(media_id)
+
+    @read_rpc
+    async def GetThumbnail(
+        self, request: media_pb2.GetMediaRequest, timeout_ms: float
+    ) -> media_pb2.Media:
+        id, deadline = request.media_id, Deadline(timeout_ms)
+        file = await self._find(id, deadline)
+        if not file.content_type.startswith("image/"):
+            return file.describe(id)
+        if self._thumbnails.peek(id) is None:
+            item = await self._files.get(f"thumbnail/{id}", timeout_ms=deadline.left_ms())
+            if item.values:
+                self._thumbnails.put(id, item.values[0])
+            elif id in self._pending or len(self._pending) < PENDING_THUMBNAILS_MAX:
+                if id not in self._pending:  # a task, so that it outlasts a short deadline
+                    self._pending[id] = asyncio.create_task(self._make_thumbnail(id, file))
+                    self._pending[id].add_done_callback(lambda _: self._pending.pop(id))
+                await asyncio.wait([self._pending[id]], timeout=deadline.left_ms() / 2000)
+        small_id = self._thumbnails.peek(id)
+        media = (await self._find(small_id or id, deadline)).describe(small_id or id)
+        media.is_provisional = small_id is None
+        return media
 
     @read_rpc
     async def GetMedia(
@@ -95,6 +132,28 @@ class MediaService(media_pb2_grpc.MediaServiceServicer):
                 return media_pb2.ReadMediaResponse(data=data[offset:])
             offset -= size
         return media_pb2.ReadMediaResponse()
+
+    async def _make_thumbnail(self, id: str, file: _File) -> None:
+        async with self._drawing:
+            with suppress(DynamoError, ShopError):  # the next request tries again
+                deadline = Deadline(THUMBNAIL_TIMEOUT_MS)
+                parts = [await self._read_chunk(chunk_id, deadline) for chunk_id, _ in file.chunks]
+                if not all(parts):
+                    return
+                data = await asyncio.to_thread(draw_thumbnail, b"".join(filter(None, parts)))
+                if (small_id := hashlib.sha256(data).hexdigest()) != id:
+                    chunks = []
+                    for start in range(0, len(data), CHUNK_BYTES_MAX):
+                        part = data[start : start + CHUNK_BYTES_MAX]
+                        chunks.append((hashlib.sha256(part).hexdigest(), len(part)))
+                        await self._chunks.put(chunks[-1][0], part, timeout_ms=deadline.left_ms())
+                    await self._store(small_id, _File("image/webp", chunks), deadline)
+                await self._files.put(f"thumbnail/{id}", small_id, timeout_ms=deadline.left_ms())
+                self._thumbnails.put(id, small_id)
+
+    async def _store(self, media_id: str, file: _File, deadline: Deadline) -> None:
+        value = [_FORMAT, file.content_type, [list(chunk) for chunk in file.chunks]]
+        await self._files.put(media_id, value, timeout_ms=deadline.left_ms())
 
     async def _find(self, media_id: str, deadline: Deadline) -> _File:
         check_digest("media_id", media_id)

@@ -1,10 +1,12 @@
 """Content-addressed media."""
 
 import hashlib
+import io
 from collections.abc import AsyncIterator
 from typing import Any
 
 import pytest
+from PIL import Image
 from shop_catalog import refusal
 from shop_server import running_shop
 
@@ -52,3 +54,25 @@ async def test_unsafe_and_oversized_files_are_refused(shop: Any) -> None:
         put = shop.media.PutMedia(pb.PutMediaRequest(chunk_ids=ids))
         assert (await refusal(put)).field == "chunk_ids"
     assert not shop.tables.dump()["shop_media"]
+
+
+async def test_a_thumbnail_is_drawn_once(shop: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def find_thumbnail(media: Any) -> Any:
+        request = pb.GetMediaRequest(media_id=media.media_id)
+        return await shop.media.GetThumbnail(request, timeout=30)
+
+    photo, exif = io.BytesIO(), Image.Exif()
+    exif[0x0112] = 6  # taken with the camera on its side
+    Image.linear_gradient("L").resize((1600, 1200)).save(photo, "JPEG", exif=exif)
+    media, limit = await upload(shop, photo.getvalue()), "PENDING_THUMBNAILS_MAX"
+    with monkeypatch.context() as patch:
+        patch.setattr(f"dynamo_shop.services.media.servicer.{limit}", 0)
+        waiting = await find_thumbnail(media)
+        assert (waiting.media_id, waiting.is_provisional) == (media.media_id, True)
+    small = await find_thumbnail(media)
+    data = (await shop.media.ReadMedia(pb.ReadMediaRequest(media_id=small.media_id))).data
+    assert Image.open(io.BytesIO(data)).size == (480, 640)
+    unreadable = await upload(shop, PNG)
+    assert await find_thumbnail(unreadable) == unreadable
+    monkeypatch.setattr(f"dynamo_shop.services.media.servicer.{limit}", 0)
+    assert await find_thumbnail(media) == small

@@ -22,7 +22,8 @@ ADVANCE_JOB = find_route("POST /api/admin/pick-jobs/{job_id}/advance")
 async def show_stock(view: View) -> Response:
     query, next_token = view.query.get("q", "").strip(), ""
     if query:
-        ids = [hit.product.product_id for hit in (await view.run(SEARCH, query=query)).hits]
+        found = await view.run(SEARCH, query=query, page_token=view.page_token)
+        ids, next_token = [hit.product.product_id for hit in found.hits], found.next_page_token
         stocks = (await view.run(GET_AVAILABILITY, product_ids=ids)).stocks if ids else []
     else:
         only_short = bool(view.query.get("short"))
