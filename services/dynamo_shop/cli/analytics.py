@@ -59,8 +59,7 @@ def query(
         typer.Argument(
             metavar="SQL",
             help="A DuckDB query over orders, order_lines, order_credits, order_events, "
-            "payment_events and "
-            "revenue.",
+            "payment_events and revenue.",
         ),
     ] = "FROM revenue",
     directory: Directory = DIRECTORY,

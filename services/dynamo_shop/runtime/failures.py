@@ -1,7 +1,7 @@
 """Translate errors to and from gRPC statuses with these details:
 
 every error      google.rpc.ErrorInfo: the reason and, for a write, its outcome
-InvalidArgument  google.rpc.BadRequest: the field
+with a field     google.rpc.BadRequest: the field
 Unavailable      dynamo.v1.FailureInfo: the store's replica counts and causes
 Busy and others  google.rpc.RetryInfo: the backoff
 """
@@ -148,7 +148,7 @@ def _build_details(error: DynamoError | ShopError, writes: bool) -> Iterator[Mes
         {"outcome": "unknown" if _is_outcome_unknown(error) else "not applied"} if writes else {}
     )
     yield ErrorInfo(reason=reason, domain=DOMAIN, metadata=metadata)
-    if isinstance(error, InvalidArgument) or (isinstance(error, PeerFailed) and error.field):
+    if isinstance(error, InvalidArgument) or (isinstance(error, ShopError) and error.field):
         violation = BadRequest.FieldViolation(field=error.field, description=str(error))
         yield BadRequest(field_violations=[violation])
     wait_ms = RETRY_AFTER_MS if isinstance(error, Busy | InProgress) else 0

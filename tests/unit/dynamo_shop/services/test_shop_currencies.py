@@ -202,7 +202,7 @@ async def test_staff_choose_euros_and_load_the_ecbs_file(tmp_path: Path) -> None
         page = await sam.submit("/currencies", shop_currency_code="EUR")
         assert "sample exchange rates" not in page.text
         assert "Nothing can be sold: the shipping rates are in USD" in page.text
-        page = await sam.submit("/rates", 422, currency_code="USD", rate="1,25")
+        page = await sam.submit("/rates", 422, currency_code="USD", rate="1,250")
         assert page.invalid_fields == ["rate"]
 
         action, values = page.find_form("/ecb")

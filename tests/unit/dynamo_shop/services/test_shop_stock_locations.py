@@ -78,8 +78,9 @@ async def test_quota_is_only_for_its_channel_and_limits_it(office: BackOffice) -
 async def test_stock_is_listed_in_pages(office: BackOffice) -> None:
     for product_id, units in (("cup", 5), ("mug", 50), ("pot", 9)):
         await receive(office, "a", units, product_id)
-    first = await office.call("inventory.ListStock", limit=2, only_short=True)
-    last = await office.call("inventory.ListStock", limit=2, page_token=first.next_page_token)
+    short = {"limit": 1, "only_short": True}
+    first = await office.call("inventory.ListStock", **short)
+    last = await office.call("inventory.ListStock", **short, page_token=first.next_page_token)
     assert [stock.product_id for stock in (*first.stocks, *last.stocks)] == ["cup", "pot"]
     assert not last.next_page_token
     assert await office.refuse("inventory.ListStock", limit=201) == "limit"
