@@ -186,7 +186,8 @@ class InventoryServiceServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def ListStock(self, request, context):
-        """Returns a page of stock records in unspecified order.
+        """Returns a page of stock records in unspecified order. The catalog's products that have never
+        had stock come last, as sold out.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

@@ -67,7 +67,9 @@ class InventoryServiceStub:
     SetReorderPoint: _grpc.UnaryUnaryMultiCallable[_inventory_pb2.SetReorderPointRequest, _inventory_pb2.Stock]
     """Sets the on_hand at or below which the level is LOW."""
     ListStock: _grpc.UnaryUnaryMultiCallable[_inventory_pb2.ListStockRequest, _inventory_pb2.ListStockResponse]
-    """Returns a page of stock records in unspecified order."""
+    """Returns a page of stock records in unspecified order. The catalog's products that have never
+    had stock come last, as sold out.
+    """
     Allocate: _grpc.UnaryUnaryMultiCallable[_inventory_pb2.AllocateRequest, _inventory_pb2.AllocateResponse]
     """Takes a committed reservation's units from as few warehouses as it can. The first result is
     final. FAILED_PRECONDITION with reason NOT_COMMITTED.
@@ -107,7 +109,9 @@ class InventoryServiceAsyncStub(InventoryServiceStub):
     SetReorderPoint: _aio.UnaryUnaryMultiCallable[_inventory_pb2.SetReorderPointRequest, _inventory_pb2.Stock]  # type: ignore[assignment]
     """Sets the on_hand at or below which the level is LOW."""
     ListStock: _aio.UnaryUnaryMultiCallable[_inventory_pb2.ListStockRequest, _inventory_pb2.ListStockResponse]  # type: ignore[assignment]
-    """Returns a page of stock records in unspecified order."""
+    """Returns a page of stock records in unspecified order. The catalog's products that have never
+    had stock come last, as sold out.
+    """
     Allocate: _aio.UnaryUnaryMultiCallable[_inventory_pb2.AllocateRequest, _inventory_pb2.AllocateResponse]  # type: ignore[assignment]
     """Takes a committed reservation's units from as few warehouses as it can. The first result is
     final. FAILED_PRECONDITION with reason NOT_COMMITTED.
@@ -216,7 +220,9 @@ class InventoryServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _inventory_pb2.ListStockRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_inventory_pb2.ListStockResponse, _abc.Awaitable[_inventory_pb2.ListStockResponse]]:
-        """Returns a page of stock records in unspecified order."""
+        """Returns a page of stock records in unspecified order. The catalog's products that have never
+        had stock come last, as sold out.
+        """
 
     @_abc_1.abstractmethod
     def Allocate(

@@ -7,9 +7,11 @@ from typing import Any
 from dynamo.certificates import CertificateDirectory
 from dynamo.process.files import create_directory, create_private_file, write_atomically
 from dynamo_client import Database, Tls, connect
+from dynamo_shop.runtime.service import wall_ms
 from dynamo_shop.security.credentials import GATEWAY, OPERATOR, Credentials, build_host_name
 from dynamo_shop.security.declarations import ALL_SERVICES
 from dynamo_shop.store.tables import TableSpec, open_tables
+from dynamo_shop.store.timers import TIMERS, DurableTimers
 from dynamo_shop.util.concurrency import for_each
 
 CONCURRENCY = 8
@@ -34,7 +36,10 @@ async def create_store_users(credentials: Credentials, seeds: str, admin: Tls) -
     tables[OPERATOR] = [spec._replace(prefixes=()) for specs in tables.values() for spec in specs]
     async with connect(seeds, tls=admin) as database:
         policy = await database.security.describe()
-        await open_tables(database, tables[OPERATOR])
+        opened = await open_tables(database, tables[OPERATOR])
+        for spec in (spec for service in ALL_SERVICES for spec in service.tables):
+            for kind in spec.prefixes if spec.name == TIMERS.name else ():
+                await DurableTimers(opened.table(TIMERS.name), kind, wall_ms).upgrade()
         _copy_store_ca(credentials, Path(admin.ca))
 
         async def create(name: str) -> None:

@@ -86,7 +86,8 @@ class DurableTimers:
             await yield_to_foreground()
             with suppress(DynamoError):
                 now_ms = self._wall_ms()
-                if max(swept_ms, self._fired_until_ms) <= now_ms < swept_ms + SWEEP_MS:
+                is_swept = max(swept_ms, self._fired_until_ms) <= now_ms < swept_ms + SWEEP_MS
+                if is_swept and now_ms - self._fired_until_ms <= HOUR_MS:
                     await self._fire_recent(handler)
                 else:
                     await self.fire_due(handler)
@@ -124,6 +125,15 @@ class DurableTimers:
             await self._delete_marks(open_ms - HOUR_MS)
         self._fired_until_ms = fired_until_ms
         return fired
+
+    async def upgrade(self) -> None:
+        """Mark an earlier release's timers after a pause, for services that may not scan for them.
+
+        Without a pause that release may still be setting timers. Raises DynamoError.
+        """
+        start_ms, is_marked = await self._read_start()
+        if start_ms is not None and not is_marked and self._wall_ms() - start_ms > HOUR_MS:
+            await self._write_start(start_ms, await self._mark_all())
 
     async def _fire_recent(self, handler: TimerHandler) -> None:
         """Fire the timers that became due since the last poll."""

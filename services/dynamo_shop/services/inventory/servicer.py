@@ -5,7 +5,6 @@ from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 
-from dynamo_client import Entry
 from dynamo_protos.shop import common_pb2, inventory_pb2, inventory_pb2_grpc
 from dynamo_shop.domain.errors import FailedPrecondition, InvalidArgument, LimitExceeded
 from dynamo_shop.domain.ids import DEFAULT_WAREHOUSE, check_id
@@ -13,10 +12,10 @@ from dynamo_shop.runtime.calls import read_rpc, write_rpc
 from dynamo_shop.runtime.service import Service, ServiceHost
 from dynamo_shop.services.inventory.allocations import NOT_COMMITTED
 from dynamo_shop.services.inventory.levels import LevelEvents, render_stock
+from dynamo_shop.services.inventory.listing import list_stock
 from dynamo_shop.services.inventory.logic import (
     TTL_MS_MIN,
     WAREHOUSES_MAX,
-    Level,
     Reservation,
     ReservationState,
     Stock,
@@ -24,11 +23,10 @@ from dynamo_shop.services.inventory.logic import (
     check_quantity,
     extend_reservation,
 )
-from dynamo_shop.services.inventory.records import stock_from_value
 from dynamo_shop.services.inventory.reservations import RESERVATIONS, STOCKS, Reservations
 from dynamo_shop.services.inventory.routing import take_units
 from dynamo_shop.store.idempotency import get_first_call_ms
-from dynamo_shop.store.paging import parse_limit, scan_matching
+from dynamo_shop.store.paging import parse_limit
 from dynamo_shop.store.tables import KEYS
 from dynamo_shop.store.timers import declare_timers
 from dynamo_shop.util.deadline import Deadline
@@ -50,7 +48,7 @@ _STATES = {
 
 class InventoryService(inventory_pb2_grpc.InventoryServiceServicer):
     def __init__(self, host: ServiceHost) -> None:
-        self.calls, self._wall_ms = host.calls, host.wall_ms
+        self.calls, self._wall_ms, self._peers = host.calls, host.wall_ms, host.peers
         self._stocks = host.tables.strong(STOCKS.name)
         self._levels = LevelEvents(host, self._stocks)
         self._reservations = Reservations(host, self._levels)
@@ -77,13 +75,8 @@ class InventoryService(inventory_pb2_grpc.InventoryServiceServicer):
         self, request: inventory_pb2.ListStockRequest, timeout_ms: float
     ) -> inventory_pb2.ListStockResponse:
         limit, now_ms = parse_limit(request.limit, PAGE_DEFAULT, PAGE_MAX), self._wall_ms()
-
-        def is_wanted(entry: Entry) -> bool:
-            return not request.only_short or stock_from_value(entry.value).level != Level.IN_STOCK
-
-        token = request.page_token
-        entries, token = await scan_matching(self._stocks, is_wanted, limit, token, timeout_ms)
-        stocks = [render_stock(e.key.decode(), stock_from_value(e.value), now_ms) for e in entries]
+        found, token = await list_stock(self._stocks, self._peers, request, limit, timeout_ms)
+        stocks = [render_stock(id, stock, now_ms) for id, stock in found.items()]
         return inventory_pb2.ListStockResponse(stocks=stocks, next_page_token=token)
 
     @write_rpc
@@ -302,5 +295,5 @@ SERVICE = Service(
     register=inventory_pb2_grpc.add_InventoryServiceServicer_to_server,
     tables=(STOCKS, RESERVATIONS, declare_timers("reservation", "stock-level"), KEYS),
     work=InventoryService.work,
-    uses=("events",),
+    uses=("catalog", "events"),
 )

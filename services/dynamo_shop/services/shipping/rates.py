@@ -115,7 +115,7 @@ def parse_rates(table: shipping_pb2.ShippingRates) -> RateTable:
     names = {"", *(zone.name for zone in zones)}
     rates = tuple(_parse_rate(row, names, table.rates[0].cost.currency_code) for row in table.rates)
     if not any(rate.row.option == STANDARD for rate in rates):
-        raise InvalidArgument("rates", f"add a rate for the default option, {STANDARD!r}")
+        raise InvalidArgument("rates", f"keep at least one rate for {STANDARD!r}, the default")
     options = {"", *(rate.row.option for rate in rates)}
     for route in table.routes:
         for field, name, known in (("zone", route.zone, names), ("option", route.option, options)):

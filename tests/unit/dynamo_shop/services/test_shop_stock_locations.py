@@ -86,6 +86,27 @@ async def test_stock_is_listed_in_pages(office: BackOffice) -> None:
     assert await office.refuse("inventory.ListStock", limit=201) == "limit"
 
 
+@pytest.mark.parametrize("limit", [1, 2, 50])
+async def test_products_that_never_had_stock_are_listed_as_sold_out(limit: int) -> None:
+    async with back_office("inventory", "catalog") as office:
+        for id in "abcdef":
+            product = {"product_id": id, "name": id, "price": {"currency_code": "USD"}}
+            await office.call("catalog.PutProduct", product=product)
+        await office.call("catalog.DeleteProduct", product_id="f")
+        await receive(office, "r", 50, "b")
+        await receive(office, "r", 1, "d")
+        for only_short, expected in ((True, "dace"), (False, "bdace")):
+            ids, token = "", None
+            while token != b"":
+                terms = {"limit": limit, "only_short": only_short, "page_token": token}
+                page = await office.call("inventory.ListStock", **terms)
+                ids += "".join(stock.product_id for stock in page.stocks)
+                token = page.next_page_token
+                assert len(page.stocks) == limit or not token
+            assert ids == expected
+            assert page.stocks[-1].level == inventory_pb2.STOCK_LEVEL_SOLD_OUT
+
+
 @pytest.mark.slow
 async def test_level_changes_are_published(office: BackOffice) -> None:
     office.start_work("inventory")

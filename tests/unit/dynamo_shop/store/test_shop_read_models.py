@@ -28,7 +28,8 @@ async def build_store() -> Any:
         order = order_pb2.Order(
             order_id=f"o{number}", user_id=f"u{number % 3}", placed_ms=10**12 + number
         )
-        order.returns.add(return_id="closed", state=order_pb2.RETURN_STATE_REFUNDED)
+        order.total.currency_code = order.shipping_cost.currency_code = "USD"
+        order.returns.add(return_id="closed", state="RETURN_STATE_REFUNDED", refund=order.total)
         order.returns.add(return_id="r", state=order_pb2.RETURN_STATE_REQUESTED)
         await store.table("shop_open_return").put(
             "open", None, sort_key=f"{index_sort_key(order)}/r"

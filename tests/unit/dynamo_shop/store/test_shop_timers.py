@@ -33,16 +33,16 @@ class TimerHarness:
         self.again_ms: int | None = None
         self.error: Exception | None = None
 
-    async def fire_at(self, now_ms: int) -> list[str]:
-        async def handler(id: str, since_ms: int) -> int | None:
-            self.seen.append(id)
-            if self.error is not None:
-                raise self.error
-            return self.again_ms
+    async def handle(self, id: str, since_ms: int) -> int | None:
+        self.seen.append(id)
+        if self.error is not None:
+            raise self.error
+        return self.again_ms
 
+    async def fire_at(self, now_ms: int) -> list[str]:
         self.seen.clear()
         self.now_ms = now_ms
-        await self.timers.fire_due(handler)
+        await self.timers.fire_due(self.handle)
         return list(self.seen)
 
 
@@ -66,7 +66,7 @@ async def test_timers_survive_days_of_downtime() -> None:
     assert await harness.fire_at(NOW_MS + 3000 * SLOT_MS) == ["slow"]
 
 
-@pytest.mark.parametrize("history", ["new", "released", "released and secured"])
+@pytest.mark.parametrize("history", ["new", "released", "secured", "secured and upgraded"])
 async def test_catching_up_reads_only_the_hours_that_have_timers(history: str) -> None:
     harness, queries = TimerHarness(), list[str]()
     table, query = harness.table, harness.table.query
@@ -85,14 +85,34 @@ async def test_catching_up_reads_only_the_hours_that_have_timers(history: str) -
     def deny() -> None:
         raise PermissionDenied("no grant for the whole table")
 
+    await harness.timers.upgrade()  # the earlier release may be running, so this marks nothing
+    if "upgraded" in history:
+        await DurableTimers(table, "hold", lambda: NOW_MS + 50 * HOUR_MS).upgrade()
     table.query = count_query
     if history != "released":
         table.scan = deny
     for hours, due in ((50, ["a", "b"]), (50, []), (100, ["later"]), (100, [])):
         queries.clear()
         assert await harness.fire_at(NOW_MS + hours * HOUR_MS) == due
-        assert len(queries) < 150 or "secured" in history
+        assert len(queries) < 150 or history == "secured"
     assert not [mark async for mark in query("hold", start="due/", stop="due0")]
+
+
+def test_a_backlog_from_before_a_pause_does_not_read_the_missed_minutes() -> None:
+    async def run() -> None:
+        harness, queries = TimerHarness(), list[str]()
+        query = harness.table.query
+        for number in range(TIMERS_PER_POLL_MAX + 1):
+            await harness.timers.set(str(number), NOW_MS)
+        harness.now_ms += 50 * HOUR_MS
+        harness.table.query = lambda key, **options: queries.append(key) or query(key, **options)
+        watching = asyncio.create_task(harness.timers.watch(harness.handle, 1))
+        await passing(5)
+        watching.cancel()
+        assert len(harness.seen) == TIMERS_PER_POLL_MAX + 1
+        assert len(queries) < 300
+
+    run_virtually(run())
 
 
 async def test_rescheduled_and_failed_timers_fire_again() -> None:

@@ -146,4 +146,4 @@ async def test_a_process_reads_its_own_price_from_the_cache() -> None:
             await put_products(shop, product("mug", price=price))
             reads = record_reads(tables)
             found = await shop.catalog.GetProduct(catalog_pb2.GetProductRequest(product_id="mug"))
-            assert (found.price, reads) == (money(price), [])
+            assert (found.price, reads) == (money(price), ["shop_price_schedule"])

@@ -1,5 +1,6 @@
 """The Parquet export without a change stream, and SQL. test_shop_analytics.py uses real nodes."""
 
+import shutil
 from decimal import Decimal
 from pathlib import Path
 from types import SimpleNamespace
@@ -39,7 +40,7 @@ def store() -> Any:
     return store
 
 
-async def add_order(store: Any, id: str) -> None:
+async def add_order(store: Any, id: str, **fields: Any) -> None:
     """Store it in the previous release's format, which has no events."""
     order = Order(
         order_id=id,
@@ -49,6 +50,7 @@ async def add_order(store: Any, id: str) -> None:
         lines=[OrderLine(product_id="mug", quantity=1, price=PRICE)],
         total=PRICE,
         shipping_cost=Money(currency_code="EUR"),
+        **fields,
     )
     await store.strong("shop_order").put(id, [1, order.SerializeToString()])
 
@@ -125,3 +127,15 @@ async def test_files_of_an_earlier_release_get_tax_and_discount(store: Any, tmp_
     query = ["analytics", "query", "SELECT min(order_id), -1 FROM orders"]
     result = CliRunner().invoke(app, [*query, "--directory", str(tmp_path)])
     assert result.stdout.splitlines()[1] == "'=kept,-1"
+
+
+async def test_an_export_of_an_earlier_release_gains_its_credits(
+    store: Any, tmp_path: Path
+) -> None:
+    await add_order(store, "a", fulfilment_state="FULFILMENT_STATE_CANCELLED")
+    await run_export(store, tmp_path)
+    shutil.rmtree(tmp_path / "order_credits")
+    assert run_query(tmp_path, "SELECT order_id FROM orders")[1] == [("a",)]
+    await run_export(store, tmp_path)
+    query = "SELECT order_id FROM orders JOIN order_credits USING (order_id, total)"
+    assert run_query(tmp_path, query)[1] == [("a",)]

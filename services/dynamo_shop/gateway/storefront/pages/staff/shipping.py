@@ -71,13 +71,11 @@ def save_rate(form: Form, table: ShippingRates) -> None:
     scopes = [_describe_scope(rate) for rate in table.rates]
     if len(set(scopes)) < len(scopes):
         raise invalid({"option": "a rate with this option, zone and weight exists; edit that one"})
-    _require_standard(table)
 
 
 def remove_rate(form: Form, table: ShippingRates) -> None:
     if (at := take_edited_row(form, table.rates)) is not None:
         del table.rates[at]
-    _require_standard(table)
 
 
 def save_zone(form: Form, table: ShippingRates) -> None:
@@ -157,11 +155,6 @@ def _parse_rate(form: Form, option: str) -> ShippingRate:
         values[name] = as_message(Money.of(code, values[name]["amount"]))
     values |= form.pick("zone", "cutoff")
     return ShippingRate(option=option, members_only=bool(form["members_only"]), **values)
-
-
-def _require_standard(table: ShippingRates) -> None:
-    if all(rate.option != _STANDARD for rate in table.rates):
-        raise invalid({"option": "keep at least one rate for standard shipping, the default"})
 
 
 def _list_users(table: ShippingRates, zone: str) -> list[Any]:
