@@ -312,6 +312,7 @@ MUTATIONS = {
         "A new write reuses a dot, and replicas drop it as known (Riak's kv679).",
         ((node, "Identity", _reuse_counters),),
         _UNSYNCED_CRASHES,
+        seed=2,
     ),
     "no gap after an unclean start": Mutation(
         "A restarted coordinator claims to have seen what it shipped and forgot (kv679).",
