@@ -149,7 +149,8 @@ class Journey:
         ann.press("Invoice INV-000001", "Tax at 20%: €9.00 on a net amount of €45.00")
         assert all(part in ann.text for part in ("Atelier Bleu", "FR00123456789", "Ann Lee"))
         self.look("invoice")
-        ann.press("credit note CN-000001", "Total credited: €10.00")
+        ann.press("credit note CN-000001", "Total credited")
+        assert "€10.00" in ann.text
         assert "This includes €1.67 of tax" in ann.text
         self.look("credit-note")
         ann.open("/account/privacy", "Invoices and credit notes keep")

@@ -167,8 +167,8 @@ async def test_pages_show_the_credit_note_and_the_payment_mode(tmp_path: Path) -
         await sam.submit("/cancel")
         (link,) = [each for each in sam.page.find_links("/orders/") if "credit-notes" in each]
         text = (await sam.open(link)).text
-        assert "Corrects invoice INV-000001" in text
-        assert "Total credited: $17.98" in text
+        assert "Corrects INV-000001" in text
+        assert "Total credited $17.98" in text
         await sam.open(link.replace("CN-000001", "CN-000002"), 404)
         await (await Shopper(web).register("eve")).open(link, 404)
         assert "keep your name and address" in (await sam.open("/account/privacy")).text
