@@ -21,8 +21,8 @@ from dynamo.coordination.item_requests import (
     ITEM,
     LAYOUTS,
     MALFORMED,
-    RANGE,
     STORED_KEY,
+    STORED_KEYS,
     count_items,
     find_item,
     measure_value,
@@ -41,7 +41,7 @@ from dynamo.messages.strong import (
     STRONG_TOUCH,
 )
 from dynamo.messages.ttl import TOUCH
-from dynamo.model.keys import parse_item_key, table_of_key
+from dynamo.model.keys import escape_key, parse_item_key, table_of_key
 from dynamo.model.load import (
     QUERY,
     READ,
@@ -51,6 +51,7 @@ from dynamo.model.load import (
     Caller,
     Distribution,
     KeyCount,
+    Period,
     TableTraffic,
     Wait,
     add_weights,
@@ -76,7 +77,7 @@ SLOW_MS: Final = 100.0
 """The default duration from which a request is logged as slow."""
 
 _KEY_BYTES_MAX: Final = 4096
-"""A request with a longer key, which is probably invalid, is logged without it."""
+"""A request with a longer key, which is probably invalid, is not logged."""
 _ENTRY_BYTES: Final = 200
 _PACKED_ENTRY_BYTES: Final = 24
 _OPERATIONS: Final[dict[int, str]] = {
@@ -85,8 +86,10 @@ _OPERATIONS: Final[dict[int, str]] = {
     **dict.fromkeys((QUERY_KIND, QUERY_KEYS), QUERY),
     **dict.fromkeys((REPLICA_GET, REPLICA_GETS, ACCEPTOR_STATE_REQUEST), REPLICA_READ),
 }
-_Packed = tuple[dict[int, TableTraffic], list[tuple[Caller, float]]]
-_unpack: Final = msgspec.msgpack.Decoder(_Packed).decode
+_LAYOUTS: Final[dict[int, int]] = {kind: LAYOUTS[kind] for kind in _OPERATIONS}
+_END: Final = b"\x00\x01"
+"""Ends the partition key within an item key."""
+_unpack: Final = msgspec.msgpack.Decoder(Period).decode
 
 
 class SlowEntry(NamedTuple):
@@ -105,16 +108,19 @@ class SlowEntry(NamedTuple):
 class _TableMeter:
     """One table in the current period."""
 
-    __slots__ = ("ahead", "counts", "keys", "latency_ms", "seen", "stride", "value_bytes")
-
-    def __init__(self, stride: int, ahead: int) -> None:
-        self.stride, self.ahead = stride, ahead
-        """The mean distance between samples, and the items before the next one."""
-        self.seen = 0
-        self.counts: dict[str, float] = dict.fromkeys((READ, WRITE, QUERY, REPLICA_READ), 0.0)
+    def __init__(self, seen_before: int) -> None:
+        """`seen_before`: the items in the previous period."""
+        self.seen_before, self.stride = seen_before, 1
+        """The mean distance between samples."""
+        self.planned = self.ahead = 0
+        """The items before the next sample, from the period's start and from now."""
+        self.vote = 1.0
+        """One owner's part of a majority."""
+        self.counts: dict[int, float] = dict.fromkeys(_OPERATIONS, 0.0)
         self.latency_ms: dict[str, Distribution] = {}
         self.value_bytes: Distribution = {}
-        self.keys: dict[tuple[bytes, bytes], tuple[float, float]] = {}
+        self.keys: dict[bytes, tuple[float, float]] = {}
+        """Count and variance, by item key without partition and table."""
 
     def add_latency(self, operation: str, took_ms: float, weight: float) -> None:
         latency, bucket = self.latency_ms.get(operation), find_bucket(took_ms)
@@ -123,19 +129,25 @@ class _TableMeter:
         latency[bucket] = latency.get(bucket, 0.0) + weight
 
     def summarize(self) -> TableTraffic:
-        counts = self.counts.copy()
-        counts[READ] += counts.pop(REPLICA_READ)
-        hottest = sorted(self.keys.items(), key=lambda each: -each[1][0])
-        keys = [KeyCount(name[0], name[1], sums[0], sums[1]) for name, sums in hottest]
-        counts = {operation: count for operation, count in counts.items() if count}
-        return TableTraffic(counts, self.latency_ms, self.value_bytes, keys)
+        traffic = TableTraffic({}, self.latency_ms, self.value_bytes)
+        for kind, count in self.counts.items():
+            if count:
+                operation = READ if _OPERATIONS[kind] == REPLICA_READ else _OPERATIONS[kind]
+                traffic.counts[operation] = traffic.counts.get(operation, 0.0) + count
+        hottest = sorted(self.keys, key=self.keys.__getitem__, reverse=True)
+        for name in hottest[: KEPT_KEYS_MAX + 1]:
+            if _END in name:  # a replica answers for any bytes
+                _, _, key, sort_key = parse_item_key(ItemKey(bytes(6) + name))
+                traffic.keys.append(KeyCount(key, sort_key, self.keys[name][0], self.keys[name][1]))
+        traffic.keep_keys(KEPT_KEYS_MAX)
+        return traffic
 
 
 class LoadMeter:
     """Outlives epochs. The runtime calls `count` and sets the callbacks; coordinators `time`."""
 
     def __init__(self, me: str) -> None:
-        self._me = me
+        self._queue = Wait("queue", (me,))
         self.slow_ms: float = SLOW_MS
         self.slow: deque[SlowEntry] = deque(maxlen=SLOW_REQUESTS_MAX)
         self.find_caller: Callable[[Source, int], Caller] = lambda source, id: Caller()
@@ -144,6 +156,8 @@ class LoadMeter:
         self.read_clock_ms: Callable[[], float] | None = None
         """Times the requests that end within the event that began them."""
         self._tables: dict[int, _TableMeter] = {}
+        self._known: dict[Any, _TableMeter] = {}
+        """The same, as messages name them."""
         self._callers: dict[Caller, float] = {}
         self._seen_before: dict[int, int] = {}
         self._busy_tables = 0
@@ -165,43 +179,39 @@ class LoadMeter:
         """Count a client's frame, which was handled `took_ms` after it could have arrived."""
         if now_ms >= self._until_ms:
             self._begin_period(now_ms)
-        total, is_slow = 0.0, took_ms >= self.slow_ms
+        total, known = 0.0, self._known
         try:
             for raw in messages:
-                kind = raw[0]
-                operation = _OPERATIONS.get(kind)
-                if operation is None:
+                kind, items = raw[0], 1
+                layout = _LAYOUTS.get(kind)
+                if layout is None or (kind == REPLICA_GET and raw[3] is not None):
                     continue
-                layout, items, weight = LAYOUTS[kind], 1, 1.0
                 if layout == ITEM:
-                    id = raw[4]
+                    name = raw[4]
                 elif layout == STORED_KEY:
-                    if kind == REPLICA_GET and raw[3] is not None:
-                        items = 0
-                    id = table_of_key(raw[2])
+                    name = raw[2][2:6]
+                elif layout == STORED_KEYS:
+                    items = len(raw[3]) - len(raw[3][: raw[2]])
+                    if not items:
+                        continue
+                    name = raw[3][-1][2:6]
                 elif layout == BATCH:
-                    id, items = raw[4], len(raw[5])
-                elif layout == RANGE:
-                    id = table_of_key(raw[4])
+                    name, items = raw[4], len(raw[5])
                 else:
-                    id, items = table_of_key(raw[3][-1]), len(raw[3]) - max(raw[2], 0)
-                table = tables.get(id)
-                if table is None:
+                    name = raw[4][2:6]
+                meter = known.get(name) or self._look_up(name, tables)
+                if meter is None:
                     continue
-                if is_slow:
-                    is_slow = False  # one entry stands for the frame
-                    self._log_arrival(caller, raw, operation, table.id, took_ms, now_ms)
-                if items <= 0 or type(items) is not int:
-                    continue
+                weight = 1.0
                 if kind == ACCEPTOR_STATE_REQUEST and raw[4] != ASKED_ALONE:
-                    weight = 1.0 / count_majority(table.serving)
-                meter = self._tables.get(id) or self._add_table(table.id)
+                    weight = meter.vote
                 total += items * weight
-                meter.counts[operation] += items * weight
-                meter.seen += items
+                meter.counts[kind] += items * weight
                 meter.ahead -= items
                 if meter.ahead < 0:
-                    self._sample(table.id, meter, raw, weight, took_ms)
+                    self._sample(meter, raw, weight, took_ms)
+            if took_ms >= self.slow_ms:
+                self._log_arrival(caller, messages, tables, took_ms, now_ms)
         except MALFORMED:
             return  # the kernel has closed the connection
         if total:
@@ -239,7 +249,7 @@ class LoadMeter:
         """`sender` is the request's source and id. A scan's `key` ends after the table."""
         name: bytes | None = None
         sort_key = b""
-        if b"\x00\x01" in key[6:]:
+        if _END in key[6:]:
             _, _, name, sort_key = parse_item_key(key)
         table, caller = table_of_key(key), self.find_caller(sender[0], sender[1])
         took_ms = now_ms - started_ms
@@ -271,49 +281,59 @@ class LoadMeter:
                     parts.setdefault(id, []).append(traffic)
         return seconds, {id: sum_traffic(each, 1 / seconds) for id, each in parts.items()}, callers
 
-    def _add_table(self, id: int) -> _TableMeter:
-        stride = self._choose_stride(id, 0)
-        meter = self._tables[id] = _TableMeter(stride, self._next_below(stride))
+    def _look_up(self, name: Any, tables: dict[TableId, TableConfig]) -> _TableMeter | None:
+        """`name` is a table's id, or its bytes in an item key."""
+        id: Any = int.from_bytes(name, "big") if type(name) is bytes and len(name) == 4 else name
+        table = tables.get(id)
+        if table is None:
+            return None
+        meter = self._known[name] = self._tables.get(table.id) or self._add_table(table.id)
+        meter.vote = 1.0 / count_majority(table.serving)
         return meter
 
-    def _choose_stride(self, id: int, seen: int) -> int:
-        tables = self._busy_tables or len(self._tables)
-        return 1 + max(seen, self._seen_before.get(id, 0)) * tables // SAMPLES_PER_PERIOD
+    def _add_table(self, id: int) -> _TableMeter:
+        meter = self._tables[id] = _TableMeter(self._seen_before.get(id, 0))
+        meter.stride = self._choose_stride(meter)
+        meter.ahead = meter.planned = self._next_below(meter.stride)
+        return meter
+
+    def _choose_stride(self, meter: _TableMeter) -> int:
+        seen = meter.planned if meter.planned > meter.seen_before else meter.seen_before
+        return 1 + seen * (self._busy_tables or len(self._tables)) // SAMPLES_PER_PERIOD
 
     def _next_below(self, bound: int) -> int:
         """Vary the distance between samples (Park and Miller), since workloads may be periodic."""
         self._sequence = self._sequence * 48271 % 2147483647
         return self._sequence % bound
 
-    def _sample(self, id: int, meter: _TableMeter, raw: Any, weight: float, took_ms: float) -> None:
+    def _sample(self, meter: _TableMeter, raw: Any, weight: float, took_ms: float) -> None:
         """Take the samples that fall in this message; `meter.ahead` counts from its end."""
+        kind, stride, total = raw[0], self._choose_stride(meter), 0.0
         while meter.ahead < 0:
-            index, stride = meter.ahead, meter.stride
-            meter.stride = following = self._choose_stride(id, meter.seen)
-            meter.ahead += following - following // 2 + self._next_below(following // 2 * 2 + 1)
-            count = stride * weight
-            if _OPERATIONS[raw[0]] == REPLICA_READ:
-                meter.add_latency(REPLICA_READ, took_ms, count)
-            elif (size := measure_value(raw, index)) >= 0:
-                bucket = find_bucket(float(size))
-                meter.value_bytes[bucket] = meter.value_bytes.get(bucket, 0.0) + count
-            try:
-                item = find_item(raw, index)
-            except MALFORMED:  # a replica answers for any key, so the frame goes on
-                continue
-            if item is not None and item[0] == id:
-                self._add_key(meter, (item[1], item[2]), count, count * (count - weight))
+            index, count = meter.ahead, meter.stride * weight
+            distance = stride - stride // 2 + self._next_below(stride | 1)
+            meter.stride = stride
+            meter.ahead += distance
+            meter.planned += distance
+            total += count
+            if kind == REPLICA_GETS:
+                self._add_key(meter, raw[3][index][6:], count, weight)
+            elif kind in (REPLICA_GET, ACCEPTOR_STATE_REQUEST):
+                self._add_key(meter, raw[2][6:], count, weight)
+            elif (item := find_item(raw, index)) is not None:
+                self._add_key(meter, escape_key(item[1]) + _END + item[2], count, weight)
+                if (size := measure_value(raw, index)) >= 0:
+                    bucket = find_bucket(float(size))
+                    meter.value_bytes[bucket] = meter.value_bytes.get(bucket, 0.0) + count
+        if _OPERATIONS[kind] == REPLICA_READ:
+            meter.add_latency(REPLICA_READ, took_ms, total)
 
-    def _add_key(
-        self, meter: _TableMeter, name: tuple[bytes, bytes], count: float, variance: float
-    ) -> None:
+    def _add_key(self, meter: _TableMeter, name: bytes, count: float, weight: float) -> None:
         if (known := meter.keys.get(name)) is not None:
-            meter.keys[name] = known[0] + count, known[1] + variance
-            return
-        size = len(name[0]) + len(name[1]) + _ENTRY_BYTES
-        if self._sampled_bytes + size <= SAMPLED_BYTES_MAX:
-            self._sampled_bytes += size
-            meter.keys[name] = count, variance
+            meter.keys[name] = known[0] + count, known[1] + count * (count - weight)
+        elif type(name) is bytes and self._sampled_bytes + len(name) <= SAMPLED_BYTES_MAX:
+            self._sampled_bytes += len(name) + _ENTRY_BYTES
+            meter.keys[name] = count, count * (count - weight)
 
     def _begin_period(self, now_ms: float) -> None:
         if self._tables:
@@ -323,26 +343,35 @@ class LoadMeter:
             self._finished.append((self._until_ms, memoryview(packed).tobytes()))
         self._seen_before = {}
         if now_ms < self._until_ms + PERIOD_MS:
-            self._seen_before = {id: each.seen for id, each in self._tables.items() if each.seen}
+            seen = {id: each.planned - each.ahead for id, each in self._tables.items()}
+            self._seen_before = {id: count for id, count in seen.items() if count}
         before = self._seen_before.values()
-        self._busy_tables = len(
-            [seen for seen in before if seen * len(before) >= SAMPLES_PER_PERIOD]
-        )
-        self._tables, self._callers, self._sampled_bytes = {}, {}, 0
+        self._busy_tables = len([n for n in before if n * len(before) >= SAMPLES_PER_PERIOD])
+        self._tables, self._known, self._callers, self._sampled_bytes = {}, {}, {}, 0
         self._until_ms = (now_ms // PERIOD_MS + 1) * PERIOD_MS
 
     def _log_arrival(
-        self, caller: Caller, raw: Any, operation: str, table: int, took_ms: float, now_ms: float
+        self,
+        caller: Caller,
+        messages: Sequence[Any],
+        tables: dict[TableId, TableConfig],
+        took_ms: float,
+        now_ms: float,
     ) -> None:
-        item, wait = find_item(raw, 0), Wait("queue", (self._me,))
-        key: bytes | None = None
-        sort_key = b""
-        if item is not None and item[0] == table and len(item[1]) + len(item[2]) <= _KEY_BYTES_MAX:
-            key, sort_key = item[1], item[2]
-        items = count_items(raw)
-        self._log(
-            SlowEntry(now_ms, took_ms, operation, table, key, sort_key, items, wait, False, caller)
-        )
+        """The first request for an item stands for its frame."""
+        for raw in messages:
+            item = find_item(raw, 0) if raw[0] in _OPERATIONS else None
+            if item is None or item[0] not in tables:
+                continue
+            table, key, sort_key = item
+            if len(key) + len(sort_key) <= _KEY_BYTES_MAX:
+                operation, items, wait = _OPERATIONS[raw[0]], count_items(raw), self._queue
+                self._log(
+                    SlowEntry(
+                        now_ms, took_ms, operation, table, key, sort_key, items, wait, False, caller
+                    )
+                )
+                return
 
     def _log(self, entry: SlowEntry) -> None:
         self.slow.append(entry)
@@ -359,8 +388,6 @@ def _limit_keys(tables: Iterable[TableTraffic]) -> None:
             if left_bytes < 0:
                 table.keep_keys(rank)
         remaining = [each for each in remaining if len(each.keys) > rank + 1]
-    for table in remaining:
-        table.keep_keys(KEPT_KEYS_MAX)
 
 
 def _limit_callers(callers: dict[Caller, float]) -> list[tuple[Caller, float]]:

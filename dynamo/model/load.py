@@ -71,6 +71,10 @@ class TableTraffic(Struct, omit_defaults=True):
             del self.keys[count:]
 
 
+Period: TypeAlias = tuple[dict[int, TableTraffic], list[tuple[Caller, float]]]
+"""The counts of one period, by table id and by caller."""
+
+
 class RankedItem(Struct, frozen=True, array_like=True):
     """An item with its size in bytes, or its number of siblings."""
 

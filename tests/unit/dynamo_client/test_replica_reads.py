@@ -20,6 +20,7 @@ from dynamo.messages.kv import (
     DIGEST_ONLY,
     GET,
     REPAIR_REQUEST,
+    REPEATED,
     REPLICA_DIGEST,
     REPLICA_GET,
     REPLICA_REFUSED,
@@ -52,6 +53,15 @@ async def test_a_silent_replica_is_hedged(db: Database, cluster: FakeCluster) ->
     for _ in range(4):
         assert (await db.table("cart").get("alice")).value == 1
     assert in_flight(db) == 0
+
+
+async def test_a_hedge_is_marked_as_counted(db: Database, cluster: FakeCluster) -> None:
+    for node in cluster.nodes.values():
+        node.rule(REPLICA_GET, silent)
+    with pytest.raises(DeadlineExceeded):
+        await db.table("cart").get("alice", timeout_ms=300)
+    known = [request[3] for request in cluster.requests(REPLICA_GET)]
+    assert (len(known), set(known)) == (3, {None, DIGEST_ONLY, REPEATED})
 
 
 async def test_hedges_stop_when_their_budget_is_spent(

@@ -250,3 +250,29 @@ async def test_a_missing_member_is_named_and_its_partitions_are_counted() -> Non
         while (report := await fetch(db, "session")).tables["session"].counted_share != 1:
             await pause()
     assert (report.tables["session"].items, list(report.missing)) == (100, ["n3"])
+
+
+async def test_keys_stay_in_their_regions() -> None:
+    async with LocalCluster(1, regions="eu,us") as cluster:
+        async with connect(cluster.seeds, regions="eu", timeout_ms=15_000) as eu:
+            await eu.create_table("cards", regions={"eu": 1})
+            await eu.configure_log(slow_ms=1)
+            await eu.table("cards").batch_put([(f"canary{number}", 1) for number in range(100)])
+            assert "canary" in repr((await fetch(eu)).tables["cards"].largest)
+        async with connect(cluster.seeds, regions="us", timeout_ms=15_000) as us:
+            report = await fetch(us)
+    assert report.tables["cards"].items == 100
+    assert "canary" not in repr(report)
+
+
+async def test_without_credit_the_previous_count_is_reported(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(census, "CREDIT_MAX_S", 0.0)
+    async with LocalCluster(1) as cluster, connect(cluster.seeds, timeout_ms=15_000) as db:
+        for key in "ab":
+            await db.table("cart").put(key, 1)
+            assert (await fetch(db, "cart")).tables["cart"].items == 1
+        monkeypatch.setattr(census, "CREDIT_MAX_S", 1.0)
+        monkeypatch.setattr(census, "CPU_SHARE", 1000.0)
+        assert (await fetch(db, "cart")).tables["cart"].items == 2

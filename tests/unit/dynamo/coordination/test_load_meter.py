@@ -13,13 +13,24 @@ from dynamo.config import builtin
 from dynamo.coordination import load_meter
 from dynamo.coordination.load_meter import SLOW_REQUESTS_MAX, LoadMeter, SlowEntry
 from dynamo.messages.batch import BATCH_GET, BATCH_PUT, BatchGet, BatchPut
-from dynamo.messages.kv import GET, PUT, REPLICA_GET, Get, Put
+from dynamo.messages.kv import (
+    DIGEST_ONLY,
+    GET,
+    PUT,
+    REPEATED,
+    REPLICA_GET,
+    STATUS_REQUEST,
+    Get,
+    Put,
+    StatusResponse,
+)
 from dynamo.messages.query import QUERY, Query
 from dynamo.messages.strong import STRONG_GET, STRONG_PUT, StrongGet, StrongPut
 from dynamo.model.keys import item_key
-from dynamo.model.load import WRITE, Caller, MemberLoad, TableContents, Wait
+from dynamo.model.load import WRITE, Caller, MemberLoad, TableContents, TableTraffic, Wait
 from dynamo.model.ranges import build_query_range
 from dynamo.model.types import NodeId, PartitionId, TableId
+from dynamo.operations.load import members
 from dynamo.operations.load.summary import LoadReport, summarize_load
 from dynamo.records.record import operation_id
 from dynamo.testing.cluster.in_memory import WALL_MS, InMemoryCluster
@@ -80,6 +91,34 @@ def test_only_the_window_counts() -> None:
     assert report(meter, 200_000.0).tables["cart"].reads_per_s == 10
     assert report(meter, 200_000.0, 60).tables["cart"].reads_per_s == 55
     assert report(meter, 270_000.0, 60).tables == {}
+
+
+def test_a_direct_read_counts_once_and_any_part_of_it_can_be_slow() -> None:
+    meter, key = LoadMeter("n1"), item_key(PartitionId(0), CART, b"k\x00", b"s")
+    for known in None, DIGEST_ONLY, REPEATED:
+        meter.count(APP, [(REPLICA_GET, 1, key, known)], TABLES, 0.0 if known is None else 150.0, 1)
+    assert report(meter, 1000.0).tables["cart"].reads_per_s == 1
+    expected = "replica_read", b"k\x00", b"s", Wait("queue", ("n1",)), APP
+    assert [(e.operation, e.key, e.sort_key, e.wait, e.caller) for e in meter.slow] == [
+        expected
+    ] * 2
+
+
+def test_a_partial_count_is_extrapolated() -> None:
+    for partitions, items in (0, None), (16, 400):
+        contents = {"cart": TableContents(partitions, 100, 1000)}
+        member = MemberLoad(10.0, {"cart": TableTraffic()}, contents)
+        cart = summarize_load({"n1": member}, ["cart"], 64).tables["cart"]
+        assert (cart.items, cart.counted_share) == (items, partitions / 64)
+
+
+async def test_an_older_member_is_sent_nothing_new() -> None:
+    async def ask(kind: int, wanted: int) -> StatusResponse:
+        assert kind == STATUS_REQUEST
+        return StatusResponse(wanted, 1, {"protocol": {"active": 11, "supported": 11}})
+
+    assert await members.fetch_load(ask, 10) == members.TOO_OLD
+    assert await members.configure_log(ask, "debug", 0) == members.TOO_OLD
 
 
 def test_latency_quantiles() -> None:

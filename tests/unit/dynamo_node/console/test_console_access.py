@@ -38,6 +38,8 @@ async def test_what_other_hosts_see(access: str, overview: int, keys: int) -> No
         assert (item.status, "canary" in item.html) == (keys, keys == 200)
         tables = await console.get("/console/tables", headers=PROXIED)
         assert "alice" not in tables.html or keys == 200
+        load = await console.get("/console/load", headers=PROXIED)
+        assert not ("alice" in load.html or "python" in load.html) or keys == 200
         assert ("canary" in (await console.get(ITEM)).html) == (access != "disabled")
         assert (await console.get("/metrics", headers=PROXIED)).status == 200
 

@@ -244,6 +244,15 @@ async def test_hot_keys_of_internal_tables_are_hidden(get: Get, cluster: SecureC
     assert "No hot keys" in (await get("/console/tables")).text("hot")
 
 
+async def test_a_hot_transactional_key_is_named(get: Get, cluster: SecureCluster) -> None:
+    people = cluster.root.transactions.table("people")
+    async with asyncio.timeout(60):
+        while "tx.people" not in repr((await cluster.root.status())["nodes"]["n1"]["hottest"]):
+            await asyncio.gather(*(people.get("bob") for _ in range(200)))
+    await get("/console/tables", "bob", until=lambda page: "n1 people bob" in page.text("hot"))
+    assert "people" not in (await get("/console/tables", "ann")).text("hot")
+
+
 async def test_direct_grants_cause_a_warning(get: Get, cluster: SecureCluster) -> None:
     db = cluster.root
     await cluster.add_user("old", *list_direct_grants("people", "write"))
