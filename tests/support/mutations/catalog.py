@@ -396,7 +396,6 @@ MUTATIONS = {
         "A gap is declared seen although a replica may hold something in it.",
         ((PutCoordinator, "_settle", _agree_too_early),),
         _UNSYNCED_CRASHES._replace(kinds=("crash", "slow disk", "flapping")),
-        seed=1,
     ),
     "acknowledgement counted twice": Mutation(
         "A message that arrives twice makes a quorum of one.",
@@ -501,6 +500,7 @@ MUTATIONS = {
             cold_disks=True,
             replays=True,
         ),
+        seed=3,
     ),
     **ttl.MUTATIONS,
     **repairs.MUTATIONS,

@@ -98,6 +98,7 @@ MUTATIONS = {
         "The coordinator has missed the newest value, and extends the one before.",
         ((touch, "QuorumRead", _read_one),),
         _VALUES,
+        seed=1,
     ),
     "touch revives an expired value": Mutation(
         "An expired session becomes valid again.",
