@@ -350,7 +350,7 @@ MUTATIONS = {
         SMALL._replace(
             keys=60, operations=2000, kinds=("lost disk", "flapping", "loss"), timing=SLOW_REPAIR
         ),
-        seed=1,
+        seed=199,
     ),
     "bare dot shipped": Mutation(
         "The history is replicated without the siblings that it covers, so they vanish.",
