@@ -138,6 +138,8 @@ async def test_the_advice_applies_and_every_survival_claim_holds(tmp_path: Path)
         assert tables.keys() == {"cart"}
         assert tables["cart"].items() >= proposed["settings"].items()
         assert "1-zone" in {*proposed["survives"]} - {*advice["present"]["survives"]}
+        assert advice["load"]["source"].startswith("Measured")
+        assert advice["load"]["rate"] > 0 < advice["load"]["read_share"] < 1
         assert advice["command"] in report.read_text()
 
         for lost in list_losses(proposed["survives"]):

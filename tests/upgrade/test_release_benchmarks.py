@@ -57,4 +57,5 @@ async def test_the_nodes_of_each_release_can_be_tuned(release: str, tmp_path: Pa
         assert (await bench("run", *options))["operations"] > 0
         advice = await bench("tune", "--trial", "--seconds", "2", "--rate", "300")
         assert advice["proposed"]["modelled"]["write_p50_ms"] > 0
+        assert advice["load"]["source"].startswith("Assumed")
         assert len((await bench("predict", "--trials", "1000"))["cells"]) == 9

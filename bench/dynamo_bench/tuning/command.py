@@ -27,7 +27,6 @@ if TYPE_CHECKING:  # keep numpy out of --help
 
 T = TypeVar("T")
 TRIALS = 200_000
-TRIAL_KEYS = 1000
 TIMEOUT_MS = 3000
 SOURCE_HINT = "For your own cluster, pass --seeds."
 
@@ -52,7 +51,11 @@ Survive = Annotated[
 ]
 Trace = Annotated[
     Path | None,
-    typer.Option(exists=True, dir_okay=False, help="CSV trace of your application's operations."),
+    typer.Option(
+        exists=True,
+        dir_okay=False,
+        help="A trace of your application's operations, or a YCSB property file.",
+    ),
 ]
 Only = Annotated[str | None, typer.Option(help="Which to use, if the sweep has several.")]
 
@@ -89,7 +92,12 @@ def tune(
     trial: Annotated[
         bool, typer.Option("--trial", help="With --seeds: measure the best on scratch tables.")
     ] = False,
-    rate: Annotated[float, typer.Option(min=1, help="Requests per second in the trial.")] = 200,
+    rate: Annotated[
+        float | None,
+        typer.Option(
+            min=1, help="Requests per second in the trial. [default: the table's, from 100 to 500]"
+        ),
+    ] = None,
     seconds: Annotated[float, typer.Option(min=1, help="Length of the trial.")] = 60,
     report: Annotated[
         Path | None,
@@ -109,8 +117,8 @@ def tune(
         rank_choices,
     )
     from dynamo_bench.tuning.choices import choices_from_model
+    from dynamo_bench.tuning.live.demand import Demand, read_demand
     from dynamo_bench.tuning.live.recommendation import Question, show
-    from dynamo_bench.tuning.live.trial import TrialPlan
     from dynamo_bench.tuning.regions.commands import recommend_design
     from dynamo_bench.tuning.requirements import (
         Requirements,
@@ -118,8 +126,6 @@ def tune(
         parse_staleness,
         parse_tolerance,
     )
-    from dynamo_bench.tuning.traffic import TrafficSummary, summarize_traffic
-    from dynamo_bench.tuning.workloads.trace import build_profile, read_trace
 
     if (sweep or fit or rtt) and not is_given(context, "seeds"):
         seeds = None  # the command line overrides the environment
@@ -147,17 +153,16 @@ def tune(
     if requirements.stale and requirements.stale.after_ms is None and trace is None:
         raise typer.BadParameter("add an age such as @100ms, or pass --trace", param_hint="--stale")
     by_age = requirements.stale is not None and requirements.stale.after_ms is None
-    traffic = (
-        summarize_traffic(read_trace(trace, needs_times=by_age)) if trace else TrafficSummary()
+    demand = (
+        read_demand(trace, needs_times=by_age, needs_profile=bool(seeds)) if trace else Demand()
     )
+    traffic = demand.traffic
     if seeds:
         refuse_options(context, ("rtt",), "--seeds measures the round trips")
         counts = parse_choices(n, REPLICA_COUNTS, "--n") if is_given(context, "n") else None
-        question = Question(table, requirements, traffic, counts, users, strong)
-        if trial:
-            profile = build_profile("trace" if trace else "ycsb-a", TRIAL_KEYS, file=trace)
-            question = question._replace(trial=TrialPlan(profile, rate, seconds))
-        advice = run_interruptibly(_ask_cluster(seeds, question))
+        question = Question(table, requirements, demand, counts, users, strong)
+        asking = _ask_cluster(seeds, question, bool(trace), seconds if trial else None, rate)
+        advice = run_interruptibly(asking)
         show(advice, table, report, as_json=as_json)
         raise typer.Exit(0 if advice.proposed else 1)
     if requirements.tolerance and requirements.tolerance.unit in ("host", "zone"):
@@ -194,11 +199,18 @@ def tune(
     raise typer.Exit(0 if best else 1)
 
 
-async def _ask_cluster(seeds: str, question: "Question") -> "Recommendation":
+async def _ask_cluster(
+    seeds: str, question: "Question", has_trace: bool, trial_s: float | None, rate: float | None
+) -> "Recommendation":
+    from dynamo_bench.tuning.live.demand import learn_demand
     from dynamo_bench.tuning.live.recommendation import recommend
+    from dynamo_bench.tuning.live.trial import TrialPlan
 
     async with connect(seeds, timeout_ms=TIMEOUT_MS) as db:
-        return await recommend(db, question)
+        demand = question.demand if has_trace else await learn_demand(db, question.table)
+        rate = rate or demand.choose_trial_rate()
+        plan = TrialPlan(demand.profile, rate, trial_s) if trial_s else None
+        return await recommend(db, question._replace(demand=demand, trial=plan))
 
 
 def _parse_option(text: str | None, parse: Callable[[str], T], option: str) -> T | None:

@@ -12,6 +12,7 @@ from dynamo_bench.tuning.live import comparison
 from dynamo_bench.tuning.live.candidates import Candidate, Ranking, rank_placements, rank_quorums
 from dynamo_bench.tuning.live.cluster import LiveCluster, observe
 from dynamo_bench.tuning.live.comparison import Side, format_settings
+from dynamo_bench.tuning.live.demand import Demand
 from dynamo_bench.tuning.live.survival import SurvivalAnalysis
 from dynamo_bench.tuning.live.trial import TrialPlan, run_trial, warm_up
 from dynamo_bench.tuning.pbs.measured import ClusterIdle
@@ -30,12 +31,16 @@ RIVALS_SHOWN = 3
 class Question(NamedTuple):
     table: str
     requirements: Requirements
-    traffic: TrafficSummary = TrafficSummary()
+    demand: Demand = Demand()
     counts: Sequence[int] | None = None
     """The replication factors to consider; None lets the table and the cluster decide."""
     users: str | None = None
     strong: bool = False
     trial: TrialPlan | None = None
+
+    @property
+    def traffic(self) -> TrafficSummary:
+        return self.demand.traffic
 
 
 class Recommendation(NamedTuple):
@@ -49,6 +54,7 @@ class Recommendation(NamedTuple):
     """None if there is nothing to change."""
     definition: str | None
     notes: Sequence[str]
+    demand: Demand
 
     @property
     def sides(self) -> list[Side]:
@@ -74,6 +80,7 @@ class Recommendation(NamedTuple):
             "proposed": self.proposed and self.proposed.as_json(),
             "too_close": [comparison.list_settings(each.config) for each in self.rivals],
             "command": self.command,
+            "load": self.demand.as_json(),
             "notes": self.notes,
         }
 
@@ -114,7 +121,7 @@ async def recommend(db: Database, question: Question) -> Recommendation:
         definition = comparison.format_definition(best.config)
     notes = [*_explain(live, question, analysis.impaired), *_explain_ties(best, rivals, question)]
     sides = describe("present", present), describe("proposed", best)
-    return Recommendation(ranking, *sides, rivals, command, definition, notes)
+    return Recommendation(ranking, *sides, rivals, command, definition, notes, question.demand)
 
 
 def show(advice: Recommendation, table: str, report: Path | None, *, as_json: bool) -> None:
@@ -213,7 +220,7 @@ def _explain(live: LiveCluster, question: Question, impaired: Sequence[str]) -> 
             yield "The trial leaves out the cost of indexes, change logs and transactions."
     else:
         yield f"Latencies are modelled for {where} from the nodes' delays; --trial measures them."
-    yield f"Reads count as {question.traffic.read_share:.0%} of the requests; --trace sets that."
+    yield question.demand.describe()
     if not live.exists:
         kind = "strong table" if question.strong else "table"
         yield f"There is no {kind} {question.table}; this is for a new one."

@@ -214,7 +214,7 @@ async def test_placements_are_not_ranked_on_too_few_samples(
 
     monkeypatch.setattr(recommendation, "observe", observe)
     db: Any = None
-    advice = await recommend(db, Question("cart", Requirements(), EVEN))
+    advice = await recommend(db, Question("cart", Requirements()))
     assert advice.proposed
     assert any("too noisy" in note for note in advice.notes) == is_noisy
     assert (advice.command is None) == is_noisy

@@ -1,0 +1,78 @@
+"""What `tune` learns about a table's load, and what it says that it assumed."""
+
+import asyncio
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+import pytest
+from simulated_loop import Simulation
+
+from dynamo.operations.load.summary import TableLoad
+from dynamo.testing.runner.scenario import TABLES, TIMING, ScenarioConfig
+from dynamo_bench.tuning.live.demand import Demand, build_demand, learn_demand, read_demand
+from dynamo_client import RAW, Database
+
+IDLE: dict[str, Any] = dict.fromkeys(TableLoad.__struct_fields__, ()) | {
+    "reads_per_s": 0,
+    "writes_per_s": 0,
+    "queries_per_s": 0,
+    "read_share": None,
+    "items": None,
+}
+
+
+def build(**fields: Any) -> Demand:
+    return build_demand(TableLoad(**IDLE | fields), 60, 1_000_000)
+
+
+@pytest.mark.slow
+def test_the_nodes_tell_the_mix_sizes_and_skew() -> None:
+    async def scenario(_: object, db: Database) -> None:
+        table = db.table(TABLES[0].name, RAW)
+        for number in range(100):
+            await table.put(f"k{number}", bytes(3000))
+            await table.get(f"k{number}")
+            for _ in range(2):
+                await table.get("k0")
+        await asyncio.wait([asyncio.Future()], timeout=4)
+        demand = await learn_demand(db, TABLES[0].name)
+        assert demand.source.startswith("Measured")
+        assert demand.traffic.read_share == pytest.approx(0.75, abs=0.08)
+        assert demand.value_bytes == pytest.approx(3000, rel=0.1)
+        assert demand.hottest_share == pytest.approx(0.5, abs=0.15)
+        assert (await learn_demand(db, "missing")).source.startswith("Assumed")
+
+    timing = replace(TIMING, request_timeout_ms=1000)
+    shape = ScenarioConfig(nodes=3, spares=0, partitions=8, tables=TABLES[:1], timing=timing)
+    Simulation(0, shape._replace(limit_ms=300_000)).run(scenario)
+
+
+def test_a_hot_key_does_not_distort_the_sizes() -> None:
+    sizes = ((100, 0.9), (10_000, 0.1))
+    demand = build(reads_per_s=50, read_share=1.0, value_sizes=sizes, key_shares=(0.3, 0.1))
+    assert demand.hottest_share == pytest.approx(0.3)
+    assert demand.value_bytes == pytest.approx(1090, rel=0.1)
+    assert (demand.traffic.read_share, demand.profile.mix["update"] > 0) == (1, True)
+
+
+def test_an_idle_table_names_what_was_assumed() -> None:
+    assert "assumed: read share, key skew, value size" in build().describe()
+    stored = build(value_sizes=((70, 1.0),))
+    assert (stored.value_bytes, "value size" in stored.source) == (70, False)
+
+
+@pytest.mark.parametrize(
+    ("rate", "size", "trial_rate"), [(3, 9, 100), (300, 9, 300), (9e4, 9, 500), (300, 1 << 20, 6)]
+)
+def test_the_trial_is_bounded_in_requests_and_bytes(
+    rate: float, size: int, trial_rate: int
+) -> None:
+    demand = build(writes_per_s=rate, read_share=0.0, value_sizes=((size, 1.0),))
+    assert (demand.choose_trial_rate(), max(demand.profile.sizes) < 1_000_000) == (trial_rate, True)
+
+
+def test_a_ycsb_file_can_stand_for_the_application(tmp_path: Path) -> None:
+    (file := tmp_path / "workload").write_text("readproportion=0.9\nupdateproportion=0.1\n")
+    demand = read_demand(file, needs_times=False, needs_profile=True)
+    assert (demand.traffic.read_share, demand.value_bytes) == (pytest.approx(0.9), 1000)
