@@ -37,6 +37,8 @@ class Profile(NamedTuple):
     threads: int = 0
     """For scans: spread items over this many keys, using sort keys. 0 gives each its own key."""
     scan_items: int = SCAN_ITEMS
+    names: Sequence[tuple[bytes, bytes]] = ()
+    """The key and sort key of the first items, where it matters which nodes own them."""
 
     def shrink(self, count: int) -> "Profile":
         """Keep the first `count` items. The latter half of them get the others' requests too."""
@@ -48,6 +50,8 @@ class Profile(NamedTuple):
     def action(self, kind: str, number: int) -> Action:
         """Build an action on item `number`; numbers past the initial items are inserts."""
         size = self.sizes[number % len(self.sizes)]
+        if 0 <= number < len(self.names):
+            return Action(kind, self.names[number][0], size, self.names[number][1])
         if not self.threads:
             return Action(kind, b"item%d" % number, size)
         thread, post = number % self.threads, number // self.threads

@@ -125,7 +125,9 @@ async def _compare(name: str, seconds: float) -> list[Median]:
 async def _run_application(db: Database) -> AsyncIterator[Mapping[str, list[float]]]:
     """Yield the latencies of the reads and of the writes, which keep growing."""
     client = LoadClient(await open_items(db, TABLE, "siblings"), LatencyRecorder(inf, 0))
-    profile = build_mix_profile(APPLICATION, KEYS)
+    profile = build_mix_profile(APPLICATION, KEYS)._replace(
+        names=[(b"customer-%d" % at, b"") for at in range(KEYS)]
+    )
     actions = generate_actions(profile, 1, 1, np.random.default_rng(2))
     taken_ms: dict[str, list[float]] = {"read": [], "write": []}
 
@@ -148,6 +150,7 @@ async def _run_application(db: Database) -> AsyncIterator[Mapping[str, list[floa
 
 
 async def _run(program: str, *arguments: str) -> bytes:
+    typer.echo(f"{time.strftime('%X')} {program} {' '.join(arguments)}", err=True)
     path = Path(sys.executable).with_name(program)
     process = await asyncio.create_subprocess_exec(path, *arguments, stdout=asyncio.subprocess.PIPE)
     printed, _ = await process.communicate()

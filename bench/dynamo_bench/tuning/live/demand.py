@@ -116,7 +116,8 @@ def build_demand(load: TableLoad, seconds: float, value_bytes_max: int) -> Deman
     if assumed:
         source += f" (too few requests, so assumed: {', '.join(assumed)})"
     reads = min(max(read_share, SHARE_MIN), 1 - SHARE_MIN)
-    profile = Profile({"read": reads, "update": 1 - reads}, sizes, weights)
+    names = [(each.key, each.sort_key) for each in load.hottest]
+    profile = Profile({"read": reads, "update": 1 - reads}, sizes, weights, names=names)
     return Demand(TrafficSummary(read_share), profile, rate, source)
 
 

@@ -16,6 +16,7 @@ import numpy as np
 
 from dynamo.config import TableConfig
 from dynamo.model.types import TableId
+from dynamo.ring.hashing import partition_of, token_of
 from dynamo_bench.harness.arrivals import Operate, arrivals, open_loop
 from dynamo_bench.harness.cluster import CannotMeasure
 from dynamo_bench.harness.measure import report_elapsed
@@ -35,6 +36,7 @@ FILL_SHARE = 0.2
 PROBE_ONE_IN = 10
 """One in this many turns writes a new item and reads it at once."""
 IN_FLIGHT_MAX = 256
+PLACED_KEYS = 32
 WARM_UP_STEP_S, WARM_UP_STEPS = 2.0, 10
 
 
@@ -48,8 +50,8 @@ class TrialPlan(NamedTuple):
 class _Subject:
     """One scratch table and its measurements."""
 
-    def __init__(self, client: LoadClient) -> None:
-        self.client, self._numbers = client, count()
+    def __init__(self, client: LoadClient, profile: Profile) -> None:
+        self.client, self.profile, self._numbers = client, profile, count()
         self.taken_ms: dict[bool, list[float]] = {False: [], True: []}
         """By whether the operation writes."""
         self.counts = Counter[str]()
@@ -91,12 +93,17 @@ async def run_trial(
     """
     fill_s = FILL_SHARE * plan.seconds
     keys = max(1, min(len(plan.profile.sizes), round(fill_s * plan.rate / len(candidates))))
-    profile = plan.profile.shrink(keys)
+    profile, partitions = plan.profile.shrink(keys), db.ring().partitions
     async with AsyncExitStack() as stack:
-        subjects = [_Subject(await _open(stack, db, each.config)) for each in candidates]
-        initial = ((each, profile.action("update", at)) for at in range(keys) for each in subjects)
+        subjects = []
+        for config, *_ in candidates:
+            client, id = await _open(stack, db, config)
+            subjects.append(_Subject(client, place_hot_keys(profile, config.id, id, partitions)))
+        initial = (
+            (each, each.profile.action("update", at)) for at in range(keys) for each in subjects
+        )
         streams = {  # with a shared one, writes would come in bursts and wait for each other
-            each: generate_actions(profile, 1, 1, np.random.default_rng(seed))
+            each: generate_actions(each.profile, 1, 1, np.random.default_rng(seed))
             for seed, each in enumerate(subjects)
         }
         turns = ((at, each, next(streams[each])) for at in count(1) for each in subjects)
@@ -121,6 +128,22 @@ async def run_trial(
     return [each.summarize(c.choice) for each, c in zip(subjects, candidates, strict=True)]
 
 
+def place_hot_keys(profile: Profile, real: TableId, scratch: TableId, partitions: int) -> Profile:
+    """Rename the first items, so that they have the same owners as in the real table.
+
+    A partition depends on the table's id, and one hot key at a distant owner can move the median.
+    """
+
+    def rename(number: int) -> tuple[bytes, bytes]:
+        wanted = partition_of(token_of(real, profile.action("read", number).key), partitions)
+        keys = (b"hot%d-%d" % (number, attempt) for attempt in count())
+        return next(
+            k for k in keys if partition_of(token_of(scratch, k), partitions) == wanted
+        ), b""
+
+    return profile._replace(names=[*map(rename, range(min(PLACED_KEYS, len(profile.sizes))))])
+
+
 async def warm_up(db: Database, rate: float) -> None:
     """Write to a scratch table until the nodes have enough delays for the model, or give up."""
     ring = db.ring()
@@ -128,7 +151,7 @@ async def warm_up(db: Database, rate: float) -> None:
     regions = tuple((region.name, n) for region in ring.regions)
     config = replace(TableConfig("warm-up", TableId(1), n, 1, 1, "lww"), regions=regions)
     async with AsyncExitStack() as stack:
-        client, numbers = await _open(stack, db, config), cycle(range(1000))
+        (client, _), numbers = await _open(stack, db, config), cycle(range(1000))
 
         async def write(_: float) -> None:
             with suppress(DynamoError):
@@ -142,9 +165,12 @@ async def warm_up(db: Database, rate: float) -> None:
                 return
 
 
-async def _open(stack: AsyncExitStack, db: Database, config: TableConfig) -> LoadClient:
+async def _open(
+    stack: AsyncExitStack, db: Database, config: TableConfig
+) -> tuple[LoadClient, TableId]:
     table = await stack.enter_async_context(scratch_table(db, TableTemplate(config.name, config)))
-    return LoadClient(await open_items(db, table.name, table.kind), LatencyRecorder(0, 0))
+    items = await open_items(db, table.name, table.kind)
+    return LoadClient(items, LatencyRecorder(0, 0)), db.view().table(table.name).id
 
 
 async def _drive(

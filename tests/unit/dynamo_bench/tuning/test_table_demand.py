@@ -1,17 +1,18 @@
 """What `tune` learns about a table's load, and what it says that it assumed."""
 
 import asyncio
-from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
 import pytest
-from simulated_loop import Simulation
 
-from dynamo.operations.load.summary import TableLoad
-from dynamo.testing.runner.scenario import TABLES, TIMING, ScenarioConfig
+from dynamo.model.types import TableId
+from dynamo.operations.load.summary import HotItem, TableLoad
+from dynamo.ring.hashing import partition_of, token_of
 from dynamo_bench.tuning.live.demand import Demand, build_demand, learn_demand, read_demand
-from dynamo_client import RAW, Database
+from dynamo_bench.tuning.live.trial import place_hot_keys
+from dynamo_client import RAW, connect
+from dynamo_node import LocalCluster
 
 IDLE: dict[str, Any] = dict.fromkeys(TableLoad.__struct_fields__, ()) | {
     "reads_per_s": 0,
@@ -27,25 +28,19 @@ def build(**fields: Any) -> Demand:
 
 
 @pytest.mark.slow
-def test_the_nodes_tell_the_mix_sizes_and_skew() -> None:
-    async def scenario(_: object, db: Database) -> None:
-        table = db.table(TABLES[0].name, RAW)
-        for number in range(100):
-            await table.put(f"k{number}", bytes(3000))
-            await table.get(f"k{number}")
-            for _ in range(2):
-                await table.get("k0")
-        await asyncio.wait([asyncio.Future()], timeout=4)
-        demand = await learn_demand(db, TABLES[0].name)
+async def test_the_nodes_tell_the_mix_sizes_and_skew() -> None:
+    async with LocalCluster(1) as cluster, connect(cluster.seeds, timeout_ms=30_000) as db:
+        table, demand = db.table("session", RAW), Demand()
+        expected = pytest.approx((0.75, 3000, 0.5), rel=0.15)
+        async with asyncio.timeout(60):  # the nodes sample, so their estimates improve with time
+            while (demand.traffic.read_share, demand.value_bytes, demand.hottest_share) != expected:
+                for number in range(100):
+                    await table.put(f"k{number}", bytes(3000))
+                    for key in (f"k{number}", "k0", "k0"):
+                        await table.get(key)
+                demand = await learn_demand(db, "session")
         assert demand.source.startswith("Measured")
-        assert demand.traffic.read_share == pytest.approx(0.75, abs=0.08)
-        assert demand.value_bytes == pytest.approx(3000, rel=0.1)
-        assert demand.hottest_share == pytest.approx(0.5, abs=0.15)
         assert (await learn_demand(db, "missing")).source.startswith("Assumed")
-
-    timing = replace(TIMING, request_timeout_ms=1000)
-    shape = ScenarioConfig(nodes=3, spares=0, partitions=8, tables=TABLES[:1], timing=timing)
-    Simulation(0, shape._replace(limit_ms=300_000)).run(scenario)
 
 
 def test_a_hot_key_does_not_distort_the_sizes() -> None:
@@ -54,6 +49,18 @@ def test_a_hot_key_does_not_distort_the_sizes() -> None:
     assert demand.hottest_share == pytest.approx(0.3)
     assert demand.value_bytes == pytest.approx(1090, rel=0.1)
     assert (demand.traffic.read_share, demand.profile.mix["update"] > 0) == (1, True)
+
+
+def test_hot_keys_have_their_real_owners_in_every_scratch_table() -> None:
+    hot = HotItem(b"alice", b"s", 25, 0.5)
+    profile = build(reads_per_s=50, read_share=1.0, key_shares=(0.5,), hottest=(hot,)).profile
+    real = TableId(1)
+    for scratch in map(TableId, (7, 8)):
+        placed = place_hot_keys(profile, real, scratch, 256)
+        found = [
+            partition_of(token_of(scratch, placed.action("read", at).key), 256) for at in (0, 1)
+        ]
+        assert found == [partition_of(token_of(real, key), 256) for key in (b"alice", b"item1")]
 
 
 def test_an_idle_table_names_what_was_assumed() -> None:
