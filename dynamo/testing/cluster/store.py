@@ -240,7 +240,8 @@ class SimulatedPageCache(Prefetcher):
     def __init__(self, disk: Disk) -> None:
         self.is_active = disk.world.has_cold_disks
         self._disk, self._rng = disk, disk.world.rng(f"page cache {disk.name} {disk.world.now}")
-        self._loaded_ms: dict[Hashable, float] = {}
+        self._loads: dict[Hashable, tuple[float, float]] = {}
+        """When each read in progress ends, and the disk's slowness when it began."""
 
     def load_keys(self, keys: tuple[ItemKey, ...]) -> bool:
         return self._load(keys)
@@ -254,10 +255,12 @@ class SimulatedPageCache(Prefetcher):
         if not self.is_active:
             return True
         now_ms = self._disk.world.now
-        delay_ms = self._rng.choice(READ_DELAYS_MS) * self._disk.slowness
-        if self._loaded_ms.setdefault(read, now_ms + delay_ms) > now_ms:
+        slowness = self._disk.slowness
+        delay_ms = self._rng.choice(READ_DELAYS_MS) * slowness
+        loaded_ms, first_slowness = self._loads.setdefault(read, (now_ms + delay_ms, slowness))
+        if loaded_ms > now_ms and slowness >= first_slowness:  # healing a disk ends its slow reads
             return False
-        del self._loaded_ms[read]
+        del self._loads[read]
         return True
 
 

@@ -491,17 +491,6 @@ MUTATIONS = {
         ((Forest, "replay", lambda *_: None),),
         SMALL._replace(kinds=("crash",)),
     ),
-    "parked requests overtaken by any message": Mutation(
-        "A link's epochs and requests are handled out of order.",
-        ((cold_reads, "find_read_set", _never_ordered), (cold_reads, "WARM_KEYS_MAX", 2)),
-        ScenarioConfig(
-            operations=500,
-            kinds=("join", "leave", "slow disk", "slow disk", "partition"),
-            cold_disks=True,
-            replays=True,
-        ),
-        seed=3,
-    ),
     **ttl.MUTATIONS,
     **repairs.MUTATIONS,
     **reads.MUTATIONS,
@@ -515,6 +504,10 @@ RARE = {
     "floor left behind by a copy": Mutation(
         "The next owner reports an applied delete as not applied.",
         ((StableVectors, "floors", lambda *_: ()),),
+    ),
+    "parked requests overtaken by any message": Mutation(
+        "A link's epochs and requests are handled out of order.",
+        ((cold_reads, "find_read_set", _never_ordered),),
     ),
 }
 """Mutations that random runs almost never expose; directed tests apply them."""

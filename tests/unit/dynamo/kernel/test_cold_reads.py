@@ -5,6 +5,7 @@ from random import Random
 from typing import Any
 
 import pytest
+from mutations.catalog import RARE, apply_mutation
 from single_node import SingleNode
 
 from dynamo.kernel import cold_reads
@@ -12,6 +13,7 @@ from dynamo.kernel.cold_reads import PARKED_MS_MAX, WARM_MS, ColdReadGate
 from dynamo.messages.batch import BATCH_GET, REPLICA_GETS, BatchGet
 from dynamo.messages.events import ClientGone, Received
 from dynamo.messages.kv import CLUSTER_REQUEST, GET, REPLICA_GET, REPLICA_SCAN, Get
+from dynamo.messages.membership import EPOCH_MESSAGE
 from dynamo.model.types import ItemKey
 from dynamo.ports import Prefetcher
 from dynamo.testing.cluster.in_memory import CART
@@ -85,6 +87,21 @@ def test_client_requests_and_scans_wait_for_their_records(harness: Harness) -> N
     assert harness.send(single, batch, (REPLICA_SCAN, 3, 0, b""), other) == [4]
     harness.cache.missing.clear()
     assert harness.release() == [1, 2, 3]
+
+
+def handle_around_an_epoch(harness: Harness) -> list[int]:
+    handled = harness.send(get(1, COLD), (EPOCH_MESSAGE, 2), get(3, HOT))
+    harness.cache.missing.clear()
+    return handled + harness.release()
+
+
+def test_an_epoch_keeps_its_place_among_parked_requests(harness: Harness) -> None:
+    assert handle_around_an_epoch(harness) == [1, 2, 3]
+
+
+def test_mutation_that_lets_an_epoch_overtake_is_detected(harness: Harness) -> None:
+    with apply_mutation(RARE["parked requests overtaken by any message"]):
+        assert handle_around_an_epoch(harness) == [2, 3, 1]
 
 
 @pytest.mark.parametrize("seed", range(10))
