@@ -38,6 +38,9 @@ RESTRICTED_WRITES = ("restricted put", "restricted update", "restricted transact
 UNSAFE_MS = (-10.0, 30.0)
 """No write that cannot be repeated is sent at these times from the beginning of the fault. It would
 be in its node then, or rely on a probe from before, and may end unknown (decision 330)."""
+FIRST_REQUEST_MS = 110.0
+"""With regions, a restricted write can be in flight for this much longer: a simulated service's
+first request asks every member for the tables."""
 ONSET = {-2.0: RESTRICTED_WRITES, 35.0: ("counter add", *RESTRICTED_WRITES)}
 ONSET_KEYS = 4
 SLOW_SYNC_MS = 300.0
@@ -240,8 +243,9 @@ class Run:
 
     async def _send(self, name: str, request: Request, key: str) -> None:
         at_ms = self._world.now - self._begins_ms
-        is_sent_once = name == "counter add" or (self.shape.regions and name in RESTRICTED_WRITES)
-        if is_sent_once and UNSAFE_MS[0] < at_ms < UNSAFE_MS[1]:
+        is_regional = bool(self.shape.regions) and name in RESTRICTED_WRITES
+        from_ms = UNSAFE_MS[0] - is_regional * FIRST_REQUEST_MS
+        if (name == "counter add" or is_regional) and from_ms < at_ms < UNSAFE_MS[1]:
             return
         try:
             await request(key)
