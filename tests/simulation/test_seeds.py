@@ -2,13 +2,14 @@
 
 from collections import Counter
 from collections.abc import Callable
+from functools import partial
 
 import pytest
 
 from dynamo.operations.retries import RetryStep
 from dynamo.testing.faults.disk import DiskFaults
 from dynamo.testing.faults.scheduler import KINDS
-from dynamo.testing.runner.runs import RunSummary, run_seeds
+from dynamo.testing.runner.runs import RunSummary, run_seed, run_seeds
 from dynamo.testing.runner.scenario import Scenario, ScenarioConfig
 from dynamo.testing.runner.swarm import draw_config
 
@@ -19,6 +20,12 @@ CHUNKS = [
 ]
 OPERATIONS_MIN = 2000
 FAULTS_AT_ONCE_MIN = 3
+
+
+def draw_favouring(kind: str, seed: int) -> ScenarioConfig:
+    """Return the seed's configuration with one kind of fault for half of all episodes."""
+    config = draw_config(seed)
+    return config._replace(kinds=config.kinds + (kind,) * len(config.kinds))
 
 
 @pytest.mark.slow
@@ -32,10 +39,14 @@ def test_guarantees_hold(first: int, record_property: Callable[[str, object], No
     record_property("simulated operations", dict(summary.outcomes))
     assert not summary.failed, "\n".join(summary.lines())
     assert summary.overlapping_min >= FAULTS_AT_ONCE_MIN
-    configs = map(draw_config, range(first, first + CHUNK))
-    drawn_kinds = {kind for config in configs for kind in config.kinds}
-    drawn_kinds -= set(DiskFaults.SILENT)  # their preconditions are rare; see test_disks.py
-    assert {kind for kind in KINDS if summary.faults[kind]} >= drawn_kinds
+    drawn = {kind: seed for seed in range(first, first + CHUNK) for kind in draw_config(seed).kinds}
+    # The silent disk faults have rare preconditions; see test_disks.py.
+    missed = [kind for kind in drawn if not summary.faults[kind] and kind not in DiskFaults.SILENT]
+    assert len(missed) <= 1
+    for kind in missed:  # a run has few episodes of each kind, so chance can leave one out
+        result = run_seed(drawn[kind], partial(draw_favouring, kind))
+        assert not result.violation
+        assert result.faults.get(kind), f"{kind!r} never occurs"
 
 
 def test_every_kind_of_fault_is_drawn_often() -> None:
