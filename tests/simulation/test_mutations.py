@@ -60,7 +60,7 @@ def test_stale_patch_is_reported_as_a_crash() -> None:
 
 
 def test_patch_targets_exist_and_are_restored() -> None:
-    for mutation in (MUTATIONS | catalog.RARE).values():
+    for mutation in (MUTATIONS | catalog.RARE | collection.RARE).values():
         before = [getattr(target, name) for target, name, _ in mutation.patches]
         with apply_mutation(mutation):
             pass

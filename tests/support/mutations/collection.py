@@ -68,12 +68,6 @@ MUTATIONS: dict[str, Mutation] = {
     "floor forgets promises": Mutation(
         "A late accept of an old ballot succeeds.", (_forget(promised=NO_BALLOT),), _DELAYS
     ),
-    "removal asks only a majority": Mutation(
-        "The owner that missed the delete brings the value back.",
-        ((TombstoneRemoval, "begin", _ask_majority),),
-        _RESTING._replace(kinds=("loss",)),
-        seed=1,
-    ),
     "partition copy omits floors": Mutation(
         "New owners issue old versions.",
         ((RegisterCopies, "merge_page", _merge_without_floors),),
@@ -86,7 +80,6 @@ MUTATIONS: dict[str, Mutation] = {
         "A rolled-back disk brings a deleted value back.",
         ((RegisterCopies, "complete", lambda *_: None),),
         _RESTING._replace(kinds=("old image", "crash"), gap_ms=300.0, rest_ms=1500.0),
-        seed=3,
     ),
     "stream starts afresh after a collection": Mutation(
         "A slow consumer misses the versions before it.",
@@ -94,3 +87,11 @@ MUTATIONS: dict[str, Mutation] = {
         _RESTING._replace(watchers=4, tracks=0),
     ),
 }
+
+RARE = {
+    "removal asks only a majority": Mutation(
+        "The owner that missed the delete brings the value back.",
+        ((TombstoneRemoval, "begin", _ask_majority),),
+    ),
+}
+"""Anti-entropy hides these in nearly all random runs; directed tests apply them."""

@@ -97,8 +97,7 @@ MUTATIONS = {
     "touch reads one replica": Mutation(
         "The coordinator has missed the newest value, and extends the one before.",
         ((touch, "QuorumRead", _read_one),),
-        _VALUES,
-        seed=1,
+        _MISSED_TOUCHES._replace(timing=replace(_MISSED_TOUCHES.timing, exchange_interval_ms=3000)),
     ),
     "touch revives an expired value": Mutation(
         "An expired session becomes valid again.",

@@ -4,9 +4,12 @@ from typing import Any
 
 import pytest
 from membership_cluster import N1, N2, N3, N4, MembershipCluster
+from mutations.collection import RARE
+from mutations.mutation import apply_mutation
 from test_votes import KEYS, LEDGER
 
 from dynamo.errors import Code, CorruptData
+from dynamo.messages.passes import REGISTER_PASS
 from dynamo.messages.snapshot import BEGIN_SNAPSHOT, READ_SNAPSHOT, BeginSnapshot, ReadSnapshot
 from dynamo.messages.strong import (
     ACCEPT_REQUEST,
@@ -31,16 +34,22 @@ KEY, AGE_MS = KEYS[0], 1000
 
 
 class RecordingCluster(MembershipCluster):
-    """Keeps all peer messages, and loses those of the kinds in `lost_kinds`."""
+    """Keeps all peer messages, and loses those of the kinds in `lost_kinds`.
+
+    The node `behind` stays linked, but gets no value from a round or from anti-entropy.
+    """
 
     def __init__(self, founding: int = 3, **options: Any) -> None:
         self.seen: list[Envelope] = []
         self.lost_kinds: set[int] = set()
+        self.behind: NodeId | None = None
         super().__init__(founding, exchange_interval_ms=100, tombstone_age_ms=AGE_MS, **options)
 
     def receive(self, envelope: Envelope) -> bool:
         self.seen.append(envelope)
-        return envelope.message[0] in self.lost_kinds or super().receive(envelope)
+        kind = envelope.message[0]
+        is_missed = envelope.to == self.behind and kind in (ACCEPT_REQUEST, REGISTER_PASS)
+        return is_missed or kind in self.lost_kinds or super().receive(envelope)
 
     def build_put(
         self, key: bytes, payload: bytes | None, expected: int = ANY_VERSION
@@ -57,9 +66,11 @@ class RecordingCluster(MembershipCluster):
         found, members = set(), self.cores[N1].topology.members
         for absent in members:
             self.partition_network(absent)
-            for node in set(members) - {absent}:
+            for node in sorted(set(members) - {absent}):
                 get = StrongGet(STRONG_GET, self.next_id(), 0, 0, LEDGER, key, b"")
-                found.add(self.ask(node, get).payload)
+                if self.ask(node, get) is None:
+                    self.pass_ms(200)  # a rejected ballot is retried after a pause
+                found.add(self.answers[get.id].payload)
         self.partition_network()
         return found
 
@@ -121,6 +132,26 @@ def test_nothing_is_collected_while_an_owner_is_unreachable() -> None:
     assert cluster.count_registers() == 3
     cluster.partition_network()
     cluster.collect()
+
+
+def read_after_a_missed_delete(owner: NodeId) -> set[bytes | None]:
+    cluster = RecordingCluster()
+    cluster.write(KEY, b"old")
+    cluster.behind = owner
+    assert cluster.ask(N2 if owner == N1 else N1, cluster.build_put(KEY, None)).version == 2
+    cluster.pass_ms(3 * AGE_MS)
+    cluster.behind = None
+    return cluster.read_everywhere(KEY)
+
+
+@pytest.mark.parametrize("owner", [N1, N2, N3])
+def test_a_linked_owner_that_missed_the_delete_does_not_bring_it_back(owner: NodeId) -> None:
+    assert read_after_a_missed_delete(owner) == {None}
+
+
+def test_mutation_that_asks_only_a_majority_is_detected() -> None:
+    with apply_mutation(RARE["removal asks only a majority"]):
+        assert any(b"old" in read_after_a_missed_delete(owner) for owner in (N1, N2, N3))
 
 
 def test_nothing_changes_before_the_upgrade_is_finalized() -> None:
