@@ -22,10 +22,12 @@ class DeadNodes:
         self.rng: Random = cluster.world.rng("dead nodes")
 
     def dead_node(self) -> Episode | None:
-        """Destroy a member and its disk, provided all other disks are intact."""
+        """Destroy a member and its disk, provided all other disks are intact and can decide."""
         if not self._disks.may_lose_data(while_changing=True):
             return None
         dead = self.rng.choice(self._cluster.topology.members)
+        if not self._disks.may_lose_vote(dead):
+            return None
         self._disks.note_data_loss()
         self._cluster.machines[dead].die()
         delay_ms = self.rng.uniform(*OPERATOR_DELAY_MS)

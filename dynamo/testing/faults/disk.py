@@ -3,6 +3,7 @@
 They stay within the conditions of the durability guarantee (P1):
 
 - Data is lost only while all disks are intact.
+- A disk is replaced only if the other voters are a majority, which restores its node's vote (P10).
 - A restored image predates a boot that every peer remembers. A rollback within one boot is
   indistinguishable from a crash.
 - A loss while hints exist is the last of its run, because a rebuild does not copy hints.
@@ -13,7 +14,9 @@ from typing import ClassVar
 
 from dynamo.errors import CorruptData
 from dynamo.model.keys import is_register_key, item_of_register, partition_of_key, table_of_key
-from dynamo.model.types import ItemKey
+from dynamo.model.majorities import is_majority
+from dynamo.model.types import ItemKey, NodeId
+from dynamo.model.workers import one_per_node
 from dynamo.repair.handoff.hints import is_hint_key
 from dynamo.repair.recovery.boot import IDENTITY
 from dynamo.repair.recovery.rollback_detection import decode_known_boots, start_number
@@ -107,7 +110,7 @@ class DiskFaults:
     def lost_disk(self) -> Episode | None:
         """Replace a disk with an empty one."""
         machine = self._choose_machine()
-        if not self.may_lose_data():
+        if not self.may_lose_data() or not self.may_lose_vote(machine.name):
             return None
         self.note_data_loss()
         machine.lose_disk()
@@ -122,6 +125,8 @@ class DiskFaults:
         if image is None or not self._is_rollback_detectable(machine, image):
             self._images.setdefault(machine.name, machine.disk.image())
             return None
+        if not self.may_lose_vote(machine.name):
+            return None
         self.note_data_loss()
         machine.lose_disk(self._images.pop(machine.name))
         machine.crash_loop(self.rng.choice(ISOLATED_STARTS))
@@ -133,6 +138,20 @@ class DiskFaults:
         if self._lost_with_hints or (topology.is_changing_ring and not while_changing):
             return False
         return all(machines[member.node].is_intact() for member in topology.ring.members)
+
+    def may_lose_vote(self, node: NodeId) -> bool:
+        """Return whether the others can decide epochs, now and after any ring change in progress.
+
+        If not, the cluster waits for an operator's `member force`.
+        """
+        topology = self._cluster.topology
+        electorates = [[[voter.node for voter in group] for group in topology.group_voters()]]
+        if (target := topology.target) is not None:
+            groups = [each.members for each in target.regions if each.members]
+            groups = groups or [tuple(member.node for member in target.members)]
+            electorates.append([[*one_per_node(group)] for group in groups])
+        others = self._cluster.machines.keys() - {node}
+        return all(is_majority(groups, others) for groups in electorates)
 
     def note_data_loss(self) -> None:
         """Call before destroying data."""
