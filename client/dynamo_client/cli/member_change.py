@@ -63,14 +63,19 @@ async def _submit(
 async def force(db: Database, lost: Sequence[str], yes: bool) -> CommandResult:
     """List what forcing may lose or, with `yes`, force. Serving nodes cannot be declared lost.
 
-    A node's name stands for those of its workers that do not serve.
+    One that has rebuilt a lost disk serves, but counts as lost until it has a vote again. A node's
+    name stands for those of its workers that do not serve.
     """
     nodes, lost = await _fetch_nodes(db), [*dict.fromkeys(lost)]
     change = _current_change(nodes)
-    running = ("serving", "full", "restoring")
-    stopped = group_by_node(name for name, node in nodes.items() if node["state"] not in running)
+    running = {
+        name
+        for name, node in nodes.items()
+        if node["state"] in ("serving", "full", "restoring") and not node.get("waits_for_vote")
+    }
+    stopped = group_by_node(name for name in nodes if name not in running)
     lost = [*dict.fromkeys(each for name in lost for each in stopped.get(NodeId(name), [name]))]
-    serving = [node for node in lost if nodes.get(node, {}).get("state") in running]
+    serving = [node for node in lost if node in running]
     if serving:
         refused = f"still serving: {', '.join(serving)}; name only members that are lost"
         return CommandResult(NOT_APPLIED, {"change": change, "not_lost": serving}, [], (refused,))

@@ -233,12 +233,13 @@ class ReconfigurationManager(Component):
 
     def status(self, now_ms: float) -> dict[str, Any]:
         topology, change = self.topology, self._change
+        vote = {"waits_for_vote": True} if self.waits_for_vote else {}
         if change is None:
             waits = list(self._transition.waits_for()) if self._transition else []
-            return {"change": None, "tables_wait_for": waits}
+            return {"change": None, "tables_wait_for": waits, **vote}
         progress = {"epoch": topology.epoch, "what": describe_change(topology), **change.progress()}
         waits = list(progress["waiting"]) if topology.is_resizing else []
-        return {"change": progress, "tables_wait_for": waits}
+        return {"change": progress, "tables_wait_for": waits, **vote}
 
     def _on_paxos_message(
         self, source: NodeId, message: EpochMessage, now: Instant

@@ -82,6 +82,15 @@ def check_quorums(cluster: ClusterReport) -> Iterator[Finding]:
     """Find tables that cannot be read or written with their default quorums."""
     cluster = cluster.of_workers
     stopped, stalled = cluster.list_down(), cluster.list_stalled()
+    voteless = [name for name, status in cluster.statuses() if status.waits_for_vote]
+    if voteless and cluster.blocks_changes(voteless):
+        nodes = [*group_by_node(voteless)]
+        yield Finding(
+            "critical",
+            f"No majority of voters remains after the disk loss of {', '.join(nodes)}: "
+            "ring and table changes fail",
+            f"Run `dynamo member force {' '.join(nodes)}`.",
+        )
     if not (down := [*stopped, *stalled]):
         return
     steps = {"Start": stopped, "Repair the disk of": stalled}.items()

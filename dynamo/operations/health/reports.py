@@ -175,6 +175,8 @@ class NodeStatus(Struct, frozen=True):
     """None in releases before 0.4.0."""
     transfers: TransferCounts | None = None
     change: RingChange | None = None
+    waits_for_vote: bool = False
+    """Whether it has lost its disk, and no epoch has given it a vote again."""
     restores: tuple[OpenRestore, ...] = ()
     archives: dict[str, ArchiveStatus] = {}
     hottest: tuple[HotKey, ...] = ()

@@ -7,8 +7,12 @@ from simulated_regions import CART, STOCK, THREE_REGIONS, RegionSimulation
 
 from dynamo.config import TableConfig
 from dynamo.messages.membership import CONFIRM_EPOCH, EPOCH_CONFIRMED
+from dynamo.operations.health.availability import check_quorums
+from dynamo.testing.faults.disk import DiskFaults
 from dynamo.testing.faults.membership import MemberFaults
 from dynamo_client import Database
+from dynamo_client.cli.cluster_report import fetch_cluster
+from dynamo_client.cli.member_change import force
 
 pytestmark = pytest.mark.slow
 
@@ -22,6 +26,32 @@ def test_the_older_of_two_regions_confirms_its_tables_alone() -> None:
 
     cart = replace(CART, regions=(("eu", 2), ("us", 2)))
     shape = THREE_REGIONS._replace(nodes=4, regions=("eu", "us"), partitions=16, tables=(cart,))
+    RegionSimulation(shape=shape).run(scenario)
+
+
+def test_force_restores_the_vote_of_a_lost_disk_in_an_older_region_of_two_nodes() -> None:
+    async def scenario(simulation: RegionSimulation, db: Database) -> None:
+        cluster, lost = simulation.cluster, simulation.cluster.machines["eu2"]
+        await db.strong("stock").put("k", 1)
+        tolerated = [*filter(DiskFaults(cluster).may_lose_vote, cluster.machines)]
+        assert tolerated == ["us1", "us2"]
+        assert [*check_quorums(await fetch_cluster(db))] == []
+        lost.lose_disk()
+        lost.start()
+        await simulation.until(lost.is_serving)
+        await simulation.passing(5000)
+        assert not lost.is_intact()
+        (finding,) = check_quorums(await fetch_cluster(db))
+        assert "`dynamo member force eu2`" in finding.remedy
+        assert (await force(db, ["eu1"], yes=True)).json["not_lost"] == ["eu1"]
+        assert (await force(db, ["eu2"], yes=True)).status == 0
+        await simulation.until(lambda: lost.is_intact() and cluster.is_quiet())
+        assert [*check_quorums(await fetch_cluster(db))] == []
+        await db.create_table("notes", n=2)
+        assert (await db.strong("stock").get("k")).value == 1
+
+    stock = replace(STOCK, regions=(("eu", 2), ("us", 2)))
+    shape = THREE_REGIONS._replace(nodes=4, regions=("eu", "us"), partitions=16, tables=(stock,))
     RegionSimulation(shape=shape).run(scenario)
 
 

@@ -233,7 +233,7 @@ def force(
 ) -> None:
     """Complete a change that permanently lost members are blocking.
 
-    Without --yes, only lists what may be lost. Members that are serving cannot be named.
+    Without --yes, only lists what may be lost. Members that serve and vote cannot be named.
 
     With no change in progress, accepts the loss of the named members' disks, so that those members
     count towards quorums again with whatever data remains. Use this when half of the voters, or
