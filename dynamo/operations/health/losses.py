@@ -221,12 +221,12 @@ class LossModel:
         unreadable = unwritable = 0
         for index, ring in enumerate(self._rings):
             owners = self._find_owners(index, group)
-            if quorums.uses_fallbacks and self._counts_fallbacks:  # they lack the existing data
+            # A fallback node counts toward R only for the items that it has a hint for.
+            unreadable |= _select(owners, absent, owners.n - quorums.r + 1)
+            if quorums.uses_fallbacks and self._counts_fallbacks:
                 live = count_nodes({*list_candidates(ring, group)} - absent)
-                unreadable |= _select(owners, absent, 0 if live < quorums.r else owners.n)
                 unwritable |= owners.everything if live < quorums.w else 0
             else:
-                unreadable |= _select(owners, absent, owners.n - quorums.r + 1)
                 unwritable |= _select(owners, absent, owners.n - quorums.w + 1)
         return unreadable, unwritable
 

@@ -35,9 +35,7 @@ class SurvivalAnalysis:
             return [f"the cluster has no {unit}s"]
         if comb(len(domains), count) > COMBINATIONS_MAX:
             return [f"too many sets of {count} {unit}s to check"]
-        cluster = self._cluster._replace(tables=[*self._list_tables(table)])
-        # A fallback node counts toward R only for the items that it has a hint for.
-        model, reads = LossModel(cluster), LossModel(cluster, counts_fallbacks=False)
+        model = LossModel(self._cluster._replace(tables=[*self._list_tables(table)]))
         workers = group_by_node(self._cluster.rings.members)
         lags = unit == "region" and not table.is_global
         problems: dict[str, str] = {}
@@ -49,10 +47,7 @@ class SurvivalAnalysis:
             what = " and ".join(f"{unit} {each.name}" for each in chosen) or "the nodes now down"
             if worst.destroyed if lags else worst.at_risk:
                 problems.setdefault("loses", f"writes may be lost with {what}")
-            is_unreadable = any(
-                each.impact.unreadable for each in reads.assess(lost, self.impaired)
-            )
-            if is_unreadable or worst.unwritable:
+            if worst.unreadable or worst.unwritable:
                 problems.setdefault("stops", f"stops without {what}")
             if len(problems) == 2:
                 break

@@ -197,7 +197,7 @@ def test_a_node_that_is_down_is_not_checked_and_puts_no_other_behind() -> None:
         (3, ["n2"], STRONG, []),
         (3, ["n2"], STRICT, ["for writes in 32 of 32"]),
         (3, ["n2", "n3"], SLOPPY, ["for reads and writes in 32 of 32", "1 of 3 members"]),
-        (5, ["n2", "n3"], SLOPPY, []),
+        (5, ["n2", "n3"], SLOPPY, ["for reads in"]),
         (5, ["n2", "n3"], STRONG, ["for reads and writes"]),
     ],
 )

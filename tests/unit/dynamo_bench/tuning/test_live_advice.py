@@ -113,9 +113,6 @@ def test_tune_accepts_exactly_what_doctor_would_call_safe(
     for config, _, lacks, *_ in (ranking.present, *ranking.candidates):
         losses = predict_losses(build_live(zones, config, **layout).report)
         harmed = any(loss.impacts for loss in losses if loss.domain.kind == unit)
-        strict = predict_losses(build_live(zones, replace(config, sloppy=False), **layout).report)
-        impacts = [each for loss in strict if loss.domain.kind == unit for each in loss.impacts]
-        harmed |= any(each.impact.unreadable for each in impacts)
         assert any(unit in problem for problem in lacks) == harmed, (config, lacks)
 
 
