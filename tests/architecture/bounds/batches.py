@@ -73,6 +73,14 @@ BATCHES: tuple[Bound, ...] = (
         "unit/dynamo_client/test_overload.py::test_large_writes_wait_without_blocking_reads",
     ),
     Bound(
+        "memtable fill up to which large puts start beside small requests",
+        ("dynamo.coordination.writes.write_window:SHARED_FILL_MAX",),
+        "they wait for the checkpoint, for up to a third of their timeout",
+        "",
+        "unit/dynamo/coordination/test_write_window.py"
+        "::test_a_large_put_waits_for_the_checkpoint_but_a_batch_does_not",
+    ),
+    Bound(
         "large writes queued at a node that has a third of `link_bytes_max` in flight",
         ("dynamo.coordination.writes.write_window:QUEUED_BYTES_MAX",),
         "the next is rejected as Overloaded and retried until its deadline",

@@ -611,6 +611,14 @@ STORE: tuple[Bound, ...] = (
 
 CLIENT: tuple[Bound, ...] = (
     Bound(
+        "requests that an overloaded client rejects in one turn of its event loop without yielding",
+        ("dynamo_client._cluster.calls:EARLY_REJECTIONS_MAX",),
+        "further ones fail on the next turn",
+        "",
+        "unit/dynamo_client/test_load_shedding.py"
+        "::test_a_caller_that_retries_early_rejections_at_once_cannot_block_the_loop",
+    ),
+    Bound(
         "requests in flight per client and per node",
         ("dynamo_client._cluster.calls:OPEN_MAX", "dynamo_client._cluster.peer:IN_FLIGHT_MAX"),
         "requests queue in order; those that could not finish in time fail with `Overloaded`",
