@@ -348,9 +348,13 @@ MUTATIONS = {
         "The single source may lack a write that the lost disk acknowledged.",
         ((Rebuild, "__init__", _one_source),),
         SMALL._replace(
-            keys=60, operations=2000, kinds=("lost disk", "flapping", "loss"), timing=SLOW_REPAIR
+            keys=200,
+            operations=2000,
+            tracks=3,
+            kinds=("lost disk",) + ("flapping",) * 5,
+            tables=(replace(SMALL.tables[0], sloppy=False),),
+            timing=SLOW_REPAIR,
         ),
-        seed=199,
     ),
     "bare dot shipped": Mutation(
         "The history is replicated without the siblings that it covers, so they vanish.",
