@@ -160,7 +160,7 @@ class GroupedRead(ReplicaRead):
         read._generation = self._generation  # N and R are those of the group's ring
         read.is_counted = bool(self._read.asked)
         calls.hedging.budget.earn()
-        calls.begin(read, now_ms)
+        calls.begin(read, now_ms, is_retry=read.is_counted)
 
 
 class _Completion:

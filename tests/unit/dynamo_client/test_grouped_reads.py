@@ -96,6 +96,19 @@ async def test_a_faulty_replica_changes_no_result(
     assert await get_all(db) == [[key] for key in KEYS]
 
 
+async def test_the_gets_of_a_sent_group_are_not_shed_when_it_splits(
+    db: Database, cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def refuse_and_overload(node: FakeNode, link: Link, message: Raw) -> None:
+        monkeypatch.setattr(db._router.calls, "_slots", 1)
+        monkeypatch.setattr(db._router.calls, "_admits", lambda *_: False)
+        refuse_all(node, link, message)
+
+    for node in cluster.nodes.values():
+        node.rule(REPLICA_GETS, refuse_and_overload)
+    assert await get_all(db) == [[key] for key in KEYS]
+
+
 async def test_a_group_that_all_replicas_refuse_is_read_singly(
     db: Database, cluster: FakeCluster
 ) -> None:
