@@ -66,7 +66,7 @@ class LatencyStats(NamedTuple):
 async def closed_loop(
     workers: Sequence[Operate], seconds: float, progress: Progress | None = None
 ) -> LatencyStats:
-    """Run every worker for `seconds`, then wait for the operations in flight."""
+    """Run every worker for `seconds`, and at least once, then wait for the operations in flight."""
     latencies = array("d")
     errors: Counter[str] = Counter()
     began = time.perf_counter()
@@ -112,8 +112,9 @@ async def _work(
     operate: Operate, until: float, latencies: "array[float]", errors: Counter[str]
 ) -> None:
     clock, record = time.perf_counter, latencies.append
-    before = clock()
-    while before < until:
+    before, is_first = clock(), True
+    while is_first or before < until:
+        is_first = False
         try:
             await operate()
         except Exception as error:

@@ -124,6 +124,4 @@ async def _read(cluster: LargeCluster, seconds: float, cold_readers: int, random
     for stats in (hot, *cold):
         if stats.errors:
             raise CannotMeasure(f"gets failed: {stats.errors}")
-    if not hot.operations:
-        raise CannotMeasure(f"no get started within {seconds:g} s; raise --seconds")
     return _Turn(hot.ops_per_s, hot.p99_ms, cpu_s / hot.operations)
