@@ -127,7 +127,6 @@ class CatalogServiceServicer(object):
     def PutProduct(self, request, context):
         """Writes all or some fields and returns the product. Concurrent writes merge per field, the
         latest winning. Without an idempotency key, a retry is a new write.
-        A new price needs a currency that has an exchange rate.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

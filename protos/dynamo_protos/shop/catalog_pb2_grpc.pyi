@@ -48,7 +48,6 @@ class CatalogServiceStub:
     PutProduct: _grpc.UnaryUnaryMultiCallable[_catalog_pb2.PutProductRequest, _catalog_pb2.Product]
     """Writes all or some fields and returns the product. Concurrent writes merge per field, the
     latest winning. Without an idempotency key, a retry is a new write.
-    A new price needs a currency that has an exchange rate.
     """
     DeleteProduct: _grpc.UnaryUnaryMultiCallable[_catalog_pb2.DeleteProductRequest, _catalog_pb2.DeleteProductResponse]
     """Marks a product as removed, even an unknown one. Only a full PutProduct restores it."""
@@ -77,7 +76,6 @@ class CatalogServiceAsyncStub(CatalogServiceStub):
     PutProduct: _aio.UnaryUnaryMultiCallable[_catalog_pb2.PutProductRequest, _catalog_pb2.Product]  # type: ignore[assignment]
     """Writes all or some fields and returns the product. Concurrent writes merge per field, the
     latest winning. Without an idempotency key, a retry is a new write.
-    A new price needs a currency that has an exchange rate.
     """
     DeleteProduct: _aio.UnaryUnaryMultiCallable[_catalog_pb2.DeleteProductRequest, _catalog_pb2.DeleteProductResponse]  # type: ignore[assignment]
     """Marks a product as removed, even an unknown one. Only a full PutProduct restores it."""
@@ -139,7 +137,6 @@ class CatalogServiceServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_catalog_pb2.Product, _abc.Awaitable[_catalog_pb2.Product]]:
         """Writes all or some fields and returns the product. Concurrent writes merge per field, the
         latest winning. Without an idempotency key, a retry is a new write.
-        A new price needs a currency that has an exchange rate.
         """
 
     @_abc_1.abstractmethod

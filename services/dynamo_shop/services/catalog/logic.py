@@ -91,14 +91,6 @@ def parse_field_mask(names: Sequence[str]) -> list[str]:
     return [_CHANGEABLE[name] for name in names]
 
 
-def list_prices(product: Product, fields: Sequence[str]) -> list[tuple[str, Money]]:
-    """Return the prices that a field mask covers, each with its request field."""
-    prices = [("product.price", product.price)] if not fields or "price" in fields else []
-    if not fields or "listings" in fields:
-        prices += [("product.listings.price", each.price) for each in product.listings]
-    return [(field, price) for field, price in prices if price != NO_PRICE]
-
-
 def check_product(product: Product) -> None:
     check_id("product.product_id", product.product_id)
     if not product.name:

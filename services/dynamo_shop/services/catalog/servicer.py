@@ -18,29 +18,16 @@ from typing import Any, TypeAlias
 
 from dynamo_client import DynamoError, Entry, Write
 from dynamo_protos.shop import catalog_pb2, catalog_pb2_grpc
-from dynamo_shop.domain.errors import (
-    FailedPrecondition,
-    InvalidArgument,
-    LimitExceeded,
-    NotFound,
-    PeerFailed,
-)
+from dynamo_shop.domain.errors import FailedPrecondition, InvalidArgument, LimitExceeded, NotFound
 from dynamo_shop.domain.ids import check_id, hash_message
 from dynamo_shop.domain.money import as_message
 from dynamo_shop.domain.products.listings import apply_listing, parse_market
 from dynamo_shop.domain.products.offers import OFFER_OF, is_offer
 from dynamo_shop.runtime.calls import poll_rpc, read_rpc, write_rpc
-from dynamo_shop.runtime.clients.currencies import check_known, list_currencies
 from dynamo_shop.runtime.failures import after_first_write
 from dynamo_shop.runtime.service import Service, ServiceHost
 from dynamo_shop.services.catalog.feed import read_changes
-from dynamo_shop.services.catalog.logic import (
-    Product,
-    check_batch,
-    check_product,
-    list_prices,
-    parse_field_mask,
-)
+from dynamo_shop.services.catalog.logic import Product, check_batch, check_product, parse_field_mask
 from dynamo_shop.services.catalog.merging import (
     NOTHING,
     StampedProduct,
@@ -80,7 +67,7 @@ class CatalogService(catalog_pb2_grpc.CatalogServiceServicer):
     def __init__(self, host: ServiceHost) -> None:
         self.calls, self._wall_ms = host.calls, host.wall_ms
         self._table = host.tables.table(PRODUCTS.name)
-        self._tables, self._peers = host.tables, host.peers
+        self._tables = host.tables
         self._keys = host.tables.strong(KEYS.name)
         self._r = host.tables.overlapping_r(PRODUCTS.name)
         self.schedules = PriceSchedules(host, CACHED_PRODUCTS_MAX, CACHE_TTL_S)
@@ -218,7 +205,6 @@ class CatalogService(catalog_pb2_grpc.CatalogServiceServicer):
         check_id("product.product_id", id)
         if not fields:
             check_product(update)
-        await self._check_currencies([update], fields, deadline)
         change = await self._make_idempotent(
             request, id, lambda old, ms: old.put(update, fields, ms), deadline
         )
@@ -255,7 +241,6 @@ class CatalogService(catalog_pb2_grpc.CatalogServiceServicer):
         fields = parse_field_mask(request.only)
         priced = updates if not fields or "price" in fields else {}
         schedules = parse_schedules(request.scheduled_prices, priced)
-        await self._check_currencies(updates.values(), fields, deadline)
         items = await read_batch(self._table, list(updates), self._r, deadline)
         writes: list[Write] = []
         edits: list[tuple[Product, StampedProduct]] = []
@@ -293,21 +278,6 @@ class CatalogService(catalog_pb2_grpc.CatalogServiceServicer):
             id, await self._make_idempotent(request, id, StampedProduct.remove, deadline), deadline
         )
         return catalog_pb2.DeleteProductResponse()
-
-    async def _check_currencies(
-        self, updates: Iterable[Product], fields: Sequence[str], deadline: Deadline
-    ) -> None:
-        """Refuse a new price that could not be converted. Raises InvalidArgument."""
-        try:
-            listed = await list_currencies(self._peers, deadline.left_ms() / 4)
-        except PeerFailed:  # the catalog stays writable, and checkout names such an item
-            return
-        for update in updates:
-            for field, price in list_prices(update, fields):
-                if price.currency_code not in listed.known_currency_codes:
-                    stored = await self._preview(update.product_id, lambda old, _: old, deadline)
-                    if (field, price) not in list_prices(stored.product, ()):
-                        check_known(listed, field, price.currency_code)
 
     async def _read_on_sale(
         self, product_ids: Sequence[str], market: str, deadline: Deadline
@@ -438,5 +408,4 @@ SERVICE = Service(
         ReadModel(index, partial(_derive_index_rows, index)) for index in (FEATURED, VARIANTS)
     ),
     work=CatalogService.work,
-    uses=("currency",),
 )

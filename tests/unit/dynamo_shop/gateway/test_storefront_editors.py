@@ -285,25 +285,22 @@ async def test_an_item_without_an_exchange_rate_is_named(web: Web, sam: Shopper)
     assert not sam.page.find_links("/checkout")
 
 
-async def test_the_catalog_refuses_a_new_price_without_an_exchange_rate(
+async def test_only_programs_may_set_a_price_before_its_exchange_rate(
     web: Web, sam: Shopper
 ) -> None:
     await sam.open("/staff/currencies")
     await sam.submit("/staff/currencies", shop_currency_code="EUR")
-    mug = (await read_product(web))[0].product
-    mug.name = "Cup"
-    await web.call("catalog.PutProduct", product=mug)  # its price in USD is not new
     await sam.open(MUG)
     await expect_refusal(sam, "/edit", "price", price="3", currency_code="USD")
+    mug = (await read_product(web))[0].product
     mug.listings.add(market="GB", price={"currency_code": "GBP", "units": 3})
     for rpc, fields in (
         ("PutProduct", {"product": mug}),
         ("BatchPutProducts", {"products": [mug]}),
     ):
-        with pytest.raises(PeerFailed) as refused:
-            await web.call(f"catalog.{rpc}", **fields)
-        assert refused.value.field == "product.listings.price"
-    assert not (await read_product(web))[0].product.listings
+        mug.price.units += 1
+        await web.call(f"catalog.{rpc}", **fields)
+        assert (await read_product(web))[0].product == mug
 
 
 async def test_the_standard_shipping_rate_cannot_be_removed(web: Web, sam: Shopper) -> None:

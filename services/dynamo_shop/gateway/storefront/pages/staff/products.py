@@ -34,6 +34,7 @@ from dynamo_shop.gateway.storefront.product_forms import (
 from dynamo_shop.gateway.storefront.tiles import is_below
 from dynamo_shop.gateway.storefront.variants import name_group, name_variant
 from dynamo_shop.gateway.storefront.view import View
+from dynamo_shop.runtime.clients.currencies import check_known
 
 LIST_PRODUCTS = find_route("GET /api/admin/products")
 DELETE_PRODUCT = find_route("DELETE /api/admin/products/{product_id}")
@@ -235,6 +236,8 @@ async def _apply_photo_edits(view: View) -> None:
 def _parse(
     view: View, names: set[str], base: Product
 ) -> tuple[dict[str, Any], list[dict[str, Any]]]:
+    if names.intersection(PRICE_FIELDS):
+        check_known(view.shared.currencies, "price", view.form["currency_code"])
     return parse_changes(view.form, names, base, view.visit.gateway.wall_ms())
 
 
