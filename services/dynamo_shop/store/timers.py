@@ -3,6 +3,7 @@
     key: kind/minute    sort key: due time/id    value: when the timer was first set
     key: kind           sort key: due/hour       marks an hour that has timers
     key: kind           sort key: start          value: the oldest minute that may have timers
+    key: kind           sort key: ahead          value: the same for marked timers, after a pause
 
 Set a timer before the write that may need recovery: a stock hold, a saga, a provider request. A
 timer is deleted only after its handler returns, so a crash cannot lose it. Several processes may
@@ -12,8 +13,7 @@ fire the same timer, so handlers must be idempotent.
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
-from itertools import chain
-from typing import TypeAlias
+from typing import NamedTuple, TypeAlias
 
 import structlog
 from cachetools import LRUCache
@@ -46,13 +46,23 @@ ROUNDING_MS = 1_000
 """Rescheduled times are rounded up to this, so that processes which fire the same timer together
 write the same successor."""
 HOUR_MS = 60 * SLOT_MS
-"""After a longer pause, only the marked hours are read."""
+"""After a longer pause, the marked hours are read first."""
+RECHECK_MS = 15 * SLOT_MS
+"""How much of such a pause each sweep then reads in full, because releases up to 0.3.0 set timers
+without marks. Raising it finds those sooner, in longer sweeps."""
 _REMEMBERED_HOURS = 256
-_START, _MARK = "start", "due/"
+_START, _AHEAD, _MARK = "start", "ahead", "due/"
 _DIGITS = 15
 
 TimerHandler: TypeAlias = Callable[[str, int], Awaitable[int | None]]
 """(id, time first set) -> next due time, or None when done. Times are Unix milliseconds."""
+
+
+class _Sweep(NamedTuple):
+    fired: int
+    fired_until_ms: int
+    open_ms: int
+    """The oldest of its slots that must be read again, or else the time of the sweep."""
 
 
 def declare_timers(*kinds: str) -> TableSpec:
@@ -107,24 +117,20 @@ class DurableTimers:
 
     async def fire_due(self, handler: TimerHandler) -> int:
         """Sweep all open slots and return the number of timers fired. Raises DynamoError."""
-        now_ms, (stored_ms, is_marked), fired = self._wall_ms(), await self._read_start(), 0
+        now_ms, (stored_ms, is_marked) = self._wall_ms(), await self._read_start()
         latest_ms = (now_ms - LATE_MS - SLOT_MS) // SLOT_MS * SLOT_MS
         start_ms = latest_ms if stored_ms is None else min(stored_ms, latest_ms)
-        missed: Iterable[int] = range(start_ms, latest_ms, SLOT_MS)
+        ahead, stop_ms = _Sweep(0, now_ms, now_ms), now_ms + 1
         if latest_ms - start_ms > HOUR_MS and (is_marked := is_marked or await self._mark_all()):
-            missed = await self._list_marked_slots(start_ms, latest_ms)
-        fired_until_ms, open_ms = now_ms, now_ms
-        for slot_ms in chain(missed, range(latest_ms, now_ms + 1, SLOT_MS)):
-            fired_in_slot, reached_ms = await self._fire_slot(slot_ms, now_ms, handler)
-            fired, fired_until_ms = fired + fired_in_slot, min(fired_until_ms, reached_ms)
-            if fired_in_slot or slot_ms + SLOT_MS + LATE_MS >= now_ms:
-                open_ms = min(open_ms, slot_ms)
-        if open_ms != stored_ms:
+            ahead = await self._sweep_ahead(start_ms, latest_ms, now_ms, handler)
+            stop_ms = start_ms + RECHECK_MS
+        swept = await self._sweep(range(start_ms, stop_ms, SLOT_MS), now_ms, handler)
+        if (open_ms := min(swept.open_ms, stop_ms)) != stored_ms:
             await self._write_start(open_ms, is_marked)
         if stored_ms is not None and open_ms // HOUR_MS > stored_ms // HOUR_MS:
             await self._delete_marks(open_ms - HOUR_MS)
-        self._fired_until_ms = fired_until_ms
-        return fired
+        self._fired_until_ms = min(ahead.fired_until_ms, swept.fired_until_ms)
+        return ahead.fired + swept.fired
 
     async def upgrade(self) -> None:
         """Mark an earlier release's timers after a pause, for services that may not scan for them.
@@ -134,6 +140,31 @@ class DurableTimers:
         start_ms, is_marked = await self._read_start()
         if start_ms is not None and not is_marked and self._wall_ms() - start_ms > HOUR_MS:
             await self._write_start(start_ms, await self._mark_all())
+
+    async def _sweep_ahead(
+        self, start_ms: int, latest_ms: int, now_ms: int, handler: TimerHandler
+    ) -> _Sweep:
+        """Sweep the marked hours of a pause, and the slots from `latest_ms` on."""
+        stored = (await self._table.get(self._kind, sort_key=_AHEAD)).values
+        from_ms = min(max([start_ms, *stored]), latest_ms)
+        missed = await self._list_marked_slots(from_ms, latest_ms)
+        swept = await self._sweep(
+            [*missed, *range(latest_ms, now_ms + 1, SLOT_MS)], now_ms, handler
+        )
+        if swept.open_ms not in stored:
+            await self._table.put(self._kind, swept.open_ms, sort_key=_AHEAD)
+        if swept.open_ms // HOUR_MS > from_ms // HOUR_MS:
+            await self._delete_marks(swept.open_ms - HOUR_MS)
+        return swept
+
+    async def _sweep(self, slots_ms: Iterable[int], now_ms: int, handler: TimerHandler) -> _Sweep:
+        fired, fired_until_ms, open_ms = 0, now_ms, now_ms
+        for slot_ms in slots_ms:
+            fired_in_slot, reached_ms = await self._fire_slot(slot_ms, now_ms, handler)
+            fired, fired_until_ms = fired + fired_in_slot, min(fired_until_ms, reached_ms)
+            if fired_in_slot or slot_ms + SLOT_MS + LATE_MS >= now_ms:
+                open_ms = min(open_ms, slot_ms)
+        return _Sweep(fired, fired_until_ms, open_ms)
 
     async def _fire_recent(self, handler: TimerHandler) -> None:
         """Fire the timers that became due since the last poll."""
