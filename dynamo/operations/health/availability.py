@@ -85,11 +85,19 @@ def check_quorums(cluster: ClusterReport) -> Iterator[Finding]:
     voteless = [name for name, status in cluster.statuses() if status.waits_for_vote]
     if voteless and cluster.blocks_changes(voteless):
         nodes = [*group_by_node(voteless)]
+        command = f"`dynamo member force {' '.join(nodes)}`"
+        remedy = f"Run {command}."
+        if kept := [at for at, each in cluster.vitals() if each.quarantined and at in voteless]:
+            remedy = (
+                f"Stop {', '.join(group_by_node(kept))} and run `dynamo-node recover` there first: "
+                "forcing earlier can lose writes that only a quarantined store has. "
+                f"If the votes do not return, run {command}."
+            )
         yield Finding(
             "critical",
             f"No majority of voters remains after the disk loss of {', '.join(nodes)}: "
             "ring and table changes fail",
-            f"Run `dynamo member force {' '.join(nodes)}`.",
+            remedy,
         )
     if not (down := [*stopped, *stalled]):
         return

@@ -100,6 +100,22 @@ def test_a_healthy_cluster_has_no_findings() -> None:
 
 
 @pytest.mark.parametrize(
+    ("quarantined", "commands"),
+    [
+        ((), ["dynamo member force n1 n2"]),
+        (("damaged-1",), ["dynamo-node recover", "dynamo member force n1 n2"]),
+    ],
+)
+def test_lost_votes_are_forced_only_after_a_recovery(
+    quarantined: tuple[str, ...], commands: list[str]
+) -> None:
+    cluster = alter(build_cluster(), "n1", waits_for_vote=True)
+    cluster = alter(cluster, "n2", waits_for_vote=True, quarantined=quarantined)
+    (found,) = [found for check, found in diagnose(cluster).findings if check == "quorums"]
+    assert found.remedy.split("`")[1::2] == commands
+
+
+@pytest.mark.parametrize(
     ("fields", "check", "severity"),
     [
         ({"partitions_missing": 3}, "nodes", "warning"),
