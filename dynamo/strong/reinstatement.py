@@ -2,7 +2,8 @@
 
 Invariant: it replaces only a register that no write has changed since the old one was lost. It runs
 in an ordinary round, so it also follows every round that has found the item absent meanwhile.
-Repeating it changes nothing.
+Repeating it changes nothing while the register remembers the old one's last change. After that,
+only `replaces_tombstone` can undo a delete.
 """
 
 from dynamo.messages.events import Reinstate
@@ -14,6 +15,12 @@ def is_unwritten(register: Register) -> bool:
     return register.payload is None and not any(version for _, version in register.outcomes)
 
 
+def descends_from(register: Register, old: Register) -> bool:
+    """Return whether a register remembers the last change of `old`, and so has not lost it."""
+    applied = [outcome for outcome in old.outcomes if outcome[1]]
+    return bool(applied) and applied[-1] in register.outcomes
+
+
 def reinstate(register: Register, change: Reinstate) -> tuple[Register, ChangeOutcome]:
     """Return the register after the change, and the outcome. Raises CorruptData.
 
@@ -21,6 +28,8 @@ def reinstate(register: Register, change: Reinstate) -> tuple[Register, ChangeOu
     FORGOTTEN means that the item may have been deleted since, and its tombstone collected.
     """
     old = decode_register(change.register)
+    if descends_from(register, old):  # it has returned before, so a tombstone is a real delete
+        return register, ChangeOutcome(Verdict.APPLIED, register.version, register.payload)
     is_replaceable = is_unwritten(register) or (
         change.replaces_tombstone and register.payload is None and old.payload is not None
     )

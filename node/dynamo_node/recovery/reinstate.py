@@ -1,7 +1,7 @@
 """Return the registers that `recover` has selected to the running cluster (decision 335).
 
 Invariant: a store leaves quarantine only after a quorum has decided each selected register, or a
-later write of its item. Until then every start of the node begins again, which changes nothing.
+later write of its item. Until then every start of the node begins again.
 """
 
 import asyncio

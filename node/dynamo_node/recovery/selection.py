@@ -21,7 +21,7 @@ from dynamo.storage.offline import OfflineStore
 from dynamo.strong.acceptor import Acceptor
 from dynamo.strong.gc.floors import FLOORS, NO_FLOOR, Floor, decode_floors
 from dynamo.strong.register import decode_register
-from dynamo.strong.reinstatement import is_unwritten
+from dynamo.strong.reinstatement import descends_from, is_unwritten
 from dynamo.transactions.storage.envelope import decode_envelope
 from dynamo_node.recovery.metadata import GetMeta, NodeMetadata, Partitions
 
@@ -109,6 +109,8 @@ class Selection:
         if stored is None or self._overrides.accepts_deleted:
             return False
         current, old = (decode_register(Acceptor.decoded(at).value) for at in (stored, quarantined))
+        if descends_from(current, old):
+            return False
         is_written = not is_unwritten(current) and current[:2] != old[:2]
         return is_written and old.payload is not None and may_hide_item(table.name, current.payload)
 

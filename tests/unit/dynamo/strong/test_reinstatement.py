@@ -58,12 +58,13 @@ def test_a_later_write_stands(later):
     assert get(cluster) == (later if later[1] else (57, b"old"))
 
 
-def test_a_repetition_does_not_undo_a_delete():
+@pytest.mark.parametrize("replaces_tombstone", [False, True])
+def test_a_repetition_neither_undoes_nor_doubts_a_delete(replaces_tombstone):
     cluster = MembershipCluster()
     recover(cluster)
     put(cluster, None)
-    recover(cluster)
-    assert get(cluster) == (0, None)
+    verdict = recover(cluster, replaces_tombstone=replaces_tombstone).verdict
+    assert (get(cluster), verdict) == ((0, None), Verdict.APPLIED)
 
 
 def test_a_deleted_item_keeps_its_version():
