@@ -68,11 +68,13 @@ def _describe_unreachable(cluster: ClusterReport, name: str) -> Finding:
             name,
         )
     views = [status.members[name] for _, status in cluster.statuses() if name in status.members]
-    state = "was stopped" if any(view.state == "left" for view in views) else "is down"
+    state, step = "is down", f"Start {name}, or restart it if its process hangs"
+    if any(view.state == "left" for view in views):
+        state, step = "was stopped", f"Start {name}"
     return Finding(
         "warning",
         f"{name} at {node.address} {state} ({node.reason})",
-        f"Start {name}; it catches up by itself. If its host is gone for good, start a new node "
+        f"{step}; it catches up by itself. If its host is gone for good, start a new node "
         f"with `--join` and run `dynamo member commit replace {name} NEW`.",
         name,
     )

@@ -4,7 +4,7 @@ It is safe if the other owners of each item are healthy, in sync and enough for 
 region. Fallback nodes do not count: they have none of the existing data.
 """
 
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from typing import Literal, NamedTuple
 
 from dynamo.model.workers import node_of
@@ -27,6 +27,13 @@ class StopAssessment(NamedTuple):
         return "unsafe" if self.blockers else "caution" if self.caveats else "safe"
 
 
+class _Quorum(NamedTuple):
+    """A table's quorum, overall or for one region's clients. Without a table, the voters'."""
+
+    table: str = ""
+    region: str = ""
+
+
 def assess_stop(cluster: ClusterReport, node: str) -> StopAssessment:
     """Assess stopping a member of the cluster with all its workers."""
     members = cluster.of_workers
@@ -39,7 +46,7 @@ def assess_stop(cluster: ClusterReport, node: str) -> StopAssessment:
     blockers = []
     if lost := [what for what in now if now[what] > always.get(what, 0)]:
         causes = format_names([f"{name} ({why})" for name, why in others.items()])
-        blockers.append(f"With {causes}, it would leave no healthy quorum for {format_names(lost)}")
+        blockers.append(f"With {causes}, it would leave no healthy quorum for {_describe(lost)}")
     if (change := cluster.newest_status().change) is not None:
         blockers.append(f"The ring is changing: {change.what}")
     if cluster.newest_status().restores:
@@ -50,9 +57,7 @@ def assess_stop(cluster: ClusterReport, node: str) -> StopAssessment:
     blockers += _find_unmatched(members, impaired)
     caveats = []
     if always:
-        caveats.append(
-            f"Even in a healthy cluster, it leaves no quorum for {format_names([*always])}"
-        )
+        caveats.append(f"Even in a healthy cluster, it leaves no quorum for {_describe(always)}")
     peers = [name for name, _ in cluster.statuses() if name != node]
     if old := [name for name in peers if cluster.nodes[name].vitals is None]:
         caveats.append(f"The release of {format_names(old)} does not report a sick node")
@@ -61,6 +66,16 @@ def assess_stop(cluster: ClusterReport, node: str) -> StopAssessment:
     ):
         caveats.append(f"The release of {format_names(old)} cannot compare strong tables")
     return StopAssessment(tuple(blockers), tuple(caveats))
+
+
+def _describe(quorums: Collection[_Quorum]) -> str:
+    tables: dict[str, list[str]] = {}
+    for table, region in sorted(each for each in quorums if each.table):
+        tables.setdefault(region, []).append(table)
+    parts = [name_tables(tables[at]) + (f" in {at}" if at else "") for at in sorted(tables)]
+    if _Quorum() in quorums:
+        parts.append("table and member changes")
+    return ", or for ".join(parts)
 
 
 def _describe_impaired(members: ClusterReport) -> dict[str, str]:
@@ -72,9 +87,9 @@ def _describe_impaired(members: ClusterReport) -> dict[str, str]:
     return dict(sorted((rebuilding | members.find_sick() | silent).items()))
 
 
-def _list_stopped(members: ClusterReport, absent: set[str]) -> dict[str, int]:
+def _list_stopped(members: ClusterReport, absent: set[str]) -> dict[_Quorum, int]:
     """Return what has no quorum without these members, each with a measure of the extent."""
-    stopped: dict[str, int] = {}
+    stopped: dict[_Quorum, int] = {}
     regions = [name for name in members.regions if len(members.regions) > 1]
     for region in ("", *regions):
         if region and all(at in absent for at in members.regions[region]):
@@ -82,10 +97,9 @@ def _list_stopped(members: ClusterReport, absent: set[str]) -> dict[str, int]:
         model = LossModel(members, region, counts_fallbacks=False)
         for tables, impact, _ in model.assess((), absent):
             for name in tables:
-                what = f"table {name}" + (f" in {region}" if region else "")
-                stopped[what] = impact.unreadable + impact.unwritable
+                stopped[_Quorum(name, region)] = impact.unreadable + impact.unwritable
     if members.blocks_changes(absent):
-        stopped["table and member changes"] = 1
+        stopped[_Quorum()] = 1
     return stopped
 
 

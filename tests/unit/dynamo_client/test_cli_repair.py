@@ -58,6 +58,7 @@ async def test_unreachable_node_is_reported_and_skipped(
     assert answer.json["in_sync"] is False
     assert answer.json["nodes"]["n2"]["state"] == "unreachable"
     assert answer.notes[0] == "not compared, unreachable: n2"
+    assert "the reachable nodes' records" in answer.notes[-1]
 
 
 async def test_what_equal_trees_do_not_cover_is_listed(
@@ -65,7 +66,8 @@ async def test_what_equal_trees_do_not_cover_is_listed(
 ) -> None:
     answer = await repair.repair(db, 20_000, lambda _: None)
     (damage,) = answer.notes
-    assert damage.startswith("not checked: stored records, for damage")
+    assert damage.startswith("not checked: damage on disk")
+    assert "every record" in damage
 
     await db.create_table("single", n=1, r=1, w=1)
     status = db.status

@@ -212,7 +212,9 @@ async def test_a_stopped_node_and_its_hints(tmp_path: Path) -> None:
             await cluster.stop("n2")
         assert (report["checks"]["clocks"], report["not_checked"]["clocks"]) == ("unknown", ["n2"])
         await doctor.until(is_safe, "--can-stop", "n2")
-        await doctor.until(is_blocked_by("table cart"), "--can-stop", "n1")  # despite a fallback
+        await doctor.until(
+            is_blocked_by("quorum for tables cart"), "--can-stop", "n1"
+        )  # despite a fallback
         async with doctor.turns_red("replication", "Hints on"):
             for number in range(150):
                 await db.table("cart").put(f"k{number}", os.urandom(50_000))
@@ -242,7 +244,7 @@ async def test_a_region_that_is_away(tmp_path: Path) -> None:
         await doctor.until(is_safe, "--can-stop", "eu1")
         async with doctor.turns_red("regions", "Region ap is away"):
             await cluster.stop("ap1")
-        await doctor.until(is_blocked_by("table ledger"), "--can-stop", "eu1")
+        await doctor.until(is_blocked_by("ledger"), "--can-stop", "eu1")
         async with connect(cluster.seeds) as db:
             await db.table("cart").put("missed", 1)
             await db.strong("ledger").put("missed", 1)

@@ -93,7 +93,8 @@ def build_model(cluster: ClusterReport, pages: Pages, n: int) -> ClusterModel | 
         model = build_cluster_model(pool_sparse(pages, zones), owners, dead)
     except TooFewSamples as error:
         raise ClusterIdle(
-            f"{error}: use `dynamo-bench tune --trial`, or generate load with `dynamo-bench run`"
+            f"the nodes have served too few writes to model their delays ({error}); "
+            "use `dynamo-bench tune --trial`, or generate load with `dynamo-bench run`"
         ) from None
     if len(ring.regions) < 2:
         return model

@@ -67,7 +67,7 @@ async def repair(db: Database, wait_ms: float, report: Callable[[str], None]) ->
                 (*_explain_failure(silent, agreed), *_list_omissions(nodes)),
             )
         if (equal, trees) != reported:
-            report(f"compared and equal: {equal:,} of {trees:,}")
+            report(f"compared and equal: {equal:,} of {trees:,} Merkle trees")
             reported = equal, trees
         await asyncio.sleep(POLL_S)
 
@@ -105,11 +105,12 @@ def _list_omissions(statuses: dict[str, Any]) -> tuple[str, ...]:
     if hints := sum(sum(node.get("hints", {}).values()) for node in nodes.values()):
         notes.append(f"not compared: {format_count(hints, 'undelivered hint')}")
     ages_ms = [each["swept_age_ms"] for each in groups]
+    records = "every record" if len(nodes) == len(statuses) else "the reachable nodes' records"
     if None in ages_ms or not ages_ms or old:
-        swept = "is not known to have read them all yet"
+        swept = f"is not known to have read {records} yet"
     else:
-        swept = f"has read them all within {format_elapsed(max(ages_ms) / 1000 + 1)}"
-    return (*notes, f"not checked: stored records, for damage; the background sweep {swept}")
+        swept = f"has read {records} in the last {format_elapsed(max(ages_ms) / 1000 + 1)}"
+    return (*notes, f"not checked: damage on disk; the background sweep {swept}")
 
 
 def _explain_failure(silent: Iterable[str], agreed: bool) -> tuple[str, ...]:

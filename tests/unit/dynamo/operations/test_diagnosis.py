@@ -267,6 +267,22 @@ async def test_an_older_node_is_sent_only_a_status_request() -> None:
     assert [assess_stop(cluster, at).verdict for at in ("n1", "n2")] == ["caution", "safe"]
 
 
+def test_a_node_that_did_not_shut_down_may_need_a_restart() -> None:
+    cluster = build_cluster(down=["n2"])
+    ((_, silent),) = diagnose(cluster).findings
+    assert silent.remedy.startswith("Start n2, or restart it")
+    cluster = alter(cluster, "n1", members={"n2": PeerView(state="left"), "n3": PeerView()})
+    ((_, stopped),) = diagnose(cluster).findings
+    assert stopped.remedy.startswith("Start n2;")
+
+
+def test_many_tables_do_not_hide_that_a_stop_blocks_changes() -> None:
+    tables = [TableConfig(f"t{number}", TableId(number)) for number in range(1, 9)]
+    (blocker,) = assess_stop(build_cluster(down=["n3"], tables=tables), "n1").blockers
+    assert "tables t1, t2, " in blocker
+    assert blocker.endswith("2 more, or for table and member changes")
+
+
 def test_one_lossy_link_makes_no_node_sick() -> None:
     cluster = alter(build_cluster(), "n2", packet_loss={"n1": 0.1, "n3": 0.0})
     assert (summarize(cluster), cluster.find_sick()) == ([("links", "warning", "n1")], {})
