@@ -141,8 +141,14 @@ class ClusterTime:
             self._add(node, reading, now_ms, took_ms, took_ms / 2)
 
     def learn_from_handshake(self, node: NodeId, reading: ClockReading, now_ms: float) -> None:
-        """Record a reading of unknown age, which cannot set a confirmed time back."""
-        self._add(node, reading, now_ms, inf if self._is_confirmed else self._handshake_ms_max, 0.0)
+        """Record a reading of unknown age, which cannot set a confirmed time back.
+
+        Just after a gap it is ignored: the connection may have waited throughout a pause.
+        """
+        if self._is_confirmed:
+            self._add(node, reading, now_ms, inf, 0.0)
+        elif now_ms - self._handshake_ms_max >= self._resumed_ms:
+            self._add(node, reading, now_ms, self._handshake_ms_max, 0.0)
 
     def forget(self, node: NodeId) -> None:
         """Drop the sample of a peer whose link has closed."""

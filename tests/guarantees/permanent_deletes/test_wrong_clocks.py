@@ -12,7 +12,7 @@ from dynamo.crdt.entries import Entry, Kind, encode_changes
 from dynamo.errors import Code
 from dynamo.membership import upgrade
 from dynamo.messages.strong import STRONG_GET, STRONG_PUT, StrongGet, StrongPut
-from dynamo.model.cluster_time import STEP_HOLD_MS
+from dynamo.model.cluster_time import STEP_HOLD_MS, ClockReading
 from dynamo.model.types import Instant, NodeId
 from dynamo.protocol import PROTOCOL_11, PROTOCOL_MAX
 from dynamo.records.codec import decode_document_value
@@ -260,3 +260,17 @@ def test_a_paused_node_does_not_return_to_its_wrong_clock() -> None:
     cluster.now_ms += MINUTE_MS
     assert cluster.values("n1", KEY, table=SESSION) == [b"v"]
     assert read_clock(cluster, "n1") == ("unchecked", YEAR_MS)
+
+
+def test_a_handshake_that_waited_through_a_pause_does_not_set_the_time_back() -> None:
+    cluster = new_cluster()
+    clock, (monotonic_ms, wall_ms) = cluster.cores["n1"].clock, cluster.now("n1")
+    clock.expect_timers()
+    resumed = Instant(monotonic_ms + 30_000, wall_ms + 30_000)
+    clock.convert(resumed)
+    stale = ClockReading(wall_ms + 2000, wall_ms + 2000, is_confirmed=True)
+    clock.learn_from_handshake(NodeId("n2"), stale, resumed.monotonic_ms)
+    assert (clock.convert(resumed), clock.is_checked()) == (resumed, False)
+    fresh = ClockReading(resumed.wall_ms, resumed.wall_ms, is_confirmed=True)
+    clock.learn(NodeId("n2"), fresh, 1.0, resumed.monotonic_ms + 1)
+    assert clock.status() == {"source": "majority", "ahead_ms": 0}
