@@ -62,7 +62,8 @@ def recover(
         typer.Option(
             "--despite-deletes",
             help="Merge the items that had one replica, even if they may have been deleted since. "
-            "Deleted items of those tables may reappear.",
+            "Deleted items of those tables may reappear, also ones that an earlier run returned. "
+            "Delete them again only after `damaged-N` has become `recovered-N`.",
         ),
     ] = False,
     key_file: KeyFile = None,

@@ -1,7 +1,8 @@
 """Return the registers that `recover` has selected to the running cluster (decision 335).
 
 Invariant: a store leaves quarantine only after a quorum has decided each selected register, or a
-later write of its item. Until then every start of the node begins again.
+later write of its item. Until then every start of the node resumes. A register that is known to be
+decided is not proposed again: that could undo a later delete whose tombstone has been collected.
 """
 
 import asyncio
@@ -33,12 +34,13 @@ from dynamo.transactions.storage import layout
 from dynamo.transactions.storage.envelope import Envelope, decode_envelope
 from dynamo.transactions.storage.port import Slot
 from dynamo_node.recovery import quarantine
-from dynamo_node.recovery.plan import Plan, StorePlan, load_plan, save_plan
+from dynamo_node.recovery.plan import Page, Plan, Progress, StorePlan, load_plan, save_plan
 from dynamo_node.recovery.selection import may_hide_item
 from dynamo_node.runtime.node import Node
 
 PAGE_RECORDS = 32
-"""Records read, and rounds run, at once. Raising it is faster at the expense of requests."""
+"""Records read, and rounds run, at once; at most 64, the bits of a `Progress` entry. Raising it is
+faster at the expense of requests."""
 ATTEMPTS = 8
 """Tries per item before the next items get their turn. The store is then read again."""
 PAUSE_S = 0.02
@@ -46,8 +48,8 @@ PAUSE_S = 0.02
 REPEAT_S = 5.0
 """The pause before a store is read again."""
 
-Page = list[tuple[ItemKey, bytes]]
-Step = Callable[[StorePlan, ItemKey, bytes], Awaitable[None]]
+Step = Callable[[StorePlan, ItemKey, bytes], Awaitable[bool | None]]
+"""Returns True if the register is decided, and must not be proposed again."""
 
 log = structlog.get_logger()
 
@@ -74,10 +76,11 @@ class _Reinstatement:
         if len(stores) < len(self._plan.stores):
             log.warning("a quarantined store is gone, so its items cannot be reinstated")
         for store in stores:
-            await self._repeat(self._propose, store)
+            progress = await asyncio.to_thread(Progress, self._root, store)
+            await self._repeat(self._propose, store, progress)
         for store in stores:  # the catalog may be among the registers, so this comes second
             if any(table.name.startswith(ITEMS_PREFIX) for table in store.tables.values()):
-                await self._repeat(self._index, store)
+                await self._repeat(self._index, store, None)
         await asyncio.to_thread(self._finish, stores)
         if self._doubtful:
             log.warning(
@@ -94,26 +97,36 @@ class _Reinstatement:
                 quarantine.mark_recovered(self._root / store.name)
         save_plan(self._root, None)
 
-    async def _repeat(self, step: Step, store: StorePlan) -> None:
+    async def _repeat(self, step: Step, store: StorePlan, progress: Progress | None) -> None:
         """Apply a step to a store's selected registers until it has succeeded for all."""
         while store.tables:
             while not self._node.is_serving():
                 await asyncio.sleep(PAUSE_S)
-            if (error := await self._visit(step, store)) is None:
+            if (error := await self._visit(step, store, progress)) is None:
                 return
             log.warning("some recovered items are not reinstated yet", reason=str(error))
             await asyncio.sleep(REPEAT_S)
 
-    async def _visit(self, step: Step, store: StorePlan) -> DynamoError | None:
+    async def _visit(
+        self, step: Step, store: StorePlan, progress: Progress | None
+    ) -> DynamoError | None:
         """Return the last failure, if any."""
         loop, pages, error = asyncio.get_running_loop(), self._read_pages(store), None
         with ThreadPoolExecutor(1) as reader:
+            run, numbered = partial(loop.run_in_executor, reader), enumerate(pages)
             try:
-                while (page := await loop.run_in_executor(reader, next, pages, None)) is not None:
-                    steps = [partial(step, store, key, value) for key, value in page]
-                    error = next(filter(None, await asyncio.gather(*map(_try, steps))), error)
+                while (found := await run(next, numbered, None)) is not None:
+                    number, page = found
+                    done = await run(progress.read, number, page) if progress else set()
+                    todo = [at for at in range(len(page)) if at not in done]
+                    steps = [partial(step, store, *page[at]) for at in todo]
+                    results = await asyncio.gather(*map(_try, steps))
+                    decided = {at for at, each in zip(todo, results, strict=True) if each is True}
+                    if progress and decided:
+                        await run(progress.write, number, page, done | decided)
+                    error = next((each for each in results if isinstance(each, DynamoError)), error)
             finally:
-                await loop.run_in_executor(reader, pages.close)
+                await run(pages.close)
         return error
 
     def _read_pages(self, store: StorePlan) -> Generator[Page, None, None]:
@@ -130,11 +143,11 @@ class _Reinstatement:
                     and (value := Acceptor.decoded(data).value)
                 ]
 
-    async def _propose(self, store: StorePlan, key: ItemKey, register: bytes) -> None:
+    async def _propose(self, store: StorePlan, key: ItemKey, register: bytes) -> bool:
         name, despite_deletes = store.tables[table_of_key(key)].name, self._plan.despite_deletes
         table = self._node.table_by_name(name)
         if table is None or table.id != table_of_key(key):
-            return  # dropped
+            return False  # dropped
         newest_stamp = None if despite_deletes else store.newest_stamp
         replaces_tombstone = despite_deletes and name.startswith(ITEMS_PREFIX)
         response = await self._node.reinstate(
@@ -152,6 +165,8 @@ class _Reinstatement:
             raise DynamoError("a delete of the item was being decided")
         if is_doubtful and decode_register(register).payload is not None:
             self._doubtful.add(name)
+            return False
+        return True
 
     async def _index(self, store: StorePlan, key: ItemKey, register: bytes) -> None:
         """Write an item's index rows, which a sweep or a backfill took for those of no item."""
@@ -187,15 +202,13 @@ def _is_selected(store: StorePlan, item: ItemKey) -> bool:
     return id in store.tables and partition in store.tables[id].partitions
 
 
-async def _try(step: Callable[[], Awaitable[None]]) -> DynamoError | None:
+async def _try(step: Callable[[], Awaitable[bool | None]]) -> DynamoError | bool | None:
     """Run a step until it succeeds, or return its last failure."""
     failure = None
     for attempt in range(ATTEMPTS):
         try:
-            await step()
+            return await step()
         except DynamoError as error:
             failure = error
             await asyncio.sleep(PAUSE_S * 2**attempt)
-        else:
-            return None
     return failure
