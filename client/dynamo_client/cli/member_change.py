@@ -6,10 +6,11 @@ from collections.abc import Sequence
 from functools import partial
 from typing import Any
 
-from dynamo.errors import Code, Failure
+from dynamo.errors import Code, DynamoError, Failure
 from dynamo.messages.membership import AdminResponse
 from dynamo.model.types import NodeId
-from dynamo.model.workers import group_by_node, one_per_node
+from dynamo.model.workers import group_by_node, node_of, one_per_node
+from dynamo.operations.health.reports import fetch_report
 from dynamo_client.cli.output import DONE, NOT_APPLIED, print_text
 from dynamo_client.cli.result import CommandResult
 from dynamo_client.cli.table_move import wait_until_settled
@@ -83,7 +84,10 @@ async def force(db: Database, lost: Sequence[str], yes: bool) -> CommandResult:
         nothing = "no change is under way; name the members that are permanently lost"
         return CommandResult(NOT_APPLIED, {"change": None}, [], (nothing,))
     if yes:
-        return await commit(db, "force", lost, None, False)
+        stores = await _fetch_quarantined(db, nodes, lost)
+        print_text((), _format_quarantined(stores))
+        result = await commit(db, "force", lost, None, False)
+        return result._replace(json={**result.json, "quarantined": stores})
     if unknown := [node for node in lost if node not in nodes]:
         refused = (
             f"unknown member {', '.join(map(repr, unknown))}; the members are {', '.join(nodes)}"
@@ -93,9 +97,40 @@ async def force(db: Database, lost: Sequence[str], yes: bool) -> CommandResult:
     losses = [f"{count} partitions: {reason}" for reason, count in waiting.items()]
     losses += [f"{node} loses its vote; data that only it stored is lost" for node in lost]
     lines = ["members may use different rings until all have the forced epoch", *losses]
-    return CommandResult(
-        NOT_APPLIED, {"change": change, "losses": losses}, lines, ("add --yes to confirm",)
-    )
+    stores = await _fetch_quarantined(db, nodes, lost)
+    report = {"change": change, "losses": losses, "quarantined": stores}
+    lines += _format_quarantined(stores)
+    return CommandResult(NOT_APPLIED, report, lines, ("add --yes to confirm",))
+
+
+async def _fetch_quarantined(
+    db: Database, nodes: dict[str, dict[str, Any]], names: Sequence[str]
+) -> dict[str, list[str] | None]:
+    """Return the quarantined stores of each named member; None if it does not report them."""
+
+    async def fetch(name: str) -> list[str] | None:
+        if nodes[name]["state"] == "unreachable":
+            return None
+        try:
+            report = await fetch_report(partial(db.ask, NodeId(name)), nodes[name]["address"])
+        except DynamoError:  # a failed check must not prevent the forcing
+            return None
+        return None if report.vitals is None else list(report.vitals.quarantined)
+
+    members = [name for name in names if name in nodes]
+    return dict(zip(members, await asyncio.gather(*map(fetch, members)), strict=True))
+
+
+def _format_quarantined(stores: dict[str, list[str] | None]) -> list[str]:
+    lines = [
+        f"warning: {name} has quarantined {', '.join(paths)}; forcing can lose writes that are "
+        f"only there, so stop {node_of(NodeId(name))} and run `dynamo-node recover` first"
+        for name, paths in stores.items()
+        if paths
+    ]
+    if unchecked := group_by_node(NodeId(name) for name in stores if stores[name] is None):
+        lines.append(f"{', '.join(unchecked)} could not be checked for quarantined stores")
+    return lines
 
 
 async def transfers(db: Database, wait: bool) -> CommandResult:

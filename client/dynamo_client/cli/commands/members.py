@@ -234,6 +234,7 @@ def force(
     """Complete a change that permanently lost members are blocking.
 
     Without --yes, only lists what may be lost. Members that serve and vote cannot be named.
+    Warns if a named member has a quarantined store, which `dynamo-node recover` should merge first.
 
     With no change in progress, accepts the loss of the named members' disks, so that those members
     count towards quorums again with whatever data remains. Use this when half of the voters, or

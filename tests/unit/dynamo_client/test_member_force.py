@@ -1,0 +1,43 @@
+"""`dynamo member force` names the quarantined stores of the members that it gives up."""
+
+from types import SimpleNamespace
+
+import pytest
+
+from dynamo.messages.diagnostics import DIAGNOSTICS_REQUEST
+from dynamo.protocol import PROTOCOL_MAX
+from dynamo_client.cli.member_change import force
+from dynamo_client.cli.output import DONE, NOT_APPLIED
+
+STATES = {"n1": "serving", "n2": "rebuilding", "n3": "rebuilding", "n4": "unreachable"}
+QUARANTINED = {"n1": ["/n1/damaged-1"], "n2": ["/n2/damaged-1"], "n3": []}
+
+
+class FakeDatabase:
+    def __init__(self, capsys: pytest.CaptureFixture[str]) -> None:
+        self._capsys, self.printed_before_forcing = capsys, None
+
+    async def status(self):
+        common = {"ring_epoch": 1, "address": "127.0.0.1:1", "reason": "refused"}
+        return {"nodes": {name: {"state": state, **common} for name, state in STATES.items()}}
+
+    async def ask(self, node, kind, wanted, *body):
+        if kind == DIAGNOSTICS_REQUEST:
+            return SimpleNamespace(report={"vitals": {"quarantined": QUARANTINED[node]}})
+        protocol = {"supported": PROTOCOL_MAX, "active": PROTOCOL_MAX}
+        return SimpleNamespace(status={"state": STATES[node], "protocol": protocol})
+
+    async def change_members(self, *fields, epoch):
+        self.printed_before_forcing = self._capsys.readouterr().err
+        return SimpleNamespace(verdict="won", epoch=1001, text="forced")
+
+
+@pytest.mark.parametrize("yes", [False, True])
+async def test_force_warns_of_quarantined_stores_before_it_takes_effect(yes, capsys):
+    db = FakeDatabase(capsys)
+    result = await force(db, ["n2", "n3", "n4"], yes)
+    assert result.status == (DONE if yes else NOT_APPLIED)
+    assert result.json["quarantined"] == {"n2": ["/n2/damaged-1"], "n3": [], "n4": None}
+    found, unchecked = db.printed_before_forcing.splitlines() if yes else result.lines[-2:]
+    assert all(part in found for part in ("/n2/damaged-1", "`dynamo-node recover`"))
+    assert unchecked.startswith("n4 could not be checked")
