@@ -42,7 +42,7 @@ from dynamo.membership.reconfiguration.paxos import Acceptor, Voter
 from dynamo.membership.topology import Topology, has_same_quorums, initial_topology
 from dynamo.membership.upgrade import UpgradeManager
 from dynamo.messages.batch import REPLICA_PUTS
-from dynamo.messages.events import ClientGone, Effect, Event, PeerUp, Received, Send
+from dynamo.messages.events import ClientGone, Effect, Event, PeerDown, PeerUp, Received, Send
 from dynamo.messages.kv import REPLICA_PUT, REPLICA_REFUSED, ReplicaRefused
 from dynamo.messages.registry import SPECS
 from dynamo.messages.strong import ACCEPT_REQUEST, RESERVE_ACCEPT
@@ -214,9 +214,13 @@ class NodeCore:
                 refused = refused + rejected
         elif isinstance(event, ClientGone):
             self.reconfiguration.forget(event.source)
-        elif isinstance(event, PeerUp) and event.clock is not None:
-            self.clock.learn_from_handshake(event.node, event.clock, now.monotonic_ms)
-            now = self.clock.convert(local)
+        elif isinstance(event, PeerUp):
+            self.reconfiguration.incarnations[event.node] = event.incarnation
+            if event.clock is not None:
+                self.clock.learn_from_handshake(event.node, event.clock, now.monotonic_ms)
+                now = self.clock.convert(local)
+        elif isinstance(event, PeerDown):
+            self.reconfiguration.incarnations.pop(event.node, None)
         effects = self.kernel.handle(event, now)
         if not self.reconfiguration.is_epoch_confirmed:
             effects = downgrade_acks(effects)
@@ -369,7 +373,7 @@ class NodeCore:
         topology = self.topology
         self._transfers = self._build_transfers(topology, copied)
         ring = topology.ring.at(topology.base_epoch) if topology.revision else topology.ring
-        rings = Rings(ring, topology.target, topology.moved, topology.given_up)
+        rings = Rings(ring, topology.target, topology.moved)
         members = (*ring.members, *(topology.target.members if topology.target else ()))
         hosts = {member.node: member.host or node_of(member.node) for member in members}
         self.clock.set_hosts(self._identity.node, hosts)

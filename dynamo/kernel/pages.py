@@ -45,7 +45,12 @@ class PageRouter:
         for copying in filter(None, (rebuild, transfers)):
             only = copying.only_tables if isinstance(copying, Transfers) else ()
             copies = RegisterCopies(
-                state, state.store, acceptors, is_transfer=copying is transfers, only_tables=only
+                state,
+                state.store,
+                acceptors,
+                is_transfer=copying is transfers,
+                is_given_up=rebuild.is_given_up,
+                only_tables=only,
             )
             self._registers[copying], copying.on_copied = copies, copies.complete
 

@@ -74,7 +74,7 @@ class Topology(NamedTuple):
     """Whether ownership has ever changed, so that former owners may still have data."""
     given_up: tuple[NodeId, ...] = ()
     """Members whose data an operator declared lost, after more disk losses than W tolerates. A
-    rebuild accepts them as sources even if they are incomplete."""
+    rebuild accepts them as sources even if they are incomplete; see `is_given_up`."""
     entered: tuple[tuple[NodeId, int], ...] = ()
     """The epoch in which each non-founder last joined."""
     schema: Schema = NO_SCHEMA
@@ -123,6 +123,15 @@ class Topology(NamedTuple):
     def is_evicted(self, node: object) -> bool:
         """Return whether a node was evicted, and is not joining again."""
         return node in self.evicted and node not in self.members
+
+    def is_given_up(self, member: Voter) -> bool:
+        """Return whether an operator has accepted the disk loss that preceded this incarnation.
+
+        Once the member has a vote again, any other incarnation stems from a further loss.
+        """
+        return member.node in self.given_up and all(
+            voter == member for voter in self.voters if voter.node == member.node
+        )
 
     def since(self, node: NodeId) -> int:
         """Return the epoch in which a node last joined; 0 for a founder."""
@@ -464,7 +473,8 @@ def _end_change(
     final_ring = ring.at(before.epoch + 1)
     names = {member.node for member in ring.members}
     addresses = tuple(entry for entry in before.addresses if entry[0] in names)
-    given_up = tuple(node for node in before.given_up if node in names)
+    lost_again = {voter.node for voter in voters if not before.is_given_up(voter)}
+    given_up = tuple(node for node in before.given_up if node in names - lost_again)
     entered = tuple(entry for entry in before.entered if entry[0] in names)
     topology = Topology(final_ring, None, tuple(voters), change, addresses, True, given_up, entered)
     regions = dict.fromkeys((*before.former_regions, *dict(before.ring.slots)))

@@ -45,6 +45,8 @@ class PeerUp(NamedTuple):
     """The version negotiated for the link."""
     clock: ClockReading | None = None
     """From the peer's handshake; absent before protocol 12."""
+    incarnation: str = ""
+    """From the peer's handshake."""
 
 
 class PeerDown(NamedTuple):

@@ -58,22 +58,14 @@ def leaving(ring: Ring, target: Ring | None) -> tuple[NodeId, ...]:
 class Rings:
     """The current ring and, during a change, its target. Immutable."""
 
-    __slots__ = ("_moving", "_spread", "given_up", "has_workers", "never_changed", "ring", "target")
+    __slots__ = ("_moving", "_spread", "has_workers", "never_changed", "ring", "target")
 
-    def __init__(
-        self,
-        ring: Ring,
-        target: Ring | None = None,
-        moved: bool | None = None,
-        given_up: tuple[NodeId, ...] = (),
-    ) -> None:
+    def __init__(self, ring: Ring, target: Ring | None = None, moved: bool | None = None) -> None:
         """`target` must have the epoch, Q and n_max of `ring`.
 
         `moved` says whether ownership ever changed; None assumes so after the first epoch.
-        `given_up` lists members whose lost data is no longer waited for.
         """
         self.ring, self.target = ring, target
-        self.given_up = frozenset(given_up)
         self.never_changed = target is None and not (ring.epoch > 1 if moved is None else moved)
         """Whether every partition still has its original owners."""
         self._moving: dict[Placement, dict[PartitionId, Owners]] = {}

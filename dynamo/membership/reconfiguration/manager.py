@@ -99,6 +99,8 @@ class ReconfigurationManager(Component):
         self._configured = addresses
         self.announced: Addresses = {}
         """What members announced in their handshakes; it overrides the ring and cluster.yml."""
+        self.incarnations: dict[NodeId, str] = {}
+        """Those of the linked peers. NodeCore maintains them."""
         self.upgrades = upgrades
         self._durable_epoch = state.topology.epoch
         self._announced_epochs: dict[Source, int] = {}
@@ -150,6 +152,10 @@ class ReconfigurationManager(Component):
     def holds(self, node: Source) -> bool:
         """Return whether a node has persisted the current epoch, or a client uses it."""
         return self._announced_epochs.get(node, 0) >= self.topology.epoch
+
+    def is_given_up(self, node: NodeId) -> bool:
+        """Return whether an operator has accepted the latest disk loss of a linked peer."""
+        return self.topology.is_given_up(Voter(node, self.incarnations.get(node, "")))
 
     @property
     def is_voter(self) -> bool:

@@ -16,7 +16,6 @@ A local table is copied within its region. If too few sources are left there, th
 """
 
 from collections.abc import Callable, Iterator, Sequence
-from collections.abc import Set as AbstractSet
 from typing import Any, NamedTuple
 
 from dynamo.component import Component, Decision, Rebuilt
@@ -97,17 +96,17 @@ class Rebuild(Component):
         missing: frozenset[PartitionId],
         next_id: Callable[[], int],
         has_room: Callable[[], bool] = lambda: True,
-        given_up: AbstractSet[NodeId] = frozenset(),
+        is_given_up: Callable[[NodeId], bool] = lambda node: False,
         holds: Callable[[NodeId], bool] = lambda node: True,
     ) -> None:
-        """Copying pauses while `has_room` is false. Nodes in `given_up` count as sources even if
+        """Copying pauses while `has_room` is false. A source that `is_given_up` counts even if
         incomplete. `holds` returns whether a node has persisted this epoch, after which it casts no
         strong-table vote of an older epoch that the copy could miss."""
         self._me, self._ring = me, ring
         self._quorums = sorted({_find_quorum(table, me, ring) for table in tables})
         region = ring.region_of(me)
         self._neighbours = () if region is None else region.members
-        self._next_id, self._has_room, self._given_up = next_id, has_room, given_up
+        self._next_id, self._has_room, self.is_given_up = next_id, has_room, is_given_up
         self._holds_epoch = holds
         self._copied: dict[PartitionId, set[NodeId]] = {p: set() for p in sorted(missing)}
         self._partial: dict[PartitionId, set[NodeId]] = {}
@@ -172,7 +171,7 @@ class Rebuild(Component):
             self._incomplete.get(partition, set()).discard(node)
         elif self._ring.regions:
             self._note_incomplete(partition, node)
-        whole = page.whole or node in self._given_up
+        whole = page.whole or self.is_given_up(node)
         if whole and not page.last and page.items:
             due_ms = now_ms + (0.0 if self.is_idle() else self._pause_ms)
             self._paused.append(_PausedScan(node, partition, page.items[-1][0], due_ms))

@@ -38,11 +38,13 @@ class RegisterCopies:
         acceptors: AcceptorStore,
         *,
         is_transfer: bool,
+        is_given_up: Callable[[NodeId], bool],
         only_tables: tuple[TableId, ...] = (),
     ) -> None:
         """`only_tables` are those that the pages cover; empty for all."""
         self._state, self._store, self._acceptors = state, store, acceptors
         self._is_transfer, self._only_tables = is_transfer, only_tables
+        self._is_given_up = is_given_up
         self._lacking: dict[PartitionId, dict[NodeId, set[ItemKey]]] = {}
         """The local items that each source of an unfinished copy lacks; usually none."""
 
@@ -64,7 +66,7 @@ class RegisterCopies:
         lacking = self._lacking.setdefault(partition, {})
         if not (after and page.whole):
             lacking[source] = set()
-        if not page.whole and source not in self._state.rings.given_up:
+        if not page.whole and not self._is_given_up(source):
             return 0
         if floors and page.whole and (page.last or page.items):
             last = None if page.last else page.items[-1][0]

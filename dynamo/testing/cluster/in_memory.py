@@ -126,8 +126,9 @@ class InMemoryCluster:
         """Open a link and notify both ends."""
         self.links |= {(one, other), (other, one)}
         ours, theirs = (self._report_clock(name, protocol) for name in (one, other))
-        self.feed(one, PeerUp(other, protocol, theirs))
-        self.feed(other, PeerUp(one, protocol, ours))
+        for name, peer, clock in (one, other, theirs), (other, one, ours):
+            incarnation = self.cores[peer].kernel.state.identity.incarnation
+            self.feed(name, PeerUp(peer, protocol, clock, incarnation))
 
     def exchange_clocks(self) -> None:
         """Give each node a current reading of its linked peers' clocks, as gossip would soon."""

@@ -118,8 +118,10 @@ class Links:
             self._register(connection, connection.names.index(owner.name), peer)
             state.peers.linked(peer)
             state.versions.links[peer] = PROTOCOL_MAX
+            owner.core.reconfiguration.incarnations[peer] = boots[peer].incarnation
         if links:
-            owner.feed(PeerUp(next(iter(links))))
+            first = next(iter(links))
+            owner.feed(PeerUp(first, incarnation=boots[first].incarnation))
 
     def source(self, connection: Connection) -> Source | None:
         """Return the connection's peer or client, or None if it is not registered."""
@@ -290,7 +292,7 @@ class Links:
         self._register(connection, side, name)
         if older is not None:
             self._owner.feed(PeerDown(name, "replaced by a newer link"))
-        self._owner.feed(PeerUp(name, clock=clock))
+        self._owner.feed(PeerUp(name, clock=clock, incarnation=known.incarnation))
 
     def _restart_after_rollback(self) -> None:
         """Stop, so that the next start takes a new incarnation."""

@@ -46,14 +46,22 @@ class NodeMetadata(NamedTuple):
         ring = self.topology.ring
         return frozenset(ring.primaries_of(self.node, ring.widest))
 
+    @property
+    def voter(self) -> Voter:
+        """This store's incarnation, whether or not it has a vote."""
+        return Voter(self.node, decode_identity(self.identity)[0])
+
     def votes_in(self, topology: Topology) -> bool:
         """Return whether this incarnation is a voter of `topology`."""
-        voter = Voter(self.node, decode_identity(self.identity)[0])
-        return any(each in topology.voters for each in self.state.voter_identities(voter))
+        return any(each in topology.voters for each in self.state.voter_identities(self.voter))
+
+    def was_forced(self) -> bool:
+        """Return whether an operator accepted the disk loss that preceded this store."""
+        return self.topology.is_given_up(self.voter)
 
     def started_over(self) -> bool:
         """Return whether an operator bootstrapped or forced this store into service."""
-        return self.state.founder or self.node in self.topology.given_up
+        return self.state.founder or self.was_forced()
 
     def encode(self) -> dict[str, bytes]:
         """Return the values to store."""

@@ -189,6 +189,7 @@ class _Merger:
         if is_lossy or self._membership_ended or quarantine.is_recovered(path):
             self._is_complete = False
         self._successor = stored or self._successor
+        self._has_started_over |= old.was_forced()  # without the stores that are merged next
         usable = old._replace(
             missing=old.missing if self._overrides.merge_all else old.missing | self._rebuilt
         )

@@ -1,17 +1,23 @@
 """The tables that `dynamo-node recover` gives back to a cluster that was bootstrapped again."""
 
+import msgpack
 import pytest
-from membership_cluster import N1, MembershipCluster
+from membership_cluster import N1, N2, MembershipCluster
 
 from dynamo.config import builtin, format_regions
 from dynamo.kernel.node_core import build_initial_topology
 from dynamo.limits import Limits
 from dynamo.membership.reconfiguration.epochs import EpochState
-from dynamo.membership.reconfiguration.paxos import Acceptor
+from dynamo.membership.reconfiguration.paxos import Acceptor, Voter
 from dynamo.membership.reconfiguration.restore_commands import skip_ids
-from dynamo.membership.topology import Topology, with_schema
+from dynamo.membership.topology import Topology, force_epoch, with_schema, with_voter
 from dynamo.testing.cluster.cluster import build_first_ring
-from dynamo_node.recovery.metadata import NodeMetadata, find_conflicts, merge_metadata
+from dynamo_node.recovery.metadata import (
+    NodeMetadata,
+    find_conflicts,
+    merge_metadata,
+    rebuilt_partitions,
+)
 
 FOUNDED = MembershipCluster().first
 
@@ -78,3 +84,16 @@ def test_a_table_returns_if_its_regions_exist(before, regions, after, expected) 
     )
     tables = recover(found_regions(after), old).schema.tables
     assert {t.name: format_regions(t.regions) for t in tables}.get("accounts") == expected
+
+
+def test_only_the_store_that_was_forced_into_service_has_started_over() -> None:
+    def build(incarnation: str, topology: Topology) -> NodeMetadata:
+        state = EpochState(topology, False, Acceptor())
+        return NodeMetadata(N2, msgpack.packb((incarnation, 1, 0)), state, frozenset())
+
+    forced = force_epoch(FOUNDED, frozenset({N2}), Voter(N1, "a"))
+    voting = with_voter(forced, Voter(N2, "b"))
+    first, second, third = build("a", FOUNDED), build("b", voting), build("c", voting)
+    assert rebuilt_partitions(build("b", forced), first) == frozenset()
+    assert rebuilt_partitions(second, first) == frozenset()
+    assert rebuilt_partitions(third, second) == third.owned() != frozenset()

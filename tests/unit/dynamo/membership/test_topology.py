@@ -253,3 +253,5 @@ def test_given_up_lasts_until_the_next_disk_loss() -> None:
     assert with_voter(reinstated, Voter(n3, "c")).given_up == (n2,)
     target = JOIN.target
     assert cancel_change(begin_change(reinstated, target, "join n4"), {}).given_up == (n2, n3)
+    joint = begin_change(reinstated, target, "join n4")
+    assert cancel_change(joint, {n2: "b", n3: "c"}).given_up == (n2,), "n3 has a third disk"
