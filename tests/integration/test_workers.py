@@ -128,7 +128,8 @@ async def test_workers_use_the_certificate_and_key_of_their_node(tmp_path):
         assert status["nodes"]["n1+1"]["disk"]["encryption"]
         assert await cluster.stop() == 0
         verified = await run(*NODE_COMMAND, "verify", str(cluster.data))
-        assert (verified.status, len(verified.out)) == (0, 4)
+        checked = [line for line in verified.out if line.startswith("  checked ")]
+        assert (verified.status, len(checked), len(verified.out)) == (0, 4, 8)
 
 
 async def test_a_cluster_outgrows_its_partitions_and_is_restored_into_more(tmp_path):
