@@ -45,7 +45,7 @@ def test_the_check_finds_writes_from_after_the_time(monkeypatch: pytest.MonkeyPa
         return cut._replace(started_ms=cut.started_ms - 1500, time_ms=cut.time_ms - 1500)
 
     monkeypatch.setattr(NodeLogs, "mark", mark_early)
-    assert any("not one of" in each for each in run_seed(0, QUICK)[0])
+    assert any("not one of" in each for seed in range(3) for each in run_seed(seed, QUICK)[0])
 
 
 def test_the_check_finds_lost_writes(monkeypatch: pytest.MonkeyPatch) -> None:

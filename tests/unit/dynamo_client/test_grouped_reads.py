@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import AsyncIterator
+from math import inf
 from typing import Any
 
 import pytest
@@ -10,6 +11,7 @@ from fake_cluster import FakeCluster, FakeNode, Raw, fake_cluster, hang_up, repl
 from dynamo.messages.batch import REPLICA_GETS, REPLICA_RECORDS
 from dynamo.messages.kv import REPAIR_REQUEST, REPLICA_GET, REPLICA_REFUSED
 from dynamo.model.types import ItemKey
+from dynamo.util.concurrency_limit import LIMIT_MIN
 from dynamo.wire import Link
 from dynamo_client import RAW, CannotDecode, Database, DeadlineExceeded, Unavailable, connect
 
@@ -97,16 +99,18 @@ async def test_a_faulty_replica_changes_no_result(
 
 
 async def test_the_gets_of_a_sent_group_are_not_shed_when_it_splits(
-    db: Database, cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch
+    db: Database, cluster: FakeCluster
 ) -> None:
+    calls, keys = db._router.calls, [f"absent {number}" for number in range(2 * LIMIT_MIN)]
+
     def refuse_and_overload(node: FakeNode, link: Link, message: Raw) -> None:
-        monkeypatch.setattr(db._router.calls, "_slots", 1)
-        monkeypatch.setattr(db._router.calls, "_admits", lambda *_: False)
+        calls._slots, calls._overloaded_until_ms = 1.0, inf
+        calls._throughput._responses, calls._throughput._duration_ms = 1.0, 1e12
         refuse_all(node, link, message)
 
     for node in cluster.nodes.values():
         node.rule(REPLICA_GETS, refuse_and_overload)
-    assert await get_all(db) == [[key] for key in KEYS]
+    assert await get_all(db, keys, timeout_ms=30_000) == [[]] * len(keys)
 
 
 async def test_a_group_that_all_replicas_refuse_is_read_singly(
