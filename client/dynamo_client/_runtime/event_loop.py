@@ -49,6 +49,16 @@ class BackgroundLoop(asyncio.SelectorEventLoop):
         _thread.start_new_thread(resolve, ())
         return await asyncio.wrap_future(result)
 
+    def _write_to_self(self) -> None:
+        """Wake the loop. asyncio's version discards every `OSError`, and so also the `TimeoutError`
+        that a signal handler raises in the caller."""
+        if (wakeups := vars(self)["_csock"]) is not None:
+            try:
+                wakeups.send(b"\0")
+            except OSError as error:
+                if error.errno is None:  # otherwise the socket is full or closed
+                    raise
+
 
 class SelectorProxy(selectors.BaseSelector):
     """Forwards to another selector; a subclass provides `select`."""

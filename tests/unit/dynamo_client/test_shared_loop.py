@@ -192,12 +192,27 @@ def test_an_interrupt_anywhere_reaches_the_caller_and_spares_the_connection(
     cluster: ClusterThread, kind: type[BaseException], stride: int
 ) -> None:
     with connect(cluster.seeds) as db:
-        interrupt_everywhere(db, kind, stride)
+        assert interrupt_everywhere(db, kind, stride) > 50
+        put_until_borrowed(db, lambda: None)
     del db
     gc.collect()  # coroutines that were interrupted before they began warn here, not later
 
 
-def interrupt_everywhere(db: Database, kind: type[BaseException], stride: int) -> None:
+@pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
+@pytest.mark.parametrize("kind", [KeyboardInterrupt, TimeoutError])
+def test_an_interrupt_of_a_request_that_is_handed_over_reaches_the_caller(
+    cluster: ClusterThread, kind: type[BaseException]
+) -> None:
+    with connect(cluster.seeds) as db, ThreadPoolExecutor(1) as pool:
+        pool.submit(db.table("session").get, "k").result()  # now the main thread never borrows
+        for _ in range(3):  # a caller wakes the loop's thread only if that is asleep
+            assert interrupt_everywhere(db, kind, 1) > 30
+    del db
+    gc.collect()
+
+
+def interrupt_everywhere(db: Database, kind: type[BaseException], stride: int) -> int:
+    """Interrupt a request at every `stride`th place, and return the number of places."""
     table = db.session().table("session", RAW)
 
     def request() -> None:
@@ -213,5 +228,4 @@ def interrupt_everywhere(db: Database, kind: type[BaseException], stride: int) -
         table.put("check", b"%d" % point)
         assert table.get("check").value == b"%d" % point
         point, misses = point + stride, 0
-    assert point > 50
-    put_until_borrowed(db, lambda: None)
+    return point
