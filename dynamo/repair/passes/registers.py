@@ -16,6 +16,7 @@ from dynamo.merkle.tree import leaf_of
 from dynamo.messages.anti_entropy import KEYS_AT_ONCE_MAX, TREE_SKETCH, ReadSketch, TreeSketch
 from dynamo.messages.events import Effect, Send
 from dynamo.messages.passes import (
+    CHILDREN,
     REGISTER_PASS,
     VECTORS,
     ComparePass,
@@ -33,7 +34,7 @@ from dynamo.protocol import PROTOCOL_12, PROTOCOL_MIN
 from dynamo.repair.anti_entropy.merkle_diff import Pause
 from dynamo.repair.anti_entropy.trees import TreeName
 from dynamo.repair.passes.pages import ITEM
-from dynamo.repair.passes.puller import WAIT_MS, Ask, Puller, Rows, Steps
+from dynamo.repair.passes.puller import WAIT_MS, Ask, Node, Puller, Rows, Steps
 from dynamo.repair.passes.responder import SAVING_BYTES_MIN, PassResponder
 from dynamo.repair.passes.service import INTERVALS, LocalNode, Passes
 from dynamo.repair.passes.tasks import RunningPass
@@ -41,6 +42,11 @@ from dynamo.repair.state import RegisterState
 
 LOCAL_PULLS = 2
 """Trees pulled at once without regions. Raising it speeds up a catch-up and raises client p99."""
+SLICE_ROWS = 16
+"""Registers copied between two pauses while the node serves requests. Raising it speeds up a
+catch-up and raises client p99."""
+SLICE_NODES = 32
+"""Tree nodes whose children are compared between two such pauses."""
 OVERDUE_DELAY_MS = 50.0
 """The delay of an epoch's first pass if none has finished for an exchange interval. The peer needs
 a moment to adopt the epoch."""
@@ -82,6 +88,8 @@ class RegisterPasses(Passes):
         """`ready` are the partitions in which this node is a complete owner."""
         super().__init__(node, state, ready, lambda key, record: False, next_id, now, round_trip_ms)
         self.registers, self._link_versions = registers, link_versions
+        self.is_idle: Callable[[], bool] = lambda: False
+        self._turn_ms = 0.0
         waiting = previous._waiting_since_ms if previous else {}
         self._waiting_since_ms: dict[NodeId, float] = {
             peer: waiting[peer] for peer in self._agendas if peer in waiting
@@ -101,6 +109,12 @@ class RegisterPasses(Passes):
     def list_shared(self, peer: NodeId) -> list[TreeName]:
         """Return the trees with a strong table that a co-owner has too."""
         return self._agendas[peer].names if peer in self._agendas else []
+
+    def reserve_turn(self) -> Pause:
+        """Return the wait for a step. All tasks of all passes share one step per pause."""
+        now_ms = self._now().monotonic_ms
+        self._turn_ms = max(self._turn_ms + self.pause_ms, now_ms)
+        return Pause(self._turn_ms - now_ms)
 
     def handlers(self) -> dict[type[Any], Handler]:
         return {RegisterPass: self._on_message}
@@ -175,10 +189,21 @@ class _RegisterPuller(Puller):
         self, host: RegisterPasses, peer: NodeId, began_ms: float, in_flight_ms: float
     ) -> None:
         super().__init__(host, peer, began_ms, in_flight_ms)
-        self._registers = host.registers
+        self._registers, self._passes = host.registers, host
 
     def _pack_item(self, key: ItemKey, record: bytes) -> bytes:
         return ITEM.pack(leaf_of(key), self._trees.hash_item(key, record), 0)
+
+    def _compare(
+        self, nodes: list[Node], wanted: int, offsets: dict[Node, int] | None = None
+    ) -> Steps[dict[Node, bytes]]:
+        if wanted != CHILDREN or self._passes.is_idle():
+            return (yield from super()._compare(nodes, wanted, offsets))
+        unequal: dict[Node, bytes] = {}
+        for first in range(0, len(nodes), SLICE_NODES):
+            yield self._passes.reserve_turn()
+            unequal |= yield from super()._compare(nodes[first : first + SLICE_NODES], wanted)
+        return unequal
 
     def _pull_tree(self, name: TreeName, leaves: bytes) -> Steps[None]:
         if self._trees.refusal() == DISK_FULL:  # nothing could be copied
@@ -199,7 +224,15 @@ class _RegisterPuller(Puller):
         page: PulledItems = yield Ask(self.peer, request, PulledItems)
         self._check_losses(name, page.losses)
         metrics.exchange_bytes += sum(len(record) for _, record in page.items)
-        rows = self._copy(name, page.items, removals)
+        rows: Rows = []
+        if self._passes.is_idle():
+            rows = self._copy(name, page.items, removals)
+            if page.items:
+                yield Pause(self._host.pause_ms)
+        else:
+            for first in range(0, len(page.items), SLICE_ROWS):
+                yield self._passes.reserve_turn()
+                rows += self._copy(name, page.items[first : first + SLICE_ROWS], removals)
         # A hot item is always unsynced and a little behind, but soon overtakes this page's value.
         for _ in range(UNSYNCED_WAITS):
             if not rows:
@@ -208,8 +241,6 @@ class _RegisterPuller(Puller):
             rows = self._copy(name, rows, removals)
         if rows:
             self.failed.add(name)
-        if page.items:
-            yield Pause(self._host.pause_ms)
         return page
 
     def _copy(self, name: TreeName, rows: Iterable[tuple[ItemKey, bytes]], removals: int) -> Rows:

@@ -1,5 +1,7 @@
 """Owners get the strong writes that they missed, without any read."""
 
+from itertools import pairwise
+
 import pytest
 from membership_cluster import N1, N2, N3, MembershipCluster
 from test_votes import KEYS, LEDGER, item
@@ -8,6 +10,7 @@ from dynamo.messages.anti_entropy import ANTI_ENTROPY_REQUEST, AntiEntropyReques
 from dynamo.messages.strong import STRONG_GET, STRONG_PUT, AcceptRequest, StrongGet, StrongPut
 from dynamo.model.keys import partition_of_key, register_key
 from dynamo.records.record import operation_id
+from dynamo.repair.passes.registers import SLICE_ROWS
 from dynamo.strong.acceptor import Acceptor
 from dynamo.strong.register import ANY_VERSION
 from dynamo.strong.stored import read_register
@@ -143,3 +146,22 @@ def test_constant_quorum_changes_do_not_stall_a_catch_up():
         assert cluster.admin(N1, "alter table", "cart", {"r": 3 - change % 2}).verdict == "won"
         cluster.pass_ms(500)
     assert stored(cluster, N3) == {b"new"}
+
+
+@pytest.mark.parametrize("is_idle", [False, True])
+def test_a_busy_owner_copies_one_slice_per_pause(is_idle):
+    keys = [b"key-%d" % number for number in range(10 * SLICE_ROWS)]
+    cluster = MembershipCluster(partitions=4)
+    cluster.stop(N3)
+    write_all(cluster, b"new", keys)
+    cluster.start(N3)
+    cluster.settle()
+    cluster.cores[N3].kernel.components._register_passes.is_idle = lambda: is_idle
+    places = [register_key(item(cluster, key)) for key in keys]
+    held = [0]
+    while held[-1] < len(keys) and len(held) < 5000:
+        cluster.pass_ms(1, step_ms=1)
+        held.append(sum(cluster.stores[N3].get(place) is not None for place in places))
+    assert held[-1] == len(keys)
+    largest_step = max(after - before for before, after in pairwise(held))
+    assert (largest_step > SLICE_ROWS) == is_idle
