@@ -12,12 +12,12 @@ import asyncio
 import time
 from array import array
 from collections import Counter
-from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import asynccontextmanager
 from itertools import takewhile
 from pathlib import Path
 from random import Random
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, TypeVar
 
 from dynamo_bench.harness.arrivals import arrivals, open_loop
 from dynamo_bench.harness.cluster import CannotMeasure, free_base_port
@@ -49,6 +49,7 @@ LINK_BYTES = "dynamo_link_bytes_total{"
 SHARE = 'dynamo_background_share{kind="exchange"}'
 
 Log = Callable[[str], None]
+Result = TypeVar("Result")
 
 
 class ShareSample(NamedTuple):
@@ -185,7 +186,7 @@ async def measure_under_load(
     before = await run_open_loop(load.worker("mixed"), plan, plan.quiet_s)
     log(f"{LAGGING_NODE} returns {plan.keys} keys behind, under that load")
     await _leave_behind(nodes, table, plan, "loaded")
-    return before, *await wait_in_sync_under_load(nodes, load.worker("mixed"), plan)
+    return before, *await wait_under_load(wait_in_sync(nodes), load.worker("mixed"), plan)
 
 
 async def _catch_up_idle(
@@ -255,13 +256,13 @@ async def run_open_loop(
     return compute_stats(latencies, clock() - began, errors)
 
 
-async def wait_in_sync_under_load(
-    nodes: NodeGroup, operate: Operate, plan: CatchUpPlan
-) -> tuple[CatchUpCost, LatencyStats]:
+async def wait_under_load(
+    catching_up: Awaitable[Result], operate: Operate, plan: CatchUpPlan
+) -> tuple[Result, LatencyStats]:
     stop = asyncio.Event()
     pending = asyncio.ensure_future(run_open_loop(operate, plan, SYNC_TIMEOUT_S, stop))
     try:
-        caught_up = await wait_in_sync(nodes)
+        caught_up = await catching_up
     finally:
         stop.set()
         await asyncio.wait([pending])

@@ -1,6 +1,6 @@
 """Measures the anti-entropy of a strong table, against that of an lww table (`behind --strong`).
 
-    catch-up     n3 misses writes, returns, and is stopped as soon as it reports being in sync
+    catch-up     n3 misses writes, returns, and is stopped as soon as it has compared all its trees
     under load   the same for the strong table, with client p99 before and meanwhile
     comparison   what comparing equal replicas costs, before and after the strong table has grown
 
@@ -33,14 +33,16 @@ TABLES = {STRONG: {"id": 1, "conflict_rule": STRONG}, LWW: {"id": 2, "conflict_r
 BATCH_KEYS, BATCHES_IN_FLIGHT, BATCH_TIMEOUT_MS = 250, 4, 60_000
 COMPARISONS = 8
 COMPARISON_GAP_S = 1.0
+FIRST_POLL_S = 2.0
+REPAIRED = "dynamo_keys_repaired_total"
 RATE_RATIO_MIN, P99_RATIO_MAX, COST_RATIO_MAX = 0.25, 1.5, 1.5
 
 
 class CatchUp(NamedTuple):
     seconds: float
-    """From the node's being ready until it is in sync."""
+    """From the node's being ready until it has copied as many items as it missed."""
     held: int
-    """How many of the missed items its store has at that point."""
+    """How many of the missed items its store has when it reports being in sync."""
 
 
 class ComparisonCost(NamedTuple):
@@ -83,8 +85,11 @@ class StrongCatchUpResult(NamedTuple):
 def build_checks(result: StrongCatchUpResult, plan: CatchUpPlan) -> list[Check]:
     lacking = sum(plan.keys - each.held for each in result.catch_ups.values())
     failed = sum(result.during.errors.values())
-    strong, lww = result.catch_ups[STRONG], result.catch_ups[LWW]
-    rate = strong.held / strong.seconds / (plan.keys / lww.seconds)
+    lww_s = result.catch_ups[LWW].seconds
+    rates = {
+        "catch-up rate to lww": lww_s / result.catch_ups[STRONG].seconds,
+        "the same under load, to lww without": lww_s / result.catch_ups["loaded"].seconds,
+    }
     slowdown = result.during.p99_ms / result.before.p99_ms
     ceilings = {"p99 meanwhile to before": (slowdown, P99_RATIO_MAX)}
     for name, at in ("messages", 1), ("bytes", 2), ("CPU time", 3):
@@ -92,7 +97,10 @@ def build_checks(result: StrongCatchUpResult, plan: CatchUpPlan) -> list[Check]:
         ceilings[f"idle comparison's {name}, large to small"] = growth, COST_RATIO_MAX
     return [
         Check("missed items that n3's store lacks", lacking, "", "0", lacking == 0),
-        Check("catch-up rate to lww", rate, "×", f"≥ {RATE_RATIO_MIN}", rate >= RATE_RATIO_MIN),
+        *[
+            Check(name, rate, "×", f"≥ {RATE_RATIO_MIN}", rate >= RATE_RATIO_MIN)
+            for name, rate in rates.items()
+        ],
         Check("operations that failed meanwhile", failed, "", "0", failed == 0),
         *[Check(name, n, "×", f"≤ {most}", n <= most) for name, (n, most) in ceilings.items()],
     ]
@@ -115,7 +123,7 @@ class _Scenario:
     def __init__(self, nodes: NodeGroup, db: Database, plan: CatchUpPlan, log: Log) -> None:
         self._nodes, self._db, self._plan, self._log = nodes, db, plan, log
         self._lagging, self._value = nodes.by_name[LAGGING_NODE], b"v" * plan.value_bytes
-        self._turns = count()
+        self._turns, self._repaired_before = count(), 0.0
 
     async def run(self) -> StrongCatchUpResult:
         plan, catch_ups = self._plan, {}
@@ -124,8 +132,9 @@ class _Scenario:
         self._log(f"reference load, {plan.rate:.0f} operations per second")
         before = await catch_up.run_open_loop(self._operate, plan, plan.quiet_s)
         await self._leave_behind(STRONG, b"loaded")
-        cost, during = await catch_up.wait_in_sync_under_load(self._nodes, self._operate, plan)
-        catch_ups["loaded"] = CatchUp(cost.seconds, await self._count_held(STRONG, b"loaded"))
+        repairing = self._time_repairs(STRONG)
+        seconds, during = await catch_up.wait_under_load(repairing, self._operate, plan)
+        catch_ups["loaded"] = CatchUp(seconds, await self._count_held(STRONG, b"loaded"))
         catch_ups[STRONG] = await self._catch_up_idle(STRONG)
         large = await self._measure_comparison(plan.base_keys + 2 * plan.keys)
         catch_ups[LWW] = await self._catch_up_idle(LWW)
@@ -139,14 +148,36 @@ class _Scenario:
 
     async def _catch_up_idle(self, table: str) -> CatchUp:
         await self._leave_behind(table, b"alone")
-        cost = await catch_up.wait_in_sync(self._nodes)
-        return CatchUp(cost.seconds, await self._count_held(table, b"alone"))
+        seconds = await self._time_repairs(table)
+        return CatchUp(seconds, await self._count_held(table, b"alone"))
+
+    async def _time_repairs(self, table: str) -> float:
+        """Return the seconds until as many items have been repaired as n3 missed.
+
+        A scrape stalls its node and this process, so each wait lasts most of the time that seems
+        to be left.
+        """
+        began_s, keys = time.monotonic(), self._plan.keys
+        await asyncio.sleep(FIRST_POLL_S)
+        while (elapsed_s := time.monotonic() - began_s) < catch_up.SYNC_TIMEOUT_S:
+            repaired = await self._count_repaired(table) - self._repaired_before
+            if repaired >= keys:
+                return elapsed_s
+            left_s = elapsed_s * (keys - repaired) / max(repaired, 1)
+            await asyncio.sleep(max(catch_up.POLL_S, min(0.9 * left_s, 3 * elapsed_s)))
+        raise CannotMeasure(f"{LAGGING_NODE} did not catch up within {elapsed_s:.0f} s")
+
+    async def _count_repaired(self, table: str) -> float:
+        """n3 counts what it pulls, and its peers what they push. Registers are only pulled."""
+        pages = [await self._lagging.metrics()] if table == STRONG else await self._nodes.metrics()
+        return sum(page.get(REPAIRED, 0) for page in pages)
 
     async def _leave_behind(self, table: str, prefix: bytes) -> None:
         """A clean stop keeps the node's trees, so the catch-up includes no rescan."""
         self._log(f"{LAGGING_NODE} misses {self._plan.keys:,} {table} writes")
         await self._lagging.stop()
         await self._write(table, prefix, self._plan.keys)
+        self._repaired_before = await self._count_repaired(table)
         await self._lagging.start()
 
     async def _write(self, name: str, prefix: bytes, keys: int) -> None:
@@ -166,6 +197,11 @@ class _Scenario:
             found = read_payloads(self._lagging.directory, self._db.view().table(table).id)
             return sum(key.startswith(prefix) and value == self._value for key, value in found)
 
+        async def find_problem() -> Problem:
+            node = (await self._db.status())["nodes"][LAGGING_NODE]
+            return None if has_compared_all(node) else f"{LAGGING_NODE} is not in sync"
+
+        await eventually(find_problem, catch_up.SYNC_TIMEOUT_S)
         await self._lagging.stop()
         held = await asyncio.to_thread(count_in_store)
         await self._lagging.start()
