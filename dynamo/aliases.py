@@ -20,12 +20,30 @@ _TRANSFER_MODULES = [
     "rows",
     "typed_json",
 ]
-_MOVED_PACKAGES = ("dynamo_client.backups.transfer",)
+_HEALTH_MODULES = [
+    "archives",
+    "availability",
+    "diagnosis",
+    "findings",
+    "grants",
+    "hosts",
+    "loss_summary",
+    "losses",
+    "machines",
+    "redundancy",
+    "region_checks",
+    "regions",
+    "reports",
+    "restores",
+    "workers",
+]
+_MOVED_PACKAGES = ("dynamo.operations.health", "dynamo_client.backups.transfer")
 """Imported as empty packages, so that the modules in them can be found."""
 MOVED_MODULES = {
     "dynamo.doors": "dynamo.entrypoints",
     "dynamo.keys": "dynamo.model.keys",
     "dynamo.messages_members": "dynamo.messages.membership",
+    **{f"dynamo.operations.health.{name}": f"dynamo.health.{name}" for name in _HEALTH_MODULES},
     "dynamo.schema": "dynamo.model.schema",
     "dynamo.storage.checkpoint": "dynamo.storage.table.checkpoint",
     "dynamo.storage.lmdb_table": "dynamo.storage.table.lmdb_table",

@@ -44,6 +44,7 @@ LAYERS: dict[int, tuple[str, ...]] = {
         "inputs",
         "terminal",
         "operations",
+        "health",
         "process",
         "encryption",
         "tracing",

@@ -10,7 +10,7 @@ from dataclasses import replace
 import pytest
 
 from dynamo.config import PRESETS
-from dynamo.operations.health import reports
+from dynamo.health import reports
 from dynamo_client import Database, connect, security, sync
 from dynamo_client._cluster import calls
 from dynamo_client.cli import app

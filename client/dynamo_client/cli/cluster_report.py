@@ -5,13 +5,13 @@ from contextlib import suppress
 from functools import partial
 
 from dynamo.errors import DynamoError
+from dynamo.health.findings import ClusterReport
+from dynamo.health.reports import fetch_report
+from dynamo.health.workers import merge_reports
 from dynamo.membership.topology import Topology
 from dynamo.messages.membership import TOPOLOGY_REQUEST, TOPOLOGY_RESPONSE
 from dynamo.model.system_tables import ITEMS_PREFIX, is_shortened, shorten_name
 from dynamo.model.types import NodeId
-from dynamo.operations.health.findings import ClusterReport
-from dynamo.operations.health.reports import fetch_report
-from dynamo.operations.health.workers import merge_reports
 from dynamo.util.addresses import format_address
 from dynamo_client.database import Database
 

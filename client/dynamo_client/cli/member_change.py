@@ -7,10 +7,10 @@ from functools import partial
 from typing import Any
 
 from dynamo.errors import Code, DynamoError, Failure
+from dynamo.health.reports import fetch_report
 from dynamo.messages.membership import AdminResponse
 from dynamo.model.types import NodeId
 from dynamo.model.workers import group_by_node, node_of, one_per_node
-from dynamo.operations.health.reports import fetch_report
 from dynamo_client.cli.output import DONE, NOT_APPLIED, print_text
 from dynamo_client.cli.result import CommandResult
 from dynamo_client.cli.table_move import wait_until_settled

@@ -6,10 +6,10 @@ from typing import Any
 import msgspec
 
 from dynamo.errors import Unavailable
+from dynamo.health.reports import Ask, NodeStatus
 from dynamo.messages.diagnostics import CONFIGURE_LOG, LOAD_REQUEST, LOAD_RESPONSE
 from dynamo.messages.kv import STATUS_REQUEST, STATUS_RESPONSE
 from dynamo.model.load import MemberLoad
-from dynamo.operations.health.reports import Ask, NodeStatus
 from dynamo.protocol import PROTOCOL_12
 
 POLL_S = 0.2

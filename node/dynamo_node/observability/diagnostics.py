@@ -8,8 +8,8 @@ from typing import Any
 
 import msgspec
 
+from dynamo.health.reports import Diagnostics, HostFacts, UpkeepStatus
 from dynamo.messages.diagnostics import DiagnosticsRequest
-from dynamo.operations.health.reports import Diagnostics, HostFacts, UpkeepStatus
 from dynamo.wire.version import installed_version
 from dynamo_node.network.descriptors import open_files_limit
 from dynamo_node.network.loopback import is_loopback

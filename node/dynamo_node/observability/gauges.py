@@ -9,8 +9,8 @@ from typing import get_args
 import msgspec
 
 from dynamo.config import NodeConfig
+from dynamo.health.reports import CopyGroup, NodeStatus
 from dynamo.model.cluster_time import TimeSource
-from dynamo.operations.health.reports import CopyGroup, NodeStatus
 from dynamo.wire.version import installed_version
 from dynamo_node.observability.metrics import (
     EngineState,

@@ -3,9 +3,9 @@
 from collections.abc import Set
 
 from dynamo.config import TableConfig
+from dynamo.health.losses import list_candidates
 from dynamo.model.types import NodeId, PartitionId
 from dynamo.model.workers import count_nodes
-from dynamo.operations.health.losses import list_candidates
 from dynamo.ring.joint import Rings
 from dynamo_node.runtime.node import Node
 

@@ -5,8 +5,8 @@ import time
 from collections import deque
 from typing import NamedTuple, Self
 
+from dynamo.health.reports import SAMPLE_INTERVAL_MS, Buckets, TrafficSample
 from dynamo.metrics import Metrics
-from dynamo.operations.health.reports import SAMPLE_INTERVAL_MS, Buckets, TrafficSample
 
 SAMPLES_MAX = 150
 

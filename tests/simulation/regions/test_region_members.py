@@ -6,8 +6,8 @@ import pytest
 from simulated_regions import CART, STOCK, THREE_REGIONS, RegionSimulation
 
 from dynamo.config import TableConfig
+from dynamo.health.availability import check_quorums
 from dynamo.messages.membership import CONFIRM_EPOCH, EPOCH_CONFIRMED
-from dynamo.operations.health.availability import check_quorums
 from dynamo.testing.faults.disk import DiskFaults
 from dynamo.testing.faults.membership import MemberFaults
 from dynamo_client import Database

@@ -15,8 +15,8 @@ from doctor_checks import Doctor
 from served_console import serve_console
 
 from dynamo.config import ClusterConfig, builtin
+from dynamo.health import archives, reports
 from dynamo.messages.archive import FOLLOW_LOG, LOG_POSITION
-from dynamo.operations.health import archives, reports
 from dynamo.transactions.storage import layout
 from dynamo_client import connect
 from dynamo_client.backups.closed_table import close_tables

@@ -6,11 +6,11 @@ from itertools import combinations
 from math import comb
 
 from dynamo.config import TableConfig
+from dynamo.health.findings import ClusterReport
+from dynamo.health.losses import Impact, LossModel, list_domains, list_user_tables
 from dynamo.model.effective_tables import get_settings, place_table
 from dynamo.model.system_tables import SHARED
 from dynamo.model.workers import group_by_node
-from dynamo.operations.health.findings import ClusterReport
-from dynamo.operations.health.losses import Impact, LossModel, list_domains, list_user_tables
 from dynamo_bench.tuning.requirements import UNITS, FaultTolerance
 
 COMBINATIONS_MAX = 20_000

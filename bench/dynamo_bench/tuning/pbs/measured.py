@@ -6,11 +6,11 @@ from collections.abc import Iterable, Mapping
 from functools import partial
 from math import inf
 
+from dynamo.health.findings import ClusterReport
+from dynamo.health.reports import Ask, Diagnostics, NodeReport, fetch_report
+from dynamo.health.workers import merge_reports
 from dynamo.model.types import PartitionId
 from dynamo.model.workers import node_of
-from dynamo.operations.health.findings import ClusterReport
-from dynamo.operations.health.reports import Ask, Diagnostics, NodeReport, fetch_report
-from dynamo.operations.health.workers import merge_reports
 from dynamo.staleness import histograms
 from dynamo.staleness.histograms import Histograms, TooFewSamples, build_cluster_model
 from dynamo.staleness.regions import RegionalModel

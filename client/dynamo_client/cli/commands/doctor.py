@@ -21,10 +21,10 @@ from dynamo_client.cli.runner import progress_reporter, run
 from dynamo_client.database import Database
 
 if TYPE_CHECKING:
-    from dynamo.operations.health.copies import TableCopies
-    from dynamo.operations.health.diagnosis import Diagnosis
-    from dynamo.operations.health.findings import ClusterReport
-    from dynamo.operations.health.losses import Loss
+    from dynamo.health.copies import TableCopies
+    from dynamo.health.diagnosis import Diagnosis
+    from dynamo.health.findings import ClusterReport
+    from dynamo.health.losses import Loss
 
 WARNINGS_ONLY = 5
 EXIT_STATUSES = {"ok": DONE, "critical": NOT_APPLIED, "warning": WARNINGS_ONLY}
@@ -78,7 +78,7 @@ def doctor(
 async def _check_stop(
     db: Database, node: str, wait_s: int, report: Callable[[str], None]
 ) -> CommandResult:
-    from dynamo.operations.health.stopping import assess_stop
+    from dynamo.health.stopping import assess_stop
     from dynamo_client.cli.cluster_report import fetch_cluster
 
     deadline_s, reported = time.monotonic() + wait_s, ""
@@ -114,7 +114,7 @@ async def _fetch_direct_roles(db: Database) -> list[str] | None:
 
 
 def _format_losses(cluster: "ClusterReport", losses: "list[Loss]", shows_all: bool) -> list[str]:
-    from dynamo.operations.health.loss_summary import NAMES_SHOWN, format_names, summarize_losses
+    from dynamo.health.loss_summary import NAMES_SHOWN, format_names, summarize_losses
 
     limit, down = sys.maxsize if shows_all else NAMES_SHOWN, cluster.list_impaired()
     lines = [f"With {format_names(down, limit)} already down, rebuilding or sick:"] if down else []
@@ -132,7 +132,7 @@ def _format_losses(cluster: "ClusterReport", losses: "list[Loss]", shows_all: bo
 
 
 def _format_copies(copies: "list[TableCopies]", shows_all: bool) -> list[str]:
-    from dynamo.operations.health.loss_summary import NAMES_SHOWN, format_names
+    from dynamo.health.loss_summary import NAMES_SHOWN, format_names
 
     rows = [
         (
@@ -162,7 +162,7 @@ def _loss_as_json(loss: "Loss") -> dict[str, Any]:
 
 async def _diagnose_settled(db: Database) -> "tuple[ClusterReport, Diagnosis]":
     # Imported late: other commands should not pay for the checks.
-    from dynamo.operations.health.diagnosis import diagnose
+    from dynamo.health.diagnosis import diagnose
     from dynamo_client.cli.cluster_report import fetch_cluster
 
     deadline_s = time.monotonic() + SETTLE_S
@@ -180,8 +180,8 @@ async def _diagnose_settled(db: Database) -> "tuple[ClusterReport, Diagnosis]":
 
 
 async def _examine(db: Database, shows_all: bool) -> CommandResult:
-    from dynamo.operations.health.copies import report_copies
-    from dynamo.operations.health.losses import predict_losses
+    from dynamo.health.copies import report_copies
+    from dynamo.health.losses import predict_losses
 
     cluster, diagnosis = await _diagnose_settled(db)
     copies, losses = report_copies(cluster), predict_losses(cluster)

@@ -7,11 +7,11 @@ import msgspec
 import typer
 
 from dynamo.config import format_regions
+from dynamo.health.reports import OpenRestore
+from dynamo.health.restores import describe_restore
 from dynamo.model.placements import build_placement
 from dynamo.model.system_tables import map_visible_names
 from dynamo.model.types import NodeId, PartitionId
-from dynamo.operations.health.reports import OpenRestore
-from dynamo.operations.health.restores import describe_restore
 from dynamo.ring.joint import Rings
 from dynamo.ring.placement import slots_of
 from dynamo.ring.workers import count_workers, merge_ring

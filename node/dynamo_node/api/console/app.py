@@ -14,8 +14,8 @@ from aiohttp import web
 from aiohttp.typedefs import Handler
 
 from dynamo.errors import AccessDenied, DynamoError, InvalidRequest, RateLimited, Unauthenticated
+from dynamo.health.loss_summary import NAMES_SHOWN
 from dynamo.model.system_tables import map_visible_names
-from dynamo.operations.health.loss_summary import NAMES_SHOWN
 from dynamo.operations.load.summary import rank_items
 from dynamo_node.api.console.access import SECURITY_HEADERS, PageError, Viewer, admit, check_site
 from dynamo_node.api.console.browser import KeyBrowser

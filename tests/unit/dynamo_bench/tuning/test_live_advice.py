@@ -14,14 +14,14 @@ from hypothesis import strategies as st
 from typer.testing import CliRunner
 
 from dynamo.config import TableConfig, builtin
+from dynamo.health.findings import ClusterReport
+from dynamo.health.losses import predict_losses
+from dynamo.health.reports import Diagnostics, HostFacts, NodeReport, NodeStatus
+from dynamo.health.workers import merge_reports
 from dynamo.model.effective_tables import place_table
 from dynamo.model.system_tables import SHARED
 from dynamo.model.types import NodeId, TableId
 from dynamo.model.workers import node_of
-from dynamo.operations.health.findings import ClusterReport
-from dynamo.operations.health.losses import predict_losses
-from dynamo.operations.health.reports import Diagnostics, HostFacts, NodeReport, NodeStatus
-from dynamo.operations.health.workers import merge_reports
 from dynamo.ring.joint import Rings
 from dynamo.ring.placement import plan
 from dynamo.ring.regions import plan_regions

@@ -6,10 +6,10 @@ from collections.abc import Sequence
 import pytest
 from cluster_process import ENVIRONMENT, until
 
+from dynamo.health.findings import ClusterReport
+from dynamo.health.reports import Diagnostics, NodeReport, NodeStatus
 from dynamo.metrics import TRANSIT_BOUNDS_MS, Histogram
 from dynamo.model.types import NodeId
-from dynamo.operations.health.findings import ClusterReport
-from dynamo.operations.health.reports import Diagnostics, NodeReport, NodeStatus
 from dynamo.ring.joint import Rings
 from dynamo.ring.placement import plan
 from dynamo.ring.ring import Member

@@ -6,8 +6,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from dynamo.config import TableConfig
+from dynamo.health.reports import SAMPLE_INTERVAL_MS, TrafficSample
 from dynamo.metrics import LATENCY_BOUNDS_MS
-from dynamo.operations.health.reports import SAMPLE_INTERVAL_MS, TrafficSample
 from dynamo.records.codec import encode_record
 from dynamo.records.record import (
     EMPTY_CONTEXT,

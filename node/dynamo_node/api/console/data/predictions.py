@@ -13,8 +13,8 @@ from typing import Literal
 import msgspec
 from msgspec import Struct
 
+from dynamo.health.findings import ClusterReport
 from dynamo.model.types import PartitionId
-from dynamo.operations.health.findings import ClusterReport
 from dynamo.process.child import describe_exit, python_command
 from dynamo.ring.joint import Rings
 

@@ -8,12 +8,12 @@ from urllib.parse import urlencode
 from jinja2 import Environment, FileSystemLoader, StrictUndefined
 from markupsafe import Markup, escape
 
+from dynamo.health.copies import report_copies
+from dynamo.health.diagnosis import diagnose
+from dynamo.health.loss_summary import format_names, summarize_losses
+from dynamo.health.losses import predict_losses
+from dynamo.health.regions import format_lag, report_regions
 from dynamo.model.keys import parse_item_key
-from dynamo.operations.health.copies import report_copies
-from dynamo.operations.health.diagnosis import diagnose
-from dynamo.operations.health.loss_summary import format_names, summarize_losses
-from dynamo.operations.health.losses import predict_losses
-from dynamo.operations.health.regions import format_lag, report_regions
 from dynamo.operations.load.summary import rank_items
 from dynamo.table_model import format_reported_keys
 from dynamo.terminal import escape_controls

@@ -4,9 +4,9 @@ import math
 from collections import Counter
 from itertools import groupby
 
+from dynamo.health.findings import ClusterReport
 from dynamo.model.placements import build_placement
 from dynamo.model.types import NodeId, PartitionId
-from dynamo.operations.health.findings import ClusterReport
 from dynamo.ring.ring import Ring
 
 ARCS_PER_TRACK = 512

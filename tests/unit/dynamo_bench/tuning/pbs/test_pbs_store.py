@@ -5,10 +5,10 @@ from math import exp
 import numpy as np
 import pytest
 
+from dynamo.health.findings import ClusterReport
+from dynamo.health.reports import Diagnostics, HostFacts, NodeReport, NodeStatus
 from dynamo.metrics import TRANSIT_BOUNDS_MS, Histogram, Metrics
 from dynamo.model.types import NodeId
-from dynamo.operations.health.findings import ClusterReport
-from dynamo.operations.health.reports import Diagnostics, HostFacts, NodeReport, NodeStatus
 from dynamo.ring.joint import Rings
 from dynamo.ring.placement import plan
 from dynamo.ring.ring import Member

@@ -4,8 +4,8 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any
 
 from dynamo.config import TableConfig
+from dynamo.health.findings import ClusterReport, Finding
 from dynamo.model.system_tables import ITEMS_PREFIX, SHARED, is_internal
-from dynamo.operations.health.findings import ClusterReport, Finding
 
 ROLES_SHOWN = 5
 

@@ -4,11 +4,9 @@ import shlex
 from collections.abc import Iterator, Sequence
 
 from dynamo.config import TableConfig
-from dynamo.model.placements import Placement, count_owners
-from dynamo.model.system_tables import SHARED
-from dynamo.operations.health.findings import ClusterReport, Finding
-from dynamo.operations.health.loss_summary import format_names, name_tables
-from dynamo.operations.health.losses import (
+from dynamo.health.findings import ClusterReport, Finding
+from dynamo.health.loss_summary import format_names, name_tables
+from dynamo.health.losses import (
     INDEXES,
     Domain,
     LossModel,
@@ -17,8 +15,10 @@ from dynamo.operations.health.losses import (
     list_domains,
     list_user_tables,
 )
-from dynamo.operations.health.machines import Machine, find_unknown_machines, is_loopback_only
-from dynamo.operations.health.workers import check_partitions
+from dynamo.health.machines import Machine, find_unknown_machines, is_loopback_only
+from dynamo.health.workers import check_partitions
+from dynamo.model.placements import Placement, count_owners
+from dynamo.model.system_tables import SHARED
 from dynamo.protocol import PROTOCOL_11
 from dynamo.ring.hosts import Location
 from dynamo.util.quantities import format_count

@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 from typing import Literal, NamedTuple
 
-from dynamo.operations.health.losses import INDEXES, Domain, Impact, Loss, TableImpact
+from dynamo.health.losses import INDEXES, Domain, Impact, Loss, TableImpact
 
 NAMES_SHOWN = 6
 

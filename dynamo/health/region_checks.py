@@ -2,11 +2,11 @@
 
 from collections.abc import Iterator
 
+from dynamo.health.findings import ClusterReport, Finding
+from dynamo.health.loss_summary import format_names, name_tables
+from dynamo.health.losses import LossModel, list_user_tables
+from dynamo.health.regions import RegionState, format_lag, list_lags, list_states
 from dynamo.model.system_tables import GATEWAY_JOBS, SHARED
-from dynamo.operations.health.findings import ClusterReport, Finding
-from dynamo.operations.health.loss_summary import format_names, name_tables
-from dynamo.operations.health.losses import LossModel, list_user_tables
-from dynamo.operations.health.regions import RegionState, format_lag, list_lags, list_states
 
 
 def check_regions(cluster: ClusterReport) -> Iterator[Finding]:

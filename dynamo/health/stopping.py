@@ -7,10 +7,10 @@ region. Fallback nodes do not count: they have none of the existing data.
 from collections.abc import Collection, Iterator
 from typing import Literal, NamedTuple
 
+from dynamo.health.findings import ClusterReport
+from dynamo.health.loss_summary import format_names, name_tables
+from dynamo.health.losses import LossModel, list_user_tables
 from dynamo.model.workers import node_of
-from dynamo.operations.health.findings import ClusterReport
-from dynamo.operations.health.loss_summary import format_names, name_tables
-from dynamo.operations.health.losses import LossModel, list_user_tables
 from dynamo.util.quantities import format_count
 
 

@@ -6,10 +6,10 @@ from types import MappingProxyType
 from typing import Literal, NamedTuple, TypeAlias
 
 from dynamo.config import TableConfig
+from dynamo.health.reports import CopyGroup, HostFacts, NodeReport, NodeStatus, Vitals
 from dynamo.model.majorities import is_majority
 from dynamo.model.types import NodeId
 from dynamo.model.workers import node_of, one_per_node
-from dynamo.operations.health.reports import CopyGroup, HostFacts, NodeReport, NodeStatus, Vitals
 from dynamo.ring.joint import Rings
 from dynamo.ring.ring import Member
 

@@ -4,7 +4,7 @@ from collections.abc import Callable, Iterator, Mapping
 from types import MappingProxyType
 from typing import Literal, NamedTuple, get_args
 
-from dynamo.operations.health import (
+from dynamo.health import (
     archives,
     availability,
     copies,
@@ -15,9 +15,9 @@ from dynamo.operations.health import (
     restores,
     sickness,
 )
-from dynamo.operations.health.findings import ClusterReport, Finding, Severity
-from dynamo.operations.health.loss_summary import format_names
-from dynamo.operations.health.reports import NodeReport
+from dynamo.health.findings import ClusterReport, Finding, Severity
+from dynamo.health.loss_summary import format_names
+from dynamo.health.reports import NodeReport
 
 
 class Check(NamedTuple):

@@ -7,19 +7,19 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from dynamo.config import TableConfig
-from dynamo.model.system_tables import SHARED
-from dynamo.model.types import NodeId, TableId
-from dynamo.operations.health.findings import ClusterReport, Finding
-from dynamo.operations.health.loss_summary import summarize_losses
-from dynamo.operations.health.losses import Impact, LossModel, predict_losses
-from dynamo.operations.health.redundancy import check_redundancy
-from dynamo.operations.health.reports import (
+from dynamo.health.findings import ClusterReport, Finding
+from dynamo.health.loss_summary import summarize_losses
+from dynamo.health.losses import Impact, LossModel, predict_losses
+from dynamo.health.redundancy import check_redundancy
+from dynamo.health.reports import (
     Diagnostics,
     HostFacts,
     NodeReport,
     NodeStatus,
     Versions,
 )
+from dynamo.model.system_tables import SHARED
+from dynamo.model.types import NodeId, TableId
 from dynamo.ring.joint import Rings
 from dynamo.ring.placement import plan
 from dynamo.ring.ring import Member

@@ -8,7 +8,7 @@ a machine, and a single one for a machine per node.
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from dynamo.operations.health.findings import ClusterReport
+from dynamo.health.findings import ClusterReport
 from dynamo.ring.hosts import is_local_cluster, normalize_address
 from dynamo.ring.ring import Member
 

@@ -3,8 +3,8 @@
 from collections.abc import Iterator
 from datetime import UTC, datetime
 
-from dynamo.operations.health.findings import ClusterReport, Finding
-from dynamo.operations.health.reports import OpenRestore
+from dynamo.health.findings import ClusterReport, Finding
+from dynamo.health.reports import OpenRestore
 
 
 def check_restores(cluster: ClusterReport) -> Iterator[Finding]:

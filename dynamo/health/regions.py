@@ -4,10 +4,10 @@ from itertools import permutations
 from typing import Literal, NamedTuple
 
 from dynamo.config import TableConfig
+from dynamo.health.findings import ClusterReport
+from dynamo.health.loss_summary import NAMES_SHOWN, format_names
+from dynamo.health.losses import LossModel, UserTable, list_user_tables
 from dynamo.model.placements import Placement, list_counts
-from dynamo.operations.health.findings import ClusterReport
-from dynamo.operations.health.loss_summary import NAMES_SHOWN, format_names
-from dynamo.operations.health.losses import LossModel, UserTable, list_user_tables
 from dynamo.util.quantities import format_elapsed
 
 LAG_WARNING_MS = 60_000

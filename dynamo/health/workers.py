@@ -8,10 +8,10 @@ from typing import Any, TypeVar
 from msgspec import Struct
 from msgspec.structs import replace
 
+from dynamo.health.findings import ClusterReport, Finding
+from dynamo.health.loss_summary import format_names
+from dynamo.health.reports import HostFacts, NodeReport, NodeStatus, RegionView, Vitals
 from dynamo.model.workers import group_by_node, node_of, one_per_node
-from dynamo.operations.health.findings import ClusterReport, Finding
-from dynamo.operations.health.loss_summary import format_names
-from dynamo.operations.health.reports import HostFacts, NodeReport, NodeStatus, RegionView, Vitals
 from dynamo.ring.joint import Rings
 from dynamo.ring.placement import slots_of
 from dynamo.ring.workers import merge_ring

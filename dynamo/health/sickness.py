@@ -2,8 +2,8 @@
 
 from collections.abc import Iterator
 
-from dynamo.operations.health.findings import ClusterReport, Finding
-from dynamo.operations.health.loss_summary import format_names
+from dynamo.health.findings import ClusterReport, Finding
+from dynamo.health.loss_summary import format_names
 from dynamo.util.quantities import format_elapsed
 
 _MEANWHILE = "Stop no other node meanwhile."

@@ -3,12 +3,12 @@
 from collections.abc import Iterator
 from statistics import median
 
+from dynamo.health.findings import ClusterReport, Finding, Severity
+from dynamo.health.loss_summary import NAMES_SHOWN, format_names
+from dynamo.health.reports import DiskStatus, HostFacts
+from dynamo.health.sickness import check_disk_health
 from dynamo.limits import Timing
 from dynamo.model.system_tables import INDEX_PREFIX
-from dynamo.operations.health.findings import ClusterReport, Finding, Severity
-from dynamo.operations.health.loss_summary import NAMES_SHOWN, format_names
-from dynamo.operations.health.reports import DiskStatus, HostFacts
-from dynamo.operations.health.sickness import check_disk_health
 from dynamo.util.quantities import format_bytes, format_count, format_elapsed
 
 NEARLY_FULL_SHARE = 0.9

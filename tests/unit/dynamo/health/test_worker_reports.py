@@ -1,10 +1,10 @@
 """`doctor` and the console see a node with several workers as one."""
 
 from dynamo.config import TableConfig
-from dynamo.operations.health.diagnosis import diagnose
-from dynamo.operations.health.findings import ClusterReport
-from dynamo.operations.health.losses import predict_losses
-from dynamo.operations.health.reports import (
+from dynamo.health.diagnosis import diagnose
+from dynamo.health.findings import ClusterReport
+from dynamo.health.losses import predict_losses
+from dynamo.health.reports import (
     Diagnostics,
     DiskStatus,
     NodeReport,
@@ -12,8 +12,8 @@ from dynamo.operations.health.reports import (
     Versions,
     Vitals,
 )
-from dynamo.operations.health.stopping import assess_stop
-from dynamo.operations.health.workers import merge_reports
+from dynamo.health.stopping import assess_stop
+from dynamo.health.workers import merge_reports
 from dynamo.ring.joint import Rings
 from dynamo.ring.placement import plan
 from dynamo.ring.ring import Member

@@ -13,13 +13,13 @@ from operator import or_
 from typing import Literal, NamedTuple
 
 from dynamo.config import TableConfig
+from dynamo.health.findings import ClusterReport
+from dynamo.health.machines import find_unknown_machines, is_loopback_only
 from dynamo.model.effective_tables import RegionalTable
 from dynamo.model.placements import Placement, count_in, intersect, restrict
 from dynamo.model.system_tables import HEADS_PREFIX, INDEX_PREFIX, ITEMS_PREFIX, LOG_PREFIX, SHARED
 from dynamo.model.types import PartitionId
 from dynamo.model.workers import count_nodes, group_by_node, node_of
-from dynamo.operations.health.findings import ClusterReport
-from dynamo.operations.health.machines import find_unknown_machines, is_loopback_only
 from dynamo.ring.ring import Ring
 
 INDEXES = "indexes"

@@ -4,12 +4,12 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import NamedTuple
 
 from dynamo.config import TableConfig
+from dynamo.health.findings import ClusterReport, Finding
+from dynamo.health.loss_summary import format_names, name_tables
+from dynamo.health.losses import UserTable, list_user_tables
+from dynamo.health.reports import CopyGroup, HostFacts
 from dynamo.model.placements import count_owners
 from dynamo.model.workers import node_of
-from dynamo.operations.health.findings import ClusterReport, Finding
-from dynamo.operations.health.loss_summary import format_names, name_tables
-from dynamo.operations.health.losses import UserTable, list_user_tables
-from dynamo.operations.health.reports import CopyGroup, HostFacts
 from dynamo.util.quantities import format_count, format_elapsed
 
 SWEEP_LATE_S = 7 * 86_400

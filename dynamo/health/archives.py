@@ -3,8 +3,8 @@
 from collections import defaultdict
 from collections.abc import Iterator
 
-from dynamo.operations.health.findings import ClusterReport, Finding
-from dynamo.operations.health.reports import ArchiveStatus
+from dynamo.health.findings import ClusterReport, Finding
+from dynamo.health.reports import ArchiveStatus
 from dynamo.util.quantities import format_elapsed
 
 LAG_MS_MAX = 60_000

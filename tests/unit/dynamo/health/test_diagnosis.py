@@ -8,13 +8,11 @@ import pytest
 from msgspec.structs import replace
 
 from dynamo.config import TableConfig
-from dynamo.messages.kv import STATUS_REQUEST
-from dynamo.model.types import NodeId, TableId
-from dynamo.operations.health.copies import TableCopies, report_copies
-from dynamo.operations.health.diagnosis import diagnose
-from dynamo.operations.health.findings import ClusterReport
-from dynamo.operations.health.losses import Impact, TableImpact, predict_losses
-from dynamo.operations.health.reports import (
+from dynamo.health.copies import TableCopies, report_copies
+from dynamo.health.diagnosis import diagnose
+from dynamo.health.findings import ClusterReport
+from dynamo.health.losses import Impact, TableImpact, predict_losses
+from dynamo.health.reports import (
     ArchiveStatus,
     CopyGroup,
     Diagnostics,
@@ -30,7 +28,9 @@ from dynamo.operations.health.reports import (
     Vitals,
     fetch_report,
 )
-from dynamo.operations.health.stopping import assess_stop
+from dynamo.health.stopping import assess_stop
+from dynamo.messages.kv import STATUS_REQUEST
+from dynamo.model.types import NodeId, TableId
 from dynamo.ring.joint import Rings
 from dynamo.ring.placement import plan
 from dynamo.ring.ring import Member

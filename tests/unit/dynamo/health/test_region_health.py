@@ -6,14 +6,11 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from dynamo.config import TableConfig, builtin
-from dynamo.limits import Limits
-from dynamo.model.schema import founding_schema
-from dynamo.model.types import NodeId, TableId
-from dynamo.operations.health.diagnosis import diagnose
-from dynamo.operations.health.findings import ClusterReport
-from dynamo.operations.health.losses import Impact, LossModel
-from dynamo.operations.health.regions import report_regions
-from dynamo.operations.health.reports import (
+from dynamo.health.diagnosis import diagnose
+from dynamo.health.findings import ClusterReport
+from dynamo.health.losses import Impact, LossModel
+from dynamo.health.regions import report_regions
+from dynamo.health.reports import (
     Diagnostics,
     NodeReport,
     NodeStatus,
@@ -21,6 +18,9 @@ from dynamo.operations.health.reports import (
     Versions,
     Vitals,
 )
+from dynamo.limits import Limits
+from dynamo.model.schema import founding_schema
+from dynamo.model.types import NodeId, TableId
 from dynamo.ring.joint import Rings
 from dynamo_node.observability.health import is_table_available
 from dynamo_node.runtime.assembly import build_initial_ring

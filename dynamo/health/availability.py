@@ -2,12 +2,12 @@
 
 from collections.abc import Iterator
 
+from dynamo.health.findings import ClusterReport, Finding
+from dynamo.health.loss_summary import name_tables
+from dynamo.health.losses import LossModel
+from dynamo.health.regions import list_states
+from dynamo.health.workers import check_workers
 from dynamo.model.workers import group_by_node
-from dynamo.operations.health.findings import ClusterReport, Finding
-from dynamo.operations.health.loss_summary import name_tables
-from dynamo.operations.health.losses import LossModel
-from dynamo.operations.health.regions import list_states
-from dynamo.operations.health.workers import check_workers
 from dynamo.util.quantities import format_bytes, format_count, format_elapsed
 
 IN_SYNC_AGE_WARNING_MS = 600_000
