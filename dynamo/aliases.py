@@ -37,6 +37,19 @@ _HEALTH_MODULES = [
     "restores",
     "workers",
 ]
+_BACKUP_MODULES = {
+    "closed_table": "restoring",
+    "coverage": "snapshots",
+    "manifest": "snapshots",
+    "record_loader": "restoring",
+    "renumbering": "restoring",
+    "restore_control": "restoring",
+    "restorer": "restoring",
+    "snapshot_writer": "snapshots",
+    "table_restorer": "restoring",
+    "table_settings": "snapshots",
+    "transactional": "restoring",
+}
 _MOVED_PACKAGES = ("dynamo.operations.health", "dynamo_client.backups.transfer")
 """Imported as empty packages, so that the modules in them can be found."""
 MOVED_MODULES = {
@@ -51,6 +64,10 @@ MOVED_MODULES = {
     "dynamo.storage.recovery": "dynamo.storage.wal.recovery",
     "dynamo.storage.tables": "dynamo.storage.table.port",
     "dynamo.types": "dynamo.model.types",
+    **{
+        f"dynamo_client.backups.{name}": f"dynamo_client.backups.{package}.{name}"
+        for name, package in _BACKUP_MODULES.items()
+    },
     "dynamo_client.backups.progress": "dynamo_client.transfer.progress",
     **{
         f"dynamo_client.backups.transfer.{name}": f"dynamo_client.transfer.{name}"
@@ -61,9 +78,9 @@ MOVED_MODULES = {
     "dynamo_client.document": "dynamo_client._requests.document",
     "dynamo_client.entries": "dynamo_client.streams.entries",
     "dynamo_client.group": "dynamo_client.streams.group",
-    "dynamo_client.restore": "dynamo_client.backups.restorer",
+    "dynamo_client.restore": "dynamo_client.backups.restoring.restorer",
     "dynamo_client.seeds": "dynamo_client._cluster.seeds",
-    "dynamo_client.snapshot_files": "dynamo_client.backups.manifest",
+    "dynamo_client.snapshot_files": "dynamo_client.backups.snapshots.manifest",
     "dynamo_client.strong_changes": "dynamo_client.streams.strong_changes",
     "dynamo_client.strong_entries": "dynamo_client.streams.strong_entries",
     "dynamo_client.sync_documents": "dynamo_client.sync.documents",

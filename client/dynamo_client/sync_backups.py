@@ -6,11 +6,11 @@ from pathlib import Path
 
 from dynamo_client import backups
 from dynamo_client.backups.continuous.periods import Period
-from dynamo_client.backups.manifest import Manifest
 from dynamo_client.backups.repository.layout import Backup
 from dynamo_client.backups.repository.writer import FULL_EVERY
-from dynamo_client.backups.restorer import Restored
-from dynamo_client.backups.table_restorer import RestoredTable
+from dynamo_client.backups.restoring.restorer import Restored
+from dynamo_client.backups.restoring.table_restorer import RestoredTable
+from dynamo_client.backups.snapshots.manifest import Manifest
 from dynamo_client.backups.users import RestoredUsers
 from dynamo_client.sync import Database
 

@@ -17,14 +17,14 @@ from dynamo.encryption.errors import NoKeyFile, WrongKey
 from dynamo.encryption.key_file import create_key_file, rotate_key
 from dynamo.errors import CorruptData, InvalidRequest
 from dynamo_client import Database, backups, connect
-from dynamo_client.backups import table_restorer
-from dynamo_client.backups.manifest import encode_fields
 from dynamo_client.backups.repository import streams
 from dynamo_client.backups.repository.catalog import Catalog
 from dynamo_client.backups.repository.files import LocationError
 from dynamo_client.backups.repository.layout import RECORDS
 from dynamo_client.backups.repository.locations import DirectoryLocation, open_location
 from dynamo_client.backups.repository.retention import Retention, find_expired, prune
+from dynamo_client.backups.restoring import table_restorer
+from dynamo_client.backups.snapshots.manifest import encode_fields
 from dynamo_client.backups.sources import open_source
 from dynamo_node import LocalCluster
 

@@ -20,7 +20,7 @@ from dynamo_client.backups.repository.catalog import Catalog
 from dynamo_client.backups.repository.clusters import Clusters
 from dynamo_client.backups.repository.locations import DirectoryLocation
 from dynamo_client.backups.repository.retention import REBUILD_GRACE, Retention, find_expired, prune
-from dynamo_client.backups.snapshot_writer import read_snapshot
+from dynamo_client.backups.snapshots.snapshot_writer import read_snapshot
 
 pytestmark = pytest.mark.slow
 

@@ -20,8 +20,8 @@ from dynamo_bench.chaos.transactions import checks
 from dynamo_bench.chaos.transactions.history import ACCOUNTS, LATE
 from dynamo_bench.cli.commands import app
 from dynamo_client import Database, backups
-from dynamo_client.backups.manifest import Manifest, new_snapshot
-from dynamo_client.backups.snapshot_writer import read_snapshot
+from dynamo_client.backups.snapshots.manifest import Manifest, new_snapshot
+from dynamo_client.backups.snapshots.snapshot_writer import read_snapshot
 
 pytestmark = [pytest.mark.integration, pytest.mark.slow, pytest.mark.long]
 

@@ -14,9 +14,9 @@ from cluster_process import CLIENT_COMMAND, ClusterProcess, run
 from dynamo.config import builtin
 from dynamo.errors import CorruptData, InvalidRequest, Unavailable
 from dynamo_client import Database, connect
-from dynamo_client.backups.manifest import read_manifest
-from dynamo_client.backups.restorer import fetch_digests, restore
-from dynamo_client.backups.snapshot_writer import take_snapshot
+from dynamo_client.backups.restoring.restorer import fetch_digests, restore
+from dynamo_client.backups.snapshots.manifest import read_manifest
+from dynamo_client.backups.snapshots.snapshot_writer import take_snapshot
 from dynamo_client.transfer.progress import Progress
 from dynamo_node import LocalCluster
 

@@ -27,7 +27,7 @@ from dynamo_client import (
     backups,
     connect,
 )
-from dynamo_client.backups import record_loader, table_restorer, transactional
+from dynamo_client.backups.restoring import record_loader, table_restorer, transactional
 from dynamo_node import LocalCluster
 from dynamo_protos.shop.events_pb2 import Event, PublishRequest
 from dynamo_protos.shop.events_pb2_grpc import EventsServiceStub

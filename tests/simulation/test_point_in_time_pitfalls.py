@@ -15,12 +15,12 @@ from simulated_regions import THREE_REGIONS, RegionSimulation
 from typer.testing import CliRunner
 
 from dynamo_client import Database, Index, InvalidRequest, Unavailable, backups
-from dynamo_client.backups import table_restorer
 from dynamo_client.backups.continuous import replay, spool
 from dynamo_client.backups.continuous.periods import NotRestorable, Timeline
 from dynamo_client.backups.repository.catalog import Catalog
 from dynamo_client.backups.repository.locations import open_location
 from dynamo_client.backups.repository.spans import read_entries
+from dynamo_client.backups.restoring import table_restorer
 from dynamo_client.cli import app
 from dynamo_client.codecs import RAW
 

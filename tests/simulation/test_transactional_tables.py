@@ -14,7 +14,7 @@ from dynamo.repair.backup.snapshot import SnapshotService
 from dynamo.testing.runner.scenario import ScenarioConfig
 from dynamo_client import CursorTooOld, Database, Unavailable, backups
 from dynamo_client._cluster.connections import RECONNECT_MS_MAX
-from dynamo_client.backups.snapshot_writer import SnapshotSources
+from dynamo_client.backups.snapshots.snapshot_writer import SnapshotSources
 
 pytestmark = pytest.mark.slow
 

@@ -27,11 +27,11 @@ from dynamo.config import TableConfig
 from dynamo.model.types import TableId
 from dynamo.testing.runner.scenario import TIMING, ScenarioConfig
 from dynamo_client import Action, Database, DynamoError, Index, backups
-from dynamo_client.backups import transactional
 from dynamo_client.backups.continuous import node_logs
 from dynamo_client.backups.continuous.archiver import Archiver
 from dynamo_client.backups.continuous.periods import MARKING_MS_MAX, Period
 from dynamo_client.backups.continuous.replay import open_point
+from dynamo_client.backups.restoring import transactional
 
 TABLES = (
     TableConfig("cart", TableId(1)),

@@ -10,21 +10,22 @@ from datetime import datetime
 from pathlib import Path
 
 from dynamo.inputs.errors import warn
-from dynamo_client.backups import restorer, table_restorer, users
+from dynamo_client.backups import users
 from dynamo_client.backups.continuous.archiver import name_archive
 from dynamo_client.backups.continuous.node_logs import require_protocol, stop_archive
 from dynamo_client.backups.continuous.periods import Period
 from dynamo_client.backups.continuous.replay import load_timeline, open_backup_or_point
 from dynamo_client.backups.keys import choose_keyring, load_optional_keyring
-from dynamo_client.backups.manifest import Manifest
 from dynamo_client.backups.repository.layout import Backup
 from dynamo_client.backups.repository.locations import open_location
 from dynamo_client.backups.repository.retention import Retention, prune_after_backup
 from dynamo_client.backups.repository.writer import FULL_EVERY, take_backup
-from dynamo_client.backups.restorer import Restored
-from dynamo_client.backups.snapshot_writer import take_snapshot
+from dynamo_client.backups.restoring import restorer, table_restorer
+from dynamo_client.backups.restoring.restorer import Restored
+from dynamo_client.backups.restoring.table_restorer import RestoredTable
+from dynamo_client.backups.snapshots.manifest import Manifest
+from dynamo_client.backups.snapshots.snapshot_writer import take_snapshot
 from dynamo_client.backups.sources import choose_backup, open_source
-from dynamo_client.backups.table_restorer import RestoredTable
 from dynamo_client.backups.users import RestoredUsers
 from dynamo_client.database import Database
 from dynamo_client.transfer.exporter import export_file

@@ -10,14 +10,14 @@ from dynamo.encryption.keyring import Keyring
 from dynamo.errors import InvalidRequest
 from dynamo.inputs.errors import warn
 from dynamo.transactions.storage.layout import name_items
-from dynamo_client.backups import manifest as snapshots
-from dynamo_client.backups.manifest import Manifest
 from dynamo_client.backups.repository.catalog import Catalog
 from dynamo_client.backups.repository.clusters import Cluster, Clusters, Identity, identify
 from dynamo_client.backups.repository.last_copies import find_last_copies
 from dynamo_client.backups.repository.layout import RECORDS, SUMMARY, USERS, Backup, parse_number
 from dynamo_client.backups.repository.locations import open_location
 from dynamo_client.backups.repository.streams import Row
+from dynamo_client.backups.snapshots import manifest as snapshots
+from dynamo_client.backups.snapshots.manifest import Manifest
 from dynamo_client.database import Database
 
 BATCH_BYTES = 2 << 20

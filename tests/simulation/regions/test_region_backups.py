@@ -16,7 +16,7 @@ from dynamo.messages.snapshot import SnapshotPage
 from dynamo.testing.runner.scenario import ScenarioConfig
 from dynamo_client import Database, Index, InvalidRequest, Unavailable, backups
 from dynamo_client.backups.regions.scope import Scope
-from dynamo_client.backups.snapshot_writer import SnapshotSources
+from dynamo_client.backups.snapshots.snapshot_writer import SnapshotSources
 from dynamo_client.cli import app
 
 pytestmark = pytest.mark.slow

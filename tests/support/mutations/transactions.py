@@ -27,7 +27,7 @@ from dynamo_bench.chaos.transactions.checks import (
 )
 from dynamo_bench.chaos.transactions.workload import Mix
 from dynamo_client import DynamoError
-from dynamo_client.backups.snapshot_writer import SnapshotSources
+from dynamo_client.backups.snapshots.snapshot_writer import SnapshotSources
 from dynamo_client.transactions.cluster_store import ClusterStore
 from mutations.mutation import Mutation, Patch
 

@@ -4,11 +4,11 @@ from datetime import UTC, datetime, timedelta
 from types import SimpleNamespace
 from typing import Any
 
-from dynamo_client.backups.manifest import Manifest
 from dynamo_client.backups.regions.scope import Scope
 from dynamo_client.backups.repository.last_copies import find_last_copies, find_later_writes
 from dynamo_client.backups.repository.layout import Backup
 from dynamo_client.backups.repository.monitoring import describe_overdue
+from dynamo_client.backups.snapshots.manifest import Manifest
 
 CART = {"name": "cart", "id": 1, "regions": [["eu", 3], ["us", 3]]}
 CARDS = {"name": "cards", "id": 2, "regions": [["eu", 3]]}

@@ -16,8 +16,8 @@ from dynamo.errors import Code, Failure, InvalidRequest
 from dynamo.messages.snapshot import DIGESTS_REQUEST, END_RESTORE, PUT_RESTORED
 from dynamo.model.types import NodeId
 from dynamo_client import Database, sync
-from dynamo_client.backups import manifest as manifest_module
-from dynamo_client.backups.snapshot_writer import SnapshotSources
+from dynamo_client.backups.snapshots import manifest as manifest_module
+from dynamo_client.backups.snapshots.snapshot_writer import SnapshotSources
 from dynamo_client.cli import app
 
 
@@ -59,7 +59,9 @@ def test_restore_interrupted_in_its_last_step_resumes(
     old: ClusterThread, new: ClusterThread, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Below protocol 11, a node that missed the end would never resume tombstone GC."""
-    monkeypatch.setattr("dynamo_client.backups.restorer.has_restore_epochs", lambda _: False)
+    monkeypatch.setattr(
+        "dynamo_client.backups.restoring.restorer.has_restore_epochs", lambda _: False
+    )
     dynamo(old, "put", "cart", "k", "v")
     dynamo(old, "snapshot", tmp_path / "backup")
     ask = Database.ask
@@ -127,7 +129,7 @@ def test_restore_names_a_table_with_another_rule(
     dynamo(old, "snapshot", tmp_path / "backup")
     whole = manifest_module.read_manifest(str(tmp_path / "backup"))
     other = replace(whole, tables=[{**whole.tables[0], "name": "session"}])
-    monkeypatch.setattr("dynamo_client.backups.manifest.read_manifest", lambda _: other)
+    monkeypatch.setattr("dynamo_client.backups.snapshots.manifest.read_manifest", lambda _: other)
     refused = dynamo(new, "restore", tmp_path / "backup")
     needed = "session has the conflict rule lww, but its backup needs siblings"
     assert (refused.exit_code, needed in refused.stderr) == (2, True)

@@ -19,7 +19,7 @@ from dynamo.health import archives, reports
 from dynamo.messages.archive import FOLLOW_LOG, LOG_POSITION
 from dynamo.transactions.storage import layout
 from dynamo_client import connect
-from dynamo_client.backups.closed_table import close_tables
+from dynamo_client.backups.restoring.closed_table import close_tables
 from dynamo_node import LocalCluster
 from dynamo_node.observability import diagnostics
 from dynamo_node.observability.vitals import disk as disk_probe

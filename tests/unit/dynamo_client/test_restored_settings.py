@@ -7,7 +7,7 @@ import pytest
 
 from dynamo.config import builtin
 from dynamo_client import backups, connect
-from dynamo_client.backups.table_settings import fit_settings
+from dynamo_client.backups.snapshots.table_settings import fit_settings
 from dynamo_node import LocalCluster
 
 

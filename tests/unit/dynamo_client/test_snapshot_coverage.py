@@ -9,7 +9,7 @@ import pytest
 from dynamo.config import builtin
 from dynamo.errors import Unavailable
 from dynamo_client import backups, connect
-from dynamo_client.backups.snapshot_writer import SnapshotSources
+from dynamo_client.backups.snapshots.snapshot_writer import SnapshotSources
 from dynamo_node import LocalCluster
 
 pytestmark = pytest.mark.slow

@@ -9,7 +9,12 @@ import pytest
 from dynamo.encryption.errors import DamagedCiphertext, NoKeyFile
 from dynamo.encryption.keyring import Key, Keyring
 from dynamo.model.types import ItemKey
-from dynamo_client.backups.manifest import BLOCK_BYTES, Manifest, new_snapshot, read_plain_records
+from dynamo_client.backups.snapshots.manifest import (
+    BLOCK_BYTES,
+    Manifest,
+    new_snapshot,
+    read_plain_records,
+)
 from dynamo_client.backups.sources import open_source
 
 KEYRING = Keyring([Key(1, bytes(32))])

@@ -36,7 +36,6 @@ from dynamo_client.backups.keys import (
     choose_keyring,
     load_optional_keyring,
 )
-from dynamo_client.backups.manifest import Manifest
 from dynamo_client.backups.regions.plan import RegionFilter
 from dynamo_client.backups.repository.catalog import Catalog
 from dynamo_client.backups.repository.clusters import Clusters, identify
@@ -45,7 +44,8 @@ from dynamo_client.backups.repository.locations import open_location
 from dynamo_client.backups.repository.retention import Retention, prune_after_backup
 from dynamo_client.backups.repository.spans import DamagedLog, Stream, Summary, read_summary
 from dynamo_client.backups.repository.writer import FULL_EVERY, take_backup
-from dynamo_client.backups.restore_control import fetch_topology
+from dynamo_client.backups.restoring.restore_control import fetch_topology
+from dynamo_client.backups.snapshots.manifest import Manifest
 from dynamo_client.database import Database
 from dynamo_client.transfer.progress import Progress
 

@@ -33,7 +33,7 @@ from dynamo.model.system_tables import CATALOG
 from dynamo.model.types import NodeId, TableId
 from dynamo.protocol import PROTOCOL_11
 from dynamo_client._cluster.view import View
-from dynamo_client.backups.restore_control import has_restore_epochs
+from dynamo_client.backups.restoring.restore_control import has_restore_epochs
 from dynamo_client.backups.users import filter_by_version
 from dynamo_client.database import Database
 

@@ -6,7 +6,7 @@ from dynamo_client.backups.continuous.span_writer import Marked
 from dynamo_client.backups.regions.plan import RegionFilter
 from dynamo_client.backups.regions.survey import find_preferred_region
 from dynamo_client.backups.repository.spans import Schema
-from dynamo_client.backups.table_settings import save_tables
+from dynamo_client.backups.snapshots.table_settings import save_tables
 from dynamo_client.backups.users import export_users
 from dynamo_client.database import Database
 

@@ -34,7 +34,6 @@ from dynamo_client.backups.continuous.periods import (
 )
 from dynamo_client.backups.continuous.span_writer import list_open_tables
 from dynamo_client.backups.continuous.spool import Spool
-from dynamo_client.backups.manifest import VERSION_FLOOR, Manifest, build_point_checksum
 from dynamo_client.backups.repository.catalog import Catalog
 from dynamo_client.backups.repository.clusters import Clusters, identify
 from dynamo_client.backups.repository.files import LocationError
@@ -48,7 +47,8 @@ from dynamo_client.backups.repository.spans import (
     read_summary,
 )
 from dynamo_client.backups.repository.streams import Row
-from dynamo_client.backups.snapshot_writer import merge_copies, name_items
+from dynamo_client.backups.snapshots.manifest import VERSION_FLOOR, Manifest, build_point_checksum
+from dynamo_client.backups.snapshots.snapshot_writer import merge_copies, name_items
 from dynamo_client.backups.sources import (
     Source,
     choose_backup,

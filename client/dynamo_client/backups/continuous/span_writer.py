@@ -17,7 +17,6 @@ from dynamo.model.types import NodeId, TableId
 from dynamo_client.backups.continuous.completeness import Selection, judge_point
 from dynamo_client.backups.continuous.node_logs import PAGE_TIMEOUT_MS, Cut, NodeLogs
 from dynamo_client.backups.continuous.periods import GAP_MS_MAX, MARKING_MS_MAX
-from dynamo_client.backups.manifest import Manifest
 from dynamo_client.backups.repository.files import LocationError
 from dynamo_client.backups.repository.layout import SUMMARY, Backup, name_mark
 from dynamo_client.backups.repository.locations import MANIFEST, Location
@@ -35,6 +34,7 @@ from dynamo_client.backups.repository.spans import (
     name_chunk,
 )
 from dynamo_client.backups.repository.streams import ROW_OVERHEAD_BYTES
+from dynamo_client.backups.snapshots.manifest import Manifest
 
 CHUNK_BYTES = 8 << 20
 """Rows per chunk. Raising it: fewer files, more memory."""

@@ -9,8 +9,8 @@ from typing import Any
 from dynamo.errors import Code, Failure, InvalidRequest
 from dynamo.model.system_tables import SHARED
 from dynamo.ring.ring import Ring
-from dynamo_client.backups.manifest import Manifest
 from dynamo_client.backups.regions.survey import find_preferred_region
+from dynamo_client.backups.snapshots.manifest import Manifest
 from dynamo_client.database import Database
 
 SINGLE_REGION_N = 3

@@ -17,9 +17,9 @@ from dynamo.model.system_tables import CATALOG, ITEMS_PREFIX, SHARED, is_interna
 from dynamo.model.types import NodeId, TableId
 from dynamo.model.workers import count_nodes
 from dynamo_client._cluster.view import View
-from dynamo_client.backups.coverage import Coverage, Requirement
 from dynamo_client.backups.regions.scope import Reason, Scope
 from dynamo_client.backups.regions.survey import Arrivals, Route
+from dynamo_client.backups.snapshots.coverage import Coverage, Requirement
 
 ALL = "all"
 

@@ -17,10 +17,10 @@ import msgspec
 
 from dynamo.errors import InvalidRequest
 from dynamo.terminal import escape_controls
-from dynamo_client.backups.manifest import SOURCE_CHARS
 from dynamo_client.backups.repository.catalog import Catalog
 from dynamo_client.backups.repository.files import LocationError
 from dynamo_client.backups.repository.layout import Backup, parse_number
+from dynamo_client.backups.snapshots.manifest import SOURCE_CHARS
 
 FINGERPRINT_CHARS = 8
 _UNCLAIMED = "000000"

@@ -21,9 +21,9 @@ from typing import NamedTuple
 from dynamo.encryption.keyring import Keyring
 from dynamo.errors import CorruptData
 from dynamo.inputs.json_files import parse_json
-from dynamo_client.backups.manifest import Manifest, check_fields, encode_fields
 from dynamo_client.backups.repository.locations import MANIFEST
 from dynamo_client.backups.repository.streams import Part, part_file
+from dynamo_client.backups.snapshots.manifest import Manifest, check_fields, encode_fields
 
 FORMAT = 1
 RECORDS, INDEX, USERS = "records", "index", "users"

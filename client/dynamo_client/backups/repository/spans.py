@@ -24,11 +24,11 @@ from dynamo.encryption.errors import NoKeyFile
 from dynamo.encryption.keyring import Keyring, read_key_id
 from dynamo.errors import CorruptData
 from dynamo.inputs.json_files import parse_json
-from dynamo_client.backups.manifest import check_fields, encode_fields
 from dynamo_client.backups.regions.scope import Scope
 from dynamo_client.backups.repository.files import MissingFile
 from dynamo_client.backups.repository.layout import CHUNKS, SUMMARY, name_mark
 from dynamo_client.backups.repository.locations import Location
+from dynamo_client.backups.snapshots.manifest import check_fields, encode_fields
 
 FORMAT = 1
 _DIGEST_BYTES = 32

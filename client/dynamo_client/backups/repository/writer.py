@@ -19,7 +19,6 @@ from dynamo.encryption.keyring import Keyring
 from dynamo.errors import CorruptData, DynamoError, InvalidRequest
 from dynamo.inputs.errors import warn
 from dynamo.model.types import ItemKey
-from dynamo_client.backups.manifest import Manifest
 from dynamo_client.backups.regions.plan import RegionFilter
 from dynamo_client.backups.repository.catalog import Catalog
 from dynamo_client.backups.repository.clusters import Clusters, Identity, identify
@@ -37,7 +36,8 @@ from dynamo_client.backups.repository.layout import (
 from dynamo_client.backups.repository.locations import MANIFEST, Location
 from dynamo_client.backups.repository.streams import REMOVED, Row, StreamWriter
 from dynamo_client.backups.repository.verification import verify_backup
-from dynamo_client.backups.snapshot_writer import read_snapshot
+from dynamo_client.backups.snapshots.manifest import Manifest
+from dynamo_client.backups.snapshots.snapshot_writer import read_snapshot
 from dynamo_client.backups.users import export_users
 from dynamo_client.database import Database
 from dynamo_client.transfer.progress import Progress

@@ -23,7 +23,6 @@ from dynamo.errors import CorruptData
 from dynamo.inputs.json_files import parse_json
 from dynamo.model.types import ItemKey
 from dynamo.transactions.values import Record
-from dynamo_client.backups.manifest import check_fields, encode_fields
 from dynamo_client.backups.repository.files import LocationError, MissingFile
 from dynamo_client.backups.repository.locations import MANIFEST, open_location
 from dynamo_client.backups.repository.streams import (
@@ -35,6 +34,7 @@ from dynamo_client.backups.repository.streams import (
     read_stream,
 )
 from dynamo_client.backups.single_table.loader import Batches
+from dynamo_client.backups.snapshots.manifest import check_fields, encode_fields
 
 FORMAT = 1
 BATCH_BYTES = 256 << 10

@@ -8,9 +8,9 @@ from dynamo.transactions.schema import TableInfo
 from dynamo.transactions.storage import layout
 from dynamo_client.backups.continuous.periods import Period
 from dynamo_client.backups.continuous.replay import load_timeline, open_point
+from dynamo_client.backups.restoring.transactional import find_table
 from dynamo_client.backups.single_table.loader import Batches
 from dynamo_client.backups.single_table.reader import decide_items
-from dynamo_client.backups.transactional import find_table
 from dynamo_client.database import Database
 
 BATCH_RECORDS = 1024

@@ -11,13 +11,13 @@ from dynamo.errors import InvalidRequest, UnknownTable
 from dynamo.transactions.schema import TableInfo
 from dynamo.transactions.storage import layout
 from dynamo.transactions.values import Record, Unchecked
-from dynamo_client.backups.closed_table import (
+from dynamo_client.backups.restoring.closed_table import (
     close_tables,
     connect_as_restorer,
     find_table_restore,
     open_tables,
 )
-from dynamo_client.backups.restore_control import has_restore_epochs
+from dynamo_client.backups.restoring.restore_control import has_restore_epochs
 from dynamo_client.database import Database
 from dynamo_client.transactions.table import TransactionalTable
 from dynamo_client.transfer.progress import CONCURRENT_ROWS, retry_transient, run_concurrently

@@ -1,7 +1,7 @@
 """Read the committed items of one transactional table from a snapshot, in one pass.
 
-Invariant: as in `backups.transactional`, an intent has committed exactly if its primary in the same
-snapshot has the mark. That primary is an item of the same table, or a register of `tx-commits`.
+Invariant: as in `restoring.transactional`, an intent has committed exactly if its primary in the
+same snapshot has the mark. That primary is an item of the same table, or a `tx-commits` register.
 """
 
 import asyncio
@@ -15,11 +15,11 @@ from dynamo.transactions.schema import TableInfo
 from dynamo.transactions.storage import layout
 from dynamo.transactions.storage.envelope import Envelope, decode_envelope, decode_image
 from dynamo.transactions.values import Record
-from dynamo_client.backups.manifest import Manifest
 from dynamo_client.backups.regions.plan import ALL
 from dynamo_client.backups.repository.streams import Row
 from dynamo_client.backups.single_table.loader import Batches
-from dynamo_client.backups.snapshot_writer import read_snapshot
+from dynamo_client.backups.snapshots.manifest import Manifest
+from dynamo_client.backups.snapshots.snapshot_writer import read_snapshot
 from dynamo_client.database import Database
 
 BATCH_BYTES = 256 << 10

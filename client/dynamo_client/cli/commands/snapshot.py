@@ -9,11 +9,11 @@ from dynamo.util.quantities import format_count
 from dynamo_client.backups import restore_users
 from dynamo_client.backups.continuous.replay import open_backup_or_point
 from dynamo_client.backups.keys import choose_keyring, load_optional_keyring
-from dynamo_client.backups.manifest import Manifest
 from dynamo_client.backups.regions.scope import Scope
-from dynamo_client.backups.restorer import abort_restore, restore_source
-from dynamo_client.backups.snapshot_writer import take_snapshot
-from dynamo_client.backups.table_restorer import abort_table_restore, restore_table
+from dynamo_client.backups.restoring.restorer import abort_restore, restore_source
+from dynamo_client.backups.restoring.table_restorer import abort_table_restore, restore_table
+from dynamo_client.backups.snapshots.manifest import Manifest
+from dynamo_client.backups.snapshots.snapshot_writer import take_snapshot
 from dynamo_client.cli.application import app
 from dynamo_client.cli.output import DONE, NOT_APPLIED
 from dynamo_client.cli.result import CommandResult

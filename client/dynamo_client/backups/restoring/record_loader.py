@@ -22,9 +22,9 @@ from dynamo.records.fingerprint import fingerprint
 from dynamo.ring import partition_of, token_of
 from dynamo.strong.gc.floors import FLOORS_ROW, Floor, encode_floors
 from dynamo_client._cluster.view import View
-from dynamo_client.backups.manifest import VERSION_FLOOR
-from dynamo_client.backups.renumbering import Renumbering, Row
-from dynamo_client.backups.restore_control import RETRY_PAUSE_MS, request
+from dynamo_client.backups.restoring.renumbering import Renumbering, Row
+from dynamo_client.backups.restoring.restore_control import RETRY_PAUSE_MS, request
+from dynamo_client.backups.snapshots.manifest import VERSION_FLOOR
 from dynamo_client.backups.sources import Source
 from dynamo_client.database import Database
 from dynamo_client.transfer.progress import TRANSFER_TIMEOUT_MS, Progress, run_concurrently

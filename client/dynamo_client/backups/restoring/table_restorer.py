@@ -25,21 +25,21 @@ from dynamo.records.codec import decode_document_value, decode_record
 from dynamo.records.expiry_times import NEVER
 from dynamo.strong.stored import read_register
 from dynamo.transactions.storage import layout
-from dynamo_client.backups import transactional
-from dynamo_client.backups.closed_table import (
+from dynamo_client.backups.regions.mapping import RegionMap, Renames, build_region_map
+from dynamo_client.backups.regions.scope import describe_gaps, narrow_scope
+from dynamo_client.backups.regions.survey import list_away, wait_for_arrivals
+from dynamo_client.backups.restoring import transactional
+from dynamo_client.backups.restoring.closed_table import (
     close_tables,
     connect_as_restorer,
     find_table_restore,
     open_tables,
 )
-from dynamo_client.backups.manifest import Manifest, describe_resume
-from dynamo_client.backups.regions.mapping import RegionMap, Renames, build_region_map
-from dynamo_client.backups.regions.scope import describe_gaps, narrow_scope
-from dynamo_client.backups.regions.survey import list_away, wait_for_arrivals
-from dynamo_client.backups.restore_control import has_restore_epochs
-from dynamo_client.backups.restorer import check_table, create_table, warn_if_partial
+from dynamo_client.backups.restoring.restore_control import has_restore_epochs
+from dynamo_client.backups.restoring.restorer import check_table, create_table, warn_if_partial
+from dynamo_client.backups.snapshots.manifest import Manifest, describe_resume
+from dynamo_client.backups.snapshots.table_settings import warn_if_misplaced
 from dynamo_client.backups.sources import Source
-from dynamo_client.backups.table_settings import warn_if_misplaced
 from dynamo_client.codecs import RAW
 from dynamo_client.database import Database
 from dynamo_client.transfer.expiries import list_live_values

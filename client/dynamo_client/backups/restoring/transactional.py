@@ -26,7 +26,7 @@ from dynamo.transactions.storage.envelope import (
 )
 from dynamo.transactions.storage.port import Slot
 from dynamo.transactions.values import Record, Unchecked
-from dynamo_client.backups.manifest import Manifest
+from dynamo_client.backups.snapshots.manifest import Manifest
 from dynamo_client.backups.sources import Source
 from dynamo_client.database import Database
 from dynamo_client.errors import CannotDecode

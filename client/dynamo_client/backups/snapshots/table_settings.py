@@ -11,7 +11,7 @@ from dynamo.model.restores import RESTORING_FLAG
 from dynamo.model.system_tables import is_auxiliary
 from dynamo_client._cluster.view import View
 from dynamo_client.backups.regions.mapping import RegionMap, is_global
-from dynamo_client.backups.restore_control import fetch_topology
+from dynamo_client.backups.restoring.restore_control import fetch_topology
 from dynamo_client.database import Database
 
 _REGIONAL = ("regions", "quorum")

@@ -62,8 +62,6 @@ from dynamo.strong.acceptor import build_restored_state
 from dynamo.strong.gc.floors import FLOORS_ROW, decode_floors, merge_floors
 from dynamo.strong.stored import has_register
 from dynamo.transactions.storage import layout
-from dynamo_client.backups.coverage import Coverage
-from dynamo_client.backups.manifest import VERSION_FLOOR, Manifest, new_snapshot
 from dynamo_client.backups.regions.plan import ALL, Planner, RegionFilter
 from dynamo_client.backups.regions.scope import Scope, describe_gaps
 from dynamo_client.backups.regions.survey import (
@@ -72,7 +70,9 @@ from dynamo_client.backups.regions.survey import (
     list_away,
     wait_for_arrivals,
 )
-from dynamo_client.backups.table_settings import save_tables
+from dynamo_client.backups.snapshots.coverage import Coverage
+from dynamo_client.backups.snapshots.manifest import VERSION_FLOOR, Manifest, new_snapshot
+from dynamo_client.backups.snapshots.table_settings import save_tables
 from dynamo_client.backups.users import export_users
 from dynamo_client.database import Database
 from dynamo_client.transfer.progress import Progress

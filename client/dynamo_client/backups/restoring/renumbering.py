@@ -22,7 +22,7 @@ from dynamo.transactions.engine.change_log import Head, build_shard_key
 from dynamo.transactions.storage import layout
 from dynamo.transactions.storage.definition import Definition
 from dynamo.transactions.storage.envelope import pack, unpack
-from dynamo_client.backups.manifest import Manifest
+from dynamo_client.backups.snapshots.manifest import Manifest
 from dynamo_client.errors import CannotDecode
 
 CHANGES_PER_MS_MAX = 100

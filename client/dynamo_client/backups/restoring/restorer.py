@@ -27,22 +27,22 @@ from dynamo.model.restores import RESTORING_FLAG, Restore, Restores
 from dynamo.model.system_tables import COMPANION_PREFIXES, ITEMS_PREFIX
 from dynamo.model.types import NodeId
 from dynamo_client._cluster.view import View
-from dynamo_client.backups.manifest import Manifest, describe_resume
-from dynamo_client.backups.record_loader import RecordLoader
-from dynamo_client.backups.record_loader import fetch_digests as fetch_digests
 from dynamo_client.backups.regions.mapping import RegionMap, Renames, build_region_map
 from dynamo_client.backups.regions.scope import describe_gaps
 from dynamo_client.backups.regions.survey import list_away
-from dynamo_client.backups.renumbering import compute_gap
-from dynamo_client.backups.restore_control import (
+from dynamo_client.backups.restoring.record_loader import RecordLoader
+from dynamo_client.backups.restoring.record_loader import fetch_digests as fetch_digests
+from dynamo_client.backups.restoring.renumbering import compute_gap
+from dynamo_client.backups.restoring.restore_control import (
     decide,
     fetch_topology,
     has_restore_epochs,
     request,
     wait_for_members,
 )
+from dynamo_client.backups.snapshots.manifest import Manifest, describe_resume
+from dynamo_client.backups.snapshots.table_settings import place_settings, warn_if_misplaced
 from dynamo_client.backups.sources import Source, open_source
-from dynamo_client.backups.table_settings import place_settings, warn_if_misplaced
 from dynamo_client.backups.users import restore_users
 from dynamo_client.database import Database
 from dynamo_client.transfer.progress import TRANSFER_TIMEOUT_MS, Progress, run_concurrently

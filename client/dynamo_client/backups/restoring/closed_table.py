@@ -8,7 +8,7 @@ from dynamo.errors import InvalidRequest
 from dynamo.messages.snapshot import RESTORE_ACCESS
 from dynamo.model.restores import Restore
 from dynamo.wire import Link
-from dynamo_client.backups.restore_control import decide, fetch_topology
+from dynamo_client.backups.restoring.restore_control import decide, fetch_topology
 from dynamo_client.database import Database
 
 

@@ -1,0 +1,1 @@
+"""Take a snapshot of a cluster, and define its files."""
