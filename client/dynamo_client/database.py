@@ -42,6 +42,7 @@ from dynamo_client._cluster.failover import RegionMonitor
 from dynamo_client._cluster.regions import Regions, parse_regions
 from dynamo_client._cluster.router import Router
 from dynamo_client._cluster.seeds import Seed, parse_seeds
+from dynamo_client._cluster.statuses import find_active_protocol
 from dynamo_client._cluster.table_lookup import TableLookup
 from dynamo_client._cluster.urls import find_url
 from dynamo_client._cluster.view import View
@@ -326,6 +327,13 @@ class Database:
             "tables": admin.describe_tables(self._require_router()),
             "nodes": nodes,
         }
+
+    async def active_protocol(self, *, timeout_ms: float | None = None) -> int:
+        """Return the protocol version that the cluster uses, or 0 if no member responds.
+
+        It rises with `dynamo upgrade finalize`.
+        """
+        return find_active_protocol((await self.status(timeout_ms=timeout_ms))["nodes"])
 
     async def load_report(
         self, table: str | None = None, *, seconds: int = 10, wait_s: float | None = 3.0

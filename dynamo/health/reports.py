@@ -41,6 +41,9 @@ class DiskStatus(Struct, frozen=True):
     compacting: bool = False
     warning: str = ""
     encryption: dict[str, object] | None = None
+    has_key_file: bool = False
+    plaintext_copies: bool = False
+    """Whether an encrypted node allows unencrypted snapshots and backups."""
 
 
 class PeerView(Struct, frozen=True):
@@ -151,9 +154,11 @@ class RegionView(Struct, frozen=True):
 
 
 class NodeStatus(Struct, frozen=True):
-    """The part of `dynamo status` that is diagnosed or displayed."""
+    """The part of `dynamo status` that the tools act on."""
 
     state: str = "unreachable"
+    actor: str = ""
+    cluster_name: str | None = None
     metrics_port: int = 0
     ring_epoch: int = 0
     partitions: int = 0
@@ -178,9 +183,20 @@ class NodeStatus(Struct, frozen=True):
     waits_for_vote: bool = False
     """Whether it has lost its disk, and no epoch has given it a vote again."""
     restores: tuple[OpenRestore, ...] = ()
+    restoring: bool = False
+    """Whether it expects more records from a restore of the cluster."""
+    restored_from: str | None = None
+    """The checksum of the snapshot that the cluster was last restored from."""
+    snapshot_lacking: tuple[int, ...] = ()
+    """The partitions that are missing from the snapshot that it serves."""
     archives: dict[str, ArchiveStatus] = {}
     hottest: tuple[HotKey, ...] = ()
     regions: dict[str, RegionView] = {}
+
+    @property
+    def is_reachable(self) -> bool:
+        """Whether the member responded."""
+        return self.state != "unreachable"
 
     @property
     def hint_count(self) -> int:
@@ -312,7 +328,7 @@ class NodeReport(NamedTuple):
     @property
     def is_reachable(self) -> bool:
         """Whether the member responded."""
-        return self.status.state != "unreachable"
+        return self.status.is_reachable
 
     @property
     def host(self) -> HostFacts | None:

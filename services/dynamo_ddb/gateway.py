@@ -147,8 +147,7 @@ async def _maintain_until_upgraded(database: Database) -> None:
 
 async def _has_node_upkeep(database: Database) -> bool:
     with suppress(DynamoError):
-        nodes = (await database.status())["nodes"].values()
-        return any(node.get("protocol", {}).get("active", 0) >= UPKEEP_PROTOCOL for node in nodes)
+        return await database.active_protocol() >= UPKEEP_PROTOCOL
     return False
 
 

@@ -236,8 +236,8 @@ def test_an_archiver_without_a_key_stops_storing_when_a_node_encrypts(
 ) -> None:
     read_status = Database.status
 
-    async def add_encryption(db: Database) -> Any:
-        status = await read_status(db)
+    async def add_encryption(db: Database, **options: Any) -> Any:
+        status = await read_status(db, **options)
         status["nodes"]["n1"]["disk"] = {"encryption": {}}
         return status
 

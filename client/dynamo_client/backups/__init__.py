@@ -10,6 +10,7 @@ from datetime import datetime
 from pathlib import Path
 
 from dynamo.inputs.errors import warn
+from dynamo_client._cluster.statuses import fetch_statuses
 from dynamo_client.backups import users
 from dynamo_client.backups.continuous.archiver import name_archive
 from dynamo_client.backups.continuous.node_logs import require_protocol, stop_archive
@@ -120,8 +121,8 @@ async def stop_continuous(db: Database, location: str | Path) -> None:
     Until then they keep log for it, and report it as stalled. Its archivers must be stopped first.
     """
     await require_protocol(db)
-    name, nodes = name_archive(str(location)), (await db.status())["nodes"].values()
-    known = {archive for node in nodes for archive in node.get("archives", {})}
+    name, nodes = name_archive(str(location)), (await fetch_statuses(db)).values()
+    known = {archive for node in nodes for archive in node.archives}
     if known and name not in known:
         warn(name, f"the nodes know no such location, but keep log for {', '.join(sorted(known))}")
     if unreachable := await stop_archive(db, name):

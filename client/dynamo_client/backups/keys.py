@@ -6,6 +6,7 @@ from dynamo.encryption.key_file import load_keyring
 from dynamo.encryption.keyring import Keyring
 from dynamo.errors import InvalidRequest
 from dynamo.inputs.errors import warn
+from dynamo_client._cluster.statuses import fetch_statuses
 from dynamo_client.database import Database
 
 
@@ -29,12 +30,18 @@ async def choose_keyring(
     return load_optional_keyring(key_file)
 
 
+async def has_encrypting_node(db: Database) -> bool:
+    """Return whether a reachable node has a key file or encrypted data."""
+    disks = [node.disk for node in (await fetch_statuses(db)).values()]
+    return any(disk.encryption is not None or disk.has_key_file for disk in disks)
+
+
 async def check_plaintext_allowed(db: Database) -> list[str]:
     """Return the encrypted nodes. Raises InvalidRequest if one forbids unencrypted copies."""
-    disks = {name: node.get("disk", {}) for name, node in (await db.status())["nodes"].items()}
-    encrypted = [name for name, disk in disks.items() if "encryption" in disk]
+    disks = {name: node.disk for name, node in (await fetch_statuses(db)).items()}
+    encrypted = [name for name, disk in disks.items() if disk.encryption is not None]
     for name in encrypted:
-        if not disks[name].get("plaintext_copies"):
+        if not disks[name].plaintext_copies:
             raise InvalidRequest(
                 f"{name} encrypts its data, but this copy would be unencrypted; "
                 "add --key-file, or --plaintext to allow that"

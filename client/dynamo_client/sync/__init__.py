@@ -316,6 +316,10 @@ class Database:
         """Return the state of the ring, the tables and each node."""
         return self._connector.wait(lambda: self._database.status(timeout_ms=timeout_ms))
 
+    def active_protocol(self, *, timeout_ms: float | None = None) -> int:
+        """Return the protocol version that the cluster uses, or 0 if no member responds."""
+        return self._connector.wait(lambda: self._database.active_protocol(timeout_ms=timeout_ms))
+
     def load_report(
         self, table: str | None = None, *, seconds: int = 10, wait_s: float | None = 3.0
     ) -> LoadReport:

@@ -14,7 +14,7 @@ from dynamo.messages.strong import STRONG_COUNT, STRONG_GET
 from dynamo.model.ranges import KeyRange
 from dynamo.model.types import TableId
 from dynamo.operations.strong_pages import resolve_page
-from dynamo.protocol import PROTOCOL_10, PROTOCOL_11, PROTOCOL_MIN
+from dynamo.protocol import PROTOCOL_10, PROTOCOL_11
 from dynamo.ring.ring import Ring
 from dynamo.transactions.storage.port import (
     ABSENT,
@@ -24,6 +24,7 @@ from dynamo.transactions.storage.port import (
 from dynamo.transactions.storage.retrying import TABLE_CHANGE_TIMEOUT_MS, RetryingStore
 from dynamo.util.tuples import new_tuple
 from dynamo_client._cluster.router import Router
+from dynamo_client._cluster.statuses import fetch_statuses
 from dynamo_client._cluster.table_lookup import TableLookup
 from dynamo_client._requests import admin
 from dynamo_client._requests.batch.operations import BatchOperations, Write
@@ -40,6 +41,8 @@ class ClusterAdmin(Protocol):
     """The part of `Database` that `ClusterStore` uses."""
 
     async def status(self, *, timeout_ms: float | None = None) -> dict[str, Any]: ...
+
+    async def active_protocol(self, *, timeout_ms: float | None = None) -> int: ...
 
     async def create_table(
         self, /, name: str, *, timeout_ms: float = ..., **fields: Any
@@ -108,11 +111,9 @@ class ClusterStore(RetryingStore):
             )
 
     async def _fetch_protocol(self, timeout_ms: float | None) -> None:
-        for node in (await self._db.status(timeout_ms=timeout_ms))["nodes"].values():
-            if node["state"] != "unreachable":
-                active = node.get("protocol", {}).get("active", PROTOCOL_MIN)
-                self._protocol = max(self._protocol, active)
-                self._protocol_due_ms = self.now_ms() + PROTOCOL_RECHECK_MS
+        if active := await self._db.active_protocol(timeout_ms=timeout_ms):
+            self._protocol = max(self._protocol, active)
+            self._protocol_due_ms = self.now_ms() + PROTOCOL_RECHECK_MS
 
     async def find_table(self, name: str, *, refresh: bool = False) -> int | None:
         if refresh or name not in self._router.view.by_name:
@@ -132,8 +133,7 @@ class ClusterStore(RetryingStore):
     async def is_cluster_restoring(self) -> bool:
         if not self._router.view.restoring:
             return False
-        nodes = (await self._db.status())["nodes"].values()
-        return any(node["state"] == "restoring" for node in nodes)
+        return any(node.state == "restoring" for node in (await fetch_statuses(self._db)).values())
 
     async def read_direct(
         self, slots: Sequence[Slot], deadline_ms: float, *, allow_stale: bool = False

@@ -10,7 +10,7 @@ from dynamo.messages.transactions import TRANSACTION_REQUEST, TRANSACTION_RESPON
 from dynamo.model.types import NodeId
 from dynamo.operations.backoff import Backoff
 from dynamo.operations.overload import is_disk_full
-from dynamo.protocol import PROTOCOL_11, PROTOCOL_MIN
+from dynamo.protocol import PROTOCOL_11
 from dynamo.ring import partition_of, token_of
 from dynamo.transactions.engine.background import run_all
 from dynamo.transactions.service import requests
@@ -18,6 +18,7 @@ from dynamo.transactions.service.wire import pack_request, unpack_reply
 from dynamo.transactions.storage.layout import name_items, shorten_key
 from dynamo_client._cluster.peer import IN_FLIGHT_MAX, Peer
 from dynamo_client._cluster.router import Router, pick_available
+from dynamo_client._cluster.statuses import find_active_protocol
 from dynamo_client._requests.single import DirectCall, WatchedCall
 
 IDENTITY_MS = 10_000.0
@@ -166,7 +167,7 @@ class NodeTransport:
             )
             response = await calls.run(call, now_ms, ahead=True)
             if not isinstance(response, Failure):
-                active = response.status.get("protocol", {}).get("active", PROTOCOL_MIN)
+                active = find_active_protocol({peer.node: response.status})
                 self._is_finalized = active >= PROTOCOL_11
         return bool(self._is_finalized)
 

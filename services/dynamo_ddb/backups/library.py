@@ -10,7 +10,12 @@ from typing import Any, NamedTuple
 import structlog
 
 from dynamo_client import CorruptData, Database, InvalidRequest
-from dynamo_client.backups.single_table import TableArchive, TableBackup, load_keyring
+from dynamo_client.backups.single_table import (
+    TableArchive,
+    TableBackup,
+    has_encrypting_node,
+    load_keyring,
+)
 from dynamo_ddb.auth.callers import Access, Caller
 from dynamo_ddb.auth.stream_readers import is_former_reader, list_readers
 from dynamo_ddb.backups.options import NO_LOCATION, BackupOptions
@@ -85,14 +90,12 @@ class BackupLibrary:
 
     async def check_encryption(self) -> None:
         """Refuse to copy an encrypted cluster's data in plain text, unless the operator said so."""
-        if self.open_archive().keyring is None and not self.options.is_plaintext:
-            nodes = (await self._database.status())["nodes"].values()
-            disks = [node.get("disk", {}) for node in nodes]
-            if any("encryption" in disk or disk.get("has_key_file") for disk in disks):
-                raise ContinuousBackupsUnavailableException(
-                    "The cluster encrypts its data, but its backups would be unencrypted; start "
-                    "the gateway with --backup-key-file, or with --backup-plaintext to allow that"
-                )
+        needs_consent = self.open_archive().keyring is None and not self.options.is_plaintext
+        if needs_consent and await has_encrypting_node(self._database):
+            raise ContinuousBackupsUnavailableException(
+                "The cluster encrypts its data, but its backups would be unencrypted; start "
+                "the gateway with --backup-key-file, or with --backup-plaintext to allow that"
+            )
 
     async def describe_source(
         self, table: Table, name: str, type: str, caller: Caller

@@ -59,9 +59,11 @@ def test_restore_interrupted_in_its_last_step_resumes(
     old: ClusterThread, new: ClusterThread, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Below protocol 11, a node that missed the end would never resume tombstone GC."""
-    monkeypatch.setattr(
-        "dynamo_client.backups.restoring.restorer.has_restore_epochs", lambda _: False
-    )
+
+    async def report_protocol_10(_: Database) -> int:
+        return 10
+
+    monkeypatch.setattr(Database, "active_protocol", report_protocol_10)
     dynamo(old, "put", "cart", "k", "v")
     dynamo(old, "snapshot", tmp_path / "backup")
     ask = Database.ask

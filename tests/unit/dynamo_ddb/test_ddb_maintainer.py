@@ -15,8 +15,8 @@ from dynamo_ddb.gateway import UPGRADE_CHECK_S, _maintain_until_upgraded
 async def test_the_maintainer_stops_with_the_upgrade(protocol, expected):
     events, version = [], {"active": protocol}
 
-    async def status():
-        return {"nodes": {"n1": {"state": "unreachable"}, "n2": {"protocol": version}}}
+    async def active_protocol():
+        return version["active"]
 
     async def maintain():
         events.append("started")
@@ -25,7 +25,9 @@ async def test_the_maintainer_stops_with_the_upgrade(protocol, expected):
         finally:
             events.append("stopped")
 
-    database = SimpleNamespace(status=status, transactions=SimpleNamespace(maintain=maintain))
+    database = SimpleNamespace(
+        active_protocol=active_protocol, transactions=SimpleNamespace(maintain=maintain)
+    )
     job = asyncio.create_task(_maintain_until_upgraded(database))
     await passing(3.5 * UPGRADE_CHECK_S)
     assert events == expected[:1]

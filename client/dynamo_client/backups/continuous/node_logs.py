@@ -33,7 +33,6 @@ from dynamo.model.system_tables import CATALOG
 from dynamo.model.types import NodeId, TableId
 from dynamo.protocol import PROTOCOL_11
 from dynamo_client._cluster.view import View
-from dynamo_client.backups.restoring.restore_control import has_restore_epochs
 from dynamo_client.backups.users import filter_by_version
 from dynamo_client.database import Database
 
@@ -151,9 +150,7 @@ async def _ask_all(
 
 async def require_protocol(db: Database) -> None:
     """Raise InvalidRequest if nodes respond, but cannot serve their logs yet."""
-    nodes = (await db.status())["nodes"]
-    is_reachable = any(node["state"] != "unreachable" for node in nodes.values())
-    if is_reachable and not has_restore_epochs(nodes):
+    if 0 < await db.active_protocol() < PROTOCOL_11:
         raise InvalidRequest(
             "continuous backup needs protocol 11; upgrade every node, then run "
             "`dynamo upgrade finalize`"

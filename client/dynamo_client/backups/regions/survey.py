@@ -1,14 +1,15 @@
 """Find out which regions are away, and wait for the watermarks between the others."""
 
 import asyncio
-from collections.abc import Collection, Mapping
+from collections.abc import Collection
 from contextlib import suppress
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from dynamo.errors import Unavailable
 from dynamo.messages.region_health import REGION_HEALTH, REGION_PROBE
 from dynamo.model.types import NodeId
 from dynamo.ring.ring import Region, Ring
+from dynamo_client._cluster.statuses import Statuses
 from dynamo_client.database import Database
 
 WATERMARK_WAIT_S = 5.0
@@ -16,8 +17,6 @@ WATERMARK_WAIT_S = 5.0
 POLL_S = 0.1
 PROBE_TIMEOUT_MS = 1000.0
 
-Statuses = Mapping[str, Mapping[str, Any]]
-"""The `nodes` of `Database.status`."""
 Route = tuple[int, int]
 """The slots of the region that acknowledged a write, and of one that receives it."""
 
@@ -50,9 +49,7 @@ async def wait_for_arrivals(
     """Wait a bounded time for the writes from before `statuses`, unless their region is away."""
     router, ring, loop = db._require_router(), db.ring(), asyncio.get_running_loop()
     clocks_ms = [
-        lag["watermark_ms"] + lag["lag_ms"]
-        for node in statuses.values()
-        for lag in node.get("regions", {}).values()
+        lag.watermark_ms + lag.lag_ms for node in statuses.values() for lag in node.regions.values()
     ]
     arrivals = Arrivals(max(clocks_ms, default=router.clock.wall_ms(router.calls.now_ms())), {})
     away = {region.slot for region in list_away(ring, statuses)}
@@ -71,8 +68,8 @@ async def wait_for_arrivals(
     for region in ring.regions:
         for node in _list_reachable(region, statuses):
             for name, origin in ring.slots:
-                lag = statuses[node].get("regions", {}).get(name, {})
-                record(origin, region.slot, lag.get("watermark_ms", 0))
+                lag = statuses[node].regions.get(name)
+                record(origin, region.slot, 0 if lag is None else lag.watermark_ms)
     deadline_s = loop.time() + WATERMARK_WAIT_S
     while slots := {route[1] for route in awaited if not arrivals.is_current(route)}:
         if loop.time() >= deadline_s:
@@ -90,4 +87,4 @@ async def wait_for_arrivals(
 
 
 def _list_reachable(region: Region, statuses: Statuses) -> list[NodeId]:
-    return [n for n in region.members if n in statuses and statuses[n]["state"] != "unreachable"]
+    return [n for n in region.members if n in statuses and statuses[n].is_reachable]

@@ -17,6 +17,7 @@ import msgspec
 
 from dynamo.errors import InvalidRequest
 from dynamo.terminal import escape_controls
+from dynamo_client._cluster.statuses import parse_statuses
 from dynamo_client.backups.repository.catalog import Catalog
 from dynamo_client.backups.repository.files import LocationError
 from dynamo_client.backups.repository.layout import Backup, parse_number
@@ -204,12 +205,10 @@ class Clusters:
 
 def identify(status: Mapping[str, Any]) -> Identity:
     """Return the identity in a `Database.status`."""
-    nodes = status["nodes"].values()
-    name, restored_from = (
-        max((node.get(field) or "" for node in nodes), default="")
-        for field in ("cluster_name", "restored_from")
-    )
-    actors = frozenset(node["actor"] for node in nodes if "actor" in node)
+    nodes = parse_statuses(status).values()
+    name = max((node.cluster_name or "" for node in nodes), default="")
+    restored_from = max((node.restored_from or "" for node in nodes), default="")
+    actors = frozenset(node.actor for node in nodes if node.actor)
     return Identity(status["cluster"], actors, name, restored_from)
 
 

@@ -9,7 +9,7 @@ from dynamo.membership.topology import Topology
 from dynamo.messages.membership import TOPOLOGY_REQUEST, TOPOLOGY_RESPONSE
 from dynamo.model.restores import Restores
 from dynamo.model.types import NodeId
-from dynamo.protocol import PROTOCOL_11, PROTOCOL_MIN
+from dynamo.protocol import PROTOCOL_11
 from dynamo_client._requests.admin import send_command
 from dynamo_client.database import Database
 from dynamo_client.transfer.progress import TRANSFER_TIMEOUT_MS
@@ -33,10 +33,9 @@ async def request(db: Database, node: NodeId, kind: int, response_kind: int, *bo
             await asyncio.sleep(max(failure.retry_after_ms, RETRY_PAUSE_MS) / 1000)
 
 
-def has_restore_epochs(nodes: dict[str, dict[str, Any]]) -> bool:
-    """Return whether a cluster with these node statuses can close its tables for a restore."""
-    versions = (node.get("protocol", {}).get("active", PROTOCOL_MIN) for node in nodes.values())
-    return any(version >= PROTOCOL_11 for version in versions)
+async def can_close_tables(db: Database) -> bool:
+    """Return whether the cluster's protocol has the epochs of a restore."""
+    return await db.active_protocol() >= PROTOCOL_11
 
 
 async def fetch_topology(db: Database) -> Topology:

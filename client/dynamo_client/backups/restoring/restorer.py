@@ -26,6 +26,7 @@ from dynamo.model.effective_tables import table_as_value
 from dynamo.model.restores import RESTORING_FLAG, Restore, Restores
 from dynamo.model.system_tables import COMPANION_PREFIXES, ITEMS_PREFIX
 from dynamo.model.types import NodeId
+from dynamo_client._cluster.statuses import fetch_statuses
 from dynamo_client._cluster.view import View
 from dynamo_client.backups.regions.mapping import RegionMap, Renames, build_region_map
 from dynamo_client.backups.regions.scope import describe_gaps
@@ -34,9 +35,9 @@ from dynamo_client.backups.restoring.record_loader import RecordLoader
 from dynamo_client.backups.restoring.record_loader import fetch_digests as fetch_digests
 from dynamo_client.backups.restoring.renumbering import compute_gap
 from dynamo_client.backups.restoring.restore_control import (
+    can_close_tables,
     decide,
     fetch_topology,
-    has_restore_epochs,
     request,
     wait_for_members,
 )
@@ -106,7 +107,7 @@ async def restore_source(
         if with_users:
             await restore_users(db, source.users, name)
 
-    nodes = (await db.status())["nodes"]
+    nodes = await fetch_statuses(db)
     regions = build_region_map(db, source.manifest, map_regions)
     if away := list_away(db.ring(), nodes):
         problem = (
@@ -114,11 +115,11 @@ async def restore_source(
             f"for it, run `dynamo region evict {away[0].name}`, or restore one --table"
         )
         raise Failure(Code.NOT_SERVING, problem).error()
-    if not has_restore_epochs(nodes):
+    if not await can_close_tables(db):
         return await _restore_without_epochs(
             db, source, regions, progress, discard_existing, finish
         )
-    if {node.get("actor") for node in nodes.values()} & {*source.manifest.writers.values()}:
+    if {node.actor for node in nodes.values()} & {*source.manifest.writers.values()}:
         raise InvalidRequest(
             "this is the cluster that the snapshot was taken of, or a copy of its directories; "
             "restore the snapshot into a new cluster, or one --table"
@@ -138,9 +139,9 @@ async def abort_restore(db: Database) -> bool:
 
     What the restore has loaded is discarded. Raises DynamoError.
     """
-    nodes = (await db.status())["nodes"]
-    is_loading = any(node.get("state") == "restoring" for node in nodes.values())
-    if not has_restore_epochs(nodes):
+    nodes = await fetch_statuses(db)
+    is_loading = any(node.state == "restoring" for node in nodes.values())
+    if not await can_close_tables(db):
         raise InvalidRequest("--abort needs protocol 11; resume the restore, or use a new cluster")
     topology = await fetch_topology(db)
     running = topology.schema.restores.of_cluster

@@ -25,6 +25,7 @@ from dynamo.records.codec import decode_document_value, decode_record
 from dynamo.records.expiry_times import NEVER
 from dynamo.strong.stored import read_register
 from dynamo.transactions.storage import layout
+from dynamo_client._cluster.statuses import fetch_statuses
 from dynamo_client.backups.regions.mapping import RegionMap, Renames, build_region_map
 from dynamo_client.backups.regions.scope import describe_gaps, narrow_scope
 from dynamo_client.backups.regions.survey import list_away, wait_for_arrivals
@@ -35,7 +36,7 @@ from dynamo_client.backups.restoring.closed_table import (
     find_table_restore,
     open_tables,
 )
-from dynamo_client.backups.restoring.restore_control import has_restore_epochs
+from dynamo_client.backups.restoring.restore_control import can_close_tables
 from dynamo_client.backups.restoring.restorer import check_table, create_table, warn_if_partial
 from dynamo_client.backups.snapshots.manifest import Manifest, describe_resume
 from dynamo_client.backups.snapshots.table_settings import warn_if_misplaced
@@ -136,7 +137,7 @@ async def _close_target(
 
     `check` returns whether the table exists, and raises InvalidRequest if it must not be written.
     """
-    if not has_restore_epochs((await db.status())["nodes"]):
+    if not await can_close_tables(db):
         warn(tables[0], "below protocol 11 other clients can use the table while it fills")
         yield db, not await check(db)
         return
@@ -247,7 +248,7 @@ async def _restore_plain(
 async def _require_regions(db: Database, saved: dict[str, Any], regions: RegionMap) -> None:
     """Raise DynamoError unless a new table has a place, and a quorum there."""
     if db.ring().regions:
-        away = list_away(db.ring(), (await db.status())["nodes"])
+        away = list_away(db.ring(), await fetch_statuses(db))
         regions.require_quorum(saved, [region.name for region in away])
 
 
@@ -256,7 +257,7 @@ async def _wait_for_regions(db: Database, name: str) -> None:
     table = db.view().table(name)
     if not isinstance(table, RegionalTable) or table.is_global or len(table.serving_slots) == 1:
         return
-    statuses = (await db.status())["nodes"]
+    statuses = await fetch_statuses(db)
     away = {region.slot for region in list_away(db.ring(), statuses)}
     routes = [route for route in permutations(table.serving_slots, 2) if route[0] not in away]
     arrivals = await wait_for_arrivals(db, statuses, routes)

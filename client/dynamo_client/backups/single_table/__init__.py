@@ -8,14 +8,15 @@ from dynamo.encryption.key_file import load_keyring
 from dynamo.model.system_tables import GATEWAY_JOBS
 from dynamo_client.backups import stop_continuous
 from dynamo_client.backups.continuous.archiver import Archiver
+from dynamo_client.backups.keys import has_encrypting_node
 from dynamo_client.backups.repository.files import LocationError
 from dynamo_client.backups.repository.retention import Retention
+from dynamo_client.backups.restoring.restore_control import can_close_tables
 from dynamo_client.backups.single_table.archive import TableArchive, TableBackup
 from dynamo_client.backups.single_table.expiry import expire_archive
 from dynamo_client.backups.single_table.history import list_periods, read_past_table
 from dynamo_client.backups.single_table.loader import (
     Batches,
-    can_close_tables,
     discard_table,
     fill_table,
 )
@@ -35,6 +36,7 @@ __all__ = [
     "discard_table",
     "expire_archive",
     "fill_table",
+    "has_encrypting_node",
     "list_periods",
     "load_keyring",
     "read_past_table",

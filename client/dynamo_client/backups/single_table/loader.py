@@ -17,17 +17,11 @@ from dynamo_client.backups.restoring.closed_table import (
     find_table_restore,
     open_tables,
 )
-from dynamo_client.backups.restoring.restore_control import has_restore_epochs
 from dynamo_client.database import Database
 from dynamo_client.transactions.table import TransactionalTable
 from dynamo_client.transfer.progress import CONCURRENT_ROWS, retry_transient, run_concurrently
 
 Batches = AsyncIterator[list[Record]]
-
-
-async def can_close_tables(db: Database) -> bool:
-    """Return whether the cluster's active protocol has all that this package needs."""
-    return has_restore_epochs((await db.status())["nodes"])
 
 
 async def fill_table(

@@ -62,10 +62,10 @@ from dynamo.strong.acceptor import build_restored_state
 from dynamo.strong.gc.floors import FLOORS_ROW, decode_floors, merge_floors
 from dynamo.strong.stored import has_register
 from dynamo.transactions.storage import layout
+from dynamo_client._cluster.statuses import Statuses, fetch_statuses
 from dynamo_client.backups.regions.plan import ALL, Planner, RegionFilter
 from dynamo_client.backups.regions.scope import Scope, describe_gaps
 from dynamo_client.backups.regions.survey import (
-    Statuses,
     find_preferred_region,
     list_away,
     wait_for_arrivals,
@@ -145,9 +145,11 @@ class SnapshotSources:
         """End the holds with a first page, and find out which partitions the nodes lack."""
         await _gather_all(self.page(node, _FIRST, _BEFORE_ALL_ITEMS) for node in pinned)
         rebuilding = [node for node, begun in pinned.items() if begun.lacking]
-        statuses = (await self._db.status())["nodes"] if rebuilding else {}
+        statuses = await fetch_statuses(self._db) if rebuilding else {}
         for node in rebuilding:
-            partitions = statuses.get(node, {}).get("snapshot_lacking", ())
+            partitions: Collection[int] = (
+                statuses[node].snapshot_lacking if node in statuses else ()
+            )
             if len(partitions) != pinned[node].lacking:  # An older release tells only how many.
                 partitions = range(self._db.ring().partitions)
             reason = f"rebuilding {pinned[node].lacking} partitions"
@@ -296,7 +298,7 @@ async def read_snapshot(
         raise Failure(Code.OVERLOADED, "this client is reading a snapshot; retry later").error()
     _reading.add(db)
     try:
-        statuses = (await db.status())["nodes"]
+        statuses = await fetch_statuses(db)
         _refuse_unfinished_restore(statuses)
         for pause_s in (*EPOCH_PAUSES_S, None):
             nodes = SnapshotSources(db, only)
@@ -327,7 +329,7 @@ async def read_snapshot(
 def _refuse_unfinished_restore(statuses: Statuses) -> None:
     """A copy of half the data would pass for the newest backup."""
     for name, node in statuses.items():
-        if node.get("restoring"):
+        if node.restoring:
             problem = f"{name} has an unfinished restore; run `dynamo restore` again first"
             raise Failure(Code.NOT_SERVING, problem).error()
 
