@@ -12,7 +12,7 @@ from urllib.request import Request, urlopen
 import cluster_process
 import pytest
 from botocore.exceptions import ClientError
-from cluster_process import ClusterProcess, Program, free_port, run, until
+from cluster_process import ClusterProcess, free_port, until
 from ddb_backups import (
     back_up,
     build_import,
@@ -24,6 +24,7 @@ from ddb_backups import (
 )
 from ddb_clients import create_client, create_table, refused, wire
 from fake_s3 import Version
+from gateway_process import GatewayProcess
 from prometheus_client.parser import text_string_to_metric_families
 
 from dynamo_client import Tls, connect
@@ -33,7 +34,6 @@ pytestmark = [pytest.mark.slow, pytest.mark.integration]
 
 PAGE = "http://localhost:3000"
 NODE = (sys.executable, "-P", "-m", "dynamo_node")
-SERVE = (sys.executable, "-P", "-m", "dynamo_ddb", "serve", "--port", "0", "--seeds")
 
 
 @pytest.mark.dynamo(nodes=1)
@@ -86,11 +86,10 @@ async def test_up_restarts_its_gateway_and_another_can_join(tmp_path: Path) -> N
             table = create_table(ddb)
             ddb.put_item(TableName=table, Item=wire(pk="a"))
         os.kill(gateway["pid"], signal.SIGKILL)
-        second = Program(*SERVE, cluster.seeds)
+        second = GatewayProcess(cluster.seeds)
         try:
             await until(lambda: cluster.facts["dynamodb"]["pid"] != gateway["pid"], "a restart")
-            await until(lambda: second.out, "the second gateway serves")
-            for endpoint in (gateway["endpoint"], second.out[0].split()[3].rstrip(",")):
+            for endpoint in (gateway["endpoint"], await second.endpoint()):
                 with closing(create_client(endpoint)) as ddb:
                     assert ddb.get_item(TableName=table, Key=wire(pk="a"))["Item"] == wire(pk="a")
         finally:
@@ -120,8 +119,8 @@ async def test_up_secure_serves_https_to_the_clusters_users(tmp_path: Path) -> N
             "--tls-cert",
             str(root.cert),
         )
-        program = await run(*SERVE, cluster.seeds, *unusable)
-        assert program.status == 2
+        program = GatewayProcess(cluster.seeds, *unusable)
+        assert await program.ended() == 2
         assert "cannot serve HTTPS" in program.all_output()
 
 
@@ -162,18 +161,12 @@ async def test_an_import_survives_the_death_of_its_gateway(
 @pytest.mark.long
 async def test_the_workers_of_a_gateway_share_port_metrics_and_limits(tmp_path: Path) -> None:
     async with ClusterProcess(tmp_path / "data", 1) as cluster:
-        gateway = Program(*SERVE, cluster.seeds, "--workers", "3")
-        try:
-            await until(lambda: gateway.out or gateway.status is not None, "the gateway listens")
-            endpoint = gateway.out[0].split()[3].rstrip(",")
+        async with GatewayProcess(cluster.seeds, "--workers", "3") as gateway:
+            endpoint = await gateway.endpoint()
             await asyncio.to_thread(_check_workers, endpoint)
-            taken = await run(
-                *SERVE, cluster.seeds, "--workers=2", "--port", endpoint.split(":")[2]
-            )
-            assert (taken.status, "cannot listen" in taken.all_output()) == (1, True)
-        finally:
-            gateway.signal(signal.SIGTERM)
-            assert await gateway.ended() == 0
+            taken = GatewayProcess(cluster.seeds, "--workers=2", "--port", endpoint.split(":")[2])
+            assert (await taken.ended(), "cannot listen" in taken.all_output()) == (1, True)
+        assert gateway.status == 0
         assert "Traceback" not in gateway.all_output()
 
 

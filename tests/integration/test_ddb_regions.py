@@ -2,7 +2,6 @@
 
 import os
 import signal
-import sys
 import time
 from contextlib import closing, suppress
 from pathlib import Path
@@ -11,12 +10,11 @@ from urllib.request import ProxyHandler, build_opener
 
 import pytest
 from botocore.exceptions import ClientError
-from cluster_process import ClusterProcess, Program, free_port, until
+from cluster_process import ClusterProcess, free_port
 from ddb_clients import Client, build_index, create_client, create_table, placeholders, poll, wire
+from gateway_process import GatewayProcess
 
 pytestmark = [pytest.mark.slow, pytest.mark.integration, pytest.mark.long]
-
-SERVE = (sys.executable, "-P", "-m", "dynamo_ddb", "serve", "--port", "0", "--eventual-as-strong")
 
 
 def write_pair(ddb: Client, orders: str, audit: str, key: str) -> bool:
@@ -87,10 +85,9 @@ async def test_a_global_table_keeps_its_features_without_its_home(tmp_path: Path
     cluster = ClusterProcess(tmp_path / "data", 1, "--regions", "eu,us,ap")
     cluster.port = free_port(3)
     async with cluster:
-        gateway = Program(*SERVE, "--seeds", cluster.seeds, "--regions", "eu,us")
+        gateway = GatewayProcess(cluster.seeds, "--eventual-as-strong", "--regions", "eu,us")
         try:
-            await until(lambda: gateway.out, "the gateway serves")
-            endpoint = gateway.out[0].split()[3].rstrip(",")
+            endpoint = await gateway.endpoint()
             with (
                 closing(create_client(endpoint)) as ddb,
                 closing(create_client(endpoint, "dynamodbstreams")) as streams,

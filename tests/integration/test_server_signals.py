@@ -2,18 +2,16 @@
 
 import os
 import select
-import sys
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from signal import SIGCONT, SIGHUP, SIGKILL, SIGSTOP, SIGTERM, pidfd_send_signal
 
 import pytest
-from cluster_process import ClusterProcess, Program, until
+from cluster_process import ClusterProcess, until
+from gateway_process import GatewayProcess
 from test_workers import WorkerCluster
 
 pytestmark = [pytest.mark.integration, pytest.mark.long]
-
-SERVE = (sys.executable, "-P", "-m", "dynamo_ddb", "serve", "--port=0", "--workers=2", "--seeds")
 
 
 def list_children(pid):
@@ -48,41 +46,37 @@ async def test_a_node_restarts_although_a_worker_was_frozen(tmp_path):
 
 @pytest.mark.parametrize("number", [SIGHUP, SIGKILL])
 async def test_no_worker_outlives_its_gateway(tmp_path, number):
-    async with ClusterProcess(tmp_path / "data", 1) as cluster:
-        gateway = Program(*SERVE, cluster.seeds)
-        try:
-            await until(lambda: gateway.out, "the gateway listens")
-            first = find_child(gateway.pid)
-            further = find_child(first)
-            if number == SIGHUP:
+    async with (
+        ClusterProcess(tmp_path / "data", 1) as cluster,
+        GatewayProcess(cluster.seeds, "--workers=2") as gateway,
+    ):
+        await gateway.endpoint()
+        first = find_child(gateway.pid)
+        further = find_child(first)
+        if number == SIGHUP:
+            os.kill(first, number)
+            assert await gateway.ended() == 0
+            with pytest.raises(ProcessLookupError):
+                os.kill(further, 0)
+        else:
+            with frozen(further) as has_exited:
                 os.kill(first, number)
-                assert await gateway.ended() == 0
-                with pytest.raises(ProcessLookupError):
-                    os.kill(further, 0)
-            else:
-                with frozen(further) as has_exited:
-                    os.kill(first, number)
-                    await until(has_exited, "the frozen worker exits")
-        finally:
-            gateway.signal(SIGTERM)
-            await gateway.ended()
+                await until(has_exited, "the frozen worker exits")
 
 
 async def test_a_gateway_that_is_starting_its_workers_stops_cleanly(tmp_path):
-    async with ClusterProcess(tmp_path / "data", 1) as cluster:
-        gateway = Program(*SERVE, cluster.seeds)
-        try:
-            await until(lambda: list_children(gateway.pid), "the gateway starts")
-            first = find_child(gateway.pid)
-            await until(lambda: list_children(first), "the first worker listens")
-            further = find_child(first)
-            with frozen(further):
-                os.kill(first, SIGTERM)
-                os.kill(further, SIGCONT)
-                assert await gateway.ended() == 0
-        finally:
-            gateway.signal(SIGTERM)
-            await gateway.ended()
+    async with (
+        ClusterProcess(tmp_path / "data", 1) as cluster,
+        GatewayProcess(cluster.seeds, "--workers=2") as gateway,
+    ):
+        await until(lambda: list_children(gateway.pid), "the gateway starts")
+        first = find_child(gateway.pid)
+        await until(lambda: list_children(first), "the first worker listens")
+        further = find_child(first)
+        with frozen(further):
+            os.kill(first, SIGTERM)
+            os.kill(further, SIGCONT)
+            assert await gateway.ended() == 0
 
 
 async def test_sighup_stops_a_node_cleanly(tmp_path):

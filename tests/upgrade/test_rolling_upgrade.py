@@ -6,7 +6,6 @@ The releases are taken from git history, so this test needs a full clone.
 import asyncio
 import json
 import os
-import re
 import signal
 from collections import defaultdict
 from contextlib import suppress
@@ -19,6 +18,7 @@ import yaml
 from cluster_process import Program, free_port, run, until
 from ddb_backups import back_up, read_items, restore, set_recovery, wait_until_active
 from ddb_clients import create_client, create_table, wire
+from gateway_process import GatewayProcess
 
 from dynamo.protocol import PROTOCOL_10, PROTOCOL_11, PROTOCOL_MAX, PROTOCOL_MIN
 from dynamo.transactions.storage.layout import name_items
@@ -117,17 +117,9 @@ class MixedCluster:
 
     async def start_gateway(self, release):
         """Return its URL."""
-        command = ("-m", "dynamo_ddb", "serve", "--seeds", self.seeds, "--port", "0")
-        gateway = self.gateways[release] = Program(
-            *self.python[release], *command, *self.options["gateway"]
-        )
-
-        def find_url():
-            assert gateway.status is None, gateway.all_output()
-            return re.search(r"http://127\.0\.0\.1:\d+", gateway.all_output())
-
-        await until(find_url, "the gateway starts", STEP_S)
-        return find_url()[0]
+        gateway = GatewayProcess(self.seeds, *self.options["gateway"], python=self.python[release])
+        self.gateways[release] = gateway
+        return await gateway.endpoint(STEP_S)
 
     async def start(self, name, release, *options):
         command = ("-m", "dynamo_node", "run", "--config", "cluster.yml", "--name", name)
