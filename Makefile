@@ -26,6 +26,9 @@ VIRTUAL := tests/simulation tests/properties tests/guarantees/scenarios tests/gu
 FAST := tests/architecture tests/guarantees $(addprefix tests/unit/,dynamo dynamo_client dynamo_node)
 SOURCES := setup.py $(shell find dynamo node client bench services protos -name '*.py')
 NICE := nice -n 15
+# Runs a stage of `make test` and prints how long it took.
+TIMED = sh -c 'began=$$(date +%s); "$$@"; status=$$?; echo "$$0 took $$(($$(date +%s) - began)) s"; exit $$status' $@
+PYTEST_STAGE := -q -n 2 --dist worksteal --durations 10
 SEEDS ?= 5000
 SECONDS_PER_CELL ?= 10
 
@@ -87,13 +90,13 @@ tidy: $(INSTALLED)
 	$(BIN)/ruff check .
 
 types: $(INSTALLED)
-	$(NICE) $(BIN)/mypy
+	@$(TIMED) $(NICE) $(BIN)/mypy
 
 real: $(INSTALLED) javascript
-	$(BIN)/pytest -q -m 'not long' -n 2 --dist worksteal $(VIRTUAL:%=--ignore=%)
+	@$(TIMED) $(BIN)/pytest $(PYTEST_STAGE) -m 'not long' $(VIRTUAL:%=--ignore=%)
 
 virtual: $(INSTALLED)
-	$(NICE) $(BIN)/pytest -q -m 'not long' -n 2 --dist worksteal -p no:cacheprovider $(VIRTUAL)
+	@$(TIMED) $(NICE) $(BIN)/pytest $(PYTEST_STAGE) -m 'not long' -p no:cacheprovider $(VIRTUAL)
 
 # 5,000 runs take over an hour on two cores. Options: SEEDS=150, or SEED=42 with SHRINK=1 to
 # minimize a failure. REGIONS=1 gives each cluster two or three regions.
@@ -180,7 +183,7 @@ generate: protos
 
 # The manual as a searchable site. A broken link or anchor fails the build.
 docs: $(INSTALLED)
-	$(NICE) $(BIN)/python tools/build_site.py
+	@$(TIMED) $(NICE) $(BIN)/python tools/build_site.py
 	@echo "Read it with: python3 -m http.server --bind 127.0.0.1 --directory build/docs/site 8080"
 
 protos: $(INSTALLED)
@@ -221,7 +224,7 @@ HAS_COMPILER = echo '\#include <Python.h>' | \
 
 # Compiling needs a C compiler and Python's headers; CI installs them, elsewhere this is skipped.
 compiled-if-possible: $(INSTALLED) compiler
-	@! $(HAS_COMPILER) || $(NICE) $(MAKE) --no-print-directory $(TESTED)/.built
+	@! $(HAS_COMPILER) || $(TIMED) $(NICE) $(MAKE) --no-print-directory $(TESTED)/.built
 
 test-compiled-if-possible: $(INSTALLED) compiler
 	@if $(HAS_COMPILER); then $(MAKE) --no-print-directory test-compiled; \
@@ -233,8 +236,8 @@ compiler: $(INSTALLED)
 
 # The core's own tests, against the wheel instead of the source.
 test-compiled: $(TESTED)/.built
-	DYNAMO_COMPILED=1 PYTHONPATH=$(CURDIR)/$(TESTED) $(NICE) $(BIN)/python -P $(BIN)/pytest -q -n 2 \
-	    --dist worksteal -p no:cacheprovider -o pythonpath=tests/support \
+	@DYNAMO_COMPILED=1 PYTHONPATH=$(CURDIR)/$(TESTED) $(TIMED) $(NICE) $(BIN)/python -P $(BIN)/pytest \
+	    $(PYTEST_STAGE) -p no:cacheprovider -o pythonpath=tests/support \
 	    -m 'compiled or not (slow or long or integration)' $(COMPILED_TESTED) $(UNCOMPILED:%=--ignore=%)
 
 .compiled/%/.built: $(INSTALLED) $(SOURCES)
