@@ -57,7 +57,6 @@ def failed_claims(report: dict[str, Any]) -> list[str]:
     return [verdict["claim"] for verdict in report["verdicts"] if verdict["holds"] is False]
 
 
-@pytest.mark.long
 async def test_guarantees_hold_under_kill_pause_and_partition(
     tmp_path: Path,
 ) -> None:

@@ -10,8 +10,7 @@ from dynamo_bench.cli.commands import app
 
 pytestmark = [pytest.mark.integration, pytest.mark.slow]
 
-SHORT = ["grow", "backup", "lose-cluster"]
-DISKS = ["fill-disks", "grow", "predict-loss", "replace-disk"]
+SHORT = ["fill-disks", "grow", "predict-loss", "replace-disk", "backup", "lose-cluster"]
 ROTATION = ["rotate-certificates", "rotate-access-key"]
 
 
@@ -26,16 +25,14 @@ def run_lifecycle(directory: Path, *options: str) -> list[str]:
     return sequence["events"]
 
 
-@pytest.mark.parametrize(
-    "events", [SHORT, *(pytest.param(each, marks=pytest.mark.long) for each in (DISKS, ROTATION))]
-)
+@pytest.mark.parametrize("events", [SHORT, pytest.param(ROTATION, marks=pytest.mark.long)])
 def test_a_secured_cluster(tmp_path: Path, events: list[str]) -> None:
     assert run_lifecycle(tmp_path, "--seed", "1", "--events", ",".join(events)) == events
 
 
 @pytest.mark.long
 def test_a_whole_sequence(tmp_path: Path) -> None:
-    assert {*SHORT, *DISKS} < {*run_lifecycle(tmp_path, "--seed", "0")}
+    assert {*SHORT} < {*run_lifecycle(tmp_path, "--seed", "0")}
 
 
 @pytest.mark.long
