@@ -105,7 +105,7 @@ class ChaosRun:
         """Taken at the start of the load and before the first fault."""
         self._begin, self._seconds = 0.0, plan.schedule.seconds
         """Monotonic start and actual duration of the load."""
-        self._late_s, self._changing = 0.0, False
+        self._late_s, self._is_injecting = 0.0, False
         """Total overrun of membership changes, and whether one is in progress."""
         keys = [(table, f"k{n}".encode()) for table in TABLES for n in range(plan.keys)]
         self._auditor = Auditor(addresses, keys, secrets.client if secrets else None)
@@ -178,21 +178,25 @@ class ChaosRun:
         while at < ends:
             await clients.all(do="load", rate=share, begin=at, seconds=ends - at)
             self._seconds, at = ends - self._begin, time.monotonic() + LEAD_S
-            ends = at + EXTENSION_S if self._changing else max(ends, self._ends())
+            ends = max(at + EXTENSION_S if self._is_injecting else ends, self._ends())
 
     async def _inject_all(self) -> None:
-        """Inject the faults in order. A slow membership change postpones the later ones."""
+        """Inject the faults in order. A slow recovery or membership change postpones the rest."""
+        self._is_injecting = True
         await _sleep_until(self._begin)
         self._samples = [await sample_counters(self._nodes)]
         for fault in self._plan.schedule.faults:
             await _sleep_until(self._begin + self._late_s + fault.at_s)
             if len(self._samples) == 1:
                 self._samples.append(await sample_counters(self._nodes))
-            began, self._changing = time.monotonic(), fault.kind in JOIN_COUNTS
             await self._inject(fault)
-            if self._changing:
-                self._late_s += max(0.0, time.monotonic() - began - fault.duration_s)
-                self._changing = False
+            if fault.kind in JOIN_COUNTS:
+                self._postpone(fault.at_s + fault.duration_s)
+        self._is_injecting = False
+
+    def _postpone(self, due_s: float) -> None:
+        """Shift the schedule so that what it has at `due_s` is not in the past."""
+        self._late_s = max(self._late_s, time.monotonic() - self._begin - due_s)
 
     async def _inject(self, fault: Fault) -> None:
         if self._plan.network == "namespaces" and fault.kind in PROXY_ONLY_FAULTS:
@@ -207,9 +211,7 @@ class ChaosRun:
         if not await self._wait_healthy(HEALTHY_TIMEOUT_S):
             self._skipped.append(f"{fault.name}: the cluster had not recovered")
             return
-        if not self._changing and time.monotonic() + fault.duration_s > self._ends():
-            self._skipped.append(f"{fault.name}: no time was left")
-            return
+        self._postpone(fault.at_s)
         self._log(f"{time.monotonic() - self._begin:6.1f} s  {fault.name}{fault.detail}")
         done = asyncio.Event()
         async with asyncio.TaskGroup() as group:
