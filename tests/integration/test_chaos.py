@@ -57,6 +57,19 @@ def failed_claims(report: dict[str, Any]) -> list[str]:
     return [verdict["claim"] for verdict in report["verdicts"] if verdict["holds"] is False]
 
 
+async def test_a_short_run_loses_nothing(tmp_path: Path) -> None:
+    """Only the claims that hold however busy the machine is; the next test has the others."""
+    options = ("--seconds", "12", "--seed", "1", "--faults", "kill,partition", "--rate", "100")
+    _, report, err = await chaos(tmp_path, *options)
+    assert report, err
+    assert (report["violations"], report["left_out"]) == ([], [])
+    assert {fault["kind"] for fault in report["faults"]} == {"kill", "partition"}
+    safety, _, outcomes, convergence, hints = report["verdicts"][:5]
+    assert [each["holds"] for each in (safety, outcomes, convergence, hints)] == [True] * 4, report
+    assert report["checked"]["replica_records"] == 3 * 2 * 60
+
+
+@pytest.mark.long
 async def test_guarantees_hold_under_kill_pause_and_partition(
     tmp_path: Path,
 ) -> None:
@@ -66,8 +79,7 @@ async def test_guarantees_hold_under_kill_pause_and_partition(
     assert report["violations"] == []
     assert [claim for claim in failed_claims(report) if LATENCY_CLAIM not in claim] == [], report
     assert status == (1 if failed_claims(report) else 0)
-    assert len(report["faults"]) + len(report["left_out"]) == 3
-    assert len(report["faults"]) >= 2
+    assert (len(report["faults"]), report["left_out"]) == (3, [])
     assert report["checked"]["reads"] > 1000
     assert report["checked"]["replica_records"] == 3 * 2 * 60
     assert report["health"]["operations"] > 100
