@@ -6,7 +6,6 @@ from collections.abc import Container
 
 from grpc_health.v1 import health, health_pb2
 
-HEALTH_SERVICE = "grpc.health.v1.Health"
 LIVENESS = "liveness"
 """The service name that is SERVING as long as the process responds, whatever the cluster does."""
 

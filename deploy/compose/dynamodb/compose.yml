@@ -10,7 +10,6 @@ services:
     build: {context: ../.., dockerfile: deploy/Dockerfile}
     init: true
     restart: unless-stopped
-    stop_grace_period: 1m
     read_only: true
     tmpfs: [/tmp]
     cap_drop: [ALL]

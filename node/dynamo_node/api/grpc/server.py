@@ -14,7 +14,7 @@ from grpc_health.v1 import health, health_pb2, health_pb2_grpc
 from grpc_reflection.v1alpha import reflection, reflection_pb2_grpc
 
 from dynamo.process.grace import grace_period
-from dynamo.rpc.health import HEALTH_SERVICE, HealthServicer
+from dynamo.rpc.health import HealthServicer
 from dynamo.rpc.listener import Listener, TraceCall
 from dynamo.rpc.options import GrpcOptions as GrpcOptions
 from dynamo.security.guard import Guard
@@ -141,7 +141,7 @@ def add_services(
         TransactionsServicer(api, transactions), server
     )
     health_pb2_grpc.add_HealthServicer_to_server(health_servicer, server)
-    names = (*SERVICES, HEALTH_SERVICE, reflection.SERVICE_NAME)
+    names = (*SERVICES, health.SERVICE_NAME, reflection.SERVICE_NAME)
     reflection_pb2_grpc.add_ServerReflectionServicer_to_server(
         reflection.aio.ReflectionServicer(names), server
     )
