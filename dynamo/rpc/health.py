@@ -1,32 +1,52 @@
 """The gRPC health service, for any number of watchers."""
 
 import asyncio
-from collections import defaultdict
-from collections.abc import Container
+from typing import Any
 
-from grpc_health.v1 import health, health_pb2
+import grpc
+from grpc_health.v1 import health_pb2, health_pb2_grpc
 
+HEALTH_SERVICE = "grpc.health.v1.Health"
 LIVENESS = "liveness"
 """The service name that is SERVING as long as the process responds, whatever the cluster does."""
 
+_Response = health_pb2.HealthCheckResponse
 
-class HealthServicer(health.aio.HealthServicer):  # type: ignore[misc]  # the library has no types
-    """The library's servicer drops a service's condition when one watcher leaves, so the others
-    never get another update. This one keeps the conditions of the services that it knows."""
 
-    _server_status: dict[str, object]
+class HealthServicer(health_pb2_grpc.HealthServicer):  # type: ignore[misc]  # it has no types
+    """Replaces the library's servicer, whose other watchers get no updates once one has left."""
 
     def __init__(self) -> None:
-        super().__init__()
-        self._server_watchers = _Conditions(self._server_status)
-        self._server_status[LIVENESS] = health_pb2.HealthCheckResponse.SERVING
+        self._statuses: dict[str, int] = dict.fromkeys(("", LIVENESS), _Response.SERVING)
+        self._changed = asyncio.Event()
+        self._is_stopping = False
 
+    async def set(self, service: str, status: int) -> None:
+        """Set a service's status, unless the server is stopping."""
+        if not self._is_stopping:
+            self._publish({service: status})
 
-class _Conditions(defaultdict[str, asyncio.Condition]):
-    def __init__(self, kept: Container[str]) -> None:
-        super().__init__(asyncio.Condition)
-        self._kept = kept
+    async def enter_graceful_shutdown(self) -> None:
+        """Report NOT_SERVING for all services from now on."""
+        self._is_stopping = True
+        self._publish(dict.fromkeys(self._statuses, _Response.NOT_SERVING))
 
-    def __delitem__(self, service: str) -> None:
-        if service not in self._kept:
-            super().__delitem__(service)
+    async def Check(self, request: Any, context: Any) -> Any:
+        if request.service not in self._statuses:
+            await context.abort(grpc.StatusCode.NOT_FOUND)
+        return _Response(status=self._statuses[request.service])
+
+    async def Watch(self, request: Any, context: Any) -> None:
+        sent = None
+        while True:
+            status = self._statuses.get(request.service, _Response.SERVICE_UNKNOWN)
+            if status == sent:
+                await self._changed.wait()
+            else:
+                await context.write(_Response(status=status))
+                sent = status
+
+    def _publish(self, statuses: dict[str, int]) -> None:
+        self._statuses |= statuses
+        self._changed.set()
+        self._changed = asyncio.Event()

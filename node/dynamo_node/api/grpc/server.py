@@ -10,11 +10,11 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
-from grpc_health.v1 import health, health_pb2, health_pb2_grpc
+from grpc_health.v1 import health_pb2, health_pb2_grpc
 from grpc_reflection.v1alpha import reflection, reflection_pb2_grpc
 
 from dynamo.process.grace import grace_period
-from dynamo.rpc.health import HealthServicer
+from dynamo.rpc.health import HEALTH_SERVICE, HealthServicer
 from dynamo.rpc.listener import Listener, TraceCall
 from dynamo.rpc.options import GrpcOptions as GrpcOptions
 from dynamo.security.guard import Guard
@@ -65,7 +65,7 @@ class GrpcServer:
     """A listening server, created by `start_grpc`."""
 
     def __init__(
-        self, server: Listener, api: ApiService, health: health.aio.HealthServicer, port: int
+        self, server: Listener, api: ApiService, health: HealthServicer, port: int
     ) -> None:
         self._server = server
         self._api = api
@@ -130,7 +130,7 @@ async def start_grpc(
 
 def add_services(
     server: Any, api: ApiService, transactions: TransactionService | None = None
-) -> health.aio.HealthServicer:
+) -> HealthServicer:
     """Register all services with a `Listener` or a grpc.aio server; return the health service."""
     kv, strong, health_servicer = KvServicer(api), StrongServicer(api), HealthServicer()
     kv_pb2_grpc.add_KVServicer_to_server(kv, server)
@@ -141,7 +141,7 @@ def add_services(
         TransactionsServicer(api, transactions), server
     )
     health_pb2_grpc.add_HealthServicer_to_server(health_servicer, server)
-    names = (*SERVICES, health.SERVICE_NAME, reflection.SERVICE_NAME)
+    names = (*SERVICES, HEALTH_SERVICE, reflection.SERVICE_NAME)
     reflection_pb2_grpc.add_ServerReflectionServicer_to_server(
         reflection.aio.ReflectionServicer(names), server
     )

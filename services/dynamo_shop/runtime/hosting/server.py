@@ -10,11 +10,11 @@ from dataclasses import replace
 from typing import NamedTuple, cast
 
 import grpc.aio
-from grpc_health.v1 import health, health_pb2, health_pb2_grpc
+from grpc_health.v1 import health_pb2, health_pb2_grpc
 from grpc_reflection.v1alpha import reflection, reflection_pb2_grpc
 
 from dynamo.process.grace import grace_period
-from dynamo.rpc.health import HealthServicer
+from dynamo.rpc.health import HEALTH_SERVICE, HealthServicer
 from dynamo.rpc.listener import Listener
 from dynamo.rpc.options import GrpcOptions
 from dynamo.rpc.tls import Wrapper
@@ -54,7 +54,7 @@ class ShopServer:
         self,
         server: Listener,
         calls: Calls,
-        health_servicer: health.aio.HealthServicer,
+        health_servicer: HealthServicer,
         names: Iterable[str],
     ) -> None:
         self._server, self._calls, self._health = server, calls, health_servicer
@@ -128,7 +128,7 @@ async def start_server(
         service.register(servicer, cast(grpc.aio.Server, local))
     names = [name for service in services for name in service.grpc_names]
     health_pb2_grpc.add_HealthServicer_to_server(health_servicer, registry)
-    listed = (*names, health.SERVICE_NAME, reflection.SERVICE_NAME)
+    listed = (*names, HEALTH_SERVICE, reflection.SERVICE_NAME)
     reflection_pb2_grpc.add_ServerReflectionServicer_to_server(
         reflection.aio.ReflectionServicer(listed), registry
     )
