@@ -315,8 +315,9 @@ class NodeConfig:
     applies when the node enters the ring."""
     workers: WorkerCount = 1
     """Processes that divide the node's data and load, one core each; `auto` is one per core, up to
-    100. They use the native ports from `port` upwards, and share the other two. `limits` apply to
-    each. After a restart with another number, the node moves its data between its workers."""
+    100, if each has 512 MiB of memory. They use the native ports from `port` upwards, and share the
+    other two. `limits` apply to each. After a restart with another number, the node moves its data
+    between its workers."""
 
     def __post_init__(self) -> None:
         port = self.port if isinstance(self.port, int) else 0

@@ -34,8 +34,8 @@ storage:
   size: 10Gi
   storageClassName: null # default: the cluster's default class
 
-# A node uses one core, or one for each worker: `nodeDefaults: {workers: 8}`. `auto` follows the CPU limit,
-# or without one takes all cores of the host. Request 1 CPU and 512Mi for each.
+# A node uses one core, or one for each worker: `nodeDefaults: {workers: 8}`. `auto` follows the CPU and memory
+# limits, or without them takes the whole host. Request 1 CPU and 512Mi for each.
 # It reads through the page cache, so spare memory makes it faster.
 resources:
   requests: {cpu: "1", memory: 1Gi}

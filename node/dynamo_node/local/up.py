@@ -14,7 +14,6 @@ from dynamo.process.restarts import RestartPolicy
 from dynamo.process.signals import StopSignalHandler
 from dynamo.process.streams import protect_standard_streams
 from dynamo.process.supervisor import Supervisor
-from dynamo.process.workers.cores import count_cores
 from dynamo_node.local import dynamodb
 from dynamo_node.local.cluster_directory import ClusterDirectory
 from dynamo_node.local.ports import require_free
@@ -57,10 +56,12 @@ def _resolve_workers(config: ClusterConfig) -> ClusterConfig:
     """Replace `auto` as the nodes will. Raises ConfigError if their ports then overlap."""
     if all(node.workers != "auto" for node in config.nodes):
         return config
-    from dynamo_node.runtime.run import AUTO_WORKERS_MAX  # slow to import
+    from dynamo_node.runtime.run import count_auto_workers  # slow to import
 
-    count = min(count_cores(), AUTO_WORKERS_MAX)
-    nodes = (replace(at, workers=count) if at.workers == "auto" else at for at in config.nodes)
+    nodes = (
+        replace(at, workers=count_auto_workers(at.limits)) if at.workers == "auto" else at
+        for at in config.nodes
+    )
     return replace(config, nodes=tuple(nodes))
 
 

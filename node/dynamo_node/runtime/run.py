@@ -21,10 +21,11 @@ from dynamo.config import (
 )
 from dynamo.errors import DynamoError
 from dynamo.kernel.node_core import RejoinRequired
+from dynamo.limits import NodeLimits
 from dynamo.model.workers import index_of
 from dynamo.process.readiness import ReadinessSocket
 from dynamo.process.streams import protect_standard_streams
-from dynamo.process.workers.cores import count_cores
+from dynamo.process.workers.cores import WORKER_BYTES, count_workers
 from dynamo.util.build import BUILD
 from dynamo_node.local.ports import require_free
 from dynamo_node.network.loopback import is_loopback
@@ -165,6 +166,16 @@ def first_cause(error: BaseException) -> BaseException:
     return error
 
 
+def count_auto_workers(limits: NodeLimits) -> int:
+    """Return the number of workers that `auto` means on this machine."""
+    added = _estimate_tunable_bytes(limits) - _estimate_tunable_bytes(NodeLimits())
+    return min(count_workers(WORKER_BYTES + added), AUTO_WORKERS_MAX)
+
+
+def _estimate_tunable_bytes(limits: NodeLimits) -> int:
+    return limits.memory_table_bytes_max + limits.watch_bytes_max + 150 * limits.watch_writes_max
+
+
 def resolve_config(options: RunOptions) -> ClusterConfig:
     """Apply --data, --workers and --cluster-id, and resolve `auto` and the id `local`."""
     config = options.config
@@ -179,7 +190,7 @@ def resolve_config(options: RunOptions) -> ClusterConfig:
         node = replace(
             node,
             data=node.data if options.data is None else str(options.data),
-            workers=min(count_cores(), AUTO_WORKERS_MAX) if workers == "auto" else workers,
+            workers=count_auto_workers(node.limits) if workers == "auto" else workers,
         )
         others = {other.name: other for other in config.nodes} | {node.name: node}
         config = replace(config, nodes=tuple(others.values()))

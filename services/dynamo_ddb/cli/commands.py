@@ -17,7 +17,7 @@ from dynamo.process.logs import log_as_json
 from dynamo.process.readiness import ReadinessSocket
 from dynamo.process.signals import stop_signal
 from dynamo.process.streams import protect_standard_streams
-from dynamo.process.workers.cores import count_cores
+from dynamo.process.workers.cores import count_workers
 from dynamo.process.workers.pool import WORKERS_MAX
 from dynamo.terminal import escape_controls
 from dynamo_client import Database, Tls, connect
@@ -151,7 +151,7 @@ def serve(
             metavar="N|auto",
             envvar="DYNAMO_DDB_WORKERS",
             help="Processes that share the port, the metrics and the rate limits; auto is one per "
-            "core.",
+            "core, if each has 512 MiB of memory.",
         ),
     ] = "1",
     ignore_environment: Annotated[bool, typer.Option(hidden=True)] = False,
@@ -244,7 +244,7 @@ def _connect(
 
 def _count_workers(text: str) -> int:
     if text == "auto":
-        return min(count_cores(), WORKERS_MAX)
+        return min(count_workers(), WORKERS_MAX)
     if not (text.isascii() and text.isdigit() and len(text) < 10 and 1 <= int(text) <= WORKERS_MAX):
         problem = f"must be auto or a number from 1 to {WORKERS_MAX}"
         raise typer.BadParameter(problem, param_hint="--workers")

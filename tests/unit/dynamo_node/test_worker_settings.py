@@ -2,12 +2,14 @@
 
 import os
 from contextlib import closing
+from functools import partial
 
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
 from dynamo.config import ConfigError, parse_workers
-from dynamo.process.workers.cores import count_cores
+from dynamo.limits import NodeLimits
+from dynamo.process.workers.cores import count_workers
 from dynamo.process.workers.exposition import add_worker_label, merge_expositions
 from dynamo.process.workers.shared_buckets import SLOTS, SharedBuckets
 from dynamo.security.rate_limits import Bucket, charge
@@ -46,7 +48,7 @@ def test_a_worker_may_not_take_another_port(workers, second):
 
 
 def test_up_refuses_overlapping_auto_workers_before_it_writes(monkeypatch, tmp_path):
-    monkeypatch.setattr(up, "count_cores", lambda: 2)
+    monkeypatch.setattr(run, "count_workers", lambda _: 2)
     monkeypatch.setattr(up, "protect_standard_streams", lambda: None)
     with pytest.raises(ConfigError, match="each worker uses one"):
         up.up(up.UpOptions(build_config("auto", "{port: 7401}"), tmp_path / "data"))
@@ -60,29 +62,58 @@ def test_the_gateway_of_up_may_not_take_a_workers_port():
 
 @pytest.mark.parametrize(("cores", "option", "count"), [(6, None, 6), (192, None, 100), (6, 2, 2)])
 def test_the_number_of_workers_is_bounded(monkeypatch, cores, option, count):
-    monkeypatch.setattr(run, "count_cores", lambda: cores)
+    monkeypatch.setattr(run, "count_workers", lambda _: cores)
     options = run.RunOptions(build_config("auto"), "n1", workers=option)
     assert run.resolve_config(options).node("n1").workers == count
 
 
-@pytest.mark.parametrize(
-    ("files", "cores"),
-    [
-        ({}, 32),
-        ({"a/b/cpu.max": "max 100000", "a/cpu.max": "450000 100000"}, 4),
-        ({"cpu.max": "50000 100000"}, 1),
-        ({"cpu/cpu.cfs_quota_us": "-1", "cpu/cpu.cfs_period_us": "100000"}, 32),
-        ({"cpu/cpu.cfs_quota_us": "200000", "cpu/cpu.cfs_period_us": "100000"}, 2),
-        ({"cpu.max": "1 0"}, 32),
-    ],
-)
-def test_a_cgroup_quota_lowers_the_number_of_cores(tmp_path, monkeypatch, files, cores):
+V1 = "4:memory:/a/b\n3:cpu,cpuacct:/a/b\n2:cpuset:/other\n0::/"
+V2 = "0::/a/b"
+
+
+def build_quota(group, quota_us):
+    return {f"{group}/cpu.cfs_quota_us": quota_us, f"{group}/cpu.cfs_period_us": 100_000}
+
+
+def write_cgroups(root, monkeypatch, membership, files):
     monkeypatch.setattr(os, "sched_getaffinity", lambda _: set(range(32)), raising=False)
-    for name, text in {"../../../proc/self/cgroup": "0::/a/b", **files}.items():
-        file = (tmp_path / "sys/fs/cgroup" / name).resolve()
+    for name, text in {"../../../proc/self/cgroup": membership, **files}.items():
+        file = (root / "sys/fs/cgroup" / name).resolve()
         file.parent.mkdir(parents=True, exist_ok=True)
         file.write_text(f"{text}\n")
-    assert count_cores(tmp_path) == cores
+
+
+@pytest.mark.parametrize(
+    ("membership", "files", "workers"),
+    [
+        (V2, {}, 32),
+        (V2, {"a/b/cpu.max": "max 100000", "a/cpu.max": "450000 100000"}, 4),
+        (V2, {"cpu.max": "50000 100000"}, 1),
+        (V2, {"cpu.max": "1 0"}, 32),
+        (V2, {"a/b/memory.max": "max", "a/memory.max": 3 << 30}, 6),
+        (V2, {"a/b/memory.max": 3 << 30, "a/b/memory.high": 1 << 30}, 2),
+        (V2, {"memory.max": 100 << 20}, 1),
+        (V2, {"memory.max": 3 << 30, "cpu.max": "200000 100000"}, 2),
+        (V2, {"../../../proc/meminfo": "MemTotal:        4194304 kB\nMemFree: 1 kB"}, 8),
+        (V1, build_quota("cpu", -1) | {"memory/memory.limit_in_bytes": 2**63 - 4096}, 32),
+        (V1, build_quota("cpu", 200_000), 2),
+        (V1, build_quota("cpu,cpuacct/a/b", 200_000), 2),
+        (V1, build_quota("cpu/a/b", -1) | build_quota("cpu/a", 300_000), 3),
+        (V1, build_quota("cpu/other", 100_000), 32),
+        (V1, {"memory/a/b/memory.limit_in_bytes": 2 << 30}, 4),
+        (V1, {"memory/memory.limit_in_bytes": 1 << 30}, 2),
+    ],
+)
+def test_auto_workers_fit_the_cgroup(tmp_path, monkeypatch, membership, files, workers):
+    write_cgroups(tmp_path, monkeypatch, membership, files)
+    assert count_workers(root=tmp_path) == workers
+
+
+def test_larger_memtables_leave_room_for_fewer_workers(tmp_path, monkeypatch):
+    write_cgroups(tmp_path, monkeypatch, V2, {"memory.max": 4 << 30})
+    monkeypatch.setattr(run, "count_workers", partial(count_workers, root=tmp_path))
+    assert run.count_auto_workers(NodeLimits()) == 8
+    assert run.count_auto_workers(NodeLimits(memory_table_bytes_max=640 << 20)) == 4
 
 
 def test_merged_metrics_have_each_family_once():
