@@ -120,6 +120,14 @@ class NodeLimits:
     archive_bytes_max: int = 1024 * MIB
     """Log kept for a continuous backup that lags; beyond it, or if the disk runs low, the oldest is
     dropped. Raising it bridges longer outages of the archiver; lowering it saves disk space."""
+    watch_writes_max: int = 100_000
+    """The newest writes to this node, of all tables, that change streams can still deliver, also
+    after a restart. Raising it lets consumers lag further; lowering it saves about 150 bytes of
+    memory per write."""
+    watch_bytes_max: int = 32 * MIB
+    """The same for the versions of strong items, each with 200 bytes more, and separately for the
+    keys of those writes. Raising it lets consumers lag further; lowering it saves memory, and disk
+    writes in each checkpoint."""
 
     def __post_init__(self) -> None:
         self.validate()

@@ -13,6 +13,7 @@ Only *jobs* block and may run in a thread: `group.run`, `sync`, checkpoint slice
 from collections.abc import Callable, Hashable, Iterator
 from typing import Literal, NamedTuple, Protocol
 
+from dynamo.limits import NodeLimits
 from dynamo.ports import RecordStore
 from dynamo.storage.table.checkpoint import Slice
 from dynamo.storage.wal.recovery import Recovery
@@ -42,6 +43,9 @@ class EngineOptions(NamedTuple):
     """Puts are refused below this much free space, which is kept for checkpoints and deletes."""
     read_cache_bytes: int = 8 << 20
     """Memory for records read from the table. Raising it: more hot keys skip the table."""
+    watch_writes_max: int = NodeLimits.watch_writes_max
+    watch_bytes_max: int = NodeLimits.watch_bytes_max
+    """The history that is retained for change streams, as in `NodeLimits`."""
 
 
 class EngineFigures(NamedTuple):

@@ -1,13 +1,18 @@
 """Change streams on real nodes and disks, across restarts."""
 
 import asyncio
+from contextlib import nullcontext
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
 import grpc.aio
 import pytest
 
-from dynamo_client import Changes, Table, connect, sync
+from dynamo.config import builtin
+from dynamo.limits import NodeLimits
+from dynamo.storage.memory import changed_keys
+from dynamo_client import Changes, CursorTooOld, Table, connect, sync
 from dynamo_node import LocalCluster
 from dynamo_node.api.grpc.server import start_grpc
 from dynamo_protos import kv_pb2, kv_pb2_grpc
@@ -82,3 +87,27 @@ async def test_sync_watch(tmp_path: Path) -> None:
 
     async with LocalCluster(path=tmp_path) as cluster:
         await asyncio.to_thread(use, cluster.seeds)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("retained", [500, 10_000])
+async def test_the_configured_history_survives_a_restart(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, retained: int
+) -> None:
+    monkeypatch.setattr(changed_keys, "KEPT_KEYS_MAX", 100)
+    keys = {f"key-{number}" for number in range(1000)}
+    config = builtin(1)
+    node = replace(config.nodes[0], limits=NodeLimits(watch_writes_max=retained))
+    async with LocalCluster(path=tmp_path, config=replace(config, nodes=(node,))) as cluster:
+        async with connect(cluster.seeds) as db:
+            changes = db.table("cart").watch()
+            await changes.begin()
+            for start in range(4):  # several log groups, because whole groups are evicted
+                await db.table("cart").batch_put([(key, 1) for key in [*keys][start::4]])
+        await cluster.stop("n1")
+        await cluster.start("n1")
+        async with connect(cluster.seeds) as db, asyncio.timeout(60):
+            changes = db.table("cart").watch(changes.cursor)
+            with pytest.raises(CursorTooOld) if retained < len(keys) else nullcontext():
+                while keys:
+                    keys.discard((await anext(changes)).key.decode())

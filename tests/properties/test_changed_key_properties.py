@@ -6,10 +6,16 @@ from hypothesis import strategies as st
 from dynamo.model.keys import register_key
 from dynamo.model.types import ItemKey
 from dynamo.storage.memory import changed_keys, register_writes
-from dynamo.storage.memory.changed_keys import PLACE_BITS, ChangedKeys, load_changed_keys
+from dynamo.storage.memory.changed_keys import PLACE_BITS, ChangedKeys
 
 KEYS = st.sampled_from([b"a", b"bb", b"ccc", b"dddd"])
 GROUPS = st.lists(st.lists(KEYS, unique=True, max_size=4), max_size=12)
+
+
+def load_changed_keys(tail: bytes, number: int) -> ChangedKeys:
+    changed = ChangedKeys(number)
+    changed.restore(tail)
+    return changed
 
 
 @given(GROUPS, st.integers(0, 12), st.integers(0, 12), st.integers(1, 5))
@@ -42,7 +48,7 @@ def test_paging_returns_each_durable_write_once(
 
 @given(GROUPS, st.integers(-1, 20))
 def test_unknown_positions_are_reported(groups: list[list[bytes]], number: int) -> None:
-    changed = load_changed_keys(None, 5)
+    changed = ChangedKeys(5)
     for group in groups:
         changed.add(dict.fromkeys(group, b"record"))
     last = 5 + len(groups)
@@ -52,17 +58,32 @@ def test_unknown_positions_are_reported(groups: list[list[bytes]], number: int) 
     assert page.reaches or not page.keys
 
 
-def test_oldest_keys_are_evicted(monkeypatch) -> None:  # type: ignore[no-untyped-def]
-    for limit in ("KEYS_MAX", "KEYS_BYTES_MAX"):
-        with monkeypatch.context() as patch:
-            patch.setattr(changed_keys, limit, 10)
-            changed = ChangedKeys()
-            for number in range(30):
-                changed.add({b"%d" % (number % 10): b"record"})
-            page = changed.behind(30 - 7 << PLACE_BITS, 30, 100)
-        assert page.reaches
-        assert len(page.keys) == 8
-        assert not changed.behind(30 - 10 << PLACE_BITS, 30, 100).reaches
+@given(st.integers(1, 40), st.lists(st.integers(1, 6), min_size=1, max_size=60))
+def test_oldest_keys_are_evicted(keys_max: int, sizes: list[int]) -> None:
+    changed = ChangedKeys(keys_max=keys_max)
+    for number, size in enumerate(sizes, 1):
+        changed.add({b"%d" % key: b"record" for key in range(size)})
+        changed.list_histories()
+        retained = len(changed.behind(changed.since << PLACE_BITS, number, 1000).keys)
+        assert min(keys_max, sum(sizes[:number])) <= retained < keys_max * 9 / 8 + 6
+        assert not changed.behind(changed.since - 1 << PLACE_BITS, number, 1000).reaches
+
+
+def test_long_keys_and_groups_without_keys_are_evicted() -> None:
+    long, empty = ChangedKeys(bytes_max=1000), ChangedKeys(keys_max=5)
+    for number in range(64):
+        long.add({b"%100d" % number: b"record"})
+        empty.add({})
+    for changed in (long, empty):
+        assert changed.behind(55 << PLACE_BITS, 64, 100).reaches
+        assert not changed.behind(50 << PLACE_BITS, 64, 100).reaches
+
+
+def test_only_the_newest_keys_are_searched(monkeypatch) -> None:  # type: ignore[no-untyped-def]
+    monkeypatch.setattr(changed_keys, "SEARCHED_KEYS_MAX", 2)
+    changed = ChangedKeys()
+    changed.add(dict.fromkeys([b"ab1", b"ab2", b"ab3"], b"record"))
+    assert changed.newest(b"ab") == [b"ab3", b"ab2"]
 
 
 def test_groups_are_indexed_in_batches(monkeypatch) -> None:  # type: ignore[no-untyped-def]

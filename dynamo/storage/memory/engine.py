@@ -41,7 +41,7 @@ class MemoryGroup:
 
 
 class MemoryEngine:
-    """`Engine` in a dict. The only option used is `memory_bytes_max`; 0 means no limit."""
+    """`Engine` in a dict. It uses the `watch_` options and `memory_bytes_max`; 0 is no limit."""
 
     def __init__(self, options: EngineOptions = _UNBOUNDED) -> None:
         self._records: dict[bytes, bytes] = {}
@@ -51,7 +51,7 @@ class MemoryEngine:
         self._bytes_max = options.memory_bytes_max
         self._tokens: list[Hashable] = []
         self._pending: Writes = {}
-        self._changed = ChangedKeys()
+        self._changed = ChangedKeys(0, options.watch_writes_max, options.watch_bytes_max)
         self._number = 0
         self._in_flight: MemoryGroup | None = None
         self.damaged_keys: dict[bytes, None] = {}

@@ -4,7 +4,7 @@
     records   a  b     a'       a'' c
 
 A register holds only its latest value, but consumers need every version. This keeps references to
-the records of log groups, so it adds no log writes; checkpoints store the newest, and replay adds
+the records of log groups, so it adds no log writes; checkpoints store them, and replay adds
 the rest. The index by key is built lazily, since most registers have no consumer.
 """
 
@@ -13,11 +13,8 @@ from bisect import bisect_left
 from dynamo.model.types import ItemKey
 from dynamo.storage.memory.memtable import ENTRY_BYTES
 
-REGISTERS_BYTES_MAX = 32 << 20
-"""At this size the oldest eighth is dropped. Raising it: consumers of strong tables may lag
-further; lowering it: less memory. A change takes its record plus 200 bytes."""
 KEPT_REGISTERS_BYTES_MAX = 4 << 20
-"""The size stored by a checkpoint. Raising it: longer checkpoint pauses, about 1 ms per MiB."""
+"""The size of the tail (`saved_history`). Raising it: longer pauses, about 1 ms per MiB."""
 
 Records = dict[bytes | str, bytes]
 """One group's records by register key."""
@@ -27,8 +24,9 @@ SavedGroups = tuple[int, list[int], list[Records]]
 class RegisterWrites:
     """The newest records of all registers, in the order of the log."""
 
-    def __init__(self, first: int) -> None:
-        """`first` is the number of the next group."""
+    def __init__(self, first: int, bytes_max: int) -> None:
+        """`first` is the number of the next group. At least `bytes_max` are retained."""
+        self._bytes_max = bytes_max
         self.since = first
         """The history is complete from this group on."""
         self._numbers: list[int] = []
@@ -48,7 +46,7 @@ class RegisterWrites:
         self._groups.append(records)
         self._sizes.append(size)
         self._bytes += size
-        if self._bytes > REGISTERS_BYTES_MAX:
+        if self._bytes > self._bytes_max + self._bytes_max // 8:
             self._evict()
 
     def behind(self, key: ItemKey, number: int, durable: int) -> tuple[bytes, ...]:
@@ -58,20 +56,39 @@ class RegisterWrites:
         numbers = changed[bisect_left(changed, number) : bisect_left(changed, durable + 1)]
         return tuple([self._groups[bisect_left(self._numbers, each)][key] for each in numbers])
 
-    def kept(self) -> SavedGroups:
-        """Return the newest groups, for a checkpoint."""
+    def find_tail(self) -> int:
         index, left = len(self._groups), KEPT_REGISTERS_BYTES_MAX
         while index and (left := left - self._sizes[index - 1]) >= 0:
             index -= 1
-        since = self._numbers[index - 1] + 1 if index else self.since
+        return self._numbers[index - 1] + 1 if index else self.since
+
+    def cut(self, first: int, end: int, size: int) -> tuple[int, tuple[list[int], list[Records]]]:
+        start = stop = bisect_left(self._numbers, first)
+        last = bisect_left(self._numbers, end)
+        while stop < last and size > 0:
+            size -= self._sizes[stop]
+            stop += 1
+        copy = self._numbers[start:stop], self._groups[start:stop]
+        return self._numbers[stop] if stop < last else end, copy
+
+    def prepend(self, first: int, copies: list[tuple[list[int], list[Records]]]) -> None:
+        copies = [*copies, (self._numbers, self._groups)]
+        self._numbers, self._groups, self._sizes, self._bytes, self._index = [], [], [], 0, {}
+        self.since = self._indexed = first
+        for numbers, groups in copies:
+            for number, records in zip(numbers, groups, strict=True):
+                self.add(number, records, sum(map(len, records)))
+
+    def kept(self) -> SavedGroups:
+        """Return the tail, for a checkpoint."""
+        since = self.find_tail()
+        index = bisect_left(self._numbers, since)
         return since, self._numbers[index:], self._groups[index:]
 
     def restore(self, kept: SavedGroups) -> None:
-        """Load a checkpoint's groups, before any others are added."""
-        self.since, numbers, groups = kept
-        self._indexed = self.since
-        for number, records in zip(numbers, groups, strict=True):
-            self.add(number, records, sum(map(len, records)))
+        """Load a checkpoint's tail, before any other groups are added."""
+        since, numbers, groups = kept
+        self.prepend(since, [(numbers, groups)])
 
     def _index_new_groups(self) -> None:
         for index in range(bisect_left(self._numbers, self._indexed), len(self._numbers)):
@@ -80,8 +97,12 @@ class RegisterWrites:
             self._indexed = self._numbers[index] + 1
 
     def _evict(self) -> None:
-        """Drop the oldest eighth."""
-        count = len(self._groups) // 8 + 1
+        """Drop the oldest groups that exceed the retained size."""
+        count, surplus = 0, self._bytes - self._bytes_max
+        while (surplus := surplus - self._sizes[count]) >= 0:
+            count += 1
+        if not count:
+            return
         evicted, self.since = self._groups[:count], self._numbers[count - 1] + 1
         self._bytes -= sum(self._sizes[:count])
         del self._numbers[:count], self._groups[:count], self._sizes[:count]

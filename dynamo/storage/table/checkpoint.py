@@ -83,6 +83,15 @@ def read_state(table: CheckpointTable, name: str, codec: ValueCodec) -> bytes | 
     return None if data is None else codec.decode(name.encode(), data)
 
 
+def write_state(
+    table: CheckpointTable, name: str, encode: Callable[[], bytes], codec: ValueCodec
+) -> int:
+    """Store node metadata in a transaction of its own, and return its size."""
+    stored = codec.encode(name.encode(), encode())
+    table.write([], {_state_name(name): stored})
+    return len(stored)
+
+
 def recode_states(meta: dict[str, bytes], codec: ValueCodec) -> dict[str, bytes]:
     """Return a table's node metadata, converted to the codec's current settings."""
     return {

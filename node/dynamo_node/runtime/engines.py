@@ -34,6 +34,8 @@ def open_store(
         durability=node.durability,
         memory_bytes_max=node.limits.memory_table_bytes_max,
         disk_reserve_bytes=node.limits.disk_reserve_bytes,
+        watch_writes_max=node.limits.watch_writes_max,
+        watch_bytes_max=node.limits.watch_bytes_max,
     )
     root = Path(node.data)
     keyring = load_keyring(key_file) if key_file else None

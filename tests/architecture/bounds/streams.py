@@ -3,6 +3,7 @@
 from bounds.bound import Bound
 
 _KEYS = "dynamo.storage.memory.changed_keys"
+_NODE, _ENGINE = "dynamo.limits:NodeLimits", "dynamo.storage.port:EngineOptions"
 _KEYS_TEST = "properties/test_changed_key_properties.py"
 _REGISTERS = "dynamo.storage.memory.register_writes"
 _VERSIONS_TEST = "unit/dynamo/strong/test_versions.py"
@@ -11,16 +12,23 @@ _WATCHES_TEST = "unit/dynamo/coordination/test_watches.py"
 STREAMS: tuple[Bound, ...] = (
     Bound(
         "changed keys retained by a node",
-        (f"{_KEYS}:KEYS_MAX", f"{_KEYS}:KEYS_BYTES_MAX"),
+        (f"{_NODE}.watch_writes_max", f"{_ENGINE}.watch_writes_max"),
         "the oldest are evicted; CursorTooOld if no owner of a partition reaches back to the "
         "cursor",
         "dynamo_change_stream_lag_writes",
         f"{_KEYS_TEST}::test_oldest_keys_are_evicted",
     ),
     Bound(
-        "changed keys saved in a checkpoint",
+        "changed keys that anti-entropy searches for missed writes",
+        (f"{_KEYS}:SEARCHED_KEYS_MAX",),
+        "older misses are found by a scan",
+        "",
+        f"{_KEYS_TEST}::test_only_the_newest_keys_are_searched",
+    ),
+    Bound(
+        "changed keys in a checkpoint's last transaction",
         (f"{_KEYS}:KEPT_KEYS_MAX",),
-        "the oldest are omitted",
+        "older ones are saved in parts, unless the disk is nearly full",
         "",
         f"{_KEYS_TEST}::test_checkpoint_keeps_the_newest_keys",
     ),
@@ -32,16 +40,16 @@ STREAMS: tuple[Bound, ...] = (
         f"{_KEYS_TEST}::test_groups_are_indexed_in_batches",
     ),
     Bound(
-        "retained versions of strong items",
-        (f"{_REGISTERS}:REGISTERS_BYTES_MAX",),
+        "retained versions of strong items, and bytes of changed keys",
+        (f"{_NODE}.watch_bytes_max", f"{_ENGINE}.watch_bytes_max"),
         "the oldest are evicted; CursorTooOld for a consumer that still needs them",
         "",
         f"{_VERSIONS_TEST}::test_evicted_history_reports_cursor_too_old",
     ),
     Bound(
-        "strong versions saved in a checkpoint",
+        "strong versions in a checkpoint's last transaction",
         (f"{_REGISTERS}:KEPT_REGISTERS_BYTES_MAX",),
-        "the oldest are omitted",
+        "older ones are saved in parts, unless the disk is nearly full",
         "",
         f"{_KEYS_TEST}::test_a_checkpoint_keeps_the_newest_records_of_registers",
     ),

@@ -2,6 +2,7 @@
 
 from typing import Any
 
+import disk_cluster
 import msgpack
 import pytest
 from disk_cluster import CART, SESSION, DiskCluster, done, small
@@ -14,7 +15,6 @@ from dynamo.messages.stream import WATCH, ChangesResponse, Watch, WatchResponse
 from dynamo.model.cursors import Cursor, decode_cursor, encode_cursor, wrap_cursor
 from dynamo.model.types import Actor, TableId
 from dynamo.replica import change_reader
-from dynamo.storage.memory import changed_keys
 
 
 def put(cluster: DiskCluster, at: str, *keys: bytes, value: bytes = b"value") -> None:
@@ -149,9 +149,9 @@ def test_starting_a_stream_needs_a_quorum() -> None:
 
 
 def test_a_cursor_expires_when_the_log_is_truncated(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(disk_cluster, "OPTIONS", disk_cluster.OPTIONS._replace(watch_writes_max=5))
     cluster = DiskCluster()
     follower = Follower(cluster)
-    monkeypatch.setattr(changed_keys, "KEYS_MAX", 5)
     put(cluster, "n1", *(b"%d" % number for number in range(10)))
     answer: Any = follower.ask("n1")
     assert isinstance(answer, Failed)

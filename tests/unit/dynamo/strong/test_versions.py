@@ -3,6 +3,7 @@
 from itertools import count
 from typing import Any
 
+import disk_cluster
 import pytest
 from disk_cluster import CLIENT, DiskCluster
 from membership_cluster import N1, MembershipCluster
@@ -21,7 +22,6 @@ from dynamo.messages.strong import (
 )
 from dynamo.messages.versions import STRONG_VERSIONS, StrongVersions, VersionsResponse
 from dynamo.model.types import Actor, Instant, NodeId, TableId
-from dynamo.storage.memory import register_writes
 from dynamo.storage.memory.engine import MemoryEngine
 from dynamo.strong import acceptor_store, register
 from dynamo.strong.acceptor_store import AcceptorStore
@@ -168,7 +168,8 @@ def test_long_history_is_paged(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def test_evicted_history_reports_cursor_too_old(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(register_writes, "REGISTERS_BYTES_MAX", 2000)
+    options = disk_cluster.OPTIONS._replace(watch_bytes_max=2000)
+    monkeypatch.setattr(disk_cluster, "OPTIONS", options)
     cluster = WatchedCluster()
     for number in range(3, 20):
         cluster.commit("n1", b"%d" % number)

@@ -20,6 +20,7 @@ from dynamo.model.types import TableId
 from dynamo.ports import COPIED
 from dynamo.ring.hashing import partition_of, token_of
 from dynamo.storage.engine import CHANGES, JOURNAL, LEAVES
+from dynamo.storage.memory.saved_history import PART_PREFIX
 from dynamo.storage.offline import read_store
 from dynamo.storage.opening import open_engine
 from dynamo.storage.port import Engine, EngineOptions
@@ -87,7 +88,7 @@ def _fill_stores(
     first, *others = directories
     with read_store(str(first)) as store:
         states = [data for key, data in store.records() if is_register_key(key)]
-        names = store.states.keys() - {CHANGES, JOURNAL, LEAVES}
+        names = _list_own_states(store.states)
     engine, _ = open_engine(str(first), FILL_OPTIONS)
     for number in numbers:
         key = dataset.key(number)
@@ -104,9 +105,14 @@ def _fill_stores(
         for file in [*first.glob("log-*"), first / "table" / "data.mdb"]:
             shutil.copyfile(file, directory / file.relative_to(first))
         engine, _ = open_engine(str(directory), FILL_OPTIONS)
-        for name in names | (own.keys() - {CHANGES, JOURNAL, LEAVES}):
+        for name in names | _list_own_states(own):
             engine.put_meta(name, own.get(name, b""))
         engine.close_clean()
+
+
+def _list_own_states(states: dict[str, bytes]) -> set[str]:
+    """Return the names of the metadata that does not describe the records."""
+    return {name for name in states if not name.startswith((CHANGES, JOURNAL, LEAVES, PART_PREFIX))}
 
 
 def _flush(engine: Engine) -> None:
