@@ -73,7 +73,7 @@ def render_page(
 ) -> str:
     """Render the comparison as Markdown."""
     method = (
-        f"`dynamo-bench peers` on {machine['date'][:10]}, {machine['cores']} cores "
+        f"`dynamo-bench peers` on {machine['cores']} cores "
         f"({machine['processor']}) for three servers of each store and one client process in "
         f"Python: {plan.keys:,} items of {plan.value_bytes:,} bytes, medians of {plan.rounds} "
         f"alternating rounds of {plan.seconds:g} s. JVMs are warmed up first. Rates include the "

@@ -73,7 +73,7 @@ class Experiment(NamedTuple):
         machine = self.machine
         commit = f", commit {machine['commit']}" if machine.get("commit") else ""
         return (
-            f"{machine['date'][:10]}, {machine['cores']} cores ({machine['processor']}), "
+            f"Measured on {machine['cores']} cores ({machine['processor']}), "
             f"Python {machine['python']}{commit}; load average before the run: "
             f"{machine['load_average'][0]}."
         )
