@@ -68,6 +68,7 @@ MOVED_MODULES = {
         f"dynamo_client.backups.{name}": f"dynamo_client.backups.{package}.{name}"
         for name, package in _BACKUP_MODULES.items()
     },
+    "dynamo_client.backups.single_table.loader": "dynamo_client.backups.restoring.loader",
     "dynamo_client.backups.progress": "dynamo_client.transfer.progress",
     **{
         f"dynamo_client.backups.transfer.{name}": f"dynamo_client.transfer.{name}"

@@ -1,6 +1,6 @@
 """The blocking interface to `dynamo_client.backups`."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from datetime import datetime
 from pathlib import Path
 
@@ -24,6 +24,7 @@ def snapshot(
     key_file: str | Path | None = None,
     plaintext: bool = False,
     from_regions: str | Sequence[str] | None = None,
+    progress: Callable[[str], None] | None = None,
 ) -> Manifest:
     """Write an online snapshot of the whole cluster to a new directory."""
     return db.wait(
@@ -33,6 +34,7 @@ def snapshot(
             key_file=key_file,
             plaintext=plaintext,
             from_regions=from_regions,
+            progress=progress,
         )
     )
 
@@ -76,6 +78,7 @@ def restore(
     discard_existing: bool = False,
     map_regions: str | Mapping[str, str] | None = None,
     at: datetime | str | None = None,
+    progress: Callable[[str], None] | None = None,
 ) -> Restored:
     """Restore a snapshot or backup into a new cluster of any size. Call it again to resume."""
     return db.wait(
@@ -89,6 +92,7 @@ def restore(
             discard_existing=discard_existing,
             map_regions=map_regions,
             at=at,
+            progress=progress,
         )
     )
 
@@ -140,6 +144,8 @@ def restore_table(
     cluster: str | None = None,
     map_regions: str | Mapping[str, str] | None = None,
     at: datetime | str | None = None,
+    ignore_ttl: bool = False,
+    progress: Callable[[str], None] | None = None,
 ) -> RestoredTable:
     """Restore one table's items as new writes; the cluster may be in service."""
     return db.wait(
@@ -154,6 +160,8 @@ def restore_table(
             cluster=cluster,
             map_regions=map_regions,
             at=at,
+            ignore_ttl=ignore_ttl,
+            progress=progress,
         )
     )
 

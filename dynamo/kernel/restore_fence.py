@@ -132,7 +132,7 @@ class RestoreFence(Component):
 
     def _refuse(self, message: Any, restore: Restore) -> Any:
         subject = f"table {restore.tables[0]}" if restore.tables else "the cluster"
-        reason = f"{subject} is being restored; retry when `dynamo restore` has finished"
+        reason = f"{subject} is being restored; retry later, or see `dynamo status` to end that"
         if type(message) is AdminRequest:
             return AdminResponse(ADMIN_RESPONSE, message.id, "busy", self._epoch(), reason)
         if SPECS[message.kind].epoch_check:  # the client then asks a coordinator

@@ -103,8 +103,17 @@ class Schema(NamedTuple):
         return find_placement(table, dict(self.slots))
 
     def effective_tables(self, region: str = "") -> tuple[TableConfig, ...]:
-        """Return the definitions that requests in `region` must use now."""
-        return _effective_tables(self.tables, self.before, self.slots, self.vacated, region)
+        """Return the definitions that requests in `region` must use now.
+
+        A table that is being restored has no limits of its own: its items may be older than they.
+        """
+        tables = self.tables
+        if closed := {name for restore in self.restores.open for name in restore.tables}:
+            tables = tuple(
+                replace(t, value_bytes_max=None, siblings_max=None) if t.name in closed else t
+                for t in tables
+            )
+        return _effective_tables(tables, self.before, self.slots, self.vacated, region)
 
     def with_vacated(self, previous: "Schema") -> "Schema":
         """Return the schema with the regions that its tables have left, up to `previous`."""

@@ -59,6 +59,22 @@ async def test_keys_work_again_with_their_grants(
                 await db.table("cart").get("eu/1")
 
 
+async def test_a_user_who_may_write_restores_an_existing_table(tmp_path: Path) -> None:
+    """Its requests normally go to the nodes' transaction service, which a closed table refuses."""
+    async with secure_cluster() as cluster:
+        key = await cluster.add_user("ops", ("write", "*", ""))
+        orders = cluster.root.transactions.table(await cluster.root.transactions.create_table("t"))
+        await orders.put("k", "saved")
+        await backups.snapshot(cluster.root, tmp_path / "all", plaintext=True)
+        await orders.put("k", "wrong")
+        async with cluster.connect(key) as db:
+            await backups.restore_table(db, tmp_path / "all", "t", overwrite=True)
+            with pytest.raises(PermissionDenied):
+                await backups.restore_table(db, tmp_path / "all", "t", as_table="new")
+            assert not await backups.abort_restore(db, "new")
+        assert await orders.get("k") == "saved"
+
+
 async def test_restore_does_not_lock_out_its_admin(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:

@@ -27,7 +27,7 @@ from dynamo_client import (
     backups,
     connect,
 )
-from dynamo_client.backups.restoring import record_loader, table_restorer, transactional
+from dynamo_client.backups.restoring import record_loader, table_restorer
 from dynamo_node import LocalCluster
 from dynamo_protos.shop.events_pb2 import Event, PublishRequest
 from dynamo_protos.shop.events_pb2_grpc import EventsServiceStub
@@ -81,8 +81,8 @@ async def retry(request: Callable[[], Awaitable[T]]) -> T:
 def interrupt_after(owner: object, name: str) -> Iterator[None]:
     step = getattr(owner, name)
 
-    async def stop(*arguments: Any) -> None:
-        await step(*arguments)
+    async def stop(*arguments: Any, **options: Any) -> None:
+        await step(*arguments, **options)
         raise Interrupted
 
     with pytest.MonkeyPatch.context() as patch:
@@ -240,7 +240,7 @@ async def test_one_table_is_closed_until_its_restore_is_finished_or_aborted(tmp_
         await backups.snapshot(db, snapshot)
         with interrupt_after(table_restorer, "_copy_values"):
             await backups.restore_table(db, snapshot, "cart", as_table="copy")
-        with interrupt_after(transactional, "copy_items"):
+        with interrupt_after(table_restorer, "write_items"):
             await backups.restore_table(db, snapshot, "cases", as_table="cases2")
 
         tx.timeout_ms = 200

@@ -31,7 +31,7 @@ from dynamo_client.backups.continuous import node_logs
 from dynamo_client.backups.continuous.archiver import Archiver
 from dynamo_client.backups.continuous.periods import MARKING_MS_MAX, Period
 from dynamo_client.backups.continuous.replay import open_point
-from dynamo_client.backups.restoring import transactional
+from dynamo_client.backups.restoring.committed_items import BATCH_RECORDS, decide_items
 
 TABLES = (
     TableConfig("cart", TableId(1)),
@@ -202,8 +202,7 @@ class _Run:
         """Cheaper than a restore, so more points can be checked."""
         source, total = await open_point(db, self._location, at, None), 0
         for name in BANKS:
-            saved = transactional.find_table(source, f"tx.{name}")
-            async for records in transactional._read_committed(source, saved):
+            async for records in decide_items(source.manifest, name, source.batches(BATCH_RECORDS)):
                 total += sum(record.value["balance"] for record in records)
         if total:
             self.violations.append(f"a part of a transaction was restored at {at}")

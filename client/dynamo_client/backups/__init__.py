@@ -5,15 +5,13 @@ separate thread or process.
 """
 
 import asyncio
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from datetime import datetime
 from pathlib import Path
 
-from dynamo.inputs.errors import warn
-from dynamo_client._cluster.statuses import fetch_statuses
+from dynamo.errors import InvalidRequest
 from dynamo_client.backups import users
-from dynamo_client.backups.continuous.archiver import name_archive
-from dynamo_client.backups.continuous.node_logs import require_protocol, stop_archive
+from dynamo_client.backups.continuous import stopping
 from dynamo_client.backups.continuous.periods import Period
 from dynamo_client.backups.continuous.replay import load_timeline, open_backup_or_point
 from dynamo_client.backups.keys import choose_keyring, load_optional_keyring
@@ -23,7 +21,8 @@ from dynamo_client.backups.repository.retention import Retention, prune_after_ba
 from dynamo_client.backups.repository.writer import FULL_EVERY, take_backup
 from dynamo_client.backups.restoring import restorer, table_restorer
 from dynamo_client.backups.restoring.restorer import Restored
-from dynamo_client.backups.restoring.table_restorer import RestoredTable
+from dynamo_client.backups.restoring.table_restorer import RestoredTable, TableOptions
+from dynamo_client.backups.single_table.on_demand import choose_on_demand
 from dynamo_client.backups.snapshots.manifest import Manifest
 from dynamo_client.backups.snapshots.snapshot_writer import take_snapshot
 from dynamo_client.backups.sources import choose_backup, open_source
@@ -42,15 +41,16 @@ async def snapshot(
     key_file: str | Path | None = None,
     plaintext: bool = False,
     from_regions: str | Sequence[str] | None = None,
+    progress: Callable[[str], None] | None = None,
 ) -> Manifest:
     """Write an online snapshot of the whole cluster to a new directory.
 
     `key_file` encrypts it. An encrypted cluster requires either that or `plaintext`. With regions,
     it takes the tables that are stored in one of `from_regions`: by default the client's, or `all`.
-    The manifest's `regions` lists what is left out.
+    The manifest's `regions` lists what is left out. `progress` gets a line every few seconds.
     """
     keyring = await choose_keyring(db, key_file, plaintext)
-    return await take_snapshot(db, str(directory), _silent_progress(), keyring, from_regions)
+    return await take_snapshot(db, str(directory), _count_items(progress), keyring, from_regions)
 
 
 async def create_backup(
@@ -73,7 +73,7 @@ async def create_backup(
     """
     retention, place = Retention(keep, keep_for, delete_versions), open_location(str(location))
     keyring = await choose_keyring(db, key_file, plaintext)
-    backup = await take_backup(db, place, keyring, full_every, _silent_progress(), from_regions)
+    backup = await take_backup(db, place, keyring, full_every, _count_items(), from_regions)
     await asyncio.to_thread(prune_after_backup, place, retention, backup)
     return backup
 
@@ -89,6 +89,7 @@ async def restore(
     discard_existing: bool = False,
     map_regions: str | Mapping[str, str] | None = None,
     at: datetime | str | None = None,
+    progress: Callable[[str], None] | None = None,
 ) -> Restored:
     """Restore a snapshot or backup into a new cluster of any size. Call it again to resume.
 
@@ -98,11 +99,16 @@ async def restore(
     unless `discard_existing` allows deleting them. It serves nobody until the restore has finished.
     `map_regions`, such as `{"eu": "west"}`, places new tables in other regions than the saved ones.
     `at` restores a continuous backup to that time, or to `latest`; see `list_periods`.
+    `progress` gets a line every few seconds. A warning names each table whose items have expired.
     """
     name, keyring = str(directory), load_optional_keyring(key_file)
+    if at is None:
+        chosen = await asyncio.to_thread(choose_on_demand, name, backup, cluster, keyring)
+        if chosen is not None:
+            raise InvalidRequest(f"this backup holds one table; add --table {chosen.table}")
     source = await open_backup_or_point(db, name, backup, at, cluster, keyring)
     return await restorer.restore_source(
-        db, source, name, _silent_progress(), not skip_users, discard_existing, map_regions
+        db, source, name, _count_items(progress), not skip_users, discard_existing, map_regions
     )
 
 
@@ -120,13 +126,7 @@ async def stop_continuous(db: Database, location: str | Path) -> None:
 
     Until then they keep log for it, and report it as stalled. Its archivers must be stopped first.
     """
-    await require_protocol(db)
-    name, nodes = name_archive(str(location)), (await fetch_statuses(db)).values()
-    known = {archive for node in nodes for archive in node.archives}
-    if known and name not in known:
-        warn(name, f"the nodes know no such location, but keep log for {', '.join(sorted(known))}")
-    if unreachable := await stop_archive(db, name):
-        warn(str(location), f"repeat this when {', '.join(unreachable)} can be reached")
+    await stopping.stop_continuous(db, str(location))
 
 
 async def abort_restore(db: Database, table: str | None = None) -> bool:
@@ -170,16 +170,24 @@ async def restore_table(
     cluster: str | None = None,
     map_regions: str | Mapping[str, str] | None = None,
     at: datetime | str | None = None,
+    ignore_ttl: bool = False,
+    progress: Callable[[str], None] | None = None,
 ) -> RestoredTable:
     """Restore one table's items as new writes; the cluster may be in service.
 
     The table, or `as_table`, is created if needed. It must be empty unless `overwrite` is true.
+    `ignore_ttl` restores the items that existed at the backup's time without their expiry. `backup`
+    may be the id or ARN of a DynamoDB gateway's backup. The other arguments are those of `restore`.
     """
-    keyring = load_optional_keyring(key_file)
-    source = await open_backup_or_point(db, str(directory), backup, at, cluster, keyring, table)
-    return await table_restorer.restore_table(
-        db, source, table, as_table, overwrite, _silent_progress(), map_regions
-    )
+    name, keyring = str(directory), load_optional_keyring(key_file)
+    options = TableOptions(as_table, overwrite, ignore_ttl, map_regions)
+    if at is None:
+        chosen = await asyncio.to_thread(choose_on_demand, name, backup, cluster, keyring, table)
+        if chosen is not None:
+            saved = await asyncio.to_thread(chosen.open)
+            return await table_restorer.restore_items(db, saved, options, _count_items(progress))
+    source = await open_backup_or_point(db, name, backup, at, cluster, keyring, table)
+    return await table_restorer.restore_table(db, source, table, options, _count_items(progress))
 
 
 async def export_table(db: Database, table: str, file: str | Path, *, resume: bool = False) -> int:
@@ -187,7 +195,7 @@ async def export_table(db: Database, table: str, file: str | Path, *, resume: bo
 
     `resume` continues an interrupted export.
     """
-    progress = _silent_progress()
+    progress = _count_items()
     await export_file(db, table, str(file), resume, progress)
     return progress.count
 
@@ -212,8 +220,8 @@ async def import_table(
     to the logger `dynamo.inputs`.
     """
     options = ImportOptions(skip, key, sort_key, encoding, ignore_ttl, keep_totals)
-    return await import_file(db, table, str(file), options, _silent_progress())
+    return await import_file(db, table, str(file), options, _count_items())
 
 
-def _silent_progress() -> Progress:
-    return Progress(lambda _: None, "items")
+def _count_items(report: Callable[[str], None] | None = None) -> Progress:
+    return Progress(report or (lambda _: None), "items")

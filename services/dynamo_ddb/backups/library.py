@@ -11,6 +11,7 @@ import structlog
 
 from dynamo_client import CorruptData, Database, InvalidRequest
 from dynamo_client.backups.single_table import (
+    FOLDER,
     TableArchive,
     TableBackup,
     has_encrypting_node,
@@ -78,7 +79,7 @@ class BackupLibrary:
         self._manifests: dict[tuple[str, int], TableBackup] = {}
         if options.location is not None:
             keyring = None if options.key_file is None else load_keyring(options.key_file)
-            self._archive = TableArchive(f"{options.location.rstrip('/')}/dynamodb", keyring)
+            self._archive = TableArchive(f"{options.location.rstrip('/')}/{FOLDER}", keyring)
 
     def open_archive(self) -> TableArchive:
         """Return the archive, with the keys that the key file has now."""

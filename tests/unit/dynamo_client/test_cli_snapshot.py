@@ -55,6 +55,27 @@ def test_snapshot_restores_into_another_cluster(
     assert (refused.exit_code, "already fully restored" in refused.stderr) == (2, True)
 
 
+def test_restore_passes_on_its_options_or_refuses_them(old: ClusterThread, tmp_path: Path) -> None:
+    backup = tmp_path / "backup"
+    assert dynamo(old, "put", "cart", "k", "v", "--ttl", "1h").exit_code == 0
+    dynamo(old, "snapshot", backup)
+    for name, options in (("expiring", ()), ("kept", ("--ignore-ttl",))):
+        assert (
+            dynamo(old, "restore", backup, "--table", "cart", "--as", name, *options).exit_code == 0
+        )
+        dynamo(old, "export", name, tmp_path / f"{name}.jsonl")
+        assert ("expires" in (tmp_path / f"{name}.jsonl").read_text()) == (name == "expiring")
+    for *words, wrong in (
+        ("--ignore-ttl",),
+        ("--overwrite",),
+        ("--only-users", "--ignore-ttl"),
+        ("--abort", "--table", "cart", "--ignore-ttl"),
+        ("--table", "cart", "--discard-existing"),
+    ):
+        refused = dynamo(old, "restore", backup, *words, wrong)
+        assert (refused.exit_code, wrong in refused.stderr) == (2, True)
+
+
 def test_restore_interrupted_in_its_last_step_resumes(
     old: ClusterThread, new: ClusterThread, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

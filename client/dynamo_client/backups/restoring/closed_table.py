@@ -55,4 +55,6 @@ async def connect_as_restorer(db: Database, restore: Restore) -> AsyncIterator[D
         for peer in links.peers.values():
             if peer.link is not None:
                 peer.link.send((RESTORE_ACCESS, restore.token))
+        # The nodes' transaction service lacks the token. The grants that closed the tables suffice.
+        restorer.transactions._transport = None
         yield restorer

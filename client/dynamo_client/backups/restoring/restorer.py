@@ -9,6 +9,7 @@ is resumed or aborted.
 import asyncio
 import secrets
 from collections.abc import Awaitable, Callable
+from dataclasses import replace
 from typing import Any, NamedTuple
 
 from dynamo.encryption.keyring import Keyring
@@ -31,6 +32,7 @@ from dynamo_client._cluster.view import View
 from dynamo_client.backups.regions.mapping import RegionMap, Renames, build_region_map
 from dynamo_client.backups.regions.scope import describe_gaps
 from dynamo_client.backups.regions.survey import list_away
+from dynamo_client.backups.restoring.expired_items import ExpiryCount
 from dynamo_client.backups.restoring.record_loader import RecordLoader
 from dynamo_client.backups.restoring.record_loader import fetch_digests as fetch_digests
 from dynamo_client.backups.restoring.renumbering import compute_gap
@@ -42,7 +44,11 @@ from dynamo_client.backups.restoring.restore_control import (
     wait_for_members,
 )
 from dynamo_client.backups.snapshots.manifest import Manifest, describe_resume
-from dynamo_client.backups.snapshots.table_settings import place_settings, warn_if_misplaced
+from dynamo_client.backups.snapshots.table_settings import (
+    fit_limits,
+    place_settings,
+    warn_if_misplaced,
+)
 from dynamo_client.backups.sources import Source, open_source
 from dynamo_client.backups.users import restore_users
 from dynamo_client.database import Database
@@ -95,43 +101,13 @@ async def restore_source(
     map_regions: Renames,
 ) -> Restored:
     """Like `restore`, for records that were read from the location `name`."""
-    for saved in source.manifest.tables:
-        warn_if_partial(saved)
-    for gap in describe_gaps(source.manifest.regions, with_excluded=True):
-        warn(name, gap)
-
-    async def finish() -> None:
-        view = db.view()
-        for saved in source.manifest.tables:
-            warn_if_misplaced(saved, view.table(saved["name"]), regions)
-        if with_users:
-            await restore_users(db, source.users, name)
-
-    nodes = await fetch_statuses(db)
-    regions = build_region_map(db, source.manifest, map_regions)
-    if away := list_away(db.ring(), nodes):
-        problem = (
-            f"region {away[0].name} is unreachable, and restoring a cluster needs every node; wait "
-            f"for it, run `dynamo region evict {away[0].name}`, or restore one --table"
-        )
-        raise Failure(Code.NOT_SERVING, problem).error()
-    if not await can_close_tables(db):
-        return await _restore_without_epochs(
-            db, source, regions, progress, discard_existing, finish
-        )
-    if {node.actor for node in nodes.values()} & {*source.manifest.writers.values()}:
-        raise InvalidRequest(
-            "this is the cluster that the snapshot was taken of, or a copy of its directories; "
-            "restore the snapshot into a new cluster, or one --table"
-        )
-    passes_left = PASSES_MAX
-    while True:
-        try:
-            return await _restore_once(db, source, regions, progress, discard_existing, finish)
-        except Unavailable as error:
-            passes_left -= 1
-            if error.failure.code != Code.WRONG_RING or not passes_left:
-                raise
+    manifest, expiries = source.manifest, ExpiryCount(source, db.time_ms())
+    tables = [fit_limits(table, db.view().limits) for table in manifest.tables]
+    source = Source(replace(manifest, tables=tables), expiries.read_records, source.users)
+    restored = await _restore(db, source, name, progress, with_users, discard_existing, map_regions)
+    if not restored.differing:
+        await asyncio.to_thread(expiries.report)
+    return Restored(manifest, restored.differing)
 
 
 async def abort_restore(db: Database) -> bool:
@@ -176,6 +152,54 @@ async def create_table(db: Database, saved: dict[str, Any], regions: RegionMap) 
     """Create a table with its saved settings, lowering N, R and W to fit the cluster."""
     settings = place_settings(saved, regions)
     await db.create_table(saved["name"], timeout_ms=TRANSFER_TIMEOUT_MS, **settings)
+
+
+async def _restore(
+    db: Database,
+    source: Source,
+    name: str,
+    progress: Progress,
+    with_users: bool,
+    discard_existing: bool,
+    map_regions: Renames,
+) -> Restored:
+    for saved in source.manifest.tables:
+        warn_if_partial(saved)
+    for gap in describe_gaps(source.manifest.regions, with_excluded=True):
+        warn(name, gap)
+
+    async def finish() -> None:
+        view = db.view()
+        for saved in source.manifest.tables:
+            warn_if_misplaced(saved, view.table(saved["name"]), regions)
+        if with_users:
+            await restore_users(db, source.users, name)
+
+    nodes = await fetch_statuses(db)
+    regions = build_region_map(db, source.manifest, map_regions)
+    if away := list_away(db.ring(), nodes):
+        problem = (
+            f"region {away[0].name} is unreachable, and restoring a cluster needs every node; wait "
+            f"for it, run `dynamo region evict {away[0].name}`, or restore one --table"
+        )
+        raise Failure(Code.NOT_SERVING, problem).error()
+    if not await can_close_tables(db):
+        return await _restore_without_epochs(
+            db, source, regions, progress, discard_existing, finish
+        )
+    if {node.actor for node in nodes.values()} & {*source.manifest.writers.values()}:
+        raise InvalidRequest(
+            "this is the cluster that the snapshot was taken of, or a copy of its directories; "
+            "restore the snapshot into a new cluster, or one --table"
+        )
+    passes_left = PASSES_MAX
+    while True:
+        try:
+            return await _restore_once(db, source, regions, progress, discard_existing, finish)
+        except Unavailable as error:
+            passes_left -= 1
+            if error.failure.code != Code.WRONG_RING or not passes_left:
+                raise
 
 
 async def _restore_once(

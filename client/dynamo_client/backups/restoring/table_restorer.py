@@ -6,44 +6,51 @@ Until the last one is, the table is closed to every other client, maintainers in
 """
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import asynccontextmanager
+from collections.abc import AsyncIterator
 from itertools import permutations
 from typing import Any, NamedTuple
 
-from dynamo.config import ConflictRule
 from dynamo.crdt.documents import list_crdts
 from dynamo.crdt.entries import CHANGES_MAX, Entry, Kind, Removal, encode_changes
-from dynamo.errors import AccessDenied, InvalidRequest, Unavailable
+from dynamo.errors import InvalidRequest, KeyTooLarge, TooManySiblings, Unavailable, ValueTooLarge
 from dynamo.inputs.errors import warn
 from dynamo.messages.snapshot import TRANSACTION_PREFIX
 from dynamo.model.effective_tables import RegionalTable
 from dynamo.model.keys import parse_item_key, table_of_key
-from dynamo.model.restores import Restore
+from dynamo.model.restores import RESTORING_FLAG, Restore
 from dynamo.model.types import ItemKey
-from dynamo.records.codec import decode_document_value, decode_record
+from dynamo.records.codec import decode_document_value
 from dynamo.records.expiry_times import NEVER
-from dynamo.strong.stored import read_register
+from dynamo.transactions.schema import Field, TableInfo, TableSpec
 from dynamo.transactions.storage import layout
 from dynamo_client._cluster.statuses import fetch_statuses
+from dynamo_client.backups.continuous.node_logs import read_clock_ms
 from dynamo_client.backups.regions.mapping import RegionMap, Renames, build_region_map
 from dynamo_client.backups.regions.scope import describe_gaps, narrow_scope
 from dynamo_client.backups.regions.survey import list_away, wait_for_arrivals
 from dynamo_client.backups.restoring import transactional
 from dynamo_client.backups.restoring.closed_table import (
-    close_tables,
-    connect_as_restorer,
     find_table_restore,
-    open_tables,
 )
-from dynamo_client.backups.restoring.restore_control import can_close_tables
+from dynamo_client.backups.restoring.committed_items import BATCH_RECORDS, Batches, decide_items
+from dynamo_client.backups.restoring.expired_items import (
+    find_taken_ms,
+    has_expired_value,
+    is_expired_item,
+    read_values,
+    warn_of_expired,
+)
+from dynamo_client.backups.restoring.loader import close_target, give_up, write_items
 from dynamo_client.backups.restoring.restorer import check_table, create_table, warn_if_partial
-from dynamo_client.backups.snapshots.manifest import Manifest, describe_resume
-from dynamo_client.backups.snapshots.table_settings import warn_if_misplaced
+from dynamo_client.backups.snapshots.manifest import Manifest
+from dynamo_client.backups.snapshots.table_settings import (
+    fit_limits,
+    warn_if_misplaced,
+    without_limits,
+)
 from dynamo_client.backups.sources import Source
 from dynamo_client.codecs import RAW
 from dynamo_client.database import Database
-from dynamo_client.transfer.expiries import list_live_values
 from dynamo_client.transfer.importer import TableWriter, compute_ttl
 from dynamo_client.transfer.progress import (
     CONCURRENT_ROWS,
@@ -67,16 +74,30 @@ class RestoredTable(NamedTuple):
     created: bool
 
 
+class TableOptions(NamedTuple):
+    """The options of `backups.restore_table`."""
+
+    as_table: str | None = None
+    overwrite: bool = False
+    ignore_ttl: bool = False
+    map_regions: Renames = None
+
+
+class SavedItems(NamedTuple):
+    """A transactional table in a backup of any format."""
+
+    manifest: Manifest
+    name: str
+    spec: TableSpec
+    replication: dict[str, Any]
+    """The saved settings of its items' table."""
+    batches: Batches
+
+
 async def restore_table(
-    db: Database,
-    source: Source,
-    name: str,
-    target: str | None,
-    overwrite: bool,
-    progress: Progress,
-    map_regions: Renames = None,
+    db: Database, source: Source, name: str, options: TableOptions, progress: Progress
 ) -> RestoredTable:
-    """Copy the saved table `name` to `target`, which is created if needed. Raises DynamoError.
+    """Copy the saved table `name` to its target, which is created if needed. Raises DynamoError.
 
     A transactional table also goes by the name of its items' table, `tx.NAME`.
     """
@@ -85,7 +106,6 @@ async def restore_table(
     whole = [each for each in saved if not (has_catalog and layout.is_auxiliary(each))]
     items_name = name if name in whole else layout.name_items(name)
     warn_if_partial(saved.get(items_name, {}))
-    regions = build_region_map(db, source.manifest, map_regions)
     scope = narrow_scope(source.manifest.regions, (name, items_name))
     for gap in describe_gaps(scope, with_excluded=True):
         if items_name not in saved:
@@ -94,17 +114,65 @@ async def restore_table(
     if has_catalog and name in whole and (other := layout.name_items(name)) in saved:
         warn(name, f"this is not the transactional table of that name; for it, use --table {other}")
     if has_catalog and items_name in saved and items_name.startswith(TRANSACTION_PREFIX):
-        found = await asyncio.to_thread(transactional.find_table, source, items_name)
-        if found is not None:
-            return await _restore_transactional(
-                db, source, found, target, regions, overwrite, progress
-            )
+        info = await asyncio.to_thread(transactional.find_table, source, items_name)
+        if info is not None:
+            return await restore_items(db, _open_items(source, info), options, progress)
     if name not in whole:
         problem = "is only a part of other tables" if name in saved else "is not in the backup"
         raise InvalidRequest(f"table {name!r} {problem}; choose one of {', '.join(whole)}")
-    return await _restore_plain(
-        db, source, saved[name], target or name, regions, overwrite, progress
+    return await _restore_plain(db, source, saved[name], options, progress)
+
+
+async def restore_items(
+    db: Database, saved: SavedItems, options: TableOptions, progress: Progress
+) -> RestoredTable:
+    """Like `restore_table`, for a transactional table. Raises DynamoError."""
+    name, items = options.as_table or saved.name, saved.replication
+    spec = transactional.copy_spec(saved.spec, options.ignore_ttl)
+    regions, expired = build_region_map(db, saved.manifest, options.map_regions), 0
+
+    async def check(db: Database) -> bool:
+        info = await transactional.find_target(db, spec, name)
+        if info is None:
+            await _require_regions(db, items, regions)
+        elif transactional.is_incomplete(info):
+            raise InvalidRequest(
+                f"a DynamoDB gateway is filling {name}; use another name with --as"
+            )
+        elif not options.overwrite and await db.transactions.table(info).scan(limit=1).more():
+            raise _build_not_empty(name)
+        elif options.ignore_ttl and info.spec.expiry is not None:
+            raise InvalidRequest(
+                f"despite --ignore-ttl, {name} would expire the items by their field "
+                f"`{info.spec.expiry.path[0]}`; turn off its TTL, or use another name with --as"
+            )
+        return info is not None
+
+    async def read_items(expiry: Field | None) -> Batches:
+        nonlocal expired
+        async for batch in saved.batches:
+            if expiry is not None:
+                now_ms = read_clock_ms(db)
+                expired += sum(is_expired_item(expiry, each.value, now_ms) for each in batch)
+            yield batch
+
+    tables, source = (
+        (layout.name_items(name), layout.name_rows(name)),
+        _name_source(saved.manifest, options),
     )
+    async with close_target(db, tables, source, check) as (restorer, is_new):
+        placed = regions.place(items) if is_new else {}
+        info = await transactional.open_target(restorer, spec, name, placed or None)
+        if is_new and not placed:
+            await _raise_n(restorer, tables[0], items["n"])
+        if is_new and "regions" in items:
+            await restorer.tables()  # refreshes the view
+            warn_if_misplaced(items, restorer.view().table(tables[0]), regions)
+        table = restorer.transactions.table(info)
+        await write_items(table, read_items(info.spec.expiry), progress=progress)
+        await restorer.transactions.flush()
+    warn_of_expired(saved.name, expired)
+    return RestoredTable(saved.manifest, name, progress.count, is_new)
 
 
 async def abort_table_restore(db: Database, name: str) -> Restore | None:
@@ -114,94 +182,25 @@ async def abort_table_restore(db: Database, name: str) -> Restore | None:
     """
     restore = await find_table_restore(db, name)
     restore = restore or await find_table_restore(db, layout.name_items(name))
-    if restore is None:
-        return None
-    if restore.created:
-        async with connect_as_restorer(db, restore) as restorer:
-            if len(restore.tables) > 1:
-                await transactional.drop_table(restorer, restore.tables[0])
-            elif restore.tables[0] in restorer.view().by_name:
-                await restorer.drop_table(restore.tables[0], timeout_ms=TRANSFER_TIMEOUT_MS)
-    await open_tables(db, restore)
+    if restore is not None:
+        await give_up(db, restore)
     return restore
 
 
-@asynccontextmanager
-async def _close_target(
-    db: Database,
-    manifest: Manifest,
-    tables: tuple[str, ...],
-    check: Callable[[Database], Awaitable[bool]],
-) -> AsyncIterator[tuple[Database, bool]]:
-    """Yield the connection to write with, and whether the table is new. An error leaves it closed.
-
-    `check` returns whether the table exists, and raises InvalidRequest if it must not be written.
-    """
-    if not await can_close_tables(db):
-        warn(tables[0], "below protocol 11 other clients can use the table while it fills")
-        yield db, not await check(db)
-        return
-    restore = await find_table_restore(db, tables[0])
-    is_resumed = restore is not None
-    if restore is None:
-        restore = await close_tables(db, tables, manifest.sha256, is_new=not await check(db))
-    elif restore.snapshot != manifest.sha256:
-        raise InvalidRequest(
-            f"table {tables[0]} has part of another backup; {describe_resume(restore.snapshot)}, "
-            "or --abort it"
-        )
-    async with connect_as_restorer(db, restore) as restorer:
-        try:  # another client may have been quicker than `close_tables`
-            if not is_resumed and await check(restorer) and restore.created:
-                raise InvalidRequest(f"table {tables[0]} has just been created; restore again")
-        except InvalidRequest:
-            await open_tables(db, restore)
-            raise
-        try:
-            yield restorer, bool(restore.created)
-        except (InvalidRequest, AccessDenied):
-            if tables[0] not in restorer.view().by_name:  # it could not even be created
-                await open_tables(db, restore)
-            raise
-    await open_tables(db, restore)
-
-
-async def _restore_transactional(
-    db: Database,
-    source: Source,
-    saved: transactional.SavedTable,
-    target: str | None,
-    regions: RegionMap,
-    overwrite: bool,
-    progress: Progress,
-) -> RestoredTable:
-    name = target or saved.info.name
+def _open_items(source: Source, info: TableInfo) -> SavedItems:
     by_name = {each["name"]: each for each in source.manifest.tables}
-    items = by_name[layout.name_items(saved.info.name)]
+    items = by_name[layout.name_items(info.name)]
+    if transactional.is_incomplete(info) and not items.get(RESTORING_FLAG):
+        warn_if_partial(items | {RESTORING_FLAG: True})
     # During a move, the index table has the regions to which the items are going.
-    moved = by_name.get(layout.name_rows(saved.info.name), items).get("regions")
+    moved = by_name.get(layout.name_rows(info.name), items).get("regions")
     items = items | {"regions": moved, "n": sum(n for _, n in moved)} if moved else items
+    batches = decide_items(source.manifest, info.name, source.batches(BATCH_RECORDS))
+    return SavedItems(source.manifest, info.name, info.spec, items, batches)
 
-    async def check(db: Database) -> bool:
-        table = await transactional.find_target(db, saved.info, name)
-        if table is not None and not overwrite and await table.scan(limit=1).more():
-            raise _build_not_empty(name)
-        if table is None:
-            await _require_regions(db, items, regions)
-        return table is not None
 
-    tables = layout.name_items(name), layout.name_rows(name)
-    async with _close_target(db, source.manifest, tables, check) as (restorer, is_new):
-        placed = regions.place(items) if is_new else {}
-        table = await transactional.open_target(restorer, saved.info, name, placed or None)
-        if is_new and not placed:
-            await _raise_n(restorer, tables[0], items["n"])
-        if is_new and moved:
-            await restorer.tables()  # refreshes the view
-            warn_if_misplaced(items, restorer.view().table(tables[0]), regions)
-        await transactional.copy_items(source, saved, table, progress)
-        await restorer.transactions.flush()
-    return RestoredTable(source.manifest, name, progress.count, is_new)
+def _name_source(manifest: Manifest, options: TableOptions) -> str:
+    return f"{manifest.sha256} --ignore-ttl" if options.ignore_ttl else manifest.sha256
 
 
 async def _raise_n(db: Database, items_name: str, saved_n: int) -> None:
@@ -215,33 +214,42 @@ async def _raise_n(db: Database, items_name: str, saved_n: int) -> None:
 
 
 async def _restore_plain(
-    db: Database,
-    source: Source,
-    saved: dict[str, Any],
-    target: str,
-    regions: RegionMap,
-    overwrite: bool,
-    progress: Progress,
+    db: Database, source: Source, saved: dict[str, Any], options: TableOptions, progress: Progress
 ) -> RestoredTable:
-    table = {**saved, "name": target}
+    target = options.as_table or saved["name"]
+    table, regions = (
+        {**saved, "name": target},
+        build_region_map(db, source.manifest, options.map_regions),
+    )
 
     async def check(db: Database) -> bool:
         await db.tables()  # refreshes the view
         exists = check_table(db.view(), table)
-        if exists and not overwrite and await _has_items(db, target):
+        if exists and not options.overwrite and await _has_items(db, target):
             raise _build_not_empty(target)
         if not exists:
             await _require_regions(db, saved, regions)
         return exists
 
-    async with _close_target(db, source.manifest, (target,), check) as (restorer, is_new):
+    name = _name_source(source.manifest, options)
+    async with close_target(db, (target,), name, check) as (restorer, is_new):
         is_empty = not check_table(restorer.view(), table)
         if is_empty:
+            table = fit_limits(table, restorer.view().limits)
             await create_table(restorer, table, regions)
             if "regions" in table:
-                warn_if_misplaced(table, restorer.view().table(target), regions)
-        await _copy_values(restorer, source, table, is_empty and restorer is not db, progress)
+                warn_if_misplaced(without_limits(table), restorer.view().table(target), regions)
+        values = _SavedValues(restorer, source, table, options.ignore_ttl)
+        try:
+            await _copy_values(restorer, values, table, is_empty and restorer is not db, progress)
+        except (KeyTooLarge, TooManySiblings, ValueTooLarge) as error:
+            remedy = "raise that limit in cluster.yml, or restore the backup into a new cluster"
+            error.args = (
+                f"an item in the backup of {saved['name']} is refused: {error}; {remedy}",
+            )
+            raise
         await _wait_for_regions(restorer, target)
+    warn_of_expired(saved["name"], values.expired)
     return RestoredTable(source.manifest, target, progress.count, is_new)
 
 
@@ -267,19 +275,44 @@ async def _wait_for_regions(db: Database, name: str) -> None:
         warn(name, f"{problem}; see `dynamo region status`")
 
 
+class _SavedValues:
+    """The rows to write for a table that is not transactional."""
+
+    def __init__(
+        self, db: Database, source: Source, table: dict[str, Any], ignore_ttl: bool
+    ) -> None:
+        self._db, self._source, self._ignore_ttl = db, source, ignore_ttl
+        self._id, self._rule = table["id"], table["conflict_rule"]
+        self._taken_ms = find_taken_ms(source.manifest, read_clock_ms(db))
+        self.expired = 0
+        """The items that have lost a value since the backup."""
+
+    async def read(self) -> AsyncIterator[list[Row]]:
+        size = max(4 * BATCH_ROWS, CONCURRENT_ROWS * len(self._source.manifest.tables))
+        async for batch in self._source.batches(size):
+            now_ms = read_clock_ms(self._db)
+            records = [each for each in batch if table_of_key(each[0]) == self._id]
+            rows = [self._build_row(key, record, now_ms) for key, record in records]
+            yield [row for row in rows if row.payloads]
+
+    def _build_row(self, stored_key: ItemKey, record: bytes, now_ms: int) -> Row:
+        _, _, key, sort_key = parse_item_key(stored_key)
+        values = read_values(record, self._rule, self._taken_ms)
+        if self._ignore_ttl:
+            return Row(key, sort_key, values.payloads, (NEVER,) * len(values.expiries_ms))
+        if has_expired_value(values, now_ms):
+            self.expired += 1
+            values = read_values(record, self._rule, now_ms)
+        return Row(key, sort_key, *values)
+
+
 async def _copy_values(
-    db: Database, source: Source, table: dict[str, Any], is_empty: bool, progress: Progress
+    db: Database, values: _SavedValues, table: dict[str, Any], is_empty: bool, progress: Progress
 ) -> None:
     target, rule = table["name"], table["conflict_rule"]
     writer = None if rule == "crdt" else TableWriter(db, target)
-    router = db._require_router()
-    async for batch in source.batches(
-        max(4 * BATCH_ROWS, CONCURRENT_ROWS * len(source.manifest.tables))
-    ):
-        now_ms = router.clock.wall_ms(router.calls.now_ms())
-        records = [row for row in batch if table_of_key(row[0]) == table["id"]]
-        rows = [_build_row(key, record, rule, now_ms) for key, record in records]
-        rows = [row for row in rows if row.payloads]
+    async for rows in values.read():
+        now_ms = read_clock_ms(db)
         count = len(rows)
         if is_empty and rule in ("siblings", "lww"):
             rows = await _insert_in_batches(db, target, rows, now_ms)
@@ -335,17 +368,6 @@ async def _has_items(db: Database, name: str) -> bool:
     async for _ in table.scan(limit=1, timeout_ms=TRANSFER_TIMEOUT_MS):
         return True
     return False
-
-
-def _build_row(stored_key: ItemKey, record: bytes, rule: ConflictRule, now_ms: int) -> Row:
-    _, _, key, sort_key = parse_item_key(stored_key)
-    if rule != "strong":
-        return Row(key, sort_key, *list_live_values(decode_record(record), rule, now_ms))
-    register = read_register(record)
-    expires_ms = register.expires_ms or NEVER
-    if register.payload is None or expires_ms <= now_ms:
-        return Row(key, sort_key, ())
-    return Row(key, sort_key, (register.payload,), (expires_ms,))
 
 
 async def _write_document(db: Database, name: str, row: Row, now_ms: int) -> None:

@@ -6,23 +6,21 @@ This is all that the DynamoDB gateway uses of the backup code.
 from dynamo.encryption.errors import KeyUnavailable
 from dynamo.encryption.key_file import load_keyring
 from dynamo.model.system_tables import GATEWAY_JOBS
-from dynamo_client.backups import stop_continuous
 from dynamo_client.backups.continuous.archiver import Archiver
+from dynamo_client.backups.continuous.stopping import stop_continuous
 from dynamo_client.backups.keys import has_encrypting_node
 from dynamo_client.backups.repository.files import LocationError
 from dynamo_client.backups.repository.retention import Retention
+from dynamo_client.backups.restoring.committed_items import Batches
+from dynamo_client.backups.restoring.loader import discard_table, fill_table, write_items
 from dynamo_client.backups.restoring.restore_control import can_close_tables
-from dynamo_client.backups.single_table.archive import TableArchive, TableBackup
+from dynamo_client.backups.single_table.archive import FOLDER, TableArchive, TableBackup
 from dynamo_client.backups.single_table.expiry import expire_archive
 from dynamo_client.backups.single_table.history import list_periods, read_past_table
-from dynamo_client.backups.single_table.loader import (
-    Batches,
-    discard_table,
-    fill_table,
-)
 from dynamo_client.backups.single_table.reader import read_table
 
 __all__ = [
+    "FOLDER",
     "GATEWAY_JOBS",
     "Archiver",
     "Batches",
@@ -42,6 +40,7 @@ __all__ = [
     "read_past_table",
     "read_table",
     "stop_continuous",
+    "write_items",
 ]
 
 

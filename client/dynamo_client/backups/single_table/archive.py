@@ -2,6 +2,7 @@
 
     ID.ATTEMPT/items.N        parts, as in `repository.streams`, but not sorted
     ID.ATTEMPT/backup.json    the manifest, written last and deleted first
+    ID.ATTEMPT/damaged        left by a `dynamo backup verify` that failed
 
 Each attempt to write a backup has its own directory, so a writer that has been replaced cannot
 damage its successor's files. The last attempt with a manifest is the backup.
@@ -9,7 +10,7 @@ damage its successor's files. The last attempt with a manifest is the backup.
 
 import asyncio
 import re
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from dataclasses import asdict, dataclass
 from typing import Any
@@ -19,7 +20,8 @@ import msgpack
 from dynamo.codecs.values import MSGPACK, decode_value, encode_value
 from dynamo.encryption.errors import NoKeyFile
 from dynamo.encryption.keyring import Keyring
-from dynamo.errors import CorruptData
+from dynamo.errors import CorruptData, InvalidRequest
+from dynamo.inputs.errors import warn
 from dynamo.inputs.json_files import parse_json
 from dynamo.model.types import ItemKey
 from dynamo.transactions.values import Record
@@ -33,13 +35,16 @@ from dynamo_client.backups.repository.streams import (
     read_part,
     read_stream,
 )
-from dynamo_client.backups.single_table.loader import Batches
+from dynamo_client.backups.restoring.committed_items import Batches
 from dynamo_client.backups.snapshots.manifest import check_fields, encode_fields
 
 FORMAT = 1
+FOLDER = "dynamodb"
+"""Where a gateway keeps these backups within its location."""
 BATCH_BYTES = 256 << 10
 """Encoded items that are decoded at once."""
 
+_DAMAGED = "damaged"
 _FILE = re.compile(r"(?P<id>[0-9][0-9a-f-]+)\.(?P<attempt>[0-9]{1,9})/(?P<name>[^/]+)")
 
 
@@ -72,24 +77,31 @@ class TableArchive:
 
     async def list_attempts(self) -> dict[str, int]:
         """Return the attempt of each complete backup, by id."""
-        files = await asyncio.to_thread(self._list_files)
-        complete = [(m["id"], int(m["attempt"])) for m in files if m["name"] == MANIFEST]
-        return dict(sorted(complete))
+        return _find_attempts(await asyncio.to_thread(self._list_files))
 
     async def read_manifest(self, id: str, attempt: int) -> TableBackup | None:
         """Return None if the backup has been deleted. Raises CorruptData or InvalidRequest."""
-        file = _name_file(id, attempt, MANIFEST)
-        try:
-            content = await asyncio.to_thread(self._location.read, file)
-            fields = check_fields(parse_json(content), file, FORMAT)
-            backup = TableBackup(**fields | {"parts": [Part(*part) for part in fields["parts"]]})
-        except MissingFile:
-            return None
-        except (AttributeError, KeyError, TypeError, ValueError) as error:
-            raise CorruptData(f"{file} is damaged: {error!r}; use another backup") from None
-        if (backup.id, backup.attempt) != (id, attempt):
-            raise CorruptData(f"{file} belongs to {backup.id}.{backup.attempt}; rename it")
-        return backup
+        return await asyncio.to_thread(self._load_manifest, id, attempt)
+
+    def survey(self) -> tuple[list[TableBackup], dict[str, str]]:
+        """Return the readable manifests, and the known problems by id. Reads no items. Blocks."""
+        files, backups, problems = self._location.list_files(), [], {}
+        for id, attempt in _find_attempts(_match_files(files)).items():
+            try:
+                backup = self._load_manifest(id, attempt)
+            except (CorruptData, InvalidRequest, LocationError) as error:
+                problems[id] = str(error)
+                continue
+            if backup is None:
+                continue
+            backups.append(backup)
+            if _name_file(id, attempt, _DAMAGED) in files:
+                problems[id] = "it has failed a verification"
+            for number, part in enumerate(backup.parts):
+                file = part_file(backup.stream, number)
+                if file not in files or files[file].size != part.size:
+                    problems[id] = f"{file} is missing or truncated"
+        return backups, problems
 
     async def check_writable(self, id: str) -> None:
         """Write a file among those of a backup, and delete it if the credentials allow that."""
@@ -132,20 +144,62 @@ class TableArchive:
             except MissingFile as error:
                 raise _build_incomplete(error) from None
 
+    def verify_items(self, backup: TableBackup) -> None:
+        """Decode every item, and record the result for `survey`. Blocks. Raises DynamoError."""
+        mark = _name_file(backup.id, backup.attempt, _DAMAGED)
+        try:
+            if (count := sum(map(len, self._decode(backup)))) != backup.items:
+                raise CorruptData(f"backup {backup.id} has {count:,} of {backup.items:,} items")
+        except CorruptData as error:
+            try:
+                self._location.replace(mark, f"{error}\n".encode())
+            except LocationError as failure:
+                warn(backup.id, f"`dynamo backup list` will not show the damage: {failure}")
+            raise
+        with suppress(LocationError):
+            if mark in self._location.list_folder(mark.partition("/")[0]):
+                self._location.delete(mark)
+
     async def read_items(self, backup: TableBackup) -> Batches:
         """Yield the items. Raises CorruptData or KeyUnavailable."""
+        batches = self._decode(backup)
+        while batch := await asyncio.to_thread(next, batches, None):
+            yield batch
+
+    def _decode(self, backup: TableBackup) -> Iterator[list[Record]]:
         if backup.key_id is not None and self.keyring is None:
             raise NoKeyFile.for_key(backup.key_id)
         keyring = None if backup.key_id is None else self.keyring
         rows = read_stream(self._location, backup.stream, backup.parts, keyring)
         try:
-            while batch := await asyncio.to_thread(_take_items, rows):
+            while batch := _take_items(rows):
                 yield batch
         except MissingFile as error:
             raise _build_incomplete(error) from None
 
+    def _load_manifest(self, id: str, attempt: int) -> TableBackup | None:
+        file = _name_file(id, attempt, MANIFEST)
+        try:
+            fields = check_fields(parse_json(self._location.read(file)), file, FORMAT)
+            backup = TableBackup(**fields | {"parts": [Part(*part) for part in fields["parts"]]})
+        except MissingFile:
+            return None
+        except (AttributeError, KeyError, TypeError, ValueError) as error:
+            raise CorruptData(f"{file} is damaged: {error!r}; use another backup") from None
+        if (backup.id, backup.attempt) != (id, attempt):
+            raise CorruptData(f"{file} belongs to {backup.id}.{backup.attempt}; rename it")
+        return backup
+
     def _list_files(self) -> list[re.Match[str]]:
-        return [match for match in map(_FILE.fullmatch, self._location.list_files()) if match]
+        return _match_files(self._location.list_files())
+
+
+def _match_files(files: Iterable[str]) -> list[re.Match[str]]:
+    return [match for match in map(_FILE.fullmatch, files) if match]
+
+
+def _find_attempts(files: list[re.Match[str]]) -> dict[str, int]:
+    return dict(sorted((m["id"], int(m["attempt"])) for m in files if m["name"] == MANIFEST))
 
 
 def _name_file(id: str, attempt: int, name: str) -> str:

@@ -8,12 +8,9 @@ from dynamo.transactions.schema import TableInfo
 from dynamo.transactions.storage import layout
 from dynamo_client.backups.continuous.periods import Period
 from dynamo_client.backups.continuous.replay import load_timeline, open_point
+from dynamo_client.backups.restoring.committed_items import BATCH_RECORDS, Batches, decide_items
 from dynamo_client.backups.restoring.transactional import find_table
-from dynamo_client.backups.single_table.loader import Batches
-from dynamo_client.backups.single_table.reader import decide_items
 from dynamo_client.database import Database
-
-BATCH_RECORDS = 1024
 
 
 async def list_periods(db: Database, location: str, table: str) -> list[Period]:
@@ -35,4 +32,4 @@ async def read_past_table(
         saved = await asyncio.to_thread(find_table, source, layout.name_items(table))
     taken_ms = round(datetime.fromisoformat(source.manifest.taken).timestamp() * 1000)
     items = decide_items(source.manifest, table, source.batches(BATCH_RECORDS))
-    return taken_ms, None if saved is None else saved.info, items
+    return taken_ms, saved, items

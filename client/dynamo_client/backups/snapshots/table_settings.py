@@ -6,6 +6,7 @@ from typing import Any
 
 from dynamo.config import TableConfig, format_regions
 from dynamo.inputs.errors import warn
+from dynamo.limits import Limits
 from dynamo.model.effective_tables import get_settings
 from dynamo.model.restores import RESTORING_FLAG
 from dynamo.model.system_tables import is_auxiliary
@@ -15,6 +16,7 @@ from dynamo_client.backups.restoring.restore_control import fetch_topology
 from dynamo_client.database import Database
 
 _REGIONAL = ("regions", "quorum")
+_LIMITS = ("value_bytes_max", "siblings_max")
 _SETTINGS = [field for field in fields(TableConfig) if field.name not in ("id", "name", *_REGIONAL)]
 
 
@@ -30,10 +32,11 @@ async def save_tables(db: Database, view: View, skipped: Container[str]) -> list
 async def fetch_targets(db: Database, view: View) -> list[TableConfig]:
     """Return the view's tables as they will be once altered. Raises Unavailable.
 
-    The R and W that a view shows during a transition overlap only together with `extra`.
+    The R and W that a view shows during a transition overlap only together with `extra`. A table
+    that is being restored shows no limits.
     """
     tables = list(view.tables.values())
-    if not any(table.is_settling for table in tables):
+    if not (view.restoring or any(table.is_settling for table in tables)):
         return tables
     targets = {table.id: table for table in (await fetch_topology(db)).schema.tables}
     return [targets.get(table.id, table) for table in tables]
@@ -70,6 +73,20 @@ def fit_settings(saved: dict[str, Any], holders: int) -> dict[str, Any]:
     n = min(saved["n"], holders)
     quorums = {letter: _fit_quorum(saved, letter, n) for letter in "rw"}
     return settings | {"n": n, **quorums}
+
+
+def fit_limits(saved: dict[str, Any], limits: Limits) -> dict[str, Any]:
+    """Leave out, with a warning, the limits of a saved table that exceed the cluster's."""
+    above = [name for name in _LIMITS if (saved.get(name) or 0) > getattr(limits, name)]
+    for name in above:
+        had = f"this table had {name}={saved[name]} when it was backed up"
+        warn(saved["name"], f"{had}, but this cluster allows {getattr(limits, name)}")
+    return saved | dict.fromkeys(above)
+
+
+def without_limits(saved: dict[str, Any]) -> dict[str, Any]:
+    """Return a saved table as a view shows it during its restore."""
+    return saved | dict.fromkeys(_LIMITS)
 
 
 def warn_if_different(saved: dict[str, Any], table: TableConfig, holders: int) -> None:

@@ -41,6 +41,7 @@ from dynamo_client.cli.commands.snapshot import (
     describe_lacking,
     describe_regions,
 )
+from dynamo_client.cli.on_demand_backups import add_on_demand, verify_on_demand
 from dynamo_client.cli.output import DONE, NOT_APPLIED, WRONG_USAGE, format_columns
 from dynamo_client.cli.result import CommandResult
 from dynamo_client.cli.runner import exit_on_error, finish, progress_reporter, run, show
@@ -215,8 +216,6 @@ def list_(
     periods, damage = _list_periods(catalog, listed, table)
     is_failing, notes = is_failing or damage, [*notes, *damage]
     report = {"backups": backups, "periods": periods, "problems": notes}
-    if not backups and not unusable:
-        notes = [f"{location} has no backups; check the path", *notes]
     status = NOT_APPLIED if is_failing else DONE
     gaps = [
         f"{each.id}: {gap}"
@@ -231,7 +230,8 @@ def list_(
     if table is not None and not periods:
         notes = [*notes, f"table {table} has no restorable period"]
     lines = [*format_columns(rows), *gaps, *restorable]
-    finish(context, CommandResult(status, report, lines, tuple(notes)))
+    result = CommandResult(status, report, lines, tuple(notes))
+    finish(context, add_on_demand(result, location, cluster, table, bool(backups or unusable)))
 
 
 @backup.command()
@@ -247,6 +247,8 @@ def verify(
     Damage is recorded in the location, where `backup list` finds it.
     """
     with exit_on_error(context):
+        if result := verify_on_demand(location, backup, cluster, key_file):
+            finish(context, result)
         catalog = Catalog(open_location(location))
         chosen = Clusters(catalog).select(backup, cluster)
         keyring = load_optional_keyring(key_file)

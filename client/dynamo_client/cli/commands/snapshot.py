@@ -1,25 +1,22 @@
 """`dynamo snapshot` and `dynamo restore`."""
 
-from typing import Annotated
+from typing import Annotated, Any
 
 import typer
 
 from dynamo.errors import InvalidRequest
 from dynamo.util.quantities import format_count
-from dynamo_client.backups import restore_users
-from dynamo_client.backups.continuous.replay import open_backup_or_point
-from dynamo_client.backups.keys import choose_keyring, load_optional_keyring
+from dynamo_client import backups
 from dynamo_client.backups.regions.scope import Scope
-from dynamo_client.backups.restoring.restorer import abort_restore, restore_source
-from dynamo_client.backups.restoring.table_restorer import abort_table_restore, restore_table
+from dynamo_client.backups.restoring.restorer import Restored
+from dynamo_client.backups.restoring.table_restorer import RestoredTable, abort_table_restore
 from dynamo_client.backups.snapshots.manifest import Manifest
-from dynamo_client.backups.snapshots.snapshot_writer import take_snapshot
+from dynamo_client.backups.users import RestoredUsers
 from dynamo_client.cli.application import app
 from dynamo_client.cli.output import DONE, NOT_APPLIED
 from dynamo_client.cli.result import CommandResult
 from dynamo_client.cli.runner import progress_reporter, run
 from dynamo_client.database import Database
-from dynamo_client.transfer.progress import Progress
 
 Directory = Annotated[str, typer.Argument(metavar="DIR", help="The snapshot directory.")]
 KeyFile = Annotated[
@@ -41,7 +38,8 @@ FromRegions = Annotated[
     ),
 ]
 BackupId = Annotated[
-    str | None, typer.Option(metavar="ID", help="A backup's id or number. Default: the newest.")
+    str | None,
+    typer.Option(metavar="ID", help="A backup's id, number or ARN. Default: the newest."),
 ]
 ClusterName = Annotated[
     str | None,
@@ -51,6 +49,21 @@ ClusterName = Annotated[
         help="In a shared location: a cluster's name or fingerprint, from `dynamo backup list`.",
     ),
 ]
+
+_TABLE_OPTIONS = ("--as", "--overwrite", "--ignore-ttl")
+_REFUSED_OPTIONS = {
+    "": (_TABLE_OPTIONS, "{} applies to one table; add --table"),
+    "--table": (("--discard-existing",), "{} applies to a whole cluster; see --overwrite"),
+    "--only-users": (
+        (*_TABLE_OPTIONS, "--table", "--at", "--skip-users", "--discard-existing", "--map-regions"),
+        "--only-users restores no table; omit {}",
+    ),
+    "--abort": (
+        (*_TABLE_OPTIONS, "--at", "--only-users", "--discard-existing"),
+        "--abort takes only --table, with the table that was written; omit {}",
+    ),
+}
+"""For each form of `dynamo restore`, the options that contradict it, and the error."""
 
 
 @app.command(name="snapshot")
@@ -64,9 +77,14 @@ def snapshot_(
     """Write an online snapshot of the cluster to a new directory."""
 
     async def action(db: Database) -> CommandResult:
-        keyring = await choose_keyring(db, key_file, plaintext)
-        progress = Progress(progress_reporter(context), "items")
-        manifest = await take_snapshot(db, directory, progress, keyring, from_regions)
+        manifest = await backups.snapshot(
+            db,
+            directory,
+            key_file=key_file,
+            plaintext=plaintext,
+            from_regions=from_regions,
+            progress=progress_reporter(context),
+        )
         report = {"directory": directory, "items": manifest.items, "bytes": manifest.bytes}
         notes = describe_lacking(manifest)
         lines = [f"{manifest.items:,} items, {manifest.bytes:,} bytes"]
@@ -105,6 +123,10 @@ def restore_(
     overwrite: Annotated[
         bool, typer.Option("--overwrite", help="With --table: write to a table that has items.")
     ] = False,
+    ignore_ttl: Annotated[
+        bool,
+        typer.Option("--ignore-ttl", help="With --table: restore the items without their expiry."),
+    ] = False,
     skip_users: Annotated[
         bool, typer.Option("--skip-users", help="Leave out users, roles, access keys and limits.")
     ] = False,
@@ -130,82 +152,99 @@ def restore_(
     if not (directory or abort):
         raise typer.BadParameter("name a snapshot, or the location of backups", param_hint="DIR")
 
-    async def restore_one(db: Database, name: str) -> CommandResult:
-        keyring = load_optional_keyring(key_file)
-        source = await open_backup_or_point(db, directory, backup, at, cluster, keyring, name)
-        progress = Progress(progress_reporter(context), "items")
-        done = await restore_table(db, source, name, as_table, overwrite, progress, map_regions)
-        report = {"table": done.table, "items": done.items, "created": done.created}
-        lines = [f"{done.items:,} items in {done.table}, as of {done.manifest.taken}"]
-        note = (
-            f"any items that were created in {done.table} after that time are still there; "
-            "for an exact copy, drop the table first, or use --as"
-        )
-        return CommandResult(
-            DONE,
-            {"directory": directory, **report, "as_of": done.manifest.taken},
-            lines,
-            (note,) if at and overwrite and not done.created else (),
-        )
-
-    async def restore_policy(db: Database) -> CommandResult:
-        if (
-            table is not None
-            or as_table is not None
-            or overwrite
-            or skip_users
-            or map_regions
-            or at
-        ):
-            raise InvalidRequest("--only-users restores no table; omit the other options")
-        added = await restore_users(
-            db, directory, backup=backup, key_file=key_file, cluster=cluster
-        )
-        counts = (format_count(count, noun[:-1]) for noun, count in added._asdict().items())
-        report = {"directory": directory, **added._asdict()}
-        return CommandResult(DONE, report, [f"added {', '.join(counts)}"])
+    mode = (
+        "--abort"
+        if abort
+        else "--only-users"
+        if only_users
+        else "--table"
+        if table is not None
+        else ""
+    )
+    given = {
+        "--at": at is not None,
+        "--table": table is not None,
+        "--as": as_table is not None,
+        "--overwrite": overwrite,
+        "--ignore-ttl": ignore_ttl,
+        "--only-users": only_users,
+        "--skip-users": skip_users,
+        "--discard-existing": discard_existing,
+        "--map-regions": map_regions is not None,
+    }
+    source: dict[str, Any] = {"backup": backup, "key_file": key_file, "cluster": cluster}
+    options = source | {
+        "at": at,
+        "map_regions": map_regions,
+        "progress": progress_reporter(context),
+    }
 
     async def action(db: Database) -> CommandResult:
+        refused, reason = _REFUSED_OPTIONS[mode]
+        if option := next(filter(given.get, refused), None):
+            raise InvalidRequest(reason.format(option))
         if abort:
-            if as_table is not None or overwrite or only_users or discard_existing or at:
-                raise InvalidRequest("--abort takes only --table, with the table that was written")
             return await _abort(db, table)
-        if discard_existing and (only_users or table is not None):
-            raise InvalidRequest("--discard-existing applies to a whole cluster; see --overwrite")
         if only_users:
-            return await restore_policy(db)
-        if table is not None:
-            return await restore_one(db, table)
-        if as_table is not None or overwrite:
-            raise InvalidRequest("--as and --overwrite apply to one table; add --table")
-        progress = Progress(progress_reporter(context), "items")
-        keyring = load_optional_keyring(key_file)
-        source = await open_backup_or_point(db, directory, backup, at, cluster, keyring)
-        restored = await restore_source(
-            db, source, directory, progress, not skip_users, discard_existing, map_regions
+            return _report_users(directory, await backups.restore_users(db, directory, **source))
+        if table is None:
+            restored = await backups.restore(
+                db, directory, skip_users=skip_users, discard_existing=discard_existing, **options
+            )
+            return _report_cluster(directory, restored)
+        done = await backups.restore_table(
+            db,
+            directory,
+            table,
+            as_table=as_table,
+            overwrite=overwrite,
+            ignore_ttl=ignore_ttl,
+            **options,
         )
-        items, differing = restored.manifest.items, restored.differing
-        report = {
-            "directory": directory,
-            "items": items,
-            "differing": differing,
-            "as_of": restored.manifest.taken,
-        }
-        lines = [f"{items:,} items, as of {restored.manifest.taken}"]
-        if not differing:
-            return CommandResult(DONE, report, lines)
-        note = (
-            f"{len(differing)} partitions differ from the snapshot; "
-            "run `dynamo restore --abort`, check the nodes with `dynamo doctor`, and restore again"
-        )
-        return CommandResult(NOT_APPLIED, report, lines, (note,))
+        return _report_table(directory, done, may_keep_later_items=bool(at) and overwrite)
 
     run(context, action)
 
 
+def _report_cluster(directory: str, restored: Restored) -> CommandResult:
+    items, taken, differing = restored.manifest.items, restored.manifest.taken, restored.differing
+    report = {"directory": directory, "items": items, "differing": differing, "as_of": taken}
+    lines = [f"{items:,} items, as of {taken}"]
+    if not differing:
+        return CommandResult(DONE, report, lines)
+    note = (
+        f"{len(differing)} partitions differ from the snapshot; "
+        "run `dynamo restore --abort`, check the nodes with `dynamo doctor`, and restore again"
+    )
+    return CommandResult(NOT_APPLIED, report, lines, (note,))
+
+
+def _report_table(directory: str, done: RestoredTable, may_keep_later_items: bool) -> CommandResult:
+    report = {"table": done.table, "items": done.items, "created": done.created}
+    note = (
+        f"any items that were created in {done.table} after that time are still there; "
+        "for an exact copy, drop the table first, or use --as"
+    )
+    return CommandResult(
+        DONE,
+        {"directory": directory, **report, "as_of": done.manifest.taken},
+        [f"{done.items:,} items in {done.table}, as of {done.manifest.taken}"],
+        (note,) if may_keep_later_items and not done.created else (),
+    )
+
+
+def _report_users(directory: str, added: RestoredUsers) -> CommandResult:
+    counts = (format_count(count, noun[:-1]) for noun, count in added._asdict().items())
+    report = {"directory": directory, **added._asdict()}
+    return CommandResult(DONE, report, [f"added {', '.join(counts)}"])
+
+
 async def _abort(db: Database, table: str | None) -> CommandResult:
     if table is None:
-        is_aborted, outcome = await abort_restore(db), "the cluster serves again, without its data"
+        is_aborted, outcome = (
+            await backups.abort_restore(db),
+            "the cluster serves again, without its data",
+        )
     else:
         restore = await abort_table_restore(db, table)
         is_aborted, outcome = restore is not None, f"{table} is open, with the items written so far"

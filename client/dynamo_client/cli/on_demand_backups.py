@@ -1,0 +1,49 @@
+"""The DynamoDB gateways' on-demand backups in `dynamo backup list` and `backup verify`."""
+
+from dynamo.util.quantities import format_count
+from dynamo_client.backups.keys import load_optional_keyring
+from dynamo_client.backups.repository.files import LocationError
+from dynamo_client.backups.single_table.on_demand import OnDemandBackups, choose_on_demand
+from dynamo_client.cli.output import DONE, NOT_APPLIED, format_columns
+from dynamo_client.cli.result import CommandResult
+
+_COLUMNS = ("id", "kind", "table", "name", "taken", "items", "bytes", "key")
+
+
+def add_on_demand(
+    listed: CommandResult, location: str, cluster: str | None, table: str | None, has_others: bool
+) -> CommandResult:
+    """Extend the list of the clusters' backups. These belong to no cluster."""
+    backups, problems, status = [], [], listed.status
+    try:
+        if cluster is None:
+            found = OnDemandBackups(location)
+            usable = [each for each in found.list_of(table) if each.stored.id not in found.problems]
+            backups = [each.describe() for each in usable]
+            problems = [f"{id} is unusable: {why}" for id, why in found.problems.items()]
+            status = NOT_APPLIED if problems else status
+    except LocationError as error:
+        problems = [f"on-demand backups are not listed: {error}"]
+    rows = [tuple(str(each[name]) for name in _COLUMNS) for each in backups]
+    lines, notes = [*listed.lines], (*listed.notes, *problems)
+    if rows:
+        lines = [*([*lines, ""] if has_others else ()), *format_columns([_COLUMNS, *rows])]
+    elif not (has_others or problems):
+        subject = "backups" if table is None else f"backups of {table}"
+        notes = (f"{location} has no {subject}; check the path", *notes)
+    report = {"on_demand": backups, "problems": [*listed.json["problems"], *problems]}
+    return CommandResult(status, listed.json | report, lines, notes)
+
+
+def verify_on_demand(
+    location: str, backup: str | None, cluster: str | None, key_file: str | None
+) -> CommandResult | None:
+    """Return None if the options select a cluster's backup. Raises DynamoError."""
+    chosen = choose_on_demand(location, backup, cluster, load_optional_keyring(key_file))
+    if chosen is None:
+        return None
+    chosen.verify()
+    line = (
+        f"{chosen.stored.id}: intact, {format_count(chosen.stored.items, 'item')} of {chosen.table}"
+    )
+    return CommandResult(DONE, chosen.describe(), [line])
