@@ -43,7 +43,7 @@ def test_saved_experiment_loads_and_renders(tmp_path: Path) -> None:
     assert read == EXPERIMENT
     written = render_page([read])
     assert (tmp_path / "one.md").read_text() in written
-    assert "2026-01-02, 2 cores (a processor)" in written
+    assert "Measured on 2 cores (a processor)" in written
 
 
 def test_bad_experiment_file_is_identified(tmp_path: Path) -> None:
