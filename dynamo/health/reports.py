@@ -44,6 +44,9 @@ class DiskStatus(Struct, frozen=True):
     has_key_file: bool = False
     plaintext_copies: bool = False
     """Whether an encrypted node allows unencrypted snapshots and backups."""
+    erased_tables: tuple[int, ...] | None = None
+    """The ids of the tables that have left the node's region, and are in none of its files."""
+    erasure_waits_for: str = ""
 
 
 class PeerView(Struct, frozen=True):
@@ -279,6 +282,8 @@ class Vitals(Struct, frozen=True):
     disk_error: str = ""
     quarantined: tuple[str, ...] = ()
     """The paths of stores that were moved aside and not recovered."""
+    recovered: tuple[str, ...] = ()
+    """Those of the recovered ones, which stay until an operator deletes them."""
     paused_share: float = 0.0
     packet_loss: dict[str, float] | None = None
     """The share lost on the way to each linked node; None if the system does not count it."""

@@ -109,6 +109,7 @@ def _merge_vitals(vitals: Sequence[Vitals]) -> Vitals:
     return replace(
         _combine(vitals, highest=("disk_wait_s", "disk_sync_s", "disk_error", "paused_share")),
         quarantined=tuple(path for each in vitals for path in each.quarantined),
+        recovered=tuple(path for each in vitals for path in each.recovered),
         packet_loss={peer: max(shares) for peer, shares in losses.items()} if counted else None,
     )
 

@@ -179,6 +179,8 @@ class NodeCore:
         """The topology that the kernel works with."""
         self.kernel = self._build_kernel(missing, membership.copied, None)
         self._draining = False
+        self.on_epoch: Callable[[], None] = lambda: None
+        """Called when an epoch has been logged, before anything is written under it."""
 
     @property
     def topology(self) -> Topology:
@@ -318,6 +320,7 @@ class NodeCore:
         assert not announcements, "an epoch was announced before it was durable"
         self.config = self.config.with_tables(self._list_tables())
         self.epoch = self.topology.epoch
+        self.on_epoch()
 
     def _list_tables(self) -> tuple[TableConfig, ...]:
         """Return the current tables as this node's region uses them."""

@@ -140,6 +140,12 @@ class Forest:
         self._log(_address(partition, 0) | _CLEAR, 0)
         self.on_clear(partition)
 
+    def clear_sketches(self) -> None:
+        """Empty every sketch until its next audit. A wrong one may contain a deleted key."""
+        for trees in self._trees.values():
+            for tree in trees.values():
+                tree.sketch = KeySketch()
+
     # Persistence
 
     def count_changes(self) -> int:

@@ -199,6 +199,11 @@ def list_holding_slots(table: TableConfig) -> frozenset[int]:
     return frozenset([*vacated, *(slot for slot, _ in list_counts(table.placement))])
 
 
+def list_vacated_slots(table: TableConfig) -> frozenset[int]:
+    """Return the slots of the regions that an effective table has finished leaving."""
+    return list_holding_slots(table).difference(slot for slot, _ in list_counts(table.placement))
+
+
 def find_nearest_owners(table: TableConfig) -> Placement:
     """Return the owners to which this region hands off its stray copies of an effective table."""
     if isinstance(table, RegionalTable) and not table.is_global and table.seen_from != NO_SLOT:

@@ -10,10 +10,11 @@ Only *jobs* block and may run in a thread: `group.run`, `sync`, checkpoint slice
 `close_clean`. Groups and `sync` must not overlap; a checkpoint may run alongside them.
 """
 
-from collections.abc import Callable, Hashable, Iterator
+from collections.abc import Callable, Collection, Hashable, Iterator
 from typing import Literal, NamedTuple, Protocol
 
 from dynamo.limits import NodeLimits
+from dynamo.model.types import TableId
 from dynamo.ports import RecordStore
 from dynamo.storage.table.checkpoint import Slice
 from dynamo.storage.wal.recovery import Recovery
@@ -97,6 +98,12 @@ class Engine(RecordStore, Protocol):
 
     def follow_formats(self, source: FormatSource) -> None:
         """Consult `source` at the start of each checkpoint."""
+
+    def erase_tables(self, vacated: Collection[TableId], stored: Collection[TableId]) -> None:
+        """Remove the `vacated` tables from all files, once their rows are deleted.
+
+        Call it at each epoch, before the first write. `stored` are those that the region has.
+        """
 
     def has_work(self) -> bool:
         """Return whether anything waits for a group."""

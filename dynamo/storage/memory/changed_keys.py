@@ -12,13 +12,14 @@ groups are indexed in batches. Strong registers also keep their records (`regist
 """
 
 from bisect import bisect_left, bisect_right
+from collections.abc import Callable
 from collections.abc import Set as AbstractSet
 from itertools import islice
 
 import msgpack
 
 from dynamo.limits import NodeLimits
-from dynamo.model.keys import REGISTERS, item_of_register
+from dynamo.model.keys import ITEM_KEY_BYTES_MIN, REGISTERS, item_of_register
 from dynamo.model.types import ItemKey
 from dynamo.ports import ChangeLogPage, KeyWrites
 from dynamo.storage.memory.register_writes import RegisterWrites
@@ -37,6 +38,8 @@ KEPT_KEYS_MAX = 16_384
 _OFFSET_MASK = (1 << PLACE_BITS) - 1
 _OVERHEAD_BYTES = 8
 """What a saved key takes besides its own bytes."""
+_ERASED = b"\xff" * ITEM_KEY_BYTES_MIN
+"""Keeps the place of an erased key. Like the key of a hint, it matches no table."""
 NOTHING: frozenset[bytes | str] = frozenset()
 
 SavedKeys = tuple[int, list[int], list[bytes | str]]
@@ -117,6 +120,14 @@ class ChangedKeys:
         number, registers = max(1, position >> PLACE_BITS), self._registers
         reaches = registers.since <= number <= self.since + len(self._ends)
         return KeyWrites(registers.behind(key, number, durable), reaches)
+
+    def forget(self, is_erased: Callable[[bytes], bool]) -> None:
+        """Drop some keys and their records. Positions stay valid."""
+        self._index_buffered()
+        keys: list[bytes] = self._keys  # type: ignore[assignment]  # metadata is silent
+        self._keys = [_ERASED if key == _ERASED or is_erased(key) else key for key in keys]
+        self._bytes = sum(map(len, self._keys))
+        self._registers.forget(is_erased)
 
     def list_histories(self) -> list[History]:
         """Return the keys and the records, for `SavedHistory`."""

@@ -3,12 +3,12 @@
 Its node loses all data at every stop and announces the durability `memory` in handshakes.
 """
 
-from collections.abc import Hashable
+from collections.abc import Collection, Hashable
 from itertools import islice
 from typing import Any
 
 from dynamo.merkle.forest import Forest
-from dynamo.model.types import ItemKey, PartitionId
+from dynamo.model.types import ItemKey, PartitionId, TableId
 from dynamo.ports import COPIED, MEMORY_FULL, ChangeLogPage, KeyWrites, Prefetcher
 from dynamo.storage.memory.changed_keys import ChangedKeys
 from dynamo.storage.memory.key_index import KeyIndex
@@ -150,6 +150,9 @@ class MemoryEngine:
 
     def follow_formats(self, source: FormatSource) -> None:
         """Do nothing: records in memory have one format."""
+
+    def erase_tables(self, vacated: Collection[TableId], stored: Collection[TableId]) -> None:
+        """Do nothing: there are no files."""
 
     def check_disk(self) -> None:
         """Do nothing: there is no disk."""

@@ -9,6 +9,7 @@ the rest. The index by key is built lazily, since most registers have no consume
 """
 
 from bisect import bisect_left
+from collections.abc import Callable
 
 from dynamo.model.types import ItemKey
 from dynamo.storage.memory.memtable import ENTRY_BYTES
@@ -89,6 +90,14 @@ class RegisterWrites:
         """Load a checkpoint's tail, before any other groups are added."""
         since, numbers, groups = kept
         self.prepend(since, [(numbers, groups)])
+
+    def forget(self, is_erased: Callable[[bytes], bool]) -> None:
+        """Drop the records of some registers."""
+        self._groups = [
+            {key: record for key, record in records.items() if not is_erased(key)}  # type: ignore[arg-type]
+            for records in self._groups
+        ]
+        self._indexed, self._index = self.since, {}
 
     def _index_new_groups(self) -> None:
         for index in range(bisect_left(self._numbers, self._indexed), len(self._numbers)):

@@ -46,6 +46,7 @@ class Part(NamedTuple):
     history: int
     first: int
     end: int
+    version: int = 0
 
 
 class SavedHistory:
@@ -57,6 +58,7 @@ class SavedHistory:
         self._planned: list[Part] = []
         self._filled: set[int] = set()
         """The slots that may hold anything."""
+        self._version = 0
 
     def load(self, histories: list[History], read: Callable[[str], bytes | None]) -> None:
         """Extend each history, whose tail is loaded, up to the first part that is missing."""
@@ -82,6 +84,10 @@ class SavedHistory:
             history.prepend(first, [copy for _, copy in chain])
             self._parts += [part for part, _ in chain]
 
+    def outdate(self) -> None:
+        """Make the next plan replace every part, because the histories have forgotten some keys."""
+        self._version += 1
+
     def plan(self, histories: list[History]) -> tuple[Encoders, Encoders]:
         """Return the parts to write before the next checkpoint's final transaction, and the slots
         to clear in it. Without histories, all are cleared."""
@@ -91,7 +97,11 @@ class SavedHistory:
         written: Encoders = {}
         for index, history in enumerate(histories):
             first, tail = history.since, history.find_tail()
-            own = [each for each in self._parts if each.history == index]
+            own = [
+                each
+                for each in self._parts
+                if (each.history, each.version) == (index, self._version)
+            ]
             own = [each for each in own if first < each.end <= tail]
             if own and own[-1].end < tail:
                 own.pop()  # it may be short, and frequent checkpoints would add many such
@@ -99,7 +109,7 @@ class SavedHistory:
             first = own[-1].end if own else first
             while first < tail:
                 end, copy = history.cut(first, tail, PART_BYTES)
-                parts.append(Part(next(free), index, first, end))
+                parts.append(Part(next(free), index, first, end, self._version))
                 written[_name(parts[-1].slot)] = partial(msgpack.packb, (index, first, end, copy))
                 first = end
         used = {part.slot for part in parts}

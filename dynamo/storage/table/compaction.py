@@ -65,6 +65,8 @@ class Compactor:
         self._flushed = 0
         self._completed = 0
         """Counts of operator requests: received, covered by a checkpoint, and finished."""
+        self.rewritten = 0
+        """The last request whose pass has replaced the file."""
         self._unflushed_checks = 0
         self._residue_bytes = 0
         """Unused space that the last pass could not release; it must not trigger another."""
@@ -82,9 +84,14 @@ class Compactor:
         remove_copy(table)
         create_ballast(files)
 
-    def request(self) -> None:
-        """Schedule a full pass that covers every write made so far."""
+    def request(self) -> int:
+        """Schedule a full pass that covers every write made so far; return the request's number."""
         self._requested += 1
+        return self._requested
+
+    def has_completed(self, request: int) -> bool:
+        """Return whether a request's pass has ended, even without a rewrite."""
+        return self._completed >= request
 
     def check(
         self, *, has_deletes: bool, has_writes: bool, is_full: bool, logged_bytes: int
@@ -231,7 +238,7 @@ class Compactor:
         usage = self._table.usage()
         is_requested = request > self._completed
         if is_requested or usage.file_bytes >= 2 * usage.used_bytes:
-            yield from self._rewrite_file(usage.used_bytes - usage.garbage_bytes)
+            yield from self._rewrite_file(usage.used_bytes - usage.garbage_bytes, request)
         if self._has_new_garbage() or (is_requested and self._table.usage().garbage_bytes):
             yield from self._repack_heap()
             yield from self._punch_holes()
@@ -282,7 +289,7 @@ class Compactor:
             self._punch_cursor = None
         return 0
 
-    def _rewrite_file(self, used_bytes: int) -> Iterator[Slice]:
+    def _rewrite_file(self, used_bytes: int, request: int) -> Iterator[Slice]:
         if self._spare_bytes() < used_bytes:
             if self.has_old_keys:
                 self._warning = f"re-encrypting needs {used_bytes:,} free bytes above the reserve"
@@ -297,6 +304,8 @@ class Compactor:
             self._warning = ""
         yield rewrite.clean_up
         self.has_old_keys &= bool(rewrite.failure)
+        if not rewrite.failure:
+            self.rewritten = request
         self._rewrite = None
 
     def _spare_bytes(self) -> int:

@@ -11,6 +11,7 @@ recycles a segment. The log is rarely read, and evicts itself from the page cach
 groups are padded to a page boundary so that the kernel need not read pages back.
 
 A segment that a checkpoint has covered is *kept* while a continuous backup lacks it, up to a bound.
+A *retired* segment is deleted instead of recycled, because a rename keeps its old content.
 
 `append` and `sync` must not overlap. `recycle` may run in another thread; the lock guards the
 segment lists.
@@ -86,6 +87,9 @@ class Log:
         self._unsynced = False
         self._failed = ""
         self._reusable_from = 0
+        self._retire_through = self._retired_through = -1
+        """The group numbers of the last `retire_through`, and of the last that `append` applied."""
+        self._retired_below = 0
         self.generation = 0
         """The current segment; lower generations are closed, higher ones are spares."""
         self.last_number = 0
@@ -131,8 +135,12 @@ class Log:
         room = -self._offset % page_bytes
         if self._offset > HEADER_BYTES and room < (size - 1) % page_bytes + 1:
             self._offset += room  # the sync then writes one page fewer; readers skip the zeros
-        if self._handle is None or self._offset + size > self._size:
-            self._roll_over(size)
+        through = self._retire_through
+        retires = self._retired_through < through < number
+        if self._handle is None or self._offset + size > self._size or retires:
+            self._roll_over(size, retires=retires)
+            if retires:
+                self._retired_through = through
         assert self._handle is not None, "rolling over opens a segment or raises"
         end = self._offset + size
         zeros = min(-end % page_bytes, self._size - end)
@@ -199,13 +207,26 @@ class Log:
         if not self._kept or not self._lock.acquire(blocking=False):
             return
         try:
-            is_surplus = (
-                self.keep_after is None or len(self._kept) > self._spares_max or self.has_old_keys()
-            )
+            is_surplus = self.keep_after is None or len(self._kept) > self._spares_max
+            is_surplus |= any(not self._is_reusable(segment) for segment in self._kept)
             if self._kept and is_surplus and self._may_release():
                 self._files.remove(segment_name(self._kept.popleft().generation))
             while self._kept and self._files.free_bytes() < free_bytes_min:
                 self._files.remove(segment_name(self._kept.popleft().generation))
+        finally:
+            self._lock.release()
+
+    def retire_through(self, number: int) -> None:
+        """Retire every file that exists when a group above `number` is appended."""
+        self._retire_through = number
+
+    def has_retired(self) -> bool:
+        """Return whether `retire_through` has yet to lead to the deletion of some file."""
+        if not self._lock.acquire(blocking=False):
+            return True
+        try:
+            is_left = any(each < self._retired_below for each in self.list_generations())
+            return is_left or self._retired_through < self._retire_through
         finally:
             self._lock.release()
 
@@ -258,11 +279,11 @@ class Log:
         except DynamoError as error:
             raise self._failure(error) from error
 
-    def _roll_over(self, size: int) -> None:
+    def _roll_over(self, size: int, *, retires: bool = False) -> None:
         """Switch to a spare segment with room for `size` bytes, creating one if needed."""
         self.sync()
         with self._lock:
-            if not self._spares or self._spares[0].size < HEADER_BYTES + size:
+            if retires or not self._spares or self._spares[0].size < HEADER_BYTES + size:
                 self._make_room_for(size)
             spare = self._spares.popleft()
             if self._handle is not None:
@@ -270,6 +291,8 @@ class Log:
                 self._old.append(Segment(self.generation, self._size, self.last_number))
             self._handle = self._files.open(segment_name(spare.generation))
             self.generation, self._size, self._offset = spare.generation, spare.size, HEADER_BYTES
+            if retires:
+                self._retired_below = self.generation
 
     def _make_room_for(self, size: int) -> None:
         while self._spares:  # too small, and generations must be used in order
@@ -308,11 +331,12 @@ class Log:
         self._files.fdatasync(handle)
         self._files.close(handle)
 
+    def _is_reusable(self, segment: Segment) -> bool:
+        return segment.generation >= max(self._reusable_from, self._retired_below)
+
     def _reuse_or_remove(self, segment: Segment) -> None:
         name = segment_name(segment.generation)
-        is_usable = (
-            segment.size == self._segment_bytes and segment.generation >= self._reusable_from
-        )
+        is_usable = segment.size == self._segment_bytes and self._is_reusable(segment)
         if len(self._spares) >= self._spares_max or not is_usable:
             self._files.remove(name)
             return

@@ -21,6 +21,7 @@ from dynamo.model.types import Actor, NodeId, TableId
 from dynamo.model.workers import count_nodes
 from dynamo.repair.recovery.boot import IDENTITY, DiskState, boot
 from dynamo.security.replication import POLICY, load_policy
+from dynamo.storage.erasure import ERASURE
 from dynamo.storage.offline import Findings, OfflineStore, read_store, verify_store
 from dynamo.storage.opening import open_engine
 from dynamo.storage.port import Engine, EngineOptions
@@ -105,6 +106,7 @@ def recover_node(
                 pass  # a missing key must stop the recovery before it creates a plaintext store
         engine, _ = open_engine(str(root), _OPTIONS, keyring, has_protocol_10)
         try:
+            engine.put_meta(ERASURE, b"")  # The merge may bring back rows of an erased table.
             overrides = Overrides(merge_all, despite_deletes)
             merger, reports, plans = _Merger(node, engine, overrides), [], []
             for path in stores:

@@ -29,6 +29,7 @@ from dynamo.kernel.node_core import (
 from dynamo.membership.reconfiguration.epochs import EPOCH_STATE
 from dynamo.membership.topology import Topology
 from dynamo.metrics import Metrics
+from dynamo.model.effective_tables import list_holding_slots, list_vacated_slots
 from dynamo.model.types import NodeId
 from dynamo.protocol import PROTOCOL_10
 from dynamo.repair.recovery.boot import (
@@ -132,6 +133,8 @@ async def running_node(
         opened = await _open_core(config, me, bootstrap, None, find_origin, metrics)
     store, this_boot, core, roster = opened
     store.follow_formats(partial(_select_formats, core))
+    core.on_epoch = partial(_erase_vacated_tables, core, store, me.name)
+    core.on_epoch()
     node = Node(config, core, store, this_boot, me.name, metrics)
     async with AsyncExitStack() as stack:
         interval = me.interval_ms if me.durability == "interval" else None
@@ -237,6 +240,13 @@ def _select_formats(core: NodeCore) -> ValueFormats:
     compressed = [table.id for table in core.config.tables if table.compression != "none"]
     is_finalized = core.reconfiguration.upgrades.versions.active >= PROTOCOL_10
     return ValueFormats(is_finalized, frozenset(compressed))
+
+
+def _erase_vacated_tables(core: NodeCore, store: Engine, me: NodeId) -> None:
+    slot = dict(core.topology.schema.slots).get(core.topology.region_of(me))
+    vacated = {table.id for table in core.config.tables if slot in list_vacated_slots(table)}
+    held = {table.id for table in core.config.tables if slot in list_holding_slots(table)}
+    store.erase_tables(vacated, held - vacated)
 
 
 def _persist_boot(

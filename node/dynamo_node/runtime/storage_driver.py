@@ -186,6 +186,7 @@ class StorageDriver:
         except StorageFailed as error:
             self._failed(error)
             return
+        self.kick()
         self._checkpoint_if_due()
         self._timers = [timer for timer in self._timers if not timer.cancelled()][-2:]
         self._timers.append(self._loop.call_later(DISK_CHECK_S, self._check_disk))

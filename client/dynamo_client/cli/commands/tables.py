@@ -13,7 +13,7 @@ from dynamo.security.transactional import QUALIFIER, name_items, qualify
 from dynamo.table_model import Description
 from dynamo.transactions.schema import TableSpec, normalize_spec
 from dynamo.transactions.tables import needs_backfill
-from dynamo_client.cli import table_move
+from dynamo_client.cli import table_move, table_remains
 from dynamo_client.cli.application import app
 from dynamo_client.cli.commands.transactional import tables as transactional
 from dynamo_client.cli.commands.transactional.definitions import SpecChanges, define_dynamodb
@@ -113,7 +113,11 @@ def alter(
     fields: Fields = None,
     wait: Annotated[
         bool,
-        typer.Option("--wait", help="Wait until the owners are in sync and backfills are done."),
+        typer.Option(
+            "--wait",
+            help="Wait until the owners are in sync, backfills are done, and the regions that the "
+            "table leaves have erased it.",
+        ),
     ] = False,
     indexes: Indexes = None,
     dropped: Annotated[
@@ -152,6 +156,8 @@ def alter(
         if wait:
             await table_move.wait_until_settled(db, stored, progress_reporter(context))
             table_move.require_arrival(name, (await db.tables()).get(stored, {}), settings)
+            if "regions" in settings:
+                await table_remains.wait_until_erased(db, stored, progress_reporter(context))
         result = await _describe_table(db, name)
         notes = _describe_quorums(name, settings, db.view().by_name.get(name))
         return result._replace(notes=(*result.notes, *notes))
@@ -238,7 +244,10 @@ async def _describe_table(db: Database, name: str) -> CommandResult:
         lines = format_columns([*table_move.format_settings(settings).items()])
         result = CommandResult(DONE, {"table": name, **settings}, lines)
     waits = await _fetch_blockers(db) if result.json.get("settling") else []
-    return result._replace(json={**result.json, "waits_for": waits}, notes=tuple(waits))
+    stored = name if model is None else name_items(model.info.name)
+    remains = [each.text for each in await table_remains.find_remains(db, stored)]
+    report = {**result.json, "waits_for": waits, "remains": remains}
+    return result._replace(json=report, notes=(*waits, *remains))
 
 
 def _describe_quorums(name: str, changes: dict[str, Any], table: TableConfig | None) -> list[str]:

@@ -12,7 +12,7 @@ from typing import IO, Self
 
 from dynamo.storage.files import NO_ROOM, SECTOR_BYTES
 from dynamo.storage.system import sync_data
-from dynamo_node.recovery.quarantine import list_stores
+from dynamo_node.recovery.quarantine import list_stores, list_unchecked
 
 INTERVAL_S = 1.0
 WINDOW_S = 15.0
@@ -34,6 +34,7 @@ class DiskProbe:
         self.error = ""
         """Why the latest probe failed. A full disk is no failure."""
         self.quarantined: tuple[str, ...] = ()
+        self.recovered: tuple[str, ...] = ()
 
     def __enter__(self) -> Self:
         Thread(target=self._run, name="disk probe", daemon=True).start()
@@ -58,6 +59,7 @@ class DiskProbe:
         self._began_s = began_s = time.monotonic()
         try:
             self.quarantined = tuple(map(str, list_stores(self._directory)))
+            self.recovered = tuple(map(str, list_unchecked(self._directory)))
             if self._file is None:  # It has no name, so a crash leaves nothing behind.
                 self._file = tempfile.TemporaryFile(dir=self._directory, buffering=0)  # noqa: SIM115
             os.pwrite(self._file.fileno(), os.urandom(SECTOR_BYTES), 0)

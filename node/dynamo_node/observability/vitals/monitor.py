@@ -53,6 +53,7 @@ class VitalsMonitor:
             disk_sync_s=disk.sync_s if disk else 0.0,
             disk_error=disk.error if disk else "",
             quarantined=disk.quarantined if disk else (),
+            recovered=disk.recovered if disk else (),
             paused_share=self._pauses.share,
             packet_loss=self._losses.shares,
         )
