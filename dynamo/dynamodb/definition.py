@@ -133,7 +133,7 @@ def is_definition(metadata: Any) -> bool:
         return False
     try:  # A native table's administrator can store any metadata.
         definition = load_definition(metadata)
-    except msgspec.DecodeError:
+    except (msgspec.DecodeError, RecursionError):
         return False
     return _is_valid_key(definition.keys, 1, 1) and all(
         _is_valid_key(index.keys, index.partition_count, COMPOSITE_FIELDS_MAX)

@@ -67,6 +67,7 @@ async def running_gateway(
     connection's user is an administrator, KeyUnavailable and OSError.
     """
     service = Service(database, replicas, backups)
+    service.backups.residency.check_filter()
     identity = await database.security.whoami()
     if identity["authorization"] != "disabled":
         if not Caller("", identity["grants"]).is_unrestricted:

@@ -2,6 +2,7 @@
 
 from collections.abc import Iterator
 from contextlib import contextmanager
+from datetime import UTC, datetime
 from functools import cache
 from typing import Any
 from uuid import uuid4
@@ -77,6 +78,26 @@ def set_recovery(client: Client, table: str, is_enabled: bool = True, **more: An
         TableName=table, PointInTimeRecoverySpecification=setting
     )
     return response["ContinuousBackupsDescription"]["PointInTimeRecoveryDescription"]
+
+
+def wait_for_point(ddb: Client, table: str) -> datetime:
+    """Return a restorable time that has every write so far."""
+    after = datetime.now(UTC)
+
+    def find_later() -> Any:
+        found = ddb.describe_continuous_backups(TableName=table)["ContinuousBackupsDescription"]
+        latest = found["PointInTimeRecoveryDescription"].get("LatestRestorableDateTime")
+        return latest and latest > after and latest
+
+    after = poll(find_later)  # This one may have been begun before the call.
+    return poll(find_later)
+
+
+def restore_to(ddb: Client, table: str, **time: Any) -> list[Any]:
+    copy = draw_name()
+    ddb.restore_table_to_point_in_time(SourceTableName=table, TargetTableName=copy, **time)
+    assert wait_until_active(ddb, copy)["RestoreSummary"]["SourceTableArn"].endswith(table)
+    return read_items(ddb, copy)
 
 
 def export(client: Client, table: str, **options: Any) -> Any:

@@ -1,6 +1,6 @@
-"""The job that writes the cluster's continuous backup, and expires it (decisions 290 and 319).
+"""The job that writes a region's continuous backup, and expires it (decisions 290 and 319).
 
-The archive has all tables, and is written while any of them has recovery on.
+The archive has all tables of the region, and is written while any of them has recovery on.
 """
 
 import asyncio
@@ -9,8 +9,15 @@ from typing import Any
 
 import structlog
 
-from dynamo_client import Database, DynamoError
-from dynamo_client.backups.single_table import Archiver, Retention, expire_archive, stop_continuous
+from dynamo.dynamodb.definition import TableDefinition, is_definition, load_definition
+from dynamo_client import CannotDecode, Database, DynamoError, Unavailable, UnknownTable
+from dynamo_client.backups.single_table import (
+    Archiver,
+    Residency,
+    Retention,
+    expire_archive,
+    stop_continuous,
+)
 from dynamo_ddb.backups.history import History
 from dynamo_ddb.backups.options import BackupOptions
 from dynamo_ddb.clock import now_ms
@@ -22,8 +29,11 @@ from dynamo_ddb.tables.catalog import Catalog
 RECHECK_S = 60.0
 """How often the archiving gateway reads every table's setting, unless a request asks it to."""
 RETRY_S = 15.0
+LAST_POINT_S = 5.0
+"""How long a stopping gateway waits for its last restore point. Its lease must outlast that."""
+RECOVERY_DAYS = 35
+"""The default period, and the longest."""
 
-_ARCHIVE = Job("archive", ARCHIVE_ID, "", "", {})
 _LOCAL_INTERVALS: dict[str, Any] = {"point_interval_s": 0.5, "commit_interval_s": 1.0}
 
 
@@ -31,25 +41,32 @@ class ArchiveWorker:
     """Its job never fails, because no request would be told that the archive has stopped."""
 
     def __init__(
-        self, database: Database, catalog: Catalog, options: BackupOptions, history: History
+        self,
+        database: Database,
+        catalog: Catalog,
+        options: BackupOptions,
+        history: History,
+        residency: Residency,
     ) -> None:
-        self._database, self._catalog = database, catalog
-        self._options, self._history = options, history
+        self._database, self._transactions = database, catalog.transactions
+        self._options, self._history, self._residency = options, history, residency
 
     def accepts(self, job: Job) -> bool:
         return self._options.location is not None
 
     async def run(self, lease: Lease) -> None:
+        suffix = lease.job.id.removeprefix(ARCHIVE_ID)
+        location = self._history.name_location(suffix)
         while True:
             try:
                 await lease.renew()
                 job = lease.job
-                if days := await self._find_days():
-                    await lease.store.write_retention(ArchiveRetention(days))
-                    await self._archive(lease, job, days)
+                if days := await self.find_days():
+                    await lease.store.write_retention(suffix, ArchiveRetention(days))
+                    await self._archive(lease, job, suffix, days)
                     continue
-                await stop_continuous(self._database, self._history.location)
-                await self._expire(lease.store)
+                await stop_continuous(self._database, location)
+                await self._expire(lease.store, suffix)
                 if await lease.store.finish(job, is_kept=False):  # unless it was woken meanwhile
                     return
             except LeaseLost:
@@ -65,17 +82,32 @@ class ArchiveWorker:
 
     async def is_needed(self, store: JobStore) -> bool:
         """Return whether there is an archive to write, or one that has yet to expire."""
-        return bool(await store.read_retention() or await self._find_days())
+        suffix = await store.find_archive_suffix()
+        is_expiring = suffix is not None and await store.read_retention(suffix)
+        return bool(is_expiring or await self.find_days())
 
-    async def _archive(self, lease: Lease, job: Job, days: int) -> None:
-        """Return when the longest recovery period is no longer `days`."""
+    async def find_days(self) -> int:
+        """Return the longest recovery period of the tables that this gateway may copy, or 0."""
+        days = 0
+        for name in await self._transactions.list_tables():
+            with suppress(CannotDecode, UnknownTable):  # No table may stop the others' recovery.
+                metadata = (await self._transactions.describe_table(name)).spec.metadata
+                own = (
+                    find_recovery_days(load_definition(metadata)) if is_definition(metadata) else 0
+                )
+                if own > days and await self._residency.allows_table(name):
+                    days = own
+        return days
+
+    async def _archive(self, lease: Lease, job: Job, suffix: str, days: int) -> None:
+        """Return when no table has recovery on. A new period does not interrupt the archiver."""
         archiver = Archiver(
             self._database,
-            self._history.location,
+            self._history.name_location(suffix),
             retention=Retention(keep_for=f"{days}d"),
             key_file=self._options.key_file,
             plaintext=self._options.is_plaintext,
-            from_regions="all",
+            from_regions=self._residency.from_regions,
             **_LOCAL_INTERVALS if self._options.is_local else {},
         )
         task, checked_ms = asyncio.create_task(archiver.run()), now_ms()
@@ -84,38 +116,47 @@ class ArchiveWorker:
                 if lease.job.task != job.task or now_ms() - checked_ms >= RECHECK_S * 1000:
                     with suppress(DynamoError):
                         current = lease.job
-                        if await self._find_days() != days:
+                        if not (wanted := await self.find_days()):
                             return
+                        if wanted != days:
+                            await lease.store.write_retention(suffix, ArchiveRetention(wanted))
+                            archiver.retention, days = Retention(keep_for=f"{wanted}d"), wanted
                         job, checked_ms = current, now_ms()
             task.result()
+        except asyncio.CancelledError:
+            if archiver.is_active and lease.is_held():  # The gateway is stopping.
+                with suppress(Unavailable):
+                    await archiver.flush(LAST_POINT_S)
+            raise
         finally:
             task.cancel()
             await asyncio.gather(task, return_exceptions=True)
 
-    async def _expire(self, store: JobStore) -> None:
+    async def _expire(self, store: JobStore, suffix: str) -> None:
         """Apply the last recovery period to an archive that this cluster has stopped writing."""
-        if (retention := await store.read_retention()) is None:
+        if (retention := await store.read_retention(suffix)) is None:
             return
         days, stopped_ms = retention.days, retention.stopped_ms or now_ms()
-        await store.write_retention(ArchiveRetention(days, stopped_ms))
+        await store.write_retention(suffix, ArchiveRetention(days, stopped_ms))
         is_over = now_ms() - stopped_ms > days * DAY_S * 1000
         keep_for = None if is_over else f"{days}d"
-        await expire_archive(self._database, self._history.location, keep_for)
+        await expire_archive(self._database, self._history.name_location(suffix), keep_for)
         if is_over:
-            await store.write_retention(None)
+            await store.write_retention(suffix, None)
 
-    async def _find_days(self) -> int:
-        days = 0
-        for name in await self._catalog.transactions.list_tables():
-            table = await self._catalog.find(name)
-            if table is not None and (recovery := table.definition.recovery):
-                days = max(days, *recovery.days.values())
-        return days
+
+def find_recovery_days(table: TableDefinition) -> int:
+    """Return a table's recovery period, or 0. Earlier releases let clients store any numbers."""
+    days = table.recovery.days.values() if table.recovery else ()
+    return min(max([0, *days]), RECOVERY_DAYS)
 
 
 async def start_archiving(jobs: JobRunner, *, has_changed: bool) -> None:
-    """Make sure that a gateway runs the job. `has_changed` makes it reread the settings."""
-    if await (jobs.store.wake_archive() if has_changed else jobs.store.list_open("archive")):
+    """Make sure that this region has its job. `has_changed` makes all jobs reread the settings."""
+    if has_changed:
+        await jobs.store.wake_archive()
+    if await jobs.store.has_archive():
         return
-    if await jobs.store.add(_ARCHIVE) == _ARCHIVE:
-        await jobs.start(_ARCHIVE)
+    job = Job("archive", ARCHIVE_ID + await jobs.store.claim_archive_suffix(), "", "", {})
+    if (added := await jobs.store.add(job)).attempt == 0:
+        await jobs.start(added)

@@ -12,6 +12,7 @@ import structlog
 from dynamo_client import CorruptData, Database, InvalidRequest
 from dynamo_client.backups.single_table import (
     FOLDER,
+    Residency,
     TableArchive,
     TableBackup,
     has_encrypting_node,
@@ -112,6 +113,7 @@ class BackupLibrary:
             "type": type,
             "table": description,
             "table_id": table.info.id,
+            "regions": await Residency(self._database).find_regions(table.name),
             "ttl_attribute": table.definition.ttl_attribute,
             "recovery_since_ms": max(recovery.since_ms, table.info.created_ms)
             if recovery

@@ -18,7 +18,7 @@ class BackupOptions(NamedTuple):
     """The defaults allow nothing."""
 
     location: str | None = None
-    """A directory that all gateways share, or `s3://BUCKET/PREFIX`."""
+    """A directory that a region's gateways share, or `s3://BUCKET/PREFIX`."""
     key_file: Path | None = None
     is_plaintext: bool = False
     """Whether backups of an encrypted cluster may be unencrypted."""
@@ -27,6 +27,8 @@ class BackupOptions(NamedTuple):
     is_local: bool = False
     """For development and tests: recent times are restorable sooner, and all buckets are allowed
     while the environment names an S3 server on loopback."""
+    from_regions: str | None = None
+    """The regions whose tables it may copy, separated by commas, or `all`. None is its own."""
 
 
 @contextmanager

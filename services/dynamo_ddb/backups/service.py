@@ -2,12 +2,12 @@
 
 import asyncio
 from collections.abc import Callable, Coroutine
-from contextlib import AbstractAsyncContextManager
+from contextlib import AbstractAsyncContextManager, suppress
 from typing import Any
 
-from dynamo_client import Database
-from dynamo_client.backups.single_table import Batches, can_close_tables
-from dynamo_ddb.backups.archiving import ArchiveWorker, start_archiving
+from dynamo_client import Database, Unavailable
+from dynamo_client.backups.single_table import Batches, Residency, can_close_tables
+from dynamo_ddb.backups.archiving import RECHECK_S, ArchiveWorker, start_archiving
 from dynamo_ddb.backups.history import History
 from dynamo_ddb.backups.library import BackupLibrary
 from dynamo_ddb.backups.options import BackupOptions
@@ -29,13 +29,14 @@ FIRST_UPKEEP_S, UPKEEP_INTERVAL_S = 60.0, 3600.0
 class Backups:
     def __init__(self, database: Database, catalog: Catalog, options: BackupOptions) -> None:
         """Raises InvalidRequest or KeyUnavailable for a bad option."""
-        self._database, self._snapshots = database, Snapshots(database)
+        self.residency = Residency(database, options.from_regions)
+        self._database, self._snapshots = database, Snapshots(database, self.residency)
         self.library = BackupLibrary(database, catalog, options)
-        self.history = History(database, self.library)
         self.buckets = BucketPolicy(options)
-        self.store = JobStore(catalog.transactions)
+        self.store = JobStore(catalog.transactions, self.residency)
+        self.history = History(database, self.library, self.store)
         self.tables = NewTables(database, catalog, self.store)
-        self._archiving = ArchiveWorker(database, catalog, options, self.history)
+        self._archiving = ArchiveWorker(database, catalog, options, self.history, self.residency)
         self.jobs = JobRunner(
             self.store,
             {
@@ -51,7 +52,7 @@ class Backups:
         """A gateway that can do no job does not look for any."""
         options = self.library.options
         if options.location:
-            return self.jobs.run, self._run_upkeep
+            return self.jobs.run, self._run_upkeep, self._follow_other_regions
         return (self.jobs.run,) if options.buckets else ()
 
     async def require_protocol(self) -> None:
@@ -70,5 +71,16 @@ class Backups:
             await self.library.prune()
             await asyncio.sleep(UPKEEP_INTERVAL_S)
 
+    async def _follow_other_regions(self) -> None:
+        """A table with recovery on may arrive here, or get that setting in another region."""
+        while True:
+            if self.residency.region:
+                with suppress(Unavailable):
+                    if not await self.store.has_archive() and await self._archiving.find_days():
+                        await start_archiving(self.jobs, has_changed=False)
+            await asyncio.sleep(RECHECK_S)
+
     def _read_exported(self, job: Job) -> AbstractAsyncContextManager[tuple[int, Batches]]:
-        return (self.history if "point" in job.task else self._snapshots).read(job)
+        if "point" in job.task:
+            return self.history.read_exactly(job)
+        return self._snapshots.read(job)

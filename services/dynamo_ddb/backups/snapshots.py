@@ -6,7 +6,7 @@ from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager
 
 from dynamo_client import Database, Overloaded, UnknownTable
-from dynamo_client.backups.single_table import Batches, read_table
+from dynamo_client.backups.single_table import Batches, Residency, read_table
 from dynamo_ddb.jobs.store import Job
 
 BUSY_PAUSE_S = 1.0
@@ -16,8 +16,8 @@ BUSY_WAIT_S = 3600.0
 
 
 class Snapshots:
-    def __init__(self, database: Database) -> None:
-        self._database, self._turn = database, asyncio.Lock()
+    def __init__(self, database: Database, residency: Residency) -> None:
+        self._database, self._residency, self._turn = database, residency, asyncio.Lock()
 
     @asynccontextmanager
     async def read(self, job: Job) -> AsyncIterator[tuple[int, Batches]]:
@@ -30,7 +30,8 @@ class Snapshots:
                 if (table.id, table.state) != (job.table_id, "active"):
                     raise UnknownTable(job.table)
                 try:
-                    snapshot = await stack.enter_async_context(read_table(self._database, table))
+                    reading = read_table(self._database, table, self._residency.from_regions)
+                    snapshot = await stack.enter_async_context(reading)
                     break
                 except Overloaded:
                     if loop.time() >= deadline_s:

@@ -122,7 +122,7 @@ def serve(
         typer.Option(
             metavar="DIR|s3://BUCKET/PREFIX",
             envvar="DYNAMO_BACKUP_LOCATION",
-            help="Where backups are kept. It must be the same on every gateway.",
+            help="Where backups are kept. It must be the same on all gateways of a region.",
         ),
     ] = None,
     backup_key_file: Annotated[
@@ -135,6 +135,15 @@ def serve(
             "--backup-plaintext", help="Allow unencrypted backups of an encrypted cluster."
         ),
     ] = False,
+    backup_from_regions: Annotated[
+        str | None,
+        typer.Option(
+            metavar="NAME[,...]|all",
+            envvar="DYNAMO_BACKUP_FROM_REGIONS",
+            help="Back up, export and restore the tables of these regions; by default only those "
+            "of its own.",
+        ),
+    ] = None,
     allow_bucket: Annotated[
         list[str] | None,
         typer.Option(
@@ -167,7 +176,9 @@ def serve(
     if backup_plaintext and backup_key_file is not None:
         raise typer.BadParameter("contradicts --backup-key-file", param_hint="--backup-plaintext")
     buckets = tuple(allow_bucket or ())
-    backups = BackupOptions(backup_location, backup_key_file, backup_plaintext, buckets, local)
+    backups = BackupOptions(
+        backup_location, backup_key_file, backup_plaintext, buckets, local, backup_from_regions
+    )
     count = _count_workers(workers)
     if regions is None:
         regions = "" if ignore_environment else os.getenv("DYNAMO_REGIONS", "")

@@ -2,7 +2,7 @@
 
 Invariant: a lease ends for its holder before another gateway takes it. The holder counts from the
 start of its last renewal, and the others from when they first saw that renewal, so no two clocks
-are compared.
+are compared. A gateway runs no job on a table that its region may not copy (decision 276).
 """
 
 import asyncio
@@ -14,7 +14,7 @@ from typing import Any, Protocol
 import structlog
 from msgspec.structs import replace
 
-from dynamo_client import ConditionFailed, DynamoError, Unavailable, UnknownTable
+from dynamo_client import ConditionFailed, DynamoError, InvalidRequest, Unavailable, UnknownTable
 from dynamo_client.backups.single_table import LocationError
 from dynamo_ddb.errors import DynamoDBError
 from dynamo_ddb.jobs.store import ARCHIVE_ID, Job, JobStore, Kind
@@ -27,6 +27,10 @@ RUNNING_JOBS_MAX = 8
 """Jobs on one gateway, besides the continuous backup. The others wait, or run elsewhere."""
 SETBACKS_MAX = 8
 """Attempts that may end badly before the job fails."""
+OTHER_REGION_LEASES = 4
+"""Leases for which a job waits for its own region, before another that has its table takes it."""
+INVALID = "ItemValidationError"
+"""The failure code whose message may quote an item."""
 CANCELLED = "Cancelled"
 """The failure code of a job whose table was deleted."""
 
@@ -115,11 +119,29 @@ class JobRunner:
         for job, since_s in self._seen.values():
             is_free = not job.is_leased or started_s - since_s >= LEASE_S
             if is_free and job.id not in self._tasks and self._can_run(job):
-                await self._claim(job, job.setbacks + job.is_leased)
+                with suppress(InvalidRequest):  # It names no valid table.
+                    if await self._belongs_here(job, started_s - since_s):
+                        await self._claim(job, job.setbacks + job.is_leased)
 
     def _can_run(self, job: Job) -> bool:
-        has_room = job.id == ARCHIVE_ID or len(self._tasks.keys() - {ARCHIVE_ID}) < RUNNING_JOBS_MAX
-        return has_room and self._workers[job.kind].accepts(job)
+        running = sum(not id.startswith(ARCHIVE_ID) for id in self._tasks)
+        if job.kind != "archive" and running >= RUNNING_JOBS_MAX:
+            return False
+        try:
+            return self._workers[job.kind].accepts(job)
+        except (AttributeError, KeyError, TypeError):  # A malformed task must fail, and alone.
+            return True
+
+    async def _belongs_here(self, job: Job, idle_s: float) -> bool:
+        residency = self.store.residency
+        if job.kind == "archive":
+            suffix = await self.store.find_archive_suffix()
+            is_own = suffix is not None and job.id == ARCHIVE_ID + suffix
+            return is_own and suffix == await self.store.claim_archive_suffix()
+        if job.region == residency.region:
+            return True
+        is_overdue = not job.region or idle_s >= OTHER_REGION_LEASES * LEASE_S
+        return is_overdue and await residency.allows_table(job.table)
 
     async def _claim(self, job: Job, setbacks: int) -> "asyncio.Task[None] | None":
         since = _read_clocks()
@@ -158,10 +180,20 @@ class JobRunner:
         worker = self._workers[lease.job.kind]
         if lease.job.failure is None and (failure := await _find_failure(worker, lease)):
             _log(lease.job).warning("job failed", code=failure[0], why=failure[1])
-            await lease.renew(failure=failure)
+            await lease.renew(failure=await self._confine(lease.job, failure))
         if lease.job.failure is not None:
             await worker.clean_up(lease.job)
         await self.store.finish(lease.job)
+
+    async def _confine(self, job: Job, failure: tuple[str, str]) -> tuple[str, str]:
+        """Keep a table's values out of the job's record, which may be stored in any region."""
+        residency = self.store.residency
+        if failure[0] != INVALID or {*residency.list_cluster_regions()} <= {
+            *await residency.find_regions(job.table)
+        }:
+            return failure
+        place = f"the log of the gateway in {residency.region}"
+        return INVALID, f"the input is invalid; the reason may quote an item, so it is in {place}"
 
 
 async def _find_failure(worker: Worker, lease: Lease) -> tuple[str, str] | None:
@@ -169,6 +201,10 @@ async def _find_failure(worker: Worker, lease: Lease) -> tuple[str, str] | None:
     if lease.job.setbacks > SETBACKS_MAX and lease.job.kind != "archive":
         return "InternalServerError", "too many gateways stopped while they ran this job"
     try:
+        if lease.job.kind != "archive":
+            table, residency = lease.job.table, lease.store.residency
+            if problem := residency.explain(table, await residency.find_regions(table)):
+                return "AccessDenied", problem
         await worker.run(lease)
     except (ConditionFailed, LeaseLost):
         raise

@@ -4,7 +4,8 @@ open    / ID        an unfinished job
 KIND    / ID        a finished one
 token   / DIGEST    the job that a ClientToken started
 dropped / TABLE     why a job dropped the table that it had created
-retention           how long the continuous backup is kept
+retention / SUFFIX  how long a continuous backup is kept
+archives            by region, the suffix of its continuous backup's job and folder
 """
 
 import secrets
@@ -24,15 +25,16 @@ from dynamo_client import (
     Unavailable,
     UnknownTable,
 )
-from dynamo_client.backups.single_table import GATEWAY_JOBS
+from dynamo_client.backups.single_table import GATEWAY_JOBS, Residency
 from dynamo_ddb.clock import now_ms
 from dynamo_ddb.errors import LimitExceededException, ValidationException
 
 TABLE = GATEWAY_JOBS
 OPEN_JOBS_MAX = 50
-"""As in DynamoDB. Every gateway reads all of them at each poll."""
+"""As in DynamoDB. A table without a job may start one until there are twice as many, so that no
+table keeps the others from their backups. Every gateway reads all of them at each poll."""
 ARCHIVE_ID = "0-archive"
-"""The one job that writes the continuous backup."""
+"""Followed by a region's suffix: the job that writes its continuous backup."""
 DAY_S = 86_400
 TOKEN_S = 8 * 3600
 
@@ -40,6 +42,7 @@ Kind = Literal["archive", "backup", "export", "import", "restore"]
 
 _METADATA = {"api": "dynamodb-jobs"}
 _OPEN, _TOKEN, _DROPPED, _RETENTION = "open", "token", "dropped", "retention"
+_ARCHIVES = "archives"
 _KEPT_DAYS = {"export": 90, "import": 90}
 
 
@@ -65,6 +68,8 @@ class Job(msgspec.Struct, frozen=True):
     """A new job is leased to the request that creates it."""
     setbacks: int = 0
     """Attempts that ended in an error, or with the death of their gateway."""
+    region: str = ""
+    """That of the gateway that added it. Other regions may have other locations and buckets."""
 
     @property
     def started_ms(self) -> int:
@@ -93,15 +98,18 @@ def digest_token(kind: Kind, user: str, token: str | None) -> str:
 class JobStore:
     """Every method may raise DynamoError."""
 
-    def __init__(self, transactions: Transactions) -> None:
+    def __init__(self, transactions: Transactions, residency: Residency) -> None:
+        self.residency = residency
         self._transactions, self._table = transactions, transactions.table(TABLE)
 
     async def add(self, job: Job) -> Job:
         """Store a job, or return the one that has its token, or its id."""
         if not await self._exists():
             await self._create_table()
-        others = [each for each in await self.list_open() if each.kind != "archive"]
-        if len(others) >= OPEN_JOBS_MAX and job.kind != "archive":
+        job = msgspec.structs.replace(job, region=self.residency.region)
+        others = [each.table for each in await self.list_open() if each.kind != "archive"]
+        limit = OPEN_JOBS_MAX if job.table in others else 2 * OPEN_JOBS_MAX
+        if len(others) >= limit and job.kind != "archive":
             raise LimitExceededException(
                 f"Subscriber limit exceeded: {OPEN_JOBS_MAX} backups, restores, exports and "
                 "imports are in progress; retry when one has finished"
@@ -147,15 +155,46 @@ class JobStore:
         except ConditionFailed:
             return None
 
-    async def wake_archive(self) -> bool:
-        """Change that job's task, which keeps it from finishing. Return False if there is none."""
-        if not await self._exists():
-            return False
+    async def wake_archive(self) -> None:
+        """Change the task of each such job, which keeps it from finishing."""
         task = {"task": {"woken": draw_id()}}
-        written = await self._table.update(
-            _OPEN, lambda value: value and value | task, sort_key=ARCHIVE_ID
-        )
-        return written.new is not None
+        for job in await self.list_open("archive"):
+            await self._table.update(_OPEN, lambda value: value and value | task, sort_key=job.id)
+
+    async def has_archive(self) -> bool:
+        """Return whether this region's continuous backup has a job."""
+        suffix, jobs = await self.find_archive_suffix(), await self.list_open("archive")
+        return suffix is not None and any(job.id == ARCHIVE_ID + suffix for job in jobs)
+
+    async def find_archive_suffix(self) -> str | None:
+        """Return this region's suffix, or None if it has never had a continuous backup."""
+        region, known = self.residency.region, self.residency.list_cluster_regions()
+        suffixes = await self._read_suffixes()
+        is_first_free = all(suffixes.get(other) != "" for other in known)
+        return suffixes.get(region, "" if is_first_free else None)
+
+    async def claim_archive_suffix(self) -> str:
+        """Return this region's suffix. The first region to ask gets the empty one."""
+        region, known = self.residency.region, self.residency.list_cluster_regions()
+        if not region:
+            return ""
+        if not await self._exists():
+            await self._create_table()
+
+        def claim(value: Any) -> dict[str, str]:
+            suffixes = _load_suffixes(value)
+            if region in suffixes:
+                return suffixes
+            if region not in known or any(suffixes.get(other) == "" for other in known):
+                return suffixes | {region: f"-{region}"}
+            return {other: each for other, each in suffixes.items() if each} | {region: ""}
+
+        return _load_suffixes((await self._table.update(_ARCHIVES, claim)).new)[region]
+
+    async def list_archive_suffixes(self) -> list[str]:
+        """Return those of all regions, beginning with this one's."""
+        suffixes = await self._read_suffixes()
+        return [*dict.fromkeys([suffixes.get(self.residency.region, ""), "", *suffixes.values()])]
 
     async def finish(self, job: Job, *, is_kept: bool = True) -> bool:
         """End a job, unless its attempt or task has changed. Only `is_kept` leaves a record."""
@@ -165,7 +204,7 @@ class JobStore:
 
         async def finish(transaction: Transaction) -> bool:
             value = await transaction.get(self._table, _OPEN, sort_key=job.id)
-            if not _is_attempt(value, job) or (job.id == ARCHIVE_ID and value["task"] != job.task):
+            if not _is_attempt(value, job) or (job.kind == "archive" and value["task"] != job.task):
                 return False
             transaction.delete(self._table, _OPEN, sort_key=job.id)
             if is_kept:
@@ -217,12 +256,19 @@ class JobStore:
                 return value["reason"] if value else ""
         return ""
 
-    async def read_retention(self) -> ArchiveRetention | None:
-        value = await self._table.get(_RETENTION) if await self._exists() else None
-        return msgspec.convert(value, ArchiveRetention) if value else None
+    async def read_retention(self, suffix: str) -> ArchiveRetention | None:
+        value = await self._table.get(_RETENTION, sort_key=suffix) if await self._exists() else None
+        with suppress(msgspec.ValidationError):
+            return msgspec.convert(value, ArchiveRetention)
+        return None
 
-    async def write_retention(self, retention: ArchiveRetention | None) -> None:
-        await self._table.update(_RETENTION, lambda _: msgspec.to_builtins(retention))
+    async def write_retention(self, suffix: str, retention: ArchiveRetention | None) -> None:
+        value = msgspec.to_builtins(retention)
+        await self._table.update(_RETENTION, lambda _: value, sort_key=suffix)
+
+    async def _read_suffixes(self) -> dict[str, str]:
+        has_any = self.residency.region and await self._exists()
+        return _load_suffixes(await self._table.get(_ARCHIVES)) if has_any else {}
 
     async def _exists(self) -> bool:
         with suppress(UnknownTable):
@@ -243,6 +289,12 @@ class JobStore:
 
 def _load(value: Any) -> Job:
     return msgspec.convert(value, Job)
+
+
+def _load_suffixes(value: Any) -> dict[str, str]:
+    with suppress(msgspec.ValidationError):
+        return msgspec.convert(value, dict[str, str])
+    return {}
 
 
 def _is_attempt(value: Any, job: Job) -> bool:

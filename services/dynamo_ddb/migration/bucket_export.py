@@ -69,7 +69,7 @@ class ExportWorker:
 
     async def clean_up(self, job: Job) -> None:
         """Data files without a manifest could be taken for the whole table."""
-        with suppress(JobFailed), closing(await self._open(job)) as writer:
+        with suppress(JobFailed, KeyError), closing(await self._open(job)) as writer:
             await asyncio.to_thread(writer.delete_all)
 
     async def _open(self, job: Job) -> "_ExportWriter":

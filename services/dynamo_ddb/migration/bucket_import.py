@@ -16,7 +16,7 @@ from dynamo_client import Record
 from dynamo_client.backups.single_table import Batches
 from dynamo_ddb.errors import DynamoDBError
 from dynamo_ddb.jobs.new_tables import NewTables
-from dynamo_ddb.jobs.runner import JobFailed, Lease
+from dynamo_ddb.jobs.runner import INVALID, JobFailed, Lease
 from dynamo_ddb.jobs.store import Job
 from dynamo_ddb.migration.bucket_export import FILES, ROOT, STARTED, SUMMARY
 from dynamo_ddb.migration.buckets import OBJECTS_MAX, Bucket, BucketPolicy
@@ -28,7 +28,6 @@ from dynamo_ddb.tables.table import Table
 
 BATCH_BYTES = 256 << 10
 """Items that are parsed at once, and between two reports of progress."""
-INVALID = "ItemValidationError"
 
 _EXPORT = re.compile(rf"(.*/)?{ROOT}/[^/]+/", re.DOTALL)
 _MANIFEST = re.compile(rf"{STARTED}|manifest-(files|summary)\.(json|md5|checksum)")

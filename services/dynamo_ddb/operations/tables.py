@@ -58,7 +58,7 @@ async def describe_table(context: Context, request: Members) -> Members:
         may_read = readable is None or name in readable  # The reason may quote an item.
         reason = may_read and await context.backups.store.explain_drop(name)
         raise ResourceNotFoundException(f"{missing.message}; {reason}") if reason else missing
-    if table.is_active:
+    if table.is_active and await context.backups.residency.allows_table(name):
         context.counter.request(table)
     return {"Table": await describe_fully(context, table.info)}
 

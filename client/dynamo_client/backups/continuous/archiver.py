@@ -93,7 +93,7 @@ class Archiver:
             raise InvalidRequest(f"every: {error}") from None
         self._caller = self._db = db
         self._location, self._archive = open_location(str(location)), name_archive(str(location))
-        self._retention, self._full_every, self._on_backup = retention, full_every, on_backup
+        self.retention, self._full_every, self._on_backup = retention, full_every, on_backup
         self._key_file, self._plaintext, self._from_regions = key_file, plaintext, from_regions
         self._point_interval_s, self._commit_interval_s = point_interval_s, commit_interval_s
         self._writers: list[SpanWriter] = []
@@ -324,9 +324,7 @@ class Archiver:
                     await earlier.commit()
             writer.is_finished, self._writers, self._backup_key = True, [writer], backup.key
         self._backup_due_s = started_s + self._every_s
-        pruned = await asyncio.to_thread(
-            prune_after_backup, self._location, self._retention, backup
-        )
+        pruned = await asyncio.to_thread(prune_after_backup, self._location, self.retention, backup)
         self._on_backup(backup, pruned)
 
     async def _require_key(self) -> None:

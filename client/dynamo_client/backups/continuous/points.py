@@ -4,7 +4,7 @@ from dynamo_client.backups.continuous.completeness import Selection, select_tabl
 from dynamo_client.backups.continuous.node_logs import Cut, NodeLogs
 from dynamo_client.backups.continuous.span_writer import Marked
 from dynamo_client.backups.regions.plan import RegionFilter
-from dynamo_client.backups.regions.survey import find_preferred_region
+from dynamo_client.backups.regions.survey import find_own_region
 from dynamo_client.backups.repository.spans import Schema
 from dynamo_client.backups.snapshots.table_settings import save_tables
 from dynamo_client.backups.users import export_users
@@ -29,7 +29,7 @@ class PointMarker:
         """Return the tables and nodes to archive now. Raises InvalidRequest."""
         view = self._db.view()
         if self._selection is None or self._selection.view is not view:
-            here = find_preferred_region(self._db) if view.ring.regions else ""
+            here = find_own_region(self._db) if view.ring.regions else ""
             self._selection = select_tables(view, here, self._from_regions)
         return self._selection
 

@@ -242,7 +242,7 @@ class SpanWriter:
         )
         if cut.time_ms <= last_ms or cut.time_ms - cut.started_ms > MARKING_MS_MAX:
             return
-        self._entries.append(Point(cut.time_ms, verdict.incomplete, verdict.scope))
+        self._entries.append(Point(cut.time_ms, verdict.incomplete, verdict.scope, cut.started_ms))
         self._extend_stretches(cut.time_ms, list_open_tables(schema), verdict.incomplete)
         self._is_silent &= len(verdict.incomplete) >= len(selection.tables) > 0
         if not verdict.incomplete:

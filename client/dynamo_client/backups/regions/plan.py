@@ -48,7 +48,7 @@ class Planner:
         self._view, slots = view, dict(view.ring.slots)
         self._names = {slot: name for name, slot in slots.items()}
         self._here = slots.get(here)
-        names = [here] if wanted is None else _parse_filter(wanted, slots)
+        names = select_regions(wanted, here, slots)
         self._selected = {slots[name] for name in names if name in slots}
         tables = [table for table in view.tables.values() if isinstance(table, RegionalTable)]
         stored = {t.name for t in tables if self._selected & {*_list_slots(t.placement)}}
@@ -56,6 +56,11 @@ class Planner:
         self._tables = [table for table in tables if table.name in included]
         reason: Reason = "elsewhere" if wanted is None else "excluded"
         self.skipped = {table.name: reason for table in tables if table.name not in included}
+        self._departed = [
+            table.name
+            for table in tables
+            if table.name in self.skipped and not self._selected.isdisjoint(table.vacated_slots)
+        ]
         if tables and not self._tables:
             raise InvalidRequest(
                 f"no table is stored in {', '.join(names)}; add --from-regions with one of "
@@ -98,6 +103,8 @@ class Planner:
             problem = "no table has enough readable replicas; retry when the regions have recovered"
             raise Failure(Code.NOT_SERVING, problem, causes=tuple(coverage.lacking.items())).error()
         scope = Scope(names=[*self._names.values()], skipped={**self.skipped}, watermarks={})
+        if self._departed:
+            scope["departed"] = self._departed
         by_node, required = defaultdict[NodeId, list[TableId]](list), list[Requirement]()
         for table in self._tables:
             if table.name not in included:
@@ -174,7 +181,10 @@ class Planner:
         return {name for name in readable if find_items(name, known) not in broken}
 
 
-def _parse_filter(wanted: str | Sequence[str], known: Collection[str]) -> list[str]:
+def select_regions(wanted: RegionFilter, here: str, known: Collection[str]) -> list[str]:
+    """Return the regions whose tables a client in `here` copies. Raises InvalidRequest."""
+    if wanted is None:
+        return [here]
     names = [name.strip() for name in wanted.split(",")] if isinstance(wanted, str) else [*wanted]
     if names == [ALL] and ALL not in known:
         return [*known]

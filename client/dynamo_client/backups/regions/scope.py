@@ -3,7 +3,7 @@
 from collections import defaultdict
 from collections.abc import Collection
 from datetime import UTC, datetime
-from typing import Literal, TypedDict
+from typing import Literal, NotRequired, TypedDict
 
 from dynamo.model.system_tables import is_auxiliary
 
@@ -28,6 +28,8 @@ class Scope(TypedDict):
     watermarks: dict[str, dict[str, int]]
     """By local table and unreadable region: the Unix time in ms before which that region's writes
     are included; 0 if unknown."""
+    departed: NotRequired[list[str]]
+    """The skipped tables that have been moved out of the backup's regions."""
 
 
 def narrow_scope(scope: Scope | None, tables: Collection[str]) -> Scope | None:

@@ -38,6 +38,14 @@ def find_preferred_region(db: Database) -> str:
     return next(iter(db._require_router().regions.rank(view)), view.region)
 
 
+def find_own_region(db: Database) -> str:
+    """Like `find_preferred_region`, but even if that region is no longer in the cluster.
+
+    A process must not copy another region's tables because its own has been removed.
+    """
+    return next(iter(db._require_router().regions.listed), "") or find_preferred_region(db)
+
+
 def list_away(ring: Ring, statuses: Statuses) -> list[Region]:
     """Return the regions in which no member has responded."""
     return [region for region in ring.regions if not _list_reachable(region, statuses)]

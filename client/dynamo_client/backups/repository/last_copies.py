@@ -10,7 +10,7 @@ def find_last_copies(intact: Sequence[Backup], *, by_id: bool = False) -> dict[s
     """Return the last backup of each table that the newest has left out, or that lost a region.
 
     `intact` are one cluster's, oldest first. With `by_id`, a new table of the same name does not
-    count as the old one.
+    count as the old one. A table that was moved away has none: it must not stay here for ever.
     """
     scope = intact[-1].snapshot.regions if intact else None
     if scope is None:
@@ -23,7 +23,8 @@ def find_last_copies(intact: Sequence[Backup], *, by_id: bool = False) -> dict[s
         for table in backup.snapshot.tables:
             name, identity = table["name"], (table["name"], table["id"] if by_id else 0)
             regions = {*(dict(table.get("regions", ())) or first)}
-            is_lost = name in scope["skipped"] or not regions.issubset(scope["names"])
+            is_skipped = name in scope["skipped"] and name not in scope.get("departed", ())
+            is_lost = is_skipped or not regions.issubset(scope["names"])
             if is_lost and identity not in seen and not is_auxiliary(name):
                 copies.setdefault(name, backup)
             seen.add(identity)

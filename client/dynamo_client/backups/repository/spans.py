@@ -55,6 +55,8 @@ class Point(Struct, array_like=True, frozen=True, tag=2):
     incomplete: list[str]
     """The tables that may lack acknowledged writes."""
     scope: Scope | None
+    started_ms: int = 0
+    """It has every write that was acknowledged before this time; 0 in release 0.3.0."""
 
 
 Entry = Schema | Rows | Point

@@ -9,12 +9,14 @@ from dynamo.model.system_tables import GATEWAY_JOBS
 from dynamo_client.backups.continuous.archiver import Archiver
 from dynamo_client.backups.continuous.stopping import stop_continuous
 from dynamo_client.backups.keys import has_encrypting_node
+from dynamo_client.backups.regions.residency import Residency
 from dynamo_client.backups.repository.files import LocationError
 from dynamo_client.backups.repository.retention import Retention
 from dynamo_client.backups.restoring.committed_items import Batches
 from dynamo_client.backups.restoring.loader import discard_table, fill_table, write_items
 from dynamo_client.backups.restoring.restore_control import can_close_tables
 from dynamo_client.backups.single_table.archive import FOLDER, TableArchive, TableBackup
+from dynamo_client.backups.single_table.exact_time import find_complete_ms
 from dynamo_client.backups.single_table.expiry import expire_archive
 from dynamo_client.backups.single_table.history import list_periods, read_past_table
 from dynamo_client.backups.single_table.reader import read_table
@@ -26,6 +28,7 @@ __all__ = [
     "Batches",
     "KeyUnavailable",
     "LocationError",
+    "Residency",
     "Retention",
     "TableArchive",
     "TableBackup",
@@ -34,6 +37,7 @@ __all__ = [
     "discard_table",
     "expire_archive",
     "fill_table",
+    "find_complete_ms",
     "has_encrypting_node",
     "list_periods",
     "load_keyring",

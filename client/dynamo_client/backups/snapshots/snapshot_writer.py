@@ -66,7 +66,7 @@ from dynamo_client._cluster.statuses import Statuses, fetch_statuses
 from dynamo_client.backups.regions.plan import ALL, Planner, RegionFilter
 from dynamo_client.backups.regions.scope import Scope, describe_gaps
 from dynamo_client.backups.regions.survey import (
-    find_preferred_region,
+    find_own_region,
     list_away,
     wait_for_arrivals,
 )
@@ -412,7 +412,7 @@ async def _pin_regions(
 ) -> _Pins | None:
     """In the last attempt, go on without the nodes that a partition keeps at an older epoch."""
     view = db.view()
-    planner = Planner(view, find_preferred_region(db), from_regions)
+    planner = Planner(view, find_own_region(db), from_regions)
     away = [region.slot for region in list_away(view.ring, statuses)]
     arrivals = await wait_for_arrivals(db, statuses, planner.list_routes(away))
     # Waiting for these would hold up the transactions of the other regions.

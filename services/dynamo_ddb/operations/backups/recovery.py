@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from dynamo.dynamodb.definition import Recovery, TableDefinition
 from dynamo_client import CorruptData
 from dynamo_client.backups.single_table import LocationError
-from dynamo_ddb.backups.archiving import start_archiving
+from dynamo_ddb.backups.archiving import RECOVERY_DAYS, find_recovery_days, start_archiving
 from dynamo_ddb.backups.history import LAG_MS, Period
 from dynamo_ddb.clock import now_ms
 from dynamo_ddb.errors import (
@@ -26,7 +26,6 @@ from dynamo_ddb.operations.backups.sources import WAIT_S, check_location
 from dynamo_ddb.operations.context import Context, Members
 from dynamo_ddb.tables.table import Table
 
-DEFAULT_DAYS = 35
 SKEW_MS = 2000
 """How far a caller's "now" may be ahead of the gateway's."""
 
@@ -43,7 +42,7 @@ async def update_continuous_backups(context: Context, request: Members) -> Membe
     if not table.is_active:
         raise ContinuousBackupsUnavailableException(f"Table is being created or deleted: {name}")
     if is_enabled:
-        await check_location(context, draw_id())
+        await check_location(context, table, draw_id())
     replicas = await _list_replicas(context, table)
     region = context.region if context.region in replicas else ""
 
@@ -51,7 +50,7 @@ async def update_continuous_backups(context: Context, request: Members) -> Membe
         old = current.recovery or Recovery(now_ms(), {})
         days = {at: old.days[at] for at in ("", *replicas) if at in old.days and at != region}
         if is_enabled:
-            days[region] = wanted or old.days.get(region, DEFAULT_DAYS)
+            days[region] = wanted or old.days.get(region, RECOVERY_DAYS)
         return replace(current, recovery=Recovery(old.since_ms, days) if days else UNSET)
 
     if is_enabled or table.definition.recovery:
@@ -66,7 +65,7 @@ async def update_continuous_backups(context: Context, request: Members) -> Membe
 async def describe_continuous_backups(context: Context, request: Members) -> Members:
     context.caller.require_any_key("read", request["TableName"])
     table = await _require_table(context, request["TableName"])
-    if table.definition.recovery and context.backups.library.options.location:
+    if find_recovery_days(table.definition) and await _is_archived_here(context, table):
         # `dynamo restore` brings back the setting without the job.
         await start_archiving(context.backups.jobs, has_changed=False)
     return await _describe(context, table, 0.0)
@@ -74,11 +73,12 @@ async def describe_continuous_backups(context: Context, request: Members) -> Mem
 
 def require_recovery(table: Table) -> int:
     """Return the start of the table's recovery period, in ms. Raises DynamoDBError."""
-    if not (recovery := table.definition.recovery):
+    recovery, days = table.definition.recovery, find_recovery_days(table.definition)
+    if not (recovery and days):
         raise PointInTimeRecoveryUnavailableException(
             f"Point in time recovery is not enabled for table '{table.name}'"
         )
-    oldest_ms = now_ms() - max(recovery.days.values()) * DAY_S * 1000
+    oldest_ms = now_ms() - days * DAY_S * 1000
     return max(recovery.since_ms, table.info.created_ms, oldest_ms)
 
 
@@ -123,6 +123,11 @@ async def _require_table(context: Context, name: str) -> Table:
     return table
 
 
+async def _is_archived_here(context: Context, table: Table) -> bool:
+    has_location = context.backups.library.options.location is not None
+    return has_location and await context.backups.residency.allows_table(table.name)
+
+
 async def _list_replicas(context: Context, table: Table) -> list[str]:
     """Return the regions after the first. A request names one by signing for it."""
     return [*(await context.catalog.transactions.describe_regions(table.name)).regions][1:]
@@ -133,10 +138,10 @@ async def _describe(context: Context, table: Table, wait_s: float) -> Members:
     has_location = context.backups.library.options.location is not None
     if recovery := table.definition.recovery:
         region = context.region if context.region in await _list_replicas(context, table) else ""
-        if region in recovery.days:
+        if recovery.days.get(region, 0) > 0:
             description["PointInTimeRecoveryStatus"] = "ENABLED"
             description["RecoveryPeriodInDays"] = recovery.days[region]
-            if has_location:
+            if await _is_archived_here(context, table):
                 description |= await _describe_times(context, table, wait_s)
     return {
         "ContinuousBackupsDescription": {
@@ -147,7 +152,7 @@ async def _describe(context: Context, table: Table, wait_s: float) -> Members:
 
 
 async def _describe_times(context: Context, table: Table, wait_s: float) -> Members:
-    """Report no times while nothing can be restored. Tools that read the setting keep working."""
+    """Report the last period without a gap, and no times while nothing can be restored."""
     since_ms = require_recovery(table)
     try:
         periods = await context.backups.history.list_periods(table.name, since_ms, wait_s)
@@ -157,7 +162,7 @@ async def _describe_times(context: Context, table: Table, wait_s: float) -> Memb
     if not periods:
         return {}
     return {
-        "EarliestRestorableDateTime": periods[0][0] / 1000,
+        "EarliestRestorableDateTime": periods[-1][0] / 1000,
         "LatestRestorableDateTime": periods[-1][1] / 1000,
     }
 

@@ -22,7 +22,7 @@ from dynamo_ddb.jobs.store import Job, draw_id
 from dynamo_ddb.names import build_arn, parse_table_name
 from dynamo_ddb.operations.backups.on_demand import require_backup
 from dynamo_ddb.operations.backups.recovery import SKEW_MS, choose_point, require_recovery
-from dynamo_ddb.operations.backups.sources import WAIT_S
+from dynamo_ddb.operations.backups.sources import WAIT_S, require_residency
 from dynamo_ddb.operations.backups.targets import start_filling
 from dynamo_ddb.operations.context import Context, Members
 from dynamo_ddb.operations.tables import describe_fully
@@ -68,9 +68,11 @@ async def restore_table_to_point_in_time(context: Context, request: Members) -> 
         await context.backups.library.authorize(context.caller, "read", deleted)
         if time_s is None:
             return await _restore_backup(context, request, deleted, None)
+        await require_residency(context, name, deleted.source.get("regions", ()))
         source, id = deleted.source["table"], deleted.source["table_id"]
         span = deleted.source["recovery_since_ms"], deleted.time_ms
     elif table is not None:
+        await require_residency(context, name)
         source, id = describe_table(table.info), table.info.id
         source |= {"SSEDescription": {}} if table.definition.is_encrypted else {}
         span = require_recovery(table), now_ms() + SKEW_MS
@@ -101,6 +103,10 @@ async def _restore_backup(
 ) -> Members:
     if backup.stored is None:
         raise BackupInUseException(f"Backup is being created: {backup.arn}")
+    table = await context.catalog.find(backup.table)
+    is_current = table is not None and table.info.id == backup.source["table_id"]
+    regions = None if is_current else backup.source.get("regions", ())
+    await require_residency(context, backup.table, regions)
     try:
         with suppress(TimeoutError):  # The job checks each part as it reads it.
             archive = context.backups.library.open_archive()

@@ -1,5 +1,7 @@
 """The table that a backup or an export reads, and what its deletion has to wait for."""
 
+from collections.abc import Sequence
+
 from msgspec.structs import replace
 
 from dynamo.dynamodb.definition import TableDefinition, Transition
@@ -7,9 +9,11 @@ from dynamo_client import TableInfo
 from dynamo_client.backups.single_table import LocationError
 from dynamo_ddb.errors import (
     ContinuousBackupsUnavailableException,
+    DynamoDBError,
     ResourceInUseException,
     TableInUseException,
     TableNotFoundException,
+    ValidationException,
 )
 from dynamo_ddb.jobs.new_tables import end_transition
 from dynamo_ddb.jobs.store import Job, draw_id
@@ -30,9 +34,23 @@ async def require_source(context: Context, name: str) -> Table:
     return table
 
 
-async def check_location(context: Context, id: str) -> None:
-    """Raise DynamoDBError unless a backup with this id can be written now."""
+async def require_residency(
+    context: Context,
+    name: str,
+    regions: Sequence[str] | None = None,
+    error: type[DynamoDBError] = ValidationException,
+) -> None:
+    """Refuse a request whose job would be refused. `regions` replaces those of the table."""
+    residency = context.backups.residency
+    regions = await residency.find_regions(name) if regions is None else regions
+    if problem := residency.explain(name, regions):
+        raise error(problem)
+
+
+async def check_location(context: Context, table: Table, id: str) -> None:
+    """Raise DynamoDBError unless a table's backup with this id can be written now."""
     library = context.backups.library
+    await require_residency(context, table.name, error=ContinuousBackupsUnavailableException)
     await library.check_encryption()
     await context.backups.require_protocol()
     try:
@@ -43,7 +61,7 @@ async def check_location(context: Context, id: str) -> None:
 
 async def add_backup_job(context: Context, table: Table, name: str, type: str) -> Job:
     """Record a job, which the caller must start."""
-    await check_location(context, id := draw_id())
+    await check_location(context, table, id := draw_id())
     source = await context.backups.library.describe_source(table, name, type, context.caller)
     return await context.backups.store.add(Job("backup", id, table.name, table.info.id, source))
 

@@ -20,7 +20,7 @@ from dynamo_ddb.jobs.store import Job, Kind, digest_token, draw_id
 from dynamo_ddb.migration.bucket_export import name_directory
 from dynamo_ddb.names import build_arn, parse_job_arn, parse_table_name
 from dynamo_ddb.operations.backups.recovery import SKEW_MS, choose_point, require_recovery
-from dynamo_ddb.operations.backups.sources import require_source
+from dynamo_ddb.operations.backups.sources import require_residency, require_source
 from dynamo_ddb.operations.backups.targets import start_filling
 from dynamo_ddb.operations.context import Context, Members
 
@@ -41,6 +41,7 @@ async def export_table_to_point_in_time(context: Context, request: Members) -> M
     if "S3SseKmsKeyId" in request and request.get("S3SseAlgorithm") != "KMS":
         raise invalid_parameter("S3SseKmsKeyId needs the S3SseAlgorithm KMS")
     table = await require_source(context, name)
+    await require_residency(context, name)
     span = require_recovery(table), now_ms() + SKEW_MS
     context.backups.buckets.require(request["S3Bucket"], name_directory(request, id))
     task = {"request": request}
@@ -160,8 +161,9 @@ def _describe_status(job: Job) -> str:
 def _describe_export(job: Job) -> Members:
     arn = build_arn(job.table, "export", job.id)
     description = {"ExportTime": job.started_ms / 1000} | _describe(job)
-    if "point" in job.task:  # Tools compare it with the time that they asked for.
-        description["ExportTime"] = job.task["request"]["ExportTime"]
+    point, complete_s = job.task.get("point"), job.result.get("ExportTime")
+    if point and (complete_s is None or round(complete_s * 1000) == point["time_ms"]):
+        description["ExportTime"] = job.task["request"]["ExportTime"]  # Tools compare the two.
     return description | {"ExportArn": arn, "ExportStatus": _describe_status(job)}
 
 

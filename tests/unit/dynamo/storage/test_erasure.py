@@ -123,6 +123,7 @@ def test_a_wrong_sketch_keeps_no_key(store: RealStore) -> None:
     def read_sketches() -> bytes:
         return zlib.decompress(msgpack.unpackb(store.engine.get_meta(LEAVES))[-1])
 
+    store.write({})
     store.checkpoint()
     assert CANARY in read_sketches()
     vacate(store)

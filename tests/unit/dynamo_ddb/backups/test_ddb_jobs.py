@@ -8,7 +8,7 @@ import pytest
 from cluster_process import until
 
 from dynamo_client import ConditionFailed, Database, Record, connect
-from dynamo_client.backups.single_table import Batches, discard_table, fill_table
+from dynamo_client.backups.single_table import Batches, Residency, discard_table, fill_table
 from dynamo_ddb.backups.archiving import start_archiving
 from dynamo_ddb.errors import LimitExceededException
 from dynamo_ddb.jobs import runner, store
@@ -66,7 +66,7 @@ async def test_a_dead_gateways_job_is_taken_over_and_its_lease_is_void(
     db: Database, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(runner, "LEASE_S", 1.0)
-    jobs, worker = JobStore(db.transactions), HeldWorker()
+    jobs, worker = JobStore(db.transactions, Residency(db)), HeldWorker()
     job = await jobs.add(Job("export", draw_id(), "t", "", {}))
     dead = Lease(jobs, job, runner._read_clocks())
     async with polling(jobs, worker), polling(jobs, worker):
@@ -86,23 +86,24 @@ async def test_jobs_are_bounded_and_a_stopping_gateway_hands_them_over(
     monkeypatch.setattr(runner, "LEASE_S", 600.0)
     monkeypatch.setattr(runner, "RUNNING_JOBS_MAX", 1)
     monkeypatch.setattr(store, "OPEN_JOBS_MAX", 2)
-    jobs, first, second = JobStore(db.transactions), HeldWorker(), HeldWorker()
+    jobs, first, second = JobStore(db.transactions, Residency(db)), HeldWorker(), HeldWorker()
     async with polling(jobs, first) as gateway:
         for _ in range(2):
             await gateway.start(await jobs.add(Job("export", draw_id(), "t", "", {})))
         with pytest.raises(LimitExceededException):
             await jobs.add(Job("export", draw_id(), "t", "", {}))
+        await gateway.start(await jobs.add(Job("export", draw_id(), "another", "", {})))
         assert len(first.leases) == 1
     async with polling(jobs, second):
         await drain(jobs, second)
-    assert [lease.job.setbacks for lease in second.leases] == [0, 0]
+    assert [lease.job.setbacks for lease in second.leases] == [0, 0, 0]
 
 
 async def test_the_continuous_backup_does_not_wait_for_other_jobs(
     db: Database, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(runner, "RUNNING_JOBS_MAX", 1)
-    jobs, worker = JobStore(db.transactions), HeldWorker()
+    jobs, worker = JobStore(db.transactions, Residency(db)), HeldWorker()
     async with polling(jobs, worker) as gateway:
         await gateway.start(await jobs.add(Job("export", draw_id(), "t", "", {})))
         await start_archiving(gateway, has_changed=True)

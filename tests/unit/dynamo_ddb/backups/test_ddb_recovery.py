@@ -1,9 +1,10 @@
 """Point-in-time recovery through the DynamoDB API."""
 
 import asyncio
+import time
 from collections.abc import Callable
 from contextlib import closing
-from datetime import UTC, datetime, timedelta
+from datetime import timedelta
 from functools import partial
 from pathlib import Path
 from threading import Event
@@ -16,7 +17,9 @@ from ddb_backups import (
     export,
     read_items,
     restore,
+    restore_to,
     set_recovery,
+    wait_for_point,
     wait_until_active,
 )
 from ddb_clients import (
@@ -31,10 +34,11 @@ from ddb_clients import (
 )
 from fake_s3 import FakeS3
 
-from dynamo_client import sync
+from dynamo_client import sync, sync_backups
 from dynamo_client.backups.repository.files import LocationError
 from dynamo_client.backups.single_table import Archiver, TableArchive
 from dynamo_ddb.backups import archiving, service
+from dynamo_ddb.backups.history import History
 from dynamo_ddb.backups.options import temporary_backups
 from dynamo_ddb.clock import now_ms
 from dynamo_ddb.jobs import new_tables, runner
@@ -44,26 +48,6 @@ from dynamo_ddb.threaded import ThreadedGateway
 from dynamo_node import ThreadedCluster
 
 pytestmark = pytest.mark.slow
-
-
-def wait_for_point(ddb: Client, table: str) -> datetime:
-    """Return a restorable time that has every write so far."""
-    after = datetime.now(UTC)
-
-    def find_later() -> Any:
-        found = ddb.describe_continuous_backups(TableName=table)["ContinuousBackupsDescription"]
-        latest = found["PointInTimeRecoveryDescription"].get("LatestRestorableDateTime")
-        return latest and latest > after and latest
-
-    after = poll(find_later)  # This one may have been begun before the call.
-    return poll(find_later)
-
-
-def restore_to(ddb: Client, table: str, **time: Any) -> list[Any]:
-    copy = draw_name()
-    ddb.restore_table_to_point_in_time(SourceTableName=table, TargetTableName=copy, **time)
-    assert wait_until_active(ddb, copy)["RestoreSummary"]["SourceTableArn"].endswith(table)
-    return read_items(ddb, copy)
 
 
 @pytest.mark.long
@@ -275,3 +259,89 @@ def test_a_global_table_has_a_setting_in_each_region(patient_nodes: None) -> Non
         set_recovery(ddb, table, RecoveryPeriodInDays=5)
         ddb.update_table(TableName=table, ReplicaUpdates=[{"Delete": {"RegionName": "home"}}])
         assert set_recovery(ddb, table)["RecoveryPeriodInDays"] == 5
+
+
+def test_a_stopping_gateway_stores_a_last_restore_point(
+    patient_nodes: None, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    intervals = {"point_interval_s": 0.1, "commit_interval_s": 3600.0}
+    monkeypatch.setattr(archiving, "_LOCAL_INTERVALS", intervals)
+    monkeypatch.setattr(archiving, "LAST_POINT_S", 30.0)
+    with ThreadedCluster(1) as cluster, temporary_backups() as options:
+        with (
+            ThreadedGateway(cluster.seeds, backups=options, timeout_ms=20_000) as gateway,
+            closing(create_client(gateway.endpoint)) as ddb,
+        ):
+            table = create_table(ddb)
+            poll(lambda: "LatestRestorableDateTime" in set_recovery(ddb, table))
+            ddb.put_item(TableName=table, Item=wire(pk="last"))
+        with sync.connect(cluster.seeds, timeout_ms=20_000) as db:
+            archive, key = f"{options.location}/dynamodb-recovery", options.key_file
+            sync_backups.restore_table(
+                db, archive, table, as_table="copy", at="latest", key_file=key
+            )
+            assert [each.value for each in db.transactions.table("copy").scan()] == [
+                wire(pk="last")
+            ]
+
+
+def test_the_reported_times_include_no_gap(ddb: Client, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def list_periods(*_: object) -> list[tuple[int, int]]:
+        return [(1000, 2000), (30_000, 40_000)]
+
+    monkeypatch.setattr(History, "list_periods", list_periods)
+    found = set_recovery(ddb, table := create_table(ddb))
+    assert found["EarliestRestorableDateTime"].timestamp() == 30
+    set_recovery(ddb, table, False)
+
+
+def test_an_export_has_exactly_the_writes_before_the_time_that_it_reports(
+    ddb: Client, bucket: FakeS3
+) -> None:
+    table = create_table(ddb)
+    poll(lambda: "LatestRestorableDateTime" in set_recovery(ddb, table))
+    writes = []
+    for number in range(3):
+        sent_s = time.time()
+        ddb.put_item(TableName=table, Item=wire(pk=f"k{number}"))
+        writes.append((sent_s, time.time()))
+    done = export(ddb, table, ExportTime=time.time() + 0.002)
+    reported_s = done["ExportTime"].timestamp()
+    least, most = (sum(write[side] < reported_s for write in writes) for side in (1, 0))
+    assert least <= done["ItemCount"] <= min(most + 1, 3)  # One may overlap the point.
+
+    idle = wait_for_point(ddb, table) + timedelta(milliseconds=1)
+    done = export(ddb, table, ExportTime=idle)
+    assert (done["ExportTime"], done["ItemCount"]) == (idle, 3)
+    set_recovery(ddb, table, False)
+
+
+MALFORMED_SETTINGS = [
+    {"recovery": {"since_ms": 0, "days": {}}},
+    {"recovery": {"since_ms": 0, "days": {"": -1}}},
+    {"recovery": {"since_ms": 1 << 62, "days": {"": 1 << 62}}},
+    {"tags": {"aws:dynamo-kv:settings": '{"a":' + "[" * 10_000}},
+]
+
+
+def test_malformed_settings_and_jobs_stop_no_other_tables_recovery(patient_nodes: None) -> None:
+    with (
+        ThreadedCluster(1) as cluster,
+        sync.connect(cluster.seeds, timeout_ms=20_000) as db,
+        ThreadedGateway(cluster.seeds, timeout_ms=20_000) as gateway,
+        closing(create_client(gateway.endpoint)) as ddb,
+    ):
+        for setting in MALFORMED_SETTINGS:
+            change_definition(cluster.seeds, create_table(ddb), lambda old, new=setting: old | new)
+        back_up(ddb, table := create_table(ddb))  # creates the jobs table
+        broken = {"kind": "export", "id": draw_id(), "table": table, "table_id": "", "task": {}}
+        db.transactions.table(TABLE).put(
+            "open", broken | {"is_leased": False}, sort_key=broken["id"]
+        )
+        poll(lambda: "LatestRestorableDateTime" in set_recovery(ddb, table))
+        ddb.put_item(TableName=table, Item=wire(pk="a"))
+        assert restore_to(ddb, table, UseLatestRestorableTime=True) == [wire(pk="a")]
+        assert db.transactions.table(TABLE).get("retention")["days"] == 35
+        assert poll(lambda: db.transactions.table(TABLE).get("export", sort_key=broken["id"]))[
+            "failure"
+        ]
