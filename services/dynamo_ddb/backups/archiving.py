@@ -147,7 +147,7 @@ class ArchiveWorker:
 
 def find_recovery_days(table: TableDefinition) -> int:
     """Return a table's recovery period, or 0. Earlier releases let clients store any numbers."""
-    days = table.recovery.days.values() if table.recovery else ()
+    days: list[int] = [*table.recovery.days.values()] if table.recovery else []
     return min(max([0, *days]), RECOVERY_DAYS)
 
 
