@@ -15,7 +15,7 @@ from dynamo.repair.handoff.hints import hint_key
 from dynamo.storage import erasure
 from dynamo.storage.engine import LEAVES
 from dynamo.storage.files import OsFiles
-from dynamo.storage.memory.changed_keys import PLACE_BITS
+from dynamo.storage.memory import changed_keys, register_writes, saved_history
 
 pytestmark = pytest.mark.slow
 
@@ -83,7 +83,10 @@ def fill(path: Path) -> RealStore:
 
 
 @pytest.fixture
-def store(tmp_path: Path) -> Iterator[RealStore]:
+def store(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[RealStore]:
+    monkeypatch.setattr(changed_keys, "KEPT_KEYS_MAX", 4)  # so that history is saved in parts
+    monkeypatch.setattr(register_writes, "KEPT_REGISTERS_BYTES_MAX", 1000)
+    monkeypatch.setattr(saved_history, "PART_BYTES", 100)
     store = fill(tmp_path / "store")
     yield store
     store.check()
@@ -105,7 +108,10 @@ def test_an_erasure_waits_for_the_last_row(
 
 
 def test_the_history_of_other_tables_is_kept(store: RealStore) -> None:
-    start, key = 1 << PLACE_BITS, register_key(item_key(PartitionId(7), AFTER, b"after1", b""))
+    start, key = (
+        1 << changed_keys.PLACE_BITS,
+        register_key(item_key(PartitionId(7), AFTER, b"after1", b"")),
+    )
     changed, written = store.engine.changed(start, 1000), store.engine.written(key, start)
     vacate(store)
     store.write(dict.fromkeys(SECRETS))
