@@ -235,7 +235,7 @@ async def test_prune_waits_for_a_table_restore(
         raise LocationError("interrupted")
 
     with monkeypatch.context() as patched:
-        patched.setattr(table_restorer, "_copy_values", fail)
+        patched.setattr(table_restorer, "copy_values", fail)
         with pytest.raises(LocationError):
             await backups.restore_table(db, tmp_path, "cart")
     await backups.create_backup(db, tmp_path, full_every=1, keep=1)

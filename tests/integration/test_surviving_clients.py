@@ -238,7 +238,7 @@ async def test_one_table_is_closed_until_its_restore_is_finished_or_aborted(tmp_
         await db.table("cart").put("k", "saved")
         await tx.table(await tx.create_table("cases")).put("k", "saved")
         await backups.snapshot(db, snapshot)
-        with interrupt_after(table_restorer, "_copy_values"):
+        with interrupt_after(table_restorer, "copy_values"):
             await backups.restore_table(db, snapshot, "cart", as_table="copy")
         with interrupt_after(table_restorer, "write_items"):
             await backups.restore_table(db, snapshot, "cases", as_table="cases2")

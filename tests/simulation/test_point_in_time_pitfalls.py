@@ -153,7 +153,7 @@ def test_an_interrupted_restore_names_the_time_that_resumes_it(
             await db.table("cart").put("k", 1)
             await archiver.flush()
             with monkeypatch.context() as patch:
-                patch.setattr(table_restorer, "_copy_values", interrupt)
+                patch.setattr(table_restorer, "copy_values", interrupt)
                 with pytest.raises(TimeoutError):
                     await restore_cart(db, tmp_path, "latest")
             await db.table("cart").put("later", 1)

@@ -188,7 +188,7 @@ def test_an_outage_leaves_the_table_closed_with_its_settings_and_says_how_to_go_
     async def scenario(_: Simulation, db: Database) -> None:
         await create(db, "lww", value_bytes_max=100)
         await backups.snapshot(db, tmp_path / "all")
-        monkeypatch.setattr(table_restorer, "_copy_values", fail)
+        monkeypatch.setattr(table_restorer, "copy_values", fail)
         with pytest.raises(LocationError):
             await backups.restore_table(db, tmp_path / "all", "lww", ignore_ttl=True)
         assert "--abort --table lww" in caplog.text

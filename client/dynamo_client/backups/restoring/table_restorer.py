@@ -6,25 +6,19 @@ Until the last one is, the table is closed to every other client, maintainers in
 """
 
 import asyncio
-from collections.abc import AsyncIterator
+from collections.abc import Iterator
+from contextlib import contextmanager
 from itertools import permutations
 from typing import Any, NamedTuple
 
-from dynamo.crdt.documents import list_crdts
-from dynamo.crdt.entries import CHANGES_MAX, Entry, Kind, Removal, encode_changes
-from dynamo.errors import InvalidRequest, KeyTooLarge, TooManySiblings, Unavailable, ValueTooLarge
+from dynamo.errors import InvalidRequest, KeyTooLarge, TooManySiblings, ValueTooLarge
 from dynamo.inputs.errors import warn
 from dynamo.messages.snapshot import TRANSACTION_PREFIX
 from dynamo.model.effective_tables import RegionalTable
-from dynamo.model.keys import parse_item_key, table_of_key
 from dynamo.model.restores import RESTORING_FLAG, Restore
-from dynamo.model.types import ItemKey
-from dynamo.records.codec import decode_document_value
-from dynamo.records.expiry_times import NEVER
 from dynamo.transactions.schema import Field, TableInfo, TableSpec
 from dynamo.transactions.storage import layout
 from dynamo_client._cluster.statuses import fetch_statuses
-from dynamo_client.backups.continuous.node_logs import read_clock_ms
 from dynamo_client.backups.regions.mapping import RegionMap, Renames, build_region_map
 from dynamo_client.backups.regions.scope import describe_gaps, narrow_scope
 from dynamo_client.backups.regions.survey import list_away, wait_for_arrivals
@@ -34,13 +28,11 @@ from dynamo_client.backups.restoring.closed_table import (
 )
 from dynamo_client.backups.restoring.committed_items import BATCH_RECORDS, Batches, decide_items
 from dynamo_client.backups.restoring.expired_items import (
-    find_taken_ms,
-    has_expired_value,
     is_expired_item,
-    read_values,
     warn_of_expired,
 )
 from dynamo_client.backups.restoring.loader import close_target, give_up, write_items
+from dynamo_client.backups.restoring.plain_values import SavedValues, copy_values
 from dynamo_client.backups.restoring.restorer import check_table, create_table, warn_if_partial
 from dynamo_client.backups.snapshots.manifest import Manifest
 from dynamo_client.backups.snapshots.table_settings import (
@@ -51,16 +43,10 @@ from dynamo_client.backups.snapshots.table_settings import (
 from dynamo_client.backups.sources import Source
 from dynamo_client.codecs import RAW
 from dynamo_client.database import Database
-from dynamo_client.transfer.importer import TableWriter, compute_ttl
 from dynamo_client.transfer.progress import (
-    CONCURRENT_ROWS,
     TRANSFER_TIMEOUT_MS,
     Progress,
-    run_concurrently,
 )
-from dynamo_client.transfer.rows import Row
-
-BATCH_ROWS = 128
 
 
 class RestoredTable(NamedTuple):
@@ -152,7 +138,7 @@ async def restore_items(
         nonlocal expired
         async for batch in saved.batches:
             if expiry is not None:
-                now_ms = read_clock_ms(db)
+                now_ms = db.time_ms()
                 expired += sum(is_expired_item(expiry, each.value, now_ms) for each in batch)
             yield batch
 
@@ -169,7 +155,8 @@ async def restore_items(
             await restorer.tables()  # refreshes the view
             warn_if_misplaced(items, restorer.view().table(tables[0]), regions)
         table = restorer.transactions.table(info)
-        await write_items(table, read_items(info.spec.expiry), progress=progress)
+        with _explain_limits(saved.name):
+            await write_items(table, read_items(info.spec.expiry), progress=progress)
         await restorer.transactions.flush()
     warn_of_expired(saved.name, expired)
     return RestoredTable(saved.manifest, name, progress.count, is_new)
@@ -239,15 +226,9 @@ async def _restore_plain(
             await create_table(restorer, table, regions)
             if "regions" in table:
                 warn_if_misplaced(without_limits(table), restorer.view().table(target), regions)
-        values = _SavedValues(restorer, source, table, options.ignore_ttl)
-        try:
-            await _copy_values(restorer, values, table, is_empty and restorer is not db, progress)
-        except (KeyTooLarge, TooManySiblings, ValueTooLarge) as error:
-            remedy = "raise that limit in cluster.yml, or restore the backup into a new cluster"
-            error.args = (
-                f"an item in the backup of {saved['name']} is refused: {error}; {remedy}",
-            )
-            raise
+        values = SavedValues(restorer, source, table, options.ignore_ttl)
+        with _explain_limits(saved["name"]):
+            await copy_values(restorer, values, table, is_empty and restorer is not db, progress)
         await _wait_for_regions(restorer, target)
     warn_of_expired(saved["name"], values.expired)
     return RestoredTable(source.manifest, target, progress.count, is_new)
@@ -275,85 +256,14 @@ async def _wait_for_regions(db: Database, name: str) -> None:
         warn(name, f"{problem}; see `dynamo region status`")
 
 
-class _SavedValues:
-    """The rows to write for a table that is not transactional."""
-
-    def __init__(
-        self, db: Database, source: Source, table: dict[str, Any], ignore_ttl: bool
-    ) -> None:
-        self._db, self._source, self._ignore_ttl = db, source, ignore_ttl
-        self._id, self._rule = table["id"], table["conflict_rule"]
-        self._taken_ms = find_taken_ms(source.manifest, read_clock_ms(db))
-        self.expired = 0
-        """The items that have lost a value since the backup."""
-
-    async def read(self) -> AsyncIterator[list[Row]]:
-        size = max(4 * BATCH_ROWS, CONCURRENT_ROWS * len(self._source.manifest.tables))
-        async for batch in self._source.batches(size):
-            now_ms = read_clock_ms(self._db)
-            records = [each for each in batch if table_of_key(each[0]) == self._id]
-            rows = [self._build_row(key, record, now_ms) for key, record in records]
-            yield [row for row in rows if row.payloads]
-
-    def _build_row(self, stored_key: ItemKey, record: bytes, now_ms: int) -> Row:
-        _, _, key, sort_key = parse_item_key(stored_key)
-        values = read_values(record, self._rule, self._taken_ms)
-        if self._ignore_ttl:
-            return Row(key, sort_key, values.payloads, (NEVER,) * len(values.expiries_ms))
-        if has_expired_value(values, now_ms):
-            self.expired += 1
-            values = read_values(record, self._rule, now_ms)
-        return Row(key, sort_key, *values)
-
-
-async def _copy_values(
-    db: Database, values: _SavedValues, table: dict[str, Any], is_empty: bool, progress: Progress
-) -> None:
-    target, rule = table["name"], table["conflict_rule"]
-    writer = None if rule == "crdt" else TableWriter(db, target)
-    async for rows in values.read():
-        now_ms = read_clock_ms(db)
-        count = len(rows)
-        if is_empty and rule in ("siblings", "lww"):
-            rows = await _insert_in_batches(db, target, rows, now_ms)
-        for start in range(0, len(rows), CONCURRENT_ROWS):
-            chunk = rows[start : start + CONCURRENT_ROWS]
-            if writer is None:
-                await run_concurrently(_write_document(db, target, row, now_ms) for row in chunk)
-            else:
-                await writer.write(chunk)
-        progress.add(count)
-
-
-async def _insert_in_batches(db: Database, name: str, rows: list[Row], now_ms: int) -> list[Row]:
-    """Write the simple rows of an empty table without reading them. Return the rest."""
-    simple, rest = list[Row](), list[Row]()
-    for row in rows:
-        (simple if len(row.payloads) == 1 else rest).append(row)
-
-    async def insert(batch: list[Row]) -> None:
-        writes = [
-            (
-                row.key,
-                row.payloads[0],
-                None,
-                row.sort_key,
-                compute_ttl(max(row.expiries_ms, default=NEVER), now_ms),
-            )
-            for row in batch
-        ]
-        try:
-            results = await db.table(name, RAW).batch_put(writes, timeout_ms=TRANSFER_TIMEOUT_MS)
-        except (InvalidRequest, Unavailable):  # Single writes retry, or name the bad row.
-            rest.extend(batch)
-        else:
-            rest.extend(
-                row for row, each in zip(batch, results, strict=True) if not isinstance(each, bytes)
-            )
-
-    starts = range(0, len(simple), BATCH_ROWS)
-    await run_concurrently(insert(simple[start : start + BATCH_ROWS]) for start in starts)
-    return rest
+@contextmanager
+def _explain_limits(table: str) -> Iterator[None]:
+    try:
+        yield
+    except (KeyTooLarge, TooManySiblings, ValueTooLarge) as error:
+        remedy = "raise that limit in cluster.yml, or restore the backup into a new cluster"
+        error.args = (f"an item in the backup of {table} is refused: {error}; {remedy}",)
+        raise
 
 
 def _build_not_empty(target: str) -> InvalidRequest:
@@ -368,39 +278,3 @@ async def _has_items(db: Database, name: str) -> bool:
     async for _ in table.scan(limit=1, timeout_ms=TRANSFER_TIMEOUT_MS):
         return True
     return False
-
-
-async def _write_document(db: Database, name: str, row: Row, now_ms: int) -> None:
-    """Clear the document first, so that a repeated restore does not add to its counters."""
-    ttl = compute_ttl(max(row.expiries_ms, default=NEVER), now_ms)
-    table = db.table(name, RAW)
-    root = table.map(row.key, sort_key=row.sort_key, timeout_ms=TRANSFER_TIMEOUT_MS, ttl=ttl)
-    await root.document.remove(Removal(()))
-    entries = _list_entries(row.payloads)
-    view = db.view()
-    size = view.table(name).value_bytes_max or view.limits.value_bytes_max
-    while entries:
-        count = _count_fitting(entries, size)
-        await root.document.change(entries[:count], None)
-        entries = entries[count:]
-
-
-def _list_entries(payloads: tuple[bytes, ...]) -> list[Entry]:
-    """Return changes that build the document's value in an empty item."""
-    entries: list[Entry] = []
-    paths = set()
-    for path, kind, value in list_crdts(map(decode_document_value, payloads), bytes):
-        # Concurrent writers can give a name several types. As in reads, the first one wins.
-        if not any(path[:depth] in paths for depth in range(len(path) + 1)):
-            paths.add(path)
-            contents = sorted(value) if kind is Kind.SET else [value]
-            entries += [Entry(path, kind, content) for content in contents]
-    return entries
-
-
-def _count_fitting(entries: list[Entry], size: int) -> int:
-    """Return how many of the first entries one request of `size` bytes can carry."""
-    count = min(len(entries), CHANGES_MAX)
-    while count > 1 and len(encode_changes(entries[:count])) > size:
-        count //= 2
-    return count
