@@ -37,7 +37,9 @@ class Discovery:
 
         def on_open(link: Link, theirs: Hello) -> None:
             inner.on_open(link, theirs)
-            if theirs.role == "node" and not self._node.failed.done():
+            if theirs.role == "node" and not (
+                self._node.failed.done() or self._node.is_twin(theirs)
+            ):
                 self._learn(theirs, is_accepted=link.is_open)
 
         return inner._replace(hello=hello, on_open=on_open)
