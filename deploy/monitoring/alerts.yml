@@ -302,6 +302,20 @@ groups:
         annotations:
           summary: "The continuous backup of {{ $labels.job }} is over a minute behind"
           runbook: docs/operate/runbook.md#dynamoarchivestalled
+      - alert: DynamoArchiveIncomplete
+        expr: max by (namespace, job) (dynamo_archive_tables_left_out) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The continuous backup of {{ $labels.job }} leaves tables out"
+          runbook: docs/operate/runbook.md#dynamoarchiveincomplete
+      - alert: DynamoTrialRestoreFailed
+        expr: max by (namespace, job) (dynamo_archive_trials_failing) > 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "A trial restore of {{ $labels.job }} has failed or is overdue"
+          runbook: docs/operate/runbook.md#dynamotrialrestorefailed
 
   - name: dynamo-security
     rules:

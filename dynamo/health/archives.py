@@ -1,42 +1,76 @@
-"""The check for continuous backups that have stalled."""
+"""The check of what the backup schedules have reported to the nodes."""
 
 from collections import defaultdict
 from collections.abc import Iterator
 
 from dynamo.health.findings import ClusterReport, Finding
-from dynamo.health.reports import ArchiveStatus
+from dynamo.health.reports import ArchiveStatus, TrialStatus
 from dynamo.util.quantities import format_elapsed
 
 LAG_MS_MAX = 60_000
 
 
 def has_archives(cluster: ClusterReport) -> bool:
-    return any(status.archives for _, status in cluster.statuses())
+    return any(status.archives or status.trials for _, status in cluster.statuses())
 
 
 def check_archives(cluster: ClusterReport) -> Iterator[Finding]:
-    """Find the locations whose latest restorable time is over a minute old."""
-    by_location = defaultdict[str, dict[str, ArchiveStatus]](dict)
+    """Find the locations that are over a minute behind, lack tables, or failed a trial restore."""
+    archives = defaultdict[str, dict[str, ArchiveStatus]](dict)
+    trials = defaultdict[str, list[TrialStatus]](list)
     for node, status in cluster.statuses():
         for location, archive in status.archives.items():
-            by_location[location][node] = archive
-    for location, nodes in sorted(by_location.items()):
-        late = {node: each for node, each in nodes.items() if each.lag_ms > LAG_MS_MAX}
-        if not late:
-            continue
-        lag = format_elapsed(max(each.lag_ms for each in late.values()) / 1000)
-        problem = f"The continuous backup to {location} has had no restore point for {lag}"
-        if not any(each.has_archiver for each in nodes.values()):
-            remedy = (
-                "Start `dynamo backup schedule --continuous`, or the gateway that ran it. If it "
-                "has ended for good, run `dynamo backup stop` with that location."
+            archives[location][node] = archive
+        for location, trial in status.trials.items():
+            trials[location].append(trial)
+    for location, nodes in sorted(archives.items()):
+        yield from _check_lag(location, nodes)
+        if tables := sorted({table for each in nodes.values() for table in each.left_out}):
+            yield Finding(
+                "warning",
+                f"The continuous backup to {location} leaves out {', '.join(tables)}",
+                "One archiver works for a location, and takes its own region's tables. Give each "
+                "region's archiver its own location, or say what to take with `--from-regions`.",
             )
-        elif len(late) < len(nodes):
-            problem = f"The archiver of {location} has not reached {', '.join(late)} for {lag}"
-            remedy = "Check the network between them, and the archiver's output."
-        else:
-            remedy = (
-                "Read the archiver's output. It may be taking its first backup, or the location or "
-                "too many nodes may be down."
-            )
-        yield Finding("warning", problem, remedy)
+    for location, results in sorted(trials.items()):
+        yield from _check_trial(location, results)
+
+
+def _check_lag(location: str, nodes: dict[str, ArchiveStatus]) -> Iterator[Finding]:
+    late = {node: each for node, each in nodes.items() if each.lag_ms > LAG_MS_MAX}
+    if not late:
+        return
+    lag = format_elapsed(max(each.lag_ms for each in late.values()) / 1000)
+    problem = f"The continuous backup to {location} has had no restore point for {lag}"
+    if not any(each.has_archiver for each in nodes.values()):
+        remedy = (
+            "Start `dynamo backup schedule --continuous`, or the gateway that ran it. If it "
+            "has ended for good, run `dynamo backup stop` with that location."
+        )
+    elif len(late) < len(nodes):
+        problem = f"The archiver of {location} has not reached {', '.join(late)} for {lag}"
+        remedy = "Check the network between them, and the archiver's output."
+    else:
+        if cause := max(each.problem for each in late.values()):
+            problem += f": {cause}"
+        remedy = (
+            "Read the archiver's output. It may be taking its first backup, or the location or "
+            "too many nodes may be down."
+        )
+    yield Finding("warning", problem, remedy)
+
+
+def _check_trial(location: str, results: list[TrialStatus]) -> Iterator[Finding]:
+    if failure := max(each.failure for each in results):
+        yield Finding(
+            "warning",
+            f"The trial restore from {location} failed: {failure}",
+            "Run `dynamo backup verify --trial` on that location, and read the schedule's output.",
+        )
+    elif any(each.is_overdue for each in results):
+        yield Finding(
+            "warning",
+            f"The trial restore from {location} is overdue",
+            "Start its `dynamo backup schedule`, or read its output. If it has ended for good, run "
+            "`dynamo backup stop` with that location.",
+        )

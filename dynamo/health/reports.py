@@ -131,6 +131,26 @@ class ArchiveStatus(Struct, frozen=True):
 
     lag_ms: int = 0
     has_archiver: bool = False
+    problem: str = ""
+    """Which tables are behind, and why."""
+    left_out: tuple[str, ...] = ()
+    """This node's tables that neither this nor another continuous backup takes."""
+
+
+class StoreStatus(Struct, frozen=True):
+    """What tells a node's store from a copy of it."""
+
+    place: str
+    """A digest of the node's address, and of its directory's path and inode."""
+    boots: tuple[int, ...]
+    """The numbers of its latest starts, oldest first."""
+
+
+class TrialStatus(Struct, frozen=True):
+    """The last trial restore from a location."""
+
+    failure: str = ""
+    is_overdue: bool = False
 
 
 class HotKey(Struct, frozen=True):
@@ -193,6 +213,9 @@ class NodeStatus(Struct, frozen=True):
     snapshot_lacking: tuple[int, ...] = ()
     """The partitions that are missing from the snapshot that it serves."""
     archives: dict[str, ArchiveStatus] = {}
+    trials: dict[str, TrialStatus] = {}
+    store: StoreStatus | None = None
+    """None in releases before 0.4.0."""
     hottest: tuple[HotKey, ...] = ()
     regions: dict[str, RegionView] = {}
 

@@ -1,6 +1,7 @@
-"""Messages of continuous backup (decision 280). All need protocol 11.
+"""Messages of continuous backup (decision 280). They need protocol 11, and the reports 12.
 
 FollowLog, MarkLog, StopArchive ─▶ LogPosition
+ReportTables, ReportTrial ───────▶ LogPosition
 ReadLog ─────────────────────────▶ LogPage
 """
 
@@ -9,9 +10,12 @@ from typing import Any, NamedTuple
 from dynamo.messages.permissions import CLUSTER_ADMIN, READ_CLUSTER, unaudited
 from dynamo.messages.registry import declare
 from dynamo.messages.validation import are_all, are_records
+from dynamo.model.schema import TABLES_MAX
 from dynamo.model.types import Actor, ItemKey, TableId
 
 NAME_CHARS_MAX = 1024
+"""Of a location's name, and of a reported problem."""
+NO_TRIALS = -1
 HOLD_MS = 3000.0
 """The longest time for which an archiver delays the writes of transactional tables."""
 RENEW, HOLD, MARK, RESUME = range(4)
@@ -125,3 +129,63 @@ class LogPage(NamedTuple):
 
 
 LOG_PAGE = declare(LogPage, 305, check=lambda raw: are_records(raw[2]))
+
+
+def _are_table_names(names: tuple[Any, ...]) -> bool:
+    return (
+        len(names) <= TABLES_MAX
+        and are_all(names, str)
+        and all(len(name) <= NAME_CHARS_MAX for name in names)
+    )
+
+
+def _has_short_texts(raw: tuple[Any, ...]) -> bool:
+    return 0 < len(raw[2]) <= NAME_CHARS_MAX and len(raw[3]) <= NAME_CHARS_MAX
+
+
+class ReportTables(NamedTuple):
+    """Say why `archive` is behind, if it is, and which of this node's tables it has `skipped`.
+
+    `missed` are those that were not excluded on purpose. A standby reports there the tables that it
+    would take, but the working archiver does not. The report lapses after `valid_ms`.
+    """
+
+    kind: int
+    id: int
+    archive: str
+    problem: str
+    skipped: tuple[str, ...]
+    missed: tuple[str, ...]
+    is_standby: bool
+    valid_ms: int
+
+
+REPORT_TABLES = declare(
+    ReportTables,
+    306,
+    check=lambda raw: _has_short_texts(raw) and all(map(_are_table_names, raw[4:6])),
+    from_clients=True,
+    permission=unaudited(CLUSTER_ADMIN),
+)
+
+
+class ReportTrial(NamedTuple):
+    """Record why the last trial restore from `archive` failed, or else an empty string.
+
+    The next result is overdue after `due_in_ms`. With NO_TRIALS, the node forgets the last one.
+    """
+
+    kind: int
+    id: int
+    archive: str
+    failure: str
+    due_in_ms: int
+
+
+REPORT_TRIAL = declare(
+    ReportTrial,
+    307,
+    check=lambda raw: _has_short_texts(raw) and raw[4] >= NO_TRIALS,
+    from_clients=True,
+    permission=unaudited(CLUSTER_ADMIN),
+)

@@ -166,6 +166,20 @@
     dynamo_archive_lag_seconds: 15+60x10
   firing: [DynamoArchiveStalled]
 
+- name: two regions archive to one location
+  minutes: 10
+  series:
+    dynamo_archive_lag_seconds: 15x10
+    dynamo_archive_tables_left_out: 0 1x9
+  firing: [DynamoArchiveIncomplete]
+
+- name: a trial restore fails
+  minutes: 10
+  series:
+    dynamo_archive_lag_seconds: 15x10
+    dynamo_archive_trials_failing: 0x5 1x4
+  firing: [DynamoTrialRestoreFailed]
+
 - name: the archiver restarts
   minutes: 10
   series:

@@ -301,6 +301,7 @@ async def test_wrong_usage_is_explained(cluster: LocalCluster, tmp_path: Path) -
         (["list", tmp_path / "typo"], 0, "has no backups"),
         (["create", tmp_path, "--keep-for", "month"], 2, "30d"),
         (["schedule", tmp_path, "--every", "5"], 2, "--every"),
+        (["schedule", tmp_path, "--every", "1h", "--trial-every", "5"], 2, "--trial-every"),
         (["prune", tmp_path], 2, "--keep"),
         (["verify", tmp_path], 2, "no backups"),
         (["list", tmp_path, "--cluster", "prod"], 2, "no backups of the cluster"),
@@ -330,3 +331,19 @@ async def test_schedule_outlives_an_outage(tmp_path: Path) -> None:
         finally:
             status = await scheduler.stop(30)
     assert status == 0
+
+
+@pytest.mark.long
+@pytest.mark.integration
+async def test_schedule_reports_its_trial_restores(
+    cluster: LocalCluster, db: Database, tmp_path: Path
+) -> None:
+    options = [str(tmp_path), "--every", "1s", "--trial-every", "1s"]
+    scheduler = Program(*CLIENT_COMMAND, "--seeds", cluster.seeds, "backup", "schedule", *options)
+    try:
+        await until(lambda: scheduler.all_output().count("trial restore: passed") > 1, "two trials")
+    finally:
+        assert await scheduler.stop(30) == 0
+    assert [*(await db.status())["nodes"]["n1"]["trials"]] == [str(tmp_path)]
+    await backups.stop_continuous(db, tmp_path)
+    assert "trials" not in (await db.status())["nodes"]["n1"]

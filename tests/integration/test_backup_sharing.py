@@ -115,9 +115,9 @@ async def test_rebuilt_cluster_continues_its_backups_once_restored(tmp_path: Pat
             assert (await rebuilt.table("session").get("price")).value == "real"
             for _ in range(2):
                 await backups.create_backup(rebuilt, tmp_path, full_every=1, keep=1)
-            assert list_clusters(tmp_path) == [[2, 6, 10][: life + 2]]
+            assert list_clusters(tmp_path) == [[1, 2, 6, 10][: life + 3]]
     catalog, later = Catalog(DirectoryLocation(str(tmp_path))), datetime.now(UTC) + REBUILD_GRACE
-    assert [int(id[:6]) for id in find_expired(catalog, Retention(1), later)] == [6, 2]
+    assert [int(id[:6]) for id in find_expired(catalog, Retention(1), later)] == [6, 2, 1]
 
 
 @SECOND_IDS

@@ -92,8 +92,9 @@ def test_a_time_outside_the_periods_is_refused_with_the_nearest(tmp_path: Path) 
             await db.table("cart").put("first", 1)
             await archiver.flush()
         await db.table("cart").put("without an archiver", 1)
-        for number, machine in enumerate(simulation.cluster.members()):
-            (machine.stop, machine.kill, machine.lose_power)[number]()
+        _, n2, n3 = simulation.cluster.members()
+        for machine, end in ((n2, n2.stop), (n2, n2.kill), (n3, n3.lose_power)):
+            end()
             await simulation.passing(3000)
             machine.start()
             await simulation.until(machine.is_serving)

@@ -61,15 +61,17 @@ async def choose_backup(
     def choose() -> str:
         catalog = Catalog(open_location(name))
         clusters = Clusters(catalog)
-        chosen = None if cluster is None else clusters.choose(cluster)
-        if chosen is None and backup is None:
-            chosen = _find_default(clusters, identity, is_whole)
+        chosen = None
+        if cluster is not None or backup is None:
+            chosen = choose_cluster(clusters, identity, cluster, is_whole, name)
         found = catalog.select(backup, clusters.list_candidates(chosen))
-        owner = clusters.find_owner(found.id)
+        owner = chosen or clusters.find_owner(found.id)
         if backup is None and owner is not None:
             found = _consider_last_copies(catalog, owner, found, table, is_whole)
-        if cluster is None and owner is not None and _is_foreign(owner, identity, is_whole):
-            warn(name, f"{found.id} is a backup of another cluster, {owner}")
+        if chosen is None and owner is not None:
+            own = None if is_whole else clusters.find_running(identity)
+            if _is_foreign(owner, identity, is_whole) or (own and found.id not in own.ids):
+                warn(name, f"{found.id} is a backup of another cluster, {owner}")
         if backup is None and f"{found.id}/{SUMMARY}" in catalog.files[found.id]:
             warn(name, f"{found.id} is followed by a log; for the later writes, add --at latest")
         return found.id
@@ -80,12 +82,30 @@ async def choose_backup(
 def choose_cluster(
     clusters: Clusters, identity: Identity, cluster: str | None, is_whole: bool, name: str
 ) -> Cluster | None:
-    """Return the cluster that `choose_backup` would take the newest backup of."""
+    """Return the cluster to restore from. Raises InvalidRequest if it may be the wrong copy."""
     if cluster is not None:
         return clusters.choose(cluster)
-    chosen = _find_default(clusters, identity, is_whole)
-    if chosen is not None and _is_foreign(chosen, identity, is_whole):
-        warn(name, f"this is the backup of another cluster, {chosen}")
+    own = clusters.find_running(identity)
+    if own is not None and not is_whole:
+        if own.is_overtaken:
+            problem = f"the backups after {own.ids[-1]} are of a copy of this cluster's disks"
+            warn(name, f"{problem}, or of a state that was rolled back; to use them, add --cluster")
+        return own
+    if (chosen := _find_replaced(clusters, identity, own)) is None:
+        return None
+    if clusters.is_diverged(clusters.find_newest(chosen), identity):
+        raise InvalidRequest(
+            f"{name} has only backups of a copy of this cluster's disks, or of a state that was "
+            f"rolled back; to use them, add --cluster {chosen.label}"
+        )
+    if _is_foreign(chosen, identity, is_whole):
+        problem = f"this is the backup of another cluster, {chosen}"
+        if is_whole and identity.fingerprint.startswith(chosen.fingerprint):
+            problem += "; if that one still runs, give this one its own cluster.id"
+        warn(name, problem)
+    elif chosen != own and len(chosen.series) > 1:
+        problem = f"the newest backups are of a cluster that was rebuilt from {chosen.series[-2]}"
+        warn(name, f"{problem}; if that was a clone, add --cluster {chosen.series[-2]}")
     return chosen
 
 
@@ -100,10 +120,14 @@ def open_source(name: str, backup: str | None, keyring: Keyring | None) -> Sourc
         next(read(), None)  # one key encrypts all records
         return Source(manifest, read, snapshots.read_users(name, manifest, keyring))
     catalog = Catalog(open_location(name))
-    chosen = Clusters(catalog).select(backup, None)
-    catalog.verify(chosen, RECORDS, keyring)
-    users = next((users for _, users in catalog.read(chosen, USERS, keyring)), None)
-    return Source(chosen.snapshot, partial(catalog.read, chosen, RECORDS, keyring), users)
+    return read_backup(catalog, Clusters(catalog).select(backup, None), keyring)
+
+
+def read_backup(catalog: Catalog, backup: Backup, keyring: Keyring | None) -> Source:
+    """Read and verify a backup's records and users. Blocks. Raises DynamoError."""
+    catalog.verify(backup, RECORDS, keyring)
+    users = next((users for _, users in catalog.read(backup, USERS, keyring)), None)
+    return Source(backup.snapshot, partial(catalog.read, backup, RECORDS, keyring), users)
 
 
 def _consider_last_copies(
@@ -126,17 +150,15 @@ def is_snapshot(name: str) -> bool:
     return any((Path(name) / file).exists() for file in (snapshots.MANIFEST, snapshots.RECORDS))
 
 
-def _find_default(clusters: Clusters, identity: Identity, is_whole: bool) -> Cluster | None:
+def _find_replaced(clusters: Clusters, identity: Identity, own: Cluster | None) -> Cluster | None:
     """A cluster that was founded again may have been backed up already, but needs what it lost."""
-    own = clusters.find_running(identity)
-    if own is not None and not is_whole:
-        return own
     earlier = [
         each
         for each in clusters.all
         if identity.fingerprint.startswith(each.fingerprint)
         and (own is None or parse_number(clusters.find_newest(each)) < parse_number(own.ids[0]))
     ]
+    earlier = [each for each in earlier if each.origin.name in (identity.name, "")] or earlier
     return earlier[0] if len(earlier) == 1 else clusters.choose(None)
 
 

@@ -23,12 +23,15 @@ from dynamo.messages.archive import (
     HOLD_MS,
     LOG_PAGE,
     LOG_POSITION,
+    NO_TRIALS,
     RESUME,
     FollowLog,
     LogPage,
     LogPosition,
     MarkLog,
     ReadLog,
+    ReportTables,
+    ReportTrial,
     StopArchive,
 )
 from dynamo.messages.events import Send, Source
@@ -38,10 +41,13 @@ from dynamo.model.system_tables import is_transactional
 from dynamo.model.types import Actor, Instant, ItemKey, TableId
 from dynamo.ports import ARCHIVES, BARRIER, RecordStore
 from dynamo.protocol import PROTOCOL_11
+from dynamo.repair.backup.reports import TableReports, TrialReports
 from dynamo.repair.backup.selection import find_item
 
 ARCHIVES_MAX = 8
-"""Locations that may follow one node."""
+"""Locations that may follow one node, and that may report trial restores to it."""
+BOOTS_MAX = 16
+"""Starts in the status. Raising it tells a copied disk from its original after more restarts."""
 LEASE_MS = 6000.0
 """How long a silent archiver keeps others out. Raising it: a longer gap when one hangs."""
 DELAYED_MAX = 4096
@@ -81,6 +87,8 @@ class ArchiveService(Component):
         self._holds: dict[str, float] = {}
         """When each archive's hold expires."""
         self._delayed: list[Retry] = []
+        self._tables, self._trials = TableReports(), TrialReports(store)
+        self._origin: dict[str, Any] = {}
         with suppress(CorruptData, msgspec.DecodeError):  # the archivers register again
             if stored := store.get_meta(ARCHIVES):
                 names = msgspec.msgpack.decode(stored, type=list[str])
@@ -93,7 +101,13 @@ class ArchiveService(Component):
             MarkLog: self._mark,
             StopArchive: self._stop,
             ReadLog: self._read,
+            ReportTables: self._report_tables,
+            ReportTrial: self._report_trial,
         }
+
+    def identify_store(self, place: str, boots: Sequence[int]) -> None:
+        """Publish what tells this store from a copy: where it lies, and its starts up to now."""
+        self._origin = {"place": place, "boots": [*boots[-BOOTS_MAX:]]}
 
     def holds(self, table: TableConfig) -> str:
         """Return HELD if a strong table's accept must go to `delay`, or else an empty string."""
@@ -140,8 +154,10 @@ class ArchiveService(Component):
                 "has_archiver": now_ms < archive.lease_ends_ms,
                 "kept_bytes": self._store.feed.kept_bytes(),
                 "kept_bytes_max": self._bytes_max,
+                **self._tables.describe(name, self._archives, now_ms),
             }
-        return {"archives": archives} if archives else {}
+        parts = {"archives": archives, "trials": self._trials.describe(now_ms)}
+        return {key: part for key, part in (parts | {"store": self._origin}).items() if part}
 
     def _follow(self, source: Source, request: FollowLog, now: Instant) -> Sequence[Decision]:
         name, now_ms = request.archive, now.monotonic_ms
@@ -156,6 +172,8 @@ class ArchiveService(Component):
             self._save()
         archive = self._archives[name]
         if now_ms >= archive.lease_ends_ms or request.archiver <= archive.archiver:
+            if archive.archiver != request.archiver:
+                self._tables.forget(name)
             archive.archiver, archive.client = request.archiver, source
             archive.lease_ends_ms = now_ms + LEASE_MS
             self._holds.pop(name, None)
@@ -190,9 +208,30 @@ class ArchiveService(Component):
             return [self._describe(source, request.id, archive.archiver)]
         if self._archives.pop(request.archive, None) is not None:
             self._save()
+        self._tables.forget(request.archive)
+        self._trials.forget(request.archive)
         respond = OnDurable(lambda _: [self._describe(source, request.id, "")])
         self._store.put_meta(BARRIER, b"", respond)
         return []
+
+    def _report_tables(
+        self, source: Source, request: ReportTables, now: Instant
+    ) -> Sequence[Decision]:
+        if request.archive in self._archives:
+            self._tables.add(request, now.monotonic_ms)
+        return [self._describe(source, request.id, "")]
+
+    def _report_trial(
+        self, source: Source, request: ReportTrial, now: Instant
+    ) -> Sequence[Decision]:
+        if request.due_in_ms == NO_TRIALS:
+            self._trials.forget(request.archive)
+        elif len({*self._trials.archives, request.archive}) > ARCHIVES_MAX:
+            problem = f"{ARCHIVES_MAX} locations have trial restores; see `dynamo backup stop`"
+            return [Send(source, failed(request.id, Failure(Code.INVALID_REQUEST, problem)))]
+        else:
+            self._trials.add(request, now.monotonic_ms)
+        return [self._describe(source, request.id, "")]
 
     def _read(self, source: Source, request: ReadLog, now: Instant) -> Sequence[Decision]:
         groups = None

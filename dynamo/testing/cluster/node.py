@@ -192,6 +192,7 @@ class Process:
         self.core = core = NodeCore(
             environment.config, identity, engine, metrics, membership, decided.missing
         )
+        core.archive.identify_store("", (*decided.history, decided.number))
         if engine.prefetcher.is_active:
             self._gate = ColdReadGate(engine.prefetcher, lambda: core.kernel.state, metrics)
         self._adopt_epoch()

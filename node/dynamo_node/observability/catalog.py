@@ -275,7 +275,17 @@ CATALOG: dict[str, list[MetricSpec]] = {
             "gauge",
             "archive_lag_seconds",
             "Age of the latest restorable time that an archiver has reported to this node, for the "
-            "location that is furthest behind; 0 without continuous backup.",
+            "location and table that are furthest behind; 0 without continuous backup.",
+        ),
+        MetricSpec(
+            "gauge",
+            "archive_tables_left_out",
+            "This node's tables that an archiver leaves out unasked, and that no other one takes.",
+        ),
+        MetricSpec(
+            "gauge",
+            "archive_trials_failing",
+            "Locations whose last trial restore has failed, or whose next one is overdue.",
         ),
         MetricSpec(
             "gauge",

@@ -73,6 +73,10 @@ class NodeGauges:
             region_members_reachable=reachable,
             archive_lag_seconds=max((each["lag_ms"] / 1000 for each in archives), default=0.0),
             archive_kept_bytes=max((each["kept_bytes"] for each in archives), default=0),
+            archive_tables_left_out=len({name for each in archives for name in each["left_out"]}),
+            archive_trials_failing=sum(
+                bool(each.failure) or each.is_overdue for each in typed.trials.values()
+            ),
         )
 
     def engine(self) -> EngineState:

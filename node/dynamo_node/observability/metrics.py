@@ -52,6 +52,8 @@ class NodeState(NamedTuple):
     region_members_reachable: tuple[tuple[str, int], ...] = ()
     archive_lag_seconds: float = 0.0
     archive_kept_bytes: int = 0
+    archive_tables_left_out: int = 0
+    archive_trials_failing: int = 0
     unconfirmed_partitions: tuple[tuple[str, int], ...] = ()
     compared_age_seconds: tuple[tuple[str, float], ...] = ()
     swept_age_seconds: tuple[tuple[str, float], ...] = ()

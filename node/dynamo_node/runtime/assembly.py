@@ -64,7 +64,7 @@ from dynamo_node.observability.load import LoadSource
 from dynamo_node.observability.traffic import TrafficHistory
 from dynamo_node.observability.vitals.monitor import VitalsMonitor
 from dynamo_node.recovery.reinstate import reinstate_registers
-from dynamo_node.runtime.directory import CannotStart
+from dynamo_node.runtime.directory import CannotStart, identify_place
 from dynamo_node.runtime.engines import mark_suspect, open_store
 from dynamo_node.runtime.node import Node
 from dynamo_node.runtime.peering import keep_linked
@@ -225,12 +225,10 @@ async def _open_core(
             config.partitions,
             this_boot.wall_ms,
         )
-        return (
-            store,
-            this_boot,
-            NodeCore(config, identity, store, metrics, stored, this_boot.missing),
-            roster,
-        )
+        core = NodeCore(config, identity, store, metrics, stored, this_boot.missing)
+        place = identify_place(me.address, Path(me.data)) if me.data else ""
+        core.archive.identify_store(place, (*this_boot.history, this_boot.number))
+        return store, this_boot, core, roster
     except BaseException:
         store.close()
         raise

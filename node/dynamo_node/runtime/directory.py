@@ -4,6 +4,7 @@ import os
 import secrets
 from collections.abc import Iterator
 from contextlib import contextmanager
+from hashlib import sha256
 from pathlib import Path
 
 from dynamo.config import LOCAL_ID, ConfigError, check_cluster_id
@@ -69,6 +70,18 @@ def claim_directory(directory: Path, cluster: str, node: str) -> None:
             f"{directory} holds the data of {owner}, not of {expected}; "
             "check --data, --name and the cluster id",
         )
+
+
+def identify_place(address: str, directory: Path) -> str:
+    """Return a digest that a restart keeps, but a copy of the directory does not.
+
+    A copied file has another inode. A mounted snapshot has another path, or another host.
+    """
+    try:
+        inode = directory.stat().st_ino
+    except OSError:  # The store is in memory.
+        return ""
+    return sha256(repr((address, os.path.realpath(directory), inode)).encode()).hexdigest()[:16]
 
 
 def cluster_id(directory: Path, configured: str = LOCAL_ID) -> str:

@@ -23,7 +23,7 @@ ARCHIVE: tuple[Bound, ...] = (
         "unit/dynamo/storage/test_log_feed.py::test_the_feed_has_every_durable_group",
     ),
     Bound(
-        "continuous backups of one node",
+        "continuous backups of one node, and locations with trial restores",
         ("dynamo.repair.backup.archive:ARCHIVES_MAX",),
         "InvalidRequest",
         "",
@@ -53,7 +53,8 @@ ARCHIVE: tuple[Bound, ...] = (
 )
 
 ARCHIVE_OTHER_LIMITS = {
-    "dynamo.messages.archive:NAME_CHARS_MAX": "length of a location's name",
+    "dynamo.messages.archive:NAME_CHARS_MAX": "length of a location's name, and of a problem",
+    "dynamo.repair.backup.archive:BOOTS_MAX": "starts in a node's status; the oldest is left out",
     f"{_CLIENT}.periods:LAG_MS_MAX": "what counts as recent, or as in the future",
     f"{_CLIENT}.replay:MERGE_BYTES_MAX": "versions of one item in memory; they are merged",
     f"{_CLIENT}.span_writer:SEEN_BYTES_MAX": "duplicate detection; it starts again",

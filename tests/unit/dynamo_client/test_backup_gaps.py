@@ -1,13 +1,12 @@
 """Which older backups matter when the newest lacks a region's data."""
 
 from datetime import UTC, datetime, timedelta
-from types import SimpleNamespace
 from typing import Any
 
+from dynamo_client.backups.continuous.restorable import Restorable, describe_overdue
 from dynamo_client.backups.regions.scope import Scope
 from dynamo_client.backups.repository.last_copies import find_last_copies, find_later_writes
 from dynamo_client.backups.repository.layout import Backup
-from dynamo_client.backups.repository.monitoring import describe_overdue
 from dynamo_client.backups.snapshots.manifest import Manifest
 
 CART = {"name": "cart", "id": 1, "regions": [["eu", 3], ["us", 3]]}
@@ -39,13 +38,12 @@ def test_a_backup_that_read_a_region_after_the_watermark_is_kept() -> None:
 
 
 def test_a_table_that_recent_backups_lack_is_overdue_unless_excluded() -> None:
-    def describe(reason: str, limit_h: int) -> list[str]:
-        intact = [build(3, [CART, CARDS]), build(1, [CART], skipped={"cards": reason})]
-        catalog: Any = SimpleNamespace(intact=lambda _: intact)
-        cluster: Any = SimpleNamespace(ids=())
-        return describe_overdue(catalog, [cluster], 3600 * limit_h, f"{limit_h}h")
+    def describe(reason: str, limit_h: int) -> str | None:
+        restorable = Restorable(round(datetime.now(UTC).timestamp() * 1000))
+        restorable.add_backup(build(3, [CART, CARDS]))
+        restorable.add_backup(build(1, [CART], skipped={"cards": reason}))
+        return describe_overdue(restorable, 3_600_000 * limit_h, f"{limit_h}h")
 
     for reason in ("unreachable", "elsewhere"):
-        (problem,) = describe(reason, 2)
-        assert "cards" in problem
-    assert describe("unreachable", 4) == describe("excluded", 2) == []
+        assert "has cards," in describe(reason, 2)
+    assert describe("unreachable", 4) is describe("excluded", 2) is None

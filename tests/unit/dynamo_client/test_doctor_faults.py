@@ -11,7 +11,9 @@ from threading import Event
 from typing import Any
 
 import pytest
+from backup_checks import flip_bit
 from doctor_checks import Doctor
+from recovery_simulation import archiving
 from served_console import serve_console
 
 from dynamo.config import ClusterConfig, builtin
@@ -19,6 +21,8 @@ from dynamo.health import archives, reports
 from dynamo.messages.archive import FOLLOW_LOG, LOG_POSITION
 from dynamo.transactions.storage import layout
 from dynamo_client import connect
+from dynamo_client.backups.continuous.node_logs import report_trial
+from dynamo_client.backups.continuous.trials import TrialSchedule
 from dynamo_client.backups.restoring.closed_table import close_tables
 from dynamo_node import LocalCluster
 from dynamo_node.observability import diagnostics
@@ -184,6 +188,29 @@ async def test_settings_and_unfinished_work(monkeypatch: pytest.MonkeyPatch) -> 
         async with doctor.turns_red("restores", "Table copy is being restored", "critical"):
             await close_tables(db, ("copy",), "a" * 32, is_new=True)
         await doctor.until(is_blocked_by("restore"), "--can-stop", "n1")
+
+
+async def test_an_archive_that_leaves_out_a_table_or_fails_its_trial(tmp_path: Path) -> None:
+    async with (
+        LocalCluster(config=configure(1, "eu,us")) as cluster,
+        serve_console(cluster, "eu1") as http,
+        connect(cluster.seeds, regions=["us"]) as db,
+        AsyncExitStack() as stack,
+    ):
+        doctor = Doctor(cluster.seeds)
+        await db.table("cart").put("k", "value")
+        await stack.enter_async_context(archiving(db, tmp_path, commit_interval_s=0.2))
+        async with doctor.turns_red("backups", "leaves out cards"):
+            await db.create_table("cards", regions={"eu": 1}, r=1, w=1)
+        assert "dynamo_archive_tables_left_out 1.0" in (await http.get("/metrics")).html
+        await stack.aclose()
+        async with doctor.turns_red("backups", "is damaged"):
+            flip_bit(tmp_path, "000001-*/records.*")
+            await TrialSchedule(str(tmp_path), "1d", None, print).run_if_due(db, 0)
+        assert "dynamo_archive_trials_failing 1.0" in (await http.get("/metrics")).html
+        await http.get("/console", lambda page: "trial restore" in page.html)
+        async with doctor.turns_red("backups", "is overdue"):
+            await report_trial(db, str(tmp_path), "", 0)
 
 
 async def test_a_wrong_clock(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -1,7 +1,8 @@
 """Runs a continuous backup (decision 280).
 
     mark points ─▶ queue ─▶ copy the logs into the span ─▶ commit
-    take a backup when one is due, or a log has a gap ─▶ it begins the next span
+    take a backup when one is due, a log has a gap or the chain is damaged ─▶ the next span
+    tell the nodes which tables are behind or left out, and the result of trial restores
 
 Marking goes on while the location is down. Until a new backup is complete, its span and the
 previous one are both written.
@@ -9,7 +10,6 @@ previous one are both written.
 
 import asyncio
 import logging
-import os
 from collections.abc import Callable, Iterator
 from contextlib import AsyncExitStack, contextmanager, suppress
 from datetime import datetime
@@ -17,20 +17,26 @@ from pathlib import Path
 
 from dynamo.encryption.keyring import Keyring
 from dynamo.errors import Code, DynamoError, Failure, InvalidRequest
-from dynamo.messages.archive import NAME_CHARS_MAX
+from dynamo.messages.archive import NO_TRIALS
 from dynamo.model.types import NodeId
 from dynamo.terminal import escape_controls
 from dynamo.util.durations import duration_ms
+from dynamo_client._cluster.statuses import parse_statuses
 from dynamo_client.backups.continuous.node_logs import (
     LeaseLost,
     NodeLogs,
+    name_archive,
     read_clock_ms,
+    report_trial,
     require_protocol,
 )
-from dynamo_client.backups.continuous.periods import LAG_MS_MAX, MARKING_MS_MAX, to_datetime
+from dynamo_client.backups.continuous.periods import LAG_MS_MAX, MARKING_MS_MAX, Span, to_datetime
 from dynamo_client.backups.continuous.points import PointMarker
 from dynamo_client.backups.continuous.replay import load_timeline
+from dynamo_client.backups.continuous.reporting import TableReporter
+from dynamo_client.backups.continuous.restorable import Restorable, find_restorable
 from dynamo_client.backups.continuous.span_writer import Marked, SpanWriter
+from dynamo_client.backups.continuous.trials import TrialSchedule
 from dynamo_client.backups.keys import (
     check_plaintext_allowed,
     choose_keyring,
@@ -38,9 +44,9 @@ from dynamo_client.backups.keys import (
 )
 from dynamo_client.backups.regions.plan import RegionFilter
 from dynamo_client.backups.repository.catalog import Catalog
-from dynamo_client.backups.repository.clusters import Clusters, identify
-from dynamo_client.backups.repository.layout import SUMMARY, Backup, describe_key
-from dynamo_client.backups.repository.locations import open_location
+from dynamo_client.backups.repository.clusters import Clusters, Identity, identify
+from dynamo_client.backups.repository.layout import SUMMARY, Backup, decode_backup, describe_key
+from dynamo_client.backups.repository.locations import MANIFEST, open_location
 from dynamo_client.backups.repository.retention import Retention, prune_after_backup
 from dynamo_client.backups.repository.spans import DamagedLog, Stream, Summary, read_summary
 from dynamo_client.backups.repository.writer import FULL_EVERY, take_backup
@@ -54,6 +60,8 @@ EVERY = "6h"
 POINT_INTERVAL_S = 2.0
 COMMIT_INTERVAL_S = 15.0
 """Raising it: fewer files, and the latest restorable time trails by that much more."""
+CHECK_EVERY = 2
+"""Commit intervals between two listings of the backup's chain, and between two reports."""
 RETRY_S, RETRY_S_MAX = 1.0, 300.0
 """The pause before a further backup doubles while each leaves the need for another."""
 YIELD_AFTER_S = 60.0
@@ -69,7 +77,9 @@ class Archiver:
 
     Any number may run for one location: the oldest works, and the others stand by. A backup is
     taken `every` so often, and `retention` then deletes old ones with their logs. `on_backup`
-    receives it and the deleted ids. The other arguments are those of `create_backup`.
+    receives it and the deleted ids. With `trial_every`, such as `1d`, it reads the latest state
+    back as a restore would; `on_trial` receives why that failed, or an empty string. The other
+    arguments are those of `create_backup`.
     """
 
     def __init__(
@@ -86,6 +96,8 @@ class Archiver:
         point_interval_s: float = POINT_INTERVAL_S,
         commit_interval_s: float = COMMIT_INTERVAL_S,
         on_backup: Callable[[Backup, list[str]], None] = lambda backup, pruned: None,
+        trial_every: str | None = None,
+        on_trial: Callable[[str], None] = lambda failure: None,
     ) -> None:
         try:
             self._every_s = duration_ms(every) / 1000
@@ -96,6 +108,12 @@ class Archiver:
         self.retention, self._full_every, self._on_backup = retention, full_every, on_backup
         self._key_file, self._plaintext, self._from_regions = key_file, plaintext, from_regions
         self._point_interval_s, self._commit_interval_s = point_interval_s, commit_interval_s
+        self._check_interval_s, self._chain_check_due_s = CHECK_EVERY * commit_interval_s, 0.0
+        self._trials: TrialSchedule | None = None
+        if trial_every is not None:
+            self._trials = TrialSchedule(str(location), trial_every, key_file, on_trial)
+        self._restorable = Restorable(0)
+        self._boots: dict[str, int] = {}
         self._writers: list[SpanWriter] = []
         self._latest: Marked | None = None
         self._has_resumed = False
@@ -124,12 +142,15 @@ class Archiver:
             keyring = await choose_keyring(db, self._key_file, self._plaintext)
             self._logs = NodeLogs(db, self._archive, self._describe_progress)
             marker = PointMarker(db, self._logs, self._archive, self._from_regions, bool(keyring))
+            self._reporter = TableReporter(self._logs, self._check_interval_s)
             with suppress(LeaseLost):
                 await self._logs.renew(marker.select().nodes)
             while True:
                 with suppress(LeaseLost), self._report("marking"):
                     await self._logs.renew(marker.select().nodes)
                     await self._lead(marker)
+                with self._report("standing by"):
+                    await self._stand_by(marker)
                 await asyncio.sleep(self._point_interval_s)
 
     async def flush(self, timeout_s: float = 30.0) -> datetime:
@@ -161,7 +182,7 @@ class Archiver:
             times_ms = [cut.time_ms for cut in cuts if cut and cut.started_ms >= wanted_ms]
             return to_datetime(times_ms[-1]) if times_ms else None
         with suppress(DynamoError):
-            timeline = await load_timeline(self._caller, self._location.name)
+            timeline = await load_timeline(self._caller, self._location.name, is_own=True)
             # A period ends in the future if the clocks have been set back.
             limit = to_datetime(read_clock_ms(self._caller) + LAG_MS_MAX)
             for period in timeline.list_periods():
@@ -169,10 +190,25 @@ class Archiver:
                     return period.end
         return None
 
+    async def _stand_by(self, marker: PointMarker) -> None:
+        """Raise InvalidRequest if the working archiver leaves out tables that this one takes."""
+        selection = marker.select()
+        if selection.view.ring.regions:
+            if _now_s() >= self._chain_check_due_s:
+                await self._assess(identify(await self._db.status()))
+                self._chain_check_due_s = _now_s() + self._check_interval_s
+            if tables := await self._reporter.report_standby(selection, self._restorable):
+                raise InvalidRequest(
+                    f"another archiver works for {self._location.name}, and leaves out "
+                    f"{', '.join(tables)}; give each region's archiver its own location"
+                )
+
     async def _lead(self, marker: PointMarker) -> None:
         """Work until the lease is lost."""
         self.is_active, self._stored_s = True, _now_s()
-        jobs = self._mark_points(marker), self._store_points(), self._take_backups()
+        self._problems.pop("standing by", None)
+        jobs = [self._mark_points(marker), self._store_points(), self._take_backups()]
+        jobs += [self._watch(marker), *([self._run_trials(self._trials)] if self._trials else [])]
         tasks = [asyncio.create_task(job) for job in jobs]
         try:
             for task in (await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED))[0]:
@@ -229,12 +265,54 @@ class Archiver:
     async def _advance(self, writer: SpanWriter, is_due: bool) -> None:
         if writer.waiting:
             await writer.store_next()
+        boots = self._boots.items()
+        writer.summary.boots = {actor: at for actor, at in boots if actor in writer.summary.actors}
         is_awaited = not writer.restorable or writer.restorable.started_ms < self._flush_ms
         if is_due or (is_awaited and not writer.waiting):
-            await writer.commit()
+            is_flushed = is_awaited and writer.restorable is not None
+            checks_chain = is_flushed or _now_s() >= self._chain_check_due_s
+            if await writer.commit(checks_chain=checks_chain) and writer.is_finished:
+                self._update_restorable().add_span(Span(writer.chain[0], writer.summary))
+                if checks_chain:
+                    self._chain_check_due_s = _now_s() + self._check_interval_s - POINT_INTERVAL_S
         if writer.is_gone:
+            await self._assess(identify(await self._db.status()))
             _log.warning("backup %s is deleted, damaged or taken over; taking a new one", writer.id)
             self._writers.remove(writer)
+
+    async def _assess(self, identity: Identity) -> None:
+        """Compute the figure anew from the location. Between two calls, commits advance it."""
+
+        def assess(now_ms: int) -> Restorable:
+            catalog = Catalog(self._location)
+            own = Clusters(catalog).find_running(identity)
+            return find_restorable(catalog, own.ids if own else (), now_ms)
+
+        self._restorable = await asyncio.to_thread(assess, read_clock_ms(self._db))
+
+    def _update_restorable(self) -> Restorable:
+        self._restorable.now_ms = read_clock_ms(self._db)
+        return self._restorable
+
+    async def _watch(self, marker: PointMarker) -> None:
+        """Keep the nodes' view of the tables current, and the spans' view of the nodes."""
+        while True:
+            with self._report("reporting"):
+                await self._reporter.report(
+                    marker.select(), self._update_restorable(), self.problem
+                )
+            await asyncio.sleep(self._check_interval_s)
+            with self._report("reading the status"):
+                self._boots |= identify(await self._db.status()).list_boots()
+
+    async def _run_trials(self, trials: TrialSchedule) -> None:
+        while True:
+            if any(each.is_finished and each.restorable for each in self._writers):
+                with self._report("reporting a trial restore"):
+                    await trials.run_if_due(self._db, self._check_interval_s)
+                await asyncio.sleep(self._check_interval_s)
+            else:
+                await asyncio.sleep(self._point_interval_s)
 
     async def _take_backups(self) -> None:
         while True:
@@ -262,24 +340,39 @@ class Archiver:
         return describe_key(load_optional_keyring(self._key_file)) != self._backup_key
 
     async def _resume(self) -> None:
-        """Continue the cluster's newest span, if it has a usable one."""
-        identity, keyring = identify(await self._db.status()), self._load_keyring()
+        """Continue the cluster's newest span, if it is usable and provably of these very nodes.
 
-        def find_span() -> tuple[Backup, Summary] | None:
+        Once every node has restarted, they may be running on a copy or an old image of their
+        disks. Such a log goes on from the same positions, with another history.
+        """
+        status, keyring = await self._db.status(), self._load_keyring()
+        identity, nodes = identify(status), parse_statuses(status).values()
+        self._boots = identity.list_boots()
+
+        def find_span() -> tuple[list[Backup], Summary] | None:
             catalog = Catalog(self._location)
             own = Clusters(catalog).find_running(identity)
-            for backup in reversed(catalog.intact(own.ids if own else ())):
+            for backup in reversed(catalog.intact(own.ids if own and not own.is_overtaken else ())):
                 if f"{backup.id}/{SUMMARY}" in catalog.files[backup.id]:
                     with suppress(DamagedLog):
-                        return backup, read_summary(self._location, backup.id)
+                        return catalog.chain(backup), read_summary(self._location, backup.id)
                     break
             return None
 
         found = await asyncio.to_thread(find_span)
+        await self._assess(identity)
+        if self._trials is None and any(self._archive in node.trials for node in nodes):
+            await report_trial(self._db, self._archive, "", NO_TRIALS)
         if found is not None and found[1].is_encrypted == bool(keyring):
-            backup, summary = found
-            writer = SpanWriter(self._logs, self._location, summary, keyring)
-            writer.resume(backup)
+            chain, summary = found
+            if (
+                self._boots
+                and summary.boots
+                and summary.boots.items().isdisjoint(self._boots.items())
+            ):
+                return
+            backup, writer = chain[0], SpanWriter(self._logs, self._location, summary, keyring)
+            writer.resume(chain)
             self._writers, self._backup_key = [writer], backup.key
             age_s = max(self._db.time_ms() / 1000 - backup.taken.timestamp(), 0)
             self._backup_due_s = _now_s() + self._every_s - age_s
@@ -311,6 +404,7 @@ class Archiver:
         options = keyring, self._full_every, progress, self._from_regions
         try:
             backup = await take_backup(self._db, self._location, *options, begin)
+            chain = await asyncio.to_thread(self._list_chain, backup)
         except DynamoError:
             for writer in created:
                 await self._abandon(writer)
@@ -322,10 +416,17 @@ class Archiver:
                     while earlier.waiting:
                         await earlier.store_next()
                     await earlier.commit()
-            writer.is_finished, self._writers, self._backup_key = True, [writer], backup.key
+            writer.chain, self._writers, self._backup_key = chain, [writer], backup.key
+            self._update_restorable().add_backup(backup)
         self._backup_due_s = started_s + self._every_s
         pruned = await asyncio.to_thread(prune_after_backup, self._location, self.retention, backup)
         self._on_backup(backup, pruned)
+
+    def _list_chain(self, backup: Backup) -> list[Backup]:
+        chain = [backup]
+        while (id := chain[-1].parent) is not None:
+            chain.append(decode_backup(id, self._location.read(f"{id}/{MANIFEST}")))
+        return chain
 
     async def _require_key(self) -> None:
         """Raise InvalidRequest if there is no key, and a node has turned on encryption."""
@@ -367,8 +468,8 @@ class Archiver:
     def _describe_progress(self, node: NodeId) -> tuple[str, int, int]:
         """Return how far a node may release its log, and the archive's lag."""
         found = self._latest.cut.positions.get(node) if self._latest else None
-        cuts = [each.restorable for each in self._writers if each.is_finished and each.restorable]
-        lag_ms = max(read_clock_ms(self._db) - cuts[-1].time_ms, 0) if cuts else -1
+        measured_ms = self._update_restorable().measure_lag_ms() if self._has_resumed else None
+        lag_ms = -1 if measured_ms is None else measured_ms
         if found is None or not self._has_resumed:
             return "", 0, lag_ms
         needed = [each.stored.get(node) or Stream(found.stream, 0, "") for each in self._writers]
@@ -388,17 +489,6 @@ class Archiver:
             self._problems[activity] = str(error)
         else:
             self._problems.pop(activity, None)
-
-
-def name_archive(location: str) -> str:
-    """Return the name under which the nodes know a location. Raises InvalidRequest."""
-    is_bucket = location.startswith("s3://")
-    name = location.rstrip("/") if is_bucket else os.path.abspath(Path(location).expanduser())
-    if len(name) > NAME_CHARS_MAX:
-        raise InvalidRequest(
-            f"the location has {len(name)} characters; use {NAME_CHARS_MAX} at most"
-        )
-    return name.encode(errors="replace").decode()
 
 
 def _now_s() -> float:

@@ -9,11 +9,14 @@ snapshot (decision 122), whatever the clocks say.
 """
 
 import asyncio
+import os
 import secrets
 from collections.abc import Callable, Collection, Iterable, Mapping
+from pathlib import Path
 from typing import NamedTuple
 
 from dynamo.errors import InvalidRequest, Unavailable
+from dynamo.inputs.errors import warn
 from dynamo.messages.archive import (
     FOLLOW_LOG,
     HOLD,
@@ -22,8 +25,11 @@ from dynamo.messages.archive import (
     LOG_POSITION,
     MARK,
     MARK_LOG,
+    NAME_CHARS_MAX,
     READ_LOG,
     RENEW,
+    REPORT_TABLES,
+    REPORT_TRIAL,
     RESUME,
     STOP_ARCHIVE,
     LogPage,
@@ -31,7 +37,7 @@ from dynamo.messages.archive import (
 )
 from dynamo.model.system_tables import CATALOG
 from dynamo.model.types import NodeId, TableId
-from dynamo.protocol import PROTOCOL_11
+from dynamo.protocol import PROTOCOL_11, PROTOCOL_12
 from dynamo_client._cluster.view import View
 from dynamo_client.backups.users import filter_by_version
 from dynamo_client.database import Database
@@ -105,6 +111,14 @@ class NodeLogs:
             return None
         return page
 
+    async def report_tables(
+        self, bodies: Mapping[NodeId, tuple[object, ...]], valid_ms: int
+    ) -> None:
+        """Send each node its `ReportTables`, from `problem` to `is_standby`."""
+        nodes = filter_by_version(self._db, bodies, PROTOCOL_12)
+        reports = {node: (self._archive, *bodies[node], valid_ms) for node in nodes}
+        await _ask_all(self._db, REPORT_TABLES, reports)
+
     def _require_oldest(self, positions: Positions) -> None:
         if any("" < each.archiver < self._name for each in positions.values()):
             raise LeaseLost
@@ -125,6 +139,30 @@ async def stop_archive(db: Database, archive: str) -> list[NodeId]:
     if any(each.archiver for each in found.values()):
         raise InvalidRequest(f"an archiver is writing to {archive}; stop it first")
     return [node for node in members if node not in found]
+
+
+async def report_trial(db: Database, archive: str, failure: str, due_in_ms: int) -> None:
+    """Send a `ReportTrial` to the nodes that can be reached. Raises DynamoError."""
+    if not (nodes := filter_by_version(db, db.view().rings.members, PROTOCOL_12)):
+        warn(archive, "no node can record the trial restore for `doctor`; start or upgrade them")
+    body = archive, shorten_problem(failure), due_in_ms
+    await _ask_all(db, REPORT_TRIAL, dict.fromkeys(nodes, body))
+
+
+def shorten_problem(problem: str) -> str:
+    """Return as much of a text as a report can carry."""
+    return problem[:NAME_CHARS_MAX].encode(errors="replace").decode()
+
+
+def name_archive(location: str) -> str:
+    """Return the name under which the nodes know a location. Raises InvalidRequest."""
+    is_bucket = location.startswith("s3://")
+    name = location.rstrip("/") if is_bucket else os.path.abspath(Path(location).expanduser())
+    if len(name) > NAME_CHARS_MAX:
+        raise InvalidRequest(
+            f"the location has {len(name)} characters; use {NAME_CHARS_MAX} at most"
+        )
+    return name.encode(errors="replace").decode()
 
 
 async def _ask_all(

@@ -55,15 +55,23 @@ class Span(NamedTuple):
 
     def list_intervals(self, table: str | None) -> list[Interval]:
         """Return the stretches in which a table, or for None the cluster, is restorable."""
-        names, intervals = set[str](), list[Interval]()
+        return [
+            interval
+            for interval, names, incomplete in self.list_stretches()
+            if is_restorable(table, names, incomplete)
+        ]
+
+    def list_stretches(self) -> list[tuple[Interval, set[str], set[str]]]:
+        """Return the undamaged stretches, each with its tables and the incomplete ones."""
+        names, found = set[str](), []
         for stretch in self.summary.stretches:
             names = names.difference(stretch.removed).union(stretch.added)
             last_ms = stretch.last_ms
             if self.intact_until_ms is not None:
                 last_ms = min(last_ms, self.intact_until_ms)
-            if stretch.first_ms <= last_ms and is_restorable(table, names, stretch.incomplete):
-                intervals.append((stretch.first_ms, last_ms))
-        return intervals
+            if stretch.first_ms <= last_ms:
+                found.append(((stretch.first_ms, last_ms), names, {*stretch.incomplete}))
+        return found
 
 
 class Timeline:

@@ -66,9 +66,17 @@ _ORDINAL_BYTES = 4
 
 
 async def load_timeline(
-    db: Database, name: str, cluster: str | None = None, *, is_whole: bool = False
+    db: Database,
+    name: str,
+    cluster: str | None = None,
+    *,
+    is_whole: bool = False,
+    is_own: bool = False,
 ) -> Timeline:
-    """Return the spans of `cluster`; by default, as for a backup. Raises DynamoError."""
+    """Return the spans of `cluster`; by default, as for a backup. Raises DynamoError.
+
+    With `is_own`, they are those of the connected cluster, even if it has none.
+    """
     identity = identify(await db.status())
 
     def load() -> Timeline:
@@ -76,6 +84,9 @@ async def load_timeline(
             raise InvalidRequest(f"{name} is a single snapshot; omit --at")
         catalog = Catalog(open_location(name))
         clusters = Clusters(catalog)
+        if is_own:
+            own = clusters.find_running(identity)
+            return Timeline(catalog, own.ids if own else ())
         chosen = choose_cluster(clusters, identity, cluster, is_whole, name)
         return Timeline(catalog, clusters.list_candidates(chosen))
 
@@ -90,18 +101,25 @@ async def open_point(
     *,
     table: str | None = None,
     cluster: str | None = None,
+    is_own: bool = False,
 ) -> Source:
     """Return the cluster's state at a time, or only the records that `table` needs.
 
     Raises NotRestorable, CorruptData, KeyUnavailable, LocationError.
     """
     time = parse_time(at, db.time_ms())
-    timeline = await load_timeline(db, name, cluster, is_whole=table is None)
+    timeline = await load_timeline(db, name, cluster, is_whole=table is None, is_own=is_own)
     span, until_ms = timeline.choose(time, table, read_clock_ms(db))
     if time is None:
         _warn_if_superseded(timeline, span, until_ms, table)
-    replay = _Replay(timeline.catalog, span, keyring, table)
-    return await asyncio.to_thread(replay.run, until_ms)
+    return await asyncio.to_thread(replay_span, timeline.catalog, span, until_ms, keyring, table)
+
+
+def replay_span(
+    catalog: Catalog, span: Span, until_ms: int, keyring: Keyring | None, table: str | None
+) -> Source:
+    """Return the state at a span's last point up to a time. Blocks. Raises DynamoError."""
+    return _Replay(catalog, span, keyring, table).run(until_ms)
 
 
 async def open_backup_or_point(

@@ -11,16 +11,19 @@ from contextlib import suppress
 from typing import NamedTuple
 
 from dynamo.encryption.keyring import Keyring
+from dynamo.errors import InvalidRequest
 from dynamo.messages.archive import LogPage
 from dynamo.model.restores import RESTORING_FLAG
 from dynamo.model.types import NodeId, TableId
 from dynamo_client.backups.continuous.completeness import Selection, judge_point
 from dynamo_client.backups.continuous.node_logs import PAGE_TIMEOUT_MS, Cut, NodeLogs
 from dynamo_client.backups.continuous.periods import GAP_MS_MAX, MARKING_MS_MAX
+from dynamo_client.backups.repository.catalog import Catalog
 from dynamo_client.backups.repository.files import LocationError
 from dynamo_client.backups.repository.layout import SUMMARY, Backup, name_mark
 from dynamo_client.backups.repository.locations import MANIFEST, Location
 from dynamo_client.backups.repository.spans import (
+    DamagedLog,
     Entry,
     Point,
     Rows,
@@ -32,6 +35,7 @@ from dynamo_client.backups.repository.spans import (
     encode_summary,
     find_missing_chunk,
     name_chunk,
+    read_summary,
 )
 from dynamo_client.backups.repository.streams import ROW_OVERHEAD_BYTES
 from dynamo_client.backups.snapshots.manifest import Manifest
@@ -69,8 +73,8 @@ class SpanWriter:
         self._logs, self._location, self.summary, self.keyring = logs, location, summary, keyring
         self.id = ""
         """The backup. Until it is known, the writer only keeps the nodes from releasing groups."""
-        self.is_finished = False
-        """Whether the backup is complete."""
+        self.chain: list[Backup] = []
+        """The backup and its ancestors, once it is complete."""
         self.needs_backup = self.is_gone = False
         self.waiting: deque[Marked] = deque(maxlen=POINTS_MAX)
         self.stored = dict(summary.streams)
@@ -93,18 +97,22 @@ class SpanWriter:
         for stretch in summary.stretches:
             self._names = self._names.difference(stretch.removed).union(stretch.added)
 
+    @property
+    def is_finished(self) -> bool:
+        return bool(self.chain)
+
     def attach(self, id: str, manifest: Manifest) -> None:
         """Name the backup. Only cuts that begin from now on may be added."""
         self.id, self._saved_ids = id, {table["id"] for table in manifest.tables}
         self.summary.actors.update(manifest.writers.values())
 
-    def resume(self, backup: Backup) -> None:
+    def resume(self, chain: list[Backup]) -> None:
         """Continue a stored span, once there is a point worth replacing its summary for.
 
         An archiver that reaches only a few nodes must not displace one that reaches the rest.
         """
-        self.attach(backup.id, backup.snapshot)
-        self.is_finished = self._is_silent = True
+        self.attach(chain[0].id, chain[0].snapshot)
+        self.chain, self._is_silent = chain, True
         self._summaries = [encode_summary(self.summary)]
 
     def enqueue(self, marked: Marked) -> None:
@@ -131,21 +139,22 @@ class SpanWriter:
         if self._bytes < CHUNK_BYTES and self.waiting[0] is marked:
             self._add_point(self.waiting.popleft())
 
-    async def commit(self) -> None:
-        """Store what has been read. Raises DynamoError."""
+    async def commit(self, *, checks_chain: bool = False) -> bool:
+        """Store what has been read; return whether `summary` is stored. Raises DynamoError."""
         if self._is_silent:
-            return
+            return False
         await self._write_chunk()
         if self.is_finished and self._summaries:
-            self.is_gone = not await asyncio.to_thread(self._is_intact)
+            self.is_gone = not await asyncio.to_thread(self._is_intact, checks_chain)
         if not self.is_gone:
             file, content = f"{self.id}/{SUMMARY}", encode_summary(self.summary)
             self._summaries = [*self._summaries[:2], content]
             await asyncio.to_thread(self._location.replace, file, content)
             self.stored, self.restorable = dict(self.summary.streams), self._latest
             self._summaries, self._committed_chunks = [content], self._chunks
+        return not self.is_gone
 
-    def _is_intact(self) -> bool:
+    def _is_intact(self, checks_chain: bool) -> bool:
         """Return False if the backup is deleted or damaged, or another archiver has the span."""
         files = self._location.list_folder(self.id)
         if f"{self.id}/{MANIFEST}" not in files:
@@ -156,7 +165,15 @@ class SpanWriter:
         summary = f"{self.id}/{SUMMARY}"
         if summary not in files or files.keys() & map(name_mark, [*files]):
             return False
-        return self._location.read(summary) in self._summaries and not self._lacks_chunk()
+        if checks_chain:
+            catalog = Catalog(self._location, only=[each.id for each in self.chain])
+            if not catalog.intact([self.id]):
+                return False
+        try:  # An earlier release's summary has fewer fields.
+            stored = encode_summary(read_summary(self._location, self.id))
+        except (DamagedLog, InvalidRequest):
+            return False
+        return stored in self._summaries and not self._lacks_chunk()
 
     def _lacks_chunk(self) -> bool:
         """The more chunks a span has, the less often they are listed."""
@@ -242,6 +259,7 @@ class SpanWriter:
         )
         if cut.time_ms <= last_ms or cut.time_ms - cut.started_ms > MARKING_MS_MAX:
             return
+        summary.skipped = selection.skipped
         self._entries.append(Point(cut.time_ms, verdict.incomplete, verdict.scope, cut.started_ms))
         self._extend_stretches(cut.time_ms, list_open_tables(schema), verdict.incomplete)
         self._is_silent &= len(verdict.incomplete) >= len(selection.tables) > 0

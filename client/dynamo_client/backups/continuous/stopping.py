@@ -2,8 +2,7 @@
 
 from dynamo.inputs.errors import warn
 from dynamo_client._cluster.statuses import fetch_statuses
-from dynamo_client.backups.continuous.archiver import name_archive
-from dynamo_client.backups.continuous.node_logs import require_protocol, stop_archive
+from dynamo_client.backups.continuous.node_logs import name_archive, require_protocol, stop_archive
 from dynamo_client.database import Database
 
 
@@ -11,7 +10,7 @@ async def stop_continuous(db: Database, location: str) -> None:
     """Tell the nodes to keep no more log for a location. Raises DynamoError."""
     await require_protocol(db)
     name, nodes = name_archive(location), (await fetch_statuses(db)).values()
-    known = {archive for node in nodes for archive in node.archives}
+    known = {archive for node in nodes for archive in (*node.archives, *node.trials)}
     if known and name not in known:
         warn(name, f"the nodes know no such location, but keep log for {', '.join(sorted(known))}")
     if unreachable := await stop_archive(db, name):

@@ -34,12 +34,18 @@ from dynamo_client.backups.repository.streams import Row, overlay, read_stream
 class Catalog:
     """A location's content at one moment. Every method blocks and may raise LocationError."""
 
-    def __init__(self, location: Location, known: Mapping[str, Backup] | None = None) -> None:
-        """`known` has manifests that need not be read again."""
+    def __init__(
+        self,
+        location: Location,
+        known: Mapping[str, Backup] | None = None,
+        only: Sequence[str] | None = None,
+    ) -> None:
+        """`known` has manifests that need not be read again. `only` lists just those backups."""
         self.location = location
         self.files: dict[str, dict[str, StoredFile]] = {}
         """Each backup's files, oldest backup first, including unfinished ones."""
-        found = {file: entry for file, entry in location.list_files().items() if find_id(file)}
+        listings = [location.list_files()] if only is None else map(location.list_folder, only)
+        found = {file: entry for each in listings for file, entry in each.items() if find_id(file)}
         for file in sorted(found, key=lambda file: (parse_number(file), file)):
             self.files.setdefault(file.partition("/")[0], {})[file] = found[file]
         self.claims: dict[str, Claim] = {}

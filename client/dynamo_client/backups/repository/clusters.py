@@ -1,31 +1,50 @@
 """Tell apart the clusters that back up to one location (decision 198).
 
 A fingerprint is not enough: a copied cluster.yml, or a cluster that was founded again, has the same
-one. A *series* is the backups of one fingerprint whose nodes share a store (an actor id) from one
-backup to the next. A cluster is a series, followed by those of its rebuilds.
+one. A *series* is the backups of one fingerprint whose nodes share a store from one backup to the
+next. A store is an actor id in one place, with one history of starts, so a copied directory is
+another store. A cluster is a series, followed by those of its rebuilds.
 
-Invariant: a series follows another only if it has the same fingerprint, was restored from it, and
-the other has had no backup since.
+Invariants: a series follows another only if it has the same fingerprint and name, was restored or
+copied from it, and the other has had no backup and no restore point since. A running cluster's own
+backups never include those of a series that follows it.
 """
 
 from collections.abc import Collection, Mapping
+from contextlib import suppress
 from dataclasses import dataclass, replace
+from datetime import datetime
 from hashlib import sha256
+from types import MappingProxyType
 from typing import Any, NamedTuple
 
 import msgspec
 
-from dynamo.errors import InvalidRequest
+from dynamo.errors import DynamoError, InvalidRequest
+from dynamo.repair.recovery.rollback_detection import KnownBoots
 from dynamo.terminal import escape_controls
 from dynamo_client._cluster.statuses import parse_statuses
 from dynamo_client.backups.repository.catalog import Catalog
 from dynamo_client.backups.repository.files import LocationError
-from dynamo_client.backups.repository.layout import Backup, parse_number
+from dynamo_client.backups.repository.layout import SUMMARY, Backup, parse_number, parse_time
+from dynamo_client.backups.repository.spans import read_summary
 from dynamo_client.backups.snapshots.manifest import SOURCE_CHARS
 
 FINGERPRINT_CHARS = 8
 _UNCLAIMED = "000000"
 """The suffix of the series that release 0.2.0 wrote."""
+
+
+class Store(NamedTuple):
+    """What tells a node's store from a copy, which has the same actor id."""
+
+    place: str
+    boots: tuple[int, ...]
+    """Its latest starts, oldest first. A claim has only the last."""
+
+    def has_started_as(self, boot: int) -> bool:
+        """Return False if that start is not in this store's past, so another store made it."""
+        return not KnownBoots("", boot).is_rolled_back("", self.boots[-1], self.boots[:-1])
 
 
 class Origin(msgspec.Struct, frozen=True):
@@ -35,6 +54,10 @@ class Origin(msgspec.Struct, frozen=True):
     """`cluster.name`, for display."""
     follows: tuple[str, str] | None = None
     """The series and id of the last backup from before this cluster was rebuilt."""
+    follows_ms: int = 0
+    """When it began to follow. A later restore point of the other shows that this is a clone."""
+    stores: dict[str, Store] = {}
+    """By actor id. Releases up to 0.3.0 record none."""
 
 
 class Identity(NamedTuple):
@@ -45,6 +68,11 @@ class Identity(NamedTuple):
     name: str = ""
     restored_from: str = ""
     """The `Manifest.sha256` of the backup that it was restored from."""
+    stores: Mapping[str, Store] = MappingProxyType({})
+
+    def list_boots(self) -> dict[str, int]:
+        """Return the start of each store's present process, by actor id."""
+        return {actor: store.boots[-1] for actor, store in self.stores.items()}
 
 
 @dataclass(frozen=True)
@@ -58,6 +86,8 @@ class Cluster:
     origin: Origin
     label: str = ""
     """What `--cluster` takes: the start of the fingerprint if that is unique, else the series."""
+    is_overtaken: bool = False
+    """Whether a copy has added to the series. `ids` lacks those backups."""
 
     @property
     def fingerprint(self) -> str:
@@ -74,6 +104,7 @@ class Clusters:
 
     def __init__(self, catalog: Catalog) -> None:
         self._catalog = catalog
+        self._origins: dict[str, Origin | None] = {}
         self.series = _assign_series(catalog)
         """The series of each backup."""
         self.unassigned = [id for id in catalog.files if id not in self.series]
@@ -85,12 +116,15 @@ class Clusters:
                 found.append(Cluster((series,), ids, self._read_origin(ids)))
         found.sort(key=lambda cluster: parse_number(self.find_newest(cluster)))
         joined: list[Cluster] = []
+        self._stages: list[Cluster] = []
+        """Each series with its predecessors, whether or not another follows it."""
         for cluster in found:
             if earlier := self._find_predecessor(cluster, joined):
                 joined.remove(earlier)
                 ids = tuple(sorted(earlier.ids + cluster.ids, key=parse_number))
                 cluster = Cluster(earlier.series + cluster.series, ids, cluster.origin)
             joined.append(cluster)
+            self._stages.append(replace(cluster, label=cluster.series[-1]))
         fingerprints = [cluster.fingerprint for cluster in joined]
         self.all = [
             replace(each, label=each.series[-1])
@@ -98,6 +132,8 @@ class Clusters:
             else replace(each, label=each.fingerprint)
             for each in joined
         ]
+        labelled = {each.series: each for each in self.all}
+        self._stages = [labelled.get(each.series, each) for each in self._stages]
 
     def find_newest(self, cluster: Cluster) -> str:
         """Return the id of a cluster's newest finished backup."""
@@ -108,11 +144,19 @@ class Clusters:
         return next((cluster for cluster in self.all if id in cluster.ids), None)
 
     def find_running(self, identity: Identity) -> Cluster | None:
-        """Return the cluster whose newest series the running one continues."""
-        for cluster in reversed(self.all):
-            if self._is_continued(cluster.series[-1], identity):
-                return cluster
-        return None
+        """Return the running cluster's own backups, without those of a copy or a successor."""
+        found = (self._find_own_part(each, identity) for each in reversed(self._stages))
+        # Of two series that began on one disk image, its own has the later starts.
+        return max(
+            filter(None, found),
+            key=lambda own: self._find_last_shared_boot(self.find_newest(own), identity),
+            default=None,
+        )
+
+    def is_diverged(self, id: str, identity: Identity) -> bool:
+        """Return whether a backup was taken of the running cluster's disks, in another history."""
+        shared = self._pair_stores(id, identity)
+        return bool(shared) and not any(now.has_started_as(then.boots[-1]) for then, now in shared)
 
     def choose(self, name: str | None) -> Cluster | None:
         """Return the cluster that `--cluster` names; without a name, the only one, if any.
@@ -120,6 +164,7 @@ class Clusters:
         Raises InvalidRequest unless the choice is unambiguous.
         """
         found = [cluster for cluster in self.all if name is None or _is_named(cluster, name)]
+        found = [each for each in self._stages if each.series[-1] == name] or found
         if name is None and not found:
             return None
         if len(found) == 1:
@@ -143,26 +188,50 @@ class Clusters:
         ids = {*self._catalog.files} if cluster is None else {*cluster.ids, *self.unassigned}
         return [id for id in self._catalog.files if id in ids]
 
-    def plan_claim(self, identity: Identity) -> tuple[str, Origin]:
+    def plan_claim(self, identity: Identity, taken: datetime) -> tuple[str, Origin]:
         """Return the series of a running cluster's next backup, and the content of its claim."""
         own = self.find_running(identity)
-        suffix = sha256(repr(sorted(identity.actors)).encode()).hexdigest()[: len(_UNCLAIMED)]
-        series = own.series[-1] if own else f"{identity.fingerprint[:FINGERPRINT_CHARS]}-{suffix}"
-        follows = own.origin.follows if own else None
-        return series, Origin(identity.name, follows or self._find_source(identity, own))
+        stores = {
+            actor: Store(each.place, each.boots[-1:]) for actor, each in identity.stores.items()
+        }
+        origin = Origin(identity.name, stores=stores)
+        if own is not None and own.is_overtaken:
+            return self._name_series(identity), origin
+        series = own.series[-1] if own else self._name_series(identity)
+        if own is not None and own.origin.follows:
+            return series, Origin(origin.name, own.origin.follows, own.origin.follows_ms, stores)
+        if (source := self._find_source(identity, own)) is None:
+            return series, origin
+        newest = self.find_newest(source)
+        # The clocks of the two clusters may differ.
+        since_ms = max(round(taken.timestamp() * 1000), self._find_last_point_ms(source))
+        return series, Origin(origin.name, (self.series[newest], newest), since_ms, stores)
 
-    def _find_source(self, identity: Identity, own: Cluster | None) -> tuple[str, str] | None:
-        """Return `Origin.follows` for a cluster that was rebuilt from a backup here."""
-        for backup in self._catalog.backups.values():
+    def _name_series(self, identity: Identity) -> str:
+        """The name depends on the stores' starts only if a copy in the same place has taken it."""
+
+        def name(*parts: object) -> str:
+            suffix = sha256(repr((sorted(identity.actors), parts)).encode()).hexdigest()
+            return f"{identity.fingerprint[:FINGERPRINT_CHARS]}-{suffix[: len(_UNCLAIMED)]}"
+
+        series = name(sorted(store.place for store in identity.stores.values()))
+        ids = (id for id, each in self.series.items() if each == series)
+        is_taken = any(self.is_diverged(id, identity) for id in ids)
+        return name(sorted(identity.stores.items())) if is_taken else series
+
+    def _find_source(self, identity: Identity, own: Cluster | None) -> Cluster | None:
+        """Return the cluster here that the running one was moved or rebuilt from, and succeeds."""
+        for backup in reversed(self._catalog.backups.values()):
             saved, source = backup.snapshot, self.find_owner(backup.id)
-            is_source = (saved.sha256[:SOURCE_CHARS], saved.cluster) == (
-                identity.restored_from[:SOURCE_CHARS],
-                identity.fingerprint,
-            )
-            if is_source and source is not None and source != own:
+            if source is None or source == own or saved.cluster != identity.fingerprint:
+                continue
+            is_restored = saved.sha256[:SOURCE_CHARS] == identity.restored_from[:SOURCE_CHARS]
+            if is_restored or not identity.actors.isdisjoint(saved.writers.values()):
                 newest = self.find_newest(source)
-                if own is None or parse_number(newest) < parse_number(own.ids[0]):
-                    return self.series[newest], newest
+                is_earlier = own is None or parse_number(newest) < parse_number(own.ids[0])
+                is_namesake = len({source.origin.name, identity.name} - {""}) < 2
+                if is_earlier and is_namesake and not self.is_diverged(newest, identity):
+                    return source
         return None
 
     def _find_predecessor(self, cluster: Cluster, earlier: list[Cluster]) -> Cluster | None:
@@ -171,8 +240,42 @@ class Clusters:
         series, last = cluster.origin.follows
         for each in earlier:
             if series in each.series and parse_number(self.find_newest(each)) <= parse_number(last):
-                return each
+                first = next(filter(self._catalog.is_finished, cluster.ids))
+                since_ms = cluster.origin.follows_ms or parse_time(first).timestamp() * 1000
+                return each if self._find_last_point_ms(each) <= since_ms else None
         return None
+
+    def _find_last_point_ms(self, cluster: Cluster) -> int:
+        """Return the time of the last point in a cluster's newest readable log, or 0."""
+        for id in reversed(cluster.ids):
+            if f"{id}/{SUMMARY}" in self._catalog.files[id]:
+                with suppress(DynamoError):
+                    if stretches := read_summary(self._catalog.location, id).stretches:
+                        return stretches[-1].last_ms
+        return 0
+
+    def _find_own_part(self, cluster: Cluster, identity: Identity) -> Cluster | None:
+        """Return a cluster whose last series the running one has written, up to any copy's part."""
+        if not self._is_continued(cluster.series[-1], identity):
+            return None
+        finished = [*filter(self._catalog.is_finished, cluster.ids)]
+        last = next((id for id in finished[::-1] if not self.is_diverged(id, identity)), None)
+        if last is None or self.series[last] != cluster.series[-1]:
+            return None
+        shared = self._pair_stores(last, identity)
+        if shared and all(then.place != now.place for then, now in shared):
+            return None
+        if last == finished[-1]:
+            return cluster
+        return replace(cluster, ids=cluster.ids[: cluster.ids.index(last) + 1], is_overtaken=True)
+
+    def _pair_stores(self, id: str, identity: Identity) -> list[tuple[Store, Store]]:
+        """Return each running store that a backup's claim lists: as it was, and as it is."""
+        stores = (self._read_claim(id) or Origin()).stores
+        return [(stores[actor], now) for actor, now in identity.stores.items() if actor in stores]
+
+    def _find_last_shared_boot(self, id: str, identity: Identity) -> int:
+        return max((then.boots[-1] for then, _ in self._pair_stores(id, identity)), default=0)
 
     def _is_continued(self, series: str, identity: Identity) -> bool:
         """A backup lists only the nodes that were up, so those of earlier backups count too."""
@@ -185,16 +288,21 @@ class Clusters:
         return not actors.isdisjoint(identity.actors)
 
     def _read_origin(self, ids: Collection[str]) -> Origin:
-        claims = [self._catalog.claims[id] for id in ids if id in self._catalog.claims]
-        for claim in reversed(claims[-2:]):  # The newest may be withdrawn meanwhile.
-            try:
-                origin = msgspec.json.decode(self._catalog.location.read(claim.file), type=Origin)
+        claimed = [id for id in ids if id in self._catalog.claims]
+        # The newest may be withdrawn meanwhile.
+        return next(filter(None, map(self._read_claim, reversed(claimed[-2:]))), Origin())
+
+    def _read_claim(self, id: str) -> Origin | None:
+        if id not in self._origins and id in self._catalog.claims:
+            self._origins[id] = None
+            with suppress(LocationError, ValueError, msgspec.DecodeError):
+                content = self._catalog.location.read(self._catalog.claims[id].file)
+                origin = msgspec.json.decode(content, type=Origin)
                 if origin.follows is not None:
                     parse_number(origin.follows[1])
-            except (LocationError, ValueError, msgspec.DecodeError):
-                continue
-            return origin
-        return Origin()
+                if all(store.boots for store in origin.stores.values()):
+                    self._origins[id] = origin
+        return self._origins.get(id)
 
     def _describe(self, cluster: Cluster) -> str:
         newest = self.find_newest(cluster)
@@ -209,7 +317,8 @@ def identify(status: Mapping[str, Any]) -> Identity:
     name = max((node.cluster_name or "" for node in nodes), default="")
     restored_from = max((node.restored_from or "" for node in nodes), default="")
     actors = frozenset(node.actor for node in nodes if node.actor)
-    return Identity(status["cluster"], actors, name, restored_from)
+    stores = {node.actor: Store(node.store.place, node.store.boots) for node in nodes if node.store}
+    return Identity(status["cluster"], actors, name, restored_from, stores)
 
 
 def _assign_series(catalog: Catalog) -> dict[str, str]:
@@ -235,4 +344,4 @@ def _assign_series(catalog: Catalog) -> dict[str, str]:
 def _is_named(cluster: Cluster, name: str) -> bool:
     """A whole fingerprint, as `dynamo status` shows it, is accepted too."""
     is_fingerprint = name.isalnum() and name.lower()[:FINGERPRINT_CHARS] == cluster.fingerprint
-    return is_fingerprint or name in cluster.series or (name != "" and name == cluster.origin.name)
+    return is_fingerprint or (name != "" and name == cluster.origin.name)

@@ -32,8 +32,8 @@ from dynamo_client.backups.repository.spans import DamagedLog, read_summary
 from dynamo_client.backups.repository.verification import check_files
 
 REBUILD_GRACE = timedelta(days=7)
-"""How long the last backup from before a rebuild stays. If the rebuild is really a clone with the
-same id, the original's next backup tells the two apart."""
+"""How long a rebuilt cluster leaves its predecessor's backups alone. If it is really a clone with
+the same id and name, the original's next backup or restore point tells the two apart."""
 OPEN_SPAN_GRACE = timedelta(hours=1)
 """How long after its last point the newest span is taken to have an archiver."""
 
@@ -170,16 +170,23 @@ def find_expired(
     expired -= {backup.id for backup in (*intact[-count:], *_list_survivors(intact, now))}
     expired -= {id for id in undamaged if retention.covers_age(_find_time(catalog, id), now)}
     expired -= _list_needed_spans(catalog, retention, now, intact, expired)
-    for before, after in pairwise(intact):
-        is_last_of_series = clusters.series[before.id] != clusters.series[after.id]
-        if is_last_of_series and now - before.taken < REBUILD_GRACE:
-            expired.discard(before.id)
+    expired -= list_inherited(catalog, clusters, cluster, now)
     for position, id in reversed([*enumerate(ids)]):
         if id in clusters.unassigned and catalog.is_finished(id):
             expired -= {*ids[:position]}  # Any older backup may be its parent.
         elif id not in expired:
             expired.discard(catalog.find_parent(id) or "")
     return [id for id in reversed(ids) if id in expired]
+
+
+def list_inherited(
+    catalog: Catalog, clusters: Clusters, cluster: Cluster, now: datetime
+) -> set[str]:
+    """Return the backups from before a recent rebuild, which may yet prove to be a clone."""
+    ids = {id for id in cluster.ids if clusters.series[id] != cluster.series[-1]}
+    times = [backup.taken for backup in catalog.intact([*ids])]
+    since = max([datetime.fromtimestamp(cluster.origin.follows_ms / 1000, UTC), *times])
+    return ids if now - since < REBUILD_GRACE else set()
 
 
 def _list_needed_spans(

@@ -24,7 +24,7 @@ from dynamo.encryption.errors import NoKeyFile
 from dynamo.encryption.keyring import Keyring, read_key_id
 from dynamo.errors import CorruptData
 from dynamo.inputs.json_files import parse_json
-from dynamo_client.backups.regions.scope import Scope
+from dynamo_client.backups.regions.scope import Reason, Scope
 from dynamo_client.backups.repository.files import MissingFile
 from dynamo_client.backups.repository.layout import CHUNKS, SUMMARY, name_mark
 from dynamo_client.backups.repository.locations import Location
@@ -101,6 +101,10 @@ class Summary(Struct):
     """The tables of which the backup or the log lacks a part."""
     whole_ms: dict[str, int] = field(default_factory=dict)
     """By table id and region, when enough of the region's logs were last archived."""
+    skipped: dict[str, Reason] | None = None
+    """The tables that the last point leaves out. Release 0.3.0 does not say."""
+    boots: dict[str, int] = field(default_factory=dict)
+    """By actor id, the start of the process that was last seen writing the log."""
     format: int = FORMAT
 
 

@@ -124,7 +124,9 @@ def _choose_parent(
 def _find_latest(catalog: Catalog, clusters: Clusters, identity: Identity) -> Backup | None:
     """Return the running cluster's newest backup, unless that has a problem."""
     own = clusters.find_running(identity)
-    return next(iter(catalog.intact([clusters.find_newest(own)] if own else [])), None)
+    if own is None or own.is_overtaken:
+        return None
+    return next(iter(catalog.intact([clusters.find_newest(own)])), None)
 
 
 async def _claim_id(
@@ -148,7 +150,7 @@ def _try_claim(
     claim, or has seen a newer backup than `parent`, which the writer then sees too.
     """
     catalog = catalog.reload()
-    series, origin = Clusters(catalog).plan_claim(identity)
+    series, origin = Clusters(catalog).plan_claim(identity, taken)
     number = max(map(parse_number, catalog.files), default=0) + 1
     id = build_id(number, taken)
     claim = name_claim(id, series, parent.id if parent else None, secrets.token_hex(8))

@@ -8,24 +8,27 @@ from dynamo_client.backups.repository.clusters import Clusters, identify
 from dynamo_client.backups.repository.deletion import delete_backups
 from dynamo_client.backups.repository.last_copies import find_last_copies
 from dynamo_client.backups.repository.locations import open_location
-from dynamo_client.backups.repository.retention import Retention, prune
+from dynamo_client.backups.repository.retention import Retention, list_inherited, prune
 from dynamo_client.database import Database
 
 
 async def expire_archive(db: Database, location: str, keep_for: str | None) -> None:
     """Prune this cluster's backups by age; without `keep_for`, delete even the newest.
 
-    The last copy of a table that was lost with its region stays. Raises DynamoError.
+    The last copy of a table that was lost with its region stays, and so does the archive of a
+    cluster that this one has only just succeeded. Raises DynamoError.
     """
     identity, now = identify(await db.status()), datetime.fromtimestamp(db.time_ms() / 1000, UTC)
 
     def expire() -> None:
         catalog = Catalog(open_location(location))
-        if (own := Clusters(catalog).find_running(identity)) is None:
+        clusters = Clusters(catalog)
+        if (own := clusters.find_running(identity)) is None:
             return
         if keep_for is not None or find_last_copies(catalog.intact(own.ids)):
             prune(catalog, Retention(1, keep_for), own, now=now)
         else:
-            delete_backups(catalog, sorted(own.ids, reverse=True), delete_versions=False)
+            ids = {*own.ids} - list_inherited(catalog, clusters, own, now)
+            delete_backups(catalog, sorted(ids, reverse=True), delete_versions=False)
 
     await asyncio.to_thread(expire)

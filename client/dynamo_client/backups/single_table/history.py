@@ -15,7 +15,7 @@ from dynamo_client.database import Database
 
 async def list_periods(db: Database, location: str, table: str) -> list[Period]:
     """Return the recorded periods. Checking a month's chunks would take too long for a request."""
-    return (await load_timeline(db, location)).list_periods(table)
+    return (await load_timeline(db, location, is_own=True)).list_periods(table)
 
 
 async def read_past_table(
@@ -26,7 +26,7 @@ async def read_past_table(
     The items must not be read if there was no table. Raises NotRestorable or DynamoError.
     """
     at = datetime.fromtimestamp(time_ms / 1000, UTC)
-    source = await open_point(db, location, at, keyring, table=table)
+    source = await open_point(db, location, at, keyring, table=table, is_own=True)
     names, saved = {each["name"] for each in source.manifest.tables}, None
     if names >= {layout.CATALOG, layout.name_items(table)}:
         saved = await asyncio.to_thread(find_table, source, layout.name_items(table))

@@ -7,11 +7,15 @@ import threading
 import time
 from contextlib import suppress
 from dataclasses import dataclass
+from datetime import UTC, datetime
+from functools import partial
 from typing import Annotated, Any, NoReturn
 
 import typer
 
-from dynamo.errors import InvalidRequest, Unavailable
+from dynamo.encryption.keyring import Keyring
+from dynamo.errors import DynamoError, InvalidRequest, Unavailable
+from dynamo.inputs.errors import warn
 from dynamo.process.signals import list_termination_signals
 from dynamo.util.durations import duration_ms
 from dynamo.util.quantities import format_count
@@ -19,6 +23,13 @@ from dynamo_client.backups import stop_continuous
 from dynamo_client.backups.continuous.archiver import EVERY, Archiver
 from dynamo_client.backups.continuous.periods import Timeline, format_time
 from dynamo_client.backups.continuous.replay import verify_log
+from dynamo_client.backups.continuous.restorable import (
+    Restorable,
+    describe_overdue,
+    describe_times,
+    find_restorable,
+)
+from dynamo_client.backups.continuous.trials import TrialSchedule, run_trial
 from dynamo_client.backups.keys import choose_keyring, load_optional_keyring
 from dynamo_client.backups.regions.scope import describe_gaps
 from dynamo_client.backups.repository import retention
@@ -27,7 +38,7 @@ from dynamo_client.backups.repository.clusters import Cluster, Clusters, identif
 from dynamo_client.backups.repository.deletion import delete_backups, find_descendants
 from dynamo_client.backups.repository.layout import USERS, Backup
 from dynamo_client.backups.repository.locations import open_location
-from dynamo_client.backups.repository.monitoring import describe_overdue, find_age_s, is_superseded
+from dynamo_client.backups.repository.monitoring import find_age_s, is_superseded
 from dynamo_client.backups.repository.retention import Retention
 from dynamo_client.backups.repository.verification import verify_backup
 from dynamo_client.backups.repository.writer import CHAIN_LENGTHS, FULL_EVERY, take_backup
@@ -112,6 +123,13 @@ def schedule(
     continuous: Annotated[
         bool, typer.Option("--continuous", help="Also archive every write, for `restore --at`.")
     ] = False,
+    trial_every: Annotated[
+        str | None,
+        typer.Option(
+            metavar="TIME",
+            help="Run `backup verify --trial` this often, such as 1d; `doctor` shows the result.",
+        ),
+    ] = None,
     keep: Keep = None,
     keep_for: KeepFor = None,
     full_every: FullEvery = FULL_EVERY,
@@ -133,20 +151,34 @@ def schedule(
             raise InvalidRequest("no interval is given; add --every, or --continuous")
         interval_s = _parse_seconds("--every", every := EVERY if every is None else every)
         policy = Retention(keep, keep_for, delete_versions)
+        trials = None
+        if trial_every is not None:
+            _parse_seconds("--trial-every", trial_every)
+            trials = TrialSchedule(location, trial_every, key_file, partial(_show_trial, context))
         load_optional_keyring(key_file)
         catalog = Catalog(open_location(location))
         clusters = Clusters(catalog)
     job = _Job(context, location, policy, full_every, key_file, plaintext, from_regions)
     if continuous:
-        _archive_until_stopped(job, every)
+        _archive_until_stopped(job, every, trial_every)
     wait_s, is_first, may_wait = 0.0, True, True
 
     async def back_up_if_due(db: Database) -> CommandResult:
         own = clusters.find_running(identify(await db.status())) if may_wait else None
         age_s = None if own is None else find_age_s(catalog, own)
         if age_s is not None and age_s < interval_s:
+            await run_trial_if_due(db)
             raise _NotDue(min(interval_s - age_s, interval_s))
-        return await job.back_up(db)
+        result = await job.back_up(db)
+        await run_trial_if_due(db)
+        return result
+
+    async def run_trial_if_due(db: Database) -> None:
+        if trials is not None:
+            try:
+                await trials.run_if_due(db, interval_s)
+            except DynamoError as error:
+                warn(location, f"`doctor` will not show the trial restore: {error}")
 
     stopping = threading.Event()
     _set_on_termination(stopping)
@@ -171,7 +203,8 @@ def schedule(
 def stop(context: typer.Context, location: Location) -> None:
     """End a continuous backup for good, after its archivers have stopped. Its files stay.
 
-    Until then the nodes keep log for it, and report it as stalled.
+    Until then the nodes keep log for it, and report it as stalled. They also stop expecting the
+    location's trial restores.
     """
 
     async def action(db: Database) -> CommandResult:
@@ -188,7 +221,8 @@ def list_(
     max_age: Annotated[
         str | None,
         typer.Option(
-            metavar="AGE", help="Exit with 1 unless each cluster has a usable backup this recent."
+            metavar="AGE",
+            help="Exit with 1 unless every table can be restored to a time this recent.",
         ),
     ] = None,
     cluster: ClusterName = None,
@@ -196,7 +230,10 @@ def list_(
         str | None, typer.Option(metavar="NAME", help="Show this table's restorable periods.")
     ] = None,
 ) -> None:
-    """List the backups and restorable periods. Exits with 1 on known damage. Needs no cluster."""
+    """List the backups, each table's latest restorable time, and the periods. Needs no cluster.
+
+    Exits with 1 on known damage.
+    """
     with exit_on_error(context):
         limit_s = None if max_age is None else _parse_seconds("--max-age", max_age)
         catalog = Catalog(open_location(location))
@@ -210,12 +247,14 @@ def list_(
         backups.append(_describe(each) | _describe_owner(owner))
         rows.append(tuple(str((backups[-1] | {"cluster": owner})[name]) for name in columns))
     unusable = [id for id in ids if id in catalog.problems]
-    overdue = [] if limit_s is None else describe_overdue(catalog, listed, limit_s, str(max_age))
+    figures = [(each, find_restorable(catalog, each.ids, _read_clock_ms())) for each in listed]
+    overdue = [] if limit_s is None else _list_overdue(figures, limit_s, str(max_age))
     is_failing = overdue or not all(is_superseded(catalog, clusters, id) for id in unusable)
     notes = [*(f"{id} is unusable: {catalog.problems[id]}" for id in unusable), *overdue]
     periods, damage = _list_periods(catalog, listed, table)
     is_failing, notes = is_failing or damage, [*notes, *damage]
-    report = {"backups": backups, "periods": periods, "problems": notes}
+    tables = [row | _describe_owner(each) for each, it in figures for row in _describe_tables(it)]
+    report = {"backups": backups, "latest": tables, "periods": periods, "problems": notes}
     status = NOT_APPLIED if is_failing else DONE
     gaps = [
         f"{each.id}: {gap}"
@@ -229,7 +268,12 @@ def list_(
     ]
     if table is not None and not periods:
         notes = [*notes, f"table {table} has no restorable period"]
-    lines = [*format_columns(rows), *gaps, *restorable]
+    times = [
+        line + (f" (cluster {each.label})" if len(listed) > 1 else "")
+        for each, figure in figures
+        for line in describe_times(figure.tables)
+    ]
+    lines = [*format_columns(rows), *gaps, *times, *restorable]
     result = CommandResult(status, report, lines, tuple(notes))
     finish(context, add_on_demand(result, location, cluster, table, bool(backups or unusable)))
 
@@ -241,22 +285,39 @@ def verify(
     backup: BackupId = None,
     key_file: KeyFile = None,
     cluster: ClusterName = None,
+    trial: Annotated[
+        bool,
+        typer.Option(
+            "--trial", help="Also replay and decode each table's latest state, as a restore would."
+        ),
+    ] = False,
 ) -> None:
     """Read and check all files of a backup, its ancestors and its log. Needs no cluster.
 
-    Damage is recorded in the location, where `backup list` finds it.
+    Without --backup, that is the newest, and any that a table's latest restorable time needs.
+    Damage is recorded in the location, where `backup list` and the archiver find it.
     """
     with exit_on_error(context):
         if result := verify_on_demand(location, backup, cluster, key_file):
+            if trial:
+                raise InvalidRequest("an on-demand backup has no trial restore; omit --trial")
             finish(context, result)
         catalog = Catalog(open_location(location))
-        chosen = Clusters(catalog).select(backup, cluster)
-        keyring = load_optional_keyring(key_file)
-        verify_backup(catalog, chosen, keyring)
-        points = verify_log(catalog, chosen.id, keyring)
-    line = f"{chosen.id}: intact, {chosen.snapshot.items:,} items"
-    line += "" if points is None else f", {format_count(points, 'restore point')}"
-    finish(context, CommandResult(DONE, _describe(chosen), [line]))
+        clusters = Clusters(catalog)
+        chosen = clusters.select(backup, cluster)
+        owner = None if backup is not None else clusters.choose(cluster)
+        ids, keyring = owner.ids if owner else [chosen.id], load_optional_keyring(key_file)
+        lines = [_verify(catalog, chosen, keyring)]
+        catalog = catalog.reload()  # A verification may have cleared a finding.
+        figure = find_restorable(catalog, ids, _read_clock_ms())
+        needed = {each.backup for each in figure.own_tables.values() if each} - {chosen.id}
+        lines += [_verify(catalog, catalog.backups[id], keyring) for id in sorted(needed)]
+        report = _describe(chosen) | {"latest": _describe_tables(figure)}
+        lines += describe_times(figure.tables)
+        if trial:
+            report["trial_records"] = records = run_trial(catalog, figure, keyring)
+            lines.append(f"trial restore: passed, {format_count(records, 'record')}")
+    finish(context, CommandResult(DONE, report, lines))
 
 
 @backup.command()
@@ -333,7 +394,7 @@ class _Job:
         pruned = await asyncio.to_thread(retention.prune_after_backup, place, self.policy, made)
         return _report_backup(made, pruned)
 
-    async def archive(self, db: Database, every: str) -> CommandResult:
+    async def archive(self, db: Database, every: str, trial_every: str | None) -> CommandResult:
         """Run an archiver until SIGTERM."""
         archiver = Archiver(
             db,
@@ -345,6 +406,8 @@ class _Job:
             from_regions=self.from_regions,
             full_every=self.full_every,
             on_backup=lambda made, pruned: show(self.context, _report_backup(made, pruned)),
+            trial_every=trial_every,
+            on_trial=partial(_show_trial, self.context),
         )
         stopping = asyncio.Event()
         for number in list_termination_signals():
@@ -361,12 +424,12 @@ class _Job:
         return CommandResult(DONE, {"stopped": True}, [])
 
 
-def _archive_until_stopped(job: _Job, every: str) -> NoReturn:
+def _archive_until_stopped(job: _Job, every: str, trial_every: str | None) -> NoReturn:
     """Wait for a cluster that is not up yet, as a schedule does."""
     stopping = threading.Event()
     while True:
         try:
-            run(job.context, lambda db: job.archive(db, every))
+            run(job.context, lambda db: job.archive(db, every, trial_every))
         except typer.Exit as ended:
             if ended.exit_code in (DONE, WRONG_USAGE):
                 raise
@@ -388,6 +451,49 @@ def _report_backup(made: Backup, pruned: list[str]) -> CommandResult:
     )
     lines = [line, *(f"deleted {id}" for id in pruned)]
     return CommandResult(DONE, report, lines, describe_lacking(made.snapshot))
+
+
+def _show_trial(context: typer.Context, failure: str) -> None:
+    report = {"trial": "failed" if failure else "passed", "problem": failure}
+    lines, notes = [f"trial restore: {report['trial']}"], (failure,) if failure else ()
+    show(context, CommandResult(DONE, report, lines, notes))
+
+
+def _verify(catalog: Catalog, backup: Backup, keyring: Keyring | None) -> str:
+    verify_backup(catalog, backup, keyring)
+    points = verify_log(catalog, backup.id, keyring)
+    line = f"{backup.id}: intact, {backup.snapshot.items:,} items"
+    return line if points is None else f"{line}, {format_count(points, 'restore point')}"
+
+
+def _list_overdue(
+    figures: list[tuple[Cluster, Restorable]], limit_s: float, limit: str
+) -> list[str]:
+    """Return a sentence for each cluster that is overdue. A location without any is, too."""
+    if len(figures) <= 1:
+        figure = figures[0][1] if figures else Restorable(_read_clock_ms())
+        return [*filter(None, [describe_overdue(figure, 1000 * limit_s, limit)])]
+    return [
+        f"cluster {cluster}: {problem}, or watch only another with --cluster"
+        for cluster, figure in figures
+        if (problem := describe_overdue(figure, 1000 * limit_s, limit))
+    ]
+
+
+def _describe_tables(restorable: Restorable) -> list[dict[str, Any]]:
+    return [
+        {
+            "table": name,
+            "time": each.time if each else None,
+            "backup": each.backup if each else None,
+        }
+        for name, each in restorable.tables.items()
+    ]
+
+
+def _read_clock_ms() -> int:
+    """These commands have no cluster to ask for the time."""
+    return round(datetime.now(UTC).timestamp() * 1000)
 
 
 def _list_periods(

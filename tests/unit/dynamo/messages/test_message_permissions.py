@@ -60,6 +60,8 @@ ALLOWED: dict[str, set[str]] = {
     "FollowLog": ADMINS,
     "MarkLog": ADMINS,
     "StopArchive": ADMINS,
+    "ReportTables": ADMINS,
+    "ReportTrial": ADMINS,
     "BeginRestore": ADMINS,
     "PutRestored": ADMINS,
     "EndRestore": ADMINS,

@@ -189,6 +189,8 @@ SAMPLES: list[Any] = [
     archive.FollowLog(archive.FOLLOW_LOG, 1, "s3://bucket", "archiver"),
     archive.MarkLog(archive.MARK_LOG, 1, "s3://bucket", "archiver", archive.HOLD, "n1/a", 7, -1),
     archive.StopArchive(archive.STOP_ARCHIVE, 1, "s3://bucket"),
+    archive.ReportTables(archive.REPORT_TABLES, 1, "s3://bucket", "", ("cards",), (), False, 9),
+    archive.ReportTrial(archive.REPORT_TRIAL, 1, "s3://bucket", "damaged", 9),
     archive.LogPosition(archive.LOG_POSITION, 1, "archiver", True, "n1/a", 9, "n1/a", 1, 0),
     archive.ReadLog(archive.READ_LOG, 1, "n1/a", 7, 9, (1,)),
     archive.LogPage(archive.LOG_PAGE, 1, ((KEY, b"record"),), 9, True),

@@ -12,10 +12,12 @@ from dynamo.messages.archive import (
     MARK_LOG,
     READ_LOG,
     RENEW,
+    REPORT_TRIAL,
     RESUME,
     FollowLog,
     MarkLog,
     ReadLog,
+    ReportTrial,
 )
 from dynamo.model.keys import item_key
 from dynamo.model.types import Instant
@@ -67,6 +69,16 @@ def test_archives_are_bounded_and_survive_a_restart() -> None:
         assert node.follow(archive=str(number)).archiver == "a"
     assert "dynamo backup stop" in repr(node.follow(archive="one more"))
     assert len(Node(node.store).service.status(0)["archives"]) == ARCHIVES_MAX
+
+
+def test_trial_results_are_bounded_and_become_overdue_also_after_a_restart() -> None:
+    node = Node()
+    for number in range(ARCHIVES_MAX):
+        node.send(ReportTrial(REPORT_TRIAL, 1, str(number), "damaged" * number, 1000))
+    assert "dynamo backup stop" in repr(node.send(ReportTrial(REPORT_TRIAL, 1, "more", "", 1)))
+    for service in (node.service, Node(node.store).service):
+        assert service.status(0)["trials"]["1"] == {"failure": "damaged", "is_overdue": False}
+        assert service.status(1001)["trials"]["0"] == {"failure": "", "is_overdue": True}
 
 
 def test_nothing_is_kept_before_the_upgrade_is_finalized() -> None:
