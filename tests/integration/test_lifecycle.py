@@ -12,6 +12,7 @@ pytestmark = [pytest.mark.integration, pytest.mark.slow]
 
 SHORT = ["fill-disks", "grow", "predict-loss", "replace-disk", "backup", "lose-cluster"]
 ROTATION = ["rotate-certificates", "rotate-access-key"]
+ARCHIVE = ["clone", "damage-base", "restart-archiver"]
 
 
 def run_lifecycle(directory: Path, *options: str) -> list[str]:
@@ -25,7 +26,9 @@ def run_lifecycle(directory: Path, *options: str) -> list[str]:
     return sequence["events"]
 
 
-@pytest.mark.parametrize("events", [SHORT, pytest.param(ROTATION, marks=pytest.mark.long)])
+@pytest.mark.parametrize(
+    "events", [SHORT, *(pytest.param(each, marks=pytest.mark.long) for each in (ROTATION, ARCHIVE))]
+)
 def test_a_secured_cluster(tmp_path: Path, events: list[str]) -> None:
     assert run_lifecycle(tmp_path, "--seed", "1", "--events", ",".join(events)) == events
 

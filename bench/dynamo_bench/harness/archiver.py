@@ -6,17 +6,24 @@ from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 from datetime import datetime
 from pathlib import Path
+from signal import SIGTERM, Signals
 
 from dynamo.process.child import ChildProcess, describe_exit, tie_to_parent
 from dynamo_bench.harness.cluster import CannotMeasure
-from dynamo_client import Database, backups
+from dynamo_client import Database
+from dynamo_client.backups.continuous.replay import load_timeline
 
 POLL_S = 0.25
 
 
 @asynccontextmanager
 async def run_archiver(
-    db: Database, seeds: str, location: Path, options: Sequence[str], patience_s: float
+    db: Database,
+    seeds: str,
+    location: Path,
+    options: Sequence[str],
+    patience_s: float,
+    last_signal: Signals = SIGTERM,
 ) -> AsyncIterator[ChildProcess]:
     """Archive from the first restore point to the end of the block. Raises CannotMeasure."""
     program = str(Path(sys.executable).with_name("dynamo"))
@@ -33,14 +40,16 @@ async def run_archiver(
             await asyncio.sleep(POLL_S)
         yield process
     finally:
+        if is_killed := last_signal != SIGTERM and process.status is None:
+            process.signal(last_signal)
         status = await process.stop(patience_s)
-    if status:
+    if status and not is_killed:
         raise CannotMeasure(
             f"the archiver failed ({describe_exit(status)}):\n{process.output_tail()}"
         )
 
 
 async def find_latest(db: Database, location: Path) -> datetime | None:
-    """Return the latest restorable time, if there is one."""
-    periods = await backups.list_periods(db, location)
+    """Return the connected cluster's latest restorable time, if there is one."""
+    periods = (await load_timeline(db, str(location), is_own=True)).list_periods()
     return periods[-1].end if periods else None

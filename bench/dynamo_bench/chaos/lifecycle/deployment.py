@@ -54,9 +54,12 @@ class Deployment:
         gateways: int,
         is_secure: bool = False,
         program: Sequence[str] = CURRENT_RELEASE,
+        secrets: ClusterSecrets | None = None,
     ) -> None:
         """`patience_s` bounds each wait and command. `program` runs `dynamo-node`."""
         self.patience_s, self.backups = patience_s, directory / "backups"
+        self.archive = directory / "continuous"
+        """The location of continuous backups."""
         self.members = [NAMES[0]]
         self.regions: dict[str, list[str]] = {}
         """The members by region, oldest first."""
@@ -64,8 +67,9 @@ class Deployment:
         """Each node's `limits` section, from its next start."""
         self.workers: dict[str, int] = {}
         """The same for `workers`."""
-        self.secrets = ClusterSecrets(directory, ALL_NAMES) if is_secure else None
-        self._directory = directory
+        self.secrets = secrets or (ClusterSecrets(directory, ALL_NAMES) if is_secure else None)
+        self.key_options = ("--key-file", str(self.secrets.key_file)) if self.secrets else ()
+        self.directory = directory
         self._identity = {"name": "lifecycle", "id": "a" + token_hex(15), "partitions": partitions}
         workers = [name_worker(name, at) for name in ALL_NAMES for at in range(WORKER_PORTS)]
         base = free_base_port((0, GATEWAY_OFFSET, GRPC, METRICS), len(workers))
@@ -108,6 +112,15 @@ class Deployment:
         self.admin: Database = await stack.enter_async_context(self.connect())
         """An administrator's connection, which stays open throughout."""
 
+    async def start_clone(self, stack: AsyncExitStack, name: str | None) -> "Deployment":
+        """Run an empty node with this cluster's id, secrets and locations, and by default name."""
+        (directory := self.directory / "clone").mkdir()
+        clone = Deployment(directory, 0, self.patience_s, gateways=0, secrets=self.secrets)
+        clone._identity = self._identity | ({"name": name} if name else {})
+        clone.backups, clone.archive = self.backups, self.archive
+        await clone.start(stack)
+        return clone
+
     def connect(self, timeout_ms: int = TIMEOUT_MS, **options: Any) -> Database:
         return connect(
             *self.seeds, timeout_ms=timeout_ms, connect_timeout_ms=4 * TIMEOUT_MS, **options
@@ -123,7 +136,7 @@ class Deployment:
 
     def _write_config(self) -> Path:
         nodes = {
-            name: build_node_config(self._directory, name, self._sites[name], "fsync")
+            name: build_node_config(self.directory, name, self._sites[name], "fsync")
             | {"limits": self.limits.get(name, {})}
             | ({"workers": self.workers[name]} if name in self.workers else {})
             for name in self.members
@@ -133,7 +146,7 @@ class Deployment:
                 nodes[name]["region"] = region
         config = {"cluster": self._identity, "nodes": nodes, "timing": "local"}
         security = {"security": self.secrets.settings} if self.secrets else {}
-        return write_config(self._directory / "cluster.yml", config | security)
+        return write_config(self.directory / "cluster.yml", config | security)
 
     async def restart(self, *names: str) -> None:
         """Stop nodes cleanly, start them again and wait until they serve."""
@@ -213,9 +226,8 @@ class Deployment:
         self, *arguments: str, options: Sequence[str] = (), statuses: Collection[int] = (0,)
     ) -> dict[str, Any]:
         """Run a command that takes the location of the backups and their key file."""
-        keys = ("--key-file", str(self.secrets.key_file)) if self.secrets else ()
         return await self.operator.run(
-            *arguments, str(self.backups), *keys, *options, statuses=statuses
+            *arguments, str(self.backups), *self.key_options, *options, statuses=statuses
         )
 
     async def wait_for_nodes(self) -> None:

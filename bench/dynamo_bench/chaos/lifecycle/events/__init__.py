@@ -1,6 +1,7 @@
 """The events of a cluster's life, one module per topic. List a new module's EVENTS here."""
 
 from dynamo_bench.chaos.lifecycle.events import (
+    archive,
     backups,
     disks,
     doctor,
@@ -25,6 +26,7 @@ TOPICS = (
     backups,
     restore,
     point_in_time,
+    archive,
 )
 EVENTS = {event.name: event for topic in TOPICS for event in topic.EVENTS}
 """Those that a sequence without regions draws from."""

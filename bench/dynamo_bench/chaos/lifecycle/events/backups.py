@@ -31,7 +31,7 @@ async def prune_after_damage(scenario: Scenario, rng: Random) -> str:
     cluster = scenario.cluster
     await take_backup(scenario, "--full-every", "1")
     damaged = scenario.backups.pop().id
-    _flip_bit(next(cluster.backups.rglob(f"{damaged}/records.*")))
+    flip_bit(next(cluster.backups.rglob(f"{damaged}/records.*")))
     await cluster.run_with_backups("backup", "verify", options=("--backup", damaged), statuses=(1,))
     await take_backup(scenario, "--keep", "1")
     for backup in scenario.backups:
@@ -54,7 +54,7 @@ async def take_backup(scenario: Scenario, *options: str) -> dict[str, Any]:
     return report
 
 
-def _flip_bit(file: Path) -> None:
+def flip_bit(file: Path) -> None:
     content = bytearray(file.read_bytes())
     content[len(content) // 2] ^= 1
     file.write_bytes(content)
