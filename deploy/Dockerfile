@@ -8,7 +8,7 @@ COPY . .
 # 0 compiles five times faster and runs slower.
 ARG DYNAMO_OPTIMIZE=3
 # Without `shop` and `stripe` the image is much smaller and runs only the store.
-ARG EXTRAS=node,backup,dynamodb,tracing,shop,stripe
+ARG EXTRAS=node,backup,dynamodb,ion,parquet,xlsx,tracing,shop,stripe
 RUN make wheel
 RUN python3 -m venv /opt/dynamo \
     && /opt/dynamo/bin/pip install --no-cache-dir -c requirements.lock "$(echo dist/*.whl)[${EXTRAS}]" \

@@ -1,11 +1,12 @@
 # Three nodes on one machine; docs/operate/deployment.md. Ports are published on loopback only.
 #
 #   docker compose up --detach --wait
+#   docker compose --profile backup up --detach
 #   docker compose --profile monitoring up --detach
 
 name: dynamo
 
-x-node: &node
+x-dynamo: &dynamo
   image: dynamo-kv:0.4.0.dev0
   build: {context: ../.., dockerfile: deploy/Dockerfile}
   init: true
@@ -16,6 +17,9 @@ x-node: &node
   cap_drop: [ALL]
   security_opt: ["no-new-privileges:true"]
   ulimits: {nofile: 65536, core: 0}
+
+x-node: &node
+  <<: *dynamo
   configs: [{source: cluster, target: /etc/dynamo/cluster.yml}]
   environment:
     # Docker restarts a container that exits, but not one that is unhealthy.
@@ -44,6 +48,20 @@ services:
     hostname: n3
     volumes: ["n3:/var/lib/dynamo"]
     ports: ["127.0.0.1:7402:7400", "127.0.0.1:7502:7500", "127.0.0.1:7602:7600"]
+
+  # Continuous backup. To survive this machine, use s3://BUCKET/PREFIX and add AWS_ variables.
+  archiver:
+    <<: *dynamo
+    profiles: [backup]
+    depends_on: {n1: {condition: service_healthy}}
+    command: [dynamo, backup, schedule, /var/lib/dynamo/backups, --continuous, --keep-for=35d, --trial-every=1d]
+    environment:
+      DYNAMO_SEEDS: n1:7400,n2:7400,n3:7400
+      # A trial restore sorts the log here, because /tmp is in memory.
+      TMPDIR: /var/lib/dynamo
+    # The image's check is for nodes. `dynamo doctor` reports a stalled archive.
+    healthcheck: {disable: true}
+    volumes: ["backups:/var/lib/dynamo"]
 
   prometheus:
     <<: *monitoring
@@ -90,4 +108,5 @@ volumes:
   n1:
   n2:
   n3:
+  backups:
   prometheus:

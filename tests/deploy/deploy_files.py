@@ -1,7 +1,9 @@
 """Read the files in deploy/, through the programs that users read them with."""
 
 import json
+import os
 import re
+import shlex
 import shutil
 import subprocess
 from pathlib import Path
@@ -26,6 +28,14 @@ def needs(*programs: str) -> list[pytest.MarkDecorator]:
     return [pytest.mark.long, pytest.mark.external, pytest.mark.integration, skip]
 
 
+def needs_outside_ci(*programs: str) -> list[pytest.MarkDecorator]:
+    """Return the marks of a quick test that runs these programs. CI fails without them."""
+    missing = [program for program in programs if shutil.which(program) is None]
+    may_skip = bool(missing) and not os.getenv("CI")
+    skip = pytest.mark.skipif(may_skip, reason=f"needs {', '.join(missing)}")
+    return [pytest.mark.integration, skip]
+
+
 def run_tool(*command: str | Path, stdin: str = "") -> str:
     """Return a program's output. Raises AssertionError with its output if it fails."""
     done = subprocess.run(command, input=stdin, capture_output=True, text=True, timeout=120)
@@ -41,11 +51,24 @@ def render_chart(values: Document) -> dict[tuple[str, str], Document]:
 
 
 def read_compose(*names: str) -> Document:
-    """Return the merged Compose model, with the monitoring profile."""
+    """Return the merged Compose model, with all profiles."""
     files = [f"--file={DEPLOY / 'compose' / name}" for name in names]
-    return json.loads(
-        run_tool("docker-compose", *files, "--profile=monitoring", "config", "--format=json")
-    )
+    return json.loads(run_tool("docker-compose", *files, "--profile=*", "config", "--format=json"))
+
+
+def read_unit(
+    name: str, settings: dict[str, str] | None = None
+) -> tuple[list[str], dict[str, str]]:
+    """Return a unit's start command for the instance n1, and its environment.
+
+    `settings` are its environment file; by default, the examples in its opening comment.
+    """
+    text = (DEPLOY / "systemd" / name).read_text()
+    env = dict(re.findall(r'^Environment="?(\w+)=([^"\n]*)', text, re.MULTILINE))
+    env |= settings or dict(re.findall(r"^#   (\w+)=(.*)$", text, re.MULTILINE))
+    (line,) = re.findall(r"^ExecStart=(.*)$", text.replace("%i", "n1"), re.MULTILINE)
+    line = re.sub(r"\$\{(\w+)\}", lambda found: shlex.quote(env[found[1]]), line)
+    return shlex.split(re.sub(r"\$(\w+)", lambda found: env[found[1]], line)), env
 
 
 def read_image_commands() -> tuple[list[str], list[str]]:

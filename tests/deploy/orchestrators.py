@@ -10,7 +10,15 @@ from pathlib import Path
 from typing import Protocol
 
 from containers import Container, Engine, eventually
-from deploy_files import DEPLOY, UNIT, Document, read_compose, read_image_commands, render_chart
+from deploy_files import (
+    DEPLOY,
+    UNIT,
+    Document,
+    read_compose,
+    read_image_commands,
+    read_unit,
+    render_chart,
+)
 
 from dynamo.model.workers import name_worker
 from dynamo.util.addresses import format_address
@@ -128,6 +136,14 @@ class Kubernetes:
         (self.engine.volume("config") / "cluster.yml").write_text(config)
         await _run_exactly(self, replicas)
 
+    def start_deployment(self, name: str, env: dict[str, str]) -> Container:
+        """Start one pod of a Deployment. `env` stands for the Secrets in its `envFrom`."""
+        pod = self._objects["Deployment", name]["spec"]["template"]["spec"]
+        mounts, own_env, command = self._read_pod(pod, name, {})
+        container = self.engine.create(name, mounts, own_env | env)
+        container.start(command)
+        return container
+
     async def run_pre_stop(self, name: str) -> tuple[int, str]:
         pod = self._objects["StatefulSet", "dynamo"]["spec"]["template"]["spec"]["containers"][0]
         command = pod["lifecycle"]["preStop"]["exec"]["command"]
@@ -159,7 +175,7 @@ class Kubernetes:
         }
         env = {
             each["name"]: each.get("value") or fields[each["valueFrom"]["fieldRef"]["fieldPath"]]
-            for each in container["env"]
+            for each in container.get("env", ())
         }
         command = [re.sub(r"\$\((\w+)\)", lambda m: env[m[1]], x) for x in container["command"]]
         return mounts, env, command
@@ -217,6 +233,13 @@ class Compose(_SharedFile):
         self.client_mounts = {k: v for k, v in self.client_mounts.items() if k != "/var/lib/dynamo"}
         container.start(read_image_commands()[1])
 
+    def start_service(self, name: str) -> Container:
+        """Start a service that has a command of its own."""
+        service = self.model["services"][name]
+        container = self.engine.create(name, self.mounts_of(service), service["environment"])
+        container.start(service["command"])
+        return container
+
     async def prepare(self) -> None:
         for name in self.model["services"]["n1"].get("depends_on", ()):
             service = self.model["services"][name]
@@ -249,6 +272,15 @@ class Systemd(_SharedFile):
         }
         container = self.engine.create(name, mounts, directory=unit["WorkingDirectory"])
         container.start(shlex.split(unit["ExecStart"].replace("%i", name)))
+
+    def start_unit(self, name: str, settings: dict[str, str]) -> Container:
+        """Start a further unit with these settings in its environment file, and no TLS."""
+        command, _ = read_unit(name, settings)
+        mounts = {"/opt/dynamo/bin": Path(sys.executable).parent}
+        mounts["/var/lib/dynamo"] = self.engine.volume(name)
+        container = self.engine.create(name, mounts, {"DYNAMO_SEEDS": self.seeds, **settings})
+        container.start(command)
+        return container
 
 
 async def _run_exactly(site, replicas: int) -> None:

@@ -15,6 +15,7 @@ from pathlib import Path
 
 import pytest
 from deploy_files import CHART, Document, needs, run_tool
+from test_deployment_files import EVERYTHING
 from test_shop_chart import PLAIN, SCHEDULE, SECURE
 
 from dynamo.process.child import ChildProcess, tie_to_parent
@@ -192,3 +193,10 @@ async def _check_secure_release(plane: ControlPlane, name: str) -> None:
     await plane.expect(name, "scaledobjects", WORKLOADS)
     deploy(rollout={"strategy": "blueGreen"})
     await plane.expect(name, "rollouts", WORKLOADS)
+
+
+async def test_the_gateway_and_the_archiver_get_their_pods(kubernetes: ControlPlane) -> None:
+    kubernetes.create_namespace("store")
+    kubernetes.deploy("store", EVERYTHING)
+    await kubernetes.expect("store", "pods", EVERYTHING["replicas"] + 4)
+    assert len(kubernetes.list_objects("store", "poddisruptionbudgets")) == 3

@@ -11,6 +11,7 @@ from typer.main import get_command
 
 from dynamo.process.workers.pool import STOP_TIMEOUT_S
 from dynamo_ddb.cli.commands import app
+from dynamo_ddb.http.server import DRAIN_TIMEOUT_S
 from dynamo_node.config.loader import load, parse
 
 pytestmark = needs("helm", "docker-compose", "systemd-analyze")
@@ -78,6 +79,20 @@ def test_the_gateway_gets_its_backup_settings() -> None:
     mounts = {mount["mountPath"] for mount in container["volumeMounts"]}
     files = "backup_key_file", "https_cert", "tls_cert"
     assert {str(Path(options[name]).parent) for name in files} <= mounts
+
+
+@pytest.mark.parametrize("name", ["dynamo-dynamodb", "dynamo-backup"])
+def test_an_eviction_leaves_a_gateway_and_an_archiver(name: str) -> None:
+    objects = render_chart(EVERYTHING)
+    budget, pods = (objects[kind, name]["spec"] for kind in ("PodDisruptionBudget", "Deployment"))
+    assert budget["selector"] == pods["selector"]
+    assert budget["maxUnavailable"] < pods["replicas"]
+
+
+def test_a_gateway_leaves_its_service_before_it_drains() -> None:
+    pod = render_chart(EVERYTHING)["Deployment", "dynamo-dynamodb"]["spec"]["template"]["spec"]
+    assert pod["containers"][0]["lifecycle"]["preStop"]["exec"]["command"] == ["sleep", "15"]
+    assert pod["terminationGracePeriodSeconds"] > 15 + max(DRAIN_TIMEOUT_S, STOP_TIMEOUT_S)
 
 
 def test_the_pod_and_the_unit_leave_the_workers_to_their_node() -> None:

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 from cluster_process import until
-from containers import UID, Engine, eventually
+from containers import UID, Container, Engine, eventually
 from deploy_files import ROOT, needs, render_chart
 from orchestrators import (
     Compose,
@@ -36,6 +36,25 @@ class Handler(http.server.BaseHTTPRequestHandler):
 
 http.server.HTTPServer(("", 4318), Handler).serve_forever()
 """
+BUCKET = """
+import http.server, sys
+sys.path.insert(0, sys.argv[1])
+from fake_s3 import FakeS3
+
+bucket = FakeS3()
+
+class Handler(http.server.BaseHTTPRequestHandler):
+    protocol_version = "HTTP/1.1"
+    do_GET = do_PUT = do_DELETE = lambda self: bucket.serve(self)
+
+http.server.ThreadingHTTPServer(("", 9000), Handler).serve_forever()
+"""
+AWS = {
+    "AWS_ENDPOINT_URL": "http://s3:9000",
+    "AWS_ACCESS_KEY_ID": "test",
+    "AWS_SECRET_ACCESS_KEY": "test",
+    "AWS_EC2_METADATA_DISABLED": "true",
+}
 TRACED_CLIENT = """
 from opentelemetry import trace
 from opentelemetry.sdk.trace import TracerProvider, sampling
@@ -262,3 +281,84 @@ async def test_the_hook_passes_before_the_first_install_but_not_while_the_cluste
     engine.create("service", names=[site.seeds.split(":")[0]])
     with pytest.raises(AssertionError, match="cannot list the members"):
         await site.run_hook(objects)
+
+
+async def check_archiver(archiver: Container, location: str, *options: str) -> None:
+    """It makes a time restorable, and stops cleanly."""
+
+    async def is_restorable() -> bool:
+        assert archiver.processes[0].status is None, archiver.log
+        return "restorable" in (await archiver.run("dynamo", "backup", "list", location))[1]
+
+    await eventually(is_restorable, "a time is restorable")
+    await archiver.check("dynamo", "backup", "verify", location, *options)
+    await check_stops(archiver)
+
+
+async def check_gateway(gateway: Container, scheme: str = "http") -> None:
+    async def is_healthy() -> bool:
+        assert gateway.processes[0].status is None, gateway.log
+        return await gateway.succeeds("curl", "-fsk", f"{scheme}://127.0.0.1:8000/health")
+
+    await eventually(is_healthy, "the gateway is healthy")
+    await check_stops(gateway)
+
+
+async def check_stops(container: Container) -> None:
+    container.processes[0].signal(signal.SIGTERM)
+    assert await container.processes[0].wait() == 0, container.log
+
+
+@pytest.mark.parametrize("region", ["", "eu"])
+async def test_the_charts_archiver_and_gateway_start(engine: Engine, region: str) -> None:
+    values = {
+        "tls": {"secretName": "dynamo-node", "adminSecretName": "dynamo-root"},
+        "authorization": "required",
+        "encryption": {"secretName": "dynamo-keys"},
+        "backup": {"location": "s3://bucket/cluster", "keySecretName": "dynamo-keys"},
+        "dynamodb": {
+            "enabled": True,
+            "httpsSecretName": "dynamo-node",
+            "backups": {"location": "s3://bucket/gateway", "keySecretName": "dynamo-keys"},
+            "allowBuckets": ["bucket/exports"],
+        },
+    }
+    if region:
+        own = {"name": region, "release": "dynamo", "domain": "shop.svc.cluster.local"}
+        values |= {
+            "region": region,
+            "regions": [own | {"replicas": 3}],
+            "cluster": {"id": "a" * 32},
+        }
+    site = Kubernetes(engine, TABLES | values, await create_secrets(engine))
+    engine.create("s3").start(["python", "-c", BUCKET, str(ROOT / "tests/support")])
+    await site.scale(3)
+    await until_members(site, 3)
+    await use_items(site, "write")
+    archiver = site.start_deployment("dynamo-backup", AWS)
+    await check_gateway(site.start_deployment("dynamo-dynamodb", AWS), "https")
+    await check_archiver(archiver, "s3://bucket/cluster", "--key-file=/etc/dynamo-backup/keys")
+
+
+@pytest.mark.parametrize("is_secure", [False, True])
+async def test_the_archiver_and_gateway_of_compose_start(engine: Engine, is_secure: bool) -> None:
+    overlays = ("secure/compose.yml", "dynamodb/compose.yml") if is_secure else ()
+    site = Compose(engine, "compose.yml", *overlays)
+    await site.scale(3)
+    await until_members(site, 3)
+    await use_items(site, "write")
+    archiver = site.start_service("archiver")
+    if is_secure:
+        await check_gateway(site.start_service("dynamodb"))
+    await check_archiver(archiver, "/var/lib/dynamo/backups")
+
+
+async def test_the_units_of_the_archiver_and_gateway_start(engine: Engine) -> None:
+    site, location = Systemd(engine), "/var/lib/dynamo/backups"
+    await site.scale(3)
+    await until_members(site, 3)
+    await use_items(site, "write")
+    archiver = site.start_unit("dynamo-backup.service", {"BACKUP_LOCATION": location})
+    settings = {"OPTIONS": "", "DYNAMO_BACKUP_LOCATION": location}
+    await check_gateway(site.start_unit("dynamo-ddb.service", settings))
+    await check_archiver(archiver, location)

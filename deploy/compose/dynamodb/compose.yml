@@ -10,6 +10,7 @@ services:
     build: {context: ../.., dockerfile: deploy/Dockerfile}
     init: true
     restart: unless-stopped
+    stop_grace_period: 1m
     read_only: true
     tmpfs: [/tmp]
     cap_drop: [ALL]

@@ -17,6 +17,14 @@ services:
   n2: *node
   n3: *node
 
+  archiver:
+    volumes: ["secrets:/var/lib/dynamo-secrets:ro"]
+    environment:
+      DYNAMO_TLS_CA: /var/lib/dynamo-secrets/certs/ca.crt
+      DYNAMO_TLS_CERT: /var/lib/dynamo-secrets/certs/client.root.crt
+      # Keep a copy of this file: the backups are lost without it.
+      DYNAMO_BACKUP_KEY_FILE: /var/lib/dynamo-secrets/keys
+
   # Creates what is missing, renews expiring certificates, and gives Prometheus a certificate that has
   # no role.
   secrets:

@@ -58,9 +58,11 @@ encryption:
 
 # Continuous backup, for `dynamo restore --at`. With TLS it needs tls.adminSecretName.
 backup:
-  location: "" # s3://BUCKET/PREFIX; empty: none
+  location: "" # s3://BUCKET/PREFIX; empty: none. With regions, each release needs its own.
+  fromRegions: "" # whose tables to copy: names or `all`; default: this release's region
   every: 6h
   keepFor: 35d
+  trialEvery: 1d # a trial restore, which needs room for the log in the pod's /tmp; empty: none
   keySecretName: "" # `keys`: a key file; required if the cluster is encrypted
   awsSecretName: "" # AWS_ variables; or a service account that has access
   serviceAccountName: ""
@@ -79,10 +81,11 @@ extraEnv: []
 dynamodb:
   enabled: false
   replicas: 2
+  drainSeconds: 15 # how long a stopping pod keeps serving, while load balancers drop it
   httpsSecretName: "" # tls.crt and tls.key for the name that clients use
   allowHttp: false # instead, behind a proxy that terminates TLS
   backups:
-    location: "" # s3://BUCKET/PREFIX; empty: no backups or point-in-time recovery
+    location: "" # s3://BUCKET/PREFIX; empty: no backups or point-in-time recovery. One per region.
     keySecretName: "" # `keys`: a key file. Keep a copy: the backups are lost without it.
   allowBuckets: [] # BUCKET or BUCKET/PREFIX, for exports and imports
   awsSecretName: "" # AWS_ variables: the endpoint and credentials for S3

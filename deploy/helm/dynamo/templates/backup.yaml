@@ -27,6 +27,8 @@ spec:
       {{- with $backup.serviceAccountName }}
       serviceAccountName: {{ quote . }}
       {{- end }}
+      # On SIGTERM it stores a last restore point.
+      terminationGracePeriodSeconds: 60
       topologySpreadConstraints:
         - maxSkew: 1
           topologyKey: kubernetes.io/hostname
@@ -45,7 +47,7 @@ spec:
             - --tls-key=/etc/dynamo-tls/tls.key
             {{- end }}
             {{- with .Values.region }}
-            - --regions={{ . }}
+            - --region={{ . }}
             {{- end }}
             - backup
             - schedule
@@ -53,6 +55,12 @@ spec:
             - --continuous
             - {{ printf "--every=%s" ($backup.every | default "6h") | quote }}
             - {{ printf "--keep-for=%s" ($backup.keepFor | default "35d") | quote }}
+            {{- with ternary $backup.trialEvery "1d" (hasKey $backup "trialEvery") }}
+            - {{ printf "--trial-every=%s" . | quote }}
+            {{- end }}
+            {{- with $backup.fromRegions }}
+            - {{ printf "--from-regions=%s" . | quote }}
+            {{- end }}
             {{- if $backup.keySecretName }}
             - --key-file=/etc/dynamo-backup/keys
             {{- end }}
@@ -74,4 +82,14 @@ spec:
         - {name: {{ $volume }}, secret: {secretName: {{ quote $secret }}, defaultMode: 0440}}
         {{- end }}
         {{- end }}
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: {{ include "dynamo.name" . }}-backup
+  labels: {{- $labels | nindent 4 }}
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels: {{- $labels | nindent 6 }}
 {{- end }}

@@ -14,6 +14,7 @@
 {{- if and $backups.location .Values.encryption.secretName (not $backups.keySecretName) }}
 {{- fail "backups of an encrypted cluster need dynamodb.backups.keySecretName" }}
 {{- end }}
+{{- $drain := int (ternary $api.drainSeconds 15 (hasKey $api "drainSeconds")) }}
 {{- $secrets := dict "tls" .Values.tls.adminSecretName "https" $api.httpsSecretName "backup" $backups.keySecretName }}
 apiVersion: apps/v1
 kind: Deployment
@@ -22,6 +23,7 @@ metadata:
   labels: {{- $labels | nindent 4 }}
 spec:
   replicas: {{ int ($api.replicas | default 2) }}
+  strategy: {type: RollingUpdate, rollingUpdate: {maxUnavailable: 0, maxSurge: 25%}}
   selector:
     matchLabels: {{- $labels | nindent 6 }}
   template:
@@ -32,6 +34,15 @@ spec:
       {{- with $api.serviceAccountName }}
       serviceAccountName: {{ quote . }}
       {{- end }}
+      terminationGracePeriodSeconds: {{ add 60 $drain }}
+      topologySpreadConstraints:
+        {{- range list "topology.kubernetes.io/zone" "kubernetes.io/hostname" }}
+        - maxSkew: 1
+          topologyKey: {{ . }}
+          whenUnsatisfiable: ScheduleAnyway
+          labelSelector:
+            matchLabels: {{- $labels | nindent 14 }}
+        {{- end }}
       containers:
         - name: gateway
           {{- include "dynamo.container" . | nindent 10 }}
@@ -73,6 +84,11 @@ spec:
             periodSeconds: 15
             timeoutSeconds: 12
             failureThreshold: 8
+          {{- if $drain }}
+          # Keep serving until the pod's address has left the Service. SIGTERM then lets requests finish.
+          lifecycle:
+            preStop: {exec: {command: [sleep, {{ quote $drain }}]}}
+          {{- end }}
           resources: {{ toJson ($api.resources | default dict) }}
           volumeMounts:
             - {name: tmp, mountPath: /tmp}
@@ -98,4 +114,14 @@ spec:
   selector: {{- $labels | nindent 4 }}
   ports:
     - {name: dynamodb, port: 8000, targetPort: dynamodb}
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: {{ $name }}
+  labels: {{- $labels | nindent 4 }}
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels: {{- $labels | nindent 6 }}
 {{- end }}

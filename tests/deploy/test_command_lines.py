@@ -1,0 +1,200 @@
+"""Every command line that the deployment files can produce passes the real parsers."""
+
+import json
+import re
+import runpy
+import shlex
+import socket
+import subprocess
+import sys
+import tomllib
+from collections.abc import Iterator
+from importlib import import_module
+from pathlib import Path
+from typing import Any, NamedTuple
+
+import pytest
+from deploy_files import (
+    CHART,
+    DEPLOY,
+    ROOT,
+    Document,
+    needs_outside_ci,
+    read_compose,
+    read_image_commands,
+    read_unit,
+    render_chart,
+)
+from typer.core import TyperCommand, TyperGroup
+from typer.main import get_command
+
+APPLICATIONS = {
+    "dynamo": "dynamo_client.cli",
+    "dynamo-node": "dynamo_node.cli.commands",
+    "dynamo-ddb": "dynamo_ddb.cli.commands",
+    "dynamo-shop": "dynamo_shop.cli.commands",
+}
+OTHER_PROGRAMS = {"cd", "chmod", "curl", "install", "python", "sleep", "test"}
+
+SHOP = {"enabled": True, "smtp": "mail:587", "vaultKeySecretName": "vault"}
+PLAIN = {"backup": {"location": "s3://acme/a"}, "shop": SHOP | {"provider": "provider:7902"}}
+SECURE = {
+    "tls": {"secretName": "node", "adminSecretName": "root"},
+    "authorization": "required",
+    "dynamodb": {"enabled": True, "allowHttp": True},
+    "backup": {"location": "s3://acme/a", "trialEvery": ""},
+}
+EVERYTHING = SECURE | {
+    "region": "eu",
+    "regions": [
+        {"name": "eu", "release": "dynamo", "domain": "shop.svc.cluster.local", "replicas": 3}
+    ],
+    "cluster": {"id": "a" * 32, "existing": True},
+    "placement": {"onePodPerHost": False},
+    "encryption": {"secretName": "keys"},
+    "backup": {"location": "s3://acme/a", "keySecretName": "keys", "fromRegions": "all"},
+    "dynamodb": {
+        "enabled": True,
+        "httpsSecretName": "gateway",
+        "backups": {"location": "s3://acme/b", "keySecretName": "keys"},
+        "allowBuckets": ["exports", "imports/incoming"],
+        "args": ["--workers=auto"],
+    },
+    "shop": SHOP
+    | {
+        "stripe": {"publishableKey": "pk_test_a", "secretName": "stripe"},
+        "credentials": {"tlsSecretName": "shop-tls", "storeSecretName": "shop-store"},
+    },
+}
+
+
+class Command(NamedTuple):
+    words: list[str]
+    env: dict[str, str]
+
+
+def split_script(words: list[str]) -> Iterator[list[str]]:
+    """Yield the commands of `sh -c SCRIPT`, or any other command itself."""
+    if words[0] != "sh":
+        yield words
+        return
+    for line in filter(None, re.split(r"\n|\|\||&&", words[2])):
+        yield shlex.split(line.removeprefix("exec "))
+
+
+def parse(command: Command) -> list[Document]:
+    """Return the parameters of each of our programs in the command. Raises on a usage error."""
+    parsed: list[Document] = []
+
+    def parse_subcommand(group: TyperGroup, context: Any) -> Any:
+        group.callback = None  # it may read files
+        return invoke_group(group, context)
+
+    invoke_group = TyperGroup.invoke
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(TyperGroup, "invoke", parse_subcommand)
+        patch.setattr(TyperCommand, "invoke", lambda _, context: parsed.append(context.params))
+        for name, value in command.env.items():
+            patch.setenv(name, value)
+        for path, *arguments in split_script(command.words):
+            if (program := Path(path).name) not in OTHER_PROGRAMS:
+                before = len(parsed)
+                root = get_command(import_module(APPLICATIONS[program]).app)
+                root.main(arguments, program, standalone_mode=False)
+                assert len(parsed) == before + 1, command
+    return parsed
+
+
+def find_commands(document: object, env: dict[str, str]) -> Iterator[Command]:
+    """Yield the commands of all containers, probes and hooks in Kubernetes objects."""
+    if isinstance(document, dict):
+        env = env | {each["name"]: each.get("value", "a") for each in document.get("env", ())}
+        if "command" in document:
+            words = [re.sub(r"\$\((\w+)\)", lambda m: env[m[1]], x) for x in document["command"]]
+            yield Command(words, env)
+        document = [*document.values()]
+    if isinstance(document, list):
+        for each in document:
+            yield from find_commands(each, env)
+
+
+def check_all(commands: list[Command], files: list[Path]) -> None:
+    """Parse the commands, and confirm that they include every option that the files spell."""
+    for command in commands:
+        parse(command)
+    text = re.sub(r"(?m)(^|\s)#.*|\{\{- /\*.*", "", "\n".join(map(Path.read_text, files)))
+    options = re.compile(r"(?<![\w-])--[a-z][a-z-]+")
+    rendered = " ".join(word for command in commands for word in command.words)
+    assert {*options.findall(text)} <= {*options.findall(rendered)}
+    manual = "".join(page.read_text() for page in (ROOT / "docs").rglob("*.md"))
+    for name in {name for command in commands for name in command.env}:
+        assert not name.startswith("DYNAMO_") or re.search(rf"\b{name}\b", manual), name
+
+
+class TestChart:
+    pytestmark = needs_outside_ci("helm")
+
+    def test_all_commands_parse(self) -> None:
+        releases = [[*render_chart(values).values()] for values in (PLAIN, SECURE, EVERYTHING)]
+        check_all([*find_commands(releases, {})], [*(CHART / "templates").rglob("*.yaml")])
+
+
+class TestCompose:
+    pytestmark = needs_outside_ci("docker-compose")
+
+    def test_all_commands_parse(self) -> None:
+        files = ["compose.yml", "secure/compose.yml", "dynamodb/compose.yml"]
+        assert len([*(DEPLOY / "compose").rglob("compose.yml")]) == len(files)
+        commands = [
+            Command(each.get("command") or read_image_commands()[1], each.get("environment", {}))
+            for count in (1, 2, 3)
+            for each in read_compose(*files[:count])["services"].values()
+            if each["image"].startswith("dynamo-kv:")
+        ]
+        check_all(commands, [DEPLOY / "compose" / file for file in files])
+
+
+@pytest.mark.slow
+def test_the_commands_of_the_units_parse() -> None:
+    units = [*(DEPLOY / "systemd").glob("*.service")]
+    assert len(units) == 3
+    check_all([Command(*read_unit(unit.name)) for unit in units], units)
+
+
+def test_the_commands_of_the_scale_down_hook_parse(monkeypatch: pytest.MonkeyPatch) -> None:
+    members, commands = ["dynamo-0", "dynamo-1"], []
+
+    def run(words: list[str], **_: object) -> subprocess.CompletedProcess[str]:
+        commands.append(Command(words, {}))
+        if "leave" in words:
+            members.pop()
+        return subprocess.CompletedProcess(words, 0, json.dumps({"nodes": members}))
+
+    script = CHART / "files/scale_down.py"
+    with monkeypatch.context() as patch:
+        patch.setattr(subprocess, "run", run)
+        patch.setattr(socket, "getaddrinfo", lambda *_: [])
+        patch.setattr(sys, "argv", [script.name, "dynamo", "1", "service"])
+        runpy.run_path(str(script), run_name="__main__")
+    check_all(commands, [script])
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        "dynamo --regions=eu backup schedule s3://acme/a",
+        "dynamo backup schedule",
+        "dynamo-ddb serve --port=http",
+        "sh -c 'test -e keys || dynamo-node keys make keys'",
+    ],
+)
+def test_a_wrong_command_is_noticed(line: str) -> None:
+    with pytest.raises(Exception, match=r"No such|Missing|valid integer"):
+        parse(Command(shlex.split(line), {}))
+
+
+def test_the_image_has_the_extra_of_every_feature() -> None:
+    project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
+    for_contributors = {"bench", "dev", "examples", "fuzz", "peers"}
+    (extras,) = re.findall(r"ARG EXTRAS=(.*)", (DEPLOY / "Dockerfile").read_text())
+    assert {*extras.split(",")} == project["optional-dependencies"].keys() - for_contributors
