@@ -25,13 +25,14 @@ from dynamo.messages.membership import (
     REMOVE_REGION,
     AdminResponse,
 )
+from dynamo.model.system_tables import CATALOG, ITEMS_PREFIX, holds_rows
 from dynamo.model.types import NodeId
 from dynamo.operations.load.summary import LoadReport
 from dynamo.records.operation_token import decode_operation
 from dynamo.ring import Ring
 from dynamo.security.access_keys import AccessKey
 from dynamo.tracing import INSTALL_HINT, is_installed
-from dynamo.transactions.storage.layout import find_store_name
+from dynamo.transactions.storage.layout import find_store_name, name_items
 from dynamo.util.addresses import format_address
 from dynamo.wire.tls import Credentials, Tls
 from dynamo_client._cluster.calls import CLOSED, Calls
@@ -58,7 +59,7 @@ from dynamo_client.errors import FORKED, OTHER_LOOP, Closed
 from dynamo_client.security import Security
 from dynamo_client.session import Session
 from dynamo_client.strong import StrongTable, strong_outcome
-from dynamo_client.table import Table
+from dynamo_client.table import InternalTable, Table
 from dynamo_client.transactions.cluster_store import ClusterStore
 from dynamo_client.transactions.manager import Transactions
 from dynamo_client.transactions.node_transport import NodeTransport
@@ -422,11 +423,15 @@ class Database:
         """Change a table's settings. Raises like `create_table`.
 
         Until the owners are in sync, the stricter of the old and new N, R, W and `sloppy` apply.
-        `n` of a transactional table changes its items and its indexes.
+        `n` of a transactional table changes its items and its indexes, and `regions` begins a move.
         """
         if type(name) is str and name not in self.view().by_name:
             name = find_store_name(name, await self.tables())
         await self._require_room(name, fields)
+        if fields.get("regions") and (owner := await self._find_owner(name)):
+            await self.transactions.move_table(owner, fields.pop("regions"), wait=False)
+            if not fields:
+                return
         await self._change_table("alter", name, fields, timeout_ms)
 
     async def drop_table(self, name: str, *, timeout_ms: float = 5000) -> None:
@@ -470,6 +475,13 @@ class Database:
     def target(self) -> Ring | None:
         """Return the target ring of the membership change in progress, or None."""
         return self._require_router().view.rings.target
+
+    async def _find_owner(self, items: object) -> str | None:
+        """Return the transactional table whose items are in this table, if any."""
+        if not (type(items) is str and items.startswith(ITEMS_PREFIX)):
+            return None
+        names = await self.transactions.list_tables()
+        return next((name for name in names if name_items(name) == items), None)
 
     async def _require_room(self, name: object, fields: dict[str, Any]) -> None:
         """Refuse to spread a strong table onto full disks, where its reads would fail too."""
@@ -515,7 +527,8 @@ class Database:
         if type(strict) is not bool:
             raise InvalidRequest(f"strict must be True or False, not {strict!r}")
         documents = config.conflict_rule == "crdt"
-        return Table(operations, config.id, name, codec, timeout_ms, strict, documents=documents)
+        kind = InternalTable if holds_rows(name) and CATALOG in self.view().by_name else Table
+        return kind(operations, config.id, name, codec, timeout_ms, strict, documents=documents)
 
     async def _connect(self) -> Router:
         """Connect to the seeds, fetch the cluster view and start refreshing it."""

@@ -9,6 +9,7 @@ from typing import Any, Unpack
 from dynamo.errors import DeadlineExceeded, DynamoError, Failure, InvalidRequest, Unavailable
 from dynamo.messages.query import QueryResponse
 from dynamo.model.ranges import KeyRange
+from dynamo.model.system_tables import describe_direct_write
 from dynamo.model.types import TableId
 from dynamo.operations.backoff import Backoff
 from dynamo.operations.retries import late_after
@@ -385,6 +386,15 @@ class Table:
 
     def __repr__(self) -> str:
         return f"Table({self.name!r}, codec={self.codec.name})"
+
+
+class InternalTable(Table):
+    """A table with the index, log or token rows of transactional tables. It can only be read."""
+
+    async def _refuse(self, *arguments: Any, **options: Any) -> Any:
+        raise InvalidRequest(describe_direct_write(self.name))
+
+    put = touch = delete = update = batch_put = _refuse
 
 
 def check_watch_cursor(cursor: object, existing: bool) -> None:

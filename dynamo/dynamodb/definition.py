@@ -59,6 +59,8 @@ class Transition(msgspec.Struct, frozen=True):
     job: str
     table_id: str = ""
     """If set, it does not apply to a copy of the table."""
+    awaits_backup: bool = False
+    """The table must not be dropped yet. Gateways of release 0.3.0 never set it."""
 
 
 class Origin(msgspec.Struct, frozen=True):

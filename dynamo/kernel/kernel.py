@@ -55,7 +55,7 @@ from dynamo.messages.kv import (
 )
 from dynamo.messages.membership import AdminRequest
 from dynamo.messages.registry import SPECS, Message, parse
-from dynamo.messages.strong import AcceptRequest, StrongResponse
+from dynamo.messages.strong import AcceptRequest, StrongPut, StrongResponse, StrongTouch
 from dynamo.metrics import Metrics
 from dynamo.model.keys import (
     is_register_key,
@@ -259,6 +259,8 @@ class Kernel:
             handlers.update(component.handlers())
         handlers[AdminRequest] = components.admit_command
         handlers[AcceptRequest] = components.observe_accepts(handlers[AcceptRequest])
+        handlers[StrongPut] = components.protect_registers(handlers[StrongPut])
+        handlers[StrongTouch] = components.protect_registers(handlers[StrongTouch])
         if self.state.ring.regions:
             handlers[StrongResponse] = components.route_strong_responses(handlers[StrongResponse])
             handlers[Failed] = components.route_strong_responses(handlers[Failed])

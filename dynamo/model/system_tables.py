@@ -28,6 +28,7 @@ SHARED_ROWS: Final = frozenset({LOG, TOKENS})
 """Tables whose rows record committed changes, and expire."""
 GATEWAY_JOBS: Final = "dynamodb-gateway-jobs"
 """The transactional table in which DynamoDB gateways keep their jobs."""
+_ROW_PREFIXES: Final = (INDEX_PREFIX, LOG_PREFIX)
 _SHORT_NAME_CHARS: Final = 53
 
 
@@ -69,10 +70,23 @@ def map_visible_names(tables: Collection[str]) -> dict[str, str]:
 def refuse_direct_write(table: object, tables: Container[str]) -> None:
     """Raise InvalidRequest for an internal table of a cluster that has `tables`."""
     if isinstance(table, str) and is_internal(table) and CATALOG in tables:
-        raise InvalidRequest(
-            f"{table} is an internal table, which a direct write would corrupt; name the "
-            "transactional or DynamoDB table itself"
-        )
+        raise InvalidRequest(describe_direct_write(table))
+
+
+def describe_direct_write(table: str) -> str:
+    """Return why a plain write to an internal table is refused."""
+    return (
+        f"{table} is an internal table, which a direct write would corrupt; name the "
+        "transactional or DynamoDB table itself"
+    )
+
+
+def holds_rows(table: str) -> bool:
+    """Return whether the name is that of a table with index, log or token rows.
+
+    An engine's writes to it look like any others, so the interfaces refuse those, not the core.
+    """
+    return table in SHARED_ROWS or table.startswith(_ROW_PREFIXES)
 
 
 def is_shortened(suffix: str) -> bool:

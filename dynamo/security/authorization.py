@@ -13,7 +13,14 @@ from dynamo.errors import Code, Failure
 from dynamo.messages.membership import TABLE_COMMANDS, TABLE_RESTORE_COMMANDS
 from dynamo.messages.permissions import Access, Permission, Scope
 from dynamo.model.keys import escape_key
-from dynamo.model.system_tables import CATALOG, ITEMS_PREFIX, is_internal, shorten_name
+from dynamo.model.system_tables import (
+    CATALOG,
+    GATEWAY_JOBS,
+    ITEMS_PREFIX,
+    is_internal,
+    shorten_name,
+)
+from dynamo.model.transactional_regions import is_for_jobs
 from dynamo.model.types import TableId
 from dynamo.security.policy import ALL_TABLES
 from dynamo.security.principals import Principal
@@ -79,6 +86,8 @@ def authorize(
             return None
         if message.action in TABLE_RESTORE_COMMANDS and _may_overwrite(principal, message.fields):
             return None
+    if access > Access.READ and _names_jobs(targets, config):
+        access = Access.ADMIN
     if scope is Scope.USER or b"" in principal.prefixes(ALL_TABLES, access):
         return None
     if scope in (Scope.COMMAND, Scope.CLUSTER, Scope.SECURITY):
@@ -96,8 +105,14 @@ def authorize(
     return None
 
 
+def _names_jobs(targets: Targets, config: ClusterConfig) -> bool:
+    return any(table and is_for_jobs(table.name) for table in map(config.table_by_id, targets))
+
+
 def _may_resize(principal: Principal, fields: tuple[Any, ...], config: ClusterConfig) -> bool:
     """Return whether a command changes only the N of a transactional table that it administers."""
+    if is_for_jobs(fields[0]):
+        return False
     if type(fields[-1]) is not dict or list(fields[-1]) != ["n"] or config.table(CATALOG) is None:
         return False
     return any(
@@ -128,6 +143,8 @@ def _may_overwrite(principal: Principal, fields: tuple[Any, ...]) -> bool:
 
 def deny(principal: Principal, access: Access, subject: str) -> Failure:
     """Build a denial. It names no key, because it also goes into the audit log."""
+    if access > Access.READ and GATEWAY_JOBS in subject:
+        access, subject = Access.ADMIN, f"all tables (`*`), which changing {GATEWAY_JOBS} needs"
     return Failure(
         Code.PERMISSION_DENIED,
         f"{principal.name} has no {access.name.lower()} access to {subject}; "

@@ -10,6 +10,7 @@ from dynamo.config import ClusterConfig
 from dynamo.errors import Code, Failure, InvalidRequest
 from dynamo.messages.permissions import Access
 from dynamo.model.keys import escape_key
+from dynamo.model.system_tables import GATEWAY_JOBS, INDEX_PREFIX, ITEMS_PREFIX
 from dynamo.security.access_keys import AccessKey, hash_secret, is_hashed
 from dynamo.security.policy import (
     ALL_TABLES,
@@ -25,6 +26,8 @@ from dynamo.security.policy import (
 )
 
 _EVERYTHING: Final = Grant("", Access.ADMIN, ALL_TABLES, b"")
+_GATEWAY_TABLES: Final = (ITEMS_PREFIX + GATEWAY_JOBS, INDEX_PREFIX + GATEWAY_JOBS)
+"""A gateway runs any job in them with its own grants, so only its equals may change them."""
 
 
 @dataclass(frozen=True)
@@ -64,6 +67,8 @@ class Principal:
 
     def find_prefixes(self, names: Container[str], access: Access) -> tuple[bytes, ...]:
         """Like `prefixes`, for a table that has several names and need not exist."""
+        if access > Access.READ and any(name in names for name in _GATEWAY_TABLES):
+            names, access = (), Access.ADMIN
         return tuple(
             escape_key(grant.prefix)
             for grant in self.grants

@@ -40,6 +40,7 @@ from dynamo.messages.strong import (
 )
 from dynamo.model.keys import partition_of_key, table_of_key
 from dynamo.model.load import Wait
+from dynamo.model.system_tables import CATALOG
 from dynamo.model.types import ItemKey, NodeId, PartitionId
 from dynamo.ports import BEHIND, DISK_FULL, UNKNOWN_TABLE
 from dynamo.protocol import PROTOCOL_11
@@ -85,6 +86,8 @@ LONG_PHASE_SHARE = 0.1
 """A phase can be blamed for a slow request if it takes this share of the slow threshold."""
 
 Timers = TimerWheel[Callable[[float], list[Effect]]]
+CheckEntry = Callable[[ItemKey, bytes | None, bytes | None], Failure | None]
+"""Returns why a value in the catalog of transactional tables must not replace another, or None."""
 
 
 class _ItemQueue:
@@ -133,6 +136,7 @@ class Proposer:
         random_below: Callable[[int], int],
         window: RetryWindow,
         expiry_clock_ms: Callable[[], int],
+        check_entry: CheckEntry,
     ) -> None:
         """`proposer` must be unique to this boot of this node. `held` returns the local acceptor
         state. `expiry_clock_ms` is the wall clock against which values expire."""
@@ -143,6 +147,7 @@ class Proposer:
             window,
             expiry_clock_ms,
         )
+        self._check_entry = check_entry
         self._round_trips: RoundTrips = state.peers.round_trips
         self._items: dict[ItemKey, _ItemQueue] = {}
         self._by_request_id: dict[int, _ItemQueue] = {}
@@ -364,6 +369,15 @@ class Proposer:
         change = request.change._replace(retried=True) if request.tried else request.change
         return decide(register, change, self._window)
 
+    def _refuse(self, item: _ItemQueue, before: Register, after: Register) -> Failure | None:
+        """Return why a change must not be proposed, or None."""
+        table = self._name_table(item)
+        if item.uses_reserve and adds_data(table, before.payload, after.payload):
+            return NO_ROOM
+        if table == CATALOG and before.payload != after.payload:
+            return self._check_entry(item.key, before.payload, after.payload)
+        return None
+
     def _propose(self, item: _ItemQueue, now_ms: float) -> list[Effect]:
         """Apply the waiting requests and send the result for acceptance."""
         assert item.round is not None, "no round"
@@ -385,10 +399,8 @@ class Proposer:
                 item.waiting.append(request)
                 continue
             after, outcome = self._apply(register, request)
-            if item.uses_reserve and adds_data(
-                self._name_table(item), register.payload, after.payload
-            ):
-                effects += self._requests.fail(request, NO_ROOM, now_ms)
+            if (refusal := self._refuse(item, register, after)) is not None:
+                effects += self._requests.fail(request, refusal, now_ms)
                 continue
             register = after
             request.tried |= outcome.verdict is Verdict.APPLIED

@@ -44,6 +44,7 @@ from dynamo.strong.proposers import (
     GRAIN_MS,
     LONG_PHASE_SHARE,
     ROUND_MS,
+    CheckEntry,
     Proposer,
     Timers,
     quorum_failure,
@@ -102,6 +103,7 @@ class StrongCoordinator(Component):
         window: RetryWindow,
         expiry_clock_ms: Callable[[], int],
         next_forward_id: Callable[[], int],
+        check_entry: CheckEntry,
     ) -> None:
         """`tag` is that of the ids from `next_id`. The rest is for the proposer and the router."""
         self.tag: int | None = tag
@@ -122,6 +124,7 @@ class StrongCoordinator(Component):
             below,
             window,
             expiry_clock_ms,
+            check_entry,
         )
         self._router: HomeRouter | None = None
         if state.rings.ring.regions:

@@ -8,10 +8,13 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Any
 
-from dynamo.errors import UnknownTable
+from dynamo.dynamodb import catalog_rules, jobs
+from dynamo.dynamodb.definition import is_definition
+from dynamo.errors import AccessDenied, UnknownTable
 from dynamo.model.system_tables import ITEMS_PREFIX, is_shortened
 from dynamo.model.transactional_regions import Regions
 from dynamo.process import offload
+from dynamo.transactions.engine.background import TIMEOUT_MS
 from dynamo.transactions.engine.catalog import COMMITS, OpenTable, TableRef, unknown_table
 from dynamo.transactions.engine.commit import CommitRequest, Target, run_transaction
 from dynamo.transactions.engine.edits import UpdateRejected
@@ -25,7 +28,7 @@ from dynamo.transactions.storage.envelope import decode_image, load_image
 from dynamo.transactions.upkeep.backfill import read_progress, wait_for_backfill
 from dynamo.transactions.upkeep.lifecycle import TableLifecycle
 from dynamo.transactions.upkeep.residency import describe_regions
-from dynamo.transactions.upkeep.sweep import backfill, sweep_items, sweep_rows
+from dynamo.transactions.upkeep.sweep import PAGE_ITEMS, backfill, sweep_items, sweep_rows
 from dynamo.transactions.values import LogPage, Record, Update, Written
 
 ACTIONS_MAX = 100
@@ -169,7 +172,20 @@ class EngineTables:
     async def drop(
         self, name: str, check: Callable[[TableInfo], None] | None, readers: bytes
     ) -> TableInfo:
-        return await TableLifecycle(self.engine).drop(name, check, readers)
+        store = self.engine.store
+
+        def check_rules(info: TableInfo) -> None:
+            """Nodes of release 0.3.0 would not, and a refused drop need not sweep the table."""
+            if check is not None:
+                check(info)
+            if layout.name_items(name) not in store.list_restoring():
+                catalog_rules.check_drop(info, describe_regions(store.list_tables(), name).regions)
+
+        async def check_jobs(info: TableInfo) -> None:
+            if info.state == "active" and (is_definition(info.spec.metadata) or name == jobs.TABLE):
+                jobs.check_unused(info, await self._list_open_jobs())
+
+        return await TableLifecycle(self.engine).drop(name, check_rules, readers, check_jobs)
 
     async def list_logs(self, table: str | None, deadline_ms: float) -> list[LogInfo]:
         catalog, wall_ms = self.engine.catalog, self.engine.store.wall_ms()
@@ -199,3 +215,16 @@ class EngineTables:
         await sweep_items(engine, ref)
         if rows := await engine.store.find_table(layout.name_rows(name)):
             await sweep_rows(engine, ref, rows)
+
+    async def _list_open_jobs(self) -> list[Any]:
+        """Return the records of the gateways' unfinished jobs, if this engine may read them."""
+        deadline_ms, records = self.engine.store.now_ms() + TIMEOUT_MS, []
+        with suppress(UnknownTable, AccessDenied):
+            if (await self.describe(jobs.TABLE, False, deadline_ms)).spec == jobs.SPEC:
+                ref, query = TableRef(jobs.TABLE), Query(None, jobs.OPEN.encode(), {}, False)
+                page = await self.read_page(ref, query, None, PAGE_ITEMS, deadline_ms)
+                records += page.records
+                while page.following is not None:
+                    page = await page.following(PAGE_ITEMS, deadline_ms)
+                    records += page.records
+        return [record.value for record in records]

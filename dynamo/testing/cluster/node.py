@@ -14,6 +14,7 @@ from typing import Any, Protocol
 from dynamo.coordination.identity import Identity
 from dynamo.coordination.state import CoordinatorState
 from dynamo.coordination.writes.outcomes import APPLIED, NOT_APPLIED
+from dynamo.dynamodb import catalog_rules
 from dynamo.errors import StorageFailed
 from dynamo.kernel.cold_reads import ColdReadGate
 from dynamo.kernel.kernel import Kernel
@@ -193,6 +194,7 @@ class Process:
             environment.config, identity, engine, metrics, membership, decided.missing
         )
         core.archive.identify_store("", (*decided.history, decided.number))
+        core.transactions.rules = catalog_rules
         if engine.prefetcher.is_active:
             self._gate = ColdReadGate(engine.prefetcher, lambda: core.kernel.state, metrics)
         self._adopt_epoch()

@@ -5,7 +5,7 @@
 The catalog records the intention first, so that any client can finish the store's part.
 """
 
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
 
@@ -137,8 +137,14 @@ class TableLifecycle:
                 return _require_active(name, altered).describe(name)
 
     async def drop(
-        self, name: str, check: Callable[[TableInfo], None] | None, readers: bytes = b""
+        self,
+        name: str,
+        check: Callable[[TableInfo], None] | None,
+        readers: bytes = b"",
+        check_unused: Callable[[TableInfo], Awaitable[None]] | None = None,
     ) -> TableInfo:
+        """`check` sees each entry that the drop would replace; `check_unused` only the first."""
+
         def require_droppable(current: Definition | None) -> Definition:
             if current is None or current.state == "deleted":
                 raise unknown_table(name)
@@ -157,6 +163,8 @@ class TableLifecycle:
             return replace(current, state="deleting", logs=logs)
 
         found = require_droppable(await self._catalog.read(name, self._deadline_ms()))
+        if check_unused is not None:
+            await check_unused(found.describe(name))
         is_slow = await self._needs_long_sweep(name, found)
         if not is_slow:
             await self._publish_changes(name, found)

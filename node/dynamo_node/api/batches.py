@@ -133,7 +133,7 @@ class BatchService:
     ) -> list[WriteReceipt | DynamoError]:
         """Return a result for each write."""
         is_repeatable = any(write.operation_id for write in writes)
-        table = self._api.find_table(table_name, is_repeatable=is_repeatable)
+        table = self._api.find_writable_table(table_name, is_repeatable=is_repeatable)
         w = encode_quorum("w", options.w, table)
         check_writes([((write.key, write.sort_key), write.payload) for write in writes])
         if table.conflict_rule == "crdt":

@@ -31,6 +31,7 @@ from dynamo.messages.query import QueryResponse
 from dynamo.messages.strong import StrongPut
 from dynamo.messages.ttl import FOREVER_MS, TOUCH, Touch, TouchResponse
 from dynamo.model.keys import item_key
+from dynamo.model.system_tables import CATALOG, describe_direct_write, holds_rows
 from dynamo.operations.scheduler import ASYNCIO
 from dynamo.operations.session_reads import catch_up
 from dynamo.records.operation_token import OperationToken, decode_operation
@@ -120,9 +121,12 @@ class ApiService:
         calls_max: int,
         guard: Guard | None = None,
         status: StatusSource | None = None,
+        *,
+        is_internal: bool = False,
     ) -> None:
         """Without the node's `guard`, all callers are anonymous. Without its `status`, nothing
-        is known about other members and regions."""
+        is known about other members and regions. `is_internal` is for the node's own engine."""
+        self._is_internal = is_internal
         self.node, self.guard, self.status = node, guard, status
         self.ids = ids
         self.is_stopping = False
@@ -185,6 +189,13 @@ class ApiService:
         if table is None:
             message = f"no table is called {name[:64]!r}; check the name or create the table"
             raise RequestFailed(Failure(Code.UNKNOWN_TABLE, message, unknown=is_repeatable))
+        return table
+
+    def find_writable_table(self, name: str, *, is_repeatable: bool = False) -> TableConfig:
+        """Like `find_table`, but refuse a table with the rows of transactional tables."""
+        table = self.find_table(name, is_repeatable=is_repeatable)
+        if holds_rows(name) and not self._is_internal and self.node.table_by_name(CATALOG):
+            raise InvalidRequest(describe_direct_write(name))
         return table
 
     async def send(self, message: Request, response_type: type[T], timeout_ms: int) -> T:
@@ -271,7 +282,7 @@ class ApiService:
         self, table_name: str, write: ItemWrite, options: WriteOptions, timeout_ms: int
     ) -> WriteReceipt:
         """Put, delete or change an item."""
-        table = self.find_table(table_name, is_repeatable=bool(write.operation_id))
+        table = self.find_writable_table(table_name, is_repeatable=bool(write.operation_id))
         w = encode_quorum("w", options.w, table)
         item = (table.id, write.key, write.sort_key)
         write_id = self.ids.identify(write.operation_id, item)
@@ -316,7 +327,7 @@ class ApiService:
         timeout_ms: int,
     ) -> bool:
         """Extend an item's TTL; return whether it has a value."""
-        table = self.find_table(table_name)
+        table = self.find_writable_table(table_name)
         item = (table.id, key, sort_key)
         w = encode_quorum("w", options.w, table)
         message = Touch(TOUCH, 0, timeout_ms, 0, *item, encode_ttl(ttl_ms), w)

@@ -18,6 +18,7 @@ import structlog
 
 from dynamo.config import ClusterConfig, NodeConfig, Shaping
 from dynamo.coordination.identity import Identity
+from dynamo.dynamodb import catalog_rules
 from dynamo.errors import CorruptData, StorageFailed
 from dynamo.kernel.node_core import (
     NodeCore,
@@ -228,6 +229,7 @@ async def _open_core(
         core = NodeCore(config, identity, store, metrics, stored, this_boot.missing)
         place = identify_place(me.address, Path(me.data)) if me.data else ""
         core.archive.identify_store(place, (*this_boot.history, this_boot.number))
+        core.transactions.rules = catalog_rules
         return store, this_boot, core, roster
     except BaseException:
         store.close()

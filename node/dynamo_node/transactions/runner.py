@@ -42,7 +42,7 @@ async def run_engine(node: Node) -> AsyncIterator[NodeEngine]:
     """Maintain the transactional tables within the context."""
     skew_ms_max = node.config.timing.skew_ms_max
     ids = OperationIds(secrets.randbits(64), skew_ms_max, node.wall_ms)
-    api = ApiService(TrustedNode(node), ids, calls_max=1)
+    api = ApiService(TrustedNode(node), ids, calls_max=1, is_internal=True)
     engine = NodeEngine(
         api,
         lambda: node.kernel.state.protocol,

@@ -9,7 +9,7 @@ from dynamo_ddb.backups.history import History
 from dynamo_ddb.backups.library import BackupLibrary
 from dynamo_ddb.backups.snapshots import Snapshots
 from dynamo_ddb.errors import ResourceNotFoundException
-from dynamo_ddb.jobs.new_tables import NewTables, end_transition
+from dynamo_ddb.jobs.new_tables import NewTables, allow_drop, end_transition
 from dynamo_ddb.jobs.runner import CANCELLED, JobFailed, Lease
 from dynamo_ddb.jobs.store import Job
 from dynamo_ddb.tables.catalog import Catalog
@@ -43,6 +43,7 @@ class BackupWorker:
         with suppress(LocationError):  # The credentials may not allow deletes.
             await archive.delete(job.id, before_attempt=attempt or job.attempt)
         if is_last:
+            await allow_drop(self._catalog, job)
             readers = b64decode(job.task["readers"])
             await discard_table(self._database, job.table, job.table_id, readers)
             await lease.store.wake_archive()

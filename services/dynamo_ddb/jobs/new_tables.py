@@ -5,13 +5,15 @@ long it is CREATING and refuses requests. If the job fails, it is dropped.
 """
 
 from collections.abc import Callable
+from contextlib import suppress
 
 from msgspec import UNSET
 from msgspec.structs import replace
 
 from dynamo.dynamodb.definition import TableDefinition
-from dynamo_client import Database, UnknownTable
+from dynamo_client import Database, TableNotReady, UnknownTable
 from dynamo_client.backups.single_table import Batches, discard_table, fill_table
+from dynamo_ddb.errors import ResourceNotFoundException
 from dynamo_ddb.jobs.runner import CANCELLED, Lease
 from dynamo_ddb.jobs.store import Job, JobStore
 from dynamo_ddb.tables.catalog import Catalog
@@ -69,3 +71,15 @@ async def end_transition(catalog: Catalog, name: str, job_id: str) -> None:
         return replace(table, transition=UNSET) if is_own else table
 
     await catalog.change(name, change, in_transition=True)
+
+
+async def allow_drop(catalog: Catalog, job: Job) -> None:
+    """Record that this job has stored its table's last backup, unless the table is gone."""
+
+    def change(table: TableDefinition) -> TableDefinition:
+        if table.transition is UNSET or table.transition.job != job.id:
+            return table
+        return replace(table, transition=replace(table.transition, awaits_backup=False))
+
+    with suppress(ResourceNotFoundException, TableNotReady):
+        await catalog.change(job.table, change, in_transition=True)

@@ -16,20 +16,19 @@ from typing import Any, Literal
 
 import msgspec
 
+from dynamo.dynamodb.jobs import OPEN, SPEC, TABLE
 from dynamo_client import (
     ConditionFailed,
-    Field,
     TableExists,
     Transaction,
     Transactions,
     Unavailable,
     UnknownTable,
 )
-from dynamo_client.backups.single_table import GATEWAY_JOBS, Residency
+from dynamo_client.backups.single_table import Residency
 from dynamo_ddb.clock import now_ms
 from dynamo_ddb.errors import LimitExceededException, ValidationException
 
-TABLE = GATEWAY_JOBS
 OPEN_JOBS_MAX = 50
 """As in DynamoDB. A table without a job may start one until there are twice as many, so that no
 table keeps the others from their backups. Every gateway reads all of them at each poll."""
@@ -40,8 +39,7 @@ TOKEN_S = 8 * 3600
 
 Kind = Literal["archive", "backup", "export", "import", "restore"]
 
-_METADATA = {"api": "dynamodb-jobs"}
-_OPEN, _TOKEN, _DROPPED, _RETENTION = "open", "token", "dropped", "retention"
+_TOKEN, _DROPPED, _RETENTION = "token", "dropped", "retention"
 _ARCHIVES = "archives"
 _KEPT_DAYS = {"export": 90, "import": 90}
 
@@ -122,8 +120,8 @@ class JobStore:
                     return str(used["id"])
                 value = {"id": job.id, "expires_s": now_ms() // 1000 + TOKEN_S}
                 transaction.put(self._table, _TOKEN, value, sort_key=job.token)
-            if await transaction.get(self._table, _OPEN, sort_key=job.id) is None:
-                transaction.put(self._table, _OPEN, msgspec.to_builtins(job), sort_key=job.id)
+            if await transaction.get(self._table, OPEN, sort_key=job.id) is None:
+                transaction.put(self._table, OPEN, msgspec.to_builtins(job), sort_key=job.id)
             return job.id
 
         return await self.find(job.kind, await self._transactions.transact(add)) or job
@@ -132,7 +130,7 @@ class JobStore:
         """Change an open job. Return False if another gateway has changed it."""
         try:
             await self._table.put(
-                _OPEN,
+                OPEN,
                 msgspec.to_builtins(new),
                 sort_key=old.id,
                 condition=lambda value: value is not None and _load(value) == old,
@@ -151,7 +149,7 @@ class JobStore:
             return value | msgspec.to_builtins(changes) | {"renewals": renewals}
 
         try:
-            return _load((await self._table.update(_OPEN, update, sort_key=job.id)).new)
+            return _load((await self._table.update(OPEN, update, sort_key=job.id)).new)
         except ConditionFailed:
             return None
 
@@ -159,7 +157,7 @@ class JobStore:
         """Change the task of each such job, which keeps it from finishing."""
         task = {"task": {"woken": draw_id()}}
         for job in await self.list_open("archive"):
-            await self._table.update(_OPEN, lambda value: value and value | task, sort_key=job.id)
+            await self._table.update(OPEN, lambda value: value and value | task, sort_key=job.id)
 
     async def has_archive(self) -> bool:
         """Return whether this region's continuous backup has a job."""
@@ -203,10 +201,10 @@ class JobStore:
         ended["expires_s"] = now_s + _KEPT_DAYS.get(job.kind, 1) * DAY_S
 
         async def finish(transaction: Transaction) -> bool:
-            value = await transaction.get(self._table, _OPEN, sort_key=job.id)
+            value = await transaction.get(self._table, OPEN, sort_key=job.id)
             if not _is_attempt(value, job) or (job.kind == "archive" and value["task"] != job.task):
                 return False
-            transaction.delete(self._table, _OPEN, sort_key=job.id)
+            transaction.delete(self._table, OPEN, sort_key=job.id)
             if is_kept:
                 transaction.put(self._table, job.kind, ended, sort_key=job.id)
             elif job.token:
@@ -217,7 +215,7 @@ class JobStore:
 
     async def find(self, kind: Kind, id: str) -> Job | None:
         if await self._exists():
-            for key in (_OPEN, kind):  # in the order in which a job has them
+            for key in (OPEN, kind):  # in the order in which a job has them
                 value = await self._table.get(key, sort_key=id)
                 if value is not None and value["kind"] == kind:
                     return _load(value)
@@ -227,7 +225,10 @@ class JobStore:
         """Return the unfinished jobs, oldest first."""
         if not await self._exists():
             return []
-        jobs = [_load(record.value) async for record in self._table.query(_OPEN)]
+        jobs = []
+        async for record in self._table.query(OPEN):
+            with suppress(msgspec.ValidationError):  # a malformed record must not stop every job
+                jobs.append(_load(record.value))
         return [job for job in jobs if kind in (None, job.kind)]
 
     async def list_newest(self, kind: Kind, before: str | None) -> AsyncIterator[Job]:
@@ -273,14 +274,13 @@ class JobStore:
     async def _exists(self) -> bool:
         with suppress(UnknownTable):
             info = await self._transactions.describe_table(TABLE, cached=True)
-            return info.state == "active" and info.spec.metadata == _METADATA
+            return info.state == "active" and info.spec.metadata == SPEC.metadata
         return False
 
     async def _create_table(self) -> None:
         with suppress(TableExists):
-            expiry = Field("expires_s", "number")
-            await self._transactions.create_table(TABLE, expiry=expiry, metadata=_METADATA)
-        if (await self._transactions.describe_table(TABLE)).spec.metadata != _METADATA:
+            await self._transactions.create_table(TABLE, **SPEC._asdict())
+        if (await self._transactions.describe_table(TABLE)).spec.metadata != SPEC.metadata:
             raise ValidationException(
                 f"The gateway keeps its jobs in a table named {TABLE}, but another table has that "
                 "name; move its items to a table with another name, and delete it"

@@ -5,6 +5,7 @@ from functools import partial
 from msgspec.structs import replace
 
 from dynamo.dynamodb.definition import TableDefinition, is_definition, load_definition
+from dynamo.dynamodb.table_rules import check_unprotected
 from dynamo_client import InvalidRequest, TableExists, TableInfo, UnknownTable
 from dynamo_ddb.auth.stream_readers import list_readers
 from dynamo_ddb.errors import (
@@ -109,11 +110,7 @@ async def delete_table(context: Context, request: Members) -> Members:
     def check(info: TableInfo) -> None:
         if not is_definition(info.spec.metadata):
             raise build_not_found(name)
-        if load_definition(info.spec.metadata).is_protected:
-            raise ValidationException(
-                "Resource cannot be deleted as it is currently protected against deletion. "
-                "Disable deletion protection first."
-            )
+        check_unprotected(load_definition(info.spec.metadata))
 
     readers = (
         list_readers(await context.security.describe(), name) if context.caller.key_id else b""

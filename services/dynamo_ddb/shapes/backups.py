@@ -1,5 +1,6 @@
 """The requests about backups, point-in-time recovery, exports and imports."""
 
+from dynamo.dynamodb.limits import RECOVERY_DAYS_MAX
 from dynamo_ddb import refusals
 from dynamo_ddb.shapes.common import NAME, TABLE_REFERENCE
 from dynamo_ddb.shapes.model import (
@@ -65,7 +66,7 @@ UPDATE_CONTINUOUS_BACKUPS = Structure(
     PointInTimeRecoverySpecification=Structure(
         "PointInTimeRecoveryEnabled",
         PointInTimeRecoveryEnabled=BOOLEAN,
-        RecoveryPeriodInDays=Integer(1, 35),
+        RecoveryPeriodInDays=Integer(1, RECOVERY_DAYS_MAX),
     ),
 )
 EXPORT_TABLE = Structure(

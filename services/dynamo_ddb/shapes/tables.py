@@ -1,6 +1,11 @@
 """The requests about tables, tags and streams."""
 
-from dynamo.dynamodb.limits import INDEX_KEY_ATTRIBUTES_MAX
+from dynamo.dynamodb.limits import (
+    INDEX_KEY_ATTRIBUTES_MAX,
+    PROJECTION_TYPES,
+    STREAM_VIEWS,
+    TABLE_CLASSES,
+)
 from dynamo_ddb import refusals
 from dynamo_ddb.shapes.common import ATTRIBUTE_NAME, NAME, TABLE_REFERENCE
 from dynamo_ddb.shapes.model import (
@@ -44,7 +49,7 @@ _INDEX_REQUIRED = "IndexName", "KeySchema", "Projection"
 _INDEX: dict[str, Shape] = {
     "IndexName": NAME,
     "Projection": Structure(
-        ProjectionType=Choice("ALL", "INCLUDE", "KEYS_ONLY"),
+        ProjectionType=Choice(*PROJECTION_TYPES),
         NonKeyAttributes=ListOf(ATTRIBUTE_NAME, 1, 20),
     ),
 }
@@ -54,7 +59,7 @@ _TAGS = ListOf(Structure("Key", "Value", Key=_TAG_KEY, Value=Text(0, 256)))
 _ARN = Text(1, 1283)
 _STREAM_ARN = Text(37, 1024)
 _SHARD_ID = Text(28, 65)
-_TABLE_CLASS = Choice("STANDARD", "STANDARD_INFREQUENT_ACCESS")
+_TABLE_CLASS = Choice(*TABLE_CLASSES)
 _REGION = Structure("RegionName", RegionName=Text(1, 64))
 _OVERRIDES: dict[str, Shape] = {
     "ProvisionedThroughputOverride": Structure(ReadCapacityUnits=Integer(1)),
@@ -83,7 +88,7 @@ _SETTINGS: dict[str, Shape] = {
     "StreamSpecification": Structure(
         "StreamEnabled",
         StreamEnabled=BOOLEAN,
-        StreamViewType=Choice("NEW_IMAGE", "OLD_IMAGE", "NEW_AND_OLD_IMAGES", "KEYS_ONLY"),
+        StreamViewType=Choice(*STREAM_VIEWS),
     ),
     "SSESpecification": SSE,
     "TableClass": _TABLE_CLASS,

@@ -13,6 +13,7 @@ from msgspec.structs import replace
 
 from dynamo.dynamodb.definition import Recovery, Replication, TableDefinition, load_definition
 from dynamo.dynamodb.regions import choose_replicas, list_present_regions
+from dynamo.dynamodb.table_rules import check_replica_removal, is_protected
 from dynamo_client import Database, TableInfo
 from dynamo_ddb.errors import ResourceInUseException, ValidationException
 from dynamo_ddb.names import REGION
@@ -67,9 +68,10 @@ class Replicas:
         view = database.view()
         present = list_present_regions(view.ring, view.by_name, info.name)
         members: Members = {"TableStatus": "UPDATING"} if is_moving else {}
-        if len({*target, *present}) < 2:
-            return members
-        replication = load_definition(info.spec.metadata).replication or Replication()
+        table = load_definition(info.spec.metadata)
+        if len({*target, *present}) < 2:  # a native move may have left only an added replica
+            return members | {"DeletionProtectionEnabled": is_protected(table, target)}
+        replication = table.replication or Replication()
         members |= {"GlobalTableVersion": GLOBAL_TABLE_VERSION, "MultiRegionConsistency": "STRONG"}
         if signed_region in replication.protection:
             members["DeletionProtectionEnabled"] = replication.protection[signed_region]
@@ -97,11 +99,8 @@ class Replicas:
         regions, protection = [*current], {**old.protection}
         for action, region, settings in updates:
             _apply_action("replica", action, region, regions, is_kind=region != witness)
-            if action == "Delete" and protection.get(region):
-                raise ValidationException(
-                    f"The replica in {region} is protected against deletion; disable that first, "
-                    f"with a request for the region {region}"
-                )
+            if action == "Delete":
+                check_replica_removal(table, region)
             if action == "Create":
                 protection[region] = False
                 overrides[region], witness = {}, None if region == witness else witness
@@ -132,20 +131,20 @@ class Replicas:
             table = replace(table, recovery=_move_recovery(table.recovery, [*current], ordered))
             if len(regions) > 1:
                 return replace(table, replication=Replication(witness, kept, protection))
-            is_protected = table.is_protected or any(protection.values())
-            return replace(table, replication=Replication(witness, kept), is_protected=is_protected)
+            table = replace(table, is_protected=is_protected(table, protection))
+            return replace(table, replication=Replication(witness, kept))
 
         return moved, record
 
     async def confine_protection(self, info: TableInfo, region: str, change: Change) -> Change:
         """Apply a change of deletion protection to the added replica in a region, if any."""
         regions = await self.list_regions(info)
-        if len(regions) < 2 or region not in regions:
-            return change
 
         def change_replica(old: TableDefinition) -> TableDefinition:
             new, replication = change(old), old.replication or Replication()
-            if region not in replication.protection:
+            if len(regions) < 2 and replication.protection:
+                return replace(new, replication=replace(replication, protection={}))
+            if region not in regions or region not in replication.protection:
                 return new
             protection = replication.protection | {region: new.is_protected}
             replication = replace(replication, protection=protection)

@@ -1,6 +1,5 @@
 """Turns CreateTable and UpdateTable requests into definitions, by DynamoDB's rules."""
 
-import re
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from functools import partial
@@ -15,12 +14,8 @@ from dynamo.dynamodb.definition import (
     TableDefinition,
     Throughput,
 )
-from dynamo.dynamodb.limits import (
-    GLOBAL_INDEXES_MAX,
-    INDEX_KEY_ATTRIBUTES_MAX,
-    LOCAL_INDEXES_MAX,
-    PROJECTED_ATTRIBUTES_MAX,
-)
+from dynamo.dynamodb.limits import INDEX_KEY_ATTRIBUTES_MAX
+from dynamo.dynamodb.table_rules import check_indexes, check_key_names, check_projection, check_tags
 from dynamo_ddb.clock import now_ms
 from dynamo_ddb.errors import (
     LimitExceededException,
@@ -31,11 +26,7 @@ from dynamo_ddb.errors import (
 from dynamo_ddb.tables.encryption import parse_encryption
 from dynamo_ddb.tables.throughput import change_capacity
 
-TAGS_MAX = 50
-
 Members = Mapping[str, Any]
-
-_TAG = re.compile(r"[\w\s+=.:/@-]*")
 
 
 def define_table(request: Members) -> TableDefinition:
@@ -58,7 +49,7 @@ def define_table(request: Members) -> TableDefinition:
         stream_view=_parse_stream_view(request.get("StreamSpecification", {})),
         tags=add_tags({}, request.get("Tags", ())),
     )
-    _check_indexes(table)
+    check_indexes(table)
     if not indexes and len(types) != len(keys):
         raise invalid_parameter(
             "Number of attributes in KeySchema does not exactly match number of attributes "
@@ -100,7 +91,7 @@ def change_table(old: TableDefinition, request: Members) -> TableDefinition:
             "The provisioned throughput for the table will not change. The requested value equals "
             "the current value."
         )
-    _check_indexes(table)
+    check_indexes(table)
     return table
 
 
@@ -109,15 +100,7 @@ def add_tags(old: Mapping[str, str], added: Sequence[Members]) -> dict[str, str]
     new = {tag["Key"]: tag["Value"] for tag in added}
     if len(new) < len(added):
         raise ValidationException("Duplicate Tag Keys provided as input")
-    if any(key.lower().startswith("aws:") for key in new):
-        raise invalid_parameter("Tag keys must not start with the reserved prefix aws:")
-    for text in (*new, *new.values()):
-        if not _TAG.fullmatch(text):
-            raise invalid_parameter(
-                f"The tag text {text!r} may contain only letters, digits, spaces and +-=._:/@"
-            )
-    if len(tags := {**old, **new}) > TAGS_MAX:
-        raise invalid_parameter(f"Number of Tags exceed the limit of {TAGS_MAX}")
+    check_tags(tags := {**old, **new})
     return tags
 
 
@@ -193,14 +176,7 @@ def _parse_keys(
             "Some index key attributes are not defined in AttributeDefinitions. "
             f"Keys: [{', '.join(names)}], AttributeDefinitions: [{', '.join(types)}]"
         )
-    if len(set(names)) < len(names) and len(names) > 2:
-        raise ValidationException(
-            f"Invalid KeySchema: Duplicate attribute {max(names, key=names.count)}"
-        )
-    if len(set(names)) < len(names):
-        raise ValidationException(
-            "Both the Hash Key and the Range Key element in the KeySchema have the same name"
-        )
+    check_key_names(names)
     expected = [("first", "HASH")] if is_global else [("first", "HASH"), ("second", "RANGE")]
     for element, (position, key_type) in zip(elements, expected, strict=False):
         if element["KeyType"] != key_type:
@@ -230,15 +206,7 @@ def _parse_index(index: Members, types: Mapping[str, str], is_global: bool) -> I
     partition_count = _count_partition_attributes(index["KeySchema"])
     projection_type = index["Projection"].get("ProjectionType")
     included = tuple(index["Projection"].get("NonKeyAttributes", ()))
-    if projection_type is None:
-        raise invalid_parameter("Unknown ProjectionType: null")
-    if (projection_type == "INCLUDE") != bool(included):
-        state = "specified" if included else "not specified"
-        raise invalid_parameter(
-            f"ProjectionType is {projection_type}, but NonKeyAttributes is {state}"
-        )
-    if len(set(included)) < len(included):
-        raise invalid_parameter("Duplicate attribute in NonKeyAttributes")
+    check_projection(projection_type, included)
     throughput = _parse_throughput(index)
     return IndexDefinition(
         index["IndexName"],
@@ -249,55 +217,6 @@ def _parse_index(index: Members, types: Mapping[str, str], is_global: bool) -> I
         throughput,
         partition_count=partition_count,
     )
-
-
-def _check_indexes(table: TableDefinition) -> None:
-    for index in table.indexes:
-        if not index.is_global:
-            _check_local_index(index, table.keys)
-        elif table.throughput is None and index.throughput is not None:
-            raise invalid_parameter(
-                f"ProvisionedThroughput should not be specified for index: {index.name} when "
-                "BillingMode is PAY_PER_REQUEST"
-            )
-        elif table.throughput is not None and index.throughput is None:
-            raise invalid_parameter(
-                f"ProvisionedThroughput must be specified for index: {index.name}"
-            )
-    for name, count in Counter(index.name for index in table.indexes).items():
-        if count > 1:
-            raise invalid_parameter(f"Duplicate index name: {name}")
-    global_count = sum(index.is_global for index in table.indexes)
-    if len(table.indexes) - global_count > LOCAL_INDEXES_MAX:
-        raise invalid_parameter(
-            f"Number of LocalSecondaryIndexes exceeds per-table limit of {LOCAL_INDEXES_MAX}"
-        )
-    if global_count > GLOBAL_INDEXES_MAX:
-        raise invalid_parameter(
-            f"GlobalSecondaryIndex count exceeds the per-table limit of {GLOBAL_INDEXES_MAX}"
-        )
-    if sum(len(index.non_key_attributes) for index in table.indexes) > PROJECTED_ATTRIBUTES_MAX:
-        raise invalid_parameter(
-            "Number of projected attributes in all indexes exceeds limit of "
-            f"{PROJECTED_ATTRIBUTES_MAX}"
-        )
-
-
-def _check_local_index(index: IndexDefinition, table_keys: Keys) -> None:
-    if len(table_keys) < 2:
-        raise invalid_parameter(
-            "Table KeySchema does not have a range key, which is required when specifying a "
-            "LocalSecondaryIndex"
-        )
-    if len(index.keys) < 2:
-        raise invalid_parameter(
-            f"Index KeySchema does not have a range key for index: {index.name}"
-        )
-    if index.keys[0] != table_keys[0]:
-        raise invalid_parameter(
-            "Index KeySchema does not have the same leading hash key as table KeySchema for index: "
-            f"{index.name}. index hash key: {index.keys[0][0]}, table hash key: {table_keys[0][0]}"
-        )
 
 
 def _change_indexes(table: TableDefinition, request: Members) -> TableDefinition:

@@ -3,7 +3,6 @@
 from bounds.bound import Bound
 
 _SERVER, _OPERATIONS = "dynamo_ddb.http.server", "dynamo_ddb.operations"
-_RULES = "dynamo_ddb.tables.rules"
 _SERVER_TEST = "unit/dynamo_ddb/test_ddb_http_server.py"
 _API_TESTS = "unit/dynamo_ddb/api"
 
@@ -109,7 +108,8 @@ DDB_OTHER_LIMITS = {
     "dynamo.dynamodb.limits:INDEX_KEY_ATTRIBUTES_MAX": "key attributes of a global index",
     "dynamo.dynamodb.limits:KEY_NAME_CHARS_MAX": "the name of a key attribute",
     "dynamo.dynamodb.limits:PROJECTED_ATTRIBUTES_MAX": "NonKeyAttributes of a DynamoDB table",
-    f"{_RULES}:TAGS_MAX": "tags of a DynamoDB table",
+    "dynamo.dynamodb.limits:RECOVERY_DAYS_MAX": "the period of point-in-time recovery",
+    "dynamo.dynamodb.limits:TAGS_MAX": "tags of a DynamoDB table",
     "dynamo_ddb.http.dense_json:_LEVELS_MAX": "nesting of a request",
     "dynamo_ddb.migration.reader:PROBLEMS_MAX": "problems that an import reports",
     "dynamo_ddb.migration.reader:TRACKED_KEYS_MAX": "keys that an import checks for repeats",

@@ -27,7 +27,7 @@ from ddb_clients import Client, create_client, create_table, placeholders, poll,
 from dynamo.errors import Code, Failure
 from dynamo.model.types import NodeId
 from dynamo.ring.ring import Member
-from dynamo_client import RAW, AccessDenied, InvalidRequest, Tls, sync
+from dynamo_client import RAW, AccessDenied, InvalidRequest, Table, Tls, sync
 from dynamo_ddb.auth import authenticator, sigv4
 from dynamo_ddb.auth.denials import DenialReporter
 from dynamo_ddb.errors import AccessDeniedException
@@ -256,9 +256,11 @@ def test_a_grant_for_a_dynamodb_table_opens_no_table_of_the_store(secured: Secur
     key = secured.create_key("admin", TABLE)
     with sync.connect(secured.cluster.seeds, tls=Tls(secured.ca), access_key=key) as db:
         tables = [db.strong(name) for name in (f"tx.{TABLE}", "tx-catalog", "tx-commits")]
-        for table in (*tables, db.table("tx-tokens")):
+        for table in tables:
             with pytest.raises(AccessDenied):
                 table.put("0", "forged")
+        with pytest.raises(AccessDenied):  # as a released client, which has no check of its own
+            db._connector.wait(lambda: Table.put(db._database.table("tx-tokens"), "0", "forged"))
 
 
 def test_a_stream_needs_read_access_to_the_whole_table(secured: Secured) -> None:

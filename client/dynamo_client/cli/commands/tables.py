@@ -7,6 +7,7 @@ from typing import Annotated, Any
 import typer
 
 from dynamo.config import TableConfig
+from dynamo.dynamodb.catalog_rules import check_spec
 from dynamo.errors import AccessDenied, DynamoError, InvalidRequest, Unavailable
 from dynamo.model.system_tables import CATALOG, is_internal
 from dynamo.security.transactional import QUALIFIER, name_items, qualify
@@ -91,9 +92,9 @@ def create(
         elif others := [each for each in fields or () if not each.startswith("regions=")]:
             raise InvalidRequest(f"omit {others[0]}, and set it with `dynamo table alter`")
         else:
-            spec = define_dynamodb(name, key, sort_key) if kind is Kind.DYNAMODB else TableSpec()
-            options = changes.apply(spec)._asdict() | _parse_fields(fields)
-            await db.transactions.create_table(name, **options)
+            spec = define_dynamodb(key, sort_key) if kind is Kind.DYNAMODB else TableSpec()
+            check_spec(name, spec := normalize_spec(changes.apply(spec)))
+            await db.transactions.create_table(name, **spec._asdict() | _parse_fields(fields))
         result = await _describe_table(db, name if kind is Kind.PLAIN else QUALIFIER + name)
         notes = [*result.notes, *await _list_rules(db, name)]
         if {CATALOG, name, name_items(name)} <= db.view().by_name.keys():
@@ -142,8 +143,8 @@ def alter(
         settings, model = _parse_fields(fields), await find_model(db, name)
         changes = SpecChanges(tuple(indexes or ()), tuple(dropped or ()), stream, ttl_field)
         stored = name if model is None else name_items(model.info.name)
-        if model is not None:
-            normalize_spec(changes.apply(model.info.spec))  # a bad option must change nothing
+        if model is not None:  # a bad option must change nothing, not even the other settings
+            check_spec(model.info.name, normalize_spec(changes.apply(model.info.spec)), model.info)
         elif not changes.is_empty:
             db.view().table(name)
             raise InvalidRequest(f"{_SPEC_OPTIONS} are for transactional and DynamoDB tables")
@@ -182,7 +183,9 @@ def drop(
             await _describe_table(db, name)
             losses = (f"this permanently deletes all items of {name}; add --yes to confirm", *heirs)
             return CommandResult(NOT_APPLIED, {"table": name, "dropped": False}, [], losses)
-        await (db.drop_table(name) if model is None else transactional.drop(db, model))
+        await (
+            db.drop_table(name) if model is None else db.transactions.drop_table(model.info.name)
+        )
         notes = (*await _list_rules(db, name), *heirs)
         return CommandResult(DONE, {"table": name, "dropped": True}, [f"dropped {name}"], notes)
 

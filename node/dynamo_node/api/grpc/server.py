@@ -135,11 +135,10 @@ def add_services(
     kv, strong, health_servicer = KvServicer(api), StrongServicer(api), HealthServicer()
     kv_pb2_grpc.add_KVServicer_to_server(kv, server)
     strong_pb2_grpc.add_StrongKVServicer_to_server(strong, server)
-    tables_pb2_grpc.add_TablesServicer_to_server(TablesServicer(api), server)
+    transactional = TransactionsServicer(api, transactions)
+    tables_pb2_grpc.add_TablesServicer_to_server(TablesServicer(api, transactional), server)
     pipeline_pb2_grpc.add_PipelineServicer_to_server(PipelineServicer(kv, strong), server)
-    transactions_pb2_grpc.add_TransactionsServicer_to_server(
-        TransactionsServicer(api, transactions), server
-    )
+    transactions_pb2_grpc.add_TransactionsServicer_to_server(transactional, server)
     health_pb2_grpc.add_HealthServicer_to_server(health_servicer, server)
     names = (*SERVICES, HEALTH_SERVICE, reflection.SERVICE_NAME)
     reflection_pb2_grpc.add_ServerReflectionServicer_to_server(

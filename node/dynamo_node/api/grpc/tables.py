@@ -5,6 +5,7 @@ from dynamo.errors import Code, Failure
 from dynamo.util.addresses import format_address
 from dynamo_node.api.errors import to_error
 from dynamo_node.api.grpc.calls import unary
+from dynamo_node.api.grpc.transactions.servicer import TransactionsServicer
 from dynamo_node.api.service import ApiService
 from dynamo_protos import tables_pb2, tables_pb2_grpc
 
@@ -17,8 +18,8 @@ _NULLABLE_FIELDS = ("value_bytes_max", "siblings_max", "ttl")
 class TablesServicer(tables_pb2_grpc.TablesServicer):
     """Translates schema changes to admin commands."""
 
-    def __init__(self, api: ApiService) -> None:
-        self.api = api
+    def __init__(self, api: ApiService, transactions: TransactionsServicer) -> None:
+        self.api, self._transactions = api, transactions
 
     @unary(default_ms=COMMAND_TIMEOUT_MS)
     async def Create(self, request: tables_pb2.TableOrder, timeout_ms: int) -> tables_pb2.Table:
@@ -29,7 +30,13 @@ class TablesServicer(tables_pb2_grpc.TablesServicer):
     @unary(default_ms=COMMAND_TIMEOUT_MS)
     async def Alter(self, request: tables_pb2.TableOrder, timeout_ms: int) -> tables_pb2.Table:
         """Change the settings that the request contains."""
-        await self.api.administer("alter table", _parse_command(request), timeout_ms)
+        name, settings = _parse_command(request)
+        regions = tuple((each.region, each.replicas) for each in request.fields.regions)
+        if regions and await self._transactions.move_items(name, regions, timeout_ms):
+            del settings["regions"]
+            if not settings:
+                return _render_table(self.api.find_table(name))
+        await self.api.administer("alter table", (name, settings), timeout_ms)
         return _render_table(self.api.find_table(request.name))
 
     @unary(default_ms=COMMAND_TIMEOUT_MS)

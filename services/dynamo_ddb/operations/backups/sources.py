@@ -2,9 +2,12 @@
 
 from collections.abc import Sequence
 
+from msgspec import to_builtins
 from msgspec.structs import replace
 
 from dynamo.dynamodb.definition import TableDefinition, Transition
+from dynamo.dynamodb.jobs import check_unused
+from dynamo.dynamodb.table_rules import check_unprotected
 from dynamo_client import TableInfo
 from dynamo_client.backups.single_table import LocationError
 from dynamo_ddb.errors import (
@@ -84,12 +87,12 @@ async def delete_through_job(context: Context, name: str) -> TableInfo | None:
             return table.info
         # That job has just ended, or its record was lost: it may have left no backup.
         await end_transition(context.catalog, name, table.transition.job)
-    if table.definition.is_protected:
+    if not table.definition.recovery:
         return None
-    for job in jobs:
-        if job.kind in ("backup", "export") and "point" not in job.task:
-            raise ResourceInUseException(f"Table is in use by the {job.kind} {job.id}: {name}")
-    return await _back_up_and_delete(context, table) if table.definition.recovery else None
+    regions = await context.catalog.replicas.list_regions(table.info)
+    check_unprotected(table.definition, regions)  # the drop would be refused after the backup
+    check_unused(table.info, to_builtins(jobs))
+    return await _back_up_and_delete(context, table)
 
 
 async def _back_up_and_delete(context: Context, table: Table) -> TableInfo:
@@ -102,9 +105,9 @@ async def _back_up_and_delete(context: Context, table: Table) -> TableInfo:
         ) from None
 
     def begin(current: TableDefinition) -> TableDefinition:
-        if current.is_protected:
-            raise ResourceInUseException(f"Table has just been protected: {table.name}")
-        return replace(current, transition=Transition("DELETING", job.id, job.table_id))
+        check_unprotected(current)
+        transition = Transition("DELETING", job.id, job.table_id, awaits_backup=True)
+        return replace(current, transition=transition)
 
     try:
         await context.catalog.change(table.name, begin)

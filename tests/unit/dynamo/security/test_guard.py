@@ -1,5 +1,6 @@
 """Authentication, key prefixes, revocation, modes and rate limits at one node's guard."""
 
+from dataclasses import replace
 from typing import Any
 
 import pytest
@@ -11,13 +12,22 @@ from dynamo.errors import Code, ProtocolViolation
 from dynamo.messages.batch import BATCH_GET, REPLICA_GETS, BatchGet, ReplicaGets
 from dynamo.messages.kv import GET, PUT, REPLICA_GET, Failed, Get, Put, ReplicaGet, ReplicaRefused
 from dynamo.messages.membership import ADMIN_REQUEST, REGION_COMMANDS, AdminRequest
-from dynamo.messages.permissions import READ_ITEM, READ_RANGE, READ_STORED_KEY, Access
+from dynamo.messages.permissions import (
+    READ_ITEM,
+    READ_RANGE,
+    READ_STORED_KEY,
+    WRITE_ITEM,
+    Access,
+    Need,
+)
 from dynamo.messages.query import QUERY, Query
 from dynamo.messages.registry import SPECS
 from dynamo.messages.security import POLICY_COMMAND, WHO_AM_I, PolicyCommand, WhoAmI
 from dynamo.messages.stream import WATCH_RESPONSE, WatchResponse
+from dynamo.messages.strong import StrongPut
 from dynamo.model.keys import item_key, register_key
 from dynamo.model.ranges import KeyRange, build_query_range, build_scan_range
+from dynamo.model.system_tables import CATALOG, GATEWAY_JOBS
 from dynamo.model.types import ItemKey, PartitionId, TableId
 from dynamo.security.access_keys import AccessKey
 from dynamo.security.authorization import authorize, find_targets
@@ -25,6 +35,7 @@ from dynamo.security.guard import OPEN_COMMANDS_MAX, AuthSession
 from dynamo.security.policy import Grant
 from dynamo.security.principals import Credentials, Principal
 from dynamo.security.shortcuts import all_take_shortcuts, find_shortcuts
+from dynamo.security.transactional import authorize_needs
 from dynamo.testing.cluster.in_memory import CART, SESSION
 
 CONFIG = GuardedCluster().config
@@ -285,3 +296,32 @@ def test_commands_awaiting_a_verdict_are_bounded(cluster: GuardedCluster) -> Non
     frame = [(ADMIN_REQUEST, id, "cancel", 0, ()) for id in range(2 * OPEN_COMMANDS_MAX)]
     cluster.guards[N1].admit(root, [*frame])
     assert len(root.commands) == OPEN_COMMANDS_MAX
+
+
+@pytest.mark.parametrize(
+    ("access", "table"),
+    [(Access.WRITE, "*"), (Access.ADMIN, "*")]
+    + [(Access.ADMIN, prefix + GATEWAY_JOBS) for prefix in ("", "tx:", "tx.")],
+)
+def test_only_the_clusters_administrators_change_the_gateways_jobs(
+    access: Access, table: str
+) -> None:
+    principal, items = Principal("alice", [Grant("role", access, table, b"")]), f"tx.{GATEWAY_JOBS}"
+    names = {CART: items, SESSION: CATALOG}
+    tables = tuple(replace(each, name=names.get(each.id, each.name)) for each in CONFIG.tables)
+    config, put = (
+        replace(CONFIG, tables=tables),
+        StrongPut(0, 1, 0, 0, CART, b"k", b"", 0, b"", b""),
+    )
+    resize = AdminRequest(ADMIN_REQUEST, 1, "alter table", 0, (items, {"n": 1}))
+    denials = [
+        authorize(principal, WRITE_ITEM, put, find_targets(WRITE_ITEM.scope, put), config),
+        authorize(principal, SPECS[ADMIN_REQUEST].permission, resize, {}, config),
+        authorize_needs(principal, [Need(Access.WRITE, GATEWAY_JOBS, b"open")], ()),
+        authorize_needs(principal, [Need(Access.ADMIN, GATEWAY_JOBS, b"")], ()),
+    ]
+    if (access, table) == (Access.ADMIN, "*"):
+        assert denials == [None] * 4
+    else:
+        assert all(each and "admin access to all tables" in each.message for each in denials)
+    assert authorize_needs(principal, [Need(Access.READ, GATEWAY_JOBS, b"")], ()) is None

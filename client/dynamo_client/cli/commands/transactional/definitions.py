@@ -12,7 +12,6 @@ from dynamo.dynamodb.definition import (
     is_definition,
     load_definition,
 )
-from dynamo.dynamodb.limits import GLOBAL_INDEXES_MAX, KEY_NAME_CHARS_MAX, NAME_CHARS_MIN
 from dynamo.errors import InvalidRequest
 from dynamo.transactions.errors import UnknownIndex
 from dynamo.transactions.schema import (
@@ -72,9 +71,6 @@ class SpecChanges(NamedTuple):
         )
 
     def _change_dynamodb(self, table: TableDefinition, added: list[_NewIndex]) -> TableDefinition:
-        for index in table.indexes:
-            if index.name in self.dropped and not index.is_global:
-                raise InvalidRequest(f"{index.name} is a local index, which DynamoDB never drops")
         table = replace(
             table,
             indexes=tuple(index for index in table.indexes if index.name not in self.dropped),
@@ -82,13 +78,10 @@ class SpecChanges(NamedTuple):
         )
         for name, partition, sort in added:
             keys = partition + sort
-            _check_dynamodb_keys("index", name, keys, table.attribute_types)
             index = IndexDefinition(
                 name, keys, True, "ALL", throughput=table.throughput, partition_count=len(partition)
             )
             table = replace(table, indexes=(*table.indexes, index))
-        if sum(index.is_global for index in table.indexes) > GLOBAL_INDEXES_MAX:
-            raise InvalidRequest(f"a DynamoDB table can have {GLOBAL_INDEXES_MAX} global indexes")
         if self.stream is not None:
             view = (table.stream_view or "NEW_AND_OLD_IMAGES") if self.stream else None
             table = replace(table, stream_view=view)
@@ -97,12 +90,11 @@ class SpecChanges(NamedTuple):
         return table
 
 
-def define_dynamodb(name: str, key: str | None, sort_key: str | None) -> TableSpec:
+def define_dynamodb(key: str | None, sort_key: str | None) -> TableSpec:
     """Return an on-demand DynamoDB table with these key attributes. Raises InvalidRequest."""
     if key is None:
         raise InvalidRequest("a DynamoDB table needs a key attribute, such as --key id:string")
     keys = tuple(_parse_field(text) for text in (key, sort_key) if text is not None)
-    _check_dynamodb_keys("table", name, keys, {})
     return TableDefinition(keys).to_spec()
 
 
@@ -147,17 +139,3 @@ def _build_field(name: str, type: str) -> Field | None:
     if name and "" in name.split("."):
         raise InvalidRequest(f"the field {name!r} has an empty part; write it like address.city")
     return Field(tuple(name.split(".")), _NATIVE_TYPES[type]) if name else None
-
-
-def _check_dynamodb_keys(what: str, name: str, keys: Keys, types: dict[str, str]) -> None:
-    if len(name) < NAME_CHARS_MIN:
-        raise InvalidRequest(f"DynamoDB needs 3 or more characters in the {what} name {name!r}")
-    if len(dict(keys)) < len(keys):
-        raise InvalidRequest(f"the key and the sort key of {name} must be different attributes")
-    for attribute, type in keys:
-        if not 0 < len(attribute) <= KEY_NAME_CHARS_MAX:
-            raise InvalidRequest(f"a key attribute of {name} must have 1 to 255 characters")
-        if (known := types.get(attribute, type)) != type:
-            raise InvalidRequest(
-                f"{attribute} is a key of the type {known} already; write {attribute}:{known}"
-            )

@@ -1,4 +1,4 @@
-"""`dynamo table describe`, `alter`, `drop` and `list`."""
+"""`dynamo table describe`, `alter` and `list`."""
 
 import asyncio
 from contextlib import suppress
@@ -7,8 +7,7 @@ from typing import Any
 from dynamo.config import STRONG_IS_GLOBAL, format_regions
 from dynamo.errors import AccessDenied, InvalidRequest, PermissionDenied, UnknownTable
 from dynamo.security.transactional import name_items, qualify
-from dynamo.table_model import Description, DynamoDBModel, TableModel, build_model, summarize
-from dynamo.transactions.schema import TableInfo
+from dynamo.table_model import Description, TableModel, build_model, summarize
 from dynamo.transactions.tables import needs_backfill
 from dynamo_client.cli.output import DONE, format_columns
 from dynamo_client.cli.result import CommandResult
@@ -62,19 +61,6 @@ async def alter_settings(db: Database, model: TableModel, settings: dict[str, An
         raise PermissionDenied(
             f"changing {', '.join(settings)} of {name} needs admin access to {needed}"
         ) from None
-
-
-async def drop(db: Database, model: TableModel) -> None:
-    await db.transactions.drop_table(model.info.name, check=refuse_protected)
-
-
-def refuse_protected(info: TableInfo) -> None:
-    """Honour DynamoDB's deletion protection."""
-    model = build_model(info)
-    if isinstance(model, DynamoDBModel) and model.definition.is_protected:
-        raise InvalidRequest(
-            f"{info.name} has deletion protection; switch it off with DynamoDB's UpdateTable first"
-        )
 
 
 async def _fetch_description(db: Database, name: str) -> Description:

@@ -3,6 +3,8 @@
 from typing import Any
 
 from dynamo.errors import CannotDecode, Code, Failure, InvalidRequest
+from dynamo.model.system_tables import ITEMS_PREFIX
+from dynamo.model.transactional_regions import Regions
 from dynamo.security.principals import Credentials
 from dynamo.transactions.engine.selection import BOUNDS
 from dynamo.transactions.errors import ConditionFailed, TransactionConflict
@@ -11,7 +13,7 @@ from dynamo.transactions.service.conditions import COMPARISONS_MAX
 from dynamo.transactions.service.server import PAGE_ITEMS_MAX, TransactionService, check_count
 from dynamo.transactions.service.wire import build_error
 from dynamo.transactions.storage.envelope import pack, unpack
-from dynamo.transactions.storage.layout import compute_digest
+from dynamo.transactions.storage.layout import compute_digest, name_items
 from dynamo_node.api.callers import CURRENT_SESSION
 from dynamo_node.api.grpc.calls import get_optional, unary
 from dynamo_node.api.grpc.transactions.definitions import parse_spec, render_log, render_table
@@ -141,6 +143,15 @@ class TransactionsServicer(transactions_pb2_grpc.TransactionsServicer):
     async def DropTable(self, request: pb.TxDropTableRequest, timeout_ms: int) -> pb.TxTable:
         drop = requests.Drop(request.table, get_optional(request, "if_etag"))
         return await render_table(await self._serve(drop, timeout_ms))
+
+    async def move_items(self, items: str, regions: Regions, timeout_ms: int) -> bool:
+        """Move the transactional table whose items are in this table; False if there is none."""
+        if items.startswith(ITEMS_PREFIX) and self._service is not None:
+            for name in await self._serve(requests.ListTables(), timeout_ms):
+                if name_items(name) == items:
+                    await self._serve(requests.Move(name, regions), timeout_ms)
+                    return True
+        return False
 
     async def _describe(self, request: requests.Request, timeout_ms: int) -> pb.TxTable:
         """Serve a request that replies with a table, and add the table's regions."""
