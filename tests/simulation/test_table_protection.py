@@ -1,14 +1,21 @@
-"""Nodes refuse table commands that would damage a transactional table."""
+"""Nodes refuse the requests that would damage a transactional table."""
 
+from contextlib import nullcontext
 from typing import Any
 
 import pytest
 from simulated_loop import Simulation
 
+from dynamo.dynamodb.definition import TableDefinition
 from dynamo.kernel import table_protection
 from dynamo.testing.runner.scenario import TABLES, ScenarioConfig
 from dynamo.transactions.storage import layout
 from dynamo_client import Database, Index, InvalidRequest
+from dynamo_client.backups.restoring.closed_table import (
+    close_tables,
+    connect_as_restorer,
+    open_tables,
+)
 
 pytestmark = pytest.mark.slow
 
@@ -72,5 +79,27 @@ def test_a_drop_is_busy_at_the_bound_or_without_the_catalog(monkeypatch: Any) ->
         await world.passing(1000)
         response = await db.change_members("drop table", "tx.orders")
         assert (response.verdict, "cannot read tx-catalog" in response.text) == ("busy", True)
+
+    Simulation(1, SHAPE).run(scenario)
+
+
+@pytest.mark.parametrize("is_new", [True, False])
+def test_a_failed_restore_drops_a_protected_table_only_if_it_created_it(is_new: bool) -> None:
+    spec = TableDefinition((("id", "S"),), is_protected=True).to_spec()
+    tables = layout.name_items("orders"), layout.name_rows("orders")
+
+    async def scenario(_: Simulation, db: Database) -> None:
+        if not is_new:
+            await db.transactions.create_table("orders", **spec._asdict())
+        restore = await close_tables(db, tables, "checksum", is_new=is_new)
+        async with connect_as_restorer(db, restore) as restorer:
+            if is_new:  # an earlier release let such a spec be saved
+                await restorer.transactions.create_table(
+                    "orders", metadata=spec.metadata, change_log=True
+                )
+            with nullcontext() if is_new else pytest.raises(InvalidRequest, match="protection"):
+                await restorer.transactions.drop_table("orders")
+        await open_tables(db, restore)
+        assert await db.transactions.list_tables() == ([] if is_new else ["orders"])
 
     Simulation(1, SHAPE).run(scenario)

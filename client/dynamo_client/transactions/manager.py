@@ -210,6 +210,7 @@ class Transactions:
         """Drop a table unless `check` raises. Its change log stays readable for a day.
 
         `readers` is kept in `LogInfo.readers`, for a service that controls access to the log.
+        Raises InvalidRequest if a DynamoDB table has deletion protection or recovery on.
         """
         if type(readers) is not bytes:
             raise InvalidRequest(f"readers must be bytes, not {type(readers).__name__}")

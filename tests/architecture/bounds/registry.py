@@ -105,7 +105,7 @@ OPERATIONS: tuple[Bound, ...] = (
         "::test_abandoned_and_incomplete_checks_delete_nothing",
     ),
     Bound(
-        "drops of internal tables that wait for the catalog",
+        "drops, moves and direct writes of internal tables that wait for the catalog",
         ("dynamo.kernel.table_protection:CHECKS_MAX",),
         "the node answers `busy`, and the client retries",
         "",

@@ -9,6 +9,7 @@ import pytest
 from simulated_regions import CART, MAJORITY, THREE_REGIONS, RegionSimulation
 from transaction_simulation.scenario import draw_regional_plan, run_seed
 
+from dynamo.dynamodb.jobs import SPEC
 from dynamo.model.system_tables import GATEWAY_JOBS, SHARED
 from dynamo.testing.cluster.network import Connection
 from dynamo.transactions.engine import commit
@@ -115,7 +116,9 @@ def test_the_gateways_jobs_follow_the_shared_tables_and_never_hold_them() -> Non
 
         us = await simulation.connect_in("us", timeout_ms=5000)
         await eu.transactions.create_table("orders")
-        await simulation.start_in("us", us.transactions.create_table(GATEWAY_JOBS))
+        await simulation.start_in(
+            "us", us.transactions.create_table(GATEWAY_JOBS, **SPEC._asdict())
+        )
         jobs = us.transactions.table(GATEWAY_JOBS)
         await jobs.put("open", 1)
         await simulation.until(lambda: are_in(EU))
