@@ -34,6 +34,7 @@ from ddb_clients import (
 )
 from fake_s3 import FakeS3
 
+from dynamo.dynamodb import catalog_rules
 from dynamo_client import sync, sync_backups
 from dynamo_client.backups.repository.files import LocationError
 from dynamo_client.backups.single_table import Archiver, TableArchive
@@ -332,7 +333,10 @@ def test_malformed_settings_and_jobs_stop_no_other_tables_recovery(patient_nodes
         closing(create_client(gateway.endpoint)) as ddb,
     ):
         for setting in MALFORMED_SETTINGS:
-            change_definition(cluster.seeds, create_table(ddb), lambda old, new=setting: old | new)
+            with pytest.MonkeyPatch.context() as patch:  # as the nodes of release 0.3.0 did
+                patch.setattr(catalog_rules, "check_spec", lambda *_: None)
+                table = create_table(ddb)
+                change_definition(cluster.seeds, table, lambda old, new=setting: old | new)
         back_up(ddb, table := create_table(ddb))  # creates the jobs table
         broken = {"kind": "export", "id": draw_id(), "table": table, "table_id": "", "task": {}}
         db.transactions.table(TABLE).put(
