@@ -7,14 +7,14 @@ from dynamo.model.causal_history import Dot, History
 from dynamo.model.types import Actor, NodeId, PartitionId
 from dynamo.util.tuples import new_tuple
 
-EPOCH_BITS: Final = 32
+SEQUENCE_BITS: Final = 32
 """A counter is boot count << 32 | sequence number, so a restart never reuses a dot."""
 
 _SLOT_MASK: Final = (1 << 30) - 1
 
 
 class Identity:
-    """A node's name, disk incarnation and boot count (`epoch`), and its dot counters.
+    """A node's name, disk incarnation and boot count, and its dot counters.
 
     Invariant: no dot is issued twice. Counters are per (node, incarnation, partition). The boot
     count is durable before the node serves, so issuing a dot needs no disk write.
@@ -32,7 +32,7 @@ class Identity:
         "_renewals",
         "_unclean",
         "actor",
-        "epoch",
+        "boot_count",
         "incarnation",
         "node",
         "started_ms",
@@ -42,22 +42,22 @@ class Identity:
         self,
         node: NodeId,
         incarnation: str,
-        epoch: int,
-        unclean_epoch: int,
+        boot_count: int,
+        unclean_boot: int,
         partitions: int,
         started_ms: int = 0,
     ) -> None:
-        assert 0 <= unclean_epoch <= epoch, "the unclean boot is later than the current one"
+        assert 0 <= unclean_boot <= boot_count, "the unclean boot is later than the current one"
         self.node, self.incarnation = node, incarnation
         self.actor = Actor(f"{node}/{incarnation}")
-        self.epoch = epoch
+        self.boot_count = boot_count
         self.started_ms = started_ms
         """Wall-clock time at which this process started."""
-        self._unclean = unclean_epoch << EPOCH_BITS
+        self._unclean = unclean_boot << SEQUENCE_BITS
         self._forgotten: dict[PartitionId, int] = {}
         self._hinted: dict[PartitionId, int] = {}
         """The latest counter issued as a non-owner, by partition."""
-        self._counters = [epoch << EPOCH_BITS] * partitions
+        self._counters = [boot_count << SEQUENCE_BITS] * partitions
         self._renewals = 0
 
     def next_dot(self, partition: PartitionId, above: int = 0) -> Dot:
@@ -79,7 +79,7 @@ class Identity:
 
         It differs between runs, since a late response to an earlier run can arrive on a new link.
         """
-        slot = crc32(f"{self.actor} {self.epoch}".encode()) + self._renewals
+        slot = crc32(f"{self.actor} {self.boot_count}".encode()) + self._renewals
         return (slot & _SLOT_MASK) << 32
 
     def renew(self) -> None:

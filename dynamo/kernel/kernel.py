@@ -222,7 +222,7 @@ class Kernel:
             "build": BUILD,
             "metrics_port": state.config.node(self._me).metrics_port,
             "actor": state.identity.actor,
-            "epoch": state.identity.epoch,
+            "epoch": state.identity.boot_count,
             "ring_epoch": state.epoch,
             "state": "rebuilding" if self.missing_partitions() else condition,
             "disk": disk,

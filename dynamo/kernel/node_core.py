@@ -153,7 +153,7 @@ class NodeCore:
         if membership.state.founder or self.topology.since(identity.node):
             self._note_membership()
         peers = Peers(identity.node, lambda: self.topology.members, upgrades.versions)
-        run = f"{identity.actor} {identity.epoch} {identity.started_ms}"
+        run = f"{identity.actor} {identity.boot_count} {identity.started_ms}"
         self.policies = PolicyService(peers, run, store, config.security)
         has_authorization = config.security.authorization != "disabled"
         self.audit = AuditService(peers, store, has_authorization=has_authorization)

@@ -255,7 +255,7 @@ class DiskCluster(InMemoryCluster):
         for meta_name, value in start.meta().items():
             engine.put_meta(meta_name, value)
         identity = Identity(
-            name, start.incarnation, start.epoch, start.unclean_epoch, self.ring.partitions
+            name, start.incarnation, start.boot_count, start.unclean_boot, self.ring.partitions
         )
         self.start_node(
             identity,

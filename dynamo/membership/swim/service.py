@@ -40,26 +40,26 @@ class SwimService(Component):
         me: NodeId,
         members: Sequence[NodeId],
         ring_epoch: int,
-        start: int,
+        boot_count: int,
         seed: int,
-        signs: PeerSignals,
+        signals: PeerSignals,
         timing: Timing,
         metrics: Metrics,
         clocks: ClusterTime | None = None,
         round_trips: RoundTrips | None = None,
         link_versions: Mapping[NodeId, int] | None = None,
     ) -> None:
-        """`start` is the boot count. `seed` determines random choices and probe ids. `clocks`
-        receives the peers' wall-clock samples, and `round_trips` those of the distance."""
+        """`seed` determines random choices and probe ids. `clocks` receives the peers'
+        wall-clock samples, and `round_trips` those of the distance."""
         self._round_trips = round_trips or RoundTrips()
         self._me, self._clocks = me, clocks or ClusterTime()
         self._link_versions = {} if link_versions is None else link_versions
         states, rng = MemberStates(members), SeededRng(seed)
-        states.merge(me, MemberState(first_incarnation(start), ALIVE))
+        states.merge(me, MemberState(first_incarnation(boot_count), ALIVE))
         interval_ms = float(timing.probe_interval_ms)
         self._states = states
         self._detector = FailureDetector(
-            me, states, signs, timing, rng, metrics, seed, self._round_trips
+            me, states, signals, timing, rng, metrics, seed, self._round_trips
         )
         self._gossip = Gossip(me, states, ring_epoch, rng, interval_ms)
         self._up: set[NodeId] = set()

@@ -26,9 +26,9 @@ from dynamo.repair.passes.service import Passes
 
 
 class RegionalTombstoneGc(TombstoneGc):
-    def __init__(self, passes: Passes, *arguments: Any) -> None:
-        """The `arguments` are those of `TombstoneGc`."""
-        super().__init__(*arguments)
+    def __init__(self, passes: Passes, *arguments: Any, **options: Any) -> None:
+        """The other arguments are those of `TombstoneGc`."""
+        super().__init__(*arguments, **options)
         self._passes, passes.on_vector = passes, self._adopt
         self._up: set[NodeId] = set()
         self._confirmed: dict[TreeName, tuple[float, SeenVector]] = {}

@@ -63,18 +63,18 @@ class TombstoneGc(Component):
         ready: AbstractSet[PartitionId],
         wall_ms: Callable[[], int],
         metrics: Metrics,
-        removes: Callable[[], bool],
+        may_collect: Callable[[], bool],
         first_round: int,
         safety_check: GcSafetyCheck,
         ttl_reaper: TtlReaper,
         is_restoring: Callable[[TableId], bool],
     ) -> None:
-        """`removes` returns whether GC is safe: durable writes survive a power loss, and no ring
+        """`may_collect` is true if GC is safe: durable writes survive a power loss, and no ring
         change or restore is running. `first_round` exceeds the rounds of earlier epochs and boots.
         """
         self._trees, self._in_sync, self._stable, self._writer = known
         self._timing, self._ready = timing, ready
-        self._wall_ms, self._metrics, self._is_enabled = wall_ms, metrics, removes
+        self._wall_ms, self._metrics, self._is_enabled = wall_ms, metrics, may_collect
         self._safety_check, self._ttl_reaper = safety_check, ttl_reaper
         self._is_restoring = is_restoring
         self._cleared: dict[TreeName, SeenVector] = {}

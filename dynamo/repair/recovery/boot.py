@@ -7,8 +7,7 @@
     unclean stop               same          +1           all so far       unchanged
     clean stop                 same          +1           unchanged        unchanged
 
-In this module `epoch` is the boot count. The result must be durable before the node sends anything,
-so that no dot is issued twice.
+The result must be durable before the node sends anything, so that no dot is issued twice.
 """
 
 from collections.abc import Callable
@@ -52,8 +51,8 @@ class Boot(NamedTuple):
     """The node's identity for this run."""
 
     incarnation: str
-    epoch: int
-    unclean_epoch: int
+    boot_count: int
+    unclean_boot: int
     missing: frozenset[PartitionId]
     wall_ms: int = 0
     history: tuple[int, ...] = ()
@@ -62,11 +61,11 @@ class Boot(NamedTuple):
     @property
     def number(self) -> int:
         """The boot number that peers store for rollback detection."""
-        return start_number(self.epoch, self.wall_ms)
+        return start_number(self.boot_count, self.wall_ms)
 
     def meta(self) -> dict[str, bytes]:
         """Return the metadata to persist before serving."""
-        identity = msgpack.packb((self.incarnation, self.epoch, self.unclean_epoch))
+        identity = msgpack.packb((self.incarnation, self.boot_count, self.unclean_boot))
         missing = encode_partitions(tuple(sorted(self.missing)))
         starts = (*self.history, self.number)[-BOOT_HISTORY_MAX:]
         return {
@@ -74,22 +73,22 @@ class Boot(NamedTuple):
             MISSING: missing,
             ROLLED_BACK: b"",
             FORGOT: b"",
-            # After the identity, so the history never lists an epoch that a later start reuses.
+            # After the identity, so the history never lists a count that a later start reuses.
             BOOT_HISTORY: msgpack.packb((self.incarnation, starts)),
         }
 
 
 def boot(disk: DiskState, owned: tuple[PartitionId, ...], bootstrap: bool, wall_ms: int) -> Boot:
     """Choose the identity for this run; see the module's table."""
-    incarnation, epoch, unclean = decode_identity(disk.identity)
+    incarnation, boot_count, unclean = decode_identity(disk.identity)
     if disk.fresh and bootstrap:
         return Boot(_new_incarnation(wall_ms), 1, 0, frozenset(), wall_ms)
     if disk.fresh or disk.damaged or disk.rolled_back or not incarnation:
-        return Boot(_new_incarnation(wall_ms), epoch + 1, 0, frozenset(owned), wall_ms)
+        return Boot(_new_incarnation(wall_ms), boot_count + 1, 0, frozenset(owned), wall_ms)
     missing = decode_partitions(disk.missing or b"")
-    unclean = unclean if disk.clean else epoch + 1
+    unclean = unclean if disk.clean else boot_count + 1
     history = _decode_history(disk.history, incarnation)
-    return Boot(incarnation, epoch + 1, unclean, missing, wall_ms, history)
+    return Boot(incarnation, boot_count + 1, unclean, missing, wall_ms, history)
 
 
 def read_boot_history(get_meta: Callable[[str], bytes | None]) -> bytes | None:
@@ -111,8 +110,8 @@ def decode_identity(data: bytes | None) -> tuple[str, int, int]:
     """Decode the value of IDENTITY."""
     if data is None:
         return "", 0, 0
-    incarnation, epoch, unclean = msgpack.unpackb(data)
-    return incarnation, epoch, unclean
+    incarnation, boot_count, unclean = msgpack.unpackb(data)
+    return incarnation, boot_count, unclean
 
 
 def _new_incarnation(wall_ms: int) -> str:

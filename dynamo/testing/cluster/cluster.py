@@ -174,7 +174,7 @@ class Machine:
         self._bootstrapped = True
         boot = process.boot
         assert boot is not None, "the node has not started"
-        self.cluster.world.note(f"{self.name} serves as {boot.incarnation} epoch {boot.epoch}")
+        self.cluster.world.note(f"{self.name} serves as {boot.incarnation} boot {boot.boot_count}")
 
     def _fail_while_starting(self, process: Process) -> None:
         files = self.disk.files

@@ -184,8 +184,8 @@ class Process:
         identity = Identity(
             self.name,
             decided.incarnation,
-            decided.epoch,
-            decided.unclean_epoch,
+            decided.boot_count,
+            decided.unclean_boot,
             environment.ring.partitions,
             decided.wall_ms,
         )

@@ -221,8 +221,8 @@ async def _open_core(
         identity = Identity(
             me.name,
             this_boot.incarnation,
-            this_boot.epoch,
-            this_boot.unclean_epoch,
+            this_boot.boot_count,
+            this_boot.unclean_boot,
             config.partitions,
             this_boot.wall_ms,
         )
@@ -292,7 +292,7 @@ def _persist_boot(
         damaged=recovery.damaged,
         groups_replayed=recovery.groups_replayed,
         torn_bytes=recovery.torn_bytes,
-        epoch=this_boot.epoch,
+        epoch=this_boot.boot_count,
         partitions_missing=len(this_boot.missing),
     )
     return this_boot, stored

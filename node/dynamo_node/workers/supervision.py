@@ -45,7 +45,7 @@ class NodeWorkers:
         self._buckets: SharedBuckets | None = None
         self._removed_s: dict[int, float] = {}
         self._epoch, self._listed, self._owning = 0, set[int](), set[int]()
-        is_first_boot = node.kernel.state.identity.epoch == 1 and node.core.epoch == 1
+        is_first_boot = node.kernel.state.identity.boot_count == 1 and node.core.epoch == 1
         self._founding_until_s = time.monotonic() + FOUNDING_S if is_first_boot else 0.0
 
     def is_serving(self) -> bool:

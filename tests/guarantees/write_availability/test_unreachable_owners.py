@@ -163,7 +163,7 @@ def test_restarted_fallback_does_not_supersede_its_earlier_write(how: str) -> No
     cluster.start(world.one)
     boot = cluster.machines[world.one].boot
     assert boot is not None
-    assert boot.unclean_epoch == boot.epoch == 2, "it may have lost track of earlier dots"
+    assert boot.unclean_boot == boot.boot_count == 2, "it may have lost track of earlier dots"
     cluster.pass_ms(LATER_MS)
     done(cluster.put(world.one, KEY, b"second"))
     world.heal()

@@ -2,6 +2,7 @@
 
 import asyncio
 from dataclasses import replace
+from typing import Any
 
 import pytest
 from simulated_loop import Simulation
@@ -75,8 +76,8 @@ def test_naming_the_ring_keeps_its_trees_and_vectors(monkeypatch: pytest.MonkeyP
         old = {each.name: each.process.kernel.components.repair for each in cluster.members()}
         await simulation.until(lambda: all(any(list_vectors(r).values()) for r in old.values()))
 
-        def compare(*arguments: object) -> RepairState:
-            new = build_repair_state(*arguments)
+        def compare(*arguments: Any, **options: Any) -> RepairState:
+            new = build_repair_state(*arguments, **options)
             is_same = list_vectors(new) == list_vectors(old[new.writer.node])
             kept.append(is_same and not new.trees.unbuilt_count())
             return new

@@ -84,15 +84,15 @@ def _position_first(self: checkpoint.Checkpoint) -> Iterator[checkpoint.Slice]:
 
 
 def _reuse_counters(
-    name: NodeId, incarnation: str, epoch: int, unclean: int, *rest: Any
+    name: NodeId, incarnation: str, boot_count: int, unclean: int, *rest: Any
 ) -> Identity:
     identity = Identity(name, incarnation, 1, 0, *rest)
-    identity.epoch = epoch
+    identity.boot_count = boot_count
     return identity
 
 
 def _no_gap(disk: Any, owned: Any, bootstrap: bool, wall_ms: int) -> Boot:
-    return boot(disk, owned, bootstrap, wall_ms)._replace(unclean_epoch=0)
+    return boot(disk, owned, bootstrap, wall_ms)._replace(unclean_boot=0)
 
 
 def _reuse_actor(name: NodeId, *rest: Any) -> Identity:
@@ -108,8 +108,8 @@ def _nothing_missing(disk: Any, owned: Any, bootstrap: bool, wall_ms: int) -> Bo
 _new_rebuild = Rebuild.__init__
 
 
-def _one_source(self: Rebuild, *arguments: Any) -> None:
-    _new_rebuild(self, *arguments)
+def _one_source(self: Rebuild, *arguments: Any, **options: Any) -> None:
+    _new_rebuild(self, *arguments, **options)
     self._quorums = [quorum._replace(w=quorum.n) for quorum in self._quorums]
 
 

@@ -49,15 +49,15 @@ def test_corrupt_or_rolled_back_disk_is_a_new_incarnation(
     assert booted[1:4] == (2, 0, ALL)
 
 
-def test_unclean_stop_raises_the_unclean_epoch() -> None:
+def test_unclean_stop_raises_the_unclean_boot() -> None:
     assert boot(disk_after(), OWNED, False, NOW_MS)[:4] == (FIRST.incarnation, 2, 2, frozenset())
 
 
-def test_clean_stop_keeps_the_unclean_epoch() -> None:
+def test_clean_stop_keeps_the_unclean_boot() -> None:
     unclean = boot(disk_after(), OWNED, False, NOW_MS)
     clean = boot(disk_after(unclean, clean=True), OWNED, False, NOW_MS)
     assert clean[:4] == (FIRST.incarnation, 3, 2, frozenset())
-    assert boot(disk_after(clean=True), OWNED, False, NOW_MS).unclean_epoch == 0
+    assert boot(disk_after(clean=True), OWNED, False, NOW_MS).unclean_boot == 0
 
 
 def test_missing_identity_is_a_new_incarnation() -> None:
@@ -102,7 +102,7 @@ def test_metadata_round_trips() -> None:
 
 
 def identity(booted: Boot) -> Identity:
-    return Identity(NodeId("n1"), booted.incarnation, booted.epoch, booted.unclean_epoch, 8)
+    return Identity(NodeId("n1"), booted.incarnation, booted.boot_count, booted.unclean_boot, 8)
 
 
 def lowest(booted: Boot) -> int:

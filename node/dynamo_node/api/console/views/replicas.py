@@ -4,7 +4,7 @@ from functools import partial, reduce
 from typing import NamedTuple
 
 from dynamo.config import TableConfig
-from dynamo.coordination.identity import EPOCH_BITS
+from dynamo.coordination.identity import SEQUENCE_BITS
 from dynamo.errors import CorruptData
 from dynamo.model.hlc import stamp_ms
 from dynamo.model.types import NodeId
@@ -119,5 +119,5 @@ def _list_siblings(record: Record, now_ms: int) -> list[Sibling]:
 
 def _format_dot(actor: str, counter: int) -> str:
     """Return `node:boot.sequence`, without the node's incarnation."""
-    boot, sequence = divmod(counter, 1 << EPOCH_BITS)
+    boot, sequence = divmod(counter, 1 << SEQUENCE_BITS)
     return f"{actor.partition('/')[0]}:{boot}.{sequence}"
