@@ -117,7 +117,6 @@ HOT_MODULES = [
     "dynamo/strong/requests.py",
     "dynamo/strong/service.py",
     "client/dynamo_client/_requests/register_batch.py",
-    "client/dynamo_client/_requests/register_read.py",
     "dynamo/transactions/engine/edits.py",
     "services/dynamo_ddb/http/messages.py",
     "services/dynamo_ddb/shapes/model.py",

@@ -1,32 +1,35 @@
-"""Direct reads of many strong items as one call, with one timer and one future (decision 324).
+"""Linearizable reads of strong items straight from their owners, as one call (decisions 129, 324).
 
-Invariant: as in `register_read`, an item's register is returned only if a majority of one epoch's
-owners report the same accepted ballot. If the caller names a ballot that it knows to be decided,
-one owner that reports that ballot suffices (`stale_reads`).
+Invariant: an item's register is returned only if a majority of one epoch's owners report the same
+accepted ballot. Only the nearest majority is asked, once. In any other case the caller asks a
+coordinator, which can wait for more owners or write. If the caller names a ballot that it knows to
+be decided, one owner that reports that ballot suffices (`stale_reads`).
 
 Each item has messages of its own, whose id is the call's id with the item's number above it.
 """
 
+from operator import attrgetter
 from typing import Any, Final
 
-from dynamo.errors import ProtocolViolation
+from dynamo.errors import CorruptData, ProtocolViolation
 from dynamo.messages.kv import REPLICA_REFUSED
 from dynamo.messages.strong import ACCEPTOR_STATE_REQUEST, ACCEPTOR_STATE_RESPONSE, ASKED_ALONE
 from dynamo.messages.validation import is_ballot
 from dynamo.model.keys import partition_of_key
+from dynamo.model.placements import count_owners
 from dynamo.model.types import ItemKey
 from dynamo.strong.acceptor import NO_BALLOT
-from dynamo.strong.register import Register
+from dynamo.strong.register import Register, decode_register
 from dynamo.wire import Message
 from dynamo_client._cluster.calls import ID_BITS
-from dynamo_client._cluster.peer import Peer
+from dynamo_client._cluster.peer import IN_FLIGHT_MAX, Peer, get_round_trip_ms
 from dynamo_client._cluster.router import Router
-from dynamo_client._requests.register_read import choose_owners, decode_settled
 
 ITEMS_PER_CHOICE: Final = 16
 """Owners are chosen anew after this many items. Lowering it spreads a batch more evenly."""
 
 _NO_BALLOT: Final = tuple(NO_BALLOT)
+_score, _is_ejected = attrgetter("score"), attrgetter("is_ejected")
 
 
 class RegisterBatch:
@@ -55,6 +58,7 @@ class RegisterBatch:
     def advance(self, now_ms: float) -> None:
         router, wait_ms = self._router, 0.0
         epoch, self._sent_ms = router.view.rings.epoch, now_ms
+        requests = min(len(self.keys), ITEMS_PER_CHOICE)
         chosen: dict[tuple[Peer, ...], list[Peer]] = {}
         for at, key in enumerate(self.keys):
             if at % ITEMS_PER_CHOICE == 0:
@@ -62,7 +66,7 @@ class RegisterBatch:
             owners = router.owners(partition_of_key(key), self._n)
             usable = chosen.get(owners)
             if usable is None:
-                usable = choose_owners(router, owners, self._n, ITEMS_PER_CHOICE, now_ms)
+                usable = _choose_owners(router, owners, self._n, requests, now_ms)
                 chosen[owners] = usable
             needed = len(owners) // 2 + 1 if self.ballots[at] is None else 1
             asked = usable[:needed] if len(usable) >= needed else []
@@ -98,7 +102,7 @@ class RegisterBatch:
             if ballot == self.ballots[at]:
                 if pending:
                     return
-                self.registers[at] = decode_settled(b"" if is_absent else value)
+                self.registers[at] = _decode_settled(b"" if is_absent else value)
         elif message[0] == REPLICA_REFUSED:
             self._router.recheck_ring()
         self._release(pending, now_ms)
@@ -122,3 +126,30 @@ class RegisterBatch:
     def _release(self, pending: list[Peer], now_ms: float) -> None:
         while pending:
             pending.pop().release_slot(now_ms - self._sent_ms)
+
+
+def _choose_owners(
+    router: Router, owners: tuple[Peer, ...], n: int, requests: int, now_ms: float
+) -> list[Peer]:
+    """Return the owners that can take so many requests, best first; none while owners change."""
+    if router.view.rings.target is not None or len(owners) != count_owners(n):
+        return []
+    usable = [
+        peer
+        for peer in owners
+        if peer.link and peer.in_flight + requests <= IN_FLIGHT_MAX and not peer.is_silent(now_ms)
+    ]
+    usable.sort(key=_score)
+    if router.regions.nodes is not None:
+        usable.sort(key=get_round_trip_ms)
+    usable.sort(key=_is_ejected)
+    return usable
+
+
+def _decode_settled(data: bytes) -> Register | None:
+    """Only a coordinator can decide that a value has expired, or report a corrupt one."""
+    try:
+        register = decode_register(data)
+    except CorruptData:
+        return None
+    return None if register.expires_ms and register.payload is not None else register

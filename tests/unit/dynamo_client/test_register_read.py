@@ -6,7 +6,7 @@ import pytest
 from cluster_process import until
 
 from dynamo_client import Database, connect
-from dynamo_client._requests import register_read
+from dynamo_client._requests.register_batch import RegisterBatch
 from dynamo_node import LocalCluster
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("patient_nodes")]
@@ -51,9 +51,9 @@ async def test_a_silent_owner_is_left_to_a_coordinator(monkeypatch: pytest.Monke
     async with LocalCluster() as cluster, connect(cluster.seeds) as db:
         table = db.transactions.table(await db.transactions.create_table("items"))
         await table.put("a", 1)
-        on_response = register_read.RegisterRead.on_response
+        on_response = RegisterBatch.on_response
         monkeypatch.setattr(
-            register_read.RegisterRead,
+            RegisterBatch,
             "on_response",
             lambda read, peer, *rest: peer.node == "n1" or on_response(read, peer, *rest),
         )
