@@ -13,6 +13,7 @@ from dynamo.encryption.keyring import Keyring
 from dynamo.errors import CorruptData, InvalidRequest
 from dynamo.inputs.errors import warn
 from dynamo.transactions.storage import layout
+from dynamo_client.backups.regions.scope import Scope
 from dynamo_client.backups.repository.files import LocationError
 from dynamo_client.backups.repository.layout import find_id
 from dynamo_client.backups.repository.locations import MANIFEST, open_location
@@ -23,7 +24,7 @@ from dynamo_client.backups.sources import is_snapshot
 
 _ID_OR_ARN = re.compile(r"(?:arn:.*/backup/)?([0-9]{14}-[0-9a-f]{8})")
 _DEFAULT_N = 3
-"""These backups do not record a table's replication."""
+"""These backups do not record a table's number of replicas."""
 
 Members = dict[str, Any]
 
@@ -65,9 +66,15 @@ class OnDemandBackup:
         """Verify the backup, and return what a restore needs."""
         self.verify()
         stored, name = self.stored, layout.name_items(self.table)
-        table = {"name": name, "n": _DEFAULT_N, "conflict_rule": "strong"}
+        table: Members = {"name": name, "n": _DEFAULT_N, "conflict_rule": "strong"}
+        scope = None
+        if home := [*stored.description.get("regions", ())][:1]:  # Release 0.3.0 records none.
+            table["regions"] = [[home[0], _DEFAULT_N]]
+            scope = Scope(names=home, skipped={}, watermarks={})
         checksum = sha256(stored.stream.encode()).hexdigest()
-        manifest = Manifest(self.taken, "", 0, [table], {}, {}, stored.items, sha256=checksum)
+        manifest = Manifest(
+            self.taken, "", 0, [table], {}, {}, stored.items, sha256=checksum, regions=scope
+        )
         batches = self.archive.read_items(stored)
         return SavedItems(manifest, self.table, self.definition.to_spec(), table, batches)
 

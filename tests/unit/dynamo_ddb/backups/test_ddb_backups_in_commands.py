@@ -2,17 +2,20 @@
 
 import json
 import shutil
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 
 import pytest
 from ddb_backups import EVERY_TYPE, back_up, draw_name, read_items, restore
-from ddb_clients import Client, build_index, create_table, wire
+from ddb_clients import Client, build_index, create_client, create_table, wire
 from typer.testing import CliRunner
 
 from dynamo_client import sync, sync_backups
 from dynamo_client.cli import app
-from dynamo_ddb.backups.options import BackupOptions
+from dynamo_ddb.backups.options import BackupOptions, temporary_backups
+from dynamo_ddb.threaded import ThreadedGateway
+from dynamo_node import ThreadedCluster
 
 pytestmark = pytest.mark.slow
 
@@ -141,3 +144,24 @@ def test_damage_is_found_before_a_table_is_created(
     )
     file.write_bytes(intact)
     assert [dynamo("backup", verb, tmp_path).exit_code for verb in ("verify", "list")] == [0, 0]
+
+
+def test_a_restored_table_stays_in_its_region(patient_nodes: None) -> None:
+    with ThreadedCluster(1, regions="eu-west-1,us") as cluster, temporary_backups() as options:
+        settings = {"backups": options, "timeout_ms": 20_000, "regions": "eu-west-1"}
+        with (
+            ThreadedGateway(cluster.seeds, **settings) as gateway,
+            closing(create_client(gateway.endpoint)) as ddb,
+        ):
+            back_up(ddb, table := create_table(ddb))
+        with sync.connect(cluster.seeds, timeout_ms=20_000, regions=["us"]) as db:
+            for region, renames in (("eu-west-1", None), ("us", "eu-west-1=us")):
+                sync_backups.restore_table(
+                    db,
+                    options.location,
+                    table,
+                    as_table=f"in-{region}",
+                    key_file=options.key_file,
+                    map_regions=renames,
+                )
+                assert [*db.transactions.describe_regions(f"in-{region}").regions] == [region]
