@@ -7,6 +7,8 @@ from datetime import UTC, datetime, timedelta
 
 from dateutil import parser
 
+from dynamo.inputs.numbers import strip_cell
+
 _YEAR_LAST = re.compile(r"(\d\d?)([/.-])(\d\d?)\2(\d{4}|\d\d)(?!\d)")
 _SPREADSHEET_EPOCH = datetime(1899, 12, 30)
 
@@ -21,7 +23,7 @@ def parse_datetime(cell: object, day_first: bool | None = None) -> datetime:
     The result is naive; a time with an offset is converted to UTC. Raises AmbiguousDate for a date
     such as 1/2/2010 if `day_first` is None, and ValueError for anything that is not a whole date.
     """
-    text = str(cell).strip()
+    text = strip_cell(cell)
     if found := _YEAR_LAST.match(text):
         if day_first is None:
             raise AmbiguousDate(f"{text!r} may start with the day or the month; write YYYY-MM-DD")

@@ -8,11 +8,13 @@ from pathlib import Path
 from typing import Any
 
 from dynamo.inputs.errors import InputError
-from dynamo.inputs.sizes import TOO_MANY_ELEMENTS, JsonMeter
+from dynamo.inputs.sizes import TOO_MANY_ELEMENTS, GapMeter, JsonMeter, is_dense_json
 from dynamo.inputs.source import PIECE_CHARS, Source, read_text
 
 DEPTH_MAX = 512
 """Deeper values would exhaust Python's stack when they are encoded or printed."""
+DOCUMENT_MEMORY_BYTES_MAX = 300 << 20
+"""The estimated memory of one parsed document, such as the manifest of a backup of 2 TB."""
 
 _TOO_DEEP = f"nested too deeply; at most {DEPTH_MAX} levels are allowed"
 _FILLER = re.compile(r"(?:[\s\ufeff]+|(?:#|//)[^\r\n]*)*")
@@ -22,16 +24,23 @@ _TOKEN_CHARS = 32
 
 
 def parse_json(text: str | bytes, *, exact_numbers: bool = False) -> Any:
-    """Parse one JSON value. Raises ValueError, also for excessive nesting.
+    """Parse one JSON value. Raises ValueError, also for excessive nesting or size.
 
     With `exact_numbers`, fractions are Decimals instead of floats.
     """
+    check_json_size(text)
     try:
         value = json.loads(text, parse_float=_parse_decimal if exact_numbers else None)
     except RecursionError:
         raise ValueError(_TOO_DEEP) from None
     _check_depth(value, len(text))
     return value
+
+
+def check_json_size(text: str | bytes) -> None:
+    """Raise ValueError if a document is too large for `parse_json`."""
+    if len(text) > PIECE_CHARS and is_dense_json([text], DOCUMENT_MEMORY_BYTES_MAX):
+        raise ValueError(f"parsing it would take over {DOCUMENT_MEMORY_BYTES_MAX >> 20} MiB")
 
 
 def read_json(file: Path) -> Any:
@@ -95,17 +104,21 @@ class _Scanner:
         self._pieces = source.pieces()
         self._text = ""
         self._position = 0
+        self._gap = GapMeter(source.name)
         self.line = 1
 
     def peek(self) -> str:
         """Return the next significant character, or "" at the end."""
         while True:
-            if filler := _FILLER.match(self._text, self._position):
+            start = self._position
+            if filler := _FILLER.match(self._text, start):
                 self._advance(filler.end())
+            self._gap.skip(self._position - start, self.line)
             if self._position < len(self._text):
                 return self._text[self._position]
-            if not self._extend():
+            if (piece := next(self._pieces, None)) is None:
                 return ""
+            self._text, self._position = piece, 0
 
     def skip(self) -> None:
         self._position += 1
@@ -143,6 +156,7 @@ class _Scanner:
                 raise self.error(str(error)) from None
             else:
                 self._advance(end)
+                self._gap.reset()
                 return value
             if is_final or not self._extend():
                 raise self.error(f"invalid JSON in this record: {problem}")

@@ -4,6 +4,11 @@ import re
 import unicodedata
 from decimal import Decimal
 
+CHARS_MAX = 100
+"""Of a number or a date. Converting a long one takes quadratic time."""
+DIGITS_MAX = 24
+"""Before the decimal point. Sums and products then stay within Decimal's range."""
+
 _PLAIN = re.compile(r"[-+]?(\d+(\.\d*)?|\.\d+)([eE][-+]?\d{1,3})?")
 _ONE_GROUP = re.compile(r"[-+]?[1-9]\d{0,2}[.,]\d{3}")
 _GROUPED = re.compile(r"[-+]?[1-9]\d{0,2}([., '])\d{3}(\1\d{3})*((?!\1)[.,]\d+)?")
@@ -23,7 +28,9 @@ def parse_decimal(cell: object, separator: str = ",") -> Decimal:
     text = text.replace(",", ".")
     if not _PLAIN.fullmatch(text):
         raise ValueError(f"{cell!r} is not a number")
-    return Decimal(text)
+    if (number := Decimal(text)) and number.adjusted() >= DIGITS_MAX:
+        raise ValueError(f"{cell!r} is too large; a number can have {DIGITS_MAX} digits")
+    return number
 
 
 def parse_integer(cell: object, separator: str = ",") -> int:
@@ -39,8 +46,15 @@ def parse_integer(cell: object, separator: str = ",") -> int:
     return int(number)
 
 
+def strip_cell(cell: object) -> str:
+    """Return the text of a number or a date. Raises ValueError if it is too long for one."""
+    if len(text := str(cell).strip()) > CHARS_MAX:
+        raise ValueError(f"{text[:20]!r}... has {len(text):,} characters; the limit is {CHARS_MAX}")
+    return text
+
+
 def _normalize(cell: object) -> str:
-    text = unicodedata.normalize("NFKC", str(cell)).replace("\N{MINUS SIGN}", "-")
+    text = unicodedata.normalize("NFKC", strip_cell(cell)).replace("\N{MINUS SIGN}", "-")
     text = re.sub("[$£€]", "", text).strip()
     if text.startswith("(") and text.endswith(")"):
         return f"-{text[1:-1]}"

@@ -27,10 +27,10 @@ class RowProbe(ExitStack):
         super().__init__()
         self._stream = stream
 
-    def find_oversized_row(self, group: int, batch_rows: int, memory: int) -> int | None:
-        """Return the index of the first row that cannot be decoded in `memory` bytes, or None.
+    def decode(self, group: int, batch_rows: int, memory: int) -> tuple[int, int | None]:
+        """Return the batch size that fits `memory` bytes, and the first row that never does.
 
-        Also None if the child fails for another reason, which the caller then meets itself.
+        There is no such row if the child fails for another reason, which the caller then meets.
         """
         command = [sys.executable, "-P", __file__, *map(str, (group, batch_rows, memory))]
         file = self._open_file().fileno()
@@ -40,10 +40,12 @@ class RowProbe(ExitStack):
                 command, stdin=file, capture_output=True, env=os.environ | _LEAN, timeout=TIMEOUT_S
             )
         except (OSError, subprocess.TimeoutExpired):
-            return None
+            return batch_rows, None
         finally:
             os.lseek(file, position, os.SEEK_SET)
-        return int(child.stdout) if child.returncode == _EXHAUSTED else None
+        if child.returncode == _EXHAUSTED:
+            return 1, int(child.stdout)
+        return (int(child.stdout) if child.returncode == 0 else batch_rows), None
 
     def _open_file(self) -> IO[bytes]:
         """Return the stream as a plain file, copying it once if it is none."""
@@ -69,6 +71,7 @@ def _decode(group: int, batch_rows: int, memory: int) -> None:
         try:
             for batch in file.iter_batches(size, row_groups=[group], use_threads=False):
                 rows += len(batch)
+            sys.stdout.write(str(size))
             return
         except MemoryError:
             continue

@@ -53,4 +53,5 @@ def respell_fields(record: Record, names: Sequence[str]) -> Record:
     if all(field in names for field in record):
         return record
     spelling = {find_field(record, name): name for name in names}
+    spelling |= {name: name for name in names if name in record}
     return {spelling.get(field, field): value for field, value in record.items()}

@@ -7,10 +7,18 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from itertools import chain, islice
+from operator import itemgetter
 from typing import Any, TypeVar
 
 from dynamo.inputs.errors import InputError, warn
-from dynamo.inputs.sizes import COLUMNS_MAX, DELIMITERS, TOO_MANY_COLUMNS, count_delimiters
+from dynamo.inputs.sizes import (
+    COLUMNS_MAX,
+    DELIMITERS,
+    TOO_MANY_COLUMNS,
+    GapMeter,
+    count_delimiters,
+    measure_text,
+)
 from dynamo.inputs.source import RECORD_CHARS_MAX, Source
 from dynamo.inputs.workbooks import read_sheets
 
@@ -88,14 +96,18 @@ def read_table(source: Source, *headers: Sequence[str], lossy: bool = False) -> 
         raise _missing_columns(source, headers, first)
     rows, index, separator = max(candidates, key=lambda each: len(each[0][each[1]]))
     _report_titles(source.name, rows[:index])
+    is_spaced = top[index].count(f"{separator} ") == top[index].count(separator) > 0
     feed = _RowFeed(source, chain(top[index:], lines), index + 1)
-    reader = csv.reader(
-        feed,
-        delimiter=separator,
-        skipinitialspace=top[index].count(f"{separator} ") == top[index].count(separator) > 0,
-        strict=not lossy,
-    )
+    reader = csv.reader(feed, delimiter=separator, skipinitialspace=is_spaced, strict=not lossy)
     return _build_table(source.name, _number_rows(source.name, reader, feed), separator, lossy)
+
+
+def read_rows(source: Source, separator: str) -> Iterator[NumberedRow]:
+    """Return the rows of RFC 4180 text, skipping only empty lines. Raises InputError."""
+    csv.field_size_limit(max(csv.field_size_limit(), RECORD_CHARS_MAX))
+    feed = _RowFeed(source, source.lines(), 1)
+    reader = csv.reader(feed, delimiter=separator, strict=True)
+    return filter(itemgetter(1), _number_rows(source.name, reader, feed))
 
 
 def _read_workbook(source: Source, headers: Sequence[Sequence[str]]) -> InputTable:
@@ -161,7 +173,7 @@ class _RowFeed:
             if self._next == self.row_start:
                 first, chars, delimiters = line, 0, 0
             else:
-                chars += len(first) + len(line)
+                chars += measure_text(first) + measure_text(line)
                 delimiters += count_delimiters(first + line) + 1
                 first = ""
                 self._source.check_row(chars, delimiters, self.row_start)
@@ -188,12 +200,18 @@ def _build_table(name: str, rows: Iterator[NumberedRow], separator: str, lossy: 
     required = _used_width(header) if separator else 0
 
     def data_rows() -> Iterator[NumberedRow]:
+        gap = GapMeter(name)
         for line, cells in rows:
-            if not any(map(_is_filled, cells)) or (width > 1 and cells == header):
+            if (
+                cells.count("") == len(cells)
+                or not any(map(_is_filled, cells))
+                or (width > 1 and cells == header)
+                or (len(cells) < required and cells[0].startswith("# "))
+            ):
+                gap.skip(len(cells) + (len("".join(cells)) if separator else 0), line)
                 continue
+            gap.reset()
             if len(cells) != width:
-                if len(cells) < required and cells[0].startswith("# "):
-                    continue
                 if not lossy and (len(cells) < required or _used_width(cells) > width):
                     raise InputError(
                         name,

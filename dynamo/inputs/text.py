@@ -9,6 +9,10 @@ from typing import IO
 
 from dynamo.inputs.errors import InputError, warn
 
+_LEGACY = (
+    "reading the file as Windows-1252. If it has another encoding, such as Shift JIS or "
+    "Windows-1251, its text is garbled; save it as UTF-8"
+)
 _UNDECODED_BYTE = re.compile("[\udc80-\udcff]")
 
 
@@ -38,7 +42,7 @@ def decode_lines(
             if not line.isascii():
                 is_invalid = _UNDECODED_BYTE.search(line) is not None
                 if is_invalid and not is_decided:
-                    warn(name, f"line {number} is not UTF-8; reading the file as Windows-1252")
+                    warn(name, f"line {number} is not UTF-8; {_LEGACY}")
                     is_legacy = True
                 is_decided = True
                 if is_invalid != is_legacy:

@@ -18,7 +18,10 @@ DEPTH_MAX = 32
 """Deeper nesting is refused, which also stops an alias that contains itself."""
 ALIAS_VALUES_MAX = 50_000
 """How many values aliases may add to a document."""
+VALUES_MAX, CHARS_MAX = 40_000, 1 << 20
+"""Of a document. PyYAML takes about two seconds for either."""
 
+_NUMBER_CHARS = 100
 _TOO_DEEP = f"this is nested too deeply; at most {DEPTH_MAX} levels are allowed"
 _MERGE_TAG = "tag:yaml.org,2002:merge"
 _TEXT_TAG = "tag:yaml.org,2002:str"
@@ -52,7 +55,7 @@ def parse_yaml(text: str, file: str, is_numeric: Callable[[str], bool]) -> YamlD
     in YAML 1.1, because a hexadecimal id can look the same.
     """
     try:
-        _check_nesting(text, file)
+        _check_size(text, file)
         root = yaml.compose(text, Loader=yaml.SafeLoader)
     except yaml.MarkedYAMLError as error:
         mark = error.problem_mark or error.context_mark
@@ -66,14 +69,18 @@ def parse_yaml(text: str, file: str, is_numeric: Callable[[str], bool]) -> YamlD
     return YamlDocument(None if root is None else builder.build(root, "", 0), builder.lines)
 
 
-def _check_nesting(text: str, file: str) -> None:
-    """Count levels in the event stream, before the recursive composer sees them."""
-    depth = 0
+def _check_size(text: str, file: str) -> None:
+    """Count levels and values in the event stream, before the recursive composer sees them."""
+    depth = values = 0
+    if len(text) > CHARS_MAX:
+        raise YamlError(file, 1, f"longer than {CHARS_MAX:,} characters; check the file's format")
     for event in yaml.parse(text, Loader=yaml.SafeLoader):
+        values += isinstance(event, yaml.NodeEvent)
         depth += isinstance(event, yaml.CollectionStartEvent)
         depth -= isinstance(event, yaml.CollectionEndEvent)
-        if depth > DEPTH_MAX:
-            raise YamlError(file, event.start_mark.line + 1 if event.start_mark else 1, _TOO_DEEP)
+        if depth > DEPTH_MAX or values > VALUES_MAX:
+            problem = _TOO_DEEP if depth > DEPTH_MAX else f"more than {VALUES_MAX:,} values"
+            raise YamlError(file, event.start_mark.line + 1 if event.start_mark else 1, problem)
 
 
 class _Builder:
@@ -102,6 +109,8 @@ class _Builder:
         return [self.build(child, path, depth + 1) for child in node.value]
 
     def _build_scalar(self, node: yaml.ScalarNode, path: str) -> Any:
+        if node.tag.endswith((":int", ":float")) and len(node.value) > _NUMBER_CHARS:
+            raise self._error(node, path, f"the number has over {_NUMBER_CHARS} digits; quote it")
         try:
             value = self._scalars.construct_object(node)
         except (yaml.YAMLError, ValueError, LookupError, AttributeError) as error:

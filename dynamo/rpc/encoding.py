@@ -2,13 +2,14 @@
 
 import re
 import struct
-import zlib
 from base64 import b64encode
 from collections.abc import Iterable, Mapping
 from typing import TypeAlias
 from urllib.parse import quote
 
 from grpc import StatusCode
+
+from dynamo.inputs.compression import GZIP, ZLIB, ExpandsTooFar, inflate
 
 Headers: TypeAlias = tuple[tuple[bytes, bytes], ...]
 
@@ -25,7 +26,7 @@ _CONTENT_TYPE = re.compile(rb"application/grpc($|[+;])", re.IGNORECASE)
 _UNITS_S = {b"H": 3600.0, b"M": 60.0, b"S": 1.0, b"m": 1e-3, b"u": 1e-6, b"n": 1e-9}
 _TIMEOUT_DIGITS = 20
 """The specification allows 8; grpcio accepts more."""
-_WINDOW_BITS = {b"deflate": zlib.MAX_WBITS, b"gzip": zlib.MAX_WBITS + 16}
+_FORMS = {b"deflate": ZLIB, b"gzip": GZIP}
 _UNESCAPED = bytes(range(0x20, 0x7F)).replace(b"%", b"")
 
 
@@ -74,24 +75,25 @@ def parse_timeout_s(text: bytes) -> float:
 def check_size(size: int, size_max: int) -> None:
     """Raise CallAborted if a message has too many bytes."""
     if size > size_max:
-        problem = f"the message is larger than {size_max} bytes; use smaller requests"
-        raise CallAborted(StatusCode.RESOURCE_EXHAUSTED, problem)
+        raise _build_size_error(size_max)
 
 
 def decompress(data: bytes, encoding: bytes, size_max: int) -> bytes:
     """Expand a message to at most `size_max` bytes. Raises CallAborted."""
-    if encoding not in _WINDOW_BITS:
+    if encoding not in _FORMS:
         code = StatusCode.INTERNAL if encoding == b"identity" else StatusCode.UNIMPLEMENTED
         raise CallAborted(code, f"cannot decompress {encoding[:32]!r}; use gzip or deflate")
-    decompressor = zlib.decompressobj(_WINDOW_BITS[encoding])
     try:
-        message = decompressor.decompress(data, size_max + 1)
-    except zlib.error as error:
+        return inflate(data, size_max, _FORMS[encoding])
+    except ExpandsTooFar:
+        raise _build_size_error(size_max) from None
+    except ValueError as error:
         raise CallAborted(StatusCode.INTERNAL, f"cannot decompress the message: {error}") from None
-    check_size(len(message), size_max)
-    if not decompressor.eof or decompressor.unused_data:
-        raise CallAborted(StatusCode.INTERNAL, "the compressed message has the wrong length")
-    return message
+
+
+def _build_size_error(size_max: int) -> CallAborted:
+    problem = f"the message is larger than {size_max} bytes; use smaller requests"
+    return CallAborted(StatusCode.RESOURCE_EXHAUSTED, problem)
 
 
 def _encode_metadata(value: str | bytes) -> bytes:

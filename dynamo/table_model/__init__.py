@@ -3,15 +3,12 @@
 Nothing here does I/O. Bad input raises InvalidRequest.
 """
 
-from contextlib import suppress
-
 from dynamo.codecs.json_view import format_value
 from dynamo.dynamodb.definition import is_definition
-from dynamo.dynamodb.errors import ValidationException
 from dynamo.table_model.description import Description, summarize
 from dynamo.table_model.dynamodb import DynamoDBModel
 from dynamo.table_model.native import TableModel
-from dynamo.transactions.schema import TableInfo, encode_number
+from dynamo.transactions.schema import TableInfo
 
 __all__ = [
     "Description",
@@ -30,8 +27,7 @@ def build_model(info: TableInfo) -> TableModel:
 
 def format_reported_keys(model: TableModel | None, key: bytes, sort_key: bytes) -> tuple[str, str]:
     """Like `format_keys`, for a request's keys: a query has no sort key, and any may be invalid."""
-    if model is not None:
-        with suppress(ArithmeticError, LookupError, ValueError, ValidationException):
-            text = model.format_keys(key, sort_key or encode_number(0))
-            return text[0], text[1] if sort_key else ""
-    return format_value(key), format_value(sort_key)
+    if model is None:
+        return format_value(key), format_value(sort_key)
+    text = model.format_keys(key, sort_key)
+    return text[0], text[1] if sort_key else ""

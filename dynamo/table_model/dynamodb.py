@@ -2,13 +2,14 @@
 
 from base64 import b64encode
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from typing import Any
 
-from dynamo.dynamodb.definition import build_field, build_schema, load_definition
+from dynamo.dynamodb.definition import build_field, load_definition
 from dynamo.dynamodb.errors import DynamoDBError
 from dynamo.dynamodb.plain import convert_fields, looks_typed
-from dynamo.dynamodb.values import Item, items_equal, normalize_item
+from dynamo.dynamodb.stored_items import ItemCheck
+from dynamo.dynamodb.values import Item, normalize_item
 from dynamo.dynamodb.values.numbers import normalize_number
 from dynamo.errors import InvalidRequest
 from dynamo.table_model.description import Description, FieldDescription, StreamDescription
@@ -27,14 +28,13 @@ class DynamoDBModel(TableModel):
     def __init__(self, info: TableInfo) -> None:
         super().__init__(info)
         self.definition = load_definition(info.spec.metadata)
-        self.schema = build_schema(self.definition.keys)
-        self._indexes = {each.name: each.build_schema() for each in self.definition.indexes}
+        self.check = ItemCheck(self.definition)
+        self.schema = self.check.schema
         self._fields = [build_field(*key) for key in self.definition.keys]
         self._types = self.definition.attribute_types
         if (ttl := self.definition.ttl_attribute) is not None:
             self._types.setdefault(ttl, "N")
-        self.typed_attributes = tuple(self._types)
-        """The names of the key attributes, also of indexes, and of the TTL attribute."""
+        self.named_fields = tuple(self._types)
 
     def parse_key(self, text: str) -> bytes:
         if not text:
@@ -58,13 +58,10 @@ class DynamoDBModel(TableModel):
             item = self._convert(value)
             if keys is not None:
                 item = self._add_key(item, *map(_decode_text, keys))
-            key = self.schema.extract_key(item)
-            for name, index in self._indexes.items():
-                index.check_index_key(item, name)
-        return Record(*self.schema.encode(key), item)
+            return Record(*self.check.check_keys(item), item)
 
     def is_same(self, old: Any, new: Any) -> bool:
-        return old is not None and items_equal(old, new)
+        return self.check.is_same(old, new)
 
     def describe(self, backfill: BackfillProgress | None = None) -> Description:
         description = super().describe(backfill)
@@ -143,5 +140,6 @@ def _decode_text(key: str | bytes) -> str:
 
 def _format_key(key: bytes, type: str) -> str:
     if type == "N":
-        return normalize_number(str(decode_number(key)))
-    return key.decode(errors="backslashreplace") if type == "S" else b64encode(key).decode()
+        with suppress(ArithmeticError, LookupError, ValueError, DynamoDBError):  # a malformed key
+            return normalize_number(str(decode_number(key)))
+    return key.decode(errors="backslashreplace") if type != "B" else b64encode(key).decode()

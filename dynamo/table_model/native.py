@@ -40,6 +40,10 @@ class TableModel:
 
     def __init__(self, info: TableInfo) -> None:
         self.info = info
+        keys = [key for index in info.spec.indexes for key in (index.partition, index.sort)]
+        fields = [field for key in (*keys, info.spec.expiry) for field in list_fields(key)]
+        self.named_fields = tuple(dict.fromkeys(field.path[0] for field in fields))
+        """The top-level fields that keys, indexes and the TTL refer to."""
 
     def parse_key(self, text: str) -> bytes:
         """Return the stored form of a partition key."""

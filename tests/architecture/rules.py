@@ -5,6 +5,7 @@ and the client, which do not import each other, and then the applications (bench
 """
 
 import ast
+import re
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from functools import cached_property
@@ -342,6 +343,49 @@ def check_mocks(source: SourceFile) -> Iterator[str]:
             yield f"{source.path}:{line}: {imported}; write a fake"
 
 
+DECOMPRESSING_LIBRARIES = {
+    *("bz2", "gzip", "lzma", "tarfile", "zipfile", "zlib", "zlib_ng", "zstandard"),
+    *("brotli", "compression", "lz4", "snappy", "PIL", "openpyxl"),
+}
+HARMLESS_NAMES = re.compile("crc32|adler32|compress|compressobj|error|Z_[A-Z_]+|zlib_ng")
+DECOMPRESSORS = {
+    "dynamo.inputs.compression": "all files and messages",
+    "dynamo.inputs.workbooks": "openpyxl, which it gives its parts through `compression`",
+    "dynamo_shop.domain.products.photos": "Pillow, after checking the image's size",
+    "dynamo.storage.values": "records that this node compressed, under its own checksum",
+    "dynamo.transactions.storage.envelope": "items that the engine compressed",
+    "dynamo.transactions.storage.packed_items": "items that the engine compressed",
+}
+
+
+def check_decompression(source: SourceFile) -> Iterator[str]:
+    """Only DECOMPRESSORS decompress; other modules may compress and compute checksums."""
+    if source.is_test or source.module in DECOMPRESSORS:
+        return
+    modules = {}
+    for node in source.nodes:
+        if isinstance(node, ast.Import):
+            modules |= {
+                each.asname or each.name.partition(".")[0]: each.name for each in node.names
+            }
+    writers = [
+        call.func
+        for name, call in _calls(source)
+        if name == "gzip.GzipFile" and "mode='wb'" in map(ast.unparse, call.keywords)
+    ]
+    for node in source.nodes:
+        if isinstance(node, ast.ImportFrom):
+            module, names = source.resolve_base(node), [each.name for each in node.names]
+        elif isinstance(node, ast.Attribute) and isinstance(node.value, ast.Name):
+            module, names = modules.get(node.value.id, ""), [] if node in writers else [node.attr]
+        else:
+            continue
+        is_library = module.partition(".")[0] in DECOMPRESSING_LIBRARIES
+        for name in names:
+            if name == "unpack_archive" or (is_library and not HARMLESS_NAMES.fullmatch(name)):
+                yield f"{source.path}:{node.lineno}: {module}.{name}; use dynamo.inputs.compression"
+
+
 def _calls(source: SourceFile) -> Iterator[tuple[str, ast.Call]]:
     for node in source.nodes:
         if isinstance(node, ast.Call) and isinstance(node.func, ast.Name | ast.Attribute):
@@ -357,6 +401,7 @@ RULES: tuple[Rule, ...] = (
     check_prints,
     check_mocks,
     check_lazy_generators,
+    check_decompression,
 )
 
 

@@ -9,6 +9,7 @@ from rules import (
     Rule,
     SourceFile,
     check_bench_layers,
+    check_decompression,
     check_io_free_core,
     check_layers,
     check_lazy_generators,
@@ -46,6 +47,10 @@ def test_repository_follows_rule(rule: Rule, sources: list[SourceFile]) -> None:
 
 
 VIOLATIONS: list[tuple[Rule, str, str]] = [
+    (check_decompression, "dynamo/rpc/encoding.py", "import zlib\nzlib.decompress(b'')"),
+    (check_decompression, "dynamo/rpc/encoding.py", "import gzip as g\ng.GzipFile(mode='rb')"),
+    (check_decompression, "services/dynamo_shop/a.py", "from zipfile import ZipFile"),
+    (check_decompression, "services/dynamo_shop/a.py", "from PIL import Image"),
     (check_layers, "dynamo/model/types.py", "import dynamo.ring"),
     (check_layers, "dynamo/model/types.py", "from dynamo import kernel"),
     (check_layers, "dynamo/ring/plan.py", "from dynamo.records import Record"),

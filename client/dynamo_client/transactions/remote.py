@@ -11,6 +11,7 @@ from functools import partial
 from typing import Any, NamedTuple, Protocol
 
 from dynamo.codecs.values import MSGPACK, encode_value
+from dynamo.dynamodb.stored_items import Checked
 from dynamo.errors import InvalidRequest, Unavailable
 from dynamo.model.transactional_regions import Regions
 from dynamo.operations.key_locks import KeyLocks
@@ -317,7 +318,7 @@ def _propose(target: Target, fn: Update, old: bytes | None) -> _Proposal:
         value = fn(decode(old))
         if value is KEEP:
             return _Proposal(Change(item, "check", etag=etag), old)
-        new = encode(value.value if type(value) is Unchecked else value)
+        new = encode(value.value if type(value) in (Checked, Unchecked) else value)
     except Exception as error:
         return _Proposal(Change(item, "check", etag=_NO_ETAG), old, error)
     return _Proposal(Change(item, "put" if new else "delete", new, etag), old)

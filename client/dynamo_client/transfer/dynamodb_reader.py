@@ -20,7 +20,7 @@ class DynamoDBReader(RowReader):
 
     def __init__(self, options: ImportOptions, model: DynamoDBModel) -> None:
         """Raises InvalidRequest if the options name other keys than the table's."""
-        super().__init__(options)
+        super().__init__(options, named_fields=model.named_fields)
         self._model, self._names = model, model.schema.names
         self._key_hint = f"each record needs the key of {model.info.name}: {', '.join(self._names)}"
         given = [name for name in (options.key, options.sort_key) if name is not None]
@@ -31,7 +31,7 @@ class DynamoDBReader(RowReader):
         headers: list[Sequence[str]] = [self._names, ["key", "value"]]
         return read_records(source, *headers, exact_numbers=True)
 
-    def _parse_rows(self, source: Source, record: Record) -> Iterator[Row]:
+    def _parse_rows(self, source: Source, record: Record) -> Iterator[Row | None]:
         try:
             items = extract_items(record)
         except ValueError as error:
@@ -39,6 +39,7 @@ class DynamoDBReader(RowReader):
         for each in [record] if items is None else items:
             self._count += 1
             if self._count <= self._options.skip:
+                yield None
                 continue
             if items is not None:
                 item = self._model.build_item(each)
@@ -61,8 +62,8 @@ class DynamoDBReader(RowReader):
         return not has_key and bool(fields & {"key", "key_base64"}) and fields <= set(FIELDS)
 
     def _prepare_record(self, source: Source, record: Record) -> Record:
+        record = self._respell(source, record)
         if source.format in ("text", "xlsx"):  # as in DynamoDB's import, an empty cell is absent
-            record = respell_fields(record, self._model.typed_attributes)
             record = {name: cell for name, cell in record.items() if cell not in (None, "")}
         for name in self._names:
             if record.get(name) in (None, ""):

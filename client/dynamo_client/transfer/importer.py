@@ -45,7 +45,7 @@ async def import_file(
     if isinstance(model, DynamoDBModel):
         reader: RowReader = DynamoDBReader(options, model)
     else:
-        reader = RowReader(options, writer.check)
+        reader = RowReader(options, writer.check, model.named_fields if model else ())
     if options.ignore_ttl and model and (field := model.describe()["ttl_field"]):
         warn(file, f"despite --ignore-ttl, items of {table} expire by their field `{field}`")
     rows = reader.read(file)

@@ -1,11 +1,10 @@
 """Turn the records of an import file into rows."""
 
 import sys
-from collections.abc import Callable, Generator, Iterator
+from collections.abc import Callable, Generator, Iterator, Sequence
 from dataclasses import dataclass
 from itertools import chain, islice
 from pathlib import Path
-from typing import IO
 
 from dynamo.errors import InvalidRequest
 from dynamo.inputs.dynamodb import list_data_files
@@ -24,6 +23,8 @@ TRACKED_KEYS_MAX = 1_000_000
 """Key hashes kept to report repeated keys. Repeats of later keys are applied but not reported."""
 
 _DEFAULT_KEY = "id"
+_CHECKED_RECORDS = 1000
+"""The first records, in which a misspelled field is looked for."""
 _EXPORT_FIELDS = (*FIELDS, "value_format")
 _KEY_HINT = "name the key with --key FIELD, and a sort key with --sort-key FIELD"
 
@@ -43,12 +44,21 @@ class ImportOptions:
 class RowReader:
     """Reads one import. The first record decides between export rows and the user's own records."""
 
-    def __init__(self, options: ImportOptions, check: Callable[[Row], None] | None = None) -> None:
-        """`check` raises InvalidRequest for a row that the table cannot store."""
+    def __init__(
+        self,
+        options: ImportOptions,
+        check: Callable[[Row], None] | None = None,
+        named_fields: Sequence[str] = (),
+    ) -> None:
+        """`check` raises InvalidRequest for a row that the table cannot store.
+
+        `named_fields` are those that its indexes and its TTL refer to.
+        """
         if options.sort_key is not None and options.key is None:
             raise InvalidRequest("--sort-key needs --key")
         self._options = options
-        self._check = check
+        self._check, self._named_fields = check, named_fields
+        self._misspelled: set[str] = set()
         self._key, self._key_hint = options.key, _KEY_HINT
         self._seen: set[int] = set()
         self._count = 0
@@ -59,15 +69,27 @@ class RowReader:
         """Yield the rows in order. Raises InvalidRequest with the position of a bad record."""
         try:
             with translate_os_errors(name):
-                for file in _list_files(name):
-                    with open_source(file, self._options.encoding) as source:
-                        yield from self._read_source(source)
+                yield from filter(None, self._read_files(name))
         except MissingColumns as error:
             raise InvalidRequest(f"{error}; {self._key_hint}") from None
         except InputError as error:
             raise InvalidRequest(str(error)) from None
 
-    def _read_source(self, source: Source) -> Iterator[Row]:
+    def _read_files(self, name: str) -> Iterator[Row | None]:
+        if name == STDIO:
+            with open_source(sys.stdin.buffer, self._options.encoding) as source:
+                yield from self._read_source(source)
+            return
+        if not (files := list_data_files(Path(name))):
+            raise InvalidRequest(
+                f"{name} is a directory without DynamoDB export files (data/*.json.gz); "
+                "name a file, or use `dynamo restore` for a snapshot"
+            )
+        for file in files:
+            yield from file.read(self._read_source, self._options.encoding)
+
+    def _read_source(self, source: Source) -> Iterator[Row | None]:
+        """Yield None for a skipped row, which a manifest counts too."""
         for number, record in self._drop_totals(source, self._read_records(source)):
             try:
                 yield from self._parse_rows(source, record)
@@ -81,14 +103,25 @@ class RowReader:
         headers = [named] if named else [["key", "value"], ["key"], [_DEFAULT_KEY]]
         return read_records(source, *headers)
 
-    def _parse_rows(self, source: Source, record: Record) -> Iterator[Row]:
+    def _parse_rows(self, source: Source, record: Record) -> Iterator[Row | None]:
         items = convert_items(record)
         for each in [record] if items is None else items:
             self._count += 1
             if self._count == 1 and self._key is None:
                 self._choose_key(source, each, is_dynamodb=items is not None)
-            if self._count > self._options.skip:
-                yield self._build_row(source, each)
+            yield self._build_row(source, each) if self._count > self._options.skip else None
+
+    def _respell(self, source: Source, record: Record) -> Record:
+        """Spell a header's names as the table does. In other formats, a name is data."""
+        missing = [name for name in self._named_fields if name not in record]
+        if missing and source.format in ("text", "xlsx"):
+            return respell_fields(record, self._named_fields)
+        for name in missing if self._count - self._options.skip <= _CHECKED_RECORDS else ():
+            if name not in self._misspelled and (field := find_field(record, name)):
+                self._misspelled.add(name)
+                problem = f"the table's key, index or TTL uses `{name}`, and ignores `{field}`"
+                warn(source.name, f"{problem}; rename that field")
+        return record
 
     def _drop_totals(self, source: Source, records: Records) -> Records:
         """Skip a report's totals. The files of `dynamo export` have none, whatever their keys."""
@@ -113,6 +146,7 @@ class RowReader:
         if self._key is None:
             row = parse_export_record(source, record)
         else:
+            record = self._respell(source, record)
             row = _parse_own_record(record, self._key, self._options.sort_key)
         row = self._apply_options(row)
         if self._check is not None:
@@ -133,17 +167,6 @@ class RowReader:
             self.repeated += 1
         elif len(self._seen) < TRACKED_KEYS_MAX:
             self._seen.add(fingerprint)
-
-
-def _list_files(name: str) -> list[Path] | list[IO[bytes]]:
-    if name == STDIO:
-        return [sys.stdin.buffer]
-    if files := list_data_files(Path(name)):
-        return [file.path for file in files]
-    raise InvalidRequest(
-        f"{name} is a directory without DynamoDB export files (data/*.json.gz); "
-        "name a file, or use `dynamo restore` for a snapshot"
-    )
 
 
 def parse_export_record(source: Source, record: Record) -> Row:

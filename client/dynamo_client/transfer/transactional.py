@@ -9,7 +9,9 @@ from pathlib import Path
 from typing import Any
 
 from dynamo.codecs.values import MSGPACK, decode_value
+from dynamo.dynamodb.stored_items import Checked, MalformedItem
 from dynamo.errors import CannotDecode, InvalidRequest
+from dynamo.inputs.errors import warn
 from dynamo.inputs.json_files import parse_json
 from dynamo.process.files import write_atomically
 from dynamo.records.expiry_times import NEVER
@@ -28,6 +30,8 @@ from dynamo_client.transfer.formats import choose_format
 from dynamo_client.transfer.progress import Progress, retry_transient, run_concurrently
 from dynamo_client.transfer.rows import Row, format_line, parse_line
 
+MALFORMED_SHOWN = 10
+
 
 async def export_items(
     db: Database, model: TableModel, file: str, resume: bool, progress: Progress
@@ -41,15 +45,22 @@ async def export_items(
     after = _recover_position(model, file) if resume else None
     records = db.transactions.table(model.info).scan(after=after)
     await retry_transient(records.more)  # a refusal must not leave a partial file
-    is_order_saved = after is not None or not can_resume(file)
+    is_order_saved, malformed = after is not None or not can_resume(file), 0
     with open_export(file, resume=resume, format_row=formatter) as output:
         while records.ready or await retry_transient(records.more):
             record = records.take()
             if not is_order_saved:
                 write_atomically(_order_path(file), str(record.order))
                 is_order_saved = True
-            output.write(_build_row(model, record))
-            progress.add()
+            try:
+                output.write(_build_row(model, record))
+            except MalformedItem as error:
+                if (malformed := malformed + 1) <= MALFORMED_SHOWN:
+                    warn(file, error.message)
+            else:
+                progress.add()
+    if malformed:
+        warn(file, f"malformed items left out: {malformed:,}; `dynamo scan` shows them")
     if can_resume(file):
         _order_path(file).unlink(missing_ok=True)
 
@@ -74,8 +85,9 @@ class ItemWriter:
     async def _put(self, row: Row) -> None:
         """An unchanged item is kept, so that a repeated import adds nothing to the stream."""
         value, is_same = MSGPACK.decode(row.payloads[0]), self._model.is_same
+        new = Checked(value) if isinstance(self._model, DynamoDBModel) else value
         await self._table.update(
-            row.key, lambda old: KEEP if is_same(old, value) else value, sort_key=row.sort_key
+            row.key, lambda old: KEEP if is_same(old, value) else new, sort_key=row.sort_key
         )
 
 
@@ -102,10 +114,12 @@ def decode_row(row: Row, model: TableModel) -> Any:
 
 
 def _build_row(model: TableModel, record: Record) -> Row:
-    key, sort_key = record.key, record.sort_key
+    """Raises MalformedItem."""
+    key, sort_key, value = record
     if isinstance(model, DynamoDBModel):
+        value, _ = model.check.load(value, (key, sort_key))
         key, sort_key = (text.encode() for text in model.format_keys(key, sort_key))
-    return Row(key, sort_key, (MSGPACK.encode(record.value),))
+    return Row(key, sort_key, (MSGPACK.encode(value),))
 
 
 def _format_item(row: Row) -> bytes:

@@ -56,7 +56,7 @@ def _normalize_map(raw: dict[str, object], depth: int, budget: SizeBudget) -> It
     item = {}
     for name, value in raw.items():
         size = len(name)
-        if not (0 < size <= MAX_NAME_BYTES and name.isascii()):
+        if not (str.isascii(name) and 0 < size <= MAX_NAME_BYTES):  # TypeError for bytes
             size = text_size(check_name(name))
         budget.left -= size  # The value's charge checks the sum.
         item[name] = _normalize(value, depth, budget)

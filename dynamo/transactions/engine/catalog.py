@@ -10,6 +10,7 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import NamedTuple, TypeVar
 
+from dynamo.dynamodb.stored_items import find_item_check
 from dynamo.errors import Code, Failure, UnknownTable
 from dynamo.transactions.engine.background import BackgroundTasks
 from dynamo.transactions.schema import check_name
@@ -51,6 +52,7 @@ class OpenTable:
             index.name: IndexFields.build(index.id, index.describe())
             for index in definition.indexes
         }
+        self.item_check = find_item_check(self.info)
         self.log = definition.log.created_ms if definition.log else 0
         self.valid_until_ms = self.used_ms = 0.0
         self.renewed_until_ms = 0.0

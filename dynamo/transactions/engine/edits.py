@@ -5,6 +5,7 @@ from typing import Any, NamedTuple
 
 from msgspec.structs import replace
 
+from dynamo.dynamodb.stored_items import Checked
 from dynamo.protocol import PROTOCOL_11
 from dynamo.transactions.engine.catalog import ItemLocation
 from dynamo.transactions.storage.envelope import (
@@ -18,7 +19,7 @@ from dynamo.transactions.storage.envelope import (
 )
 from dynamo.transactions.storage.index_rows import ROW_ID_BYTES
 from dynamo.transactions.storage.port import Store
-from dynamo.transactions.values import KEEP, Unchecked, Update, Written
+from dynamo.transactions.values import KEEP, Record, Unchecked, Update, Written
 
 NONCE_BYTES = 8
 RETIRED_TOKENS, RETIRED_TOKEN_BYTES = 8, 8
@@ -68,11 +69,17 @@ def propose(store: Store, item: ItemLocation, envelope: Envelope, fn: Update) ->
     """Run an update function on an upgraded envelope. Raises UpdateRejected."""
     try:
         value = fn(decode_image(envelope.image))
-        if is_unchecked := type(value) is Unchecked:
-            value = value.value
+        is_unchecked, check = type(value) is Unchecked, item.table.item_check
+        if is_unchecked or type(value) is Checked:
+            value, check = value.value, None
         image = envelope.image
         if value is not KEEP:
             image = encode_image(value, store.register_bytes, store.protocol)
+        if check is not None and image is not None and value is not KEEP:
+            record = Record(item.key, item.slot.sort_key, decode_image(image))
+            value = check.conform(item.table.name, record, decode_image(envelope.image))
+            if value != record.value:
+                image = encode_image(value, store.register_bytes, store.protocol)
         if image == envelope.image:
             return Proposal(envelope.image, envelope.rows)
         if not item.table.indexes:

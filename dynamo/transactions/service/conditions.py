@@ -1,7 +1,6 @@
 """Turns the changes of a request into the engine's update functions."""
 
 import operator
-from collections.abc import Callable
 from decimal import Decimal
 from typing import Any
 
@@ -31,20 +30,12 @@ def parse_value(payload: object, field: str) -> Any:
         raise InvalidRequest(f"{field} is not valid MessagePack") from None
 
 
-def build_update(change: Change, field: str, conform: Callable[[Any], Any]) -> Update:
-    """Return a function that raises ConditionFailed or gives the item's new value.
-
-    `conform` returns what to store for a put's value, or raises InvalidRequest.
-    """
+def build_update(change: Change, field: str) -> Update:
+    """Return a function that raises ConditionFailed or gives the item's new value."""
     offload.charge(len(change.value or b""))
     value = parse_value(change.value, f"{field}.put")
-    if change.action == "put":
-        if value is None:
-            raise InvalidRequest(f"{field}.put cannot be null, which means missing; use delete")
-        try:
-            value = conform(value)
-        except InvalidRequest as error:
-            raise InvalidRequest(f"{field}.put: {error}") from None
+    if change.action == "put" and value is None:
+        raise InvalidRequest(f"{field}.put cannot be null, which means missing; use delete")
     if len(change.comparisons) > COMPARISONS_MAX:
         raise InvalidRequest(f"{field}.comparisons can have {COMPARISONS_MAX} elements")
     tests = [

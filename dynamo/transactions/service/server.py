@@ -94,15 +94,9 @@ class Caller(Protocol):
         """Add a table change to the audit log."""
 
 
-ConformItem = Callable[[TableInfo, Record], Any]
-"""Returns the value to store for an item, or raises InvalidRequest if it does not fit its table."""
-
-
 class TransactionService:
-    def __init__(
-        self, get_engine: Callable[[], Engine], conform: ConformItem = lambda _, item: item.value
-    ) -> None:
-        self._get_engine, self._conform = get_engine, conform
+    def __init__(self, get_engine: Callable[[], Engine]) -> None:
+        self._get_engine = get_engine
         self._open: Counter[str] = Counter()
         self._sweeping = asyncio.Lock()
 
@@ -118,7 +112,7 @@ class TransactionService:
         try:
             async with asyncio.timeout((timeout_ms + GRACE_MS) / 1000):
                 deadline_ms = engine.store.now_ms() + timeout_ms
-                call = _Call(engine, caller, deadline_ms, self._sweeping, self._conform)
+                call = _Call(engine, caller, deadline_ms, self._sweeping)
                 return await call.run(request)
         except TimeoutError:
             late = Failure(Code.DEADLINE_EXCEEDED, "the request took too long; raise its timeout")
@@ -137,9 +131,8 @@ class _Call:
         caller: Caller,
         deadline_ms: float,
         sweeping: asyncio.Lock,
-        conform: ConformItem,
     ) -> None:
-        self._engine, self._tables, self._conform = engine, EngineTables(engine), conform
+        self._engine, self._tables = engine, EngineTables(engine)
         self._caller, self._deadline_ms, self._sweeping = caller, deadline_ms, sweeping
 
     async def run(self, request: Request) -> Any:
@@ -236,10 +229,8 @@ class _Call:
         if sum(each.returns_old for each in changes) > OLD_VALUES_MAX:
             raise InvalidRequest(f"at most {OLD_VALUES_MAX} actions can have return_old")
         updates = []
-        for at, (change, target) in enumerate(zip(changes, targets, strict=True)):
-            table = await self._engine.catalog.open(target.table, self._deadline_ms)
-            conform = partial(self._conform_value, table.info, target)
-            updates.append(await offload.compute(build_update, change, f"actions[{at}]", conform))
+        for at, change in enumerate(changes):
+            updates.append(await offload.compute(build_update, change, f"actions[{at}]"))
             if _measure(change) > _YIELD_BYTES:
                 await asyncio.sleep(0)
         token, alias = self._caller.scope_token(token) if token else (b"", b"")
@@ -258,9 +249,6 @@ class _Call:
         pairs = zip(changes, written, strict=True)
         wanted = [each if change.returns_old else None for change, each in pairs]
         return Outcome(await offload.compute(_encode_old_values, wanted))
-
-    def _conform_value(self, info: TableInfo, target: Target, value: Any) -> Any:
-        return self._conform(info, Record(target.key, target.sort_key, value))
 
     async def _select(self, request: requests.Select) -> requests.Rows:
         selection, after = _parse_selection(request), None

@@ -6,7 +6,6 @@ from contextlib import asynccontextmanager, suppress
 
 import structlog
 
-from dynamo.dynamodb.stored_items import conform_item
 from dynamo.errors import Code, DynamoError, Failure, OutcomeUnknown
 from dynamo.messages.events import Source
 from dynamo.messages.transactions import (
@@ -83,7 +82,7 @@ async def serve_transactions(node: Node) -> AsyncIterator[None]:
         offload.enable()
         return node.transactions.get()
 
-    node.transaction_service = TransactionService(begin_request, conform_item)
+    node.transaction_service = TransactionService(begin_request)
     native = NativeTransactions(node, node.transaction_service)
     node.core.transactions.accept = native.accept
     try:

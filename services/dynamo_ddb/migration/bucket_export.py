@@ -16,7 +16,10 @@ from datetime import UTC, datetime
 from typing import Any
 from uuid import UUID
 
-from dynamo.dynamodb.values import Item, item_size
+from dynamo.dynamodb.definition import TableDefinition
+from dynamo.dynamodb.stored_items import ItemCheck
+from dynamo.dynamodb.values import Item
+from dynamo.inputs.dynamodb import FILES, STARTED, SUMMARY
 from dynamo_client import Record
 from dynamo_client.backups.single_table import Batches
 from dynamo_ddb.clock import now_ms
@@ -26,9 +29,9 @@ from dynamo_ddb.jobs.store import Job
 from dynamo_ddb.migration.buckets import BucketPolicy, compute_checksum
 from dynamo_ddb.migration.ion_writer import encode_ion_line
 from dynamo_ddb.names import build_arn
+from dynamo_ddb.tables.malformed import load_or_skip
 
-ROOT, STARTED = "AWSDynamoDB", "_started"
-FILES, SUMMARY = "manifest-files.json", "manifest-summary.json"
+ROOT = "AWSDynamoDB"
 FILE_BYTES = 16 << 20
 """The compressed size at which a data file ends. It is held in memory."""
 
@@ -45,7 +48,7 @@ def name_directory(request: Mapping[str, Any], id: str) -> str:
 
 
 class ExportWorker:
-    """Its task has the `request`."""
+    """Its task has the `request` and, unless release 0.3.0 began it, the table's `keys`."""
 
     def __init__(self, policy: BucketPolicy, read: ReadTable) -> None:
         self._policy, self._read = policy, read
@@ -88,7 +91,9 @@ class _ExportWriter:
         self._encode = encode_ion_line if is_ion else _encode_json_line
         self._suffix = "ion" if is_ion else "json"
         self._files: list[dict[str, Any]] = []
-        self._item_bytes = 0
+        keys = tuple(map(tuple, job.task.get("keys", ())))
+        self._check = ItemCheck(TableDefinition(keys))
+        self._item_bytes = self._malformed = 0
         self._begin_file()
 
     def close(self) -> None:
@@ -105,9 +110,14 @@ class _ExportWriter:
 
     def write(self, records: list[Record]) -> None:
         for record in records:
-            self._content += self._compressor.compress(self._encode(record.value))
+            key = (record.key, record.sort_key) if self._check.schema.names else None
+            item, size = load_or_skip(self._check, self._job.table, record.value, key)
+            if item is None:
+                self._malformed += 1
+                continue
+            self._content += self._compressor.compress(self._encode(item))
             self._count += 1
-            self._item_bytes += item_size(record.value)
+            self._item_bytes += size
             if len(self._content) >= FILE_BYTES:
                 self._end_file()
 
@@ -136,6 +146,8 @@ class _ExportWriter:
             "outputFormat": request["ExportFormat"],
             "exportType": "FULL_EXPORT",
         }
+        if self._malformed:
+            summary["malformedItemCount"] = self._malformed
         self._upload_manifest(SUMMARY, encode_json(summary))
         return {
             "ExportManifest": self._directory + SUMMARY,

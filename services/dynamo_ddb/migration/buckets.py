@@ -97,25 +97,22 @@ class Bucket:
                     raise JobFailed("LimitExceeded", f"{problem}; combine them into larger ones")
         return sizes
 
-    def download(self, key: str, file: IO[bytes]) -> str:
-        """Copy an object to a file, which is left at its start. Return the checksum."""
+    def download(self, key: str, file: IO[bytes]) -> None:
+        """Copy an object to a file, which is left at its start."""
         attempts = count(1)
         with self._translate_errors("read", key):
             while True:
                 body = self._client.get_object(**self._address, Key=key)["Body"]
-                digest = md5(usedforsecurity=False)
                 file.truncate(file.seek(0))
                 try:
-                    for chunk in body.iter_chunks(1 << 20):
-                        digest.update(chunk)
-                        file.write(chunk)
+                    file.writelines(body.iter_chunks(1 << 20))
                 except _list_errors():
                     body.close()
                     if next(attempts) == DOWNLOAD_ATTEMPTS:
                         raise
                 else:
                     file.seek(0)
-                    return b64encode(digest.digest()).decode()
+                    return
 
     def upload(self, key: str, content: bytes, **options: str) -> str:
         """Return the new object's ETag. `options` are parameters of PutObject."""

@@ -5,13 +5,13 @@ from pathlib import Path
 from typing import Any
 
 from dynamo.dynamodb.definition import TableDefinition
-from dynamo.dynamodb.values import type_of
+from dynamo.dynamodb.values import normalize_item, type_of
 from dynamo.inputs.dynamodb import DataFile
 from dynamo.inputs.errors import InputError, warn
 from dynamo.inputs.json_files import read_json
 from dynamo_client import InvalidRequest
 from dynamo_ddb.errors import DynamoDBError
-from dynamo_ddb.migration.reader import read_entries
+from dynamo_ddb.migration.reader import read_json_entries
 from dynamo_ddb.shapes.model import validate
 from dynamo_ddb.shapes.tables import CREATE_TABLE
 from dynamo_ddb.tables.description import describe_keys
@@ -45,10 +45,10 @@ def read_definition(file: Path) -> TableDefinition:
 
 def infer_definition(names: Sequence[str], files: Sequence[DataFile]) -> TableDefinition:
     """Return a table with these key attributes, of the types that they have in the first item."""
-    entry = next((entry for file in files for entry in read_entries(file)), None)
+    entry = next((entry for file in files for entry in file.read(read_json_entries)), None)
     if entry is None:
         raise InvalidRequest("there is no item to take the key's type from; pass --definition")
-    item = entry.parse()
+    item = entry.parse(normalize_item)
     for name in names:
         if name not in item:
             raise entry.build_error(f"no attribute {name!r}; there are {', '.join(item)[:500]}")

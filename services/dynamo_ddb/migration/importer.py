@@ -5,6 +5,7 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 
 from dynamo.dynamodb.definition import Keys
+from dynamo.dynamodb.values import normalize_item
 from dynamo.inputs.errors import InputError
 from dynamo_client import (
     Database,
@@ -15,7 +16,7 @@ from dynamo_client import (
     Unavailable,
 )
 from dynamo_ddb.migration.definitions import infer_definition, read_definition
-from dynamo_ddb.migration.reader import ImportedItem, find_files, find_problems, read_entries
+from dynamo_ddb.migration.reader import ImportedItem, find_files, find_problems, read_json_entries
 from dynamo_ddb.names import parse_table_name
 from dynamo_ddb.operations.writes import Write, build_put
 from dynamo_ddb.tables.catalog import Catalog
@@ -66,7 +67,7 @@ async def import_items(
     if table is None:
         await catalog.transactions.create_table(name, **definition.to_spec()._asdict())
         table = await catalog.require(name)
-    entries = (entry for file in files for entry in read_entries(file))
+    entries = (entry for file in files for entry in file.read(read_json_entries))
     writers = [asyncio.create_task(_write_all(table, entries)) for _ in range(WRITERS)]
     try:
         return sum(await asyncio.gather(*writers))
@@ -82,7 +83,7 @@ async def import_items(
 async def _write_all(table: Table, entries: Iterator[ImportedItem]) -> int:
     count = 0
     for entry in entries:
-        await _write(build_put(table, entry.parse()))
+        await _write(build_put(table, entry.parse(normalize_item)))
         count += 1
     return count
 

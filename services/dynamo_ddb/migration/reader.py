@@ -1,17 +1,21 @@
 """Reads the items of export files, and finds those that a table cannot store."""
 
 from collections.abc import Callable, Iterator, Sequence
+from functools import partial
 from pathlib import Path
-from typing import NamedTuple
+from typing import NamedTuple, TypeVar
 
-from dynamo.dynamodb.definition import TableDefinition, build_schema
-from dynamo.dynamodb.values import Item, normalize_item
+from dynamo.dynamodb.definition import TableDefinition
+from dynamo.dynamodb.stored_items import ItemCheck
 from dynamo.inputs.dynamodb import CURSOR_FIELDS, DataFile, extract_items, list_data_files
 from dynamo.inputs.errors import InputError, warn
 from dynamo.inputs.json_files import read_objects
-from dynamo.inputs.source import Source, open_source
+from dynamo.inputs.sizes import GapMeter
+from dynamo.inputs.source import Source
 from dynamo_ddb.errors import DynamoDBError, SerializationException
 from dynamo_ddb.http.messages import encode_json
+
+T = TypeVar("T")
 
 PROBLEMS_MAX = 20
 """The check stops after this many."""
@@ -31,10 +35,10 @@ class ImportedItem(NamedTuple):
         prefix = f"item {self.number}: " if self.number else ""
         return InputError(self.file, self.line, prefix + problem)
 
-    def parse(self) -> Item:
-        """Return the normalized item. Raises InputError."""
+    def parse(self, check: Callable[[object], T]) -> T:
+        """Return what `check` makes of the item. Raises InputError."""
         try:
-            return normalize_item(self.raw)
+            return check(self.raw)
         except DynamoDBError as error:
             is_untyped = isinstance(error, SerializationException)
             hint = '; DynamoDB JSON looks like {"Item": {"id": {"N": "1"}}}' if is_untyped else ""
@@ -56,19 +60,9 @@ def find_files(paths: Sequence[Path]) -> list[DataFile]:
     return list(dict.fromkeys(files))
 
 
-def read_entries(file: DataFile, *, warns: bool = False) -> Iterator[ImportedItem]:
-    """Yield export lines, the items of scan pages, or bare items. Raises InputError."""
-    count = 0
-    with open_source(file.path) as source:
-        for entry in read_json_entries(source, warns=warns):
-            count += 1
-            yield entry
-    file.check_count(count)
-
-
 def read_json_entries(source: Source, *, warns: bool = False) -> Iterator[ImportedItem]:
-    """Like `read_entries`, for an open file."""
-    is_partial = False
+    """Yield export lines, the items of scan pages, or bare items. Raises InputError."""
+    is_partial, gap = False, GapMeter(source.name)
     for line, record in read_objects(source):
         try:
             items = extract_items(record)
@@ -76,7 +70,9 @@ def read_json_entries(source: Source, *, warns: bool = False) -> Iterator[Import
             raise InputError(source.name, line, str(error)) from None
         is_page = items is not None and "Items" in record
         is_partial = is_page and any(record.get(field) for field in CURSOR_FIELDS)
+        gap.skip(0, line, lines=4)  # An empty page takes longer than a blank line.
         for number, raw in enumerate([record] if items is None else items, 1):
+            gap.reset()
             yield ImportedItem(raw, source.name, line, number if is_page else None)
     if is_partial and warns:
         warn(source.name, "the scan stops before the table's end; import its other pages too")
@@ -88,7 +84,7 @@ def find_problems(files: Sequence[DataFile], table: TableDefinition) -> list[Inp
     problems: list[InputError] = []
     for file in files:
         try:
-            for entry in read_entries(file, warns=True):
+            for entry in file.read(partial(read_json_entries, warns=True)):
                 try:
                     check(entry)
                 except InputError as error:
@@ -101,23 +97,17 @@ def find_problems(files: Sequence[DataFile], table: TableDefinition) -> list[Inp
 
 
 def _build_check(table: TableDefinition) -> Callable[[ImportedItem], None]:
-    schema = build_schema(table.keys)
-    indexes = {index.name: index.build_schema() for index in table.indexes}
+    item_check = ItemCheck(table)
     digests: dict[int, int] = {}
 
     def check(entry: ImportedItem) -> None:
-        item = entry.parse()
-        try:
-            key = schema.extract_key(item)
-            for name, index in indexes.items():
-                index.check_index_key(item, name)
-        except DynamoDBError as error:
-            raise entry.build_error(error.message) from None
-        key_hash = hash(schema.encode(key))
+        key, sort_key, item = entry.parse(item_check.build_record)
+        key_hash = hash((key, sort_key))
         digest = hash(frozenset((name, encode_json(value)) for name, value in item.items()))
         if digests.get(key_hash, digest) != digest:
+            shown = encode_json(item_check.schema.extract_key(item)).decode()[:200]
             raise entry.build_error(
-                f"an earlier, different item has the key {encode_json(key).decode()[:200]}; "
+                f"an earlier, different item has the key {shown}; "
                 "check that the table has the source's partition key and sort key"
             )
         if len(digests) < TRACKED_KEYS_MAX:

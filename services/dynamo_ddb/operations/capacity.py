@@ -79,6 +79,7 @@ def count_write_units(
     table: Table, old: Item | None, new: Item | None
 ) -> list[tuple[SecondaryIndex | None, int]]:
     """Return the cost of a write to the table (None), and to each index that it changes."""
+    old, new = table.check.find(old), table.check.find(new)  # Either may be malformed.
     costs: list[tuple[SecondaryIndex | None, int]]
     costs = [(None, max(_count_item_units(old), _count_item_units(new), 1))]
     for index in table.indexes.values():

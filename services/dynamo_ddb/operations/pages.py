@@ -55,6 +55,7 @@ class PageSource:
                 )
         self.schema = (self.index or table).schema
         self._key_names = self.index.key_names if self.index else table.schema.names
+        self._resume: Callable[[Record, int], Fetch] | None = None
         self._on_page_read: Callable[[Record | None], None] | None = None
 
     def authorize(self, caller: Caller, keys: KeyRange | None) -> None:
@@ -96,6 +97,7 @@ class PageSource:
         self, keys: KeyRange, is_reversed: bool, after: Record | None, limit: int | None
     ) -> Fetch:
         store, key, start, stop = self.table.store, keys.partition, keys.start, keys.stop
+        self._resume = partial(self.query, keys, is_reversed)
         if self.index is None:
             return store.query(
                 key, ge=start, lt=stop, reverse=is_reversed, after=after, limit=limit
@@ -117,9 +119,9 @@ class PageSource:
         scan = self.table.name, index
         after = after and resume_keys.recall(scan, after)
         self._on_page_read = partial(resume_keys.advance, scan, after)
-        return self.table.store.scan(
-            segment=segment, segments=segments, index=index, after=after, limit=limit
-        ).take_batch
+        records = partial(self.table.store.scan, segment=segment, segments=segments, index=index)
+        self._resume = lambda last, rest: records(after=last, limit=rest).take_batch
+        return records(after=after, limit=limit).take_batch
 
     def project(self, item: Item) -> Item:
         """Return the attributes that the source holds."""
@@ -145,13 +147,16 @@ class PageSource:
         items: list[Item] = []
         count, size, last_key, pacer = 0, 0, None, Pacer()
         while last_key is None:  # Other requests get a turn after each fetch.
-            largest = 0
+            largest, has_skipped = 0, False
             async with memory.reserve(self._estimate_fetch_bytes(limit)):
                 if not (records := await fetch(FETCHED_ITEMS)):
                     break
                 for record in records:
-                    entry = whole = record.value
-                    entry_size = whole_size = item_size(whole)
+                    whole, whole_size = await self.table.load_or_skip(record)
+                    if whole is None:
+                        has_skipped = True
+                        continue
+                    entry, entry_size = whole, whole_size
                     if project is not None:
                         entry_size = item_size(entry := project(whole))
                     count, size = count + 1, size + entry_size
@@ -167,6 +172,9 @@ class PageSource:
                         last_key = {name: entry[name] for name in self._key_names}
                         break
             self.table.observe_item_size(largest)
+            if has_skipped and limit and self._resume and last_key is None:
+                # The store counts a malformed item towards the limit, and would end too early.
+                fetch = self._resume(records[-1], limit - count)
         if not count:
             self.table.observe_item_size(0)
         if self._on_page_read is not None:

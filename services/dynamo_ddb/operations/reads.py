@@ -7,7 +7,8 @@ from itertools import groupby
 from operator import attrgetter
 from typing import NamedTuple
 
-from dynamo.dynamodb.values import Item, item_size
+from dynamo.dynamodb.values import Item
+from dynamo.process import offload
 from dynamo_client import DynamoError
 from dynamo_ddb.auth.callers import Caller
 from dynamo_ddb.operations import throttling
@@ -71,11 +72,17 @@ async def _read_group(reads: list[Read]) -> list[Item | BaseException | None]:
         return [error] * len(reads)
 
 
-async def measure_items(reads: Iterable[Read], items: Iterable[object]) -> list[int]:
-    """Return the size of each result that is an item, else 0, and update the tables' estimates."""
+async def measure_items(reads: Sequence[Read], items: Iterable[object]) -> list[int]:
+    """Return the size of each result that is an item, else 0, and update the tables' estimates.
+
+    Raises MalformedItem.
+    """
     sizes, pacer = [], Pacer()
-    for item in items:
-        sizes.append(item_size(item) if isinstance(item, dict) else 0)
+    for read, item in zip(reads, items, strict=True):
+        if item is None or isinstance(item, BaseException):
+            sizes.append(0)
+        else:
+            sizes.append((await offload.compute(read.table.check.load, item, read.stored_key))[1])
         if sizes[-1] >= DENSE_ITEM_BYTES:
             await pacer.pause()
     largest: dict[Table, int] = {}

@@ -4,7 +4,9 @@ import asyncio
 import re
 
 from dynamo.dynamodb.definition import TableDefinition, is_definition, load_definition
+from dynamo.dynamodb.stored_items import ItemCheck
 from dynamo.dynamodb.values import item_size
+from dynamo.process import offload
 from dynamo_client import CursorTooOld, LogInfo, LogRecord
 from dynamo_ddb.auth.stream_readers import may_read_former
 from dynamo_ddb.clock import now_s
@@ -19,6 +21,7 @@ from dynamo_ddb.operations.context import Context, Members
 from dynamo_ddb.pacing import Pacer
 from dynamo_ddb.tables import stream_times
 from dynamo_ddb.tables.description import build_stream_arn, describe_keys, format_stream_label
+from dynamo_ddb.tables.malformed import load_or_skip
 
 ITERATOR_LIFETIME_S = 15 * 60
 CLOCK_SKEW_S = 5.0
@@ -119,13 +122,16 @@ async def get_records(context: Context, request: Members) -> Members:
             "The operation attempted to read past the oldest stream record in a shard"
         ) from None
     table = load_definition(log.metadata)
-    records, pacer = [], Pacer()
-    for record in page.records:
+    records, pacer, check = [], Pacer(), ItemCheck(table)
+    for stored in page.records:
+        record = await offload.compute(_drop_malformed, check, log.table, stored)
+        if record.old is None and record.new is None:
+            continue
         records.append(_describe_record(log, table, shard, record))
         await pacer.pause_after(records[-1]["dynamodb"]["SizeBytes"])
     response: Members = {"Records": records}
     if not page.is_closed:
-        since_ms = 0 if records else since_ms
+        since_ms = 0 if page.records else since_ms
         response["NextShardIterator"] = _format_iterator(log, shard, page.position, since_ms)
     return response
 
@@ -164,6 +170,13 @@ async def _describe_shard(context: Context, log: LogInfo, shard: int) -> Members
         last = await context.catalog.transactions.log_position(log, shard)
         numbers["EndingSequenceNumber"] = _format_sequence_number(shard, last)
     return {"ShardId": _format_shard_id(log, shard), "SequenceNumberRange": numbers}
+
+
+def _drop_malformed(check: ItemCheck, table: str, record: LogRecord) -> LogRecord:
+    """A malformed image counts as a missing item, as it does in a scan."""
+    key = record.key, record.sort_key
+    old, new = (load_or_skip(check, table, each, key)[0] for each in (record.old, record.new))
+    return record._replace(old=old, new=new)
 
 
 def _describe_record(

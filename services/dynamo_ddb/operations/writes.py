@@ -3,6 +3,7 @@
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Any, NamedTuple
 
+from dynamo.dynamodb.stored_items import Checked, StoredKey
 from dynamo.dynamodb.values import MAX_ITEM_BYTES, Item, item_size, items_equal
 from dynamo_client import KEEP, Written
 from dynamo_ddb.auth.callers import Access, Caller
@@ -49,7 +50,10 @@ class Write(NamedTuple):
         """Return what `ReturnValues` asks for."""
         if return_values == "NONE":
             return None
-        item: Item | None = written.old if return_values.endswith("OLD") else written.new
+        if return_values.endswith("OLD"):
+            item = self.table.check.find(written.old, self.stored_key)
+        else:
+            item = written.new
         if item is None or return_values.startswith("ALL"):
             return item
         return None if self.update is None else self.update.select(item)
@@ -70,15 +74,14 @@ def build_guard(condition: Condition | None, request: Members) -> Guard | None:
 
 
 def build_put(table: Table, item: Item, guard: Guard | None = None) -> Write:
-    key = table.schema.extract_key(item)
-    table.check_index_keys(item)
+    stored_key = table.check.check_keys(item)
 
-    def put(old: Item | None) -> Any:
+    def put(old: Any) -> Any:
         if guard is not None:
-            guard(old)
-        return KEEP if old is not None and items_equal(old, item) else item
+            guard(_load(table, stored_key, old))
+        return KEEP if old is not None and table.check.is_same(old, item) else Checked(item)
 
-    return Write(table, key, table.schema.encode(key), put)
+    return Write(table, {name: item[name] for name in table.schema.names}, stored_key, put)
 
 
 def build_update(table: Table, key: Item, update: Update | None, guard: Guard | None) -> Write:
@@ -86,7 +89,8 @@ def build_update(table: Table, key: Item, update: Update | None, guard: Guard | 
     if update is not None:
         update.check_keys(table.schema)
 
-    def apply(old: Item | None) -> Any:
+    def apply(stored: Any) -> Any:
+        old = _load(table, stored_key, stored)
         if guard is not None:
             guard(old)
         if update is None:
@@ -96,28 +100,37 @@ def build_update(table: Table, key: Item, update: Update | None, guard: Guard | 
         new = update.apply(old or key)
         if item_size(new) > MAX_ITEM_BYTES:
             raise ValidationException("Item size to update has exceeded the maximum allowed size")
-        table.check_index_keys(new, old)
-        return KEEP if old is not None and items_equal(old, new) else new
+        table.check.check_keys(new, old)
+        return KEEP if old is not None and items_equal(old, new) else Checked(new)
 
     return Write(table, key, stored_key, apply, update)
 
 
 def build_delete(table: Table, key: Item, guard: Guard | None = None) -> Write:
-    def delete(old: Item | None) -> Any:
+    stored_key = table.encode_key(key)
+
+    def delete(old: Any) -> Any:
         if guard is not None:
-            guard(old)
+            guard(_load(table, stored_key, old))
         return KEEP if old is None else None
 
-    return Write(table, key, table.encode_key(key), delete)
+    return Write(table, key, stored_key, delete)
 
 
 def build_check(table: Table, key: Item, guard: Guard | None) -> Write:
-    def check(old: Item | None) -> Any:
+    stored_key = table.encode_key(key)
+
+    def check(old: Any) -> Any:
         if guard is not None:
-            guard(old)
+            guard(_load(table, stored_key, old))
         return KEEP
 
-    return Write(table, key, table.encode_key(key), check, access="read")
+    return Write(table, key, stored_key, check, access="read")
+
+
+def _load(table: Table, key: StoredKey, stored: Any) -> Item | None:
+    """Raises MalformedItem, so only an unconditional put or delete can change such an item."""
+    return None if stored is None else table.check.load(stored, key)[0]
 
 
 def describe_collection(write: Write) -> Members | None:

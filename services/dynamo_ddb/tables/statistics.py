@@ -47,8 +47,9 @@ class TableCounter:
         offload.enable()
         items, sizes, pacer = Counter[str](), Counter[str](), Pacer()
         async for record in table.store.scan():
-            entries = {name: each.find_entry(record.value) for name, each in table.indexes.items()}
-            for name, entry in {"": record.value, **entries}.items():
+            item, _ = await table.load_or_skip(record)
+            entries = {name: each.find_entry(item) for name, each in table.indexes.items()}
+            for name, entry in {"": item, **entries}.items():
                 if entry is not None:
                     items[name] += 1
                     sizes[name] += (size := item_size(entry))

@@ -2,10 +2,13 @@
 
 from collections.abc import Awaitable, Sequence
 
-from dynamo.dynamodb.definition import IndexDefinition, build_schema, load_definition
+from dynamo.dynamodb.definition import IndexDefinition, load_definition
+from dynamo.dynamodb.stored_items import ItemCheck, StoredKey
 from dynamo.dynamodb.values import MAX_ITEM_BYTES, Item, KeySchema
-from dynamo_client import DynamoError, TableInfo, Transactions
+from dynamo.process import offload
+from dynamo_client import DynamoError, Record, TableInfo, Transactions
 from dynamo_ddb.errors import ValidationException
+from dynamo_ddb.tables.malformed import load_or_skip
 from dynamo_ddb.tables.throughput import Limits
 
 
@@ -41,7 +44,8 @@ class Table:
     def __init__(self, info: TableInfo, transactions: Transactions) -> None:
         self.info, self.name = info, info.name
         self.definition = load_definition(info.spec.metadata)
-        self.schema = build_schema(self.definition.keys)
+        self.check = ItemCheck(self.definition)
+        self.schema = self.check.schema
         self.transition = self.definition.find_transition(info.id)
         self.is_active = info.state == "active" and self.transition is None
         self._item_bytes = 0
@@ -60,11 +64,18 @@ class Table:
         """Return the memory that reading this many items may take, encoded and decoded."""
         return 2 * items * (self._item_bytes or MAX_ITEM_BYTES)
 
-    def get_item(self, key: tuple[bytes, bytes], is_consistent: bool) -> Awaitable[Item | None]:
-        """Read an item by its stored key."""
+    async def get_item(self, key: StoredKey, is_consistent: bool) -> Item | None:
+        """Read an item by its stored key. Raises MalformedItem."""
         if is_consistent or not self.allows_stale_reads:
-            return self.store.get(key[0], sort_key=key[1])
-        return self._get_stale(key)
+            value = await self.store.get(key[0], sort_key=key[1])
+        else:
+            value = await self._get_stale(key)
+        return None if value is None else (await offload.compute(self.check.load, value, key))[0]
+
+    def load_or_skip(self, record: Record) -> Awaitable[tuple[Item | None, int]]:
+        """Return the item of a scan or a query with its size; None if it is malformed."""
+        key = record.key, record.sort_key
+        return offload.compute(load_or_skip, self.check, self.name, record.value, key)
 
     def get_items(
         self, keys: Sequence[tuple[bytes, bytes]], is_consistent: bool
@@ -82,9 +93,3 @@ class Table:
         """Check a `Key` parameter, and return the store's partition key and sort key."""
         self.schema.check_key(key)
         return self.schema.encode(key)
-
-    def check_index_keys(self, new: Item, old: Item | None = None) -> None:
-        """Refuse invalid index keys, unless the item had them before the index existed."""
-        for index in self.indexes.values():
-            if old is None or any(new.get(name) != old.get(name) for name in index.schema.names):
-                index.schema.check_index_key(new, index.name)

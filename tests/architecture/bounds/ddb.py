@@ -98,6 +98,8 @@ DDB_OTHER_LIMITS = {
     "dynamo_ddb.backups.library:CACHED_MANIFESTS_MAX": "backups that a listing need not read again",
     "dynamo_ddb.jobs.runner:SETBACKS_MAX": "attempts at a job",
     "dynamo_ddb.migration.buckets:OBJECTS_MAX": "objects of an import",
+    "dynamo_ddb.migration.formats:ROW_CHARS_MAX": "one item in CSV",
+    "dynamo_ddb.migration.ion_reader:SYMBOLS_MAX": "the symbol tables of an Ion file",
     "dynamo_ddb.migration.ion_reader:RECORD_BYTES_MAX": "one item in Ion",
     "dynamo_ddb.auth.stream_readers:READERS_MAX": "keys that may read a deleted table's stream",
     f"{_OPERATIONS}.batches:GETS_MAX": "keys of a BatchGetItem",

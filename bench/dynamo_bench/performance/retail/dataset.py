@@ -14,6 +14,7 @@ import re
 from collections.abc import Callable, Iterable, Iterator
 from datetime import datetime
 from functools import lru_cache
+from io import BufferedIOBase
 from pathlib import Path
 from typing import NamedTuple
 
@@ -69,7 +70,7 @@ def read_rows(path: Path, lines: int | None = None) -> Iterator[Row]:
                     yield tuple(map(operator.call, parsers, cells))
                 except InputError:
                     raise
-                except ValueError as error:
+                except (OverflowError, ValueError) as error:
                     raise InputError(source.name, line, str(error)) from error
     except InputError as error:
         raise BadRetailFile(str(error)) from error
@@ -168,7 +169,7 @@ def rows_digest(rows: Iterable[Row]) -> tuple[int, str]:
 class _Encoder:
     """Adapts a binary file for `csv.writer`."""
 
-    def __init__(self, file: gzip.GzipFile) -> None:
+    def __init__(self, file: BufferedIOBase) -> None:
         self._file = file
 
     def write(self, text: str) -> int:

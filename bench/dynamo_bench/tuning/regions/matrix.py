@@ -9,7 +9,7 @@ from unicodedata import combining, normalize
 
 from dynamo.inputs.errors import InputError
 from dynamo.inputs.numbers import parse_decimal
-from dynamo.inputs.source import open_source
+from dynamo.inputs.source import read_text
 
 BLANKS = ("", "-", "n/a")
 
@@ -19,8 +19,7 @@ def read_matrix(file: Path, regions: list[str]) -> str:
 
     `West Europe` becomes `west-europe`, and both directions are averaged. Raises InputError.
     """
-    with open_source(file) as source:
-        lines = list(source.lines())
+    lines = read_text(file).splitlines()
     separator = max("|\t;,", key=lambda each: sum(each in line for line in lines))
     taken: dict[frozenset[str], list[float]] = {}
     names: dict[str, None] = {}
@@ -37,24 +36,24 @@ def read_matrix(file: Path, regions: list[str]) -> str:
             continue
         if len(cells) != len(columns):
             problem = f"{len(cells)} round trips, but the header has {len(columns)} regions"
-            raise InputError(source.name, number, problem)
+            raise InputError(str(file), number, problem)
         for column, cell in zip(columns, cells, strict=True):
             if cell.lower() not in BLANKS:
                 try:
                     round_trip_ms = float(parse_decimal(cell.removesuffix("ms"), separator))
                 except ValueError as error:
-                    raise InputError(source.name, number, str(error)) from None
+                    raise InputError(str(file), number, str(error)) from None
                 if not all(pair := (_name_region(first), column)):
                     problem = f"name the row and the column of {cell} with Latin letters or digits"
-                    raise InputError(source.name, number, problem)
+                    raise InputError(str(file), number, problem)
                 names |= dict.fromkeys(pair)
                 taken.setdefault(frozenset(pair), []).append(round_trip_ms)
     pairs = [*combinations(regions or names, 2)]
     if not pairs:
-        raise InputError(source.name, None, "expected round trips between at least two regions")
+        raise InputError(str(file), None, "expected round trips between at least two regions")
     if missing := next((pair for pair in pairs if frozenset(pair) not in taken), None):
         problem = f"no round trip for {':'.join(missing)}; choose --users among {', '.join(names)}"
-        raise InputError(source.name, None, problem)
+        raise InputError(str(file), None, problem)
     return ",".join(f"{a}:{b}={fmean(taken[frozenset((a, b))])}" for a, b in pairs)
 
 

@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 from dynamo.inputs.dates import parse_datetime
 from dynamo.inputs.errors import InputError
-from dynamo.inputs.numbers import parse_decimal, parse_integer
+from dynamo.inputs.numbers import parse_decimal, parse_integer, strip_cell
 from dynamo.inputs.tables import InputTable
 from dynamo_bench.harness.workloads.actions import Action
 
@@ -105,14 +105,14 @@ def _parse_action(operation: object, key: object, size: object, separator: str) 
 
 
 def _parse_count(cell: object, what: str, separator: str) -> int:
-    text = str(cell).strip() or "0"
+    text = strip_cell(cell) or "0"
     if (number := int(text) if text.isdecimal() else parse_integer(text, separator)) < 0:
         raise ValueError(f"{what} must be 0 or more, not {cell}")
     return number
 
 
 def _parse_time_s(cell: object, separator: str) -> float:
-    text = str(cell).strip()
+    text = strip_cell(cell)
     if ":" in text:
         return parse_datetime(text).replace(tzinfo=UTC).timestamp()
     at_s = float(text if text.isdecimal() else parse_decimal(text, separator))

@@ -4,6 +4,9 @@ from typing import NamedTuple
 
 from dynamo.errors import DynamoError
 
+FILE_BYTES_MAX, FILE_ROWS_MAX = 256 << 20, 1 << 20
+"""Of a file, stored or decompressed. Writers end one at a few MiB, after a row of any size."""
+
 
 class LocationError(DynamoError):
     """The directory or bucket cannot be read or written."""
@@ -21,3 +24,10 @@ class StoredFile(NamedTuple):
     size: int
     is_archived: bool = False
     """Whether it is in a storage class that must be restored before a read."""
+
+
+def check_size(location: str, file: str, size: int) -> None:
+    """Raise LocationError if a file is too large to be part of a backup."""
+    if size > FILE_BYTES_MAX:
+        problem = f"it has {size:,} bytes, more than any file of a backup"
+        raise LocationError(f"cannot read {file} in {location}: {problem}; use another copy")

@@ -8,7 +8,12 @@ from typing import Protocol
 
 from dynamo.errors import InvalidRequest
 from dynamo.process.files import create_directory, create_private_file, overwrite_private_file
-from dynamo_client.backups.repository.files import LocationError, MissingFile, StoredFile
+from dynamo_client.backups.repository.files import (
+    LocationError,
+    MissingFile,
+    StoredFile,
+    check_size,
+)
 
 MANIFEST = "backup.json"
 
@@ -87,6 +92,7 @@ class DirectoryLocation:
 
     def read(self, file: str) -> bytes:
         with self._translate_errors("read", file):
+            check_size(self.name, file, (self._root / file).stat().st_size)
             return (self._root / file).read_bytes()
 
     def write(self, file: str, content: bytes) -> None:

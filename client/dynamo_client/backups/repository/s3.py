@@ -14,7 +14,12 @@ from botocore.exceptions import BotoCoreError, ClientError
 from urllib3.exceptions import HTTPError
 
 from dynamo.errors import InvalidRequest
-from dynamo_client.backups.repository.files import LocationError, MissingFile, StoredFile
+from dynamo_client.backups.repository.files import (
+    LocationError,
+    MissingFile,
+    StoredFile,
+    check_size,
+)
 
 DOWNLOAD_ATTEMPTS = 5
 """botocore retries a request, with backoff, only until it has the response's headers."""
@@ -59,7 +64,9 @@ class S3Location:
         attempts = count(1)
         with self._translate_errors("read", file):
             while True:
-                body = self._client.get_object(**self._address(file))["Body"]
+                response = self._client.get_object(**self._address(file))
+                body = response["Body"]
+                check_size(self.name, file, response.get("ContentLength", 0))
                 try:
                     content: bytes = body.read()
                     return content

@@ -11,11 +11,10 @@ Each archiver that continues a span adds a *run* under a random name, so that no
 overwritten. A chunk's file name is its associated data. Every function blocks.
 """
 
-import zlib
 from collections.abc import Iterator
 from contextlib import suppress
 from hashlib import sha256
-from typing import Any
+from typing import Annotated, Any
 
 import msgspec
 from msgspec import Struct, field
@@ -23,9 +22,10 @@ from msgspec import Struct, field
 from dynamo.encryption.errors import NoKeyFile
 from dynamo.encryption.keyring import Keyring, read_key_id
 from dynamo.errors import CorruptData
+from dynamo.inputs.compression import inflate
 from dynamo.inputs.json_files import parse_json
 from dynamo_client.backups.regions.scope import Reason, Scope
-from dynamo_client.backups.repository.files import MissingFile
+from dynamo_client.backups.repository.files import FILE_BYTES_MAX, FILE_ROWS_MAX, MissingFile
 from dynamo_client.backups.repository.layout import CHUNKS, SUMMARY, name_mark
 from dynamo_client.backups.repository.locations import Location
 from dynamo_client.backups.snapshots.manifest import check_fields, encode_fields
@@ -33,6 +33,7 @@ from dynamo_client.backups.snapshots.manifest import check_fields, encode_fields
 FORMAT = 1
 _DIGEST_BYTES = 32
 _SAMPLE_BYTES = 32 << 10
+_BOUNDED = msgspec.Meta(max_length=FILE_ROWS_MAX)
 
 
 class Schema(Struct, array_like=True, frozen=True, tag=0):
@@ -45,7 +46,7 @@ class Schema(Struct, array_like=True, frozen=True, tag=0):
 class Rows(Struct, array_like=True, frozen=True, tag=1):
     """Keys and records as a node stored them, including hints and registers."""
 
-    rows: list[tuple[bytes, bytes]]
+    rows: Annotated[list[tuple[bytes, bytes]], _BOUNDED]
 
 
 class Point(Struct, array_like=True, frozen=True, tag=2):
@@ -164,10 +165,9 @@ def read_entries(
                     raise NoKeyFile.for_key(read_key_id(body))
                 body = keyring.decrypt(body, file.encode())
             try:
-                entries = _decode_entries(zlib.decompress(body))
-            except (msgspec.DecodeError, zlib.error) as error:
+                yield from map(_decode_entry, _split_entries(inflate(body, FILE_BYTES_MAX)))
+            except (ValueError, msgspec.DecodeError) as error:
                 raise DamagedLog(f"{file} in {location.name} cannot be decoded: {error}") from None
-            yield from entries
 
 
 def _read_chunk(location: Location, file: str) -> bytes:
@@ -197,4 +197,5 @@ def _compress(data: bytes) -> bytes:
     return compress(data, 1 if len(compress(sample, 1)) < 0.8 * len(sample) else 0)
 
 
-_decode_entries = msgspec.msgpack.Decoder(list[Entry]).decode
+_split_entries = msgspec.msgpack.Decoder(Annotated[list[msgspec.Raw], _BOUNDED]).decode
+_decode_entry = msgspec.msgpack.Decoder(Entry).decode

@@ -12,13 +12,16 @@ from hashlib import sha256
 from heapq import merge
 from itertools import groupby
 from operator import itemgetter
-from typing import NamedTuple
+from typing import Annotated, NamedTuple
 
 import msgpack
+import msgspec
 
 from dynamo.encryption.keyring import Keyring
 from dynamo.errors import CorruptData
+from dynamo.inputs.compression import inflate
 from dynamo.model.types import ItemKey
+from dynamo_client.backups.repository.files import FILE_BYTES_MAX, FILE_ROWS_MAX
 from dynamo_client.backups.repository.locations import Location
 
 PART_BYTES = 4 << 20
@@ -28,6 +31,10 @@ ROW_OVERHEAD_BYTES = 128
 REMOVED = b""
 
 Row = tuple[ItemKey, bytes]
+
+_decode_rows = msgspec.msgpack.Decoder(
+    Annotated[list[Row], msgspec.Meta(max_length=FILE_ROWS_MAX)]
+).decode
 
 
 class Part(NamedTuple):
@@ -101,8 +108,8 @@ def read_stream(
         if keyring is not None:
             content = keyring.decrypt(content, file.encode())
         try:
-            rows = msgpack.unpackb(zlib.decompress(content), use_list=False)
-        except (ValueError, zlib.error) as error:
+            rows = _decode_rows(inflate(content, FILE_BYTES_MAX))
+        except (ValueError, msgspec.DecodeError) as error:
             raise CorruptData(f"{file} cannot be decoded: {error}; use another backup") from None
         yield from rows
 

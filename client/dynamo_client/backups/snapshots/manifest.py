@@ -28,7 +28,7 @@ import msgpack
 from dynamo.encryption.errors import NoKeyFile
 from dynamo.encryption.keyring import Keyring, read_key_id
 from dynamo.errors import CorruptData, InvalidRequest
-from dynamo.inputs.json_files import read_json
+from dynamo.inputs.json_files import check_json_size, read_json
 from dynamo.model.types import ItemKey
 from dynamo.process.files import create_private_file, sync_file, sync_path
 from dynamo_client.backups.regions.scope import Scope
@@ -233,8 +233,14 @@ def check_fields(fields: dict[str, Any], file: str, newest_format: int) -> dict[
 
 
 def encode_fields(fields: dict[str, Any]) -> bytes:
-    """Return a manifest's fields as JSON, with a checksum."""
-    return json.dumps({**fields, "check": _checksum(fields)}, indent=2, ensure_ascii=False).encode()
+    """Return a manifest's fields as JSON, with a checksum. Raises InvalidRequest."""
+    text = json.dumps({**fields, "check": _checksum(fields)}, indent=2, ensure_ascii=False)
+    try:
+        check_json_size(content := text.encode())
+    except ValueError as error:
+        problem = f"the manifest could not be read again: {error}"
+        raise InvalidRequest(f"{problem}; back up fewer tables at once") from None
+    return content
 
 
 def _checksum(fields: dict[str, Any]) -> str:

@@ -44,7 +44,7 @@ async def export_table_to_point_in_time(context: Context, request: Members) -> M
     await require_residency(context, name)
     span = require_recovery(table), now_ms() + SKEW_MS
     context.backups.buckets.require(request["S3Bucket"], name_directory(request, id))
-    task = {"request": request}
+    task: Members = {"request": request, "keys": table.definition.keys}
     if (time_s := request.get("ExportTime")) is not None:
         source = name, table.info.id
         task["point"] = await choose_point(

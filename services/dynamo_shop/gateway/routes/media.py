@@ -1,12 +1,12 @@
 """Upload media, and serve it with validators and byte ranges (RFC 9110, sections 13 and 14)."""
 
-import asyncio
 import re
 from collections.abc import AsyncIterator
 from typing import TYPE_CHECKING, Any
 
 from starlette.responses import Response, StreamingResponse
 
+from dynamo.process.offload import run_aside
 from dynamo_protos.shop import media_pb2
 from dynamo_shop.domain.errors import InvalidArgument
 from dynamo_shop.domain.products.photos import remove_location
@@ -35,7 +35,7 @@ async def _upload(visit: "Visit", request: media_pb2.PutChunkRequest) -> Any:
     if not data:
         raise invalid({"data": "data must hold the file, as base64"})
     try:
-        data = await asyncio.to_thread(remove_location, data)
+        data = await run_aside(remove_location, data)
     except InvalidArgument as error:
         raise invalid({"data": str(error)}) from None
     for start in range(0, len(data), CHUNK_BYTES):

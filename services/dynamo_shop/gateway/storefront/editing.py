@@ -4,7 +4,6 @@ A form carries a digest of each value that it showed. On submission, a field tha
 alone takes the stored value, and one that two people changed is refused (decision 243).
 """
 
-import asyncio
 import base64
 import hashlib
 from collections.abc import Callable, Mapping, Sequence
@@ -12,6 +11,7 @@ from typing import Any
 
 from google.protobuf.message import Message
 
+from dynamo.process.offload import run_aside
 from dynamo_shop.domain.errors import InvalidArgument
 from dynamo_shop.domain.ids import hash_message
 from dynamo_shop.domain.products.photos import prepare_photo
@@ -122,7 +122,7 @@ async def upload_image(view: View, name: str) -> str:
     if len(data) > IMAGE_BYTES_MAX:
         raise invalid({name: f"this file is too large; use at most {IMAGE_BYTES_MAX >> 20} MB"})
     try:
-        data = await asyncio.to_thread(prepare_photo, data)
+        data = await run_aside(prepare_photo, data)
     except InvalidArgument as error:
         raise invalid({name: str(error)}) from None
     media = await view.run(UPLOAD_MEDIA, data=base64.urlsafe_b64encode(data).decode())

@@ -3,8 +3,6 @@
 import csv
 import io
 import re
-import zipfile
-import zlib
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from copy import copy
@@ -13,6 +11,8 @@ from decimal import Context, Decimal
 from typing import NamedTuple
 from xml.etree import ElementTree
 
+from dynamo.inputs.errors import InputError
+from dynamo.inputs.source import open_source
 from dynamo_protos.shop.currency_pb2 import CurrencySettings, ExchangeRate
 from dynamo_shop.domain.errors import FailedPrecondition, InvalidArgument
 from dynamo_shop.domain.money import DECIMALS
@@ -74,16 +74,16 @@ def merge_rates(settings: CurrencySettings, file: ReferenceRates, today: date) -
 
 
 def _decode(data: bytes) -> str:
-    if len(data) <= FILE_BYTES_MAX and data.startswith(b"PK"):
+    encoding = None
+    if len(data) <= FILE_BYTES_MAX:
         try:
-            with zipfile.ZipFile(io.BytesIO(data)) as files, files.open(files.filelist[0]) as file:
-                data = file.read(FILE_BYTES_MAX + 1)
-        except (zipfile.BadZipFile, zlib.error, LookupError, RuntimeError, ValueError, EOFError):
-            raise _refuse("is a damaged archive") from None
+            with open_source(io.BytesIO(data)) as source:
+                data, encoding = source.stream.read(FILE_BYTES_MAX + 1), source.encoding
+        except InputError as error:
+            raise _refuse(f"cannot be read ({error.problem})") from None
     if len(data) > FILE_BYTES_MAX:
         raise _refuse(f"has more than {FILE_BYTES_MAX:,} bytes")
-    is_utf16 = data.startswith((b"\xff\xfe", b"\xfe\xff"))
-    return data.decode("utf-16" if is_utf16 else "utf-8-sig", errors="replace").lstrip()
+    return data.decode(encoding or "utf-8-sig", errors="replace").lstrip()
 
 
 def _read_xml(text: str) -> Iterator[tuple[str, dict[str, str]]]:

@@ -13,6 +13,7 @@ from contextlib import suppress
 from functools import partial
 from typing import NamedTuple
 
+from dynamo.process.offload import run_aside
 from dynamo_client import DynamoError
 from dynamo_protos.shop import media_pb2, media_pb2_grpc
 from dynamo_shop.domain.errors import (
@@ -140,7 +141,7 @@ class MediaService(media_pb2_grpc.MediaServiceServicer):
                 parts = [await self._read_chunk(chunk_id, deadline) for chunk_id, _ in file.chunks]
                 if not all(parts):
                     return
-                data = await asyncio.to_thread(draw_thumbnail, b"".join(filter(None, parts)))
+                data = await run_aside(draw_thumbnail, b"".join(filter(None, parts)))
                 if (small_id := hashlib.sha256(data).hexdigest()) != id:
                     chunks = []
                     for start in range(0, len(data), CHUNK_BYTES_MAX):

@@ -7,7 +7,7 @@ import unicodedata
 from decimal import Decimal
 from html.parser import HTMLParser
 
-from dynamo.inputs.numbers import parse_decimal, parse_integer
+from dynamo.inputs.numbers import parse_decimal, parse_integer, strip_cell
 from dynamo_shop.domain.ids import ID_CHARS_MAX
 from dynamo_shop.domain.money import DECIMALS, Money
 
@@ -20,7 +20,7 @@ _SIGNS = {
 }
 """A sign means the first of its currencies, unless the file's currency is another of them."""
 _GRAMS = {"g": "1", "grams": "1", "kg": "1000", "oz": "28.349523125", "lb": "453.59237"}
-_LARGEST = 10**9
+LARGEST = 10**9
 _PRICE = re.compile(r"([A-Za-z]{3}(?![A-Za-z]))?(.*?)([A-Za-z]{3})?", re.DOTALL)
 _MARKUP = re.compile(r"</[a-z][a-z0-9]*>|<(br|p|img|hr)\b[^<>]*>|&(#\d+|[a-z]+);", re.IGNORECASE)
 
@@ -44,7 +44,7 @@ def parse_currency(text: str) -> str:
 
 def parse_price(text: str, currency: str, separator: str) -> Money:
     """Parse `8.99`, `8,99 €` or `USD 1,200.00`. `currency` applies if the text names none."""
-    match = _PRICE.fullmatch(text)
+    match = _PRICE.fullmatch(strip_cell(text))
     assert match, "the pattern matches any text"
     number = match[2]
     for sign, codes in _SIGNS.items():
@@ -107,15 +107,17 @@ def strip_markup(text: str) -> str:
     if not _MARKUP.search(text):
         return text
     parser = _TextParser()
-    parser.feed(text.replace("\\n", "\n"))
+    # The parser would search the rest of the text for the end of each unclosed tag.
+    closed, end, rest = text.replace("\\n", "\n").rpartition(">")
+    parser.feed(closed + end + rest.replace("<", "&lt;"))
     parser.close()
     lines = (" ".join(line.split()) for line in "".join(parser.parts).splitlines())
     return "\n".join(filter(None, lines))
 
 
 def _check_range(text: str, number: Decimal) -> Decimal:
-    if not 0 <= number <= _LARGEST:
-        raise ValueError(f"{text!r} is not within 0 to {_LARGEST:,}")
+    if not 0 <= number <= LARGEST:
+        raise ValueError(f"{text!r} is not within 0 to {LARGEST:,}")
     return number
 
 

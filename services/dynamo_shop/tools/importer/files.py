@@ -8,6 +8,7 @@ from dynamo.inputs.tables import MissingColumns, read_table
 from dynamo_shop.domain.errors import InvalidArgument
 from dynamo_shop.tools.importer import columns, invoices, merchant, xml_feeds
 from dynamo_shop.tools.importer.contents import FileContents, ReadOptions
+from dynamo_shop.tools.importer.limits import limit_rows
 from dynamo_shop.tools.importer.short_rows import PaddedSource
 
 
@@ -24,7 +25,7 @@ def read_product_file(
                 table = read_table(padded, *invoices.HEADERS, *columns.HEADERS)
             if any(map(table.has, invoices.HEADERS)):
                 return invoices.derive_products(table, currency)
-            return merchant.read_products(table, currency, options or ReadOptions())
+            return merchant.read_products(limit_rows(table), currency, options or ReadOptions())
     except MissingColumns as error:
         found = error.problem.partition(", but ")[2]
         message = f"{file}: expected a header with the columns name and price, but {found}"

@@ -1,9 +1,12 @@
 """Copy a file's images into the shop, so that they outlast the merchant's old site."""
 
 import asyncio
+from contextlib import aclosing
 
 import httpx
 
+from dynamo.inputs.compression import GZIP, inflate
+from dynamo.process.offload import run_aside
 from dynamo_protos.shop import media_pb2, media_pb2_grpc
 from dynamo_shop.domain.errors import InvalidArgument
 from dynamo_shop.domain.products.photos import remove_location
@@ -17,6 +20,9 @@ from dynamo_shop.util.deadline import Deadline
 
 IMAGE_BYTES_MAX = 20 << 20
 CONCURRENT_DOWNLOADS = 4
+REDIRECTS_MAX = 20
+
+_PLAIN = {"accept-encoding": "identity"}
 
 
 async def copy_images(contents: FileContents, peers: Peers, http: httpx.AsyncClient) -> list[str]:
@@ -66,14 +72,29 @@ async def copy_images(contents: FileContents, peers: Peers, http: httpx.AsyncCli
 async def _download(http: httpx.AsyncClient, url: str) -> bytes:
     if not url.startswith(("https://", "http://")):
         raise ValueError("not a URL; pass --image-base")
-    data = bytearray()
-    async with http.stream("GET", url, follow_redirects=True) as response:
-        if not response.is_success:
-            raise ValueError(f"HTTP status {response.status_code}")
-        async for piece in response.aiter_bytes():
-            data += piece
-            if len(data) > IMAGE_BYTES_MAX:
-                raise ValueError(f"larger than {IMAGE_BYTES_MAX >> 20} MiB")
-    if not detect_content_type(bytes(data[:HEAD_BYTES])).startswith("image/"):
+    request: httpx.Request | None = http.build_request("GET", url, headers=_PLAIN)
+    for _ in range(REDIRECTS_MAX + 1):  # httpx would read and decompress each redirect's body
+        assert request is not None
+        async with aclosing(await http.send(request, stream=True, follow_redirects=False)) as reply:
+            if (request := reply.next_request) is None:
+                data = await _read_body(reply)
+                break
+    else:
+        raise ValueError("too many redirects")
+    if not detect_content_type(data[:HEAD_BYTES]).startswith("image/"):
         raise ValueError("not an image")
-    return await asyncio.to_thread(remove_location, bytes(data))
+    return await run_aside(remove_location, data)
+
+
+async def _read_body(response: httpx.Response) -> bytes:
+    if not response.is_success:
+        raise ValueError(f"HTTP status {response.status_code}")
+    # A server may compress although it was asked not to, and httpx expands that without a limit.
+    encoding, data = response.headers.pop("content-encoding", "identity").lower(), bytearray()
+    if encoding not in ("identity", "gzip"):
+        raise ValueError(f"the server sent it in the encoding {encoding!r:.40}")
+    async for piece in response.aiter_bytes():
+        data += piece
+        if len(data) > IMAGE_BYTES_MAX:
+            raise ValueError(f"larger than {IMAGE_BYTES_MAX >> 20} MiB")
+    return inflate(bytes(data), IMAGE_BYTES_MAX, GZIP) if encoding == "gzip" else bytes(data)

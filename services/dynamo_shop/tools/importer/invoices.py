@@ -15,9 +15,10 @@ from dynamo.inputs.tables import InputTable
 from dynamo_protos.shop import catalog_pb2
 from dynamo_shop.domain.money import Money, as_message
 from dynamo_shop.domain.products.listings import NOT_FOR_SALE
-from dynamo_shop.tools.importer.cells import parse_id
+from dynamo_shop.tools.importer.cells import LARGEST, parse_id
 from dynamo_shop.tools.importer.columns import as_text
 from dynamo_shop.tools.importer.contents import FileContents, StockedProduct
+from dynamo_shop.tools.importer.limits import check_size
 
 HEADERS = [
     ("InvoiceNo", "StockCode", "Description", "Quantity", "UnitPrice"),
@@ -66,19 +67,24 @@ def derive_products(table: InputTable, currency: str | None) -> FileContents:
     header = next(filter(table.has, HEADERS))
     read_units = lru_cache(10_000)(partial(parse_integer, separator=table.separator))
     read_price = lru_cache(10_000)(partial(parse_decimal, separator=table.separator))
+    chars = 0
     for line, (code, name, quantity, price) in table.select(header[1:]):
+        check_size(table.name, line, len(sales) + len(contents.problems), chars)
         column = header[3]
         try:
             units, column = read_units(quantity), header[4]
-            amount = read_price(price)
+            if abs(amount := read_price(price)) > LARGEST:
+                raise ValueError(f"{price!r} is not within 0 to {LARGEST:,}")
         except ValueError as error:
             contents.problems.append(f"line {line}, {column}: {error}")
             continue
         if not (code := as_text(code)):
             contents.problems.append(f"line {line}, StockCode: the code is empty")
             continue
+        chars += 0 if code in sales else len(code)
         each, is_sale = sales[code], units > 0 and amount > 0
         if is_sale or str(name).isupper():  # other lines carry remarks such as "damaged"
+            chars += 0 if str(name) in each.names else len(str(name))
             each.names[str(name)] += 1
         if is_sale:
             each.prices[str(amount)] += 1
@@ -104,7 +110,7 @@ def _build(code: str, sales: _Sales, currency: str) -> StockedProduct:
         attributes={"color": color} if color else {},
     )
     is_free = not (product.price.units or product.price.nanos)
-    stock = max(sales.units // 4, STOCK_MIN) if is_sold and not is_free else 0
+    stock = min(max(sales.units // 4, STOCK_MIN), LARGEST) if is_sold and not is_free else 0
     return StockedProduct(product, stock)
 
 

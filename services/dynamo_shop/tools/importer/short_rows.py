@@ -10,6 +10,7 @@ from collections.abc import Iterator
 from contextlib import suppress
 from dataclasses import dataclass
 
+from dynamo.inputs.sizes import count_delimiters, is_dense_row, measure_text
 from dynamo.inputs.source import RECORD_CHARS_MAX, Source
 
 _ADDED_COLUMN = re.compile(r"(Attribute|Download) \d+ |Meta: ")
@@ -21,11 +22,12 @@ class PaddedSource(Source):
         lines, taken = super().lines(lossy=lossy), list[str]()
 
         def take() -> Iterator[str]:
-            chars = 0
+            chars = delimiters = 0
             for line in lines:
-                chars = chars * bool(taken) + len(line)
+                chars = chars * bool(taken) + measure_text(line)
+                delimiters = delimiters * bool(taken) + count_delimiters(line) + 1
                 taken.append(line)
-                if chars > RECORD_CHARS_MAX:
+                if chars > RECORD_CHARS_MAX or is_dense_row(chars, delimiters):
                     return
                 yield line
 

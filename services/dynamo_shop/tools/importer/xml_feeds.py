@@ -1,14 +1,21 @@
 """Turn a product feed in RSS 2.0 or Atom into a table with a row per item."""
 
 import io
-from typing import NoReturn
+from typing import IO, NoReturn
 from xml.parsers import expat
 
 from dynamo.inputs.errors import InputError
-from dynamo.inputs.sizes import COLUMNS_MAX, TOO_MANY_COLUMNS
+from dynamo.inputs.sizes import GapMeter, measure_text
 from dynamo.inputs.source import Source
 from dynamo.inputs.tables import InputTable
+from dynamo_shop.tools.importer.limits import CELL_CHARS_MAX, check_size
 
+DEPTH_MAX, NAMES_MAX, ITEM_ELEMENTS_MAX = 32, 1000, 10_000
+"""The levels of a feed, its distinct element and attribute names, and the elements of one item."""
+
+_READ_BYTES = 1 << 20
+_ELEMENT_CHARS = 32
+"""What an element counts for beside its text."""
 _ITEMS = ("item", "entry")
 _LISTS = ("additional_image_link", "product_type")
 
@@ -27,7 +34,7 @@ def read_feed(source: Source) -> InputTable:
     """Raises InputError."""
     reader = _FeedReader(source.name)
     try:
-        reader.parser.ParseFile(source.stream)
+        reader.read(source.stream)
     except expat.ExpatError as error:
         problem = f"invalid XML: {expat.ErrorString(error.code)}"
         raise InputError(source.name, error.lineno, problem) from None
@@ -38,8 +45,6 @@ def read_feed(source: Source) -> InputTable:
     if not reader.items:
         raise InputError(source.name, None, "no <item> or <entry>; expected an RSS or Atom feed")
     columns = list(dict.fromkeys(name for _, item in reader.items for name in item))
-    if len(columns) > COLUMNS_MAX:
-        raise InputError(source.name, None, TOO_MANY_COLUMNS)
     rows = ((line, [item.get(name, "") for name in columns]) for line, item in reader.items)
     return InputTable(source.name, columns, rows)
 
@@ -53,21 +58,47 @@ class _FeedReader:
         self._depth = 0
         """1 within an item, 2 within one of its children."""
         self._text: list[str] = []
-        self.parser = expat.ParserCreate()
+        self._level = self._elements = self._chars = 0
+        self._gap = GapMeter(name)
+        self._names: dict[str, str] = {}
+        self.parser = expat.ParserCreate(intern=self._names)
+        self.parser.buffer_text = True
         self.parser.StartElementHandler = self._start
         self.parser.EndElementHandler = self._end
         self.parser.CharacterDataHandler = self._add_text
         self.parser.EntityDeclHandler = lambda *_: self._fail("remove the entity declaration")
 
+    def read(self, stream: IO[bytes]) -> None:
+        size = 0
+        while piece := stream.read(_READ_BYTES):
+            self.parser.Parse(piece, False)
+            self._gap.skip(len(piece), self.parser.CurrentLineNumber)
+            # Expat parses an unfinished tag or comment again with each piece.
+            if (size := size + len(piece)) - self.parser.CurrentByteIndex > CELL_CHARS_MAX:
+                self._fail(f"a tag or a comment has over {CELL_CHARS_MAX:,} bytes")
+        self.parser.Parse(b"", True)
+
     def _start(self, tag: str, attributes: object) -> None:
+        line, self._level = self.parser.CurrentLineNumber, self._level + 1
+        self._elements = self._elements + 1 if self._depth else 0
+        if self._level > DEPTH_MAX or self._elements > ITEM_ELEMENTS_MAX:
+            self._fail("the item has too many elements, or they are nested too deeply")
+        if len(self._names) > NAMES_MAX:
+            self._fail(f"the feed has over {NAMES_MAX:,} different names of elements")
+        self._gap.skip(0, line)
         if not self._depth and tag in _ITEMS:
-            self.items.append((self.parser.CurrentLineNumber, {}))
+            self.items.append((line, {}))
+            self._gap.reset()
+        self._chars += _ELEMENT_CHARS * bool(self._depth)
+        check_size(self._name, line, len(self.items), self._chars)
         if self._depth or tag in _ITEMS:
             self._depth += 1
 
     def _add_text(self, text: str) -> None:
         if self._depth == 2:
             self._text.append(text)
+            self._chars += measure_text(text)
+            check_size(self._name, self.parser.CurrentLineNumber, 0, self._chars)
 
     def _end(self, tag: str) -> None:
         if self._depth == 2:
@@ -83,7 +114,7 @@ class _FeedReader:
                 self._fail(f"the item has a second <{tag}>; remove one")
             elif text and (":" in tag or name not in item):  # Atom has an <id> beside <g:id>
                 item[name] = text
-        self._depth = max(self._depth - 1, 0)
+        self._depth, self._level = max(self._depth - 1, 0), self._level - 1
 
     def _fail(self, problem: str) -> NoReturn:
         raise InputError(self._name, self.parser.CurrentLineNumber, problem)

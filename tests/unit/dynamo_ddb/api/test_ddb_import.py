@@ -11,7 +11,7 @@ from uuid import uuid4
 import pytest
 from ddb_clients import Client, build_index, create_table, placeholders, refused, wire
 
-from dynamo.inputs.dynamodb import list_data_files
+from dynamo.inputs.dynamodb import DataFile, list_data_files
 from dynamo.inputs.errors import InputError
 from dynamo_ddb.cli import main
 
@@ -78,9 +78,10 @@ def test_a_decompressed_file_is_found_with_and_without_manifests(tmp_path: Path)
     data = write_export(tmp_path, [wire(pk="a")], [wire(pk="b")]) / "data"
     (data / "0.json").touch()
     (data / "1.json.gz").rename(data / "1.json")
-    assert list_data_files(data) == [(data / "0.json.gz", 1), (data / "1.json", 1)]
+    found = [(Path(file.name), file.item_count) for file in list_data_files(data)]
+    assert found == [(data / "0.json.gz", 1), (data / "1.json", 1)]
     data = data.rename(tmp_path / "copy")
-    assert list_data_files(data) == [(data / "0.json.gz", None), (data / "1.json", None)]
+    assert list_data_files(data) == [DataFile(f"{data}/0.json.gz"), DataFile(f"{data}/1.json")]
 
 
 def test_of_several_exports_a_full_one_is_suggested(tmp_path: Path) -> None:
@@ -144,6 +145,8 @@ def test_every_bad_line_is_named_and_nothing_is_written(
         ("manifest-summary.json", b'{"outputFormat": "ION"}', "Ion is not supported"),
         ("manifest-files.json", None, "may be unfinished"),
         ("manifest-files.json", b"", "lists 0 items"),
+        ("manifest-files.json", b'{"itemCount": 1, "dataFileS3Key": "0.json.gz"}' * 2, "twice"),
+        ("manifest-files.json", b'{"a": [' + b"{}," * 20_000 + b"{}]}", "longer than"),
         ("manifest-summary.json", b'{"exportType": "INCREMENTAL_EXPORT"}', "incremental"),
     ],
     ids=[
@@ -154,6 +157,8 @@ def test_every_bad_line_is_named_and_nothing_is_written(
         "ion summary",
         "unfinished",
         "short manifest",
+        "repeated file",
+        "long entry",
         "incremental",
     ],
 )

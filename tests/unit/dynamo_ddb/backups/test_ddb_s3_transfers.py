@@ -25,13 +25,15 @@ from ddb_backups import (
 from ddb_clients import Client, create_table, refused, wire
 from fake_s3 import CUT, FakeS3, Version
 
+from dynamo.dynamodb.values import normalize_item
 from dynamo.inputs.errors import InputError
+from dynamo.inputs.source import open_source
 from dynamo_client import InvalidRequest, Unavailable, sync
 from dynamo_ddb.backups.options import BackupOptions
-from dynamo_ddb.migration import bucket_export
+from dynamo_ddb.migration import bucket_export, ion_reader
 from dynamo_ddb.migration.buckets import BucketPolicy
 from dynamo_ddb.migration.formats import read_object
-from dynamo_ddb.migration.reader import find_files, read_entries
+from dynamo_ddb.migration.reader import find_files, read_json_entries
 
 pytestmark = pytest.mark.slow
 
@@ -54,7 +56,8 @@ def put(bucket: FakeS3, key: str, content: bytes | None) -> None:
 
 def parse(content: bytes, format: str, **csv: Any) -> list[Any]:
     request = {"InputFormat": format, "InputFormatOptions": {"Csv": csv}}
-    return [each.parse() for each in read_object(io.BytesIO(content), "key", request, {"pk": "N"})]
+    with open_source(io.BytesIO(content), name="key") as source:
+        return [each.parse(normalize_item) for each in read_object(source, request, {"pk": "N"})]
 
 
 def test_an_export_has_dynamodbs_layout(
@@ -76,9 +79,8 @@ def test_an_export_has_dynamodbs_layout(
     for key, content in files.items():
         (tmp_path / key).parent.mkdir(parents=True, exist_ok=True)
         (tmp_path / key).write_bytes(content)
-    assert (
-        len([each for file in find_files([tmp_path / "out"]) for each in read_entries(file)]) == 3
-    )
+    (file,) = find_files([tmp_path / "out"])
+    assert len([*file.read(read_json_entries)]) == 3
 
 
 @pytest.mark.parametrize(
@@ -215,6 +217,33 @@ def test_csv_ion_and_zstandard_are_read() -> None:
     ]
     binary = simpleion.dumps({"Item": {"pk": 1, "v": "é"}}, binary=True)
     assert parse(binary, "ION") == [wire(pk=1, v="é")]
+
+
+def test_an_ion_list_of_items_may_be_larger_than_an_item(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(ion_reader, "RECORD_BYTES_MAX", 3000)
+    items = [{"Item": {"pk": number, "v": "é" * 100}} for number in range(30)]
+    for is_binary in (True, False):
+        content = simpleion.dumps(items, binary=is_binary)
+        content = content if is_binary else content.encode()
+        assert parse(content, "ION") == [wire(**each["Item"]) for each in items]
+        with pytest.raises(InputError, match="invalid Ion"):
+            parse(content[:-1], "ION")
+
+
+@pytest.mark.parametrize(
+    ("format", "content", "problem"),
+    [
+        ("CSV", "pk,v\n1,日本語\n".encode("shift_jis"), "not UTF-8"),
+        ("DYNAMODB_JSON", '{"pk": {"S": "é"}}'.encode("cp1252"), "not UTF-8"),
+        ("CSV", b"pk\n" + (b"ab," * 30_000 + b'"\n",') * 30, "longer than"),
+        ("ION", b'$ion_symbol_table::{imports:[{name:"a",max_id:9999999999}]}', "symbol table"),
+        ("ION", b"\xe0\x01\x00\xea\x2e\x10\x00\x80" + b"\x01" * (1 << 18), "digits"),
+    ],
+    ids=["shift-jis", "windows-1252", "long row", "ion import", "ion integer"],
+)
+def test_the_refusal_names_its_cause(format: str, content: bytes, problem: str) -> None:
+    with pytest.raises(InputError, match=problem):
+        parse(content, format)
 
 
 @pytest.mark.parametrize(

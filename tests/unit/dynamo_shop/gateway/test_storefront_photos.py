@@ -10,6 +10,7 @@ from PIL import ExifTags, Image
 from shop_pages import Shopper, running_storefront
 
 from dynamo_shop.domain.errors import InvalidArgument
+from dynamo_shop.domain.products import photos
 from dynamo_shop.domain.products.photos import SIDE_PIXELS_MAX, prepare_photo, remove_location
 
 
@@ -66,6 +67,32 @@ def test_a_large_image_is_scaled_and_a_huge_one_refused(monkeypatch: pytest.Monk
     monkeypatch.setattr("dynamo_shop.domain.products.photos.PIXELS_MAX", 1000)
     with pytest.raises(InvalidArgument, match="megapixels"):
         prepare_photo(data)
+
+
+def test_an_image_that_is_scaled_in_strips_stays_upright(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(photos, "SIDE_PIXELS_MAX", 8)
+    monkeypatch.setattr(photos, "_STRIP_PIXELS", 64)
+    for format in ("JPEG", "PNG", "WEBP"):
+        image = decode(prepare_photo(take_photo(format))).convert("L")
+        assert image.size == (4, 8)
+        assert [image.getpixel((x, y)) > 127 for x in (0, 3) for y in (1, 6)] == [True, False] * 2
+
+
+def test_an_image_that_is_costly_to_decode_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(photos, "PIXELS_MAX", 100_000)
+    monkeypatch.setattr(photos, "FRAMES_MAX", 2)
+    first, *more = (Image.new("L", (8, 8), shade) for shade in range(3))
+    progressive = encode(first, "JPEG", progressive=True)
+    last_scan = progressive[progressive.rindex(b"\xff\xda") : -2]
+    for data, problem in [
+        (encode(first, "GIF", save_all=True, append_images=more), "frames"),
+        (encode(Image.new("RGB", (300, 300)), "WEBP"), "megapixels"),
+        (encode(Image.new("1", (1, 70_000)), "PNG"), "pixels long"),
+        (progressive[:-2] + last_scan * 30 + progressive[-2:], "scans"),
+    ]:
+        with pytest.raises(InvalidArgument, match=problem):
+            prepare_photo(data)
+    assert decode(prepare_photo(progressive)).size == (8, 8)
 
 
 @pytest.mark.slow

@@ -118,8 +118,9 @@ def test_ecb_files_give_cross_rates_and_keep_newer_ones(file: bytes) -> None:
         CSV.partition(b"0.00")[0],
         compress(CSV)[:-30],
         compress(CSV + bytes(FILE_BYTES_MAX)),
+        compress(CSV).replace(b"\x08\x00", b"\x0c\x00"),  # claims bzip2
     ],
-    ids=range(10),
+    ids=range(11),
 )
 def test_other_files_are_refused(file: bytes) -> None:
     with pytest.raises(InvalidArgument) as caught:

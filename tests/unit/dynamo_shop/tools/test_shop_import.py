@@ -46,6 +46,33 @@ def test_ordinary_spellings(tmp_path: Path, content: str | bytes) -> None:
     assert (contents.products, contents.problems) == ([(mug, 7)], [])
 
 
+@pytest.mark.parametrize(
+    ("content", "problem"),
+    [
+        ("name,price\n" + "a,1\n" * 101, "split it"),
+        ("<rss>" + "<item/>" * 101, "split it"),
+        ("<rss>" + "<a>" * 100, "nested too deeply"),
+        ("<rss>" + "".join(f"<a{at}/>" for at in range(2000)), "different names"),
+        ("<rss><!--" + "a" * (6 << 20), "a tag or a comment"),
+    ],
+    ids=range(5),
+)
+def test_a_small_file_with_huge_content_is_refused(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, content: str, problem: str
+) -> None:
+    monkeypatch.setattr("dynamo_shop.tools.importer.limits.ROWS_MAX", 100)
+    with pytest.raises(InvalidArgument, match=problem):
+        read(tmp_path, gzip.compress(content.encode()))
+
+
+@pytest.mark.parametrize("number", ["1e999", "1e23", "9" * 100_000], ids=range(3))
+def test_a_huge_number_is_a_problem_of_its_line(tmp_path: Path, number: str) -> None:
+    for row in (f"a,{number},1,1g", f"a,1,{number},1g", f"a,1,1,{number}g"):
+        assert len(read(tmp_path, f"name,price,stock,weight\n{row}", "EUR").problems) == 1
+    invoice = f"InvoiceNo,StockCode,Description,Quantity,UnitPrice\n1,2,A,1,{number}"
+    assert len(read(tmp_path, invoice).problems) == 1
+
+
 def test_prices_and_ids() -> None:
     assert parse_price("$5", "CAD", ",") == Money.of("CAD", 5)
     assert parse_price("$5", "EUR", ",") == Money.of("USD", 5)

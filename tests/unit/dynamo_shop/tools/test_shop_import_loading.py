@@ -1,5 +1,6 @@
 """What an import does to a running shop: sales that start and end, withdrawn products, images."""
 
+import gzip
 import hashlib
 from collections.abc import AsyncIterator
 from datetime import UTC, datetime, timedelta
@@ -177,6 +178,26 @@ async def test_images_are_copied_and_a_failure_keeps_the_old_ones(shop: Importin
     files["/b.gif"] = b"<html>Log in</html>"
     (failure,) = await load()
     assert "https://old.test/b.gif" in failure
+
+
+async def test_a_compressed_download_is_bounded(
+    shop: ImportingShop, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def serve(request: httpx.Request) -> httpx.Response:
+        path, headers = request.url.path, {"content-encoding": "gzip"}
+        if path == "/moved":
+            return httpx.Response(302, headers={"location": "/10"})
+        body = httpx.ByteStream(gzip.compress(b"GIF89a" + bytes(int(path[1:]))))
+        return httpx.Response(200, headers=headers, stream=body)
+
+    monkeypatch.setattr("dynamo_shop.tools.importer.images.IMAGE_BYTES_MAX", 1000)
+    shop.file.write_text("sku,name,price,images\nmug,Mug,5,moved\ncup,Cup,4,1000")
+    contents = read_product_file(shop.file, None, None, ReadOptions(image_base="https://old.test"))
+    async with httpx.AsyncClient(transport=httpx.MockTransport(serve)) as http:
+        (failure,) = await copy_images(contents, shop.peers, http)
+    assert "/1000: it expands" in failure
+    (image,) = contents.products[0].product.media
+    assert image.media_id == hashlib.sha256(b"GIF89a" + bytes(10)).hexdigest()
 
 
 async def test_prices_do_not_wait_for_their_timers(shop: ImportingShop) -> None:

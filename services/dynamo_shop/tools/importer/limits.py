@@ -1,0 +1,34 @@
+"""Bounds on a product file, which is checked as a whole and so is held in memory."""
+
+from collections.abc import Iterator
+from dataclasses import replace
+
+from dynamo.inputs.errors import InputError
+from dynamo.inputs.sizes import measure_text
+from dynamo.inputs.tables import InputTable, NumberedRow
+
+ROWS_MAX, CHARS_MAX = 200_000, 128 << 20
+CELL_CHARS_MAX = 4 << 20
+
+
+def check_size(file: str, line: int, rows: int, chars: int) -> None:
+    """Raise InputError if a file has too many rows or too much text up to this line."""
+    if rows > ROWS_MAX or chars > CHARS_MAX:
+        limit = f"{ROWS_MAX:,} rows and {CHARS_MAX >> 20} Mi characters"
+        raise InputError(file, line, f"a product file can have {limit}; split it")
+
+
+def limit_rows(table: InputTable) -> InputTable:
+    """Return the table with rows that raise InputError at the bounds."""
+
+    def read() -> Iterator[NumberedRow]:
+        chars = 0
+        for count, (line, cells) in enumerate(table.rows, 1):
+            sizes = [measure_text(cell) for cell in cells if cell and isinstance(cell, str)]
+            if max(sizes, default=0) > CELL_CHARS_MAX:
+                problem = f"a cell has over {CELL_CHARS_MAX:,} characters; check the quotes"
+                raise InputError(table.name, line, problem)
+            check_size(table.name, line, count, chars := chars + len(cells) + sum(sizes))
+            yield line, cells
+
+    return replace(table, rows=read())
