@@ -76,6 +76,23 @@ class GapMeter:
         self._lines = self._chars = 0
 
 
+class TextMeter:
+    """Measures text that is to be joined. One character beyond ASCII doubles all of it."""
+
+    def __init__(self) -> None:
+        self._chars, self._factor, self.delimiters = 0, 1, 0
+
+    @property
+    def chars(self) -> int:
+        return self._chars * self._factor
+
+    def add(self, text: str) -> None:
+        self._chars += len(text)
+        self.delimiters += count_delimiters(text) + 1
+        if not text.isascii():
+            self._factor = 2
+
+
 def measure_text(text: str) -> int:
     """Return a length in which text beyond ASCII counts twice, as it needs more memory."""
     return len(text) if text.isascii() else 2 * len(text)

@@ -1,6 +1,7 @@
 """Open a file or stream, and detect its format and encoding."""
 
 import re
+import sys
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
@@ -13,14 +14,15 @@ from dynamo.inputs.sizes import (
     SKIPPED_LINES_MAX,
     TOO_MANY_ELEMENTS,
     GapMeter,
-    count_delimiters,
+    TextMeter,
     is_dense_row,
-    measure_text,
 )
 from dynamo.inputs.text import decode_lines, detect_encoding
 
 RECORD_CHARS_MAX = 64 << 20
 """The longest line, JSON record or whole document that is held in memory."""
+ROW_CHARS_MAX = 48 << 20
+"""Of delimited text, whose parser takes six bytes for each."""
 ION_UNSUPPORTED = "Amazon Ion is not supported; export the table as DynamoDB JSON"
 
 PIECE_CHARS = 1 << 17
@@ -60,21 +62,18 @@ class Source:
 
     def lines(self, *, lossy: bool = False) -> Iterator[str]:
         """Yield whole lines with their endings. `lossy` replaces undecodable bytes."""
-        number, chars, delimiters = 1, 0, 0
+        number, row = 1, TextMeter()
         parts: list[str] = []
         gap = GapMeter(self.name)
         for piece in self.pieces(lossy=lossy):
             is_last = piece.endswith(("\n", "\r"))
             if parts or not is_last:
                 parts.append(piece)
-                chars, delimiters = (
-                    chars + measure_text(piece),
-                    delimiters + count_delimiters(piece),
-                )
-                self.check_row(chars, delimiters, number)
+                row.add(piece)
+                self.check_row(row, number)
                 if not is_last:
                     continue
-                piece, parts, chars, delimiters = "".join(parts), [], 0, 0
+                piece, parts, row = "".join(parts), [], TextMeter()
             if piece.isspace():
                 gap.skip(len(piece), number)
             else:
@@ -84,15 +83,15 @@ class Source:
         if parts:
             yield "".join(parts)
 
-    def check_row(self, chars: int, delimiters: int, line: int) -> None:
-        """Raise InputError if a row is too large to parse. `chars` is from `measure_text`."""
-        self.check_length(chars, line)
-        if is_dense_row(chars, delimiters):
+    def check_row(self, row: TextMeter, line: int) -> None:
+        """Raise InputError if a row of delimited text is too large to parse."""
+        self.check_length(row.chars, line, ROW_CHARS_MAX)
+        if is_dense_row(row.chars, row.delimiters):
             raise InputError(self.name, line, TOO_MANY_ELEMENTS)
 
-    def check_length(self, chars: int, line: int | None) -> None:
+    def check_length(self, chars: int, line: int | None, limit: int = sys.maxsize) -> None:
         """Raise InputError if a record of this length is too long to hold in memory."""
-        if chars > (limit := self.chars_max or RECORD_CHARS_MAX):
+        if chars > (limit := min(limit, self.chars_max or RECORD_CHARS_MAX)):
             problem = f"longer than {limit:,} characters; check the file's format"
             raise InputError(self.name, line, problem)
 
@@ -117,11 +116,12 @@ def open_source(
 
 def read_text(file: Path) -> str:
     """Return the whole text of a small file. Raises InputError or OSError."""
-    pieces, chars = [], 0
+    pieces, text = [], TextMeter()
     with open_source(file) as source:
         for piece in source.pieces():
             pieces.append(piece)
-            source.check_length(chars := chars + measure_text(piece), None)
+            text.add(piece)
+            source.check_length(text.chars, None)
             if len(pieces) > SKIPPED_LINES_MAX:
                 problem = f"longer than {SKIPPED_LINES_MAX:,} lines; check the file's format"
                 raise InputError(source.name, None, problem)

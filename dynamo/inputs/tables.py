@@ -16,8 +16,8 @@ from dynamo.inputs.sizes import (
     DELIMITERS,
     TOO_MANY_COLUMNS,
     GapMeter,
+    TextMeter,
     count_delimiters,
-    measure_text,
 )
 from dynamo.inputs.source import RECORD_CHARS_MAX, Source
 from dynamo.inputs.workbooks import read_sheets
@@ -168,15 +168,15 @@ class _RowFeed:
         self._next = first
 
     def __iter__(self) -> Iterator[str]:
-        first, chars, delimiters = "", 0, 0
+        first, row = "", TextMeter()
         for line in self._lines:
             if self._next == self.row_start:
-                first, chars, delimiters = line, 0, 0
+                first = line
             else:
-                chars += measure_text(first) + measure_text(line)
-                delimiters += count_delimiters(first + line) + 1
+                row = TextMeter() if first else row
+                row.add(first + line)
                 first = ""
-                self._source.check_row(chars, delimiters, self.row_start)
+                self._source.check_row(row, self.row_start)
             self._next += 1
             yield line
 
@@ -202,13 +202,13 @@ def _build_table(name: str, rows: Iterator[NumberedRow], separator: str, lossy: 
     def data_rows() -> Iterator[NumberedRow]:
         gap = GapMeter(name)
         for line, cells in rows:
+            text = "".join(cells) if separator else ""
             if (
-                cells.count("") == len(cells)
-                or not any(map(_is_filled, cells))
+                (not text.strip() if separator else _is_blank(cells))
                 or (width > 1 and cells == header)
                 or (len(cells) < required and cells[0].startswith("# "))
             ):
-                gap.skip(len(cells) + (len("".join(cells)) if separator else 0), line)
+                gap.skip(len(cells) + len(text), line)
                 continue
             gap.reset()
             if len(cells) != width:
@@ -237,6 +237,10 @@ def _contains(row: Iterable[Any], names: Iterable[str]) -> bool:
 
 def _is_filled(cell: Any) -> bool:
     return not isinstance(cell, str) or bool(cell.strip())
+
+
+def _is_blank(row: list[Any]) -> bool:
+    return row.count("") == len(row) or not any(map(_is_filled, row))
 
 
 def _count_filled(row: list[Any]) -> int:

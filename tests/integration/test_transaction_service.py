@@ -219,7 +219,7 @@ async def test_items_of_a_dynamodb_table_are_checked(cluster: SecureCluster) -> 
             own | {1: {"N": "1"}},
             own | {"map": {"M": {b"name": {"N": "1"}}}},
         ):
-            with pytest.raises(InvalidRequest, match=r"actions\[0\]\.put"):
+            with pytest.raises(InvalidRequest, match="orders is a DynamoDB table"):
                 await orders.put("eu/1", item)
         assert await orders.get("eu/1") is None
         await orders.put("eu/1", own | {"total": {"N": "1.50"}})

@@ -2,7 +2,6 @@
 
 import asyncio
 import re
-import time
 from collections.abc import Iterator, Mapping
 from contextlib import closing, contextmanager
 from dataclasses import dataclass
@@ -11,10 +10,8 @@ from itertools import chain
 from tempfile import TemporaryFile
 from typing import IO, Any
 
-from dynamo.dynamodb.values import item_size
 from dynamo.inputs.dynamodb import FILES, STARTED, DataFile, Export
 from dynamo.inputs.errors import InputError
-from dynamo_client import Record
 from dynamo_client.backups.single_table import Batches
 from dynamo_ddb.jobs.new_tables import NewTables
 from dynamo_ddb.jobs.runner import INVALID, JobFailed, Lease
@@ -22,13 +19,10 @@ from dynamo_ddb.jobs.store import Job
 from dynamo_ddb.migration.bucket_export import ROOT
 from dynamo_ddb.migration.buckets import Bucket, BucketPolicy
 from dynamo_ddb.migration.formats import read_object
-from dynamo_ddb.migration.reader import ImportedItem
+from dynamo_ddb.migration.reader import read_batches
 from dynamo_ddb.tables.catalog import Catalog
 from dynamo_ddb.tables.description import describe_table
 from dynamo_ddb.tables.table import Table
-
-BATCH_BYTES, BATCH_S = 256 << 10, 2.0
-"""Items that are parsed at once, and between two reports of progress."""
 
 _EXPORT = re.compile(rf"(.*/)?{ROOT}/[^/]+/", re.DOTALL)
 _DATA = re.compile(r"(.*/|)data(/[^/]*)?", re.DOTALL)
@@ -86,12 +80,9 @@ class ImportWorker:
             )
             entries = chain.from_iterable([file.read(parse) for file in files])
             count = size = 0
-            while True:
-                batch, batch_bytes = await asyncio.to_thread(_take_batch, entries, table)
-                if not batch:
-                    return
-                yield batch
-                count, size = count + len(batch), size + batch_bytes
+            async for batch in read_batches(entries, table.check):
+                yield batch.records
+                count, size = count + batch.item_count, size + batch.item_bytes
                 await lease.renew(result={"ProcessedItemCount": count, "ProcessedSizeBytes": size})
 
     async def _list_files(self, job: Job, bucket: Bucket, prefix: str) -> list[DataFile]:
@@ -157,14 +148,3 @@ def _list_data(folder: _BucketFolder, roots: list[str], prefix: str) -> list[Dat
     listed = tuple(root if _EXPORT.fullmatch(root) else f"{root}data/" for root in roots)
     others = [key for key in folder.keys if not (key.startswith(listed) or _is_manifest(key))]
     return files + [DataFile(key, folder) for key in sorted(others) if key.startswith(prefix)]
-
-
-def _take_batch(entries: Iterator[ImportedItem], table: Table) -> tuple[list[Record], int]:
-    """A batch also ends in time, because a job cannot be cancelled within one."""
-    records, size, deadline_s = [], 0, time.monotonic() + BATCH_S
-    for entry in entries:
-        records.append(entry.parse(table.check.build_record))
-        size += item_size(records[-1].value)
-        if size >= BATCH_BYTES or time.monotonic() >= deadline_s:
-            break
-    return records, size

@@ -1,29 +1,17 @@
-"""Checks an export, and then writes its items as PutItem would."""
+"""Checks an export, as PutItem would, and then writes its items."""
 
 import asyncio
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from pathlib import Path
 
 from dynamo.dynamodb.definition import Keys
-from dynamo.dynamodb.values import normalize_item
 from dynamo.inputs.errors import InputError
-from dynamo_client import (
-    Database,
-    DynamoError,
-    InvalidRequest,
-    OutcomeUnknown,
-    TransactionConflict,
-    Unavailable,
-)
+from dynamo_client import Database, DynamoError, InvalidRequest
+from dynamo_client.backups.single_table import Batches, write_items
 from dynamo_ddb.migration.definitions import infer_definition, read_definition
-from dynamo_ddb.migration.reader import ImportedItem, find_files, find_problems, read_json_entries
+from dynamo_ddb.migration.reader import find_files, find_problems, read_batches, read_json_entries
 from dynamo_ddb.names import parse_table_name
-from dynamo_ddb.operations.writes import Write, build_put
 from dynamo_ddb.tables.catalog import Catalog
-from dynamo_ddb.tables.table import Table
-
-WRITERS = 64
-RETRY_DELAYS_S = 0.1, 0.5, 2.0, 5.0, 10.0
 
 
 class ImportRefused(Exception):
@@ -68,34 +56,21 @@ async def import_items(
         await catalog.transactions.create_table(name, **definition.to_spec()._asdict())
         table = await catalog.require(name)
     entries = (entry for file in files for entry in file.read(read_json_entries))
-    writers = [asyncio.create_task(_write_all(table, entries)) for _ in range(WRITERS)]
+    count = 0
+
+    async def read() -> Batches:
+        nonlocal count
+        async for batch in read_batches(entries, table.check):
+            yield batch.records
+            count += batch.item_count
+
     try:
-        return sum(await asyncio.gather(*writers))
+        await write_items(table.store, read())
+        await catalog.transactions.flush()
     except DynamoError as error:
         error.args = (f"{error}; the import is incomplete, so run it again",)
         raise
-    finally:
-        for writer in writers:
-            writer.cancel()
-        await asyncio.wait(writers)
-
-
-async def _write_all(table: Table, entries: Iterator[ImportedItem]) -> int:
-    count = 0
-    for entry in entries:
-        await _write(build_put(table, entry.parse(normalize_item)))
-        count += 1
     return count
-
-
-async def _write(write: Write) -> None:
-    for delay_s in RETRY_DELAYS_S:
-        try:
-            await write.run()
-            return
-        except (OutcomeUnknown, TransactionConflict, Unavailable):
-            await asyncio.sleep(delay_s)
-    await write.run()
 
 
 def _format_keys(keys: Keys) -> str:

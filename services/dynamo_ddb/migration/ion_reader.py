@@ -24,7 +24,9 @@ from dynamo_ddb.migration.reader import ImportedItem
 
 RECORD_BYTES_MAX = 3 << 20
 """The text of one item. That of 400 KB of control characters has 2.4 MB."""
-SYMBOLS_MAX = 200_000
+TOKEN_BYTES_MAX = 600 << 10
+"""One value with the space before it, such as 400 KB in Base64. An escape counts as one byte."""
+SYMBOLS_MAX = 100_000
 """Defined since the last version marker. A long one counts once for each 100 bytes."""
 
 _BINARY_MARKER = b"\xe0\x01\x00\xea"
@@ -96,7 +98,10 @@ class _Parser:
         """Give the library more input."""
         content, self._head = self._head + self._stream.read(size), b""
         self._item_bytes += len(content)
-        self._token_bytes += len(content)
+        escapes = 0 if self._is_binary else min(5 * content.count(b"\\"), len(content))
+        self._token_bytes += len(content) - escapes
+        if self._token_bytes > TOKEN_BYTES_MAX:
+            raise ValueError(f"a value or a comment is longer than {TOKEN_BYTES_MAX:,} bytes")
         if self._item_bytes > RECORD_BYTES_MAX:
             raise ValueError(f"longer than {RECORD_BYTES_MAX:,} bytes")
         return content if self._is_binary else self._decoder.decode(content, not content)
@@ -115,6 +120,9 @@ class _Parser:
         return event
 
     def _check(self, event: Any) -> None:
+        self._elements += event.event_type is not IonEventType.CONTAINER_END
+        if self._elements > MAX_ITEM_BYTES // 2 or event.depth > MAX_DEPTH + 3:
+            raise ValueError("the item is too large, or nested too deeply")
         if event.event_type is IonEventType.VERSION_MARKER:
             self._symbols = 0
         elif event.depth > self._depth:  # Only a symbol table is read without being asked for.
@@ -127,9 +135,6 @@ class _Parser:
             raise ValueError(f"the {event.ion_type.name.lower()} has too many digits")
 
     def _read_value(self, event: Any) -> Value:
-        self._elements += 1
-        if self._elements > MAX_ITEM_BYTES // 2 or event.depth > MAX_DEPTH + 3:
-            raise ValueError("the item is too large, or nested too deeply")
         type = event.ion_type
         if _is_start(event):
             level = self.read_level(event.depth + 1)

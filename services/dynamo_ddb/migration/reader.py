@@ -1,22 +1,28 @@
 """Reads the items of export files, and finds those that a table cannot store."""
 
-from collections.abc import Callable, Iterator, Sequence
+import asyncio
+import time
+from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from functools import partial
 from pathlib import Path
 from typing import NamedTuple, TypeVar
 
 from dynamo.dynamodb.definition import TableDefinition
 from dynamo.dynamodb.stored_items import ItemCheck
+from dynamo.dynamodb.values import item_size
 from dynamo.inputs.dynamodb import CURSOR_FIELDS, DataFile, extract_items, list_data_files
 from dynamo.inputs.errors import InputError, warn
 from dynamo.inputs.json_files import read_objects
 from dynamo.inputs.sizes import GapMeter
 from dynamo.inputs.source import Source
+from dynamo_client import Record
 from dynamo_ddb.errors import DynamoDBError, SerializationException
 from dynamo_ddb.http.messages import encode_json
 
 T = TypeVar("T")
 
+BATCH_BYTES, BATCH_S = 256 << 10, 2.0
+"""Items that are parsed at once. An import can be cancelled only between two batches."""
 PROBLEMS_MAX = 20
 """The check stops after this many."""
 TRACKED_KEYS_MAX = 2_000_000
@@ -43,6 +49,31 @@ class ImportedItem(NamedTuple):
             is_untyped = isinstance(error, SerializationException)
             hint = '; DynamoDB JSON looks like {"Item": {"id": {"N": "1"}}}' if is_untyped else ""
             raise self.build_error(error.message + hint) from None
+
+
+class Batch(NamedTuple):
+    """The last item of each key, and the number and size of all."""
+
+    records: list[Record]
+    item_count: int
+    item_bytes: int
+
+
+async def read_batches(entries: Iterator[ImportedItem], check: ItemCheck) -> AsyncIterator[Batch]:
+    """Yield the checked items, which a thread parses. Raises InputError."""
+    while (batch := await asyncio.to_thread(_take_batch, entries, check)).records:
+        yield batch
+
+
+def _take_batch(entries: Iterator[ImportedItem], check: ItemCheck) -> Batch:
+    records, count, size, deadline_s = {}, 0, 0, time.monotonic() + BATCH_S
+    for entry in entries:
+        record = entry.parse(check.build_record)
+        records[record.key, record.sort_key] = record
+        count, size = count + 1, size + item_size(record.value)
+        if size >= BATCH_BYTES or time.monotonic() >= deadline_s:
+            break
+    return Batch([*records.values()], count, size)
 
 
 def find_files(paths: Sequence[Path]) -> list[DataFile]:

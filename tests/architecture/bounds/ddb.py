@@ -100,6 +100,7 @@ DDB_OTHER_LIMITS = {
     "dynamo_ddb.migration.buckets:OBJECTS_MAX": "objects of an import",
     "dynamo_ddb.migration.formats:ROW_CHARS_MAX": "one item in CSV",
     "dynamo_ddb.migration.ion_reader:SYMBOLS_MAX": "the symbol tables of an Ion file",
+    "dynamo_ddb.migration.ion_reader:TOKEN_BYTES_MAX": "one value in Ion",
     "dynamo_ddb.migration.ion_reader:RECORD_BYTES_MAX": "one item in Ion",
     "dynamo_ddb.auth.stream_readers:READERS_MAX": "keys that may read a deleted table's stream",
     f"{_OPERATIONS}.batches:GETS_MAX": "keys of a BatchGetItem",

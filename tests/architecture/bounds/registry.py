@@ -786,6 +786,7 @@ OTHER_LIMITS: dict[str, str] = {
     "dynamo.inputs.dynamodb:MANIFEST_BYTES_MAX": "a manifest of a DynamoDB export",
     "dynamo.inputs.dynamodb:DATA_FILES_MAX": "files of a DynamoDB export",
     "dynamo.inputs.source:Source.chars_max": "a lower limit on one file's records",
+    "dynamo.inputs.source:ROW_CHARS_MAX": "a row of delimited text",
     "dynamo.inputs.numbers:CHARS_MAX": "a number or a date in a file",
     "dynamo.inputs.numbers:DIGITS_MAX": "a number in a file",
     "dynamo_client.backups.repository.files:FILE_BYTES_MAX": "a file of a backup",

@@ -108,7 +108,7 @@ def _build_size_error(pixels: int) -> InvalidArgument:
 
 
 def _shrink(image: Image.Image, side_pixels: int, mode: str) -> Image.Image:
-    """Return a copy in `mode` that fits a square, without a second copy at full size."""
+    """Fit the image into a square, perhaps in place. A large one is never copied whole."""
     scale = max(image.size) / side_pixels
     image.draft(None, (ceil(image.width / scale), ceil(image.height / scale)))
     image.load()
@@ -121,9 +121,9 @@ def _shrink(image: Image.Image, side_pixels: int, mode: str) -> Image.Image:
             small.paste(strip.reduce(factor), (0, top // factor))
             small.info = strip.info
     else:
-        small = image.convert(mode)
+        small = image if image.mode == mode else image.convert(mode)
     small.thumbnail((side_pixels, side_pixels))
-    if orientation := image.getexif().get(ExifTags.Base.Orientation):
+    if small is not image and (orientation := image.getexif().get(ExifTags.Base.Orientation)):
         small.getexif()[ExifTags.Base.Orientation] = orientation
     return small
 
@@ -134,7 +134,8 @@ def _encode(image: Image.Image, data: bytes, format: str, count: int) -> bytes:
     for frame in ImageSequence.Iterator(image) if is_animated else [image]:
         if is_animated:
             _check_size(frame, data, count)  # a GIF's later frame may be larger
-        frame = _shrink(frame, SIDE_PIXELS_MAX, "RGBA" if is_animated else frame.mode)
+            frame = frame.convert("RGBA")
+        frame = _shrink(frame, SIDE_PIXELS_MAX, frame.mode)
         upright = ImageOps.exif_transpose(frame)
         durations.append(upright.info.get("duration", 0))
         upright.info = {k: value for k, value in upright.info.items() if k == "transparency"}

@@ -10,8 +10,8 @@ from collections.abc import Iterator
 from contextlib import suppress
 from dataclasses import dataclass
 
-from dynamo.inputs.sizes import count_delimiters, is_dense_row, measure_text
-from dynamo.inputs.source import RECORD_CHARS_MAX, Source
+from dynamo.inputs.sizes import TextMeter, is_dense_row
+from dynamo.inputs.source import ROW_CHARS_MAX, Source
 
 _ADDED_COLUMN = re.compile(r"(Attribute|Download) \d+ |Meta: ")
 
@@ -22,12 +22,12 @@ class PaddedSource(Source):
         lines, taken = super().lines(lossy=lossy), list[str]()
 
         def take() -> Iterator[str]:
-            chars = delimiters = 0
+            row = TextMeter()
             for line in lines:
-                chars = chars * bool(taken) + measure_text(line)
-                delimiters = delimiters * bool(taken) + count_delimiters(line) + 1
+                row = row if taken else TextMeter()
+                row.add(line)
                 taken.append(line)
-                if chars > RECORD_CHARS_MAX or is_dense_row(chars, delimiters):
+                if row.chars > ROW_CHARS_MAX or is_dense_row(row.chars, row.delimiters):
                     return
                 yield line
 
