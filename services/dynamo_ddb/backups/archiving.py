@@ -4,6 +4,7 @@ The archive has all tables of the region, and is written while any of them has r
 """
 
 import asyncio
+from collections.abc import AsyncIterator
 from contextlib import suppress
 from typing import Any
 
@@ -89,15 +90,37 @@ class ArchiveWorker:
     async def find_days(self) -> int:
         """Return the longest recovery period of the tables that this gateway may copy, or 0."""
         days = 0
-        for name in await self._transactions.list_tables():
-            with suppress(CannotDecode, UnknownTable):  # No table may stop the others' recovery.
-                metadata = (await self._transactions.describe_table(name)).spec.metadata
-                own = (
-                    find_recovery_days(load_definition(metadata)) if is_definition(metadata) else 0
-                )
-                if own > days and await self._residency.allows_table(name):
-                    days = own
+        async for name, own in self._read_periods():
+            if own > days and await self._residency.allows_table(name):
+                days = own
         return days
+
+    async def follow_tables(self, jobs: JobRunner) -> None:
+        """Start this region's job if a table needs it, and warn of tables that no region archives.
+
+        A table with recovery on may arrive here, or get that setting in another region.
+        """
+        archiving = await jobs.store.list_archiving_regions()
+        async for name, _ in self._read_periods():
+            regions = await self._residency.find_regions(name)
+            if not regions:
+                continue
+            if self._residency.allows(regions):
+                if self._residency.region not in archiving:
+                    await start_archiving(jobs, has_changed=False)
+                    archiving.add(self._residency.region)
+            elif archiving.isdisjoint(regions):
+                why = f"recovery is on, but no gateway archives {' or '.join(regions)}; start one"
+                structlog.get_logger().warning("table not archived", table=name, why=why)
+
+    async def _read_periods(self) -> AsyncIterator[tuple[str, int]]:
+        """Yield the tables with recovery on. A malformed one must not stop the others'."""
+        for name in await self._transactions.list_tables():
+            metadata = None
+            with suppress(CannotDecode, UnknownTable):
+                metadata = (await self._transactions.describe_table(name)).spec.metadata
+            if is_definition(metadata) and (days := find_recovery_days(load_definition(metadata))):
+                yield name, days
 
     async def _archive(self, lease: Lease, job: Job, suffix: str, days: int) -> None:
         """Return when no table has recovery on. A new period does not interrupt the archiver."""

@@ -72,12 +72,10 @@ class Backups:
             await asyncio.sleep(UPKEEP_INTERVAL_S)
 
     async def _follow_other_regions(self) -> None:
-        """A table with recovery on may arrive here, or get that setting in another region."""
         while True:
             if self.residency.region:
                 with suppress(Unavailable):
-                    if not await self.store.has_archive() and await self._archiving.find_days():
-                        await start_archiving(self.jobs, has_changed=False)
+                    await self._archiving.follow_tables(self.jobs)
             await asyncio.sleep(RECHECK_S)
 
     def _read_exported(self, job: Job) -> AbstractAsyncContextManager[tuple[int, Batches]]:

@@ -164,6 +164,11 @@ class JobStore:
         suffix, jobs = await self.find_archive_suffix(), await self.list_open("archive")
         return suffix is not None and any(job.id == ARCHIVE_ID + suffix for job in jobs)
 
+    async def list_archiving_regions(self) -> set[str]:
+        """Return the regions whose continuous backup has a job."""
+        ids, suffixes = {job.id for job in await self.list_open()}, await self._read_suffixes()
+        return {region for region, suffix in suffixes.items() if ARCHIVE_ID + suffix in ids}
+
     async def find_archive_suffix(self) -> str | None:
         """Return this region's suffix, or None if it has never had a continuous backup."""
         region, known = self.residency.region, self.residency.list_cluster_regions()

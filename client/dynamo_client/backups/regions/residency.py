@@ -17,12 +17,17 @@ class Residency:
     """Allows everything in a cluster without regions."""
 
     def __init__(self, db: Database, from_regions: RegionFilter = None) -> None:
-        self._db, self.from_regions = db, from_regions
+        self._db, self._wanted = db, from_regions
 
     @property
     def region(self) -> str:
         """The region of this process; empty without regions."""
         return find_own_region(self._db) if self.list_cluster_regions() else ""
+
+    @property
+    def from_regions(self) -> RegionFilter:
+        """The filter for snapshots and archivers. It leaves out the other regions on purpose."""
+        return self._wanted or ([self.region] if self.region else None)
 
     def list_cluster_regions(self) -> list[str]:
         return [name for name, _ in self._db.view().ring.slots]
@@ -30,16 +35,16 @@ class Residency:
     def check_filter(self) -> None:
         """Raise InvalidRequest if the operator has named a region that the cluster lacks."""
         if known := self.list_cluster_regions():
-            select_regions(self.from_regions, self.region, known)
-        elif self.from_regions not in (None, ALL):
+            select_regions(self._wanted, self.region, known)
+        elif self._wanted not in (None, ALL):
             raise InvalidRequest("this cluster has no regions; omit --backup-from-regions")
 
     def allows(self, regions: Collection[str]) -> bool:
         """Return whether data that is kept in these regions may be copied here."""
         known = self.list_cluster_regions()
-        if not (known and regions) or self.from_regions == ALL:
+        if not (known and regions) or self._wanted == ALL:
             return True
-        return not {*regions}.isdisjoint(select_regions(self.from_regions, self.region, known))
+        return not {*regions}.isdisjoint(select_regions(self._wanted, self.region, known))
 
     async def find_regions(self, table: str) -> list[str]:
         """Return a transactional table's regions; none if it is missing. Raises DynamoError."""

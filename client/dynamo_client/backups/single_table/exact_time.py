@@ -25,7 +25,7 @@ async def find_complete_ms(
 
     Raises DynamoError.
     """
-    timeline = await load_timeline(db, location)
+    timeline = await load_timeline(db, location, is_own=True)
     span, _ = timeline.choose(to_datetime(wanted_ms), table, db.time_ms())
     entries = read_entries(timeline.catalog.location, span.backup.id, span.summary, keyring)
     items = layout.name_items(table)

@@ -19,7 +19,9 @@ from ddb_backups import (
 )
 from ddb_clients import Client, create_client, create_table, poll, refused, wire
 from fake_s3 import FakeS3, Version
+from structlog.testing import capture_logs
 
+from dynamo.dynamodb.definition import Recovery, TableDefinition
 from dynamo_client import InvalidRequest, connect, sync, sync_backups
 from dynamo_client.backups.repository.catalog import Catalog
 from dynamo_client.backups.repository.layout import RECORDS
@@ -135,6 +137,22 @@ def test_a_failed_import_leaves_no_value_in_the_shared_jobs_table(
     assert ended["FailureCode"] == "ItemValidationError"
     with sync.connect(seeds, timeout_ms=20_000) as db:
         assert "for eu only" not in repr([*db.transactions.table(TABLE).scan()])
+
+
+def test_a_table_that_only_a_distant_gateway_archived_is_reported_and_then_taken_over(
+    patient_nodes: None, tmp_path: Path
+) -> None:
+    with ThreadedCluster(1, regions="eu,us") as cluster, capture_logs() as logs:
+        with sync.connect(cluster.seeds, timeout_ms=20_000, regions="eu") as db:
+            table = TableDefinition((("pk", "S"),), recovery=Recovery(0, {"": 1}))
+            db.transactions.create_table("cards", **table.to_spec()._asdict())
+            db.transactions.table("cards").put("a", SECRET)
+        with serve(cluster.seeds, "us", tmp_path / "us"):
+            poll(lambda: [each for each in logs if each["event"] == "table not archived"])
+        with serve(cluster.seeds, "eu", tmp_path / "eu"):
+            poll(lambda: [*tmp_path.glob("eu/dynamodb-recovery/*/backup.json")])
+    assert "for eu only" in read_archive(tmp_path / "eu/dynamodb-recovery")
+    assert not [path for path in tmp_path.glob("us/**/*") if path.is_file()]
 
 
 class Recorder:
