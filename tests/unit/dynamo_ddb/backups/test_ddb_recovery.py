@@ -259,7 +259,10 @@ def test_a_global_table_has_a_setting_in_each_region(patient_nodes: None) -> Non
 
         set_recovery(ddb, table, RecoveryPeriodInDays=5)
         ddb.update_table(TableName=table, ReplicaUpdates=[{"Delete": {"RegionName": "home"}}])
-        assert set_recovery(ddb, table)["RecoveryPeriodInDays"] == 5
+        found = ddb.describe_continuous_backups(TableName=table)["ContinuousBackupsDescription"]
+        assert found["PointInTimeRecoveryDescription"]["RecoveryPeriodInDays"] == 5
+        with refused("ContinuousBackupsUnavailableException", "this gateway is in home"):
+            set_recovery(ddb, table)
 
 
 def test_a_stopping_gateway_stores_a_last_restore_point(

@@ -52,6 +52,8 @@ class Site(NamedTuple):
 @pytest.fixture(scope="module")
 def seeds(patient_nodes: None) -> Iterator[str]:
     with ThreadedCluster(1, regions="eu,us") as cluster:
+        with sync.connect(cluster.seeds, timeout_ms=20_000) as db:  # Later, the catalog would move.
+            db.transactions.create_table("global", regions={"eu": 1, "us": 1})
         yield cluster.seeds
 
 
@@ -177,8 +179,8 @@ async def test_a_job_moves_only_to_a_region_that_has_its_table(
             connect(cluster.seeds, timeout_ms=20_000, regions="eu") as eu,
             connect(cluster.seeds, timeout_ms=20_000, regions="us") as us,
         ):
-            await eu.transactions.create_table("kept")
             await eu.transactions.create_table("global", regions={"eu": 1, "us": 1})
+            await eu.transactions.create_table("kept")
             stores = [JobStore(db.transactions, Residency(db)) for db in (eu, us)]
             worker = Recorder()
             gateway = JobRunner(stores[1], {"export": worker})
