@@ -9,6 +9,10 @@ The Paxos registers of strong tables have their own prefix, which hides them fro
 and handoff:
 
     FF FF FF FF FF FE · item key
+
+So have hints:
+
+    FF FF FF FF FF FF · length of the owner's name · that name · item key
 """
 
 from typing import Final
@@ -24,7 +28,8 @@ ITEM_KEY_BYTES_MIN: Final = 8
 
 _END: Final = b"\x00\x01"
 _REGISTERS: Final = b"\xff" * 5 + b"\xfe"
-REGISTERS: Final = ItemKey(_REGISTERS), ItemKey(b"\xff" * 6)
+HINT_PREFIX: Final = b"\xff" * 6
+REGISTERS: Final = ItemKey(_REGISTERS), ItemKey(HINT_PREFIX)
 """The exclusive bounds of all register keys."""
 
 
@@ -91,6 +96,13 @@ def is_register_key(key: bytes) -> bool:
 def item_of_register(key: ItemKey) -> ItemKey:
     """The inverse of `register_key`."""
     return ItemKey(key[len(_REGISTERS) :])
+
+
+def find_item(key: ItemKey) -> ItemKey:
+    """Return the item of a record, a register or a hint."""
+    if key.startswith(HINT_PREFIX):
+        return ItemKey(key[len(HINT_PREFIX) + 1 + key[len(HINT_PREFIX)] :])
+    return item_of_register(key) if is_register_key(key) else key
 
 
 def register_bounds(partition: PartitionId) -> tuple[ItemKey, ItemKey]:

@@ -16,10 +16,9 @@ from typing import Any, Protocol
 import msgpack
 
 from dynamo.errors import CorruptData
-from dynamo.model.keys import TABLE_ID_MAX, partition_of_key, table_bounds, table_of_key
+from dynamo.model.keys import TABLE_ID_MAX, find_item, partition_of_key, table_bounds, table_of_key
 from dynamo.model.types import ItemKey, TableId
 from dynamo.ports import DISK_FULL
-from dynamo.repair.backup.selection import find_item
 from dynamo.storage.table.compaction import Compactor
 from dynamo.storage.table.port import AFTER_ALL_KEYS
 from dynamo.storage.wal.log import Log

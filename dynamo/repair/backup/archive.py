@@ -36,13 +36,12 @@ from dynamo.messages.archive import (
 )
 from dynamo.messages.events import Send, Source
 from dynamo.messages.kv import failed
-from dynamo.model.keys import table_of_key
+from dynamo.model.keys import find_item, table_of_key
 from dynamo.model.system_tables import is_transactional
 from dynamo.model.types import Actor, Instant, ItemKey, TableId
 from dynamo.ports import ARCHIVES, BARRIER, RecordStore
 from dynamo.protocol import PROTOCOL_11
 from dynamo.repair.backup.reports import TableReports, TrialReports
-from dynamo.repair.backup.selection import find_item
 
 ARCHIVES_MAX = 8
 """Locations that may follow one node, and that may report trial restores to it."""

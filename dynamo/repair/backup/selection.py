@@ -8,25 +8,16 @@ from collections.abc import Collection
 
 from dynamo.messages.snapshot import MARKER_SUFFIX
 from dynamo.model.keys import (
-    is_register_key,
-    item_of_register,
+    find_item,
     partition_of_key,
     table_bounds,
     table_of_key,
 )
 from dynamo.model.types import ItemKey, TableId
 from dynamo.ports import Pinned
-from dynamo.repair.handoff.hints import is_hint_key, parse_hint_key
 
 _NO_TABLE = TableId(0)
 """The id in the key of the version floors, which every snapshot needs."""
-
-
-def find_item(key: ItemKey) -> ItemKey:
-    """Return the item of a record, a register or a hint."""
-    if is_register_key(key):
-        return item_of_register(key)
-    return parse_hint_key(key)[1] if is_hint_key(key) else key
 
 
 class SelectedTables:

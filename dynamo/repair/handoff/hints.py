@@ -31,7 +31,7 @@ from dynamo.messages.kv import (
 )
 from dynamo.metrics import Metrics
 from dynamo.model.effective_tables import find_nearest_owners
-from dynamo.model.keys import partition_bounds, partition_of_key, table_of_key
+from dynamo.model.keys import HINT_PREFIX, partition_bounds, partition_of_key, table_of_key
 from dynamo.model.types import ItemKey, NodeId, PartitionId, TableId
 from dynamo.ports import CORRUPT, DISK_FULL, NO_HINT, RecordStore
 from dynamo.records.codec import DIGEST_BYTES, decode_record, encode_record, has_valid_digest
@@ -45,7 +45,7 @@ LEAVING = "leaves the cluster"
 """Refusal cause: this node must deliver its hints before it can leave."""
 READDRESSING = "looks through its hints"
 """Refusal cause: hints are still being readdressed after a ring change."""
-PREFIX = b"\xff" * 6
+PREFIX = HINT_PREFIX
 """Takes the place of an item key's partition and table. No table has this id."""
 PAGE_ITEMS = 32
 """Hints per store scan."""

@@ -7,7 +7,6 @@ from datetime import datetime
 from typing import Any
 
 from dynamo.dynamodb.definition import load_definition
-from dynamo.encryption.keyring import Keyring
 from dynamo_client import Database
 from dynamo_client.backups.single_table import (
     Batches,
@@ -77,7 +76,10 @@ class History:
         if now_ms() - time_ms < LAG_MS:  # Only the next point can show that nothing was written.
             await self.list_periods(table, time_ms + 1, LAG_MS / 1000)
         async with self.read(job) as (taken_ms, items):
-            location, keyring = await self._locate(table, time_ms), self._load_keyring()
+            location, keyring = (
+                await self._locate(table, time_ms),
+                self._library.open_archive().keyring,
+            )
             complete_ms = await find_complete_ms(
                 self._database, location, keyring, table, taken_ms, time_ms
             )
@@ -89,8 +91,9 @@ class History:
         point = job.task["point"]
         table, time_ms = point["table"], point["time_ms"]
         await self._reach(table, time_ms)
+        keyring = self._library.open_archive().keyring
         taken_ms, info, items = await read_past_table(
-            self._database, await self._locate(table, time_ms), self._load_keyring(), table, time_ms
+            self._database, await self._locate(table, time_ms), keyring, table, time_ms
         )
         if info is None or info.id != point["table_id"]:
             if taken_ms > point["since_ms"]:
@@ -101,9 +104,6 @@ class History:
         ):
             raise JobFailed("InvalidRestoreTime", f"{table} was incomplete; choose a later time")
         yield taken_ms, items
-
-    def _load_keyring(self) -> Keyring | None:
-        return self._library.open_archive().keyring
 
     async def _list_by_location(self, table: str) -> dict[str, list[Period]]:
         """Regions may share a location. This region's folder comes first."""

@@ -17,10 +17,9 @@ from dynamo.config import ConflictRule
 from dynamo.encryption.keyring import Keyring
 from dynamo.errors import CorruptData, InvalidRequest
 from dynamo.inputs.errors import warn
-from dynamo.model.keys import is_register_key, table_of_key
+from dynamo.model.keys import find_item, is_register_key, table_of_key
 from dynamo.model.types import ItemKey
 from dynamo.records.record import RetryWindow
-from dynamo.repair.backup.selection import find_item
 from dynamo.strong.acceptor import Acceptor
 from dynamo.transactions.storage import layout
 from dynamo_client.backups.continuous.node_logs import read_clock_ms

@@ -8,9 +8,8 @@ import asyncio
 from collections.abc import Iterable
 
 from dynamo.encryption.keyring import Keyring
-from dynamo.model.keys import table_of_key
+from dynamo.model.keys import find_item, table_of_key
 from dynamo.model.types import ItemKey
-from dynamo.repair.backup.selection import find_item
 from dynamo.transactions.storage import layout
 from dynamo_client.backups.continuous.periods import MARKING_MS_MAX, to_datetime
 from dynamo_client.backups.continuous.replay import load_timeline
