@@ -15,6 +15,7 @@ from dynamo.config import TableConfig
 from dynamo.model.types import TableId
 from dynamo_client import Database, backups
 from dynamo_client.backups.continuous.restorable import describe_overdue, find_restorable
+from dynamo_client.backups.continuous.trials import TrialSchedule
 from dynamo_client.backups.repository import writer
 from dynamo_client.backups.repository.catalog import Catalog
 from dynamo_client.backups.repository.locations import open_location
@@ -143,6 +144,29 @@ def test_a_trial_restore_finds_a_wrong_record_that_the_checksums_cover(
     simulate(scenario)
     plain, trial = run("verify", tmp_path), run("verify", tmp_path, "--trial")
     assert (plain.exit_code, trial.exit_code, "of cart" in trial.stderr) == (0, 1, True)
+
+
+def test_a_prune_during_a_trial_restore_is_no_damage(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    location, read, results = tmp_path / "backups", Catalog.read, list[str]()
+
+    async def scenario(_: Simulation, db: Database) -> None:
+        await db.table("cart").put("k", 1)
+        old, new = [await backups.create_backup(db, location, full_every=1) for _ in range(2)]
+        (location / new.id).rename(tmp_path / "held")
+
+        def finish_and_prune(catalog: Catalog, *arguments: Any) -> Any:
+            if (tmp_path / "held").exists():
+                (tmp_path / "held").rename(location / new.id)
+                catalog.delete(old.id)
+            return read(catalog, *arguments)
+
+        monkeypatch.setattr(Catalog, "read", finish_and_prune)
+        await TrialSchedule(str(location), "1d", None, results.append).run_if_due(db, 0)
+        assert (results, [each.name for each in location.iterdir()]) == ([""], [new.id])
+
+    simulate(scenario)
 
 
 def test_a_log_is_not_continued_once_every_node_has_restarted_unobserved(tmp_path: Path) -> None:
