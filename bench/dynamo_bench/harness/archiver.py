@@ -10,8 +10,7 @@ from signal import SIGTERM, Signals
 
 from dynamo.process.child import ChildProcess, describe_exit, tie_to_parent
 from dynamo_bench.harness.cluster import CannotMeasure
-from dynamo_client import Database
-from dynamo_client.backups.continuous.replay import load_timeline
+from dynamo_client import Database, backups
 
 POLL_S = 0.25
 
@@ -50,6 +49,6 @@ async def run_archiver(
 
 
 async def find_latest(db: Database, location: Path) -> datetime | None:
-    """Return the connected cluster's latest restorable time, if there is one."""
-    periods = (await load_timeline(db, str(location), is_own=True)).list_periods()
+    """Return the latest restorable time, if there is one."""
+    periods = await backups.list_periods(db, location)
     return periods[-1].end if periods else None

@@ -29,6 +29,11 @@ CLONED = LwwClient.name
 async def archive_a_clone(scenario: Scenario, rng: Random) -> str:
     """A clone with the same id, and perhaps name, archives other values to the same location."""
     cluster, name = scenario.cluster, rng.choice((None, "staging"))
+
+    async def find_no_backup() -> Problem:
+        ids = {each["id"] for each in (await _run(cluster, "backup", "list"))["backups"]}
+        return None if ids - {original["id"]} else "the clone has taken no backup"
+
     async with archiving(cluster), AsyncExitStack() as stack:
         (original,) = (await _run(cluster, "backup", "list"))["backups"]
         clone = await cluster.start_clone(stack, name)
@@ -37,6 +42,7 @@ async def archive_a_clone(scenario: Scenario, rng: Random) -> str:
         for key in [entry.key async for entry in table.scan()]:
             await table.put(key, "written in the clone")
         await stack.enter_async_context(archiving(clone, "--keep", "1"))
+        await eventually(find_no_backup, cluster.patience_s)
         at, saved = await record_time(scenario, 0)
         for each in (cluster, clone):
             await wait_for_time(each, at)
