@@ -83,7 +83,7 @@ async def test_guarantees_hold_under_kill_pause_and_partition(
     assert report["checked"]["reads"] > 1000
     assert report["checked"]["replica_records"] == 3 * 2 * 60
     assert report["health"]["operations"] > 100
-    assert not os.listdir(tmp_path)
+    assert bool(os.listdir(tmp_path)) == bool(status), "only a failed run keeps its logs"
 
 
 @pytest.mark.long
@@ -147,6 +147,10 @@ def test_detects_lost_writes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) ->
     assert re.search(r"violation .*does not show acknowledged", result.output)
     assert "NO  every item that was written before the load is there at the end" in result.output
     assert re.search(r"(ledger|basket)/i\d+ is missing", result.output)
+    (kept,) = tmp_path.iterdir()
+    assert f"the logs are in {kept}" in result.output
+    assert {"n1.log", "journal-1"} <= {*os.listdir(kept)}
+    assert not (kept / "n1").exists()
 
 
 @pytest.mark.long

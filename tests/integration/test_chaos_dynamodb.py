@@ -14,7 +14,7 @@ from dynamo.model.keys import table_of_key
 from dynamo.process.child import python_command
 from dynamo_bench.chaos.dynamodb import gateways
 from dynamo_bench.chaos.dynamodb.run import DynamoDbRun
-from dynamo_bench.chaos.run import run_in_temporary_directory
+from dynamo_bench.chaos.runner import run_in_temporary_directory
 from dynamo_bench.chaos.schedule import Fault, FaultSchedule
 from dynamo_bench.chaos.transactions import checks
 from dynamo_bench.chaos.transactions.history import ACCOUNTS, LATE

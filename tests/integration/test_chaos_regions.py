@@ -17,7 +17,7 @@ from dynamo_bench.chaos.regions import checks, run
 from dynamo_bench.chaos.regions.cluster import EVERYWHERE, REGIONS
 from dynamo_bench.chaos.regions.history import CARDS, LEDGER, define_tables
 from dynamo_bench.chaos.regions.schedule import DrillSchedule, RegionFault
-from dynamo_bench.chaos.run import run_in_temporary_directory
+from dynamo_bench.chaos.runner import run_in_temporary_directory
 from dynamo_bench.cli.commands import app
 from dynamo_bench.harness.cluster import CannotMeasure
 from dynamo_bench.harness.network.wan import require_wan

@@ -1,19 +1,17 @@
 """The `chaos` command."""
 
 from pathlib import Path
-from random import SystemRandom
 from typing import Annotated
 
 import typer
-import uvloop
-from rich.console import Console
 
 from dynamo.config import Durability
 from dynamo_bench.chaos.gray import command as gray_command
 from dynamo_bench.chaos.gray.catalog import CHANGES, CLIENT_FAULTS, NODE_FAULTS
-from dynamo_bench.chaos.plan import MAXIMUM_S, ChaosPlan, ChaosResult, Network
+from dynamo_bench.chaos.plan import MAXIMUM_S, ChaosPlan, Network
 from dynamo_bench.chaos.report import as_json, show
-from dynamo_bench.chaos.run import run
+from dynamo_bench.chaos.run import ChaosRun
+from dynamo_bench.chaos.runner import Runner
 from dynamo_bench.chaos.schedule import (
     JOIN_COUNTS,
     KINDS,
@@ -28,7 +26,6 @@ from dynamo_bench.harness.names import node_names
 from dynamo_bench.harness.network.namespaces import can_create_namespaces
 from dynamo_bench.harness.options import Directory, JsonAndProgress, refuse_options
 
-SEED_MAX = 1 << 32
 ITEMS = 50_000
 """Enough data that a membership change takes measurable time."""
 
@@ -113,16 +110,15 @@ def chaos(
 
     Exit status: 0 all checks passed, 1 a check failed, 2 usage error.
     """
+    runner = Runner(seed, directory, as_json=json_output)
     if gray:
         refuse_options(context, NOT_FOR_GRAY.split(), "does not apply with --gray")
         gray_plan = gray_command.build_plan(faults, seconds, rate, etcd)
-        holds = gray_command.show_gray_faults(gray_plan, directory, page, json_output)
-        raise typer.Exit(0 if holds else 1)
+        raise typer.Exit(0 if gray_command.show_gray_faults(gray_plan, runner, page) else 1)
     refuse_options(context, ("etcd", "page"), "needs --gray")
-    schedule = _build_schedule(nodes, seconds, seed, faults)
-    out = output.create_console(stderr=json_output)
+    schedule = _build_schedule(nodes, seconds, runner.seed, faults)
     for line in schedule.lines():
-        out.print(line, soft_wrap=True)
+        runner.out.print(line, soft_wrap=True)
     maximum_s = min(MAXIMUM_S, schedule.seconds / 5)
     plan = ChaosPlan(
         schedule=schedule,
@@ -130,7 +126,6 @@ def chaos(
         clients=clients,
         keys=keys,
         value_bytes=value_bytes,
-        directory=directory,
         rate=rate,
         maximum_s=maximum_s,
         durability=durability,
@@ -138,17 +133,21 @@ def chaos(
         items=_default_items(schedule) if items is None else items,
         secure=secure,
     )
-    outcome = uvloop.run(run(plan, lambda text: out.print(text, style="dim", soft_wrap=True)))
-    _report(out, plan, outcome, json_output)
-    raise typer.Exit(0 if outcome.holds else 1)
+    outcome = runner.run(
+        lambda path, stack: ChaosRun(plan, runner.log, path).execute(stack),
+        holds=lambda outcome: outcome.holds,
+    )
+    facts = machine_facts()
+    if not json_output:
+        output.show_facts(runner.out, facts)
+        show(runner.out, outcome)
+    runner.finish(outcome.holds, {"machine": facts, **as_json(plan, outcome)}, outcome.verdicts)
 
 
 def _build_schedule(
-    nodes: int, seconds: float | None, seed: int | None, faults: str | None
+    nodes: int, seconds: float | None, seed: int, faults: str | None
 ) -> FaultSchedule:
     kinds = default_kinds(nodes) if faults is None else [kind.strip() for kind in faults.split(",")]
-    if seed is None:
-        seed = SystemRandom().randrange(SEED_MAX)
     try:
         return draw_schedule(seed, seconds or length_s(kinds), node_names(nodes), kinds)
     except ValueError as error:
@@ -161,11 +160,3 @@ def _default_network() -> Network:
 
 def _default_items(schedule: FaultSchedule) -> int:
     return ITEMS if any(fault.kind in JOIN_COUNTS for fault in schedule.faults) else 0
-
-
-def _report(out: Console, plan: ChaosPlan, outcome: ChaosResult, json_output: bool) -> None:
-    if json_output:
-        output.print_json({"machine": machine_facts(), **as_json(plan, outcome)})
-    else:
-        output.show_facts(out, machine_facts())
-        show(out, outcome)

@@ -1,7 +1,6 @@
 """The parameters and the result of a chaos run."""
 
 from collections.abc import Callable
-from pathlib import Path
 from typing import Literal, NamedTuple
 
 from dynamo.config import Durability
@@ -22,7 +21,6 @@ class ChaosPlan(NamedTuple):
     clients: int = 2
     keys: int = 200
     value_bytes: int = 512
-    directory: Path | None = None
     rate: float | None = None
     """Operations per second; None uses a fraction of the measured maximum."""
     maximum_s: float = MAXIMUM_S

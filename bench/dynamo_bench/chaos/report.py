@@ -25,8 +25,6 @@ def show(out: Console, outcome: ChaosResult) -> None:
             _show_changes(out, each.changes)
     for message in _summarize(outcome):
         out.print(message, soft_wrap=True)
-    out.print()
-    show_verdicts(out, outcome.verdicts)
     for message, count in outcome.totals.messages.most_common(SHOWN_MAX):
         out.print(Text("  failed", "bold red"), f"{count:,} × {message}", soft_wrap=True)
     violations = outcome.check_result.violations
@@ -34,6 +32,7 @@ def show(out: Console, outcome: ChaosResult) -> None:
         out.print(Text("  violation", "bold red"), violation, soft_wrap=True)
     if len(violations) > SHOWN_MAX:
         out.print(f"  and {len(violations) - SHOWN_MAX:,} more", soft_wrap=True)
+    out.print()
 
 
 def show_verdicts(out: Console, verdicts: Sequence[Verdict]) -> None:
@@ -85,8 +84,6 @@ def as_json(plan: ChaosPlan, outcome: ChaosResult) -> dict[str, object]:
         "health": None if outcome.health is None else outcome.health._asdict(),
         "hints_left": outcome.end.hints,
         "items": None if outcome.end.items is None else outcome.end.items._asdict(),
-        "verdicts": [verdict._asdict() for verdict in outcome.verdicts],
-        "holds": outcome.holds,
     }
 
 

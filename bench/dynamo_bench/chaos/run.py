@@ -4,13 +4,11 @@ start ─▶ fill ─▶ measure capacity ─▶ load and faults ─▶ heal ─
 """
 
 import asyncio
-import shutil
-import tempfile
 import time
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Sequence
 from contextlib import AsyncExitStack
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from dynamo_bench.chaos.ballast import Ballast
 from dynamo_bench.chaos.checks.audit import Auditor, ReplicaRead
@@ -34,8 +32,6 @@ from dynamo_bench.harness.network.proxy import Proxy
 from dynamo_bench.harness.nodes import GRPC, METRICS, SLOPPY, TABLES, N, NodeGroup
 from dynamo_bench.harness.security import ClusterSecrets, client_environment
 
-T = TypeVar("T")
-
 LOAD = "dynamo_bench.chaos.load.process"
 LOAD_SHARE = 0.3
 """Default load as a fraction of the measured capacity."""
@@ -52,27 +48,6 @@ CONVERGED_S = 60.0
 POLL_S = 0.2
 EXTENSION_S = 5.0
 """The load is extended in steps of this length while a membership change overruns."""
-
-
-async def run(plan: ChaosPlan, log: Log) -> ChaosResult:
-    """Run the plan, reporting progress to `log`. Raises CannotMeasure."""
-    return await run_in_temporary_directory(
-        plan.directory, lambda directory, stack: ChaosRun(plan, log, directory).execute(stack)
-    )
-
-
-async def run_in_temporary_directory(
-    parent: Path | None, execute: Callable[[Path, AsyncExitStack], Awaitable[T]]
-) -> T:
-    """Run `execute`, unwind its stack and delete its directory. Raises its first error."""
-    directory = Path(tempfile.mkdtemp(prefix="dynamo-chaos-", dir=parent))
-    try:
-        async with AsyncExitStack() as stack:
-            return await execute(directory, stack)
-    except BaseExceptionGroup as errors:
-        raise _first_error(errors) from None
-    finally:
-        await asyncio.to_thread(shutil.rmtree, directory, ignore_errors=True)
 
 
 class ChaosRun:
@@ -326,12 +301,6 @@ async def _sleep_until(moment: float) -> None:
 async def _cancel(task: "asyncio.Task[None]") -> None:
     task.cancel()
     await asyncio.wait([task])
-
-
-def _first_error(error: BaseException) -> BaseException:
-    while isinstance(error, BaseExceptionGroup):
-        error = error.exceptions[0]
-    return error
 
 
 def _records(read: dict[str, ReplicaRead]) -> dict[str, bytes | None]:

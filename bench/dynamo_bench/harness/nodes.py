@@ -22,6 +22,7 @@ from dynamo.config import Durability
 from dynamo.process.child import ChildProcess
 from dynamo_bench.harness.cluster import CannotMeasure
 from dynamo_bench.harness.http import fetch_page, parse_values
+from dynamo_bench.harness.logs import append_line
 from dynamo_bench.harness.names import zone_of
 from dynamo_bench.harness.network.addresses import NodeAddress
 from dynamo_bench.harness.security import ClusterSecrets
@@ -264,9 +265,7 @@ class Daemon:
     def _append_to_log(self, line: str) -> None:
         if "Traceback" in line:
             self._has_logged_exception = True
-        # A fault may fill the disk, and an error here would close the node's stderr.
-        with suppress(OSError), self._log.open("a", encoding="utf-8") as log:
-            print(line, file=log)
+        append_line(self._log, line)
 
     def _command(self, ready_fd: int, bootstrap: bool) -> list[str]:
         return [

@@ -62,11 +62,12 @@ class ShopChaosResult(NamedTuple):
         return all(verdict.holds for verdict in self.verdicts)
 
 
-async def run(plan: ShopChaosPlan, directory: Path | None, log: Log) -> ShopChaosResult:
-    """Start a shop and run the plan. Raises CannotMeasure."""
+async def run(plan: ShopChaosPlan, directory: Path | None, log: Log, logs: Path) -> ShopChaosResult:
+    """Start a shop whose output goes to `logs`, and run the plan. Raises CannotMeasure."""
     log("starting the shop")
     apart = [word for name in SEPARATE_SERVICES for word in ("--apart", name)]
-    async with ShopProcess("--stock", str(plan.units), *apart, directory=directory) as shop:
+    options = "--stock", str(plan.units), *apart
+    async with ShopProcess(*options, directory=directory, log=logs / "shop.log") as shop:
         return await sell_out(plan, shop, log)
 
 

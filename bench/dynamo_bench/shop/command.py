@@ -4,7 +4,6 @@ import asyncio
 import math
 from functools import partial
 from pathlib import Path
-from random import SystemRandom
 from typing import Annotated
 
 import typer
@@ -13,6 +12,7 @@ from rich.console import Console
 from rich.table import Table
 
 from dynamo_bench.chaos.report import MARKS
+from dynamo_bench.chaos.runner import Runner
 from dynamo_bench.harness import output
 from dynamo_bench.harness.machine import load_average, machine_facts
 from dynamo_bench.harness.options import Directory, JsonAndProgress
@@ -23,8 +23,6 @@ from dynamo_bench.shop.chaos import ShopChaosPlan, ShopChaosResult, run
 from dynamo_bench.shop.process import ShopProcess
 from dynamo_bench.shop.regional_checkout import measure_checkout
 from dynamo_bench.shop.zones.outage import TIMELY_S, Availability, run_outage
-
-SEED_MAX = 1 << 32
 
 
 def chaos_shop(
@@ -52,29 +50,31 @@ def chaos_shop(
 
     Exit status: 0 all checks passed, 1 a check failed, 2 usage error.
     """
-    seed = SystemRandom().randrange(SEED_MAX) if seed is None else seed
-    out = output.create_console(stderr=as_json)
-    out.print(f"seed {seed}")
+    runner = Runner(seed, directory, as_json=as_json)
+    out = runner.out
+    out.print(f"seed {runner.seed}")
     source = context.get_parameter_source("units")
     if zone and source is not None and source.name == "DEFAULT":
         units = math.ceil(0.6 * clients)
-    plan = ShopChaosPlan(clients, units, 1 if zone else kills, seconds, seed)
-    log, extra = partial(out.print, style="dim"), {}
+    plan = ShopChaosPlan(clients, units, 1 if zone else kills, seconds, runner.seed)
+    extra = {}
     if zone:
-        outcome, availability = asyncio.run(run_outage(plan, directory, log))
+        outcome, availability = runner.run(
+            lambda logs, _: run_outage(plan, directory, runner.log, logs),
+            holds=lambda result: result[0].holds,
+        )
         extra["availability"] = _show_availability(out, availability)
     else:
-        outcome = asyncio.run(run(plan, directory, log))
+        outcome = runner.run(
+            lambda logs, _: run(plan, directory, runner.log, logs),
+            holds=lambda result: result.holds,
+        )
     killed = "a zone was" if zone else f"{len(outcome.kills)} processes were"
     failures = sum(outcome.failures.values())
     out.print(
         f"{killed} killed, {failures:,} calls repeated; {outcome.purchases} purchases were tried"
     )
-    for verdict in outcome.verdicts:
-        out.print(MARKS[verdict.holds], f" {verdict.claim}: {verdict.because}", soft_wrap=True)
-    if as_json:
-        output.print_json(_as_json(plan, outcome) | extra)
-    raise typer.Exit(0 if outcome.holds else 1)
+    runner.finish(outcome.holds, _as_json(plan, outcome) | extra, outcome.verdicts)
 
 
 def _show_availability(out: Console, availability: Availability) -> dict[str, object]:
@@ -211,6 +211,4 @@ def _as_json(plan: ShopChaosPlan, outcome: ShopChaosResult) -> dict[str, object]
         "killed": [kill._asdict() for kill in outcome.kills],
         "repeated_calls": dict(outcome.failures),
         "purchases": outcome.purchases,
-        "verdicts": [verdict._asdict() for verdict in outcome.verdicts],
-        "holds": outcome.holds,
     }

@@ -6,11 +6,13 @@ import os
 import shutil
 import signal
 import tempfile
+from functools import partial
 from pathlib import Path
 from typing import Any
 
 from dynamo.process.child import ChildProcess, python_command, tie_to_parent
 from dynamo_bench.harness.cluster import CannotMeasure, free_base_port, wait_until_ready
+from dynamo_bench.harness.logs import append_line
 
 NODES = ("n1", "n2", "n3")
 FIRST_NODE = -500
@@ -27,14 +29,18 @@ class ShopProcess:
     """A supervised shop. Leaving the context stops it and deletes its data."""
 
     def __init__(
-        self, *options: str, directory: Path | None = None, executable: Path | None = None
+        self,
+        *options: str,
+        directory: Path | None = None,
+        executable: Path | None = None,
+        log: Path | None = None,
     ) -> None:
         """Pass `options` to `up`, and keep the temporary data under `directory`.
 
-        `executable` is the `dynamo-shop` of another installation.
+        `executable` is the `dynamo-shop` of another installation. `log` gets all output.
         """
         self._command = [str(executable)] if executable else python_command("dynamo_shop")
-        self._options, self._parent = options, directory
+        self._options, self._parent, self._log = options, directory, log
         self._process: ChildProcess | None = None
         self.facts: dict[str, Any] = {}
         """The content of the ready file."""
@@ -94,7 +100,9 @@ class ShopProcess:
         ready_file = self._path / "ready.json"
         options = ["--port", str(port), "--data", str(self._path / "data"), *self._options]
         command = [*self._command, "up", "--ready-file", str(ready_file), *options]
-        self._process = ChildProcess(tie_to_parent(command))
+        self._process = ChildProcess(
+            tie_to_parent(command), on_stderr=partial(append_line, self._log)
+        )
         try:
             self.facts = await wait_until_ready(self._process, ready_file, START_TIMEOUT_S)
         except CannotMeasure:

@@ -2,18 +2,13 @@
 
 from collections import Counter
 from pathlib import Path
-from random import SystemRandom
 from typing import Annotated
 
 import typer
-import uvloop
 
-from dynamo_bench.chaos.command import SEED_MAX
 from dynamo_bench.chaos.dynamodb.run import NODES, DynamoDbRun
-from dynamo_bench.chaos.report import show_verdicts
-from dynamo_bench.chaos.run import run_in_temporary_directory
+from dynamo_bench.chaos.runner import Runner
 from dynamo_bench.chaos.schedule import CRASH, MEMBERS_KILL, draw_schedule
-from dynamo_bench.harness import output
 from dynamo_bench.harness.names import node_names
 from dynamo_bench.harness.options import JsonAndProgress
 
@@ -39,29 +34,18 @@ def chaos_dynamodb(
 
     Exit status: 0 all checks passed, 1 a check failed or was inconclusive, 2 usage error.
     """
-    seed = SystemRandom().randrange(SEED_MAX) if seed is None else seed
-    schedule = draw_schedule(seed, seconds, node_names(NODES), KINDS)
-    out = output.create_console(stderr=json_output)
-
-    def log(text: str) -> None:
-        out.print(text, style="dim", soft_wrap=True, markup=False)
-
-    log(schedule.lines()[0])
-    result = uvloop.run(
-        run_in_temporary_directory(
-            directory, lambda path, _: DynamoDbRun(schedule, gateways, path, log).execute()
-        )
+    runner = Runner(seed, directory, as_json=json_output)
+    schedule = draw_schedule(runner.seed, seconds, node_names(NODES), KINDS)
+    runner.log(schedule.lines()[0])
+    result = runner.run(
+        lambda path, _: DynamoDbRun(schedule, gateways, path, runner.log).execute(),
+        holds=lambda result: result.holds,
     )
-    if json_output:
-        verdicts = [verdict._asdict() for verdict in result.verdicts]
-        report = {"seed": seed, **result._asdict(), "verdicts": verdicts, "holds": result.holds}
-        output.print_json(report)
-    else:
-        out.print(f"\nfaults: {_format_counts(result.faults)}", soft_wrap=True)
-        out.print(f"requests: {_format_counts(result.requests)}", soft_wrap=True)
-        out.print(f"snapshots: {_format_counts(result.snapshots) or 'none'}\n", soft_wrap=True)
-        show_verdicts(out, result.verdicts)
-    raise typer.Exit(0 if result.holds else 1)
+    out = runner.out
+    out.print(f"\nfaults: {_format_counts(result.faults)}", soft_wrap=True)
+    out.print(f"requests: {_format_counts(result.requests)}", soft_wrap=True)
+    out.print(f"snapshots: {_format_counts(result.snapshots) or 'none'}\n", soft_wrap=True)
+    runner.finish(result.holds, {"seed": runner.seed, **result._asdict()}, result.verdicts)
 
 
 def _format_counts(counts: Counter[str]) -> str:

@@ -5,6 +5,7 @@ import os
 import ssl
 from collections.abc import Callable, Sequence
 from contextlib import AsyncExitStack
+from pathlib import Path
 from signal import SIGCONT, SIGKILL, SIGSTOP
 
 import aiohttp
@@ -15,6 +16,7 @@ from dynamo_bench.chaos.transactions.history import TABLES
 from dynamo_bench.chaos.transactions.workload import Failed
 from dynamo_bench.harness.cluster import CannotMeasure
 from dynamo_bench.harness.http import fetch_page
+from dynamo_bench.harness.logs import append_line
 from dynamo_bench.harness.network.conditions import NetworkConditions
 from dynamo_bench.harness.nodes import START_TIMEOUT_S, NodeGroup
 from dynamo_client import TransactionConflict, Unavailable, connect
@@ -41,9 +43,11 @@ class GatewayServer:
         seeds: Callable[[], list[str]],
         options: Sequence[str] = (),
         tls: ssl.SSLContext | None = None,
+        *,
+        log: Path | None = None,
     ) -> None:
         """`options` are further options of `serve`. `tls` is for health checks over HTTPS."""
-        self.name, self.port = name, port
+        self.name, self.port, self._log = name, port, log
         self._seeds, self._options, self._tls = seeds, options, tls
         self._process: ChildProcess | None = None
         self.errors: list[str] = []
@@ -80,13 +84,14 @@ class GatewayServer:
         options = ("--seeds", ",".join(self._seeds()), "--port", str(self.port), *self._options)
         return ChildProcess(
             tie_to_parent(python_command("dynamo_ddb", "serve", *options)),
-            on_stderr=self._note_error,
+            on_stderr=self._note_output,
             env={name: text for name, text in os.environ.items() if not name.startswith("DYNAMO_")},
         )
 
-    def _note_error(self, line: str) -> None:
+    def _note_output(self, line: str) -> None:
         if "Traceback" in line:
             self.errors.append(line)
+        append_line(self._log, line)
 
 
 class GatewayProcess(GatewayServer):
@@ -95,7 +100,7 @@ class GatewayProcess(GatewayServer):
     def __init__(
         self, name: str, port: int, nodes: NodeGroup, conditions: NetworkConditions
     ) -> None:
-        super().__init__(name, port, lambda: nodes.seeds)
+        super().__init__(name, port, lambda: nodes.seeds, log=nodes.directory / f"{name}.log")
         self._nodes, self._conditions = nodes, conditions
 
     async def sweep(self) -> None:

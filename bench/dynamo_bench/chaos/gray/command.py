@@ -5,14 +5,13 @@ from functools import partial
 from pathlib import Path
 
 import typer
-import uvloop
 
 from dynamo_bench.chaos.gray import report
 from dynamo_bench.chaos.gray.catalog import DEFAULT_FAULTS, find_missing_support, parse_faults
 from dynamo_bench.chaos.gray.etcd.cluster import find_missing_etcd
 from dynamo_bench.chaos.gray.results import ADAPT_S, FaultResult
 from dynamo_bench.chaos.gray.run import GrayPlan, GrayRun
-from dynamo_bench.chaos.run import run_in_temporary_directory
+from dynamo_bench.chaos.runner import Runner
 from dynamo_bench.harness import output
 from dynamo_bench.harness.cluster import CannotMeasure
 from dynamo_bench.harness.machine import machine_facts
@@ -45,9 +44,7 @@ def build_plan(
     return plan
 
 
-def show_gray_faults(
-    plan: GrayPlan, directory: Path | None, page: Path | None, as_json: bool
-) -> bool:
+def show_gray_faults(plan: GrayPlan, runner: Runner, page: Path | None) -> bool:
     """Run the plan and return whether every requirement was met. Raises CannotMeasure.
 
     The faults that were measured before an error are still reported.
@@ -55,27 +52,32 @@ def show_gray_faults(
     progress = output.create_console(stderr=True)
     results: list[FaultResult] = []
 
-    async def execute(part: GrayPlan, scratch: Path, stack: AsyncExitStack) -> None:
-        run = GrayRun(part, scratch)
+    async def execute(part: GrayPlan, scratch: Path, stack: AsyncExitStack) -> bool:
+        run, earlier = GrayRun(part, scratch), len(results)
         await run.start(stack)
         async for result in run.measure_all():
             results.append(result)
             progress.print(report.describe(result), style="dim", soft_wrap=True, markup=False)
+        return _are_met(results[earlier:])
 
     try:
         for part in _split_by_security(plan):
-            uvloop.run(run_in_temporary_directory(directory, partial(execute, part)))
+            runner.run(partial(execute, part), holds=bool)
     finally:
-        is_met = not any(miss for result in results for miss in result.list_misses())
-        holds = is_met and len(results) == len(plan.faults)
+        holds = _are_met(results) and len(results) == len(plan.faults)
         if results:
             faults = [*map(report.as_json, results)]
             document = {"seconds": plan.seconds, "rate": plan.rate, "faults": faults}
-            output.show_result(as_json, document | {"holds": holds}, *report.build_parts(results))
+            parts = report.build_parts(results)
+            output.show_result(runner.as_json, document | {"holds": holds}, *parts)
         if results and page:
             page.parent.mkdir(parents=True, exist_ok=True)
             page.write_text(report.render_markdown(results, machine_facts()), "utf-8")
     return holds
+
+
+def _are_met(results: list[FaultResult]) -> bool:
+    return not any(miss for result in results for miss in result.list_misses())
 
 
 def _split_by_security(plan: GrayPlan) -> list[GrayPlan]:

@@ -99,7 +99,9 @@ class GrayRun:
         nodes = await stack.enter_async_context(self._nodes)
         options = ("--tls-ca", str(tls.ca), "--tls-cert", str(tls.cert)) if tls else ()
         port = self._port + GATEWAY_OFFSET
-        gateway = GatewayServer("the gateway", port, lambda: nodes.seeds, options)
+        gateway = GatewayServer(
+            "the gateway", port, lambda: nodes.seeds, options, log=self._directory / "gateway.log"
+        )
         stack.push_async_callback(gateway.kill)
         await gateway.start()
         self._admin = await stack.enter_async_context(connect(nodes.seed(HEALTHY)))

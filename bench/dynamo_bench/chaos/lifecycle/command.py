@@ -1,22 +1,17 @@
 """The `lifecycle` command."""
 
 import logging
-import shutil
-import tempfile
+from contextlib import AsyncExitStack, closing
 from importlib.util import find_spec
 from pathlib import Path
-from random import SystemRandom
 from typing import Annotated
 
 import typer
-import uvloop
 
-from dynamo.terminal import escape_controls
-from dynamo_bench.chaos.command import SEED_MAX
 from dynamo_bench.chaos.lifecycle.events import ALL_EVENTS
 from dynamo_bench.chaos.lifecycle.events.regions import SEQUENCE
 from dynamo_bench.chaos.lifecycle.run import Plan, Result, run_sequence
-from dynamo_bench.harness import output
+from dynamo_bench.chaos.runner import Runner
 from dynamo_bench.harness.cluster import CannotMeasure
 from dynamo_bench.harness.options import Directory, Json
 
@@ -62,44 +57,32 @@ def lifecycle(
         raise typer.BadParameter(problem, param_hint="--events")
     if regions and names:
         raise typer.BadParameter("--regions chooses the events; omit one", param_hint="--events")
-    first = SystemRandom().randrange(SEED_MAX) if seed is None else seed
+    runner = Runner(seed, directory, as_json=as_json)
     reports = []
-    for number in range(first, first + sequences):
+    for number in range(runner.seed, runner.seed + sequences):
         plan = Plan(number, number % 2 == 1, release if number % 4 >= 2 else None, names, patience)
         if regions:
             plan = plan._replace(events=[*(["upgrade"] if plan.release else []), *SEQUENCE])
-        result = _run_and_report(plan, directory, as_json)
+        result = _run_and_report(plan, runner)
         reports.append({"seed": number, "secure": plan.is_secure, **result._asdict()})
         if result.failure is not None:
             break
-    holds = result.failure is None
-    if as_json:
-        output.print_json({"sequences": reports, "holds": holds})
-    raise typer.Exit(0 if holds else 1)
+    runner.finish(result.failure is None, {"sequences": reports})
 
 
-def _run_and_report(plan: Plan, parent: Path | None, to_stderr: bool) -> Result:
-    """Run a sequence in a new directory, which is kept only after a failed check."""
+def _run_and_report(plan: Plan, runner: Runner) -> Result:
+    async def execute(directory: Path, stack: AsyncExitStack) -> Result:
+        handler = stack.enter_context(closing(logging.FileHandler(directory / "clients.log")))
+        logging.root.addHandler(handler)
+        stack.callback(logging.root.removeHandler, handler)
+        return await run_sequence(plan, directory, log)
 
-    def log(text: str) -> None:
-        typer.echo("\n".join(map(escape_controls, text.splitlines())), err=to_stderr)
-
-    security = "secured" if plan.is_secure else "not secured"
+    log, security = runner.log, "secured" if plan.is_secure else "not secured"
     log(f"seed {plan.seed}: {security}, starting on {plan.release or 'this release'}")
-    directory, result = Path(tempfile.mkdtemp(prefix="dynamo-lifecycle-", dir=parent)), None
-    handler = logging.FileHandler(directory / "clients.log")
-    logging.root.addHandler(handler)
-    try:
-        result = uvloop.run(run_sequence(plan, directory, log))
-    finally:
-        logging.root.removeHandler(handler)
-        handler.close()
-        if result is None or result.failure is None:
-            shutil.rmtree(directory, ignore_errors=True)
+    result = runner.run(execute, holds=lambda result: result.failure is None, keep_data=True)
     log(", ".join(f"{name} {count:,}" for name, count in sorted(result.counts.items())))
     if result.failure is None:
         log(f"seed {plan.seed} passed {len(result.events)} events")
     else:
         log(f"seed {plan.seed} FAILED in {['the start', *result.events][-1]}: {result.failure}")
-        log(f"logs and data are in {directory}")
     return result

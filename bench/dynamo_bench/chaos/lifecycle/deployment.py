@@ -93,7 +93,14 @@ class Deployment:
         for node in self.nodes.values():
             node.program, node.options = program, ("--auto",)
         self.gateways = [
-            GatewayServer(f"g{at}", base + offset, lambda: self.seeds, options, self.probe_tls)
+            GatewayServer(
+                f"g{at}",
+                base + offset,
+                lambda: self.seeds,
+                options,
+                self.probe_tls,
+                log=directory / f"g{at}.log",
+            )
             for at, offset in enumerate(range(GATEWAY_OFFSET, GATEWAY_OFFSET + gateways), 1)
         ]
         scheme = "https" if is_secure else "http"

@@ -1,24 +1,18 @@
 """The `chaos-regions` command."""
 
-import shutil
-from contextlib import AsyncExitStack
+from collections.abc import Sequence
 from pathlib import Path
-from random import SystemRandom
-from typing import Annotated
+from typing import Annotated, NoReturn
 
 import typer
-import uvloop
 from rich.console import Console
 from rich.table import Table
 
-from dynamo_bench.chaos.command import SEED_MAX
-from dynamo_bench.chaos.regions.cluster import REGIONS, list_nodes
 from dynamo_bench.chaos.regions.history import SERVICES
 from dynamo_bench.chaos.regions.measures.run import Measures
 from dynamo_bench.chaos.regions.run import Drill, DrillResult
 from dynamo_bench.chaos.regions.schedule import KINDS, draw_drill
-from dynamo_bench.chaos.report import show_verdicts
-from dynamo_bench.chaos.run import run_in_temporary_directory
+from dynamo_bench.chaos.runner import Runner
 from dynamo_bench.harness import output
 from dynamo_bench.harness.machine import machine_facts
 from dynamo_bench.harness.options import JsonAndProgress, parse_choices
@@ -48,56 +42,37 @@ def chaos_regions(
     It needs root, for network namespaces, and the packages vde-switch and vde-wirefilter.
     Exit status: 0 all checks passed, 1 a check failed or was inconclusive, 2 usage error.
     """
-    seed = SystemRandom().randrange(SEED_MAX) if seed is None else seed
-    schedule = draw_drill(seed, tuple(parse_choices(faults, KINDS, "--faults")))
-    out = output.create_console(stderr=json_output)
-
-    def log(text: str) -> None:
-        out.print(text, style="dim", soft_wrap=True, markup=False)
-
+    runner = Runner(seed, directory, as_json=json_output)
+    schedule = draw_drill(runner.seed, tuple(parse_choices(faults, KINDS, "--faults")))
     if measure:
-        checks = uvloop.run(
-            run_in_temporary_directory(
-                directory, lambda path, stack: Measures(path, log).execute(stack)
-            )
-        )
-        if json_output:
-            output.show_result(True, {"checks": [check._asdict() for check in checks]})
-        else:
-            output.show_checks(out, checks)
-            output.show_facts(out, machine_facts())
-        raise typer.Exit(0 if all(check.holds for check in checks) else 1)
-
-    async def execute(path: Path, stack: AsyncExitStack) -> DrillResult:
-        drill, result = Drill(schedule, path, log), None
-        try:
-            return (result := await drill.execute(stack))
-        finally:
-            if result is None or not result.holds:
-                log(f"the logs and histories are in {_keep_evidence(path)}")
-
-    log(str(schedule))
-    result = uvloop.run(run_in_temporary_directory(directory, execute))
-    if json_output:
-        output.print_json(
-            {
-                "seed": seed,
-                "verdicts": [verdict._asdict() for verdict in result.verdicts],
-                "rto_s": result.rto_s,
-                "rpo": result.rpo and result.rpo._asdict(),
-                "holds": result.holds,
-            }
-        )
-    else:
-        _show(out, result)
-    raise typer.Exit(0 if result.holds else 1)
+        _measure(runner)
+    runner.log(str(schedule))
+    result = runner.run(
+        lambda path, stack: Drill(schedule, path, runner.log).execute(stack),
+        holds=lambda result: result.holds,
+    )
+    _show(runner.out, result)
+    report = {
+        "seed": runner.seed,
+        "rto_s": result.rto_s,
+        "rpo": result.rpo and result.rpo._asdict(),
+    }
+    runner.finish(result.holds, report, result.verdicts)
 
 
-def _keep_evidence(directory: Path) -> Path:
-    """Copy everything but the nodes' data to a directory that outlasts the run."""
-    kept = directory.with_name(f"{directory.name}-logs")
-    shutil.copytree(directory, kept, ignore=shutil.ignore_patterns("hub-*", *list_nodes(*REGIONS)))
-    return kept
+def _measure(runner: Runner) -> NoReturn:
+    def are_met(checks: Sequence[output.Check]) -> bool:
+        return all(check.holds for check in checks)
+
+    checks = runner.run(
+        lambda path, stack: Measures(path, runner.log).execute(stack), holds=are_met
+    )
+    facts = machine_facts()
+    output.show_checks(runner.out, checks)
+    output.show_facts(runner.out, facts)
+    runner.finish(
+        are_met(checks), {"machine": facts, "checks": [each._asdict() for each in checks]}
+    )
 
 
 def _show(out: Console, result: DrillResult) -> None:
@@ -111,4 +86,3 @@ def _show(out: Console, result: DrillResult) -> None:
             f"RPO of local tables: {rpo.measured_s:.2f} s ({rpo.lost} writes lost); "
             f"the reported lag was {rpo.reported_s:.2f} s\n"
         )
-    show_verdicts(out, result.verdicts)

@@ -18,7 +18,7 @@ import uvloop
 
 from dynamo_bench.chaos.plan import Log
 from dynamo_bench.chaos.regions.cluster import EVERYWHERE, REGIONS, RegionalCluster
-from dynamo_bench.chaos.run import run_in_temporary_directory
+from dynamo_bench.chaos.runner import run_in_temporary_directory
 from dynamo_bench.harness import output
 from dynamo_bench.harness.clients import Reply, serve
 from dynamo_bench.performance.retail.dataset import group_invoices, read_rows

@@ -5,16 +5,19 @@ The payment provider and the mail server are outside the zones. Nothing is resta
 
 import asyncio
 import secrets
+import shutil
 import signal
 import tempfile
 import time
 from contextlib import AsyncExitStack
+from functools import partial
 from pathlib import Path
 from random import Random
 from typing import Any
 
 from dynamo.process.child import ChildProcess, python_command, tie_to_parent
 from dynamo_bench.harness.cluster import CannotMeasure, free_base_port, wait_until_ready
+from dynamo_bench.harness.logs import append_line
 from dynamo_bench.harness.network.addresses import HOST, assign_addresses
 from dynamo_bench.harness.nodes import GRPC, METRICS, NodeGroup
 from dynamo_bench.shop.buyers import ABANDONED_PRODUCT, PRODUCT
@@ -33,12 +36,17 @@ class Fleet:
     """Has the `facts`, `names` and `kill` of `ShopProcess`. Entering raises CannotMeasure."""
 
     def __init__(
-        self, zones: int, stock: int, directory: Path | None, provider_latency_ms: int = 0
+        self,
+        zones: int,
+        stock: int,
+        directory: Path | None,
+        provider_latency_ms: int = 0,
+        logs: Path | None = None,
     ) -> None:
         self.names = [f"z{number + 1}" for number in range(zones)]
         self.facts: dict[str, Any] = {}
         """The addresses `shop` and `vault` balance over the zones, like a load balancer."""
-        self._stock, self._stack = stock, AsyncExitStack()
+        self._stock, self._stack, self._logs = stock, AsyncExitStack(), logs
         self._parent = directory.absolute() if directory else None
         self._provider_options = ("--ledger=ledger", f"--latency-ms={provider_latency_ms}")
         self._processes: dict[tuple[str, str], ChildProcess] = {}
@@ -47,6 +55,7 @@ class Fleet:
     async def __aenter__(self) -> "Fleet":
         temporary = tempfile.TemporaryDirectory(prefix="dynamo-shop-", dir=self._parent)
         self._path = Path(self._stack.enter_context(temporary))
+        self._stack.callback(self._save_node_logs)
         self._stack.push_async_callback(self._stop)
         try:
             self._port = free_base_port(PORT_GROUPS, max(2, len(self.names)))
@@ -139,7 +148,10 @@ class Fleet:
         ready_file = self._path / f"{program}-{zone}.json"
         options += ("--port", str(port), "--ready-file", str(ready_file))
         command = tie_to_parent(python_command("dynamo_shop", program, *options))
-        process = self._processes[program, zone] = ChildProcess(command, cwd=self._path)
+        log = partial(append_line, self._logs and self._logs / f"{ready_file.stem}.log")
+        process = self._processes[program, zone] = ChildProcess(
+            command, cwd=self._path, on_stderr=log
+        )
         await wait_until_ready(process, ready_file, START_TIMEOUT_S)
 
     async def _add_products(self) -> None:
@@ -159,6 +171,11 @@ class Fleet:
     async def _stop(self) -> None:
         """The data is deleted, so nothing needs to drain."""
         await asyncio.gather(*(each.stop(0) for each in self._processes.values()))
+
+    def _save_node_logs(self) -> None:
+        if self._logs is not None:
+            for log in self._path.glob("*.log"):
+                shutil.copy(log, self._logs)
 
     def _join(self, group: int) -> str:
         return ",".join(f"{host}:{port}" for host, port in self.list_addresses(group))

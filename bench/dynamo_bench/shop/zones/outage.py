@@ -34,11 +34,11 @@ class Availability(NamedTuple):
 
 
 async def run_outage(
-    plan: ShopChaosPlan, directory: Path | None, log: Log
+    plan: ShopChaosPlan, directory: Path | None, log: Log, logs: Path
 ) -> tuple[ShopChaosResult, Availability]:
-    """Raises CannotMeasure."""
+    """The processes' output goes to `logs`. Raises CannotMeasure."""
     log(f"starting the shop in {ZONES} zones")
-    async with Fleet(ZONES, plan.units, directory, PROVIDER_LATENCY_MS) as fleet:
+    async with Fleet(ZONES, plan.units, directory, PROVIDER_LATENCY_MS, logs) as fleet:
         kill = Kill(plan.seconds * KILL_AT, Random(plan.seed).choice(fleet.names))
         result = await sell_out(plan, fleet, log, kill)
     sold = sum(each.is_confirmed and each.started_s > kill.at_s for each in result.waits)

@@ -10,7 +10,7 @@ from dynamo_bench.chaos.lifecycle.deployment import Deployment
 from dynamo_bench.chaos.lifecycle.waiting import Violation
 from dynamo_bench.chaos.operator import CommandFailed
 from dynamo_bench.chaos.plan import Log
-from dynamo_bench.chaos.run import run_in_temporary_directory
+from dynamo_bench.chaos.runner import run_in_temporary_directory
 from dynamo_bench.harness.cluster import CannotMeasure, read_status_bytes
 from dynamo_bench.performance.retail.dataset import Invoice
 from dynamo_bench.performance.suites.dynamodb.retail import TABLE, Report, load, verify

@@ -27,7 +27,7 @@ from dynamo_bench.chaos.lifecycle.events.doctor import ANY_VERDICT
 from dynamo_bench.chaos.lifecycle.waiting import Problem, Violation, eventually, find_unsettled
 from dynamo_bench.chaos.operator import CommandFailed, Operator
 from dynamo_bench.chaos.plan import Log
-from dynamo_bench.chaos.run import run_in_temporary_directory
+from dynamo_bench.chaos.runner import run_in_temporary_directory
 from dynamo_bench.harness.cluster import NODES, CannotMeasure, free_base_port
 from dynamo_bench.harness.concurrency import for_each, run_both
 from dynamo_bench.harness.dynamodb import ConnectionPool
