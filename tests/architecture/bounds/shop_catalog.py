@@ -27,7 +27,7 @@ SHOP_CATALOG: tuple[Bound, ...] = (
         (
             "dynamo_shop.services.catalog.reader:CACHED_PRODUCTS_MAX",
             "dynamo_shop.services.catalog.reader:CACHED_LISTS_MAX",
-            "dynamo_shop.services.review.servicer:CACHED_PRODUCTS_MAX",
+            "dynamo_shop.services.review.reader:CACHED_PRODUCTS_MAX",
             "dynamo_shop.services.media.servicer:CACHED_FILES_MAX",
         ),
         "the least recently used is evicted",

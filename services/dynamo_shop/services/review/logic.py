@@ -1,7 +1,8 @@
 """Review validation, encoding and aggregation."""
 
 import hashlib
-from collections.abc import Iterable
+from collections.abc import Sequence
+from operator import mul
 from typing import Any, NamedTuple
 
 from dynamo_protos.shop import review_pb2
@@ -69,13 +70,13 @@ def parse_review(proto: review_pb2.Review) -> Review:
     return Review(proto.product_id, proto.user_id, proto.stars, *texts)
 
 
-def aggregate(product_id: str, reviews: Iterable[Review]) -> review_pb2.Rating:
-    stars = [review.stars for review in reviews if not review.hidden]
+def build_rating(product_id: str, histogram: Sequence[int]) -> review_pb2.Rating:
+    count, stars = sum(histogram), sum(map(mul, STARS, histogram))
     return review_pb2.Rating(
         product_id=product_id,
-        count=len(stars),
-        average=sum(stars) / len(stars) if stars else 0,
-        histogram=map(stars.count, STARS),
+        count=count,
+        average=stars / count if count else 0,
+        histogram=histogram,
     )
 
 

@@ -3,14 +3,12 @@
     shop_review           product id, user id  -> review (the key allows one per user and product)
     shop_review_of_user   user id, product id  -> nothing (index for export and erasure)
 
-A rating is counted from the product's reviews and never stored, so it cannot drift from them. The
-index entry is written before the review and deleted after it.
+The index entry is written before the review and deleted after it.
 """
 
 import asyncio
 import re
 from collections.abc import Callable
-from functools import partial
 from typing import Any
 
 from dynamo_protos.shop import (
@@ -33,24 +31,21 @@ from dynamo_shop.runtime.peers import call_peer
 from dynamo_shop.runtime.service import Service, ServiceHost
 from dynamo_shop.runtime.traffic import Traffic
 from dynamo_shop.services.review.logic import (
-    Review,
-    aggregate,
     as_value,
+    build_rating,
     from_value,
     parse_review,
     to_proto,
 )
+from dynamo_shop.services.review.reader import NEWEST, REVIEWS, ReviewReader
 from dynamo_shop.store.paging import parse_limit
 from dynamo_shop.store.tables import TableSpec
-from dynamo_shop.util.cache import Cache
 from dynamo_shop.util.deadline import Deadline
 
-REVIEWS = TableSpec("shop_review", "strong")
 REVIEWS_OF_USER = TableSpec("shop_review_of_user", "lww", must_survive_region=True)
 
 REVIEWS_MAX = 2_000
-"""Per product. Raising it slows the first read of a popular product's rating."""
-CACHED_PRODUCTS_MAX, CACHE_TTL_S = 500, 30.0
+"""Per product. Raising it slows the later pages of a popular product's reviews."""
 PAGE_DEFAULT, PAGE_MAX = 20, 100
 RATINGS_MAX = 50
 VERIFIED_PAGES = 5
@@ -64,7 +59,7 @@ class ReviewService(review_pb2_grpc.ReviewServiceServicer):
         self._of_user = host.tables.table(REVIEWS_OF_USER.name)
         self._catalog = host.peers.stub("catalog", catalog_pb2_grpc.CatalogServiceStub)
         self._orders = host.peers.stub("order", order_pb2_grpc.OrderServiceStub)
-        self._cache = Cache[str, list[Review]](CACHED_PRODUCTS_MAX, CACHE_TTL_S)
+        self._reader = ReviewReader(host)
 
     @write_rpc
     async def PutReview(
@@ -75,8 +70,8 @@ class ReviewService(review_pb2_grpc.ReviewServiceServicer):
         product_id, user_id = review.product_id, review.user_id
         get = catalog_pb2.GetProductRequest(product_id=product_id)
         await call_peer(self._catalog.GetProduct, get, deadline.left_ms())
-        others = sum(each.user_id != user_id for each in await self._list(product_id, deadline))
-        if others >= REVIEWS_MAX:
+        stored = await self._reader.list_all(product_id, deadline)
+        if sum(each.user_id != user_id for each in stored) >= REVIEWS_MAX:
             raise LimitExceeded(f"{product_id} has {REVIEWS_MAX:,} reviews and takes no more")
         review = review._replace(
             verified_purchase=await self._has_ordered(user_id, product_id, deadline),
@@ -126,7 +121,10 @@ class ReviewService(review_pb2_grpc.ReviewServiceServicer):
         check_id("product_id", request.product_id)
         limit = parse_limit(request.limit, PAGE_DEFAULT, PAGE_MAX)
         after = _parse_token(request.page_token)
-        reviews = await self._list(request.product_id, Deadline(timeout_ms))
+        id, deadline, reader = request.product_id, Deadline(timeout_ms), self._reader
+        summary = await reader.summarize(id, deadline)
+        needs_all = after or request.include_hidden or limit >= NEWEST
+        reviews = await (reader.list_all if needs_all else reader.list_newest)(id, deadline)
         rest = [
             review
             for review in reviews
@@ -136,7 +134,7 @@ class ReviewService(review_pb2_grpc.ReviewServiceServicer):
         return review_pb2.ListProductReviewsResponse(
             reviews=map(to_proto, rest[:limit]),
             next_page_token="{}-{}".format(*rest[limit - 1].position) if rest[limit:] else "",
-            rating=aggregate(request.product_id, reviews),
+            rating=build_rating(id, summary.histogram),
         )
 
     @read_rpc
@@ -148,8 +146,9 @@ class ReviewService(review_pb2_grpc.ReviewServiceServicer):
             raise InvalidArgument("product_ids", f"give at most {RATINGS_MAX} product_ids")
         for id in ids:
             check_id("product_ids", id)
-        reviews = await asyncio.gather(*(self._list(id, deadline) for id in ids))
-        return review_pb2.BatchGetRatingsResponse(ratings=map(aggregate, ids, reviews))
+        summaries = await asyncio.gather(*(self._reader.summarize(id, deadline) for id in ids))
+        histograms = (each.histogram for each in summaries)
+        return review_pb2.BatchGetRatingsResponse(ratings=map(build_rating, ids, histograms))
 
     @read_rpc
     async def ExportUserData(
@@ -174,16 +173,6 @@ class ReviewService(review_pb2_grpc.ReviewServiceServicer):
                 await self._delete(id, request.user_id, deadline)
         return privacy_pb2.Erasure()
 
-    async def _list(self, product_id: str, deadline: Deadline) -> list[Review]:
-        """Return all of a product's reviews, newest first."""
-        return await self._cache.get(product_id, partial(self._load, product_id, deadline))
-
-    async def _load(self, product_id: str, deadline: Deadline) -> list[Review]:
-        entries = self._reviews.query(product_id, timeout_ms=deadline.left_ms())
-        reviews = [from_value(entry.value) async for entry in entries]
-        reviews = [review for review in reviews if not review.is_withdrawn]
-        return sorted(reviews, key=lambda review: review.position, reverse=True)
-
     async def _list_reviewed(self, user_id: str, after: str, deadline: Deadline) -> list[str]:
         check_id("user_id", user_id)
         entries = self._of_user.query(
@@ -194,19 +183,15 @@ class ReviewService(review_pb2_grpc.ReviewServiceServicer):
     async def _update(
         self, product_id: str, user_id: str, change: Callable[[Any], Any], deadline: Deadline
     ) -> review_pb2.Review:
-        try:
+        async with self._reader.changing(product_id, deadline):
             item = await self._reviews.update(
                 product_id, change, sort_key=user_id, timeout_ms=deadline.left_ms()
             )
-        finally:
-            self._cache.invalidate(product_id)
         return to_proto(from_value(item.value))
 
     async def _delete(self, product_id: str, user_id: str, deadline: Deadline) -> None:
-        try:
+        async with self._reader.changing(product_id, deadline):
             await self._reviews.delete(product_id, sort_key=user_id, timeout_ms=deadline.left_ms())
-        finally:
-            self._cache.invalidate(product_id)
         with after_first_write():
             await self._of_user.delete(user_id, sort_key=product_id, timeout_ms=deadline.left_ms())
 

@@ -8,10 +8,13 @@ from typing import Any
 import pytest
 from shop_catalog import confirm_order, product, put_products, refusal
 from shop_server import FakeTables, running_shop
+from shop_simulation import SimulatedShop
+from virtual_loop import passing, run_virtually
 
 from dynamo_protos.shop import privacy_pb2, review_pb2_grpc
 from dynamo_protos.shop import review_pb2 as pb
 from dynamo_shop.domain.settings import Feature
+from dynamo_shop.services.review import logic, reader
 
 
 @pytest.fixture
@@ -103,3 +106,39 @@ async def test_reviews_are_exported_and_erased(shop: Any) -> None:
         assert not (await shop.reviews.EraseUserData(ann)).pending
     assert "ann" not in repr(shop.tables.dump())
     assert (await page(shop)).rating.average == 2
+
+
+def test_a_popular_product_is_rated_from_its_summary_which_misses_no_change() -> None:
+    async def run() -> None:
+        simulated, rows = SimulatedShop(1, faults=0.0, services=("review",)), list[bytes]()
+        table, stub = simulated.store.strong("shop_review"), simulated.start().stub("review", None)
+        for number in range(100):
+            review = logic.Review("mug", f"u{number}", 1 + number % 2, "", "", "", False, False)
+            value = logic.as_value(review._replace(written_ms=number))
+            await table.put("mug", value, sort_key=review.user_id)
+        query = table.query
+
+        async def count_rows(key: str, **options: Any) -> Any:
+            async for entry in query(key, **options):
+                rows.append(entry.sort_key)
+                yield entry
+
+        async def read_later() -> tuple[list[int], str, bool]:
+            await passing(reader.CACHE_TTL_S + 1)
+            rows.clear()
+            first = await stub.ListProductReviews(pb.ListProductReviewsRequest(product_id="mug"), 5)
+            assert (len(first.reviews), bool(first.next_page_token)) == (20, True)
+            return first.rating.histogram[:2], first.reviews[0].user_id, len(rows) <= reader.NEWEST
+
+        table.query = count_rows
+        assert await read_later() == ([50, 50], "u99", False)
+        assert await read_later() == ([50, 50], "u99", True)
+        await stub.DeleteReview(pb.DeleteReviewRequest(product_id="mug", user_id="u99"), 5)
+        assert "u99" not in repr(simulated.store.dump())
+        assert await read_later() == ([50, 49], "u98", False)
+        await table.delete("mug", sort_key="u98")  # as a write that is still in flight
+        await passing(reader.WRITE_MS / 1000)
+        assert await read_later() == ([49, 49], "u97", False)
+        assert await read_later() == ([49, 49], "u97", True)
+
+    run_virtually(run())
