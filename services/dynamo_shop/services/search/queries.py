@@ -5,7 +5,6 @@ Queries are built from analyzed words. A user's text never reaches tantivy's que
 
 from array import array
 from collections.abc import Iterable, Iterator, Sequence
-from copy import copy
 from difflib import SequenceMatcher
 from typing import Any, NamedTuple
 
@@ -13,6 +12,8 @@ import tantivy
 from tantivy import Occur, Query
 
 from dynamo_protos.shop import catalog_pb2, search_pb2
+from dynamo_shop.domain.products.results import ALL_FACET_VALUES, FACET_VALUES
+from dynamo_shop.services.search.facets import FacetCounter, match_any, require
 from dynamo_shop.services.search.ranking import Candidates
 from dynamo_shop.services.search.schema import (
     ANALYZERS,
@@ -26,12 +27,8 @@ from dynamo_shop.services.search.schema import (
 
 RESULTS_MAX = 1_000
 """Matches that are ranked and can be paged through. Raising it slows every search."""
-FACET_VALUES = 30
 SUGGESTIONS = 8
 _CORRECTION_SAMPLE = 20
-_ALTERNATIVES_SAMPLE = 300
-"""All attributes share one field, so one attribute's values are picked from this many."""
-_GROUPS = {"groups": {"cardinality": {"field": "group_key"}}}
 _PRICE_ORDERS = {
     search_pb2.SEARCH_SORT_PRICE_ASCENDING: tantivy.Order.Asc,
     search_pb2.SEARCH_SORT_PRICE_DESCENDING: tantivy.Order.Desc,
@@ -57,6 +54,7 @@ class Criteria(NamedTuple):
     """Empty accepts every price."""
     market: str
     sort: search_pb2.SearchSort.ValueType
+    all_facet_values: bool = False
 
 
 class Matches(NamedTuple):
@@ -78,7 +76,7 @@ class IndexReader:
         self._schema, self._searcher = schema, searcher
         terms = searcher.terms_with_prefix("currency", "", Query.all_query())
         self.currency_codes = sorted(term for term, count in terms if count)
-        self._has_groups = self._has_match(self._term("grouped", "yes"))
+        self._facets = FacetCounter(schema, searcher)
 
     def __len__(self) -> int:
         return self._searcher.num_docs
@@ -112,11 +110,10 @@ class IndexReader:
             hits = result.hits
             if result.count > RESULTS_MAX and best_sellers:
                 popular = Query.term_set_query(self._schema, "key", best_sellers)
-                hits += self._searcher.search(_filter(query, [popular]), len(best_sellers)).hits
+                hits += self._searcher.search(require(query, [popular]), len(best_sellers)).hits
         summary.total = result.count
-        self._count_values(query, FACETS, summary)
-        for group in _group_filters(criteria):
-            self._count_alternatives(self._restrict(text, criteria, ignore=group), group, summary)
+        for facet in FACETS:
+            getattr(summary, facet).extend(self._count_facet(facet, text, criteria, result.count))
         addresses = [address for _, address in hits]
         read: Any = self._searcher.fast_field_values
         columns: list[Any] = [array("q", read(name, addresses)) for name in KEYS]
@@ -124,7 +121,7 @@ class IndexReader:
         candidates = Candidates(*columns)
         summary.grouped_total = len(set(candidates.group_keys))
         if result.count > RESULTS_MAX:
-            estimate = result.count - self._count_extra_variants(query)
+            estimate = self._facets.count_groups(query, result.count)
             summary.grouped_total = max(summary.grouped_total, estimate)
         return Matches(candidates, summary)
 
@@ -173,14 +170,14 @@ class IndexReader:
     def _restrict(self, text: Query, criteria: Criteria, ignore: _Group | None = None) -> Query:
         """Apply the filters. A group's values are alternatives; all groups must match."""
         filters = [
-            Query.term_set_query(self._schema, group.facet, values)
+            match_any(self._schema, group.facet, values)
             for group, values in _group_filters(criteria).items()
             if group != ignore
         ]
         if criteria.prices:
             ranges = [(Occur.Should, self._match_price(each)) for each in criteria.prices]
             filters.append(Query.boolean_query(ranges))
-        query = _filter(text, filters)
+        query = require(text, filters)
         if criteria.market:
             return query.and_must_not_match(self._term("unavailable_in", criteria.market))
         return query
@@ -188,54 +185,30 @@ class IndexReader:
     def _match_price(self, prices: PriceRange) -> Query:
         kind = tantivy.FieldType.Float
         within = Query.range_query(self._schema, "price", kind, prices.low, prices.high)
-        return _filter(self._term("currency", prices.currency_code), [within])
+        return require(self._term("currency", prices.currency_code), [within])
 
-    def _count_extra_variants(self, query: Query) -> int:
-        """Estimate how many matches share a group with an earlier one."""
-        variants = _filter(query, [self._term("grouped", "yes")])
-        found: Any = self._searcher.search(variants, 1)
-        groups = self._searcher.aggregate(variants, _GROUPS)["groups"]["value"]
-        return max(0, int(found.count - round(groups or 0)))
-
-    def _count_values(
-        self,
-        query: Query,
-        facets: Sequence[str],
-        summary: search_pb2.SearchResponse,
-        size: int = FACET_VALUES,
-    ) -> None:
-        """Set the counts of these facets in `summary`, in one pass over the matches."""
-        request = {facet: {"terms": {"field": facet, "size": size}} for facet in facets}
-        for facet, result in self._searcher.aggregate(query, request).items():
-            counts = sorted((-b["doc_count"], b["key"]) for b in result["buckets"])
-            extra = self._count_extra_variants_by_value(query, facet) if counts else {}
-            for count, value in counts:
-                grouped = max(1, -count - extra.get(value, 0))
-                getattr(summary, facet).add(value=value, count=-count, grouped_count=grouped)
-
-    def _count_extra_variants_by_value(self, query: Query, facet: str) -> dict[str, int]:
-        if not self._has_groups:
-            return {}
-        variants = _filter(query, [self._term("grouped", "yes")])
-        request = {
-            facet: {"terms": {"field": facet, "size": _ALTERNATIVES_SAMPLE}, "aggs": _GROUPS}
-        }
-        return {
-            bucket["key"]: max(0, bucket["doc_count"] - round(bucket["groups"]["value"]))
-            for bucket in self._searcher.aggregate(variants, request)[facet]["buckets"]
-        }
-
-    def _count_alternatives(
-        self, query: Query, group: _Group, summary: search_pb2.SearchResponse
-    ) -> None:
-        """Replace a group's counts in `summary` with those of a query that ignores its filter."""
-        wider = search_pb2.SearchResponse()
-        self._count_values(query, [group.facet], wider, _ALTERNATIVES_SAMPLE)
-        old, new = getattr(summary, group.facet), getattr(wider, group.facet)
-        own = [each for each in new if each.value.startswith(group.prefix)]
-        kept = [copy(each) for each in old if not each.value.startswith(group.prefix)]
-        del old[:]
-        old.extend(sorted(own[:FACET_VALUES] + kept, key=lambda each: (-each.count, each.value)))
+    def _count_facet(
+        self, facet: str, text: Query, criteria: Criteria, matches: int
+    ) -> list[search_pb2.FacetCount]:
+        """The values of a filtered group are counted with a query that ignores its filter."""
+        limit = ALL_FACET_VALUES if criteria.all_facet_values else FACET_VALUES
+        filtered = [group for group in _group_filters(criteria) if group.facet == facet]
+        prefixes, found = tuple(group.prefix for group in filtered), []
+        for group in filtered if "" in prefixes else [None, *filtered]:
+            query = self._restrict(text, criteria, ignore=group)
+            total = len(self) if group else matches
+            counts = self._facets.count_values(
+                query, total, facet, group.prefix if group else "", limit
+            )
+            counts = {
+                value: n for value, n in counts.items() if group or not value.startswith(prefixes)
+            }
+            grouped = self._facets.count_groups_by_value(query, facet, counts)
+            found += [
+                search_pb2.FacetCount(value=value, count=count, grouped_count=grouped[value])
+                for value, count in counts.items()
+            ]
+        return sorted(found, key=lambda each: (-each.count, each.value))
 
     def _term(self, field: str, value: str | int) -> Query:
         return Query.term_query(self._schema, field, value, "freq")
@@ -255,12 +228,6 @@ def _group_filters(criteria: Criteria) -> dict[_Group, list[str]]:
             prefix = value.partition(":")[0] + ":" if facet == "attributes" else ""
             groups.setdefault(_Group(facet, prefix), []).append(value)
     return groups
-
-
-def _filter(query: Query, filters: Sequence[Query]) -> Query:
-    """Require the filters without letting them affect the score."""
-    unscored = [(Occur.Must, Query.const_score_query(each, 0.0)) for each in filters]
-    return Query.boolean_query([(Occur.Must, query), *unscored]) if filters else query
 
 
 def _measure_likeness(typed: str, word: str) -> float:

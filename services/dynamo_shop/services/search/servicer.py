@@ -170,7 +170,14 @@ class SearchService(search_pb2_grpc.SearchServiceServicer):
         market = parse_market(request.market)
         is_browsing = not request.query.strip()
         prices = await build_ranges(low, high, self._get_reader().currency_codes, deadline)
-        return Criteria(None if is_browsing else words, filters, prices, market, request.sort)
+        return Criteria(
+            None if is_browsing else words,
+            filters,
+            prices,
+            market,
+            request.sort,
+            request.all_facet_values,
+        )
 
     def _render(
         self, reader: IndexReader, ranking: Ranking, at: int, criteria: Criteria

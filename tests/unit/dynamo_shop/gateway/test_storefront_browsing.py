@@ -263,3 +263,14 @@ async def test_pages_survive_their_optional_services(tmp_path: Path) -> None:
         async with without_services(web, "catalog", "search") as down:
             assert "Products cannot be loaded" in (await Shopper(down).open("/")).text
             assert "127.0.0.1" not in (await Shopper(down).open("/product/mug", 503)).html
+
+
+async def test_every_category_and_filter_can_be_listed(tmp_path: Path) -> None:
+    async with running_storefront(tmp_path) as web, background_work(web.shop, "search"):
+        shelves = [f"shelf{n}" for n in range(40)]
+        await index(web, *(build_product(each, categories=[each], brand=each) for each in shelves))
+        guest = Shopper(web)
+        links = (await guest.open("/categories")).find_links("/search?category=shelf")
+        assert set(links) == {f"/search?category={each}" for each in shelves}
+        (more,) = (await guest.open("/search")).find_links("/search?all_filters=1")
+        assert len((await guest.open(more)).find_links(f"{more}&brand=shelf")) == len(shelves)

@@ -105,5 +105,5 @@ async def test_the_editor_and_the_api_publish_no_location(tmp_path: Path) -> Non
         media = await api.ok(
             "POST", "/api/admin/media", data=base64.b64encode(take_photo()).decode()
         )
-        assert source == f"/media/{media['media_id']}"
+        assert source == f"/media/{media['media_id']}/thumbnail"
         assert (await sam.client.get(source)).content == prepare_photo(take_photo())

@@ -37,7 +37,8 @@ from dynamo_shop.domain.settings import Feature
 from dynamo_shop.runtime.events import build_event, publish
 from dynamo_shop.runtime.peers import Peers
 from dynamo_shop.services.registry import SERVICES
-from dynamo_shop.services.search import indexer, queries, signals
+from dynamo_shop.services.search import facets, indexer, queries, signals
+from dynamo_shop.services.search.index import ProductIndex
 from dynamo_shop.services.search.ranking import (
     HALF_LIFE_MS,
     WEIGHTS,
@@ -388,3 +389,26 @@ async def test_views_of_indexed_products_lower_their_conversion(shop: Any) -> No
     conversions = [hit.features[-1] for hit in (await search(shop, "mug")).hits]
     assert conversions == pytest.approx([1 / 2, 1 / 3, 1 / 2], abs=0.001)
     assert list(shop.tables.dump()["shop_search_signal"]) == [(first.encode(), b"views")]
+
+
+@pytest.mark.parametrize("categories", [(), ("common",)])
+def test_a_broad_search_counts_products_exactly_and_samples_only_common_groups(
+    monkeypatch: pytest.MonkeyPatch, categories: tuple[str, ...]
+) -> None:
+    monkeypatch.setattr(facets, "SAMPLE_PRODUCTS", 1_000)
+    index, products = ProductIndex(None), []
+    for number in range(3_000):
+        name, group_id = "rare" if number < 8 else "common", f"g{number // 4}" * (number < 2_000)
+        products.append(product(f"p{number}", categories=[name], brand=name, group_id=group_id))
+    index.apply((each, 1.0) for each in products)
+    index.commit(b"")
+    products[-1].removed = True
+    index.apply([(products[-1], 1.0)])
+    index.commit(b"")
+    criteria = queries.Criteria(None, (categories, (), ()), (), "", pb.SEARCH_SORT_UNSPECIFIED)
+    summary = index.reader.search(criteria, []).summary
+    common, rare = summary.categories
+    assert (common.count, rare.count, rare.grouped_count) == (2_991, 8, 2)
+    assert [each.count for each in summary.brands] == [2_991, 8][: 2 - len(categories)]
+    for estimate in (summary.grouped_total, common.grouped_count):
+        assert estimate == pytest.approx(1_498, rel=0.1)

@@ -9,6 +9,7 @@ from starlette.responses import Response
 
 from dynamo_protos.shop.catalog_pb2 import Product
 from dynamo_shop.domain.money import Money, as_message
+from dynamo_shop.domain.products.results import FACET_VALUES
 from dynamo_shop.gateway.errors import HttpError
 from dynamo_shop.gateway.routes.catalog import LIST_FEATURED
 from dynamo_shop.gateway.routes.recommendation import FOR_YOU
@@ -73,8 +74,8 @@ async def show_home(view: View) -> Response:
 
 
 async def show_categories(view: View) -> Response:
-    await view.load_overview()
-    return await view.render("categories.html")
+    found = await view.run(SEARCH, limit=1, all_facet_values=True)
+    return await view.render("categories.html", categories=found.categories)
 
 
 async def show_results(view: View) -> Response:
@@ -85,6 +86,7 @@ async def show_results(view: View) -> Response:
         "brands": view.query.getlist("brand"),
         "attributes": view.query.getlist("attribute"),
         "sort": form["sort"] if form["sort"] and form["sort"] in SORTS else "unspecified",
+        "all_facet_values": bool(form["all_filters"]),
     }
     prices = {}
     for name in ("min_price", "max_price"):
@@ -111,6 +113,8 @@ async def show_results(view: View) -> Response:
         shown=_describe_shown(hits),
         ratings={id: rating for id, rating in rated.items() if rating},
         facets=_build_facets(view, found),
+        has_more_filters=not form["all_filters"]
+        and max(map(len, (found.categories, found.brands, found.attributes))) >= FACET_VALUES,
         criteria=form,
         sorts=SORTS,
     )
