@@ -404,6 +404,7 @@ class AdjustRequest(_message.Message):
     REQUEST_ID_FIELD_NUMBER: _builtins.int
     WAREHOUSE_ID_FIELD_NUMBER: _builtins.int
     EXPECTED_ON_HAND_FIELD_NUMBER: _builtins.int
+    VALIDATE_ONLY_FIELD_NUMBER: _builtins.int
     product_id: _builtins.str
     difference: _builtins.int
     """Negative to reduce the stock."""
@@ -414,6 +415,8 @@ class AdjustRequest(_message.Message):
     """Empty means `default`."""
     expected_on_hand: _builtins.int
     """Optional, for a count: FAILED_PRECONDITION with reason STOCK_CHANGED unless this is on_hand."""
+    validate_only: _builtins.bool
+    """Fail as the adjustment would, or return the unchanged stock."""
     def __init__(
         self,
         *,
@@ -423,10 +426,11 @@ class AdjustRequest(_message.Message):
         request_id: _builtins.str = ...,
         warehouse_id: _builtins.str = ...,
         expected_on_hand: _builtins.int | None = ...,
+        validate_only: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_expected_on_hand", b"_expected_on_hand", "expected_on_hand", b"expected_on_hand"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_expected_on_hand", b"_expected_on_hand", "difference", b"difference", "expected_on_hand", b"expected_on_hand", "product_id", b"product_id", "reason", b"reason", "request_id", b"request_id", "warehouse_id", b"warehouse_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_expected_on_hand", b"_expected_on_hand", "difference", b"difference", "expected_on_hand", b"expected_on_hand", "product_id", b"product_id", "reason", b"reason", "request_id", b"request_id", "validate_only", b"validate_only", "warehouse_id", b"warehouse_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__expected_on_hand: _TypeAlias = _typing.Literal["expected_on_hand"]  # noqa: Y015
     _WhichOneofArgType__expected_on_hand: _TypeAlias = _typing.Literal["_expected_on_hand", b"_expected_on_hand"]  # noqa: Y015

@@ -49,7 +49,7 @@ ROUTES = (
         "inventory.Adjust",
         "administer",
         "Add units to a warehouse, or remove them.",
-        accept=("difference", "warehouse_id", "expected_on_hand"),
+        accept=("difference", "warehouse_id", "expected_on_hand", "validate_only"),
         bind={"request_id": REQUEST_ID},
         handler=_check_first("inventory.Adjust", "warehouse_id"),
     ),

@@ -150,7 +150,9 @@ class InventoryService(inventory_pb2_grpc.InventoryServiceServicer):
         shares, deadline = _assign(request.warehouse_id, request.difference), Deadline(timeout_ms)
         id, seen = request.request_id, request.expected_on_hand
         expected = seen if request.HasField("expected_on_hand") else None
-        return await self._adjust(request.product_id, shares, id, deadline, expected)
+        return await self._adjust(
+            request.product_id, shares, id, deadline, expected, request.validate_only
+        )
 
     @write_rpc
     async def Transfer(
@@ -241,6 +243,7 @@ class InventoryService(inventory_pb2_grpc.InventoryServiceServicer):
         request_id: str,
         deadline: Deadline,
         expected_on_hand: int | None = None,
+        validate_only: bool = False,
     ) -> inventory_pb2.Stock:
         check_id("request_id", request_id)
         difference, now_ms = sum(shares.values()), self._wall_ms()
@@ -251,6 +254,11 @@ class InventoryService(inventory_pb2_grpc.InventoryServiceServicer):
                 raise FailedPrecondition("STOCK_CHANGED", message)
             return stock.apply_change(difference, request_id, now_ms, shares)
 
+        if validate_only:
+            check_id("product_id", product_id)
+            (stock,) = await self._reservations.stocks([product_id], deadline)
+            apply(stock)
+            return render_stock(product_id, stock, now_ms)
         return await self._change(product_id, apply, deadline)
 
     async def _change(

@@ -309,3 +309,16 @@ async def test_the_standard_shipping_rate_cannot_be_removed(web: Web, sam: Shopp
     (rate,) = (await web.call("shipping.GetRates")).rates
     await sam.open(f"/staff/shipping?edit={hash_message(rate)}")
     assert "Keep at least one rate" in (await sam.submit("/rates", 422, option="Fast")).text
+
+
+async def test_a_count_that_the_inventory_refuses_saves_nothing(web: Web, sam: Shopper) -> None:
+    before = await read_product(web)
+    quota = {"product_id": "mug", "channel": "market", "units": 5, "request_id": "q"}
+    await web.call("inventory.SetQuota", **quota)
+    await sam.open(MUG)
+    await expect_refusal(sam, "/edit", "stock", brand="B", stock="4")
+    assert "quota" in sam.page.text
+    await web.call(
+        "inventory.Adjust", product_id="mug", difference=1, request_id="r", validate_only=True
+    )
+    assert await read_product(web) == before

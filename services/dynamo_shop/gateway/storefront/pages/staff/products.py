@@ -10,7 +10,7 @@ from starlette.responses import Response
 from dynamo_protos.shop.catalog_pb2 import Product, StoredProduct
 from dynamo_protos.shop.inventory_pb2 import Stock
 from dynamo_shop.domain.errors import InvalidArgument
-from dynamo_shop.domain.ids import DEFAULT_WAREHOUSE, check_id
+from dynamo_shop.domain.ids import check_id
 from dynamo_shop.domain.json_messages import to_json
 from dynamo_shop.domain.products.offers import is_offer
 from dynamo_shop.gateway.errors import HttpError, invalid, not_found
@@ -138,7 +138,7 @@ async def _save(view: View) -> Response:
         raise invalid({"price": "somebody else has changed the currency; check the amounts"})
     fields, schedule = _parse(view, changed, product)
     if (units := fields.pop("stock", None)) is not None:
-        _check_stock(stock, units)
+        await _set_stock(view, stock, units, validate_only=True)
     if product.group_id and "attributes" in fields:
         others = [each for each in await _list_variants(view, product) if each is not product]
         name = name_variant(name_group(product), fields["attributes"], others)
@@ -257,20 +257,15 @@ def _is_repeat(product: Product, fields: dict[str, Any]) -> bool:
     return not product.removed and all(stored[name] == value for name, value in fields.items())
 
 
-def _check_stock(stock: Stock, units: int) -> None:
-    if units < stock.held:
-        raise invalid({"stock": f"checkouts in progress hold {stock.held:,}; enter at least that"})
-    if stock.on_hand - units > stock.warehouses.get(DEFAULT_WAREHOUSE, 0):
-        raise invalid({"stock": "other warehouses have these units; remove them under Stock"})
-
-
-async def _set_stock(view: View, stock: Stock, units: int) -> None:
+async def _set_stock(view: View, stock: Stock, units: int, validate_only: bool = False) -> None:
     if difference := units - stock.on_hand:
         view.visit.idempotency_key = f"{view.form['key'][:32]}/{stock.on_hand}/{units}"
-        id, seen = stock.product_id, stock.on_hand
+        id, terms = stock.product_id, {"difference": difference, "expected_on_hand": stock.on_hand}
         try:
-            await view.run(ADJUST, product_id=id, difference=difference, expected_on_hand=seen)
+            await view.run(ADJUST, product_id=id, **terms, validate_only=validate_only)
         except HttpError as error:
+            if error.reason in ("HELD", "OUT_OF_STOCK", "FULL"):
+                raise invalid({"stock": str(error)}) from None
             if error.reason != "STOCK_CHANGED":
                 raise
             if (on_hand := (await _read_stock(view, id)).on_hand) != units:
