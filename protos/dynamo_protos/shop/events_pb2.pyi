@@ -147,8 +147,13 @@ class ReadGroupRequest(_message.Message):
     RENEW_FIELD_NUMBER: _builtins.int
     topic: _builtins.str
     group: _builtins.str
+    """A name, or NAME/I/N for the I-th (from 0) of 2 to 16 partitions of its keys. Each partition has
+    its own active member. N may change at any time.
+    """
     member: _builtins.str
-    """A random id for this run of the consumer."""
+    """A random id for this run of the consumer, the same for all partitions, which members then share
+    evenly.
+    """
     position: _builtins.int
     """The last response's position: its events are handled, except for `failed`."""
     wait_ms: _builtins.int

@@ -127,6 +127,14 @@ CANCEL_WINDOW_S = declare(
 MANUAL_PICKING = declare(
     "warehouse.manual_picking", False, "Turn the simulated worker off; staff pack each order."
 )
+EVENT_PARTITIONS = declare(
+    "events.partitions",
+    1,
+    "How many processes can share the handling of events. Above 1, each topic is also spread over "
+    "the store for good, which releases up to 0.3.0 cannot read. Raising it adds checkpoints.",
+    low=1,
+    high=16,
+)
 REPLENISHMENT_MODE = declare(
     "replenishment.mode",
     "propose",

@@ -7,6 +7,7 @@ TOPIC.GROUP, from which they are retried until they become dead letters.
 
 import asyncio
 import secrets
+from asyncio import FIRST_COMPLETED
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 
@@ -17,6 +18,7 @@ from dynamo_client import DynamoError
 from dynamo_protos.shop import events_pb2, events_pb2_grpc, order_pb2
 from dynamo_protos.shop.events_pb2 import Event
 from dynamo_shop.domain.errors import PeerFailed, ShopError
+from dynamo_shop.domain.settings import EVENT_PARTITIONS
 from dynamo_shop.runtime import tracing
 from dynamo_shop.runtime.peers import Peers, call_peer
 from dynamo_shop.runtime.service import ServiceHost
@@ -40,7 +42,7 @@ CATCH_UP_BATCHES = 32
 WAIT_MS, TIMEOUT_MS = 10_000, 5_000
 RENEW_S = 3.5
 """How often a busy handler's lease is renewed. Must be well below the lease."""
-RETRY_S = 1.0
+RETRY_S, SETTING_POLL_S = 1.0, 10.0
 KEY_CONCURRENCY = 32
 """Keys handled at once, which share the store's packets and disk syncs. Raising it lets a backlog
 use more of a process's call slots."""
@@ -88,8 +90,26 @@ async def consume(
     kinds: Sequence[str] = (),
     pace_s: float = PACE_S,
 ) -> None:
-    """Pass each event to `handler` until cancelled: keys concurrently, and each key in order."""
-    await _Consumer(host.peers, topic, group, handler, None).run(kinds, pace_s)
+    """Pass each event to `handler` until cancelled: keys concurrently, and each key in order.
+
+    Processes share the keys in as many parts as `events.partitions` says.
+    """
+    while True:
+        total, member = host.flags.get(EVENT_PARTITIONS), secrets.token_hex(8)
+        names = [f"{group}/{number}/{total}" for number in range(total)] if total > 1 else [group]
+        consumers = (_Consumer(host.peers, topic, name, member, handler, None) for name in names)
+        tasks = [asyncio.create_task(each.run(kinds, pace_s)) for each in consumers]
+        try:
+            while total == host.flags.get(EVENT_PARTITIONS):
+                failed, _ = await asyncio.wait(
+                    tasks, timeout=SETTING_POLL_S, return_when=FIRST_COMPLETED
+                )
+                for task in failed:
+                    task.result()
+        finally:
+            for task in tasks:
+                task.cancel()
+            await asyncio.wait(tasks)
 
 
 async def consume_batches(
@@ -100,18 +120,29 @@ async def consume_batches(
     kinds: Sequence[str] = (),
     pace_s: float = PACE_S,
 ) -> None:
-    """Pass batches to `handler` until cancelled. A failed batch is repeated event by event."""
-    await _Consumer(host.peers, topic, group, lambda e: handler([e]), handler).run(kinds, pace_s)
+    """Pass batches to `handler` until cancelled. A failed batch is repeated event by event.
+
+    One process at a time gets all events, so the handler may track offsets.
+    """
+    member = secrets.token_hex(8)
+    consumer = _Consumer(host.peers, topic, group, member, lambda e: handler([e]), handler)
+    await consumer.run(kinds, pace_s)
 
 
 class _Consumer:
     def __init__(
-        self, peers: Peers, topic: str, group: str, one: Handler, many: BatchHandler | None
+        self,
+        peers: Peers,
+        topic: str,
+        group: str,
+        member: str,
+        one: Handler,
+        many: BatchHandler | None,
     ) -> None:
         self._peers, self._one, self._many = peers, one, many
         self._stub = peers.stub(PEER, events_pb2_grpc.EventsServiceStub)
-        self._names = topic, group, secrets.token_hex(8)
-        self._name = f"{topic}.{group}"
+        self._names = topic, group, member
+        self._name = f"{topic}.{group.partition('/')[0]}"
 
     async def run(self, kinds: Sequence[str], pace_s: float) -> None:
         if self._peers.missing(PEER):

@@ -1,6 +1,6 @@
 """Consumer groups: a checkpoint and a lease each, and a queue for events that failed.
 
-    shop_event_group    topic; group -> position, member, lease expiry
+    shop_event_group    topic; group or partition -> position, member, lease expiry
 
 Invariant: every event up to the stored position has been handled or is in the group's queue. The
 lease only avoids duplicate work. It is taken when there is something to deliver, so an idle group
@@ -8,7 +8,7 @@ writes nothing.
 """
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from typing import Any, NamedTuple
 
@@ -20,6 +20,12 @@ from dynamo_shop.domain.errors import MalformedRecord
 from dynamo_shop.runtime.service import ServiceHost
 from dynamo_shop.services.events.log import TopicLog
 from dynamo_shop.services.events.logic import EVENTS_MAX, matches_any
+from dynamo_shop.services.events.partitions import (
+    GroupPartition,
+    merge_positions,
+    parse_partition,
+    should_take_over,
+)
 from dynamo_shop.services.events.queues import (
     RESPONSE_BYTES_MAX,
     MessageQueues,
@@ -59,21 +65,24 @@ class ConsumerGroups:
     async def read(
         self, log: TopicLog, request: ReadGroupRequest, wait_ms: float, deadline: Deadline
     ) -> ReadGroupResponse:
-        queue, until_ms = f"{request.topic}.{request.group}", self._wall_ms() + wait_ms
+        partition, until_ms = parse_partition(request.group), self._wall_ms() + wait_ms
         group = self._cache.get((request.topic, request.group))
-        if group is None or group.member != request.member:
+        if group is None or (group.member != request.member and log.is_beyond(group.position)):
             group = await self._load(request, deadline)
         await self._divert(request, request.failed, deadline)
         position = max(group.position, request.position)
-        window = (
-            await self._queues.peek(queue, deadline) if request.failed or request.backlog else []
-        )
-        response = ReadGroupResponse(position=position, backlog=len(window))
+        may_have_failed = request.failed or request.backlog
+        queued = await self._queues.peek(_name_queue(request), deadline) if may_have_failed else []
+        window = [each for each in queued if partition.has(each.message.event)]
+        is_full = len(queued) >= BACKLOG_MAX
+        response = ReadGroupResponse(position=position, backlog=len(queued))
         is_unsaved = position > group.position
         if is_unsaved:
             save_ms = group.until_ms - LEASE_MS + CHECKPOINT_MS
             wait_ms = min(wait_ms, save_ms - self._wall_ms() + 2)
-        has_work = request.renew or await self._wait(log, position, window, wait_ms, deadline)
+        has_work = request.renew or await self._wait(
+            log, position, window, is_full, wait_ms, deadline
+        )
         if not (has_work or is_unsaved):
             return response
         held = await self._hold(request, group, position, deadline)
@@ -82,7 +91,7 @@ class ConsumerGroups:
         if request.member != held.member or request.member != group.member:
             response.backlog = 1  # the next call looks for another member's failures
         elif not request.renew:
-            if len(window) < BACKLOG_MAX:
+            if not is_full:
                 await self._add_events(log, request, window, response, deadline)
             response.retries.extend(await self._queues.receive(window, deadline))
         return response
@@ -97,7 +106,9 @@ class ConsumerGroups:
 
     async def read_positions(self, topic: str, deadline: Deadline) -> dict[str, int]:
         entries = self._table.query(topic, timeout_ms=deadline.left_ms())
-        return {e.sort_key.decode(): _decode(e.value, 0).position async for e in entries}
+        return _merge(
+            {parse_partition(e.sort_key.decode()): _decode(e.value, 0) async for e in entries}
+        )
 
     async def list_topics(self) -> set[str]:
         return {entry.key.decode() async for entry in self._table.scan()}
@@ -107,6 +118,7 @@ class ConsumerGroups:
         log: TopicLog,
         position: int,
         window: Sequence[StoredMessage],
+        is_full: bool,
         wait_ms: float,
         deadline: Deadline,
     ) -> bool:
@@ -114,7 +126,7 @@ class ConsumerGroups:
         due_ms = min((each.message.visible_ms for each in select_heads(window)), default=None)
         if due_ms is not None:
             wait_ms = min(wait_ms, due_ms - self._wall_ms() + 1)
-        if len(window) >= BACKLOG_MAX:
+        if is_full:
             await asyncio.sleep(max(0, wait_ms) / 1000)
         elif await log.wait_beyond(position, wait_ms, deadline):
             return True
@@ -152,10 +164,11 @@ class ConsumerGroups:
     ) -> None:
         """Add whole batches to the response. Events behind a failed one join it in the queue."""
         blocked = {each.message.event.key for each in window} - {""}
-        kinds, size = list(request.kinds), 0
+        kinds, size, partition = list(request.kinds), 0, parse_partition(request.group)
         events: list[Event] = []
         for batch in await log.read(response.position, deadline):
-            matching = [e for e in batch.events if not kinds or matches_any(kinds, e.kind)]
+            own = filter(partition.has, batch.events)
+            matching = [e for e in own if not kinds or matches_any(kinds, e.kind)]
             if size > RESPONSE_BYTES_MAX or len(events) + len(matching) > EVENTS_MAX:
                 break
             events += matching
@@ -168,14 +181,32 @@ class ConsumerGroups:
     ) -> None:
         if events:
             by_id = {message_id_of(request.topic, event): event for event in events}
-            await self._queues.add(f"{request.topic}.{request.group}", by_id, deadline)
+            await self._queues.add(_name_queue(request), by_id, deadline)
 
     async def _load(self, request: ReadGroupRequest, deadline: Deadline) -> GroupState:
-        item = await self._table.get(
-            request.topic, sort_key=request.group, timeout_ms=deadline.left_ms()
-        )
-        group = self._cache[request.topic, request.group] = _decode(item.get(), item.version)
+        """For a new member, skip what other partitions have passed, and end a lease to take."""
+        own, now_ms = parse_partition(request.group), self._wall_ms()
+        entries = self._table.query(request.topic, prefix=own.group, timeout_ms=deadline.left_ms())
+        states = {
+            parse_partition(e.sort_key.decode()): _decode(e.value, e.version) async for e in entries
+        }
+        group = states.get(own, GroupState())
+        if group.member != request.member:
+            group = group._replace(position=max(group.position, _merge(states).get(own.group, 0)))
+            holders = {each: held.member for each, held in states.items() if held.until_ms > now_ms}
+            if should_take_over(own, request.member, holders):
+                group = group._replace(until_ms=0)
+        self._cache[request.topic, request.group] = group
         return group
+
+
+def _merge(states: Mapping[GroupPartition, GroupState]) -> dict[str, int]:
+    return merge_positions({each: state.position for each, state in states.items()})
+
+
+def _name_queue(request: ReadGroupRequest) -> str:
+    """A group's partitions share one queue."""
+    return f"{request.topic}.{parse_partition(request.group).group}"
 
 
 def _decode(value: Any, version: int) -> GroupState:

@@ -28,6 +28,7 @@ from dynamo_shop.services.events.logic import (
     check_range,
     check_rule,
 )
+from dynamo_shop.services.events.partitions import parse_partition
 from dynamo_shop.services.events.queues import (
     DEAD_LETTERS,
     MESSAGES_MAX,
@@ -47,7 +48,7 @@ METRICS_INTERVAL_S, TRIM_INTERVAL_S = 30.0, 600.0
 
 class EventsService(events_pb2_grpc.EventsServiceServicer):
     def __init__(self, host: ServiceHost) -> None:
-        self.calls, self._wall_ms = host.calls, host.wall_ms
+        self.calls, self._wall_ms, self._flags = host.calls, host.wall_ms, host.flags
         self._events = host.tables.strong(EVENTS.name)
         self._logs: LRUCache[str, TopicLog] = LRUCache(CACHED_TOPICS_MAX)
         self._queues = MessageQueues(host)
@@ -79,7 +80,7 @@ class EventsService(events_pb2_grpc.EventsServiceServicer):
         self, request: events_pb2.ReadGroupRequest, timeout_ms: float
     ) -> events_pb2.ReadGroupResponse:
         log, deadline = self._open_log(request.topic), Deadline(timeout_ms)
-        check_name("group", request.group)
+        parse_partition(request.group)
         check_id("member", request.member)
         check_patterns("kinds", request.kinds)
         check_range("failed", len(request.failed), EVENTS_MAX)
@@ -210,7 +211,7 @@ class EventsService(events_pb2_grpc.EventsServiceServicer):
     def _open_log(self, topic: str) -> TopicLog:
         check_name("topic", topic)
         if topic not in self._logs:
-            self._logs[topic] = TopicLog(self._events, topic, self._wall_ms)
+            self._logs[topic] = TopicLog(self._events, topic, self._wall_ms, self._flags)
         return self._logs[topic]
 
     def _new_id(self) -> str:

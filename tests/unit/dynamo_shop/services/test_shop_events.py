@@ -233,16 +233,18 @@ def test_rule_copies_later_matching_events(monkeypatch: pytest.MonkeyPatch) -> N
     run_bus(act)
 
 
-def test_old_events_are_deleted_once_read(monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize("partitions", [1, 2])
+def test_old_events_are_deleted_once_read(monkeypatch: pytest.MonkeyPatch, partitions: int) -> None:
     monkeypatch.setattr(log, "RETENTION_MS", 10_000)
     monkeypatch.setattr(servicer, "TRIM_INTERVAL_S", 20)
 
     async def act(bus: Bus) -> None:
+        bus.shop.flags.apply({"events.partitions": partitions})
         await bus.publish("a1")
         read = {"topic": "t", "group": "slow", "member": "m"}
         await bus.call("ReadGroup", **read)
         await passing(5)
-        await bus.call("ReadGroup", position=1, **read)
+        await bus.call("ReadGroup", position=partitions, **read)
         await bus.publish("a2")
         await passing(45)
         bus.front.kill()
@@ -282,6 +284,8 @@ def test_group_beyond_the_cached_tail_reads_the_store(monkeypatch: pytest.Monkey
         ("Publish", {"topic": "t", "events": [Event(payload=bytes(400_001))]}, "bytes"),
         ("ReadGroup", {"topic": "t", "group": "g", "member": "m", "position": 7}, "position"),
         ("ReadGroup", {"topic": "t", "group": "g", "member": "m", "wait_ms": 25_001}, "wait_ms"),
+        ("ReadGroup", {"topic": "t", "group": "g/2/2", "member": "m"}, "NAME/I/N"),
+        ("ReadGroup", {"topic": "t", "group": "g/0/17", "member": "m"}, "NAME/I/N"),
         ("ReceiveMessages", {"queue": "q", "limit": 101}, "limit"),
         ("PutRule", {"rule_id": "r", "topic": "t", "queue": "q", "kinds": ["k"] * 21}, "kinds"),
     ],
@@ -296,7 +300,54 @@ def test_invalid_request_changes_nothing(method: str, fields: dict[str, Any], pr
     run_bus(act)
 
 
-async def run_schedule(seed: int) -> None:
+@pytest.mark.slow
+def test_partitions_spread_a_topic_over_the_store_and_a_group_over_processes() -> None:
+    async def act(bus: Bus) -> None:
+        handled: list[list[str]] = []
+
+        def start() -> None:
+            async def handle(event: Event) -> None:
+                mine.append(event.event_id)
+
+            handled.append(mine := list[str]())
+            process = bus.shop.start()
+            process.run(consume(process.host, "t", "g", handle))
+
+        async def send(rounds: range) -> list[str]:
+            for number in rounds:
+                await bus.publish(*(f"{key}{number}" for key in "pqrstuvw"))
+                await passing(0.5)
+            await passing(5)
+            return [f"{key}{number}" for number in rounds for key in "pqrstuvw"]
+
+        start()
+        early = await send(range(5))
+        bus.shop.flags.apply({"events.partitions": 4})
+        sent = early + await send(range(5, 30))
+        start()  # the first process holds every partition
+        sent += await send(range(30, 90))
+        late = await send(range(90, 100))
+        assert [len(set(each) & set(late)) for each in handled] == [40, 40]
+        counts = Counter(id for each in handled for id in each)
+        assert ({counts[id] for id in early + late}, set(counts)) == ({1}, {*sent, *late})
+        keys = Counter(key for key, _ in bus.shop.store.dump()["shop_event"])
+        assert (len(keys), max(keys.values())) == (1 + log.STRIPES, 12)
+        listed = (await bus.call("ListGroups", topic="t")).groups
+        assert [(each.group, each.lag) for each in listed] == [("g", 0)]
+
+        for process in bus.shop.processes:
+            process.kill()
+        bus.front = bus.shop.start()
+        bus.shop.flags.apply({})
+        resumed, new = bus.follow("g"), bus.follow("new")
+        await bus.publish("z1")
+        await passing(5)
+        assert (resumed, sorted(new)) == (["z1"], sorted([*sent, *late, "z1"]))
+
+    run_bus(act)
+
+
+async def run_schedule(seed: int, partitions: tuple[int, ...]) -> None:
     bus, seen = Bus(seed, faults=0.04), {"g1": list[str](), "g2": list[str]()}
     shop, failures = bus.shop, Counter[str]()
 
@@ -324,7 +375,8 @@ async def run_schedule(seed: int) -> None:
 
     async def crash() -> None:
         running = [start(), start()]
-        for _ in range(4):
+        for total in partitions:
+            shop.flags.apply({"events.partitions": total})
             await passing(shop.rng.expovariate(0.2))
             running.pop(shop.rng.randrange(2)).kill()
             running.append(start())
@@ -340,5 +392,8 @@ async def run_schedule(seed: int) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", seeds(4))
-def test_no_event_is_lost_or_reordered_under_crashes(seed: int) -> None:
-    run_virtually(run_schedule(seed))
+@pytest.mark.parametrize("partitions", [(1, 1, 1, 1), (1, 3, 1, 2)])
+def test_no_event_is_lost_or_reordered_under_crashes(
+    seed: int, partitions: tuple[int, ...]
+) -> None:
+    run_virtually(run_schedule(seed, partitions))
