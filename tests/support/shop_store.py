@@ -85,6 +85,8 @@ class _Value(NamedTuple):
 class MemoryStore:
     def __init__(self, fault_hook: FaultHook = no_faults) -> None:
         self.fault_hook = fault_hook
+        self.batched_writes = 0
+        """Items of batches beyond the first, which the hook does not see."""
         self._strong: dict[str, MemoryStrongTable] = {}
         self._others: dict[str, MemoryTable | MemoryDocuments] = {}
 
@@ -361,6 +363,7 @@ class MemoryTable:
         encoded = [
             (_full_key(w.key, w.sort_key), MSGPACK.encode(w.value), w.context) for w in batch
         ]
+        self._store.batched_writes += len(batch) - 1
         contexts: list[bytes] = await self._store.write(
             self.name, lambda: [self._put(*write) for write in encoded]
         )

@@ -8,11 +8,15 @@
 Set a timer before the write that may need recovery: a stock hold, a saga, a provider request. A
 timer is deleted only after its handler returns, so a crash cannot lose it. Several processes may
 fire the same timer, so handlers must be idempotent.
+
+If its handler tolerates early calls, a timer that is due again soon stays where it is, and only the
+process remembers the new time. That saves a put and a delete.
 """
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
+from functools import partial
 from typing import NamedTuple, TypeAlias
 
 import structlog
@@ -39,6 +43,11 @@ SWEEP_MS, RECENT_MS = 30_000, 3_000
 """Every SWEEP_MS all open slots are read; other polls start RECENT_MS before the last one ended.
 Raising SWEEP_MS delays timers that were written late; lowering it rescans the tombstones of fired
 timers more often."""
+IDLE_SWEEP_MS = 4 * SWEEP_MS
+"""Replaces SWEEP_MS while a process sets and fires nothing."""
+QUIET_MS = 10_000
+"""Polls pause for this long if no timer is due in that time. Raising it delays a short timer whose
+process dies; lowering it costs an idle shop more reads."""
 RETRY_DELAY_MS = 5_000
 """Delay before a failed handler is retried."""
 
@@ -50,6 +59,10 @@ HOUR_MS = 60 * SLOT_MS
 RECHECK_MS = 15 * SLOT_MS
 """How much of such a pause each sweep then reads in full, because releases up to 0.3.0 set timers
 without marks. Raising it finds those sooner, in longer sweeps."""
+POSTPONE_MS = 2 * SLOT_MS
+"""How far past its stored time a timer is postponed in memory. Must stay below LATE_MS."""
+POSTPONED_MAX = 10_000
+"""Per kind. Further timers are rewritten."""
 _REMEMBERED_HOURS = 256
 _START, _AHEAD, _MARK = "start", "ahead", "due/"
 _DIGITS = 15
@@ -73,10 +86,16 @@ def declare_timers(*kinds: str) -> TableSpec:
 class DurableTimers:
     """The timers of one kind, such as `saga`."""
 
-    def __init__(self, table: Table, kind: str, wall_ms: Callable[[], int]) -> None:
+    def __init__(
+        self, table: Table, kind: str, wall_ms: Callable[[], int], may_fire_early: bool = False
+    ) -> None:
         self._table, self._kind, self._wall_ms = table, kind, wall_ms
-        self._has_start = False
+        self._may_fire_early = may_fire_early
+        self._postponed: dict[bytes, int] = {}
+        """The next due time, by sort key."""
+        self._has_start = self._is_idle = False
         self._marked: LRUCache[int, bool] = LRUCache(_REMEMBERED_HOURS)
+        self._looked_ms = self._quiet_until_ms = 0
         self._fired_until_ms = 0
         """The last poll fired every timer it found up to this time."""
 
@@ -91,15 +110,18 @@ class DurableTimers:
 
     async def watch(self, handler: TimerHandler, interval_s: float) -> None:
         """Poll until cancelled. Store errors are retried in the next poll."""
-        swept_ms = -SWEEP_MS
+        swept_ms = -IDLE_SWEEP_MS
         while True:
             await yield_to_foreground()
             with suppress(DynamoError):
                 now_ms = self._wall_ms()
-                is_swept = max(swept_ms, self._fired_until_ms) <= now_ms < swept_ms + SWEEP_MS
+                sweep_ms = swept_ms + (IDLE_SWEEP_MS if self._is_idle else SWEEP_MS)
+                is_swept = max(swept_ms, self._fired_until_ms) <= now_ms < sweep_ms
                 if is_swept and now_ms - self._fired_until_ms <= HOUR_MS:
-                    await self._fire_recent(handler)
+                    if self._postponed or not await self._is_quiet(now_ms):
+                        await self._fire_recent(handler)
                 else:
+                    self._is_idle, swept_ms = True, -IDLE_SWEEP_MS
                     await self.fire_due(handler)
                     swept_ms = now_ms
             await asyncio.sleep(interval_s)
@@ -118,19 +140,20 @@ class DurableTimers:
     async def fire_due(self, handler: TimerHandler) -> int:
         """Sweep all open slots and return the number of timers fired. Raises DynamoError."""
         now_ms, (stored_ms, is_marked) = self._wall_ms(), await self._read_start()
+        postponed = await self._fire_postponed(now_ms, handler)
         latest_ms = (now_ms - LATE_MS - SLOT_MS) // SLOT_MS * SLOT_MS
         start_ms = latest_ms if stored_ms is None else min(stored_ms, latest_ms)
         ahead, stop_ms = _Sweep(0, now_ms, now_ms), now_ms + 1
         if latest_ms - start_ms > HOUR_MS and (is_marked := is_marked or await self._mark_all()):
             ahead = await self._sweep_ahead(start_ms, latest_ms, now_ms, handler)
-            stop_ms = start_ms + RECHECK_MS
+            stop_ms, self._is_idle = start_ms + RECHECK_MS, False
         swept = await self._sweep(range(start_ms, stop_ms, SLOT_MS), now_ms, handler)
         if (open_ms := min(swept.open_ms, stop_ms)) != stored_ms:
             await self._write_start(open_ms, is_marked)
         if stored_ms is not None and open_ms // HOUR_MS > stored_ms // HOUR_MS:
             await self._delete_marks(open_ms - HOUR_MS)
         self._fired_until_ms = min(ahead.fired_until_ms, swept.fired_until_ms)
-        return ahead.fired + swept.fired
+        return postponed + ahead.fired + swept.fired
 
     async def upgrade(self) -> None:
         """Mark an earlier release's timers after a pause, for services that may not scan for them.
@@ -166,9 +189,26 @@ class DurableTimers:
                 open_ms = min(open_ms, slot_ms)
         return _Sweep(fired, fired_until_ms, open_ms)
 
+    async def _is_quiet(self, now_ms: int) -> bool:
+        """Return whether no timer is due, by looking QUIET_MS ahead once in that time."""
+        if not self._looked_ms <= now_ms < self._looked_ms + QUIET_MS:
+            from_ms, until_ms = self._fired_until_ms - RECENT_MS, now_ms + QUIET_MS
+            start, stop = _sort_key(from_ms, ""), _sort_key(until_ms, "")
+            self._quiet_until_ms = until_ms
+            for slot_ms in range(from_ms // SLOT_MS * SLOT_MS, until_ms, SLOT_MS):
+                first = self._table.query(self._slot(slot_ms), start=start, stop=stop, limit=1)
+                if [entry async for entry in first]:
+                    self._quiet_until_ms = 0
+                    break
+            else:
+                self._fired_until_ms = now_ms
+            self._looked_ms = now_ms
+        return now_ms < self._quiet_until_ms
+
     async def _fire_recent(self, handler: TimerHandler) -> None:
         """Fire the timers that became due since the last poll."""
         now_ms, from_ms = self._wall_ms(), self._fired_until_ms - RECENT_MS
+        await self._fire_postponed(now_ms, handler)
         fired_until_ms = now_ms
         for slot_ms in range(from_ms // SLOT_MS * SLOT_MS, now_ms + 1, SLOT_MS):
             _, reached_ms = await self._fire_slot(max(slot_ms, from_ms), now_ms, handler)
@@ -178,29 +218,52 @@ class DurableTimers:
     async def _fire_slot(self, from_ms: int, now_ms: int, handler: TimerHandler) -> tuple[int, int]:
         """Fire one slot's due timers; return their count and the time up to which none remain."""
         slot, start, stop = self._slot(from_ms), _sort_key(from_ms, ""), _sort_key(now_ms + 1, "")
-
-        async def fire(entry: Entry) -> None:
-            id, since_ms = entry.sort_key[_DIGITS + 1 :].decode(), entry.value
-            next_ms = await _run_handler(handler, id, since_ms, self._wall_ms)
-            if next_ms is not None:
-                await self._set(id, max(next_ms, self._wall_ms() + 1), since_ms)
-            await self._table.delete(slot, entry.context, sort_key=entry.sort_key)
-
-        entries = self._table.query(slot, start=start, stop=stop, limit=TIMERS_PER_POLL_MAX)
-        due = [entry async for entry in entries]
-        await for_each(due, fire, HANDLER_CONCURRENCY)
+        due: list[Entry] = []
+        limit = TIMERS_PER_POLL_MAX + len(self._postponed)
+        async for entry in self._table.query(slot, start=start, stop=stop, limit=limit):
+            if entry.sort_key not in self._postponed and len(due) < TIMERS_PER_POLL_MAX:
+                due.append(entry)
+        await for_each(due, partial(self._fire, handler), HANDLER_CONCURRENCY)
         return len(due), now_ms if len(due) < TIMERS_PER_POLL_MAX else int(
             due[-1].sort_key[:_DIGITS]
         )
+
+    async def _fire_postponed(self, now_ms: int, handler: TimerHandler) -> int:
+        async def fire(sort_key: bytes) -> None:
+            slot = self._slot(int(sort_key[:_DIGITS]))
+            item = await self._table.get(slot, sort_key=sort_key)
+            self._postponed.pop(sort_key, None)
+            if item.values:  # otherwise another process has finished it
+                await self._fire(handler, Entry(slot.encode(), sort_key, item.values, item.context))
+
+        due = [sort_key for sort_key, due_ms in self._postponed.items() if due_ms <= now_ms]
+        await for_each(due, fire, HANDLER_CONCURRENCY)
+        return len(due)
+
+    async def _fire(self, handler: TimerHandler, entry: Entry) -> None:
+        id, since_ms = entry.sort_key[_DIGITS + 1 :].decode(), entry.value
+        self._is_idle = False
+        next_ms = await _run_handler(handler, id, since_ms, self._wall_ms)
+        if next_ms is not None:
+            next_ms = max(next_ms, self._wall_ms() + 1)
+            is_soon = next_ms <= int(entry.sort_key[:_DIGITS]) + POSTPONE_MS
+            if self._may_fire_early and is_soon and len(self._postponed) < POSTPONED_MAX:
+                self._postponed[entry.sort_key] = next_ms
+                return
+            await self._set(id, next_ms, since_ms)
+        await self._table.delete(entry.key, entry.context, sort_key=entry.sort_key)
 
     async def _set(
         self, id: str, due_ms: int, since_ms: int, timeout_ms: float | None = None
     ) -> None:
         await self._mark(due_ms, timeout_ms)
         sort_key = _sort_key(due_ms, id)
-        await self._table.put(
-            self._slot(due_ms), since_ms, sort_key=sort_key, timeout_ms=timeout_ms
-        )
+        try:
+            await self._table.put(
+                self._slot(due_ms), since_ms, sort_key=sort_key, timeout_ms=timeout_ms
+            )
+        finally:
+            self._quiet_until_ms, self._is_idle = min(self._quiet_until_ms, due_ms), False
 
     async def _mark(self, due_ms: int, timeout_ms: float | None = None) -> None:
         if (hour := due_ms // HOUR_MS) not in self._marked:

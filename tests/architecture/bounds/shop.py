@@ -208,6 +208,13 @@ SHOP: tuple[Bound, ...] = (
         f"{_SINK_TEST}::test_email_size_limit",
     ),
     Bound(
+        "durable timers that are postponed in memory",
+        ("dynamo_shop.store.timers:POSTPONED_MAX",),
+        "further ones are rewritten",
+        "",
+        f"{_TIMERS_TEST}::test_a_short_postponement_writes_nothing_and_survives_a_crash",
+    ),
+    Bound(
         "durable timers fired per slot in one poll",
         ("dynamo_shop.store.timers:TIMERS_PER_POLL_MAX",),
         "the rest wait for the next poll",

@@ -37,11 +37,13 @@ from dynamo_shop.services.checkout.purchase import (
 from dynamo_shop.services.checkout.records import RETENTION_MS, SagaRecord, SagaRecords
 from dynamo_shop.services.checkout.saga import (
     FINAL_STAGES,
+    SLOWEST_PACKING_CHECK_MS,
     SLOWEST_RECHECK_MS,
     Abandoned,
     Answered,
     Call,
     Effect,
+    Fulfilled,
     Saga,
     SagaEvent,
     SagaLog,
@@ -49,11 +51,13 @@ from dynamo_shop.services.checkout.saga import (
     Save,
     Stage,
     TimePassed,
+    Waiting,
     assume_confirmed,
     close,
     has_stopped,
     is_stuck,
     may_be_confirmed,
+    only_awaits_packing,
     restart,
 )
 from dynamo_shop.services.checkout.steps import StepExecutor
@@ -91,7 +95,9 @@ class Orchestrator:
         self._steps = StepExecutor(host.peers, self._claims, self.challenges)
         self._cancelling = CancellationSteps(host.peers)
         self.stuck = StuckSagas(host, self._records)
-        self.timers = DurableTimers(host.tables.table(TIMERS.name), "saga", host.wall_ms)
+        self.timers = DurableTimers(
+            host.tables.table(TIMERS.name), "saga", host.wall_ms, may_fire_early=True
+        )
         self._wall_ms = host.wall_ms
         self._name = secrets.token_hex(8)
         self._running: dict[str, _Run] = {}
@@ -183,7 +189,8 @@ class Orchestrator:
         record = record or await self._load_progress(order_id, deadline)
         last = record.purchase.log.entries[-1]
         if last.state == "waiting":
-            if last.step is not SagaStep.CAPTURE:  # the current timer may be minutes away
+            is_ending = isinstance(event, Fulfilled) and only_awaits_packing(record.purchase.log)
+            if not (is_ending or last.step is SagaStep.CAPTURE):  # its timer may be minutes away
                 await self._set_timer(order_id, deadline)
             self._resume(record, event)
             await self._wait_for_run(order_id, deadline)
@@ -269,6 +276,10 @@ class Orchestrator:
             return None if record.expires else await self._delete_if_old(record, deadline)
         if due_ms > now_ms:
             return due_ms
+        if log.is_choreographed and only_awaits_packing(log):  # no news needs no save
+            outcome = await self._steps.call(SagaStep.SHIP, record.purchase, STEP_TIMEOUT_MS)
+            if isinstance(outcome, Waiting):
+                return now_ms + min(now_ms - log.entries[-1].at_ms, SLOWEST_PACKING_CHECK_MS)
         self._resume(record, TimePassed())
         return now_ms + LEASE_MS
 

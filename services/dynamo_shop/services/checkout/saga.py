@@ -85,6 +85,8 @@ WATCH_MS = 20_000
 """Time allowed for the choreography. Lowering it repeats the consumers' work when they lag."""
 RECHECK_MS, SLOWEST_RECHECK_MS = 10_000, 300_000
 """Backoff for asking about a review or a pick job, in case its event does not arrive."""
+SLOWEST_PACKING_CHECK_MS = 900_000
+"""Raising it saves writes while an order awaits staff, and delays it after a lost event."""
 STUCK_ATTEMPTS, STUCK_MS = 10, 24 * 3600 * 1000
 """An operator should look after this many failures (about a minute), or an order this late."""
 UNPACKED_MS = 7 * STUCK_MS
@@ -171,6 +173,10 @@ class Waiting(NamedTuple):
     remark: str
 
 
+class Paid(NamedTuple):
+    """The order is recorded as paid."""
+
+
 class Fulfilled(NamedTuple):
     """The order is recorded as paid and shipped."""
 
@@ -199,6 +205,7 @@ SagaEvent: TypeAlias = (
     | Failed
     | Challenged
     | Waiting
+    | Paid
     | Fulfilled
     | Answered
     | Abandoned
@@ -261,6 +268,11 @@ def is_stuck(log: SagaLog, now_ms: int) -> bool:
     return bool(log.parked) or is_failing or is_late
 
 
+def only_awaits_packing(log: SagaLog) -> bool:
+    is_mailed = any(each[:2] == (SagaStep.MAIL, "done") for each in log.entries)
+    return is_mailed and log.entries[-1][:2] == (SagaStep.SHIP, "waiting")
+
+
 def restart(log: SagaLog) -> SagaLog:
     """Unpark a saga, or reopen one that has stopped. TimePassed then repeats its step."""
     if has_stopped(log):
@@ -291,6 +303,9 @@ class Saga:
             case Abandoned(reason):
                 is_challenged = self.log.entries[-1][:2] == (SagaStep.AUTHORIZE, "waiting")
                 return self._undo(reason, now_ms) if is_challenged else []
+            case Paid():
+                is_awaited = self.log.entries[-1][:2] == (SagaStep.CAPTURE, "waiting")
+                return self.handle(Succeeded() if is_awaited else TimePassed(), now_ms)
             case Fulfilled(tracking_id):
                 return self._on_fulfilment(tracking_id, now_ms)
             case Challenged(challenge, id) if step is SagaStep.AUTHORIZE:

@@ -38,6 +38,7 @@ from dynamo_shop.services.checkout.quote import (
 from dynamo_shop.services.checkout.records import SAGAS
 from dynamo_shop.services.checkout.saga import (
     Fulfilled,
+    Paid,
     SagaEvent,
     SagaStep,
     Stage,
@@ -204,6 +205,8 @@ class CheckoutService(checkout_pb2_grpc.CheckoutServiceServicer):
             order = events.read_order_change(event).order
             if is_paid(order) and is_shipped(order) and order.tracking_id:
                 news = Fulfilled(order.tracking_id)
+            elif event.kind == "order.paid":
+                news = Paid()
         with suppress(ShopError, DynamoError):  # the saga's timer retries, if there is a saga
             await self._orchestrator.wake(event.key, news, Deadline(WAKE_TIMEOUT_MS))
 

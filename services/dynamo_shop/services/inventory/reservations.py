@@ -14,7 +14,8 @@ timer or the next buyer reclaims.
 
 import asyncio
 from collections.abc import Callable, Iterable, Mapping
-from contextlib import nullcontext
+from contextlib import nullcontext, suppress
+from datetime import timedelta
 from functools import partial
 
 from dynamo_client import Conflict, StrongItem
@@ -196,6 +197,17 @@ class Reservations:
             return None
         if current is not None and current.is_over:
             await self._finish(id, current, deadline)
+            if current.state is ReservationState.COMMITTED:  # no retry can hold its units again
+                ttl = timedelta(milliseconds=current.expires_ms + RETENTION_MS - now_ms)
+                with suppress(Conflict):  # it has just been allocated
+                    await self._records.put(
+                        id,
+                        item.value,
+                        if_version=item.version,
+                        ttl=ttl,
+                        timeout_ms=deadline.left_ms(),
+                    )
+                    return None
         else:
             current = await self._expire(id, deadline)
             if not current.is_over:  # an Extend may have failed halfway

@@ -23,9 +23,9 @@ from dynamo_shop.runtime.peers import call_peer, ignore_reasons
 from dynamo_shop.runtime.service import ServiceHost
 from dynamo_shop.services.warehouse.jobs import advance_job, is_open, plan_work
 from dynamo_shop.store.messages import decode_message, encode_message
-from dynamo_shop.store.paging import build_page_token
 from dynamo_shop.store.tables import TableSpec
 from dynamo_shop.store.timers import TIMERS, DurableTimers
+from dynamo_shop.util.cache import Cache
 from dynamo_shop.util.deadline import Deadline
 
 JOBS = TableSpec("shop_pick_job", "strong")
@@ -37,6 +37,8 @@ effect of changed settings."""
 CREATION_MS = 120_000
 """How long a timer waits for its job to be written; longer than any call."""
 TIMER_TIMEOUT_MS = 10_000
+LISTED_CACHE_SIZE, LISTED_CACHE_TTL_S = 10_000, 86_400
+"""Jobs that this process has indexed. Lowering either repeats those writes."""
 _OPEN = "open"
 
 
@@ -48,7 +50,10 @@ class JobBoard:
         self._jobs = host.tables.strong(JOBS.name)
         self._open = host.tables.table(OPEN_JOBS.name)
         self._orders = host.peers.stub("order", order_pb2_grpc.OrderServiceStub)
-        self.timers = DurableTimers(host.tables.table(TIMERS.name), "pick", host.wall_ms)
+        self.timers = DurableTimers(
+            host.tables.table(TIMERS.name), "pick", host.wall_ms, may_fire_early=True
+        )
+        self._listed = Cache[str, bool](LISTED_CACHE_SIZE, LISTED_CACHE_TTL_S)
 
     @property
     def has_simulated_worker(self) -> bool:
@@ -69,14 +74,10 @@ class JobBoard:
         """Store a queued job unless its id is taken, and return the stored one."""
         state, due_ms = self._plan(job)
         job = advance_job(job, state)
-        if is_open(job):
+        stored = await self.find(job.job_id, deadline) if is_open(job) else None
+        if stored is None and is_open(job):  # a repeated call must not add a timer
             await self.timers.set(job.job_id, due_ms, deadline.left_ms())
-        try:
-            await self._jobs.put(
-                job.job_id, encode_message(job), if_absent=True, timeout_ms=deadline.left_ms()
-            )
-        except Conflict as conflict:
-            job = decode_message(PickJob, conflict.item.value)
+        job = stored or await self._insert(job, deadline)
         if is_open(job):
             await self.announce(job, deadline)
         return job
@@ -102,7 +103,10 @@ class JobBoard:
         sort_key = f"{job.created_ms:015}/{job.job_id}"
         with after_first_write():
             if is_open(job):
-                await self._open.put(_OPEN, None, sort_key=sort_key, timeout_ms=deadline.left_ms())
+                if not self._listed.peek(sort_key):
+                    timeout_ms = deadline.left_ms()
+                    await self._open.put(_OPEN, None, sort_key=sort_key, timeout_ms=timeout_ms)
+                    self._listed.put(sort_key, True)
                 return
             await self._open.delete(_OPEN, sort_key=sort_key, timeout_ms=deadline.left_ms())
             if job.state == JOB_STATE_PACKED:
@@ -111,16 +115,24 @@ class JobBoard:
                 await publish(self._host.peers, ORDERS, [event], deadline.left_ms())
 
     async def list_open(
-        self, limit: int, after: str, deadline: Deadline
+        self, warehouse_id: str, limit: int, after: str, deadline: Deadline
     ) -> tuple[list[PickJob], str]:
-        """Return a page of open jobs and the next page's token."""
-        found = self._open.query(
-            _OPEN, start=f"{after}\0", limit=limit, timeout_ms=deadline.left_ms()
-        )
-        entries = [entry async for entry in found]
-        ids = [entry.sort_key.decode().partition("/")[2] for entry in entries]
-        jobs = await asyncio.gather(*(self.find(id, deadline) for id in ids))
-        return [job for job in jobs if job and is_open(job)], build_page_token(entries, limit)
+        """Return open jobs and the next token, when the page is full or half the time is up."""
+        page, spare_ms = list[PickJob](), deadline.left_ms() / 2
+        while True:
+            found = self._open.query(
+                _OPEN, start=f"{after}\0", limit=limit, timeout_ms=deadline.left_ms()
+            )
+            keys = [entry.sort_key.decode() async for entry in found]
+            jobs = await asyncio.gather(*(self.find(k.partition("/")[2], deadline) for k in keys))
+            for after, job in zip(keys, jobs, strict=True):
+                places = [pick.warehouse_id for pick in job.picks] if job and is_open(job) else []
+                if job and places and warehouse_id in ("", *places):
+                    page.append(job)
+                    if len(page) == limit:
+                        return page, after
+            if len(keys) < limit or deadline.is_over(spare_ms):
+                return page, after if len(keys) == limit else ""
 
     async def on_timer(self, job_id: str, since_ms: int) -> int | None:
         deadline, now_ms = Deadline(TIMER_TIMEOUT_MS), self._host.wall_ms()
@@ -137,6 +149,15 @@ class JobBoard:
             )
         await self.announce(job, deadline)
         return due_ms if is_open(job) else None
+
+    async def _insert(self, job: PickJob, deadline: Deadline) -> PickJob:
+        try:
+            await self._jobs.put(
+                job.job_id, encode_message(job), if_absent=True, timeout_ms=deadline.left_ms()
+            )
+        except Conflict as conflict:
+            return decode_message(PickJob, conflict.item.value)
+        return job
 
     def _plan(self, job: PickJob) -> tuple[JobState.ValueType, int]:
         """Return the state that the worker has reached, and when to look again."""

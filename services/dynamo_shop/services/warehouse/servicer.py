@@ -134,8 +134,7 @@ class WarehouseService(warehouse_pb2_grpc.WarehouseServiceServicer):
     ) -> warehouse_pb2.ListJobsResponse:
         limit, id = parse_limit(request.limit, PAGE_DEFAULT, PAGE_MAX), request.warehouse_id
         after, deadline = parse_sort_key(request.page_token), Deadline(timeout_ms)
-        found, token = await self.board.list_open(limit, after, deadline)
-        found = [job for job in found if any(id in ("", pick.warehouse_id) for pick in job.picks)]
+        found, token = await self.board.list_open(id, limit, after, deadline)
         await for_each(found, partial(self._add_destination, deadline), PAGE_DEFAULT)
         return warehouse_pb2.ListJobsResponse(jobs=found, next_page_token=token)
 

@@ -3,25 +3,29 @@
 import asyncio
 from typing import Any
 
+import pytest
 from shop_bank import Bank
-from shop_scenario import ShopScenario, purchase
+from shop_scenario import ORDER_PATH, STOCK, ShopScenario, purchase
 from shop_store import Fault
 from virtual_loop import passing, run_virtually
 
-from dynamo_protos.shop import cart_pb2, checkout_pb2, inventory_pb2, order_pb2
+from dynamo_protos.shop import cart_pb2, checkout_pb2, common_pb2, inventory_pb2, order_pb2
 from dynamo_shop.domain.errors import FailedPrecondition, PeerFailed
+from dynamo_shop.domain.orders import is_shipped
 from dynamo_shop.services.inventory.reservations import RETENTION_MS
 from dynamo_shop.services.inventory.servicer import InventoryService
 from dynamo_shop.services.order import records
+from dynamo_shop.services.order.logic import from_value
 from dynamo_shop.services.order.servicer import OrderService
 from dynamo_shop.services.payment.servicer import PaymentService
+from dynamo_shop.services.registry import SERVICES
 
 OPERATION_S = 0.001
 
 
-async def open_shop() -> ShopScenario:
+async def open_shop(services: tuple[str, ...] = ORDER_PATH, stock: int = STOCK) -> ShopScenario:
     """Every store operation takes OPERATION_S, and nothing else takes time."""
-    scenario = ShopScenario(1, faults=0.0, bank=Bank())
+    scenario = ShopScenario(1, faults=0.0, bank=Bank(), services=services)
     shop: Any = scenario.shop
     shop.delay = lambda: asyncio.sleep(0)
 
@@ -30,7 +34,7 @@ async def open_shop() -> ShopScenario:
         await passing(OPERATION_S)
 
     shop.store.fault_hook = count
-    await scenario.open()
+    await scenario.open(stock)
     return scenario
 
 
@@ -86,6 +90,71 @@ def test_store_operations_and_round_trips_of_a_purchase() -> None:
             "shop_shipment": 1,
             "shop_stock": 2,
         }
+
+    run_virtually(run())
+
+
+async def buy_for_delivery(scenario: ShopScenario, name: str) -> None:
+    """As the gateway does, which makes the order wait for the warehouse."""
+    request = await fill_cart(scenario, name)
+    request.shipping_option = "standard"
+    place = {"city": "Albany", "state": "NY", "postal_code": "12207", "country": "US"}
+    request.address.CopyFrom(common_pb2.Address(street_address=f"1 {name} St", **place))
+    await buy(scenario, request)
+
+
+def count_writes(scenario: ShopScenario) -> int:
+    return sum(n for (_, writes), n in scenario.shop.operations.items() if writes)
+
+
+@pytest.mark.slow
+def test_a_purchase_takes_at_most_45_writes_from_checkout_to_shipment_and_cleanup() -> None:
+    """100 purchases, five a second, with default settings. A batch counts once for each item."""
+
+    async def run() -> None:
+        services = tuple(name for name in SERVICES if name not in ("search", "config"))
+        scenario, count = await open_shop(services, stock=1_000), 100
+        store = scenario.shop.store
+
+        async def shop(number: int) -> None:
+            await passing(number / 5)
+            await buy_for_delivery(scenario, f"u{number}")
+
+        await passing(5)
+        scenario.shop.operations.clear()
+        store.batched_writes = 0
+        await asyncio.gather(*map(shop, range(count)))
+        await passing(130)
+        for pause_s in (900, RETENTION_MS / 1000):
+            scenario.shop.processes[-1].kill()
+            await passing(pause_s)
+            scenario.shop.start()
+            await passing(5)
+        dump = store.dump()
+        orders = [from_value(value) for (value,) in dump["shop_order"].values()]
+        assert sum(map(is_shipped, orders)) == count
+        assert not any(dump[name] for name in ("shop_saga", "shop_reservation", "shop_open_job"))
+        assert not [slot for slot, _ in dump["shop_alarm"] if b"/" in slot]
+        additions_to_carts = count
+        assert count_writes(scenario) + store.batched_writes - additions_to_carts <= 45 * count
+
+    run_virtually(run())
+
+
+@pytest.mark.slow
+def test_an_order_that_awaits_staff_only_moves_its_two_timers() -> None:
+    async def run() -> None:
+        scenario = await open_shop()
+        scenario.shop.flags.apply({"warehouse.manual_picking": True})
+        await buy_for_delivery(scenario, "ann")
+        await passing(30)
+        operations = scenario.shop.operations
+        operations.clear()
+        await passing(1_200)
+        written = {table for table, writes in operations if writes}
+        assert not written & {"shop_saga", "shop_order", "shop_pick_job", "shop_open_job"}
+        kinds = [slot.partition(b"/") for slot, _ in scenario.shop.store.dump()["shop_alarm"]]
+        assert sorted(kind for kind, slash, _ in kinds if slash) == [b"pick", b"saga"]
 
     run_virtually(run())
 

@@ -183,6 +183,8 @@ async def test_staff_pack_a_split_job_and_the_first_parcel_ends_cancellation(
     first = await office.call("warehouse.ListJobs", limit=1)
     rest = await office.call("warehouse.ListJobs", page_token=first.next_page_token)
     assert [job.job_id for job in (*first.jobs, *rest.jobs)] == ["a", "b"]
+    filtered = await office.call("warehouse.ListJobs", limit=1, warehouse_id="default")
+    assert [job.job_id for job in filtered.jobs] == ["b"]
     pack = {"job_id": "a", "state": JOB_STATE_PACKED}
     job = await office.call("warehouse.AdvanceJob", **pack, warehouse_id="ohio")
     assert job.state == JOB_STATE_PICKING

@@ -12,6 +12,8 @@ from dynamo_shop.domain.errors import Busy
 from dynamo_shop.store.timers import (
     HOUR_MS,
     LATE_MS,
+    POSTPONE_MS,
+    QUIET_MS,
     RECHECK_MS,
     RETRY_DELAY_MS,
     SLOT_MS,
@@ -253,5 +255,59 @@ def test_backlog_does_not_rescan_fired_timers() -> None:
         watching.cancel()
         assert len(seen) == 3 * TIMERS_PER_POLL_MAX
         assert min(starts_ms) > first_ms
+
+    run_virtually(run())
+
+
+async def test_a_short_postponement_writes_nothing_and_survives_a_crash(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr("dynamo_shop.store.timers.POSTPONED_MAX", TIMERS_PER_POLL_MAX)
+    harness, ids = TimerHarness(), [f"{number:03}" for number in range(TIMERS_PER_POLL_MAX + 1)]
+
+    def restart() -> None:
+        harness.timers = DurableTimers(harness.table, "hold", lambda: harness.now_ms, True)
+
+    def list_due_ms() -> list[int]:
+        return sorted(int(at[:15]) for key, at in harness.table.items if key != b"hold")
+
+    restart()
+    for id in ids:
+        await harness.timers.set(id, NOW_MS)
+    harness.again_ms = later_ms = NOW_MS + POSTPONE_MS
+    assert [await harness.fire_at(NOW_MS) for _ in range(3)] == [ids[:-1], ids[-1:], []]
+    assert list_due_ms() == [NOW_MS] * TIMERS_PER_POLL_MAX + [later_ms]
+    assert await harness.fire_at(later_ms - 1) == []
+    restart()
+    assert await harness.fire_at(later_ms - 1) == ids[:-1]
+    harness.again_ms = later_ms + SLOT_MS
+    assert sorted(await harness.fire_at(later_ms)) == ids
+    assert list_due_ms() == [later_ms] + [later_ms + SLOT_MS] * TIMERS_PER_POLL_MAX
+
+
+def test_an_idle_process_reads_little_and_still_fires_on_time() -> None:
+    async def run() -> None:
+        loop, reads, late_ms = asyncio.get_running_loop(), list[str](), list[int]()
+
+        async def record(table: str, writes: bool) -> None:
+            reads.append(table)
+
+        def wall_ms() -> int:
+            return NOW_MS + int(loop.time() * 1000)
+
+        async def handler(due_ms: str, since_ms: int) -> None:
+            late_ms.append(wall_ms() - int(due_ms))
+
+        table = MemoryStore(record).table("shop_alarm")
+        own, other = (DurableTimers(table, "hold", wall_ms) for _ in range(2))
+        watching = loop.create_task(own.watch(handler, 2))
+        await passing(600)
+        assert len(reads) < 600 / 4
+        for setter, delay_ms in [(own, 1_000), (other, QUIET_MS)] * 10:
+            await setter.set(str(due_ms := wall_ms() + delay_ms), due_ms)
+            await passing(33)
+        watching.cancel()
+        assert len(late_ms) == 20
+        assert 0 <= min(late_ms) <= max(late_ms) <= 2_000
 
     run_virtually(run())
