@@ -106,4 +106,5 @@ async def test_the_editor_and_the_api_publish_no_location(tmp_path: Path) -> Non
             "POST", "/api/admin/media", data=base64.b64encode(take_photo()).decode()
         )
         assert source == f"/media/{media['media_id']}/thumbnail"
-        assert (await sam.client.get(source)).content == prepare_photo(take_photo())
+        original = await sam.client.get(source.removesuffix("/thumbnail"))
+        assert original.content == prepare_photo(take_photo())
