@@ -55,6 +55,7 @@ class Eraser:
     def __init__(self, store: ErasableStore, log: Log, compactor: Compactor) -> None:
         self._store, self._log, self._compactor = store, log, compactor
         self._erased, self._pending = frozenset[TableId](), frozenset[TableId]()
+        self._stored = frozenset[TableId]()
         self._current = frozenset[TableId]()
         """The pending tables that this round covers."""
         self._cursor: ItemKey | None = None
@@ -71,6 +72,7 @@ class Eraser:
 
     def follow(self, vacated: Collection[TableId], stored: Collection[TableId]) -> None:
         """See `Engine.erase_tables`. A table that is dropped before its erasure stays pending."""
+        self._stored = frozenset(stored)
         erased = self._erased.intersection(vacated)
         pending = self._pending.union(vacated).difference(erased, stored)
         if (erased, pending) != (self._erased, self._pending):
@@ -131,8 +133,10 @@ class Eraser:
         return cursor
 
     def _replace_files(self) -> None:
-        tables = self._current
-        last = self._store.forget_keys(lambda key: table_of_key(find_item(ItemKey(key))) in tables)
+        kept = self._stored  # A dropped table may have been the change log of a moved one.
+        last = self._store.forget_keys(
+            lambda key: table_of_key(find_item(ItemKey(key))) not in kept
+        )
         self._log.retire_through(last)
         self._save(self._erased, self._pending)  # a later group, which begins the new segment
         self._request = self._compactor.request()

@@ -121,6 +121,14 @@ def test_the_history_of_other_tables_is_kept(store: RealStore) -> None:
     assert store.engine.written(key, start) == written == ((b"after", b"after"), True)
 
 
+def test_the_history_of_a_dropped_table_is_erased_too(store: RealStore) -> None:
+    dropped = build_rows(TableId(4), CANARY)
+    store.write(dropped)
+    vacate(store)
+    store.write(dict.fromkeys(SECRETS | dropped))
+    assert settle(store)
+
+
 def test_a_wrong_sketch_keeps_no_key(store: RealStore) -> None:
     key, forest = item_key(PartitionId(1), MOVED, CANARY, b""), store.engine.forest
     forest.set_n(PartitionId(1), AFTER, 3)
