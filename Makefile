@@ -58,7 +58,7 @@ test: tidy javascript compiler
 test-fast: tidy
 	$(BIN)/pytest -q -m 'not (slow or long or integration)' -n 2 --dist worksteal $(FAST)
 
-# Adds the long tests (more seeds, every mutation, the larger process tests) and all Hypothesis examples.
+# Adds the long tests (more seeds, the larger process tests) and all Hypothesis examples.
 test-all: export ALL_EXAMPLES = 1
 test-all: test
 	$(BIN)/pytest -q -m long -n 3 --dist worksteal

@@ -10,14 +10,6 @@ from dynamo.testing.runner.strong_scenario import StrongResult, StrongScenario
 
 STRONG = strong.MUTATIONS | collection.MUTATIONS
 MUTATIONS = catalog.MUTATIONS | STRONG
-QUICK = (
-    "acceptor ignores its promise",
-    "acknowledge before fsync",
-    "dot reissued after a crash",
-    "lost disk counts at once",
-    "read returns before its repair",
-    "refusal counted as nothing found",
-)
 SEARCH_SEEDS = 200
 LIMIT_MS = 40_000.0
 """Twice the virtual time of a healthy run."""
@@ -31,10 +23,7 @@ def run_scenario(name: str, seed: int) -> RunResult | StrongResult:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(
-    "name",
-    [name if name in QUICK else pytest.param(name, marks=pytest.mark.long) for name in MUTATIONS],
-)
+@pytest.mark.parametrize("name", MUTATIONS)
 def test_mutation_is_detected(name: str) -> None:
     mutation = MUTATIONS[name]
     with apply_mutation(mutation):

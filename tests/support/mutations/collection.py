@@ -80,6 +80,7 @@ MUTATIONS: dict[str, Mutation] = {
         "A rolled-back disk brings a deleted value back.",
         ((RegisterCopies, "complete", lambda *_: None),),
         _RESTING._replace(kinds=("old image", "crash"), gap_ms=300.0, rest_ms=1500.0),
+        seed=4,
     ),
     "stream starts afresh after a collection": Mutation(
         "A slow consumer misses the versions before it.",
