@@ -52,7 +52,8 @@ def _read_csv(
 
 def _check_header(file: str, line: int, header: list[str], key_types: Mapping[str, str]) -> None:
     if len(columns := dict.fromkeys(header)) < len(header) or "" in columns:
-        raise InputError(file, line, "invalid CSV: the header has an empty or repeated name")
+        problem = f"invalid CSV: the header {header!r:.200} has an empty or repeated name"
+        raise InputError(file, line, problem)
     if (key := next(iter(key_types))) not in columns:
         raise InputError(
             file,

@@ -12,6 +12,7 @@ from typing import Any
 from google.protobuf.descriptor import FieldDescriptor
 from google.protobuf.message import Message
 
+from dynamo.inputs.json_files import check_json_size
 from dynamo_protos.shop import common_pb2
 from dynamo_shop.domain.json_messages import get_enum_names, is_map
 from dynamo_shop.domain.money import Money, as_message
@@ -62,6 +63,7 @@ def decode_texts(route: Route, pairs: Iterable[tuple[str, str]]) -> dict[str, An
 def decode_body(body: bytes) -> dict[str, Any]:
     """Parse a JSON object; an empty body is an empty one."""
     try:
+        check_json_size(body)
         values = json.loads(body or b"{}")
     except (ValueError, RecursionError):
         values = None

@@ -34,6 +34,8 @@ def read_matrix(file: Path, regions: list[str]) -> str:
         if not columns:
             columns = [*map(_name_region, cells)]
             continue
+        if _name_region(first) in ("total", "sum"):
+            continue
         if len(cells) != len(columns):
             problem = f"{len(cells)} round trips, but the header has {len(columns)} regions"
             raise InputError(str(file), number, problem)

@@ -1,6 +1,5 @@
 """Read the European Central Bank's reference rates, which are units per euro."""
 
-import csv
 import io
 import re
 from collections.abc import Iterator, Mapping
@@ -13,6 +12,7 @@ from xml.etree import ElementTree
 
 from dynamo.inputs.errors import InputError
 from dynamo.inputs.source import open_source
+from dynamo.inputs.tables import read_table
 from dynamo_protos.shop.currency_pb2 import CurrencySettings, ExchangeRate
 from dynamo_shop.domain.errors import FailedPrecondition, InvalidArgument
 from dynamo_shop.domain.money import DECIMALS
@@ -36,8 +36,10 @@ def read_ecb_file(data: bytes) -> ReferenceRates:
     try:
         rows = _read_xml(text) if text.startswith("<") else _read_csv(text)
         days = {_parse_day(day): rates for day, rates in rows}
-    except (ElementTree.ParseError, csv.Error) as error:
+    except ElementTree.ParseError as error:
         raise _refuse(f"cannot be read ({error})") from None
+    except InputError as error:
+        raise _refuse(f"cannot be read ({error.problem})") from None
     if not days:
         raise _refuse("has no exchange rates")
     rates = {}
@@ -94,14 +96,14 @@ def _read_xml(text: str) -> Iterator[tuple[str, dict[str, str]]]:
 
 
 def _read_csv(text: str) -> Iterator[tuple[str, dict[str, str]]]:
-    reader = csv.reader(text.splitlines(), skipinitialspace=True)
-    rows = [[cell.strip() for cell in row] for row in reader if any(row)]
-    if rows and rows[0][0].lower() == "date":
-        header = rows[0][1:] if rows[0][-1] else rows[0][1:-1]  # the ECB ends rows with a comma
-        for day, *rates in rows[1:]:
-            if any(rates[len(header) :]) or len(rates) < len(header):
+    with open_source(io.BytesIO(text.encode()), name="the ECB file") as source:
+        table = read_table(source, ["Date"])
+        for _, cells in table.rows:
+            rates = dict(zip(map(str.upper, table.columns), map(str.strip, cells), strict=True))
+            day = rates.pop("DATE", "")
+            if rates.get(""):  # the ECB ends rows with a comma
                 raise _refuse(f"has other columns on {day[:32]!r} than in its header")
-            yield day, dict(zip(header, rates, strict=False))
+            yield day, rates
 
 
 def _parse_day(text: str) -> date:

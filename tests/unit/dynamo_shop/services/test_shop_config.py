@@ -57,3 +57,8 @@ def test_number_outside_its_range_is_rejected(text):
     assert setting.parse("2.5") == 2.5
     with pytest.raises(InvalidArgument):
         setting.parse(text)
+
+
+def test_a_whole_number_beyond_a_floats_range_is_rejected():
+    with pytest.raises(InvalidArgument):
+        Setting("count", 1, "", 0, 10, ()).parse("9" * 400)

@@ -86,8 +86,14 @@ def test_invalid_settings_name_the_field(changes: dict[str, Any], field: str) ->
 
 @pytest.mark.parametrize(
     "file",
-    [XML, CSV, compress(CSV), CSV.decode().replace("\n", "\r\n").encode("utf-16")],
-    ids=["xml", "csv", "zip", "utf-16"],
+    [
+        XML,
+        CSV,
+        compress(CSV),
+        CSV.decode().replace("\n", "\r\n").encode("utf-16"),
+        b"Rates\n" + CSV.replace(b",", b";").lower(),
+    ],
+    ids=["xml", "csv", "zip", "utf-16", "spreadsheet"],
 )
 def test_ecb_files_give_cross_rates_and_keep_newer_ones(file: bytes) -> None:
     read = read_ecb_file(file)

@@ -124,6 +124,7 @@ def test_ycsb_properties(tmp_path: Path) -> None:
     "text",
     [
         ",Nörth A,b,c\nNorth A,,79ms,5\nb,81,,\n",
+        ",North A,b,c\nNorth A,,79,5\nb,81,,\nTotal,81,79,5\n",
         "Title\n\n| Source | b |\n|---|---|\n| North A | 79 |\n| b |  |\n\n"
         "| Source | North A |\n|---|---|\n| b | 81 |\n| c | 5 |\n",
     ],
