@@ -506,10 +506,11 @@ def test_a_native_table_does_not_become_a_dynamodb_table(site: Site) -> None:
             interface(site).alter("native", lambda _: PLAIN.to_spec())
 
 
-@through(Served, Grpc, Command, DynamoDB)
+@through(*ALL)
 def test_a_malformed_item_is_refused(site: Site, via: Any, full: str) -> None:
     for item in (
         ITEM | {"total": {"N": "many"}},
+        ITEM | {"kind": {"N": "1"}},
         ITEM | {"pk": {"N": "1"}},
         ITEM | {"set": {"SS": []}},
     ):
