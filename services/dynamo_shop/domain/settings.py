@@ -5,7 +5,7 @@ Checkout has no flag, so neither staff nor load shedding can turn it off.
 
 from dataclasses import dataclass
 from enum import Enum
-from typing import Any, Generic, TypeVar, cast
+from typing import Any, Generic, TypeVar
 
 from dynamo_shop.domain.errors import InvalidArgument
 from dynamo_shop.domain.ids import ID_CHARS_MAX
@@ -36,10 +36,10 @@ class Setting(Generic[Value]):
             return value
         allowed = f"a {'whole ' * (kind is int)}number from {self.low:,g} to {self.high:,g}"
         try:
-            value = kind(text)
+            value = number = kind(text)
         except ValueError:
             raise self._reject(text, allowed) from None
-        if not self.low <= cast(float, value) <= self.high:
+        if not self.low <= number <= self.high:
             raise self._reject(text, allowed)
         return value
 
