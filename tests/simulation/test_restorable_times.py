@@ -18,7 +18,9 @@ from dynamo_client.backups.continuous.restorable import describe_overdue, find_r
 from dynamo_client.backups.continuous.trials import TrialSchedule
 from dynamo_client.backups.repository import writer
 from dynamo_client.backups.repository.catalog import Catalog
+from dynamo_client.backups.repository.clusters import Clusters
 from dynamo_client.backups.repository.locations import open_location
+from dynamo_client.backups.single_table import list_periods
 from dynamo_client.cli import app
 
 pytestmark = pytest.mark.slow
@@ -65,6 +67,30 @@ def test_the_archiver_leaves_a_chain_whose_base_is_damaged(tmp_path: Path, damag
             await db.table("cart").put("late", 1)
             assert await restore_cart(db, tmp_path, await archiver.flush()) == {b"early", b"late"}
             assert not find_overdue(db, tmp_path)
+
+    simulate(scenario)
+
+
+@pytest.mark.parametrize("pause_ms", [0, 4000], ids=["a backup follows at once", "none is due"])
+def test_nodes_that_move_under_a_running_archiver_keep_their_history(
+    tmp_path: Path, pause_ms: int
+) -> None:
+    async def scenario(simulation: Simulation, db: Database) -> None:
+        await db.table("cart").put("early", 1)
+        async with archiving(db, tmp_path, every="1h") as archiver:
+            before = await archiver.flush()
+            statuses = (await db.status())["nodes"]
+            for member in simulation.cluster.members():  # as after a restart on a new volume
+                boots = statuses[member.name]["store"]["boots"]
+                member.process.core.archive.identify_store("a new volume", boots)
+            if pause_ms:
+                await simulation.passing(pause_ms)
+                assert await list_periods(db, str(tmp_path), "cart"), "as a gateway asks"
+            archiver._backup_due_s = 0
+            await simulation.until(lambda: len(list_ids(tmp_path)) == 2)
+            await simulation.passing(2000)
+            assert len(Clusters(Catalog(open_location(str(tmp_path)))).all) == 1
+            assert await restore_cart(db, tmp_path, before) == {b"early"}
 
     simulate(scenario)
 

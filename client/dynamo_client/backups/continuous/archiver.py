@@ -44,7 +44,7 @@ from dynamo_client.backups.keys import (
 )
 from dynamo_client.backups.regions.plan import RegionFilter
 from dynamo_client.backups.repository.catalog import Catalog
-from dynamo_client.backups.repository.clusters import Clusters, Identity, identify
+from dynamo_client.backups.repository.clusters import Clusters, Identity, Store, identify
 from dynamo_client.backups.repository.layout import SUMMARY, Backup, decode_backup, describe_key
 from dynamo_client.backups.repository.locations import MANIFEST, open_location
 from dynamo_client.backups.repository.retention import Retention, prune_after_backup
@@ -113,7 +113,7 @@ class Archiver:
         if trial_every is not None:
             self._trials = TrialSchedule(str(location), trial_every, key_file, on_trial)
         self._restorable = Restorable(0)
-        self._boots: dict[str, int] = {}
+        self._stores: dict[str, Store] = {}
         self._writers: list[SpanWriter] = []
         self._latest: Marked | None = None
         self._has_resumed = False
@@ -265,8 +265,7 @@ class Archiver:
     async def _advance(self, writer: SpanWriter, is_due: bool) -> None:
         if writer.waiting:
             await writer.store_next()
-        boots = self._boots.items()
-        writer.summary.boots = {actor: at for actor, at in boots if actor in writer.summary.actors}
+        self._note_stores(writer.summary)
         is_awaited = not writer.restorable or writer.restorable.started_ms < self._flush_ms
         if is_due or (is_awaited and not writer.waiting):
             is_flushed = is_awaited and writer.restorable is not None
@@ -279,6 +278,20 @@ class Archiver:
             await self._assess(identify(await self._db.status()))
             _log.warning("backup %s is deleted, damaged or taken over; taking a new one", writer.id)
             self._writers.remove(writer)
+
+    def _note_stores(self, summary: Summary) -> None:
+        stores = [(actor, each) for actor, each in self._stores.items() if actor in summary.actors]
+        summary.boots = {actor: store.boots[-1] for actor, store in stores}
+        summary.places = {actor: store.place for actor, store in stores}
+
+    async def _record_moves(self) -> None:
+        """Store where the nodes are now. A backup in unknown places would begin another series."""
+        self._stores |= identify(await self._db.status()).stores
+        async with self._storing:
+            for writer in self._writers:
+                self._note_stores(writer.summary)
+                if writer.summary.places != writer.stored_places:
+                    await writer.commit()
 
     async def _assess(self, identity: Identity) -> None:
         """Compute the figure anew from the location. Between two calls, commits advance it."""
@@ -303,7 +316,7 @@ class Archiver:
                 )
             await asyncio.sleep(self._check_interval_s)
             with self._report("reading the status"):
-                self._boots |= identify(await self._db.status()).list_boots()
+                self._stores |= identify(await self._db.status()).stores
 
     async def _run_trials(self, trials: TrialSchedule) -> None:
         while True:
@@ -347,7 +360,7 @@ class Archiver:
         """
         status, keyring = await self._db.status(), self._load_keyring()
         identity, nodes = identify(status), parse_statuses(status).values()
-        self._boots = identity.list_boots()
+        self._stores = dict(identity.stores)
 
         def find_span() -> tuple[list[Backup], Summary] | None:
             catalog = Catalog(self._location)
@@ -365,11 +378,8 @@ class Archiver:
             await report_trial(self._db, self._archive, "", NO_TRIALS)
         if found is not None and found[1].is_encrypted == bool(keyring):
             chain, summary = found
-            if (
-                self._boots
-                and summary.boots
-                and summary.boots.items().isdisjoint(self._boots.items())
-            ):
+            boots = {actor: store.boots[-1] for actor, store in self._stores.items()}
+            if boots and summary.boots and summary.boots.items().isdisjoint(boots.items()):
                 return
             backup, writer = chain[0], SpanWriter(self._logs, self._location, summary, keyring)
             writer.resume(chain)
@@ -379,6 +389,8 @@ class Archiver:
 
     async def _take_backup(self) -> None:
         await self._require_key()
+        with suppress(DynamoError):  # A span that cannot be written must not stop its successor.
+            await self._record_moves()
         started_s, keyring = _now_s(), self._load_keyring()
         epoch, created = (await fetch_topology(self._db)).base_epoch, list[SpanWriter]()
 

@@ -77,6 +77,7 @@ class SpanWriter:
         """The backup and its ancestors, once it is complete."""
         self.needs_backup = self.is_gone = False
         self.waiting: deque[Marked] = deque(maxlen=POINTS_MAX)
+        self.stored_places = summary.places
         self.stored = dict(summary.streams)
         """The streams of the stored summary."""
         self.restorable: Cut | None = None
@@ -152,6 +153,7 @@ class SpanWriter:
             await asyncio.to_thread(self._location.replace, file, content)
             self.stored, self.restorable = dict(self.summary.streams), self._latest
             self._summaries, self._committed_chunks = [content], self._chunks
+            self.stored_places = self.summary.places
         return not self.is_gone
 
     def _is_intact(self, checks_chain: bool) -> bool:

@@ -3,14 +3,15 @@
 A fingerprint is not enough: a copied cluster.yml, or a cluster that was founded again, has the same
 one. A *series* is the backups of one fingerprint whose nodes share a store from one backup to the
 next. A store is an actor id in one place, with one history of starts, so a copied directory is
-another store. A cluster is a series, followed by those of its rebuilds.
+another store, unless a running archiver has followed its log to the new place. A cluster is a
+series, followed by those of its rebuilds.
 
 Invariants: a series follows another only if it has the same fingerprint and name, was restored or
 copied from it, and the other has had no backup and no restore point since. A running cluster's own
 backups never include those of a series that follows it.
 """
 
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from datetime import datetime
@@ -27,7 +28,7 @@ from dynamo_client._cluster.statuses import parse_statuses
 from dynamo_client.backups.repository.catalog import Catalog
 from dynamo_client.backups.repository.files import LocationError
 from dynamo_client.backups.repository.layout import SUMMARY, Backup, parse_number, parse_time
-from dynamo_client.backups.repository.spans import read_summary
+from dynamo_client.backups.repository.spans import Summary, read_summary
 from dynamo_client.backups.snapshots.manifest import SOURCE_CHARS
 
 FINGERPRINT_CHARS = 8
@@ -69,10 +70,6 @@ class Identity(NamedTuple):
     restored_from: str = ""
     """The `Manifest.sha256` of the backup that it was restored from."""
     stores: Mapping[str, Store] = MappingProxyType({})
-
-    def list_boots(self) -> dict[str, int]:
-        """Return the start of each store's present process, by actor id."""
-        return {actor: store.boots[-1] for actor, store in self.stores.items()}
 
 
 @dataclass(frozen=True)
@@ -247,12 +244,15 @@ class Clusters:
 
     def _find_last_point_ms(self, cluster: Cluster) -> int:
         """Return the time of the last point in a cluster's newest readable log, or 0."""
-        for id in reversed(cluster.ids):
+        summaries = self._read_summaries(cluster.ids)
+        return next((each.stretches[-1].last_ms for each in summaries if each.stretches), 0)
+
+    def _read_summaries(self, ids: Sequence[str]) -> Iterator[Summary]:
+        """Yield the readable summaries of these backups' logs, newest first."""
+        for id in reversed(ids):
             if f"{id}/{SUMMARY}" in self._catalog.files[id]:
                 with suppress(DynamoError):
-                    if stretches := read_summary(self._catalog.location, id).stretches:
-                        return stretches[-1].last_ms
-        return 0
+                    yield read_summary(self._catalog.location, id)
 
     def _find_own_part(self, cluster: Cluster, identity: Identity) -> Cluster | None:
         """Return a cluster whose last series the running one has written, up to any copy's part."""
@@ -263,11 +263,16 @@ class Clusters:
         if last is None or self.series[last] != cluster.series[-1]:
             return None
         shared = self._pair_stores(last, identity)
-        if shared and all(then.place != now.place for then, now in shared):
+        ids = cluster.ids[: cluster.ids.index(last) + 1]
+        is_elsewhere = bool(shared) and all(then.place != now.place for then, now in shared)
+        if is_elsewhere and not self._was_followed(ids, identity):
             return None
-        if last == finished[-1]:
-            return cluster
-        return replace(cluster, ids=cluster.ids[: cluster.ids.index(last) + 1], is_overtaken=True)
+        return cluster if last == finished[-1] else replace(cluster, ids=ids, is_overtaken=True)
+
+    def _was_followed(self, ids: Sequence[str], identity: Identity) -> bool:
+        """Return whether the archiver of these backups has followed a store to where it is now."""
+        places = next((summary.places for summary in self._read_summaries(ids)), {})
+        return any(places.get(actor) == store.place for actor, store in identity.stores.items())
 
     def _pair_stores(self, id: str, identity: Identity) -> list[tuple[Store, Store]]:
         """Return each running store that a backup's claim lists: as it was, and as it is."""

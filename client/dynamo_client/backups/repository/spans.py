@@ -106,6 +106,8 @@ class Summary(Struct):
     """The tables that the last point leaves out. Release 0.3.0 does not say."""
     boots: dict[str, int] = field(default_factory=dict)
     """By actor id, the start of the process that was last seen writing the log."""
+    places: dict[str, str] = field(default_factory=dict)
+    """By actor id, where its store then lay. A node may have moved since the backup."""
     format: int = FORMAT
 
 
