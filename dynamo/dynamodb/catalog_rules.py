@@ -91,7 +91,9 @@ def check_spec(name: str, spec: TableSpec, current: TableInfo | None = None) -> 
 
 def _check_alteration(current: TableInfo, spec: TableSpec) -> None:
     old, new = load_definition(current.spec.metadata), load_definition(spec.metadata)
-    if (transition := old.find_transition(current.id)) and new.transition == transition:
+    transition = old.find_transition(current.id)
+    # Another release may encode the same definition differently.
+    if transition and new.transition == transition and new != old:
         raise ValidationException(f"Table is {transition.status}; retry when it is ACTIVE")
     table_rules.check_redefinition(old, new)
 

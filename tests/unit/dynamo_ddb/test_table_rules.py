@@ -438,6 +438,20 @@ def test_a_deletion_is_not_overtaken_while_it_takes_the_last_backup(site: Site) 
     assert read_items(site.ddb, restore(site.ddb, last["BackupArn"])) == [ITEM]
 
 
+def test_a_deletion_that_a_released_gateway_began_is_finished(site: Site) -> None:
+    def as_released(spec: TableSpec) -> TableSpec:
+        ((tag, text),) = spec.metadata["tags"].items()
+        tags = {tag: text.replace(',"awaits_backup":true', "")}
+        assert tags[tag] != text
+        return spec._replace(metadata=spec.metadata | {"tags": tags})
+
+    name = site.create(RECOVERED)
+    with holding_backups():
+        site.ddb.delete_table(TableName=name)
+        Embedded(site).alter(name, as_released)
+    poll(lambda: name not in site.db.transactions.list_tables())
+
+
 def test_a_table_and_the_jobs_outlast_a_backup_in_progress(site: Site) -> None:
     name, store = site.create(PLAIN), site.db.transactions.table(jobs.TABLE)
     with holding_backups():
