@@ -94,7 +94,7 @@ class Eraser:
         elif self._compactor.rewritten < self._request:
             if self._compactor.has_completed(self._request):
                 self._request, self._pause_checks = 0, RETRY_CHECKS
-        elif not self._log.has_retired():
+        elif not self._log.is_retiring():
             self._save(self._erased | self._current, self._pending - self._current)
             self._begin_round()
 

@@ -220,8 +220,8 @@ class Log:
         """Retire every file that exists when a group above `number` is appended."""
         self._retire_through = number
 
-    def has_retired(self) -> bool:
-        """Return whether `retire_through` has yet to lead to the deletion of some file."""
+    def is_retiring(self) -> bool:
+        """Return whether a file that `retire_through` covers may still exist."""
         if not self._lock.acquire(blocking=False):
             return True
         try:

@@ -15,8 +15,8 @@ from dynamo_node.api.status import StatusSource
 from dynamo_node.runtime.directory import CannotStart
 
 GRPC_GRACE_S = 5.0
-HEALTH_INTERVAL_S = 0.25
-"""How often gRPC health is brought in line with /health; ten times as often until it serves."""
+HEALTH_INTERVAL_S, NOT_SERVING_INTERVAL_S = 0.25, 0.01
+"""How often gRPC health is brought in line with /health, while the node serves and otherwise."""
 
 
 @asynccontextmanager
@@ -83,4 +83,4 @@ async def _report_health(server: GrpcServer, status: StatusSource) -> None:
         if (is_serving, is_local) != reported:
             reported = is_serving, is_local
             await server.set_serving(is_serving, has_local_quorum=is_local)
-        await asyncio.sleep(HEALTH_INTERVAL_S if is_serving else HEALTH_INTERVAL_S / 25)
+        await asyncio.sleep(HEALTH_INTERVAL_S if is_serving else NOT_SERVING_INTERVAL_S)
