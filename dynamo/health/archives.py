@@ -4,14 +4,17 @@ from collections import defaultdict
 from collections.abc import Iterator
 
 from dynamo.health.findings import ClusterReport, Finding
+from dynamo.health.loss_summary import format_names
 from dynamo.health.reports import ArchiveStatus, TrialStatus
+from dynamo.model.system_tables import ITEMS_PREFIX, shorten_name
 from dynamo.util.quantities import format_elapsed
 
 LAG_MS_MAX = 60_000
 
 
 def has_archives(cluster: ClusterReport) -> bool:
-    return any(status.archives or status.trials for _, status in cluster.statuses())
+    is_reported = any(status.archives or status.trials for _, status in cluster.statuses())
+    return is_reported or bool(cluster.recovery_tables)
 
 
 def check_archives(cluster: ClusterReport) -> Iterator[Finding]:
@@ -34,6 +37,29 @@ def check_archives(cluster: ClusterReport) -> Iterator[Finding]:
             )
     for location, results in sorted(trials.items()):
         yield from _check_trial(location, results)
+    yield from _check_recovery(cluster)
+
+
+def _check_recovery(cluster: ClusterReport) -> Iterator[Finding]:
+    """A gateway archives only its own region, so a table's setting alone saves nothing."""
+    unarchived = []
+    for table, regions in sorted((cluster.recovery_tables or {}).items()):
+        items = ITEMS_PREFIX + shorten_name(table)
+        holders = [
+            status
+            for node, status in cluster.statuses()
+            if not regions or cluster.region_of(node) in regions
+        ]
+        archives = [archive for status in holders for archive in status.archives.values()]
+        if holders and all(items in archive.skipped for archive in archives):
+            unarchived.append(table)
+    if unarchived:
+        yield Finding(
+            "warning",
+            f"Point-in-time recovery is on, but nothing archives {format_names(unarchived)}",
+            "Run a DynamoDB gateway with `--backup-location` in a region that stores the table, "
+            "or give another one `--backup-from-regions all`.",
+        )
 
 
 def _check_lag(location: str, nodes: dict[str, ArchiveStatus]) -> Iterator[Finding]:

@@ -75,7 +75,7 @@ class Diagnosis(NamedTuple):
     checks: tuple[str, ...] = ()
     """The names of the checks that were run."""
     unexamined: Mapping[str, tuple[str, ...]] = MappingProxyType({})
-    """By check, what it could not look at: members, or `roles`."""
+    """By check, what it could not look at: members, `roles` or `recovery settings`."""
 
     def verdict(self, check: str | None = None) -> Literal["ok", "unknown", "warning", "critical"]:
         """Return the worst result of one check or of all. Notes count as `ok`.
@@ -106,4 +106,6 @@ def diagnose(cluster: ClusterReport) -> Diagnosis:
     }
     if cluster.direct_roles is None:
         gaps["grants"] = ("roles",)
+    if cluster.recovery_tables is None and "backups" in gaps:
+        gaps["backups"] += ("recovery settings",)
     return Diagnosis(tuple(found), names, {name: gap for name, gap in gaps.items() if gap})

@@ -42,6 +42,8 @@ class ClusterReport(NamedTuple):
     """The roles with grants on internal tables; None if the caller could not list roles."""
     workers: "ClusterReport | None" = None
     """The report with an entry for each worker, if this one merges them into nodes."""
+    recovery_tables: Mapping[str, Collection[str]] | None = MappingProxyType({})
+    """The regions of each DynamoDB table with point-in-time recovery; None if that is unknown."""
 
     @property
     def of_workers(self) -> "ClusterReport":

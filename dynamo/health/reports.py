@@ -135,6 +135,8 @@ class ArchiveStatus(Struct, frozen=True):
     """Which tables are behind, and why."""
     left_out: tuple[str, ...] = ()
     """This node's tables that neither this nor another continuous backup takes."""
+    skipped: tuple[str, ...] = ()
+    """This node's tables that this one does not take, even if that is on purpose."""
 
 
 class StoreStatus(Struct, frozen=True):

@@ -32,7 +32,7 @@ class TableReports:
         self._reports = {key: each for key, each in self._reports.items() if key[0] != archive}
 
     def describe(self, archive: str, archives: Collection[str], now_ms: float) -> dict[str, Any]:
-        """Return an archive's problem, and the tables that it misses and no other one has."""
+        """Return an archive's problem, the tables that it skips, and those that none has."""
         valid = {key: each for key, (each, ends_ms) in self._reports.items() if now_ms < ends_ms}
         missed = {
             table for key, each in valid.items() if key[0] == archive for table in each.missed
@@ -42,7 +42,8 @@ class TableReports:
                 report = valid.get((other, False))
                 missed.intersection_update(report.skipped if report else ())
         own = valid.get((archive, False))
-        return {"left_out": sorted(missed), "problem": own.problem if own else ""}
+        problem, skipped = (own.problem, own.skipped) if own else ("", ())
+        return {"left_out": sorted(missed), "problem": problem, "skipped": [*skipped]}
 
 
 class TrialReports:

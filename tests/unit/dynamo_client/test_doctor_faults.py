@@ -17,6 +17,7 @@ from recovery_simulation import archiving
 from served_console import serve_console
 
 from dynamo.config import ClusterConfig, builtin
+from dynamo.dynamodb.definition import Recovery, TableDefinition
 from dynamo.health import archives, reports
 from dynamo.messages.archive import FOLLOW_LOG, LOG_POSITION
 from dynamo.transactions.storage import layout
@@ -211,6 +212,23 @@ async def test_an_archive_that_leaves_out_a_table_or_fails_its_trial(tmp_path: P
         await http.get("/console", lambda page: "trial restore" in page.html)
         async with doctor.turns_red("backups", "is overdue"):
             await report_trial(db, str(tmp_path), "", 0)
+
+
+async def test_a_table_with_recovery_on_that_nothing_archives(tmp_path: Path) -> None:
+    spec = TableDefinition((("id", "S"),), recovery=Recovery(1, {"": 35})).to_spec()
+    async with (
+        LocalCluster(config=configure(1, "eu,us")) as cluster,
+        connect(cluster.seeds, regions=["us"]) as db,
+    ):
+        doctor = Doctor(cluster.seeds)
+        async with doctor.turns_red("backups", "nothing archives orders"):
+            await db.transactions.create_table("orders", **spec._asdict(), regions="us:1")
+        async with (
+            archiving(db, tmp_path, commit_interval_s=0.2, from_regions=["us"]),
+            doctor.turns_red("backups", "nothing archives cards") as report,
+        ):
+            await db.transactions.create_table("cards", **spec._asdict(), regions="eu:1")
+        assert not any("archives cards, orders" in each["problem"] for each in report["findings"])
 
 
 async def test_a_wrong_clock(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from dynamo.errors import DynamoError, InvalidRequest
+from dynamo.errors import DynamoError, InvalidRequest, UnknownTable
 from dynamo.model.system_tables import CATALOG
 from dynamo.util.quantities import format_count
 from dynamo_client.cli.application import app
@@ -19,6 +19,7 @@ from dynamo_client.cli.output import DONE, NOT_APPLIED, format_columns
 from dynamo_client.cli.result import CommandResult
 from dynamo_client.cli.runner import progress_reporter, run
 from dynamo_client.database import Database
+from dynamo_client.transfer.progress import CONCURRENT_ROWS, run_concurrently
 
 if TYPE_CHECKING:
     from dynamo.health.copies import TableCopies
@@ -113,6 +114,26 @@ async def _fetch_direct_roles(db: Database) -> list[str] | None:
     return None
 
 
+async def _fetch_recovery_tables(db: Database) -> dict[str, list[str]] | None:
+    """Return the regions of the tables with point-in-time recovery that the user can see."""
+    from dynamo.dynamodb.definition import is_definition, load_definition
+
+    found: dict[str, list[str]] = {}
+
+    async def read(name: str) -> None:
+        with suppress(UnknownTable):
+            metadata = (await db.transactions.describe_table(name)).spec.metadata
+            if is_definition(metadata) and load_definition(metadata).recovery:
+                found[name] = [*(await db.transactions.describe_regions(name)).regions]
+
+    with suppress(DynamoError):
+        names = await db.transactions.list_tables() if CATALOG in db.view().by_name else []
+        for start in range(0, len(names), CONCURRENT_ROWS):
+            await run_concurrently(map(read, names[start : start + CONCURRENT_ROWS]))
+        return found
+    return None
+
+
 def _format_losses(cluster: "ClusterReport", losses: "list[Loss]", shows_all: bool) -> list[str]:
     from dynamo.health.loss_summary import NAMES_SHOWN, format_names, summarize_losses
 
@@ -166,9 +187,11 @@ async def _diagnose_settled(db: Database) -> "tuple[ClusterReport, Diagnosis]":
     from dynamo_client.cli.cluster_report import fetch_cluster
 
     deadline_s = time.monotonic() + SETTLE_S
-    cluster, roles = await asyncio.gather(fetch_cluster(db), _fetch_direct_roles(db))
+    cluster, roles, recovery_tables = await asyncio.gather(
+        fetch_cluster(db), _fetch_direct_roles(db), _fetch_recovery_tables(db)
+    )
     while True:
-        cluster = cluster._replace(direct_roles=roles)
+        cluster = cluster._replace(direct_roles=roles, recovery_tables=recovery_tables)
         diagnosis = diagnose(cluster)
         is_settling = (
             diagnosis.verdict("copies") == "warning" and diagnosis.verdict("nodes") == "ok"
