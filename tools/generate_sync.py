@@ -5,6 +5,7 @@ asyncio class that is not written by hand above the marker. Imports are maintain
 """
 
 import ast
+import re
 import subprocess
 import sys
 from pathlib import Path
@@ -60,6 +61,9 @@ SYNC_NAMES = {"Maximum": "Extreme", "Minimum": "Extreme"}
 ITERATORS = ("Entries", "Changes", "StrongEntries", "StrongChanges", "Group", "Records")
 TASKLESS = {"get", "put", "delete", "touch", "compare_and_set"}
 """Methods of tables that need no asyncio task, and so can run in the calling thread."""
+CALLBACK_TYPES = ("Callable[", "Condition", "Update")
+AWAITABLE_RESULT = re.compile(r" \| Awaitable\[\w+\]|Awaitable\[\w+\] \| ")
+"""The part of a callback's type that only the asyncio client accepts."""
 WRAPPED_PARAMETERS = {
     "db": ("Database", "db._database"),
     "leases": ("'StrongTable'", "leases._table"),
@@ -133,7 +137,8 @@ def _render_wrapper(function: Function, target: Target) -> str:
     summary = docstring.partition("\n\n")[0]
     statement = call if returns == "None" else f"return {call}"
     body = indent(f'"""{summary}"""\n{preamble}{statement}', "    ")
-    return f"\ndef {function.name}({ast.unparse(function.args)}) -> {returns}:\n{body}"
+    parameters = AWAITABLE_RESULT.sub("", ast.unparse(function.args))
+    return f"\ndef {function.name}({parameters}) -> {returns}:\n{body}"
 
 
 def _forward_arguments(parameters: ast.arguments) -> str:
@@ -150,8 +155,11 @@ def _forward_arguments(parameters: ast.arguments) -> str:
 def _unwrap(parameter: ast.arg) -> str:
     if parameter.arg in WRAPPED_PARAMETERS:
         return WRAPPED_PARAMETERS[parameter.arg][1]
-    if parameter.annotation and ast.unparse(parameter.annotation).startswith("Iterable["):
-        return f"list({parameter.arg})"  # a caller's generator must run in the caller's thread
+    name, annotation = parameter.arg, ast.unparse(parameter.annotation or ast.Name(""))
+    if annotation.startswith("Iterable["):
+        return f"as_list({name!r}, {name})"  # a caller's generator must run in the caller's thread
+    if annotation.startswith(CALLBACK_TYPES):
+        return f"require_blocking({name!r}, {name})"
     return parameter.arg
 
 

@@ -10,6 +10,7 @@ import os
 import time
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import AsyncExitStack
+from inspect import iscoroutinefunction
 from types import TracebackType
 from typing import Any, Literal, TypeVar
 
@@ -48,6 +49,7 @@ from dynamo_client._cluster.table_lookup import TableLookup
 from dynamo_client._cluster.urls import find_url
 from dynamo_client._cluster.view import View
 from dynamo_client._requests import admin, load
+from dynamo_client._requests.arguments import as_timeout_ms
 from dynamo_client._requests.batch.operations import BatchOperations
 from dynamo_client._requests.item_operations import ItemOperations
 from dynamo_client._requests.operations import READS, Reads
@@ -100,6 +102,11 @@ def connect(
     Opening raises NoNodeAnswered, WrongCluster, IncompatiblePeer, TlsFailed, InvalidCertificate,
     Unauthenticated or, for a bad token or an unknown region, InvalidRequest.
     """
+    for seed in seeds:
+        if not isinstance(seed, str):
+            raise InvalidRequest(
+                f"a seed must be a str, not {type(seed).__name__}; pass several as connect(*seeds)"
+            )
     if url := find_url(seeds):
         seeds, tls = (url.seeds,), url.select_tls(tls)
         reads, codec = url.options.get("reads", reads), url.options.get("codec", codec)
@@ -219,9 +226,11 @@ class Database:
             self._stack.push_async_callback(self._transactions._close)
         return self._transactions
 
-    async def transact(self, fn: Callable[[Transaction], Awaitable[T]]) -> T:
+    async def transact(
+        self, fn: Callable[[Transaction], Awaitable[T]], *, timeout_ms: float | None = None
+    ) -> T:
         """Run `fn` as a serializable transaction; see `Transactions.transact`."""
-        return await self.transactions.transact(fn)
+        return await self.transactions.transact(fn, timeout_ms=timeout_ms)
 
     def clone(self) -> "Database":
         """Return an unopened database with the same options, which continues this one's session."""
@@ -305,7 +314,7 @@ class Database:
                 "check the seeds and whether the table was dropped"
             )
         place = self._operations.place(table, key, sort_key)
-        deadline_ms = self._operations.deadline_ms(timeout_ms or self._timeout_ms)
+        deadline_ms = self._operations.deadline_ms(self._choose_timeout_ms(timeout_ms))
         if place.table.is_strong:
             return await strong_outcome(self._operations, place, operation, deadline_ms)
         return await self._operations.outcome(place, operation, deadline_ms)
@@ -507,12 +516,17 @@ class Database:
             self._lookup.refresh_if_stale()
         return self.view().table(name)
 
+    def _choose_timeout_ms(self, timeout_ms: float | None) -> float:
+        return self._timeout_ms if timeout_ms is None else as_timeout_ms(timeout_ms)
+
     def _choose_codec(self, codec: Codec | None) -> Codec:
         codec = codec or self._codec
         if not isinstance(codec, Codec):
             raise InvalidRequest(
                 f"codec must be MSGPACK, JSON, RAW, typed(TYPE) or a Codec, not {codec!r}"
             )
+        if iscoroutinefunction(codec.encode) or iscoroutinefunction(codec.decode):
+            raise InvalidRequest(f"the codec {codec.name} is async; give it plain functions")
         return codec
 
     def _table(
@@ -521,9 +535,7 @@ class Database:
         config = self._find_table(name)
         codec, timeout_ms = self._choose_codec(codec), self._timeout_ms
         if config.is_strong:
-            raise InvalidRequest(
-                f"{name} is a strong table: it has no counters or sets; open it with `strong()`"
-            )
+            raise InvalidRequest(f"{name} is a strong table; open it with `strong()`")
         if type(strict) is not bool:
             raise InvalidRequest(f"strict must be True or False, not {strict!r}")
         documents = config.conflict_rule == "crdt"
@@ -568,7 +580,7 @@ class Database:
         self, kind: int, timeout_ms: float | None, *body: object
     ) -> dict[str, Any]:
         """Return each member's response to a status-like request, by node name."""
-        view = self.view()
+        view, timeout_ms = self.view(), self._choose_timeout_ms(timeout_ms)
         names = [node for node in view.rings.members if node in view.addresses]
         responses = await asyncio.gather(
             *(self._node_status(name, kind, timeout_ms, body) for name in names)

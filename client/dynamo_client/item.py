@@ -10,7 +10,7 @@ Context = bytes | Callable[[], bytes]
 
 
 class Item:
-    """All live values of a key, and the context that covers them."""
+    """All live values of a key, and the context that covers them. A missing item is false."""
 
     __slots__ = ("_context", "values")
 
@@ -30,6 +30,9 @@ class Item:
     @property
     def found(self) -> bool:
         """Whether there is any value."""
+        return bool(self.values)
+
+    def __bool__(self) -> bool:
         return bool(self.values)
 
     @property
@@ -57,6 +60,10 @@ class Entry(Item):
     def __init__(self, key: bytes, sort_key: bytes, values: list[Any], context: Context) -> None:
         super().__init__(values, context)
         self.key, self.sort_key = key, sort_key
+
+    def __bool__(self) -> bool:
+        """An entry is always true, even the change that reports a deletion; check `found`."""
+        return True
 
     def __repr__(self) -> str:
         return f"Entry(key={self.key!r}, sort_key={self.sort_key!r}, values={self.values!r})"

@@ -30,7 +30,7 @@ from dynamo.security.access_keys import RANDOM_BYTES, AccessKey
 from dynamo.security.audit.chain import LOGS, AuditEntry, Head, decode_entry, verify_log
 from dynamo.wire.frames import pack_message
 from dynamo_client._cluster.router import Router
-from dynamo_client._requests.arguments import as_key
+from dynamo_client._requests.arguments import as_key, as_list
 
 TIMEOUT_MS = 5000
 """Longer than a node waits for its peers to confirm a change."""
@@ -172,7 +172,7 @@ class Security:
 
         `anchors` come from an earlier call; each log must still contain its anchor.
         """
-        heads = dict(map(_parse_anchor, anchors))
+        heads = dict(map(_parse_anchor, as_list("anchors", anchors)))
         members = dict.fromkeys((*self._router.view.rings.members, *(node for node, _ in heads)))
         # All at once: a region that is away would otherwise cost a timeout for each of its logs.
         checks = [self._verify(node, log, heads) for node in members for log in LOGS]

@@ -23,7 +23,9 @@ from dynamo.operations.strong_pages import resolve_page
 from dynamo.records.restamping import required_stamp, restamp
 from dynamo.transactions.errors import PreconditionFailed
 from dynamo_client._cluster.connections import JITTER
+from dynamo_client._requests.arguments import as_timeout_ms
 from dynamo_client._requests.batch.fan_out import check_size, gather_results
+from dynamo_client._requests.callbacks import call_and_await
 from dynamo_client._requests.operations import (
     ItemLocation,
     Operations,
@@ -57,7 +59,7 @@ Change = Callable[[Any], Any | Awaitable[Any]]
 
 
 class StrongItem:
-    """An item of a strong table at some version."""
+    """An item of a strong table at some version. A missing item is false."""
 
     __slots__ = ("_value", "version")
 
@@ -68,6 +70,9 @@ class StrongItem:
     def found(self) -> bool:
         """Whether there is a value."""
         return self.version > NO_VALUE
+
+    def __bool__(self) -> bool:
+        return self.found
 
     @property
     def value(self) -> Any:
@@ -138,7 +143,8 @@ class StrongTable:
     ) -> int:
         """Write a value and return its version. Raises Conflict if a condition fails.
 
-        `condition(old value)` costs a read. `ttl` defaults to the table's. Expiry is linearizable
+        `condition(old value)` may be async, and costs a read.
+        `ttl` defaults to the table's. Expiry is linearizable
         too: once one client sees the item as expired, all do.
         """
         expected, payload = (
@@ -354,7 +360,7 @@ class StrongTable:
             operations,
             handle,
             self._read_by_item_key,
-            timeout_ms=timeout_ms or self._timeout_ms,
+            timeout_ms=self._timeout_ms if timeout_ms is None else as_timeout_ms(timeout_ms),
             cursor=cursor,
             existing=key_scan,
             retry_ms=patience_ms,
@@ -453,7 +459,9 @@ class StrongTable:
         ttl: Ttl = None,
     ) -> int:
         item = await self._get(place, deadline_ms)
-        while expected in (ANY_VERSION, item.version) and condition(item.get()):
+        while expected in (ANY_VERSION, item.version) and await call_and_await(
+            condition, item.get()
+        ):
             try:
                 return await self._put(place, deadline_ms, payload, item.version, ttl)
             except Conflict as conflict:

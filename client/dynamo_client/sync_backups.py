@@ -5,6 +5,7 @@ from datetime import datetime
 from pathlib import Path
 
 from dynamo_client import backups
+from dynamo_client._requests.callbacks import require_blocking
 from dynamo_client.backups.continuous.periods import Period
 from dynamo_client.backups.repository.layout import Backup
 from dynamo_client.backups.repository.writer import FULL_EVERY
@@ -34,7 +35,7 @@ def snapshot(
             key_file=key_file,
             plaintext=plaintext,
             from_regions=from_regions,
-            progress=progress,
+            progress=require_blocking("progress", progress),
         )
     )
 
@@ -92,7 +93,7 @@ def restore(
             discard_existing=discard_existing,
             map_regions=map_regions,
             at=at,
-            progress=progress,
+            progress=require_blocking("progress", progress),
         )
     )
 
@@ -161,7 +162,7 @@ def restore_table(
             map_regions=map_regions,
             at=at,
             ignore_ttl=ignore_ttl,
-            progress=progress,
+            progress=require_blocking("progress", progress),
         )
     )
 

@@ -15,6 +15,7 @@ from dynamo.operations.backoff import Backoff
 from dynamo.operations.retries import late_after
 from dynamo.util.tuples import new_tuple
 from dynamo_client._cluster.connections import JITTER
+from dynamo_client._requests.arguments import as_list
 from dynamo_client._requests.batch.operations import Write
 from dynamo_client._requests.document import Document, Options
 from dynamo_client._requests.item_operations import ItemOperations, SessionArgument
@@ -43,8 +44,9 @@ Key = str | bytes
 Merge = Callable[[list[Any]], Any | Awaitable[Any]]
 """Maps an item's siblings (empty if it does not exist) to its new value."""
 
-Condition = Callable[[Any], bool]
-"""Tests an item's value, which is None if it is missing. It may run many times."""
+Condition = Callable[[Any], bool | Awaitable[bool]]
+"""Tests an item's value, which is None if it is missing. It may run many times. Only the
+asyncio client accepts an async one."""
 
 PAUSE_MS_MIN, PAUSE_MS_MAX = 5.0, 200.0
 """Bounds of the jittered exponential backoff between attempts of an update."""
@@ -407,7 +409,7 @@ def check_watch_cursor(cursor: object, existing: bool) -> None:
 
 def as_key_pairs(keys: Iterable[Key | tuple[Key, Key]]) -> list[tuple[Key, Key]]:
     """Normalize a batch's keys to (key, sort key) pairs. Raises InvalidRequest."""
-    pairs = [key if isinstance(key, tuple) else (key, b"") for key in keys]
+    pairs = [key if isinstance(key, tuple) else (key, b"") for key in as_list("keys", keys)]
     if not {2}.issuperset(map(len, pairs)):
         raise InvalidRequest("batch_get takes keys or (key, sort key) pairs")
     return pairs

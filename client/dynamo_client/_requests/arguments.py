@@ -3,7 +3,7 @@
 Parameters are typed `object` because compiled code would reject other types with a bare TypeError.
 """
 
-from typing import Final
+from typing import Any, Final
 
 from dynamo.codecs.keys import as_key as as_key
 from dynamo.config import TableConfig
@@ -37,6 +37,15 @@ def as_timeout_ms(value: object) -> float:
             f"timeout_ms must be above 0 and at most {TIMEOUT_MS_MAX:.0f}, not {value!r}"
         )
     return float(value)  # type: ignore[arg-type]
+
+
+def as_list(name: str, values: Any) -> list[Any]:
+    """Return an iterable's elements. A string is refused: its characters are not what was meant."""
+    if isinstance(values, (str, bytes, bytearray, memoryview)):
+        raise InvalidRequest(
+            f"{name} must be a list, not one {type(values).__name__}; put it in []"
+        )
+    return list(values)
 
 
 def as_flag(name: str, value: object) -> bool:

@@ -18,6 +18,9 @@ class Bounds(TypedDict, total=False):
 
 def merge_bounds(start: Any, stop: Any, bounds: Mapping[str, Any]) -> dict[str, Any]:
     """Return the bounds that are set, `start` as `ge` and `stop` as `lt`. Raises InvalidRequest."""
+    if unknown := bounds.keys() - Bounds.__annotations__.keys():
+        known = ", ".join(Bounds.__annotations__)
+        raise InvalidRequest(f"unknown option {min(unknown)}; the bounds are {known}")
     merged = {name: bound for name, bound in bounds.items() if bound is not None}
     if isinstance(start, str | bytes) and not start:
         start = None

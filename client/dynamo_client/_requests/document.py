@@ -13,7 +13,7 @@ from dynamo.crdt.entries import (
     encode_changes,
     has_address,
 )
-from dynamo.errors import Unavailable
+from dynamo.errors import InvalidRequest, Unavailable
 from dynamo.records.codec import decode_document_value
 from dynamo_client._requests.item_operations import ItemOperations
 from dynamo_client._requests.operations import TableHandle, TimeLimit
@@ -73,6 +73,9 @@ class Document:
         options: Options,
     ) -> None:
         """`handle.codec` encodes set elements and register values."""
+        if unknown := options.keys() - Options.__annotations__.keys():
+            known = ", ".join(Options.__annotations__)
+            raise InvalidRequest(f"unknown option {min(unknown)}; the options are {known}")
         self._operations, self._key, self.codec = operations, key, handle.codec
         self._handle = handle._replace(codec=CHANGES, ttl=options.get("ttl"))
         self._sort_key = options.get("sort_key", b"")

@@ -67,6 +67,7 @@ from dynamo.transactions.schema import (
 from dynamo.transactions.values import KEEP, LogPage, LogRecord, Record, Written
 from dynamo.wire.tls import Tls
 from dynamo_client import database as asynchronous
+from dynamo_client._requests.arguments import as_list
 from dynamo_client._requests.batch.operations import Write
 from dynamo_client._requests.operations import Reads
 from dynamo_client._runtime.connector import Connector, bind_table
@@ -276,9 +277,9 @@ class Database:
         """Tables with multi-item transactions, secondary indexes and a change log."""
         return Transactions(self._connector)
 
-    def transact(self, fn: Callable[[Transaction], T]) -> T:
+    def transact(self, fn: Callable[[Transaction], T], *, timeout_ms: float | None = None) -> T:
         """Run `fn` in this thread as a serializable transaction, again after a conflict."""
-        return self.transactions.transact(fn)
+        return self.transactions.transact(fn, timeout_ms=timeout_ms)
 
     def token(self) -> bytes:
         """Return the token of this connection's session. Raises InvalidRequest without one."""
@@ -349,7 +350,7 @@ class Database:
     ) -> str:
         """Add a region of nodes that wait to join. They are members once `target()` is None."""
         return self._connector.wait(
-            lambda: self._database.add_region(name, list(nodes), timeout_ms=timeout_ms)
+            lambda: self._database.add_region(name, as_list("nodes", nodes), timeout_ms=timeout_ms)
         )
 
     def remove_region(self, name: str, *, timeout_ms: float = 5000) -> str:

@@ -10,6 +10,7 @@ from types import coroutine
 from typing import Any, Generic, Protocol, TypeVar, cast
 
 from dynamo.operations.key_locks import HELD_LOCKS, KeyLock
+from dynamo_client._requests.callbacks import require_blocking
 from dynamo_client._runtime.loop_thread import LoopThread, wait_for_result
 
 T = TypeVar("T")
@@ -42,6 +43,7 @@ def run_update_in_steps(
 ) -> T:
     """Like `run_update` for an update that needs no task: each stretch between two calls of `fn`
     is one request, which can run in this thread."""
+    fn = require_blocking("fn", fn)
     update, value = begin(_Pause), None
     while type(result := connection.run(_resume(update, value))) is _Pause:
         try:
@@ -102,7 +104,7 @@ def run_update(
 ) -> T:
     """Run an update whose function is called in this thread."""
     callbacks: _Mailbox[tuple[Any, asyncio.Future[Any], tuple[KeyLock, ...]] | None] = _Mailbox()
-    held_before = HELD_LOCKS.get()
+    fn, held_before = require_blocking("fn", fn), HELD_LOCKS.get()
 
     async def call_in_caller(current: Any) -> Any:
         result = asyncio.get_running_loop().create_future()

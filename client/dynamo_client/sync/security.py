@@ -6,6 +6,7 @@ from typing import Any
 from dynamo.security.access_keys import AccessKey
 from dynamo.security.audit.chain import AuditEntry
 from dynamo_client import security
+from dynamo_client._requests.arguments import as_list
 from dynamo_client._runtime.connector import Connector
 from dynamo_client.security import AccessLevel, AuditReport, Unconfirmed
 
@@ -102,4 +103,6 @@ class Security:
 
     def verify_audit(self, anchors: Iterable[str] = ()) -> list[AuditReport]:
         """Check the hash chains of all members' logs. An unreachable member is a problem."""
-        return self._connector.wait(lambda: self._security.verify_audit(list(anchors)))
+        return self._connector.wait(
+            lambda: self._security.verify_audit(as_list("anchors", anchors))
+        )

@@ -5,6 +5,8 @@ from typing import Any, Unpack
 
 from dynamo.errors import DynamoError
 from dynamo_client import strong
+from dynamo_client._requests.arguments import as_list
+from dynamo_client._requests.callbacks import require_blocking
 from dynamo_client._requests.ttl import Ttl
 from dynamo_client._runtime.connector import Connector, PerConnection
 from dynamo_client.codecs import Codec
@@ -80,7 +82,7 @@ class StrongTable:
                 value,
                 if_absent=if_absent,
                 if_version=if_version,
-                condition=condition,
+                condition=require_blocking("condition", condition),
                 sort_key=sort_key,
                 timeout_ms=timeout_ms,
                 ttl=ttl,
@@ -102,7 +104,7 @@ class StrongTable:
             table.delete(
                 key,
                 if_version=if_version,
-                condition=condition,
+                condition=require_blocking("condition", condition),
                 sort_key=sort_key,
                 timeout_ms=timeout_ms,
             )
@@ -150,7 +152,7 @@ class StrongTable:
     ) -> list[StrongItem | DynamoError]:
         """Read many items independently; return an item or an error for each."""
         return self._connector.wait(
-            lambda: self._table.batch_get(list(keys), timeout_ms=timeout_ms)
+            lambda: self._table.batch_get(as_list("keys", keys), timeout_ms=timeout_ms)
         )
 
     def batch_put(
@@ -158,7 +160,7 @@ class StrongTable:
     ) -> list[int | DynamoError]:
         """Write many items independently; return a version or an error for each."""
         return self._connector.wait(
-            lambda: self._table.batch_put(list(writes), timeout_ms=timeout_ms)
+            lambda: self._table.batch_put(as_list("writes", writes), timeout_ms=timeout_ms)
         )
 
     def query(

@@ -6,6 +6,7 @@ from typing import Any, Unpack
 from dynamo.errors import DynamoError
 from dynamo_client import session as asynchronous_session
 from dynamo_client import table as asynchronous_table
+from dynamo_client._requests.arguments import as_list
 from dynamo_client._requests.batch.operations import Write
 from dynamo_client._requests.document import Options
 from dynamo_client._requests.ttl import Ttl
@@ -284,7 +285,7 @@ class Table:
         """Read up to 1,000 keys or (key, sort key) pairs; return an item or an error for each."""
         return self._connector.wait(
             lambda: self._table.batch_get(
-                list(keys), r=r, timeout_ms=timeout_ms, blocking_repair=blocking_repair
+                as_list("keys", keys), r=r, timeout_ms=timeout_ms, blocking_repair=blocking_repair
             )
         )
 
@@ -297,5 +298,5 @@ class Table:
     ) -> list[bytes | DynamoError]:
         """Write up to 1,000 items independently; return a new context or an error for each."""
         return self._connector.wait(
-            lambda: self._table.batch_put(list(writes), w=w, timeout_ms=timeout_ms)
+            lambda: self._table.batch_put(as_list("writes", writes), w=w, timeout_ms=timeout_ms)
         )

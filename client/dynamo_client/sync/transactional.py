@@ -5,6 +5,8 @@ from typing import Any, Self, Unpack
 
 from dynamo.transactions.schema import TableInfo
 from dynamo.transactions.values import Record, Update, Written
+from dynamo_client._requests.arguments import as_list
+from dynamo_client._requests.callbacks import require_blocking
 from dynamo_client._runtime.connector import Connector
 from dynamo_client.sync.calls import Caller
 from dynamo_client.table import Key
@@ -61,7 +63,7 @@ class TransactionalTable:
         """Read up to 100 items independently; return a value, None or a DynamoError for each."""
         return self._connector.wait(
             lambda: self._items.batch_get(
-                list(keys), allow_stale=allow_stale, timeout_ms=timeout_ms
+                as_list("keys", keys), allow_stale=allow_stale, timeout_ms=timeout_ms
             )
         )
 
@@ -82,7 +84,7 @@ class TransactionalTable:
                 value,
                 sort_key=sort_key,
                 if_absent=if_absent,
-                condition=condition,
+                condition=require_blocking("condition", condition),
                 timeout_ms=timeout_ms,
             )
         )
@@ -98,7 +100,10 @@ class TransactionalTable:
         """Delete an item if it exists. Raises ConditionFailed unless `condition(old value)`."""
         return self._connector.wait(
             lambda: self._items.delete(
-                key, sort_key=sort_key, condition=condition, timeout_ms=timeout_ms
+                key,
+                sort_key=sort_key,
+                condition=require_blocking("condition", condition),
+                timeout_ms=timeout_ms,
             )
         )
 
@@ -117,7 +122,9 @@ class TransactionalTable:
     ) -> Written:
         """Atomically replace the value with `fn(value)`, where None means missing."""
         return self._connector.wait(
-            lambda: self._items.update(key, fn, sort_key=sort_key, timeout_ms=timeout_ms)
+            lambda: self._items.update(
+                key, require_blocking("fn", fn), sort_key=sort_key, timeout_ms=timeout_ms
+            )
         )
 
     def query(

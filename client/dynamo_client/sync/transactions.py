@@ -15,6 +15,8 @@ from dynamo.transactions.schema import (
     TableSpec,
 )
 from dynamo.transactions.values import LogPage, Update, Written
+from dynamo_client._requests.arguments import as_list
+from dynamo_client._requests.callbacks import require_blocking
 from dynamo_client._runtime.connector import Connector
 from dynamo_client.security import AccessLevel
 from dynamo_client.sync.transactional import TransactionalTable
@@ -81,6 +83,7 @@ class Transactions:
     ) -> list[Written] | None:
         """Apply up to 100 updates of distinct items, all or none. Raises TransactionCancelled."""
         unwrapped = [optimistic.Action(_unwrap(each[0]), *each[1:]) for each in actions]
+        unwrapped = [each._replace(fn=require_blocking("fn", each.fn)) for each in unwrapped]
         return self._connector.wait(
             lambda: self._manager.write(
                 unwrapped, token=token, fingerprint=fingerprint, timeout_ms=timeout_ms
@@ -94,6 +97,7 @@ class Transactions:
 
     def transact(self, fn: Callable[[Transaction], T], *, timeout_ms: float | None = None) -> T:
         """Run `fn` as a serializable transaction, again after a conflict, and return its result."""
+        fn = require_blocking("fn", fn)
         wait, backoff = self._connector.wait, self._manager._start_backoff(timeout_ms)
         while True:
             transaction = Transaction(self._connector, timeout_ms)
@@ -124,7 +128,7 @@ class Transactions:
         return self._connector.wait(
             lambda: self._manager.create_table(
                 name,
-                indexes=list(indexes),
+                indexes=as_list("indexes", indexes),
                 change_log=change_log,
                 expiry=expiry,
                 metadata=metadata,
@@ -154,7 +158,9 @@ class Transactions:
         self, name: str, change: Callable[[TableSpec], TableSpec], *, wait: bool = True
     ) -> TableInfo:
         """Atomically replace a table's spec with `change(spec)`, which may run several times."""
-        return self._connector.wait(lambda: self._manager.alter_table(name, change, wait=wait))
+        return self._connector.wait(
+            lambda: self._manager.alter_table(name, require_blocking("change", change), wait=wait)
+        )
 
     def measure_backfill(self, name: str) -> BackfillProgress | None:
         """Return the progress of the pass that a new index or log needs. Raises UnknownTable."""
@@ -173,7 +179,9 @@ class Transactions:
     ) -> TableInfo:
         """Drop a table unless `check` raises. Its change log stays readable for a day."""
         return self._connector.wait(
-            lambda: self._manager.drop_table(name, check=check, readers=readers)
+            lambda: self._manager.drop_table(
+                name, check=require_blocking("check", check), readers=readers
+            )
         )
 
     def list_logs(self, table: str | None = None) -> list[LogInfo]:

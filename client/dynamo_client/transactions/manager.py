@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
+from functools import partial
 from typing import Any, TypeVar, get_args
 
 from dynamo.errors import AccessDenied, InvalidRequest
@@ -33,6 +34,7 @@ from dynamo.transactions.upkeep.lifecycle import TableLifecycle
 from dynamo.transactions.upkeep.maintainer import Maintainer
 from dynamo.transactions.values import LogPage, Written
 from dynamo_client._requests.arguments import as_key, as_timeout_ms
+from dynamo_client._requests.callbacks import Deferred, run_deferred
 from dynamo_client.security import AccessLevel, Security
 from dynamo_client.table import Key
 from dynamo_client.transactions.direct_grants import (
@@ -42,7 +44,7 @@ from dynamo_client.transactions.direct_grants import (
     plan_conversion,
 )
 from dynamo_client.transactions.optimistic import Action, Transaction, require_table
-from dynamo_client.transactions.remote import RemoteTables, Transport
+from dynamo_client.transactions.remote import TABLE_CHANGE_MS, RemoteTables, Transport
 from dynamo_client.transactions.table import TransactionalTable
 
 T = TypeVar("T")
@@ -165,7 +167,11 @@ class Transactions:
         return await (await self._choose_tables()).list_names(self._start())
 
     async def alter_table(
-        self, name: str, change: Callable[[TableSpec], TableSpec], *, wait: bool = True
+        self,
+        name: str,
+        change: Callable[[TableSpec], TableSpec | Awaitable[TableSpec]],
+        *,
+        wait: bool = True,
     ) -> TableInfo:
         """Atomically replace a table's spec with `change(spec)`, which may run several times.
 
@@ -174,7 +180,7 @@ class Transactions:
         raises Unavailable; the change stays, and the nodes resume the pass when they can.
         """
         tables = await self._choose_tables()
-        info = await tables.alter(name, change)
+        info = await self._run_deferred(partial(tables.alter, name, Deferred(change)))
         if not needs_backfill(info):
             return info
         await tables.fill(info, wait=wait)
@@ -205,7 +211,11 @@ class Transactions:
         return await (await self._choose_tables()).alter(table, remove)
 
     async def drop_table(
-        self, name: str, *, check: Callable[[TableInfo], None] | None = None, readers: bytes = b""
+        self,
+        name: str,
+        *,
+        check: Callable[[TableInfo], Awaitable[None] | None] | None = None,
+        readers: bytes = b"",
     ) -> TableInfo:
         """Drop a table unless `check` raises. Its change log stays readable for a day.
 
@@ -217,7 +227,8 @@ class Transactions:
         tables = await self._choose_tables()
         if not readers and isinstance(tables, EngineTables):
             readers = await self._list_readers(name)
-        return await tables.drop(name, check, readers)
+        deferred = None if check is None else Deferred(check)
+        return await self._run_deferred(partial(tables.drop, name, deferred, readers))
 
     async def write(
         self,
@@ -238,14 +249,17 @@ class Transactions:
         if not isinstance(token, str | None) or type(fingerprint) is not bytes:
             raise InvalidRequest("token must be a str or None, and fingerprint must be bytes")
         targets = _parse_targets([(each.table, each.key, each.sort_key) for each in actions])
-        request = CommitRequest(targets, [action.fn for action in actions])
+        request = CommitRequest(targets, [Deferred(action.fn) for action in actions])
+        deadline_ms = self._start(timeout_ms)
         if token is not None:
             digests = map(layout.compute_digest, (as_key(token), fingerprint))
             request = CommitRequest(targets, request.updates, *digests)
             if self._remote is not None and self._remote.has_sent_token:
                 # The user may have become an administrator; only the nodes know its earlier tokens.
-                return await self._remote.write(request, self._start(timeout_ms))
-        return await (await self._choose_tables()).write(request, self._start(timeout_ms))
+                write = partial(self._remote.write, request, deadline_ms)
+                return await self._run_deferred(write, deadline_ms)
+        tables = await self._choose_tables()
+        return await self._run_deferred(partial(tables.write, request, deadline_ms), deadline_ms)
 
     async def read(
         self, items: Iterable[ItemName], *, timeout_ms: float | None = None
@@ -400,6 +414,12 @@ class Transactions:
         """Return the deadline of a request that starts now. Raises InvalidRequest."""
         duration_ms = self.timeout_ms if timeout_ms is None else as_timeout_ms(timeout_ms)
         return self._latest_engine.store.now_ms() + duration_ms
+
+    def _run_deferred(
+        self, request: Callable[[], Awaitable[T]], deadline_ms: float | None = None
+    ) -> Awaitable[T]:
+        end_ms = self._start(TABLE_CHANGE_MS) if deadline_ms is None else deadline_ms
+        return run_deferred(request, lambda: self._latest_engine.store.now_ms() >= end_ms)
 
     def _start_backoff(self, timeout_ms: float | None) -> Backoff:
         return Backoff(self._engine.store, self._start(timeout_ms))

@@ -18,6 +18,7 @@ from dynamo_client._requests.arguments import as_flag, as_key
 from dynamo_client._requests.batch.fan_out import gather_results
 from dynamo_client._requests.bounds import Bounds as Bounds
 from dynamo_client._requests.bounds import merge_bounds
+from dynamo_client._requests.callbacks import Deferred
 from dynamo_client.table import Condition as Condition
 from dynamo_client.table import Key, as_key_pairs
 from dynamo_client.transactions.records import Cursors
@@ -98,6 +99,7 @@ class TransactionalTable:
         timeout_ms: float | None = None,
     ) -> Written:
         """Write a value other than None. Raises ConditionFailed if a condition fails."""
+        condition = None if condition is None else Deferred(condition)
         if as_flag("if_absent", if_absent):
             condition = partial(_is_absent, condition)
         fn = _replace_if(condition, require_value(value))
@@ -112,7 +114,7 @@ class TransactionalTable:
         timeout_ms: float | None = None,
     ) -> Written:
         """Delete an item if it exists. Raises ConditionFailed unless `condition(old value)`."""
-        fn = _replace_if(condition, None)
+        fn = _replace_if(None if condition is None else Deferred(condition), None)
         return await self.update(key, fn, sort_key=sort_key, timeout_ms=timeout_ms)
 
     async def compare_and_set(
@@ -130,10 +132,14 @@ class TransactionalTable:
 
         `fn` runs on the event loop, perhaps several times and on outdated values, so it must be
         quick and have no side effects. It may return KEEP, or raise to refuse the current value.
+        An async `fn` costs further reads, and runs again if the item changes while it is awaited.
         """
         target, deadline_ms = Target(self._ref, *parse_keys(key, sort_key)), self._start(timeout_ms)
         tables = self._transactions._find_local() or await self._transactions._choose_tables()
-        return await tables.update(target, fn, deadline_ms)
+        if isinstance(fn, Replace):
+            return await tables.update(target, fn, deadline_ms)
+        request = partial(tables.update, target, Deferred(fn), deadline_ms)
+        return await self._transactions._run_deferred(request, deadline_ms)
 
     def query(
         self,
@@ -234,4 +240,4 @@ def _replace_if(condition: Condition | None, value: Any) -> Update:
 
 
 def _is_absent(condition: Condition | None, value: Any) -> bool:
-    return value is None and (condition is None or condition(None))
+    return value is None and (condition is None or bool(condition(None)))

@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine, Iterable
+from inspect import isawaitable
 from typing import Any, TypeVar
 
 from dynamo.errors import Unavailable
@@ -21,9 +22,10 @@ RETRY_PAUSE_S = 0.1
 class Progress:
     """Counts completed items and reports the total periodically."""
 
-    def __init__(self, report: Callable[[str], None], unit: str) -> None:
+    def __init__(self, report: Callable[[str], object], unit: str) -> None:
         self.count = 0
         self._report, self._unit = report, unit
+        self._reporting: asyncio.Future[object] | None = None
         self._loop = asyncio.get_running_loop()
         self._reported_s = self._loop.time()
 
@@ -31,7 +33,16 @@ class Progress:
         self.count += more
         if self._loop.time() - self._reported_s >= REPORT_INTERVAL_S:
             self._reported_s = self._loop.time()
-            self._report(f"{self.count:,} {self._unit}")
+            self._send(f"{self.count:,} {self._unit}")
+
+    def _send(self, line: str) -> None:
+        """An async function runs beside the transfer, and misses the lines while it is busy."""
+        if self._reporting is not None:
+            if not self._reporting.done():
+                return
+            self._reporting.result()
+        if isawaitable(result := self._report(line)):
+            self._reporting = asyncio.ensure_future(result)
 
 
 async def retry_transient(call: Callable[[], Awaitable[T]]) -> T:

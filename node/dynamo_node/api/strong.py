@@ -5,7 +5,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from typing import NamedTuple, TypeVar
 
-from dynamo.errors import Code, DynamoError, Unavailable
+from dynamo.errors import Code, DynamoError, InvalidRequest, Unavailable
 from dynamo.messages.strong import (
     STRONG_GET,
     STRONG_PUT,
@@ -60,6 +60,8 @@ class StrongService:
 
     async def put(self, write: StrongWrite, timeout_ms: int) -> tuple[StrongResponse, str]:
         """Put or delete an item; return the response and the operation id."""
+        if write.payload is None and write.ttl_ms:
+            raise InvalidRequest("a write without a value deletes; omit ttl_ms, or call Touch")
         table = self._api.find_table(write.item.table, is_repeatable=bool(write.operation_id))
         item = (table.id, write.item.key, write.item.sort_key)
         write_id = self._api.ids.identify(write.operation_id, item)

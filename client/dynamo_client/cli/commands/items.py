@@ -7,7 +7,7 @@ import typer
 from dynamo.codecs.json_view import format_value
 from dynamo.errors import InvalidRequest
 from dynamo.inputs.json_files import parse_json
-from dynamo.table_model import DynamoDBModel
+from dynamo.table_model import DynamoDBModel, TableModel
 from dynamo_client.cli.application import app
 from dynamo_client.cli.commands import strong
 from dynamo_client.cli.commands.transactional import items as transactional
@@ -23,6 +23,7 @@ from dynamo_client.cli.output import (
 from dynamo_client.cli.parameters import Blind, KeyText, ReadQuorum, SortKey, Strict, TableName
 from dynamo_client.cli.result import CommandResult, Target, not_found, touch_result
 from dynamo_client.cli.runner import exit_on_error, run
+from dynamo_client.cli.strong_options import check_quorum, refuse_sibling_options
 from dynamo_client.cli.usage import NumericArgumentsCommand
 from dynamo_client.database import Database
 from dynamo_client.item import Item
@@ -72,8 +73,10 @@ def get(
 
 async def _get(db: Database, target: Target, r: int | None, blocking_repair: bool) -> CommandResult:
     if model := await find_model(db, target.table):
+        check_quorum(db, model, "--r", r)
         return await transactional.get(db, model, target)
     if db.is_strong(target.table):
+        check_quorum(db, target.table, "--r", r)
         return await strong.get(db, target)
     table = db.table(target.table, lenient_codec(), strict=target.strict)
     item = await table.get(
@@ -117,8 +120,10 @@ def put(
     """
     target = Target(table, key, sort_key, strict)
     with exit_on_error(context):
+        if json_value and raw_file is not None:
+            raise InvalidRequest("pass --json-value or --raw-file, not both; VALUE - reads stdin")
         given = read_value(value, raw_file)
-        written = parse_value(given) if json_value and raw_file is None else given
+        written = parse_value(given) if json_value else given
     run(
         context,
         lambda db: _put(
@@ -153,9 +158,11 @@ async def _put(
     notes = (STORED_AS_TEXT,) if _looks_like_json(value) else ()
     if model is not None:
         transactional.refuse_options(model, context, if_version or None, ttl)
+        _check_write_options(db, model, context, blind, w)
         result = await transactional.put(db, model, target, value, if_absent=if_version == 0)
         return result._replace(notes=result.notes or notes)
     if db.is_strong(target.table):
+        _check_write_options(db, target.table, context, blind, w)
         result = await strong.put(db, target, value, if_version, ttl)
         return result._replace(notes=result.notes or notes)
     _reject_if_version(target, if_version)
@@ -185,6 +192,7 @@ async def _touch(
     db: Database, target: Target, ttl: str | None, w: int | None, if_version: int | None
 ) -> CommandResult:
     if db.is_strong(target.table):
+        check_quorum(db, target.table, "--w", w)
         return await strong.touch(db, target, ttl, if_version)
     _reject_if_version(target, if_version)
     found = await db.table(target.table).touch(target.key, ttl=ttl, sort_key=target.sort_key, w=w)
@@ -222,8 +230,10 @@ async def _delete(
 ) -> CommandResult:
     if model := await find_model(db, target.table):
         transactional.refuse_options(model, context, if_version)
+        _check_write_options(db, model, context, blind, w)
         return await transactional.delete(db, model, target)
     if db.is_strong(target.table):
+        _check_write_options(db, target.table, context, blind, w)
         return await strong.delete(db, target, if_version)
     _reject_if_version(target, if_version)
     table = db.table(target.table, lenient_codec(), strict=target.strict)
@@ -266,6 +276,13 @@ def _looks_like_json(value: Any) -> bool:
     except ValueError:
         return False
     return True
+
+
+def _check_write_options(
+    db: Database, table: str | TableModel, context: bytes | None, blind: bool, w: int | None
+) -> None:
+    refuse_sibling_options(table if isinstance(table, str) else table.info.name, context, blind)
+    check_quorum(db, table, "--w", w)
 
 
 def _reject_if_version(target: Target, if_version: int | None) -> None:

@@ -12,6 +12,7 @@ from dynamo_client.cli.output import format_context, lenient_codec, parse_contex
 from dynamo_client.cli.parameters import KeyText, ReadQuorum, TableName
 from dynamo_client.cli.result import CommandResult, build_page
 from dynamo_client.cli.runner import run
+from dynamo_client.cli.strong_options import check_quorum
 from dynamo_client.cli.usage import NumericArgumentsCommand
 from dynamo_client.database import Database
 from dynamo_client.item import Entry
@@ -57,6 +58,7 @@ def query(
         options: dict[str, Any] = {"reverse": reverse, "limit": limit}
         options["after"] = _parse_cursor(after)
         if model := await find_model(db, table):
+            check_quorum(db, model, "--r", r)
             given = {"ge": start or None, "lt": stop, "prefix": prefix or None}
             bounds = {name: text for name, text in given.items() if text is not None}
             records = ranges.query(db, model, key, index, bounds, **options)
@@ -64,6 +66,7 @@ def query(
         _reject_index(db, table, index)
         options |= {"start": start, "stop": stop, "prefix": prefix}
         if db.is_strong(table):
+            check_quorum(db, table, "--r", r)
             entries: Entries = db.strong(table, lenient_codec()).query(key, **options)
         else:
             entries = db.table(table, lenient_codec()).query(key, **options, r=r)
@@ -89,10 +92,12 @@ def scan(
     async def action(db: Database) -> CommandResult:
         options: dict[str, Any] = {"limit": limit, "after": _parse_cursor(after)}
         if model := await find_model(db, table):
+            check_quorum(db, model, "--r", r)
             records = db.transactions.table(model.info).scan(index=index, **options)
             return await ranges.collect(model, records, {"table": table}, with_key=True)
         _reject_index(db, table, index)
         if db.is_strong(table):
+            check_quorum(db, table, "--r", r)
             entries: Entries = db.strong(table, lenient_codec()).scan(**options)
         else:
             entries = db.table(table, lenient_codec()).scan(**options, r=r)

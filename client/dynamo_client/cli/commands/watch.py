@@ -30,6 +30,7 @@ from dynamo_client.streams.group_state import GroupState
 from dynamo_client.streams.strong_changes import StrongChange, StrongChanges
 from dynamo_client.table_kinds import find_model
 
+LEASES = "ledger"
 FIGURES = ("consumers", "slices", "left")
 
 ChangeStream: TypeAlias = Changes | StrongChanges | Group[Change] | Group[StrongChange]
@@ -55,7 +56,7 @@ def watch(
         str | None,
         typer.Option(metavar="NAME", help="Join this consumer group."),
     ] = None,
-    leases: Leases = "ledger",
+    leases: Leases = LEASES,
 ) -> None:
     """Print a table's changes until interrupted.
 
@@ -65,6 +66,8 @@ def watch(
     """
 
     async def action(db: Database) -> CommandResult:
+        if group is None and leases != LEASES:
+            raise InvalidRequest("--leases applies to a consumer group; add --group, or omit it")
         start = None if cursor is None else parse_context(cursor)
         if model := await find_model(db, table):
             if group is not None:
@@ -94,7 +97,7 @@ def watch(
 
 
 @app.command()
-def groups(context: typer.Context, table: TableName, leases: Leases = "ledger") -> None:
+def groups(context: typer.Context, table: TableName, leases: Leases = LEASES) -> None:
     """List a table's consumer groups and their last reported lag."""
 
     async def action(db: Database) -> CommandResult:

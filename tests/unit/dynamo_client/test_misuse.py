@@ -1,0 +1,202 @@
+"""Calls that are easy to get wrong either work or fail with an error, on every kind of table."""
+
+import asyncio
+from collections.abc import Callable, Iterator
+from typing import Any
+
+import pytest
+from typer.testing import CliRunner
+
+from dynamo.transactions.errors import TransactionCancelled
+from dynamo_client import Action, Client, Codec, InvalidRequest, PreconditionFailed, connect, sync
+from dynamo_client.cli import app
+from dynamo_node.local.threaded import ThreadedCluster
+
+pytestmark = pytest.mark.slow
+
+OPEN: dict[str, Callable[[Any], Any]] = {
+    "siblings": lambda db: db.table("cart"),
+    "lww": lambda db: db.table("session"),
+    "crdt": lambda db: db.table("document"),
+    "strong": lambda db: db.strong("ledger"),
+    "transactional": lambda db: db.transactions.table("seats"),
+}
+CONDITIONAL = ("strong", "transactional")
+
+
+@pytest.fixture(scope="module")
+def seeds() -> Iterator[str]:
+    with ThreadedCluster(1) as cluster:
+        with sync.connect(cluster.seeds) as db:
+            db.transactions.create_table("seats")
+        yield cluster.seeds
+
+
+@pytest.fixture(scope="module")
+def db(seeds: str) -> Iterator[sync.Database]:
+    with sync.connect(seeds) as db:
+        yield db
+
+
+@pytest.fixture
+def key(request: pytest.FixtureRequest) -> str:
+    return str(request.node.name)
+
+
+async def is_free(holder: object) -> bool:
+    await asyncio.sleep(0)
+    return holder is None
+
+
+async def increment(count: int | None) -> int:
+    await asyncio.sleep(0)
+    return (count or 0) + 1
+
+
+@pytest.mark.parametrize("kind", ["siblings", "lww", "crdt", "strong"])
+def test_an_item_is_true_only_while_it_exists(db: sync.Database, kind: str, key: str) -> None:
+    table = OPEN[kind](db)
+    assert not table.get(key)
+    table.counter(key).add(0) if kind == "crdt" else table.put(key, 0)
+    assert table.get(key)
+    assert [*map(bool, table.batch_get([key, "nobody"]))] == [True, False]
+    table.delete(key)
+    assert not table.get(key)
+
+
+@pytest.mark.parametrize("kind", ["lww", "strong"])
+def test_the_change_that_reports_a_deletion_is_true(db: sync.Database, kind: str, key: str) -> None:
+    table = OPEN[kind](db)
+    table.put(key, 1)
+    changes = table.watch()
+    changes.begin()
+    table.delete(key)
+    assert next(change for change in changes if not change.found)
+
+
+@pytest.mark.parametrize("kind", [*CONDITIONAL, "at the nodes"])
+def test_async_functions_are_awaited(seeds: str, kind: str, key: str) -> None:
+    async def run() -> None:
+        async with connect(seeds) as db:
+            if kind == "at the nodes":
+                db.transactions.use_nodes()
+            table = OPEN.get(kind, OPEN["transactional"])(db)
+            await table.put(key, 1, condition=is_free)
+            for condition in is_free, lambda holder: is_free(holder):
+                with pytest.raises(PreconditionFailed) as failed:
+                    await table.put(key, 9, condition=condition)
+                assert failed.value.value == 1
+                with pytest.raises(PreconditionFailed):
+                    await table.delete(key, condition=condition)
+            await asyncio.gather(*(table.update(key, increment) for _ in range(5)))
+            assert [each.value async for each in table.query(key)] == [6]
+
+    asyncio.run(run())
+
+
+def test_async_actions_and_table_changes_are_awaited(seeds: str, key: str) -> None:
+    async def refuse(_: object) -> None:
+        raise LookupError
+
+    async def label(spec: Any) -> Any:
+        return spec._replace(metadata="labelled")
+
+    async def run() -> None:
+        async with connect(seeds) as db:
+            manager, seats = db.transactions, db.transactions.table("seats")
+            both = [Action(seats, key, increment, sort_key) for sort_key in "ab"]
+            await manager.write(both, token=key)
+            assert await manager.write(both, token=key) is None
+            with pytest.raises(TransactionCancelled) as cancelled:
+                await manager.write([both[0], Action(seats, key, refuse, "b")])
+            assert isinstance(cancelled.value.reasons[1], LookupError)
+            assert [each.value async for each in seats.query(key)] == [1, 1]
+            assert (await manager.alter_table("seats", label)).spec.metadata == "labelled"
+            with pytest.raises(LookupError):
+                await manager.drop_table("seats", check=refuse)
+            assert "seats" in await manager.list_tables()
+
+    asyncio.run(run())
+
+
+@pytest.mark.parametrize("fn", [is_free, lambda value: is_free(value)], ids=["def", "lambda"])
+def test_the_blocking_client_refuses_async_functions(db: sync.Database, fn: Any, key: str) -> None:
+    cart, ledger, seats = (OPEN[kind](db) for kind in ("siblings", *CONDITIONAL))
+    calls: list[Callable[[], object]] = [
+        lambda: cart.update(key, fn),
+        lambda: ledger.update(key, fn),
+        lambda: ledger.put(key, 1, condition=fn),
+        lambda: ledger.delete(key, condition=fn),
+        lambda: seats.update(key, fn),
+        lambda: seats.put(key, 1, condition=fn),
+        lambda: seats.delete(key, condition=fn),
+        lambda: db.transact(fn),
+        lambda: db.transactions.write([sync.Action(seats, key, fn)]),
+        lambda: db.transactions.alter_table("seats", fn),
+        lambda: db.transactions.drop_table("seats", check=fn),
+        lambda: db.table("cart", Codec("mine", bytes, is_free)),
+    ]
+    for call in calls:
+        with pytest.raises((InvalidRequest, TransactionCancelled), match="is async"):
+            call()
+    assert not any(table.get(key) for table in (cart, ledger, seats))
+
+
+@pytest.mark.parametrize("keys", ["alice", b"alice"])
+@pytest.mark.parametrize("kind", OPEN)
+def test_a_string_is_no_list_of_keys(db: sync.Database, seeds: str, kind: str, keys: Any) -> None:
+    async def read() -> None:
+        async with connect(seeds) as db:
+            await OPEN[kind](db).batch_get(keys)
+
+    for call in (lambda: OPEN[kind](db).batch_get(keys), lambda: asyncio.run(read())):
+        with pytest.raises(InvalidRequest, match="must be a list"):
+            call()
+
+
+def test_no_python_option_is_ignored(db: sync.Database, seeds: str) -> None:
+    misspelt: Any = {"tll": "1h"}
+    listed: Any = [seeds]
+    calls: list[Callable[[], object]] = [
+        lambda: db.table("document").counter("k", **misspelt).add(),
+        lambda: db.transactions.table("seats").query("k", **misspelt),
+        lambda: db.transactions.table("seats").query_index("i", "k", **misspelt),
+        lambda: db.strong("ledger").watch(timeout_ms=0),
+        lambda: db.status(timeout_ms=0),
+        lambda: db.transact(lambda _: 1, timeout_ms=0),
+        lambda: Client(listed),
+    ]
+    for call in calls:
+        with pytest.raises(InvalidRequest, match=r"tll|timeout_ms|seed"):
+            call()
+
+
+@pytest.mark.parametrize("table", ["ledger", "seats"])
+@pytest.mark.parametrize(
+    "command",
+    [
+        "get {} k --r 9",
+        "query {} k --r 9",
+        "scan {} --r 9",
+        "put {} k v --w 9",
+        "put {} k v --blind",
+        "put {} k v --context AAAA",
+        "put {} k --json-value --raw-file -",
+        "delete {} k --w 9",
+        "delete {} k --blind",
+        "watch {} --leases other",
+    ],
+)
+def test_no_command_option_is_ignored(seeds: str, table: str, command: str) -> None:
+    result = CliRunner().invoke(app, ["--seeds", seeds, *command.format(table).split()])
+    option = next(word for word in command.split() if word.startswith("--"))
+    assert (result.exit_code, option in result.stderr) == (2, True), result.output
+
+
+@pytest.mark.parametrize("table", ["ledger", "seats"])
+def test_commands_accept_the_quorum_that_is_used(seeds: str, table: str, key: str) -> None:
+    for words in (
+        ["put", table, key, "v", "--w", "1"],
+        ["get", table, key, "--r", "1", "--strict"],
+    ):
+        assert CliRunner().invoke(app, ["--seeds", seeds, *words]).exit_code == 0
