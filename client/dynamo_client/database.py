@@ -540,7 +540,16 @@ class Database:
             raise InvalidRequest(f"strict must be True or False, not {strict!r}")
         documents = config.conflict_rule == "crdt"
         kind = InternalTable if holds_rows(name) and CATALOG in self.view().by_name else Table
-        return kind(operations, config.id, name, codec, timeout_ms, strict, documents=documents)
+        return kind(
+            operations,
+            config.id,
+            name,
+            codec,
+            timeout_ms,
+            strict,
+            documents=documents,
+            has_ttl=lambda: bool(self.view().table_by_id(config.id).ttl_ms),
+        )
 
     async def _connect(self) -> Router:
         """Connect to the seeds, fetch the cluster view and start refreshing it."""

@@ -12,9 +12,10 @@ Context = bytes | Callable[[], bytes]
 class Item:
     """All live values of a key, and the context that covers them. A missing item is false."""
 
-    __slots__ = ("_context", "values")
+    __slots__ = ("_context", "_expiry_ms", "values")
 
-    def __init__(self, values: list[Any], context: Context) -> None:
+    def __init__(self, values: list[Any], context: Context, expiry_ms: int = 0) -> None:
+        self._expiry_ms = expiry_ms  # 0: unknown, as after a read through a coordinator
         self.values = values
         """Every sibling, decoded; empty if there is none. Concurrent writes make several."""
         self._context = context

@@ -9,23 +9,32 @@ Versions are never reused. A missing item has version 0.
 import asyncio
 import inspect
 from collections.abc import Awaitable, Callable, Iterable
+from datetime import datetime
 from functools import partial
 from typing import Any, NamedTuple, Unpack
 
 from dynamo.errors import Code, DynamoError, Failure, InvalidRequest
 from dynamo.messages.query import QueryResponse
 from dynamo.messages.strong import STRONG_GET, STRONG_PUT, STRONG_TOUCH
-from dynamo.model.keys import parse_item_key
+from dynamo.messages.ttl import KEEP_MS, is_refused_by_old_node
+from dynamo.model.keys import item_key, parse_item_key
 from dynamo.model.ranges import KeyRange
 from dynamo.model.types import ItemKey, TableId
 from dynamo.operations.backoff import Backoff
 from dynamo.operations.strong_pages import resolve_page
+from dynamo.protocol import PROTOCOL_12
 from dynamo.records.restamping import required_stamp, restamp
 from dynamo.transactions.errors import PreconditionFailed
 from dynamo_client._cluster.connections import JITTER
 from dynamo_client._requests.arguments import as_timeout_ms
 from dynamo_client._requests.batch.fan_out import check_size, gather_results
 from dynamo_client._requests.callbacks import call_and_await
+from dynamo_client._requests.expiry import (
+    build_missing_error,
+    build_unread_error,
+    read_register_expiry,
+    to_datetime,
+)
 from dynamo_client._requests.operations import (
     ItemLocation,
     Operations,
@@ -33,7 +42,7 @@ from dynamo_client._requests.operations import (
     TableHandle,
     write_error,
 )
-from dynamo_client._requests.ttl import Ttl, parse_ttl_ms
+from dynamo_client._requests.ttl import KEEP, Ttl, parse_ttl_ms
 from dynamo_client.codecs import Codec, decode_value, decode_values, encode_value
 from dynamo_client.errors import NotFound
 from dynamo_client.streams.group import Group, Leases
@@ -51,6 +60,10 @@ AHEAD_MS_MAX = 1024
 PAUSE_MS_MIN, PAUSE_MS_MAX = 2.0, 64.0
 """Bounds of the jittered exponential backoff after a conflict in `update`. Raising them adds
 latency on contended items; lowering them wastes more requests."""
+
+_KEEP_IF_SUPPORTED: Any = object()
+"""The `ttl` of an update in a table without a TTL. Nodes before protocol 12 clear the expiry."""
+_KEEP_NEEDS_UPGRADE = "ttl=`keep` on a strong table needs release 0.4.0; upgrade every node"
 
 _CONTENDED = "every attempt conflicted with another update of the item; raise timeout_ms"
 
@@ -173,6 +186,26 @@ class StrongTable:
         else:
             await self._put_if(*place, None, condition, expected)
 
+    async def expires_at(
+        self, key: Key, *, sort_key: Key = b"", timeout_ms: float | None = None
+    ) -> datetime | None:
+        """Return when an item expires, or None if it never does. Raises NotFound."""
+        place, deadline_ms = self._prepare(key, sort_key, timeout_ms)
+        router, backoff = self._operations.router, Backoff(PAUSE_MS_MIN, PAUSE_MS_MAX)
+        stored_key = item_key(place.partition, place.table.id, place.key, place.sort_key)
+        while True:
+            _, version = await self._read(place, deadline_ms)
+            if version == NO_VALUE:
+                raise build_missing_error()
+            found = await read_register_expiry(
+                router, place.table, stored_key, version, deadline_ms
+            )
+            if found is not None:
+                return to_datetime(found)
+            if self._operations.left_ms(deadline_ms) <= backoff.pause_ms:
+                raise build_unread_error()
+            await asyncio.sleep(backoff.draw_s(JITTER))
+
     async def touch(
         self,
         key: Key,
@@ -236,9 +269,11 @@ class StrongTable:
 
         `fn` may be async. It runs again after a conflict, but never while a write's outcome is
         unknown. One client's updates of an item are queued, and each starts from the previous
-        result.
+        result. In a table without a TTL, the item keeps its expiry unless `ttl` is given.
         """
         place, deadline_ms = self._prepare(key, sort_key, timeout_ms)
+        if ttl is None and not place.table.ttl_ms and self._may_keep_expiry(place):
+            ttl = _KEEP_IF_SUPPORTED
         item_id = self._id, place.key, place.sort_key
         left_ms = self._operations.left_ms(deadline_ms)
         async with self._operations.key_locks.take(item_id, left_ms) as lock:
@@ -305,7 +340,7 @@ class StrongTable:
                 _expected_version(False, if_version),
             )
             self._operations.check(place, payload)
-            parse_ttl_ms(ttl)
+            _encode_ttl(ttl)
             check_size(size := size + len(payload))
             if (item := (place.key, place.sort_key)) in puts:
                 raise InvalidRequest(f"item {item!r} appears twice in the batch; keep one write")
@@ -425,7 +460,7 @@ class StrongTable:
         expected: int,
         ttl: Ttl = None,
     ) -> int:
-        operations, ahead_ms, trailer = self._operations, 0, (parse_ttl_ms(ttl),)
+        operations, ahead_ms, trailer = self._operations, 0, (_encode_ttl(ttl),)
         operations.check(place, payload)
         operations.reject_if_overloaded(deadline_ms)
         stamp_min = 0
@@ -437,6 +472,11 @@ class StrongTable:
             )
             if type(response) is not Failure:
                 break
+            if trailer == (KEEP_MS,) and is_refused_by_old_node(response):
+                if ttl == KEEP:
+                    raise InvalidRequest(_KEEP_NEEDS_UPGRADE)
+                trailer = (0,)
+                continue
             if (
                 response.code is not Code.WRITE_TOO_OLD
                 or response.unknown
@@ -468,6 +508,11 @@ class StrongTable:
                 item = conflict.item
         raise Conflict(item)
 
+    def _may_keep_expiry(self, place: ItemLocation) -> bool:
+        """Return False if an owner is known to refuse it, which saves the refused request."""
+        owners = self._operations.router.owners(place.partition, place.table.serving)
+        return all(peer.link is None or peer.link.version >= PROTOCOL_12 for peer in owners)
+
     def _item(self, payload: bytes | None, version: int) -> StrongItem:
         return StrongItem(None if payload is None else decode_value(self.codec, payload), version)
 
@@ -486,6 +531,10 @@ async def strong_outcome(
     if response.code is Code.WRITE_TOO_OLD:
         return "unknown"
     raise response.error()
+
+
+def _encode_ttl(ttl: object) -> int:
+    return KEEP_MS if ttl is _KEEP_IF_SUPPORTED or ttl == KEEP else parse_ttl_ms(ttl)
 
 
 def _as_write(fields: object) -> StrongWrite:

@@ -3,6 +3,7 @@
 import asyncio
 import inspect
 from collections.abc import Awaitable, Callable, Coroutine, Iterable
+from datetime import datetime
 from functools import partial
 from typing import Any, Unpack
 
@@ -13,14 +14,16 @@ from dynamo.model.system_tables import describe_direct_write
 from dynamo.model.types import TableId
 from dynamo.operations.backoff import Backoff
 from dynamo.operations.retries import late_after
+from dynamo.records.expiry_times import NEVER
 from dynamo.util.tuples import new_tuple
 from dynamo_client._cluster.connections import JITTER
 from dynamo_client._requests.arguments import as_list
 from dynamo_client._requests.batch.operations import Write
 from dynamo_client._requests.document import Document, Options
+from dynamo_client._requests.expiry import build_missing_error, build_unread_error, to_datetime
 from dynamo_client._requests.item_operations import ItemOperations, SessionArgument
 from dynamo_client._requests.operations import REMOVED, RangeSelection, TableHandle, TimeLimit
-from dynamo_client._requests.ttl import Ttl
+from dynamo_client._requests.ttl import KEEP, ExpiresAt, Ttl
 from dynamo_client.codecs import RAW, Codec, decode_values
 from dynamo_client.documents import (
     READ_ONLY,
@@ -66,8 +69,11 @@ class Table:
         strict: bool = False,
         *,
         documents: bool = False,
+        has_ttl: Callable[[], bool] = bool,
     ) -> None:
-        """`strict` disables fallback nodes; `documents` marks a CRDT table."""
+        """`strict` disables fallback nodes; `documents` marks a CRDT table. `has_ttl` returns
+        whether the table has a TTL now."""
+        self._has_ttl = has_ttl
         self.name, self.codec, self._documents = name, codec, documents
         self._operations = operations
         self._handle = TableHandle(id, READ_ONLY if documents else codec, strict)
@@ -115,15 +121,38 @@ class Table:
 
         The new context covers this value, but no sibling that the writer has not seen. `ttl` is
         `"90s"`, `"15m"`, `"12h"`, `"30d"`, a timedelta or `"never"` (default: the table's TTL).
+        `"keep"` costs a read, and keeps an existing item's expiry.
 
         Raises Unavailable if the write was not applied, OutcomeUnknown or InvalidRequest.
         """
         # Unlike a compiled coroutine, this one warns if the caller forgets `await`.
         time_limit, handle = self._time_limit(timeout_ms), self._handle
-        if ttl is not None:
-            handle = handle._replace(ttl=ttl)
         operations = self._operations if session is None else session.instead_of(self._operations)
+        if ttl == KEEP:
+            time_limit = self._start_deadline(timeout_ms)
+            found = await self._read_expiry(operations, key, sort_key, None, time_limit)
+            handle = handle._replace(ttl=ExpiresAt(found._expiry_ms) if found else None)
+        elif ttl is not None:
+            handle = handle._replace(ttl=ttl)
         return await operations.put(handle, key, sort_key, value, context, w, time_limit)
+
+    async def expires_at(
+        self,
+        key: Key,
+        *,
+        sort_key: Key = b"",
+        r: int | None = None,
+        timeout_ms: float | None = None,
+    ) -> datetime | None:
+        """Return when an item's last value expires, or None if it never does.
+
+        Raises NotFound for a missing item, and otherwise like `get`.
+        """
+        time_limit = self._time_limit(timeout_ms)
+        found = await self._read_expiry(self._operations, key, sort_key, r, time_limit)
+        if not found:
+            raise build_missing_error()
+        return to_datetime(found._expiry_ms)
 
     async def touch(
         self,
@@ -181,6 +210,8 @@ class Table:
         `fn` may be async, and gets an empty list for a missing item. It runs again only if the
         previous write was certainly not applied. A write with an unknown outcome is resent until
         the deadline, and then raises OutcomeUnknown.
+
+        In a table without a TTL, the item keeps its expiry unless `ttl` is given.
 
         This is not compare-and-set: concurrent updates leave siblings for the next one to merge.
         """
@@ -370,6 +401,9 @@ class Table:
     ) -> Item:
         operations, handle = self._operations, self._handle._replace(ttl=ttl)
         found = await operations.get(handle, key, sort_key, r, time_limit)
+        if ttl == KEEP or (ttl is None and found._expiry_ms != NEVER and not self._has_ttl()):
+            kept = await self._find_kept_expiry(found, key, sort_key, r, time_limit, ttl)
+            handle = handle._replace(ttl=kept)
         value = fn(found.values)
         if inspect.isawaitable(value):
             value = await value
@@ -377,6 +411,35 @@ class Table:
         del found  # or the garbage collector scans the old values of every update in flight
         context = await operations.put(handle, key, sort_key, value, context, w, time_limit)
         return Item([value], context)
+
+    async def _find_kept_expiry(
+        self, found: Item, key: Key, sort_key: Key, r: int | None, time_limit: TimeLimit, ttl: Ttl
+    ) -> ExpiresAt | None:
+        """Return the expiry for an update. Only `keep` fails if no replica can report it."""
+        if not found:
+            return None
+        handle = self._handle._replace(codec=RAW, direct=True)
+        for quorum in (r, 1):
+            if not found._expiry_ms:
+                found = await self._operations.get(handle, key, sort_key, quorum, time_limit)
+        if not found._expiry_ms and ttl == KEEP:
+            raise build_unread_error()
+        return ExpiresAt(found._expiry_ms) if found._expiry_ms else None
+
+    async def _read_expiry(
+        self,
+        operations: ItemOperations,
+        key: Key,
+        sort_key: Key,
+        r: int | None,
+        time_limit: TimeLimit,
+    ) -> Item:
+        """Return an undecoded item that is missing or has its expiry. Raises like `get`."""
+        handle = self._handle._replace(codec=RAW, direct=True)
+        found = await operations.get(handle, key, sort_key, r, time_limit)
+        if found and not found._expiry_ms:
+            raise build_unread_error()
+        return found
 
     def _time_limit(self, timeout_ms: float | None) -> TimeLimit:
         return self._default_time_limit if timeout_ms is None else TimeLimit(timeout_ms)

@@ -10,6 +10,10 @@ from dynamo.util.durations import TTL_MS_MAX, TTL_MS_MIN
 
 FOREVER_MS = -1
 """As `ttl_ms`: never expire, even if the table has a TTL."""
+KEEP_MS = -(1 << 40)
+"""As a StrongPut's `ttl_ms`: an existing item keeps its expiry, and a new one gets the table's TTL.
+A Put's `ttl_ms` below it is KEEP_MS minus an expiry time. Both need protocol 12."""
+_LATEST_EXPIRY_MS = 1 << 47
 
 
 class Touch(NamedTuple):
@@ -47,6 +51,17 @@ def validate_ttl(ttl_ms: int) -> Failure | None:
         return None
     bounds = f"{TTL_MS_MIN:,} to {TTL_MS_MAX:,}"
     return Failure(Code.INVALID_REQUEST, f"a time to live of {ttl_ms:,} ms is not within {bounds}")
+
+
+def validate_put_ttl(ttl_ms: int) -> Failure | None:
+    """Like `validate_ttl`, but accept an expiry time."""
+    return None if 0 < KEEP_MS - ttl_ms < _LATEST_EXPIRY_MS else validate_ttl(ttl_ms)
+
+
+def is_refused_by_old_node(failure: Failure) -> bool:
+    """Return whether a node before protocol 12 did not understand KEEP_MS or an expiry time."""
+    is_final = failure.code is Code.INVALID_REQUEST and not failure.unknown
+    return is_final and "a time to live of -" in failure.message
 
 
 def validate_touch_ttl(ttl_ms: int, table_ttl_ms: int) -> Failure | None:

@@ -65,6 +65,8 @@ class RegisterChange(NamedTuple):
     """Whether another attempt of this operation may exist."""
     expires_ms: int = 0
     """Expiry time by the coordinator's wall clock; 0 for none."""
+    keeps_expiry: bool = False
+    """Whether `expires_ms` applies only if the item is absent."""
 
 
 NO_OPERATION = OperationId(b"")
@@ -124,7 +126,7 @@ def decide(
     register: Register, change: RegisterChange, window: RetryWindow
 ) -> tuple[Register, ChangeOutcome]:
     """Return the register after the change, and the outcome."""
-    operation, expected, payload, retried, expires_ms = change
+    operation, expected, payload, retried, expires_ms, keeps_expiry = change
     if operation == NO_OPERATION:
         return _apply_touch(register, change)
     changes, current, floor, outcomes, base, steps, _ = register
@@ -142,6 +144,8 @@ def decide(
         operation = restamp(operation, newest + 1)
     if expected in (ANY_VERSION, register.version):
         version = changes + 1
+        if keeps_expiry and current is not None:
+            expires_ms = register.expires_ms
         steps = () if steps is None else (*steps, current)
         after = new_tuple(Register, (version, payload, floor, outcomes, base, steps, expires_ms))
         applied = new_tuple(ChangeOutcome, (Verdict.APPLIED, version, None, True))

@@ -16,7 +16,7 @@ from dynamo.messages.strong import (
     StrongResponse,
     StrongTouch,
 )
-from dynamo.messages.ttl import validate_touch_ttl, validate_ttl
+from dynamo.messages.ttl import KEEP_MS, validate_touch_ttl, validate_ttl
 from dynamo.messages.versions import StrongVersions
 from dynamo.metrics import Histogram, Metrics
 from dynamo.model.cursors import OldMajorities
@@ -226,8 +226,9 @@ class RequestTracker:
             has_value = message.payload is not None
             expires_ms = self._expiry_ms(message, wall_ms) if has_value else 0
             operation, expected, payload = message.operation, message.expected, message.payload
+            keeps = has_value and message.ttl_ms == KEEP_MS
             return new_tuple(
-                RegisterChange, (operation, expected, payload, message.retried, expires_ms)
+                RegisterChange, (operation, expected, payload, message.retried, expires_ms, keeps)
             )
         if isinstance(message, StrongTouch):
             expires_ms = self._expiry_ms(message, wall_ms)
@@ -236,7 +237,8 @@ class RequestTracker:
 
     def _expiry_ms(self, message: StrongPut | StrongTouch, wall_ms: int) -> int:
         """Return the expiry time from the request's or the table's TTL; 0 for none."""
-        ttl_ms = self._state.choose_ttl_ms(self._state.tables[message.table], message.ttl_ms)
+        requested_ms = 0 if message.ttl_ms == KEEP_MS else message.ttl_ms
+        ttl_ms = self._state.choose_ttl_ms(self._state.tables[message.table], requested_ms)
         return wall_ms + ttl_ms if ttl_ms > 0 else 0
 
     def _histograms(self, change: RegisterChange | None) -> tuple[Histogram, Histogram, Histogram]:
@@ -284,7 +286,7 @@ class RequestTracker:
             return Failure(
                 Code.VALUE_TOO_LARGE, f"the value has {size} bytes; the limit is {limit}"
             )
-        return validate_ttl(message.ttl_ms)
+        return None if message.ttl_ms == KEEP_MS else validate_ttl(message.ttl_ms)
 
 
 def read(request: StrongRequest, register: Register) -> ChangeOutcome:

@@ -101,6 +101,7 @@ class LazyTable(_LazyTableBase[Table]):
 
     get = forward(Table.get)
     put = forward(Table.put)
+    expires_at = forward(Table.expires_at)
     touch = forward(Table.touch)
     delete = forward(Table.delete)
     update = forward(Table.update)
@@ -128,6 +129,7 @@ class LazyStrongTable(_LazyTableBase[StrongTable]):
 
     get = forward(StrongTable.get)
     put = forward(StrongTable.put)
+    expires_at = forward(StrongTable.expires_at)
     touch = forward(StrongTable.touch)
     delete = forward(StrongTable.delete)
     update = forward(StrongTable.update)

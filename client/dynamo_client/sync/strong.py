@@ -1,6 +1,7 @@
 """The blocking interface to `dynamo_client.strong`."""
 
 from collections.abc import Callable, Iterable
+from datetime import datetime
 from typing import Any, Unpack
 
 from dynamo.errors import DynamoError
@@ -108,6 +109,14 @@ class StrongTable:
                 sort_key=sort_key,
                 timeout_ms=timeout_ms,
             )
+        )
+
+    def expires_at(
+        self, key: Key, *, sort_key: Key = b"", timeout_ms: float | None = None
+    ) -> datetime | None:
+        """Return when an item expires, or None if it never does. Raises NotFound."""
+        return self._connector.wait(
+            lambda: self._table.expires_at(key, sort_key=sort_key, timeout_ms=timeout_ms)
         )
 
     def touch(

@@ -1,6 +1,7 @@
 """The blocking interface to `dynamo_client.table` and `dynamo_client.session`."""
 
 from collections.abc import Callable, Iterable
+from datetime import datetime
 from typing import Any, Unpack
 
 from dynamo.errors import DynamoError
@@ -147,6 +148,19 @@ class Table:
                 ttl=ttl,
                 session=None if session is None else session._session,
             )
+        )
+
+    def expires_at(
+        self,
+        key: Key,
+        *,
+        sort_key: Key = b"",
+        r: int | None = None,
+        timeout_ms: float | None = None,
+    ) -> datetime | None:
+        """Return when an item's last value expires, or None if it never does."""
+        return self._connector.wait(
+            lambda: self._table.expires_at(key, sort_key=sort_key, r=r, timeout_ms=timeout_ms)
         )
 
     def touch(

@@ -3,27 +3,18 @@
 Scan pages carry no expiry times, and their format is fixed for old clients (decision 068).
 """
 
-import asyncio
-from contextlib import suppress
 from typing import NamedTuple
 
 from dynamo.config import ConflictRule, TableConfig
 from dynamo.coordination.reads.quorum_read import QuorumRead
-from dynamo.errors import Code, Unavailable
-from dynamo.messages.strong import (
-    ACCEPTOR_STATE_REQUEST,
-    ACCEPTOR_STATE_RESPONSE,
-    AcceptorStateResponse,
-)
+from dynamo.errors import Code
 from dynamo.model.keys import partition_of_key
 from dynamo.model.types import ItemKey
-from dynamo.protocol import PROTOCOL_10
 from dynamo.records.codec import live_payloads
 from dynamo.records.expiry import live_values
 from dynamo.records.expiry_times import NEVER
 from dynamo.records.record import Record
-from dynamo.strong.acceptor import NO_BALLOT
-from dynamo.strong.register import decode_register
+from dynamo_client._requests.expiry import read_register_expiry
 from dynamo_client._requests.quorum_read import ReplicaRead
 from dynamo_client.database import Database
 from dynamo_client.transfer.progress import TRANSFER_TIMEOUT_MS
@@ -77,32 +68,6 @@ async def read_strong_expiry(
 
     Return None if it was replaced, or if no majority of the owners can report it.
     """
-    owners = db._require_router().owners(partition_of_key(key), table.serving)
-    body = (key, db.ring().epoch, tuple(NO_BALLOT))
-    requests = [
-        asyncio.create_task(
-            db.ask(
-                peer.node,
-                ACCEPTOR_STATE_REQUEST,
-                ACCEPTOR_STATE_RESPONSE,
-                *body,
-                timeout_ms=TRANSFER_TIMEOUT_MS,
-            )
-        )
-        for peer in owners
-        if peer.link is not None and peer.link.version >= PROTOCOL_10
-    ]
-    answers: list[AcceptorStateResponse] = []
-    try:
-        for request in asyncio.as_completed(requests):
-            with suppress(Unavailable):
-                answers.append(await request)
-            if len(answers) > len(owners) // 2:
-                newest = max(answers, key=lambda answer: answer.ballot)
-                register = decode_register(newest.value or b"")
-                return (register.expires_ms or NEVER) if register.version == version else None
-        return None
-    finally:
-        for task in requests:
-            task.cancel()
-        await asyncio.gather(*requests, return_exceptions=True)
+    router = db._require_router()
+    deadline_ms = router.calls.now_ms() + TRANSFER_TIMEOUT_MS
+    return await read_register_expiry(router, table, key, version, deadline_ms)

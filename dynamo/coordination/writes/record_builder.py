@@ -24,7 +24,7 @@ from dynamo.crdt.changes import increments_counter
 from dynamo.crdt.entries import Removal, decode_changes
 from dynamo.errors import Code, CorruptData, Failure, InvalidContext, InvalidRequest
 from dynamo.messages.kv import OutcomeRequest, Put
-from dynamo.messages.ttl import validate_ttl
+from dynamo.messages.ttl import KEEP_MS, validate_put_ttl
 from dynamo.model.causal_history import Dot
 from dynamo.model.hlc import IMPLAUSIBLE_AHEAD_MS, LOGICAL_BITS, STAMP_AHEAD, stamp_ms
 from dynamo.model.keys import table_of_key
@@ -120,7 +120,7 @@ def check_put(state: CoordinatorState, request: Put, wall_ms: int) -> Failure | 
     if size > limit:
         return Failure(Code.VALUE_TOO_LARGE, f"the value has {size} bytes, at most {limit}")
     ttl_ms = request.ttl_ms
-    if ttl_ms and (failure := validate_ttl(ttl_ms)) is not None:
+    if ttl_ms and (failure := validate_put_ttl(ttl_ms)) is not None:
         return failure
     if (failure := check_operation_id(state, request, wall_ms)) is not None:
         return failure
@@ -384,7 +384,10 @@ def _apply_put(
     )
     forgotten_up_to = identity.forgotten_up_to(partition, non_owner=non_owner)
     rule, window = table.conflict_rule, state.window
-    ttl_ms = state.choose_ttl_ms(table, ttl_ms)
+    if ttl_ms < KEEP_MS:
+        ttl_ms = max(KEEP_MS - ttl_ms - wall_ms, 1)
+    else:
+        ttl_ms = state.choose_ttl_ms(table, ttl_ms)
     after: Record | Failure
     confirmed, shipped, increments = 0, 0, False
     if rule == "crdt" and payload is not None:

@@ -2,13 +2,29 @@
 
 import asyncio
 from collections.abc import Callable, Iterator
+from datetime import UTC, datetime, timedelta
 from typing import Any
 
 import pytest
+from fake_cluster import FakeNode, fake_cluster, refuse
 from typer.testing import CliRunner
 
+from dynamo.messages.events import Received
+from dynamo.messages.kv import PUT
+from dynamo.messages.strong import STRONG_PUT
+from dynamo.messages.ttl import validate_ttl
 from dynamo.transactions.errors import TransactionCancelled
-from dynamo_client import Action, Client, Codec, InvalidRequest, PreconditionFailed, connect, sync
+from dynamo.wire import Link
+from dynamo_client import (
+    Action,
+    Client,
+    Codec,
+    InvalidRequest,
+    NotFound,
+    PreconditionFailed,
+    connect,
+    sync,
+)
 from dynamo_client.cli import app
 from dynamo_node.local.threaded import ThreadedCluster
 
@@ -152,6 +168,71 @@ def test_a_string_is_no_list_of_keys(db: sync.Database, seeds: str, kind: str, k
     for call in (lambda: OPEN[kind](db).batch_get(keys), lambda: asyncio.run(read())):
         with pytest.raises(InvalidRequest, match="must be a list"):
             call()
+
+
+@pytest.mark.parametrize("reads", ["client", "server"])
+@pytest.mark.parametrize("kind", ["siblings", "lww", "strong"])
+def test_a_write_can_keep_the_expiry(seeds: str, kind: str, reads: Any, key: str) -> None:
+    with sync.connect(seeds, reads=reads) as db:
+        table = OPEN[kind](db)
+        with pytest.raises(NotFound):
+            table.expires_at(key)
+        table.put(key, 1, ttl="2h")
+        expiry = table.expires_at(key)
+        assert timedelta(hours=1) < expiry - datetime.now(UTC) < timedelta(hours=3)
+        table.update(key, lambda _: 2)
+        table.put(key, 3, ttl="keep")
+        table.update(key, lambda _: 4, ttl="keep")
+        assert (table.get(key).value, table.expires_at(key)) == (4, expiry)
+        with pytest.raises(InvalidRequest, match="keep"):
+            table.touch(key, ttl="keep")
+        table.update(key, lambda _: 5, ttl="never")
+        assert table.expires_at(key) is None
+        table.update(key, lambda _: 6, ttl="1h")
+        table.delete(key)
+        table.update(key, lambda _: 7)
+        assert table.expires_at(key) is None
+
+
+@pytest.mark.parametrize("rule", ["lww", "strong"])
+def test_the_ttl_of_a_table_applies_unless_the_expiry_is_kept(db: sync.Database, rule: str) -> None:
+    db.create_table(rule, conflict_rule=rule, ttl="30d")
+    table: Any = db.strong(rule) if rule == "strong" else db.table(rule)
+    soon = datetime.now(UTC) + timedelta(days=1)
+    table.put("new", 1, ttl="keep")
+    assert table.expires_at("new") > soon
+    table.put("k", 1, ttl="1h")
+    table.update("k", lambda _: 2, ttl="keep")
+    assert table.expires_at("k") < soon
+    table.update("k", lambda _: 3)
+    assert table.expires_at("k") > soon
+    table.put("k", 4, ttl="never")
+    table.put("k", 5, ttl="keep")
+    assert table.expires_at("k") is None
+
+
+def test_updates_work_on_nodes_that_cannot_keep_an_expiry() -> None:
+    def refuse_like_an_old_node(node: FakeNode, link: Link, raw: tuple[Any, ...]) -> None:
+        failure = validate_ttl(raw[-1])
+        if failure is None:
+            node.feed_later(Received(node.number(link), (raw,)))
+        else:
+            refuse(failure)(node, link, raw)
+
+    async def run() -> None:
+        async with fake_cluster(1) as cluster, connect(cluster.seeds) as db:
+            for node in cluster.nodes.values():
+                node.rule(PUT, refuse_like_an_old_node)
+                node.rule(STRONG_PUT, refuse_like_an_old_node)
+            session, ledger = db.table("session"), db.strong("ledger")
+            await session.put("k", 1, ttl="1h")
+            assert (await session.update("k", lambda _: 2)).value == 2
+            assert await session.expires_at("k") is not None
+            assert (await ledger.update("k", lambda _: 2)).value == 2
+            with pytest.raises(InvalidRequest, match="upgrade"):
+                await ledger.put("k", 3, ttl="keep")
+
+    asyncio.run(run())
 
 
 def test_no_python_option_is_ignored(db: sync.Database, seeds: str) -> None:

@@ -46,7 +46,9 @@ IfVersion = Annotated[
 ]
 TtlText = Annotated[
     str | None,
-    typer.Option("--ttl", metavar="T", help="Time to live: 90s, 15m, 12h, 30d or never."),
+    typer.Option(
+        "--ttl", metavar="T", help="Time to live: 90s, 15m, 12h, 30d or never; for put also keep."
+    ),
 ]
 WriteQuorum = Annotated[
     int | None, typer.Option("--w", metavar="W", help="Durable copies to wait for.")

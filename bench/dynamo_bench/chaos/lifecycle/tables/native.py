@@ -77,7 +77,7 @@ class SiblingsClient(NativeClient):
     name, keeps_siblings = "siblings", True
 
     async def put(self, key: str, value: str, ttl_s: int | None) -> None:
-        await (await self._open()).update(key, lambda _: value, ttl=_format_ttl(ttl_s))
+        await (await self._open()).update(key, lambda _: value, ttl=_format_ttl(ttl_s) or "never")
 
     def _find_table(self) -> Any:
         return self._db.session().table(self.name)
