@@ -53,6 +53,7 @@ __all__ = [
 
 ConflictRule = Literal["siblings", "lww", "crdt", "strong"]
 Compression = Literal["none", "zstd"]
+CodecName = Literal["msgpack", "json", "raw"]
 QuorumScope = Literal["local", "global"]
 Durability = Literal["fsync", "interval", "memory"]
 WorkerCount = int | Literal["auto"]
@@ -118,6 +119,9 @@ class TableConfig:
     """`local` applies R and W within the caller's region and replicates to the others afterwards;
     each region needs the same number of replicas. `global` reads and writes a strict majority of
     all replicas, and ignores R, W and `sloppy`. Strong tables are always global."""
+    codec: CodecName | None = None
+    """`msgpack`, `json` or `raw`: the encoding of the values, which clients, the CLI and the
+    console then use. Changing it converts nothing. If unset, each client chooses."""
 
     def __post_init__(self) -> None:
         if self.regions != ():
@@ -225,6 +229,10 @@ class TableConfig:
         for name in ("value_bytes_max", "siblings_max"):
             if getattr(self, name) is not None:
                 check_integer(f"{path}.{name}", getattr(self, name), 1)
+        if self.codec is not None:
+            check_choice(f"{path}.codec", self.codec, get_args(CodecName))
+            if self.conflict_rule == "crdt":
+                raise ConfigError(f"{path}.codec", "a CRDT table has no plain values; omit it")
         if self.ttl is not None:
             self._validate_ttl(f"{path}.ttl", self.ttl)
 

@@ -56,7 +56,7 @@ from dynamo_client._requests.operations import READS, Reads
 from dynamo_client._requests.region_admin import change_regions, describe_nodes, require_unreachable
 from dynamo_client._requests.single import DirectCall
 from dynamo_client._runtime.forks import ForkGuard
-from dynamo_client.codecs import MSGPACK, Codec
+from dynamo_client.codecs import CODECS, MSGPACK, Codec
 from dynamo_client.errors import FORKED, OTHER_LOOP, Closed
 from dynamo_client.security import Security
 from dynamo_client.session import Session
@@ -201,7 +201,7 @@ class Database:
 
     @property
     def codec(self) -> Codec:
-        """The codec of tables that are opened without one."""
+        """The codec of tables that record none and are opened without one."""
         return self._codec
 
     @property
@@ -272,7 +272,7 @@ class Database:
             raise InvalidRequest(f"{name} is not a strong table; open it with `table`")
         assert self._operations is not None, "the database is open"
         return StrongTable(
-            self._operations, config.id, name, self._choose_codec(codec), self._timeout_ms
+            self._operations, config.id, name, self._choose_codec(config, codec), self._timeout_ms
         )
 
     def is_strong(self, name: str) -> bool:
@@ -519,21 +519,27 @@ class Database:
     def _choose_timeout_ms(self, timeout_ms: float | None) -> float:
         return self._timeout_ms if timeout_ms is None else as_timeout_ms(timeout_ms)
 
-    def _choose_codec(self, codec: Codec | None) -> Codec:
-        codec = codec or self._codec
+    def _choose_codec(self, table: TableConfig, codec: Codec | None) -> Codec:
+        codec = codec or (self._codec if table.codec is None else CODECS[table.codec])
         if not isinstance(codec, Codec):
             raise InvalidRequest(
                 f"codec must be MSGPACK, JSON, RAW, typed(TYPE) or a Codec, not {codec!r}"
             )
         if iscoroutinefunction(codec.encode) or iscoroutinefunction(codec.decode):
             raise InvalidRequest(f"the codec {codec.name} is async; give it plain functions")
+        written = MSGPACK.name if codec.name.startswith("typed(") else codec.name
+        if table.codec not in (None, written) and written in ("msgpack", "json"):
+            raise InvalidRequest(
+                f"{table.name} records the codec {table.codec}, but {codec.name} writes "
+                f"{written}; omit the codec"
+            )
         return codec
 
     def _table(
         self, operations: ItemOperations, name: str, codec: Codec | None, strict: bool
     ) -> Table:
         config = self._find_table(name)
-        codec, timeout_ms = self._choose_codec(codec), self._timeout_ms
+        codec, timeout_ms = self._choose_codec(config, codec), self._timeout_ms
         if config.is_strong:
             raise InvalidRequest(f"{name} is a strong table; open it with `strong()`")
         if type(strict) is not bool:

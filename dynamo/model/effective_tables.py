@@ -119,7 +119,13 @@ _FIELD_NAMES = {
     kind: [field.name for field in fields(kind)]
     for kind in (TableConfig, TargetedTable, TransitionalTable, RegionalTable)
 }
-_OMITTED_DEFAULTS = {"compression": "none", "regions": (), "quorum": "local", "target": ()}
+_OMITTED_DEFAULTS = {
+    "compression": "none",
+    "regions": (),
+    "quorum": "local",
+    "target": (),
+    "codec": None,
+}
 """Omitting them keeps an epoch's bytes equal to those of protocol 9."""
 
 
@@ -214,7 +220,7 @@ def find_nearest_owners(table: TableConfig) -> Placement:
 def table_as_value(table: TableConfig) -> dict[str, Any]:
     value = {name: getattr(table, name) for name in _FIELD_NAMES[type(table)]}
     for name, default in _OMITTED_DEFAULTS.items():
-        if value.get(name) == default:
+        if name in value and value[name] == default:
             del value[name]
     return value
 

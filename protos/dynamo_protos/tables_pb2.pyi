@@ -41,6 +41,7 @@ class TableFields(_message.Message):
     COMPRESSION_FIELD_NUMBER: _builtins.int
     REGIONS_FIELD_NUMBER: _builtins.int
     QUORUM_FIELD_NUMBER: _builtins.int
+    CODEC_FIELD_NUMBER: _builtins.int
     n: _builtins.int
     """The number of replicas of each item."""
     r: _builtins.int
@@ -63,6 +64,10 @@ class TableFields(_message.Message):
     """`local`: R and W apply in the caller's region. `global`: one majority of all replicas, as for
     every strong table. Unset in a cluster without regions.
     """
+    codec: _builtins.str
+    """`msgpack`, `json` or `raw`: the encoding of the values, which the Python client, the CLI and
+    the console then use. Nodes do not check it. Empty for none.
+    """
     @_builtins.property
     def regions(self) -> _containers.RepeatedCompositeFieldContainer[Global___RegionReplicas]:
         """The replicas in each region, home first. Create defaults to the node's own region; Alter keeps
@@ -83,11 +88,14 @@ class TableFields(_message.Message):
         compression: _builtins.str | None = ...,
         regions: _abc.Iterable[Global___RegionReplicas] | None = ...,
         quorum: _builtins.str | None = ...,
+        codec: _builtins.str | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_compression", b"_compression", "_conflict_rule", b"_conflict_rule", "_n", b"_n", "_quorum", b"_quorum", "_r", b"_r", "_siblings_max", b"_siblings_max", "_sloppy", b"_sloppy", "_ttl", b"_ttl", "_value_bytes_max", b"_value_bytes_max", "_w", b"_w", "compression", b"compression", "conflict_rule", b"conflict_rule", "n", b"n", "quorum", b"quorum", "r", b"r", "siblings_max", b"siblings_max", "sloppy", b"sloppy", "ttl", b"ttl", "value_bytes_max", b"value_bytes_max", "w", b"w"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_codec", b"_codec", "_compression", b"_compression", "_conflict_rule", b"_conflict_rule", "_n", b"_n", "_quorum", b"_quorum", "_r", b"_r", "_siblings_max", b"_siblings_max", "_sloppy", b"_sloppy", "_ttl", b"_ttl", "_value_bytes_max", b"_value_bytes_max", "_w", b"_w", "codec", b"codec", "compression", b"compression", "conflict_rule", b"conflict_rule", "n", b"n", "quorum", b"quorum", "r", b"r", "siblings_max", b"siblings_max", "sloppy", b"sloppy", "ttl", b"ttl", "value_bytes_max", b"value_bytes_max", "w", b"w"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_compression", b"_compression", "_conflict_rule", b"_conflict_rule", "_n", b"_n", "_quorum", b"_quorum", "_r", b"_r", "_siblings_max", b"_siblings_max", "_sloppy", b"_sloppy", "_ttl", b"_ttl", "_value_bytes_max", b"_value_bytes_max", "_w", b"_w", "compression", b"compression", "conflict_rule", b"conflict_rule", "n", b"n", "quorum", b"quorum", "r", b"r", "regions", b"regions", "siblings_max", b"siblings_max", "sloppy", b"sloppy", "ttl", b"ttl", "value_bytes_max", b"value_bytes_max", "w", b"w"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_codec", b"_codec", "_compression", b"_compression", "_conflict_rule", b"_conflict_rule", "_n", b"_n", "_quorum", b"_quorum", "_r", b"_r", "_siblings_max", b"_siblings_max", "_sloppy", b"_sloppy", "_ttl", b"_ttl", "_value_bytes_max", b"_value_bytes_max", "_w", b"_w", "codec", b"codec", "compression", b"compression", "conflict_rule", b"conflict_rule", "n", b"n", "quorum", b"quorum", "r", b"r", "regions", b"regions", "siblings_max", b"siblings_max", "sloppy", b"sloppy", "ttl", b"ttl", "value_bytes_max", b"value_bytes_max", "w", b"w"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__codec: _TypeAlias = _typing.Literal["codec"]  # noqa: Y015
+    _WhichOneofArgType__codec: _TypeAlias = _typing.Literal["_codec", b"_codec"]  # noqa: Y015
     _WhichOneofReturnType__compression: _TypeAlias = _typing.Literal["compression"]  # noqa: Y015
     _WhichOneofArgType__compression: _TypeAlias = _typing.Literal["_compression", b"_compression"]  # noqa: Y015
     _WhichOneofReturnType__conflict_rule: _TypeAlias = _typing.Literal["conflict_rule"]  # noqa: Y015
@@ -108,6 +116,8 @@ class TableFields(_message.Message):
     _WhichOneofArgType__value_bytes_max: _TypeAlias = _typing.Literal["_value_bytes_max", b"_value_bytes_max"]  # noqa: Y015
     _WhichOneofReturnType__w: _TypeAlias = _typing.Literal["w"]  # noqa: Y015
     _WhichOneofArgType__w: _TypeAlias = _typing.Literal["_w", b"_w"]  # noqa: Y015
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__codec) -> _WhichOneofReturnType__codec | None: ...
     @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__compression) -> _WhichOneofReturnType__compression | None: ...
     @_typing.overload

@@ -3,7 +3,7 @@
 import os
 from collections.abc import Callable, Coroutine
 from concurrent.futures import Future
-from typing import Any, Generic, TypeVar
+from typing import Any, Generic, TypeVar, cast
 
 from dynamo_client._runtime.loop_thread import (
     LoopThread,
@@ -11,6 +11,7 @@ from dynamo_client._runtime.loop_thread import (
     current_owner,
     require_live_interpreter,
 )
+from dynamo_client.codecs import Codec
 from dynamo_client.database import Database
 from dynamo_client.errors import Closed
 
@@ -105,6 +106,11 @@ class PerConnection(Generic[T]):
     def peek(self) -> T | None:
         """Return the object created last, if any, without connecting."""
         return None if self._cached is None else self._cached[2]
+
+
+def find_codec(connector: Connector, table: PerConnection[Any], requested: Codec) -> Codec:
+    """Return an opened table's codec, which may be its recorded one, unless that needs I/O."""
+    return requested if connector.is_lazy else cast(Codec, table.get().codec)
 
 
 def bind_table(

@@ -20,7 +20,8 @@ from dynamo.errors import (
     Unavailable,
 )
 from dynamo.terminal import escape_controls
-from dynamo_client.codecs import MSGPACK, Codec
+from dynamo_client.codecs import CODECS, MSGPACK, RAW, Codec
+from dynamo_client.database import Database
 from dynamo_client.errors import NoNodeAnswered, NotFound, OutcomeUnknown, Siblings
 
 DONE, NOT_APPLIED, WRONG_USAGE, NOT_FOUND, UNKNOWN = range(5)
@@ -95,7 +96,18 @@ def exit_status(error: DynamoError) -> int:
     return UNKNOWN if isinstance(error, OutcomeUnknown) else NOT_APPLIED
 
 
-def lenient_codec(codec: Codec = MSGPACK) -> Codec:
+def lenient_codec(db: Database, table: str) -> Codec:
+    """Return a table's codec, but with undecodable values as bytes. `raw` stores text as UTF-8."""
+    config = db.view().by_name.get(table)
+    codec = CODECS[(config and config.codec) or MSGPACK.name]
+    if codec is RAW:
+        return codec._replace(
+            encode=lambda value: RAW.encode(value.encode() if isinstance(value, str) else value)
+        )
+    return make_lenient(codec)
+
+
+def make_lenient(codec: Codec) -> Codec:
     """Wrap a codec so that undecodable values are returned as bytes."""
 
     def decode(payload: bytes) -> Any:

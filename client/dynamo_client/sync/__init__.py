@@ -70,7 +70,7 @@ from dynamo_client import database as asynchronous
 from dynamo_client._requests.arguments import as_list
 from dynamo_client._requests.batch.operations import Write
 from dynamo_client._requests.operations import Reads
-from dynamo_client._runtime.connector import Connector, bind_table
+from dynamo_client._runtime.connector import Connector, bind_table, find_codec
 from dynamo_client.codecs import JSON, MSGPACK, RAW, Codec
 from dynamo_client.errors import (
     CannotDecode,
@@ -251,12 +251,16 @@ class Database:
     def table(self, name: str, codec: Codec | None = None, *, strict: bool = False) -> "Table":
         """Open an eventually consistent table. Raises UnknownTable."""
         table = bind_table(self._connector, name, lambda db: db.table(name, codec, strict=strict))
-        return Table(self._connector, table, name, codec or self._codec)
+        return Table(
+            self._connector, table, name, find_codec(self._connector, table, codec or self._codec)
+        )
 
     def strong(self, name: str, codec: Codec | None = None) -> "StrongTable":
         """Open a strong table. Raises UnknownTable or InvalidRequest."""
         table = bind_table(self._connector, name, lambda db: db.strong(name, codec))
-        return StrongTable(self._connector, table, name, codec or self._codec)
+        return StrongTable(
+            self._connector, table, name, find_codec(self._connector, table, codec or self._codec)
+        )
 
     def session(self, token: bytes = b"") -> "Session":
         """Start a session, or resume one from its token. Raises InvalidRequest."""

@@ -11,7 +11,7 @@ from dynamo_client._requests.arguments import as_list
 from dynamo_client._requests.batch.operations import Write
 from dynamo_client._requests.document import Options
 from dynamo_client._requests.ttl import Ttl
-from dynamo_client._runtime.connector import Connector, PerConnection, bind_table
+from dynamo_client._runtime.connector import Connector, PerConnection, bind_table, find_codec
 from dynamo_client._runtime.loop_thread import LoopThread
 from dynamo_client.codecs import Codec
 from dynamo_client.item import Item
@@ -49,7 +49,9 @@ class Session:
         table = bind_table(
             self._connector, name, lambda _: self._session.table(name, codec, strict=strict)
         )
-        return Table(self._connector, table, name, codec or self._codec)
+        return Table(
+            self._connector, table, name, find_codec(self._connector, table, codec or self._codec)
+        )
 
     def token(self) -> bytes:
         """Return a token with which `db.session` resumes this session in another process."""

@@ -18,7 +18,7 @@ from dynamo_client.table_kinds import find_model
 from dynamo_client.transfer.expiries import read_live_values, read_strong_expiry
 from dynamo_client.transfer.export_files import open_export, recover_last_row
 from dynamo_client.transfer.progress import CONCURRENT_ROWS, TRANSFER_TIMEOUT_MS, Progress
-from dynamo_client.transfer.rows import Row
+from dynamo_client.transfer.rows import ExactBytes, Row
 from dynamo_client.transfer.transactional import export_items
 
 _STRONG_ATTEMPTS = 3
@@ -69,7 +69,10 @@ class _TableReader:
         """Complete some fetched entries, omitting those deleted or expired since the scan."""
         taken = [entries.take() for _ in range(CONCURRENT_ROWS) if entries.ready]
         rows = await asyncio.gather(*map(self._read_row, taken))
-        return [row for row in rows if row is not None]
+        found = [row for row in rows if row is not None]
+        if self._config.codec in (None, MSGPACK.name):
+            return found
+        return [row._replace(payloads=tuple(map(ExactBytes, row.payloads))) for row in found]
 
     async def _read_row(self, entry: Entry) -> Row | None:
         values = entry.values

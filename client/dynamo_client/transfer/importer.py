@@ -17,7 +17,7 @@ from dynamo.table_model import DynamoDBModel
 from dynamo.util.durations import TTL_MS_MAX, TTL_MS_MIN
 from dynamo_client._requests.operations import Operations
 from dynamo_client._requests.ttl import Ttl
-from dynamo_client.codecs import RAW
+from dynamo_client.codecs import CODECS, MSGPACK, RAW, decode_value, encode_value
 from dynamo_client.database import Database
 from dynamo_client.table_kinds import find_model
 from dynamo_client.transfer.dynamodb_reader import DynamoDBReader
@@ -28,7 +28,7 @@ from dynamo_client.transfer.progress import (
     run_concurrently,
 )
 from dynamo_client.transfer.reader import ImportOptions, RowReader
-from dynamo_client.transfer.rows import Row
+from dynamo_client.transfer.rows import ExactBytes, Row
 from dynamo_client.transfer.transactional import ItemWriter
 
 
@@ -97,11 +97,22 @@ class TableWriter:
                 'keeps no siblings; to store one list, write "value": [...]'
             )
         place = self._operations.place(self._config.id, row.key, row.sort_key)
-        for payload in row.payloads:
+        for payload in self._encode(row).payloads:
             self._operations.check(place, payload)
 
+    def _encode(self, row: Row) -> Row:
+        """Return the row with its values in the table's codec. Raises CannotEncode."""
+        codec = CODECS[self._config.codec or MSGPACK.name]
+        payloads = [
+            bytes(each)
+            if codec is MSGPACK or isinstance(each, ExactBytes)
+            else encode_value(codec, decode_value(MSGPACK, each))
+            for each in row.payloads
+        ]
+        return row._replace(payloads=tuple(payloads))
+
     async def write(self, rows: list[Row]) -> None:
-        live = [row for row in rows if self._list_live_values(row)]
+        live = [self._encode(row) for row in rows if self._list_live_values(row)]
         self.expired += len(rows) - len(live)
         latest = {(row.key, row.sort_key): row for row in live}
         write = self._write_strong if self._config.is_strong else self._write_siblings

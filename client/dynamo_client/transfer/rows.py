@@ -39,6 +39,12 @@ _MILLISECOND = timedelta(milliseconds=1)
 _EXPECTED_FORM = 'expected {"key": ..., "value": ...}; for your own records use --key FIELD'
 
 
+class ExactBytes(bytes):
+    """A payload that a file holds as text or bytes. Any other payload is a value in msgpack."""
+
+    __slots__ = ()
+
+
 class Row(NamedTuple):
     """An item without its history: its keys, and each sibling's bytes."""
 
@@ -105,6 +111,8 @@ def parse_record(record: Record) -> Row:
     if ttl and expiries_ms:
         raise InvalidRequest("give either `ttl` or `expires_at`, not both")
     payloads = tuple(encode_field(form, each) for each in values)
+    if form in ("text", "base64", "payloads"):
+        payloads = tuple(map(ExactBytes, payloads))
     return Row(key, _parse_key_field(record, "sort_key"), payloads, expiries_ms, ttl)
 
 
@@ -153,6 +161,8 @@ def format_expiry(expires_ms: int) -> str:
 
 def to_json_values(payloads: Sequence[bytes]) -> list[Any] | None:
     """Return the default codec's values if JSON preserves them byte for byte, else None."""
+    if ExactBytes in map(type, payloads):
+        return None
     try:
         values = [MSGPACK.decode(payload) for payload in payloads]
         again = _through_json(values)
@@ -162,6 +172,8 @@ def to_json_values(payloads: Sequence[bytes]) -> list[Any] | None:
 
 
 def _build_typed_values(payloads: Sequence[bytes]) -> list[Any] | None:
+    if ExactBytes in map(type, payloads):
+        return None
     try:
         values = [MSGPACK.decode(payload) for payload in payloads]
         if not has_extended_types(values):

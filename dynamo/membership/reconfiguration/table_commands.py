@@ -29,7 +29,7 @@ from dynamo.model.placements import count_in, count_owners
 from dynamo.model.schema import Options, Schema
 from dynamo.model.system_tables import CATALOG, INDEX_PREFIX, ITEMS_PREFIX, is_internal
 from dynamo.model.types import NodeId
-from dynamo.protocol import PROTOCOL_10, PROTOCOL_11, PROTOCOL_MAX
+from dynamo.protocol import PROTOCOL_10, PROTOCOL_11, PROTOCOL_12, PROTOCOL_MAX
 from dynamo.ring.ring import Ring
 
 
@@ -58,6 +58,11 @@ def plan_table_command(
     topology = topology._replace(schema=topology.schema._replace(slots=topology.ring.slots))
     if options.get("compression", "none") != "none" and protocol < PROTOCOL_10:
         raise InvalidRequest("compression needs protocol 10; run `dynamo upgrade finalize` first")
+    if options.get("codec") is not None:
+        if protocol < PROTOCOL_12:
+            raise InvalidRequest("codec needs protocol 12; run `dynamo upgrade finalize` first")
+        if is_internal(name):
+            raise InvalidRequest("transactional tables always use msgpack; omit codec")
     if topology.ring.regions:
         schema = _apply_in_regions(command.action, name, options, topology, limits, receiver)
     elif protocol >= PROTOCOL_11:

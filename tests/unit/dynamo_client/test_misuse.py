@@ -3,16 +3,19 @@
 import asyncio
 from collections.abc import Callable, Iterator
 from datetime import UTC, datetime, timedelta
+from pathlib import Path
 from typing import Any
 
 import pytest
 from fake_cluster import FakeNode, fake_cluster, refuse
 from typer.testing import CliRunner
 
+from dynamo.config import TableConfig
 from dynamo.messages.events import Received
 from dynamo.messages.kv import PUT
 from dynamo.messages.strong import STRONG_PUT
 from dynamo.messages.ttl import validate_ttl
+from dynamo.model.types import TableId
 from dynamo.transactions.errors import TransactionCancelled
 from dynamo.wire import Link
 from dynamo_client import (
@@ -26,6 +29,7 @@ from dynamo_client import (
     sync,
 )
 from dynamo_client.cli import app
+from dynamo_node.api.console.views.values import preview_item
 from dynamo_node.local.threaded import ThreadedCluster
 
 pytestmark = pytest.mark.slow
@@ -233,6 +237,45 @@ def test_updates_work_on_nodes_that_cannot_keep_an_expiry() -> None:
                 await ledger.put("k", 3, ttl="keep")
 
     asyncio.run(run())
+
+
+@pytest.mark.parametrize("rule", ["lww", "strong"])
+def test_a_recorded_codec_is_used(db: sync.Database, seeds: str, rule: str, tmp_path: Path) -> None:
+    def dynamo(*words: str) -> str:
+        result = CliRunner().invoke(app, ["--seeds", seeds, *words])
+        assert result.exit_code == 0, result.output
+        return result.stdout
+
+    name, file = f"json-{rule}", tmp_path / "rows.jsonl"
+    db.create_table(name, conflict_rule=rule, codec="json")
+    open_table: Any = db.strong if rule == "strong" else db.table
+    table, raw = open_table(name), open_table(name, sync.RAW)
+    raw.put("k", b"7")
+    assert (table.codec, table.get("k").value, dynamo("get", name, "k")) == (sync.JSON, 7, "7\n")
+    dynamo("export", name, str(file))
+    assert "55" not in file.read_text()
+    table.delete("k")
+    file.write_text(file.read_text() + '{"key": "imported", "value": [1]}\n')
+    dynamo("import", name, str(file))
+    dynamo("put", name, "typed", "a")
+    assert [raw.get(k).value for k in ("k", "imported", "typed")] == [b"7", b"[1]", b'"a"']
+    for codec in sync.MSGPACK, sync.typed(int):
+        with pytest.raises(InvalidRequest, match="records the codec json"):
+            open_table(name, codec)
+    db.alter_table(name, codec="raw")
+    dynamo("put", name, "k", "7")
+    assert open_table(name).get("k").value == b"7"
+    assert preview_item(TableConfig(name, TableId(1), codec="json"), [b"7"]) == "7"
+
+
+@pytest.mark.parametrize(
+    ("name", "codec"), [("cart", "xml"), ("document", "json"), ("seats", "json")]
+)
+def test_a_codec_that_would_not_be_used_is_refused(
+    db: sync.Database, name: str, codec: str
+) -> None:
+    with pytest.raises(InvalidRequest, match="codec"):
+        db.alter_table(name, codec=codec)
 
 
 def test_no_python_option_is_ignored(db: sync.Database, seeds: str) -> None:

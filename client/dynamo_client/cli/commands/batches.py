@@ -131,8 +131,8 @@ async def _put_all(
 
 def _open_table(db: Database, table: str, strict: bool) -> Table | StrongTable:
     if db.is_strong(table):
-        return db.strong(table, lenient_codec())
-    return db.table(table, lenient_codec(), strict=strict)
+        return db.strong(table, lenient_codec(db, table))
+    return db.table(table, lenient_codec(db, table), strict=strict)
 
 
 def _item_json(item: Item | StrongItem) -> dict[str, Any]:

@@ -5,13 +5,14 @@ from typing import Annotated
 
 import typer
 
-from dynamo.errors import Unavailable
+from dynamo.errors import InvalidRequest, Unavailable
 from dynamo_client.cli.application import app
-from dynamo_client.cli.output import DONE, lenient_codec
+from dynamo_client.cli.output import DONE, make_lenient
 from dynamo_client.cli.parameters import KeyText, SortKey, TableName
 from dynamo_client.cli.result import CommandResult, Target
 from dynamo_client.cli.runner import run
 from dynamo_client.cli.usage import NumericArgumentsCommand
+from dynamo_client.codecs import MSGPACK
 from dynamo_client.database import Database
 from dynamo_client.documents import Counter, Map, Set
 from dynamo_client.session import Session
@@ -46,6 +47,7 @@ def count(
     report = {**Target(table, key, sort_key).as_json(), "outcome": "applied"}
 
     async def action(db: Database) -> CommandResult:
+        _refuse_strong(db, table)
         # Without a session, a small R could miss the increment.
         session = db if context.obj.session else db.session()
         counter = _open_counter(session, table, key, sort_key, field or [])
@@ -184,10 +186,16 @@ def _run_change(
     context: typer.Context, target: Target, change: Callable[[Database], Awaitable[None]]
 ) -> None:
     async def action(db: Database) -> CommandResult:
+        _refuse_strong(db, target.table)
         await change(db)
         return CommandResult(DONE, {**target.as_json(), "outcome": "applied"}, ["applied"])
 
     run(context, action, is_write=True)
+
+
+def _refuse_strong(db: Database, table: str) -> None:
+    if db.is_strong(table):
+        raise InvalidRequest(f"{table} is a strong table: it has no counters or sets; use `put`")
 
 
 def _open_counter(
@@ -200,14 +208,14 @@ def _open_counter(
 
 def _open_set(db: Database, table: str, key: str, sort_key: str, fields: list[str]) -> Set:
     if not fields:
-        return db.table(table, lenient_codec()).set(key, sort_key=sort_key)
+        return db.table(table, make_lenient(MSGPACK)).set(key, sort_key=sort_key)
     return _open_map(db, table, key, sort_key, fields[:-1]).set(fields[-1])
 
 
 def _open_map(
     db: Database | Session, table: str, key: str, sort_key: str, fields: list[str]
 ) -> Map:
-    current = db.table(table, lenient_codec()).map(key, sort_key=sort_key)
+    current = db.table(table, make_lenient(MSGPACK)).map(key, sort_key=sort_key)
     for name in fields:
         current = current.map(name)
     return current

@@ -80,7 +80,7 @@ async def _get(db: Database, target: Target, r: int | None, blocking_repair: boo
     if db.is_strong(target.table):
         check_quorum(db, target.table, "--r", r)
         return await strong.get(db, target)
-    table = db.table(target.table, lenient_codec(), strict=target.strict)
+    table = db.table(target.table, lenient_codec(db, target.table), strict=target.strict)
     item = await table.get(
         target.key, sort_key=target.sort_key, r=r, blocking_repair=blocking_repair
     )
@@ -168,7 +168,7 @@ async def _put(
         result = await strong.put(db, target, value, if_version, ttl)
         return result._replace(notes=result.notes or notes)
     _reject_if_version(target, if_version)
-    table = db.table(target.table, lenient_codec(), strict=target.strict)
+    table = db.table(target.table, lenient_codec(db, target.table), strict=target.strict)
     if context is None and not blind:
         context = (await table.get(target.key, sort_key=target.sort_key)).context
     after = await table.put(target.key, value, context, sort_key=target.sort_key, w=w, ttl=ttl)
@@ -238,7 +238,7 @@ async def _delete(
         _check_write_options(db, target.table, context, blind, w)
         return await strong.delete(db, target, if_version)
     _reject_if_version(target, if_version)
-    table = db.table(target.table, lenient_codec(), strict=target.strict)
+    table = db.table(target.table, lenient_codec(db, target.table), strict=target.strict)
     if context is None and not blind:
         item = await table.get(target.key, sort_key=target.sort_key)
         context = item.context

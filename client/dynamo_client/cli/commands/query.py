@@ -67,9 +67,9 @@ def query(
         options |= {"start": start, "stop": stop, "prefix": prefix}
         if db.is_strong(table):
             check_quorum(db, table, "--r", r)
-            entries: Entries = db.strong(table, lenient_codec()).query(key, **options)
+            entries: Entries = db.strong(table, lenient_codec(db, table)).query(key, **options)
         else:
-            entries = db.table(table, lenient_codec()).query(key, **options, r=r)
+            entries = db.table(table, lenient_codec(db, table)).query(key, **options, r=r)
         return await _collect(entries, header, with_key=False)
 
     run(context, action)
@@ -98,9 +98,9 @@ def scan(
         _reject_index(db, table, index)
         if db.is_strong(table):
             check_quorum(db, table, "--r", r)
-            entries: Entries = db.strong(table, lenient_codec()).scan(**options)
+            entries: Entries = db.strong(table, lenient_codec(db, table)).scan(**options)
         else:
-            entries = db.table(table, lenient_codec()).scan(**options, r=r)
+            entries = db.table(table, lenient_codec(db, table)).scan(**options, r=r)
         return await _collect(entries, {"table": table}, with_key=True)
 
     run(context, action)

@@ -10,7 +10,9 @@ from dynamo_client.strong import Conflict, StrongItem
 
 
 async def get(db: Database, target: Target) -> CommandResult:
-    item = await db.strong(target.table, lenient_codec()).get(target.key, sort_key=target.sort_key)
+    item = await db.strong(target.table, lenient_codec(db, target.table)).get(
+        target.key, sort_key=target.sort_key
+    )
     report = {**target.as_json(), **_as_json(item)}
     if not item.found:
         return not_found(target, report)
@@ -20,7 +22,7 @@ async def get(db: Database, target: Target) -> CommandResult:
 async def put(
     db: Database, target: Target, value: Any, if_version: int | None, ttl: str | None
 ) -> CommandResult:
-    table = db.strong(target.table, lenient_codec())
+    table = db.strong(target.table, lenient_codec(db, target.table))
     try:
         version = await table.put(
             target.key, value, if_version=if_version, sort_key=target.sort_key, ttl=ttl
@@ -34,7 +36,7 @@ async def put(
 async def touch(
     db: Database, target: Target, ttl: str | None, if_version: int | None
 ) -> CommandResult:
-    table = db.strong(target.table, lenient_codec())
+    table = db.strong(target.table, lenient_codec(db, target.table))
     try:
         found = await table.touch(
             target.key, ttl=ttl, if_version=if_version, sort_key=target.sort_key
@@ -45,7 +47,7 @@ async def touch(
 
 
 async def delete(db: Database, target: Target, if_version: int | None) -> CommandResult:
-    table = db.strong(target.table, lenient_codec())
+    table = db.strong(target.table, lenient_codec(db, target.table))
     try:
         await table.delete(target.key, if_version=if_version, sort_key=target.sort_key)
     except Conflict as conflict:

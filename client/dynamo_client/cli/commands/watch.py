@@ -23,6 +23,7 @@ from dynamo_client.cli.output import (
 from dynamo_client.cli.parameters import TableName
 from dynamo_client.cli.result import CommandResult
 from dynamo_client.cli.runner import run
+from dynamo_client.codecs import MSGPACK
 from dynamo_client.database import Database
 from dynamo_client.streams.changes import Change, Changes
 from dynamo_client.streams.group import Group, groups_key
@@ -75,9 +76,9 @@ def watch(
             await watch_log(db, model, start, existing, limit, as_json=context.obj.json)
             raise typer.Exit(DONE)
         opened = (
-            db.strong(table, lenient_codec())
+            db.strong(table, lenient_codec(db, table))
             if db.is_strong(table)
-            else db.table(table, lenient_codec())
+            else db.table(table, lenient_codec(db, table))
         )
         if group is not None:
             if cursor is not None:
@@ -103,7 +104,7 @@ def groups(context: typer.Context, table: TableName, leases: Leases = LEASES) ->
     async def action(db: Database) -> CommandResult:
         db.view().table(table)
         report = {}
-        async for entry in db.strong(leases).query(groups_key(table)):
+        async for entry in db.strong(leases).with_codec(MSGPACK).query(groups_key(table)):
             _, members, slices = GroupState.read(entry.value)
             figures = len(members), len(slices), max(each.left for each in slices)
             report[format_value(entry.sort_key)] = dict(zip(FIGURES, figures, strict=True))

@@ -11,7 +11,7 @@ from dynamo_protos import tables_pb2, tables_pb2_grpc
 
 COMMAND_TIMEOUT_MS = 5000
 """The default deadline of a schema change; longer than a node tries to reach consensus."""
-_NULLABLE_FIELDS = ("value_bytes_max", "siblings_max", "ttl")
+_NULLABLE_FIELDS = ("value_bytes_max", "siblings_max", "ttl", "codec")
 """Settings that a request clears by sending 0 or an empty string."""
 
 

@@ -47,6 +47,14 @@ def test_repeated_drop_spares_a_recreated_table() -> None:
     assert not apply_command(again, "drop", "orders").schema.tables
 
 
+def test_a_codec_waits_for_the_upgrade_to_be_finalized() -> None:
+    command = AdminRequest(ADMIN_REQUEST, 1, "create table", 0, ("text", {"codec": "json"}))
+    with pytest.raises(InvalidRequest, match="upgrade finalize"):
+        plan_table_command(command, build_topology(), Limits(), protocol=11)
+    created = plan_table_command(command, build_topology(), Limits(), protocol=12)
+    assert Topology.decoded(created.encoded()).schema.table("text").codec == "json"
+
+
 def test_compression_waits_for_the_upgrade_to_be_finalized() -> None:
     """A node of the previous release would drop the setting."""
     command = AdminRequest(ADMIN_REQUEST, 1, "create table", 0, ("text", {"compression": "zstd"}))

@@ -1,7 +1,8 @@
-"""Show stored keys and values as text. Nodes do not know a table's codec, so this guesses."""
+"""Show stored keys and values as text. Unless the table records its codec, this guesses."""
 
 import json
 from collections.abc import Iterable, Sequence
+from contextlib import suppress
 from typing import Any, NamedTuple
 
 import msgpack
@@ -30,13 +31,17 @@ def format_key(key: bytes) -> str:
     return key.decode(errors="backslashreplace")
 
 
-def decode_value(payload: bytes, length: int = VALUE_CHARS_SHOWN) -> ValueText:
-    """Try msgpack, which is the default codec, then UTF-8, then fall back to hex."""
-    try:
-        text, encoding = _format_msgpack(payload), "msgpack"
-    except (ValueError, TypeError, RecursionError):
+def decode_value(
+    payload: bytes, length: int = VALUE_CHARS_SHOWN, codec: str | None = None
+) -> ValueText:
+    """Try msgpack, unless the table records another `codec`, then UTF-8, then fall back to hex."""
+    text, encoding = "", "msgpack"
+    if codec in (None, "msgpack"):
+        with suppress(ValueError, TypeError, RecursionError):
+            text = _format_msgpack(payload)
+    if not text:
         try:
-            text, encoding = payload.decode(), "text"
+            text, encoding = payload.decode(), "json" if codec == "json" else "text"
         except UnicodeDecodeError:
             text, encoding = payload[:length].hex(" "), "bytes"
     return ValueText(text[:length], encoding, len(text) > length)
@@ -57,7 +62,7 @@ def preview_item(table: TableConfig, payloads: Sequence[bytes]) -> str:
         rows = describe_document(map(decode_document_value, payloads))
         text = ", ".join(f"{path or kind}: {value}" for path, kind, value in rows)
     else:
-        text = decode_value(payloads[0]).text
+        text = decode_value(payloads[0], codec=table.codec).text
     return shorten(text, PREVIEW_CHARS_SHOWN)
 
 
