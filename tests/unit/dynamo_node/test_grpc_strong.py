@@ -48,6 +48,12 @@ async def stub(node: ScriptedNode) -> AsyncIterator[Any]:
     await server.stop(0)
 
 
+async def test_a_delete_with_a_ttl_is_refused(node: ScriptedNode, stub: Any) -> None:
+    with pytest.raises(grpc.aio.AioRpcError) as refused:
+        await stub.Put(strong_pb2.StrongPutRequest(table="ledger", key=b"k", ttl_ms=9000))
+    assert (refused.value.code(), node.requests) == (grpc.StatusCode.INVALID_ARGUMENT, [])
+
+
 async def test_get_returns_value_and_version(node: ScriptedNode, stub: Any) -> None:
     node.answer = StrongResponse(STRONG_RESPONSE, 0, Verdict.READ, 3, b"", True)
     item = await stub.Get(strong_pb2.StrongGetRequest(table="ledger", key=b"k"))
