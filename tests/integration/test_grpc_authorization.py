@@ -123,6 +123,7 @@ def fill(request: Any, name: str) -> Any:
         "table": "document" if name.lower().endswith("change") else table,
         "name": "cart" if name.endswith("Describe") else "extra",
         "key": b"k",
+        "value": b"v",
         "ttl_ms": 60_000,
         "count": 1,
         "operation_id": "lookup" if name.endswith("Outcome") else "",
