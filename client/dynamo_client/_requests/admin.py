@@ -6,6 +6,7 @@ the nodes announce it to other clients.
 
 import asyncio
 from contextlib import suppress
+from datetime import timedelta
 from typing import Any
 
 from dynamo.config import ConfigError, TableConfig, parse_regions
@@ -15,6 +16,7 @@ from dynamo.model.effective_tables import get_settings
 from dynamo.model.placements import count_in
 from dynamo.ring.joint import Rings
 from dynamo.ring.ring import Member, Ring
+from dynamo.transactions.errors import TableExists
 from dynamo.wire.frames import pack_message
 from dynamo_client._cluster.router import Router
 from dynamo_client._requests.single import DirectCall
@@ -86,6 +88,8 @@ async def change_table(
     """
     if type(name) is not str:
         raise InvalidRequest(f"a table name must be str, not {type(name).__name__}")
+    if isinstance(ttl := options.get("ttl"), timedelta):
+        options = {**options, "ttl": f"{ttl.total_seconds():f}".removesuffix(".000000") + "s"}
     fields: tuple[object, ...] = (name, options)
     if action == "drop":  # send the id, so that a retry cannot drop a re-created table
         known = router.view.by_name.get(name)
@@ -103,12 +107,20 @@ async def change_table(
         if verdict == "won" or (maybe_applied and _is_done(router, action, name, options)):
             return
         if verdict == "refused":
-            raise InvalidRequest(text)
+            raise _build_refusal(name, text)
         # An attempt without time for its answer would make a known outcome unknown.
         if verdict == "open" or deadline_ms - router.calls.now_ms() <= 2 * RETRY_PAUSE_S * 1000:
             maybe_applied |= verdict == "open"
             raise Failure(Code.NOT_SERVING, text, unknown=maybe_applied).error()
         await asyncio.sleep(RETRY_PAUSE_S)
+
+
+def _build_refusal(name: str, text: str) -> InvalidRequest:
+    if not text.startswith(f"table {name} already exists"):
+        return InvalidRequest(text)
+    error = TableExists(text)
+    error.kind = InvalidRequest.kind  # what released commands print in their JSON
+    return error
 
 
 def list_gaining_nodes(table: TableConfig, options: dict[str, Any], rings: Rings) -> set[str]:

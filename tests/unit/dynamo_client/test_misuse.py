@@ -278,6 +278,13 @@ def test_a_codec_that_would_not_be_used_is_refused(
         db.alter_table(name, codec=codec)
 
 
+def test_create_table_takes_a_timedelta_and_reports_a_taken_name(db: sync.Database) -> None:
+    db.create_table("visits", ttl=timedelta(days=1))
+    assert db.tables()["visits"]["ttl"] == "86400s"
+    with pytest.raises(sync.TableExists):
+        db.create_table("visits")
+
+
 def test_no_python_option_is_ignored(db: sync.Database, seeds: str) -> None:
     misspelt: Any = {"tll": "1h"}
     listed: Any = [seeds]
