@@ -91,7 +91,8 @@ def _check_trial(location: str, results: list[TrialStatus]) -> Iterator[Finding]
         yield Finding(
             "warning",
             f"The trial restore from {location} failed: {failure}",
-            "Run `dynamo backup verify --trial` on that location, and read the schedule's output.",
+            "Run `dynamo backup verify --trial` on that location, and read the schedule's output. "
+            "Only the schedule's next trial clears this warning.",
         )
     elif any(each.is_overdue for each in results):
         yield Finding(

@@ -33,6 +33,7 @@ from dynamo.model.effective_tables import (
 from dynamo.model.keys import TABLE_ID_MAX
 from dynamo.model.placements import Placement, count_majority
 from dynamo.model.restores import NO_RESTORES, Restores
+from dynamo.model.system_tables import map_visible_names
 from dynamo.model.types import TableId
 
 TABLES_MAX = 1024
@@ -131,8 +132,13 @@ class Schema(NamedTuple):
         for table in self.tables:
             if table.name == name:
                 return table
-        known = ", ".join(table.name for table in self.tables) or "none"
-        raise InvalidRequest(f"no table is called {name!r}; there are {known}")
+        names = map_visible_names([table.name for table in self.tables])
+        if name in names:
+            raise InvalidRequest(
+                f"{name} is a transactional or DynamoDB table; use `dynamo table`, "
+                "db.transactions or the Transactions service"
+            )
+        raise InvalidRequest(f"no table is called {name!r}; there are {', '.join(names) or 'none'}")
 
     def created(self, name: str, options: Options, holders: int, limits: Limits) -> "Schema":
         """Return the schema with a new table. Raises InvalidRequest.

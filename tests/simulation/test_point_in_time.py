@@ -43,6 +43,10 @@ async def list_archives(db: Database) -> list[dict[str, Any]]:
     return [archive for node in nodes for archive in node.get("archives", {}).values()]
 
 
+def run_backup(*words: object) -> Any:
+    return CliRunner().invoke(app, ["backup", *map(str, words)])
+
+
 async def write_all(db: Database, value: int) -> None:
     cart = db.table("cart")
     await cart.put("k", value, (await cart.get("k")).context)
@@ -289,6 +293,57 @@ def test_a_damaged_log_restores_only_up_to_the_damage(tmp_path: Path, damage: st
             assert f"to {intact_until}" in listed.stdout
             await simulation.until(lambda: len(list_ids(tmp_path)) == 2)
             assert await restore_cart(db, tmp_path, await archiver.flush()) == {b"early", b"late"}
+        with pytest.raises(NotRestorable, match="time is only") as too_late:
+            await restore_cart(db, tmp_path, late + timedelta(days=1))
+        assert "unusable" not in str(too_late.value), "the damage is not the cause"
+        assert run_backup("delete", tmp_path, "--backup", 1, "--yes").exit_code == 0
+        assert run_backup("list", tmp_path).exit_code == 0
+        assert await restore_cart(db, tmp_path, "latest") == {b"early", b"late"}
+
+    simulate(scenario)
+
+
+@pytest.mark.parametrize("lost", ["{}/log.json", "continuous/{}/*"], ids=["summary", "chunks"])
+def test_a_log_that_is_lost_without_an_archiver_is_reported(tmp_path: Path, lost: str) -> None:
+    async def scenario(simulation: Simulation, db: Database) -> None:
+        async with archiving(db, tmp_path, every="5s") as archiver:
+            await simulation.until(lambda: len(list_ids(tmp_path)) == 2)
+            await db.table("cart").put("late", 1)
+            await archiver.flush()
+        newest = list_ids(tmp_path)[-1]
+        for file in find_files(tmp_path, lost.format(newest)):
+            file.unlink()
+        with pytest.raises((NotRestorable, CorruptData), match="is missing"):
+            await restore_cart(db, tmp_path, "latest")
+        assert run_backup("list", tmp_path).exit_code == 1
+        assert (await backups.create_backup(db, tmp_path)).parent is None
+        assert run_backup("verify", tmp_path, "--backup", newest).exit_code == 1
+        assert run_backup("delete", tmp_path, "--backup", 1, "--yes").exit_code == 0
+        assert not find_files(tmp_path, "continuous/*/*")
+        assert run_backup("verify", tmp_path, "--trial").exit_code == 0
+
+    simulate(scenario)
+
+
+def test_a_location_that_is_one_level_off_names_the_right_one(tmp_path: Path) -> None:
+    location = tmp_path / "dynamodb-recovery"
+
+    async def scenario(simulation: Simulation, db: Database) -> None:
+        await db.transactions.create_table("orders")
+        async with archiving(db, location):
+            (id,) = list_ids(location)
+        for given, remedy in (
+            (tmp_path, f"is in {location}"),
+            (location / id, f"use {location} and --backup {id}"),
+            (tmp_path / "typo", "check the path"),
+        ):
+            assert remedy in run_backup("list", given).stderr
+            for at in (None, "latest"):
+                with pytest.raises(InvalidRequest, match=re.escape(remedy)):
+                    await restore_cart(db, given, at)
+        assert ", orders," in run_backup("list", location).stdout
+        with pytest.raises(InvalidRequest, match="orders is a transactional"):
+            await db.drop_table("orders")
 
     simulate(scenario)
 

@@ -3,6 +3,7 @@
 from dynamo.util.quantities import format_count
 from dynamo_client.backups.keys import load_optional_keyring
 from dynamo_client.backups.repository.files import LocationError
+from dynamo_client.backups.repository.suggestions import suggest_location
 from dynamo_client.backups.single_table.on_demand import OnDemandBackups, choose_on_demand
 from dynamo_client.cli.output import DONE, NOT_APPLIED, format_columns
 from dynamo_client.cli.result import CommandResult
@@ -26,11 +27,14 @@ def add_on_demand(
         problems = [f"on-demand backups are not listed: {error}"]
     rows = [tuple(str(each[name]) for name in _COLUMNS) for each in backups]
     lines, notes = [*listed.lines], (*listed.notes, *problems)
+    remedy = suggest_location(location)
     if rows:
         lines = [*([*lines, ""] if has_others else ()), *format_columns([_COLUMNS, *rows])]
-    elif not (has_others or problems):
+    if not (rows or has_others or problems):
         subject = "backups" if table is None else f"backups of {table}"
-        notes = (f"{location} has no {subject}; check the path", *notes)
+        notes = (f"{location} has no {subject}; {remedy or 'check the path'}", *notes)
+    elif remedy:
+        notes = (*notes, f"{remedy}; list that separately")
     report = {"on_demand": backups, "problems": [*listed.json["problems"], *problems]}
     return CommandResult(status, listed.json | report, lines, notes)
 

@@ -9,6 +9,7 @@ from typing import Any
 from dynamo.dynamodb.definition import load_definition
 from dynamo_client import Database
 from dynamo_client.backups.single_table import (
+    GATEWAY_RECOVERY,
     Batches,
     find_complete_ms,
     list_periods,
@@ -42,7 +43,7 @@ class History:
         """Return the folder of one region's archive."""
         if (location := self._library.options.location) is None:
             raise PointInTimeRecoveryUnavailableException(NO_LOCATION)
-        return f"{location.rstrip('/')}/dynamodb-recovery{suffix}"
+        return f"{location.rstrip('/')}/{GATEWAY_RECOVERY}{suffix}"
 
     async def list_periods(self, table: str, since_ms: int, wait_s: float = 0.0) -> list[Period]:
         """Return the periods from `since_ms` on, oldest first. Wait up to `wait_s` for one."""

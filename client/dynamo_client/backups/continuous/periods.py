@@ -11,10 +11,12 @@ from dynamo_client.backups.repository.catalog import Catalog
 from dynamo_client.backups.repository.layout import SUMMARY, Backup, name_mark
 from dynamo_client.backups.repository.spans import (
     Summary,
+    check_summary_not_lost,
     find_missing_chunk,
     read_damage_ms,
     read_summary,
 )
+from dynamo_client.backups.repository.suggestions import suggest_location
 
 GAP_MS_MAX = 8000
 """The longest time between two points of one period."""
@@ -98,6 +100,13 @@ class Timeline:
                 self.spans.append(span)
             except DynamoError as error:
                 self.problems[id] = str(error)
+        # Only the newest log decides what `latest` means, and each check costs a listing.
+        for id in [*filter(catalog.is_finished, ids)][-1:]:
+            if f"{id}/{SUMMARY}" not in catalog.files[id]:
+                try:
+                    check_summary_not_lost(catalog.location, id)
+                except DynamoError as error:
+                    self.problems[id] = str(error)
 
     def drop_spans_with_missing_chunks(self) -> None:
         """List every span's chunks. Blocks. Only a verification can tell how much is left."""
@@ -159,9 +168,13 @@ class Timeline:
         self, at: datetime | None, table: str | None, periods: list[Period], now_ms: int
     ) -> NotRestorable:
         subject = "the cluster" if table is None else f"table {table}"
-        damage = "".join(f"; the log of {id} is unusable: {it}" for id, it in self.problems.items())
+        problems = [*self.problems.items()]
+        if periods and (at is None or at > periods[-1].end):  # Earlier damage is not the cause.
+            last = max(span.backup.id for span in self.spans if span.list_intervals(table))
+            problems = [(id, problem) for id, problem in problems if id >= last]
+        damage = "".join(f"; the log of {id} is unusable: {problem}" for id, problem in problems)
         if not periods:
-            remedy = "check the name" if self.spans else "see `dynamo backup schedule --continuous`"
+            remedy = "check the name" if self.spans else self._explain_lack_of_logs()
             return NotRestorable(
                 f"{self._name} has no restore point of {subject}{damage}; {remedy}"
             )
@@ -179,6 +192,11 @@ class Timeline:
         )
         error.nearest = nearest
         return error
+
+    def _explain_lack_of_logs(self) -> str:
+        first = "omit --at for its newest backup" if self.catalog.backups else "check the path"
+        usual = f"{first}, or see `dynamo backup schedule --continuous`"
+        return suggest_location(self._name) or usual
 
 
 def is_restorable(table: str | None, names: Collection[str], incomplete: Collection[str]) -> bool:

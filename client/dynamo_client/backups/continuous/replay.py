@@ -42,6 +42,7 @@ from dynamo_client.backups.repository.spans import (
     DamagedLog,
     Point,
     Schema,
+    check_summary_not_lost,
     read_entries,
     read_summary,
 )
@@ -146,6 +147,7 @@ def verify_log(catalog: Catalog, id: str, keyring: Keyring | None) -> int | None
     """
     location, mark = catalog.location, name_mark(f"{id}/{SUMMARY}")
     if f"{id}/{SUMMARY}" not in catalog.files[id]:
+        check_summary_not_lost(location, id)
         return None
     points = last_ms = 0
     try:

@@ -7,13 +7,13 @@ Invariant: a time counts only if its backup, that backup's ancestors and the log
 their files and no recorded damage. A trial restore proves their content.
 """
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Container, Iterable, Mapping, Sequence
 from contextlib import suppress
 from typing import NamedTuple
 
 from dynamo.errors import DynamoError
 from dynamo.model.restores import RESTORING_FLAG
-from dynamo.model.system_tables import is_auxiliary
+from dynamo.model.system_tables import ITEMS_PREFIX, is_auxiliary, is_shortened
 from dynamo_client.backups.continuous.periods import Span, Timeline, format_time, to_datetime
 from dynamo_client.backups.regions.scope import Reason
 from dynamo_client.backups.repository.catalog import Catalog
@@ -145,12 +145,18 @@ def describe_times(tables: Mapping[str, Latest | None]) -> list[str]:
     """Return a line for each group of tables with the same latest time, oldest first."""
     groups: dict[Latest | None, list[str]] = {}
     for name, latest in sorted(tables.items(), key=lambda each: each[1].time_ms if each[1] else 0):
-        groups.setdefault(latest, []).append(name)
+        groups.setdefault(latest, []).append(_name_for_restore(name, tables))
     return [
-        f"{', '.join(names)}: "
+        f"{', '.join(sorted(names))}: "
         + (f"latest restorable time {latest.time}" if latest else "no restorable time")
         for latest, names in groups.items()
     ]
+
+
+def _name_for_restore(stored: str, tables: Container[str]) -> str:
+    """Return a transactional table's own name, if `restore --table` finds it by that."""
+    name = stored.removeprefix(ITEMS_PREFIX)
+    return stored if name in tables or is_shortened(name) else name
 
 
 def describe_overdue(restorable: Restorable, limit_ms: float, limit: str) -> str | None:

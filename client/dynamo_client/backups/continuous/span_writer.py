@@ -123,7 +123,7 @@ class SpanWriter:
 
     async def store_next(self) -> None:
         """Read the first waiting point, or a chunk of it. Raises DynamoError."""
-        if not self._summaries:  # Deleting a backup looks for chunks only if it has one.
+        if not self._summaries:  # Chunks without a summary count as damage.
             await self.commit()
         if self._sealed is not None or self._bytes >= CHUNK_BYTES:
             await self._write_chunk()

@@ -15,7 +15,6 @@ from dynamo_client.backups.repository.layout import (
     CHUNKS,
     INDEX,
     RECORDS,
-    SUMMARY,
     USERS,
     Backup,
     Claim,
@@ -29,6 +28,7 @@ from dynamo_client.backups.repository.layout import (
 )
 from dynamo_client.backups.repository.locations import MANIFEST, Location
 from dynamo_client.backups.repository.streams import Row, overlay, read_stream
+from dynamo_client.backups.repository.suggestions import suggest_location
 
 
 class Catalog:
@@ -99,9 +99,9 @@ class Catalog:
         """
         finished = [*filter(self.is_finished, ids)]
         if not finished:
-            raise InvalidRequest(
-                f"{self.location.name} is not a snapshot and has no backups; check the path"
-            )
+            place = self.location.name
+            remedy = suggest_location(place) or "check the path"
+            raise InvalidRequest(f"{place} is not a snapshot and has no backups; {remedy}")
         id = finished[-1] if name is None else self.find(name, finished)
         if id in self._incomplete:
             other = "".join(f", such as {each.id}" for each in self.intact(ids)[-1:])
@@ -153,10 +153,12 @@ class Catalog:
 
     def delete(self, id: str) -> None:
         """Delete a backup's files; an interruption leaves an unfinished backup."""
-        for file in sort_for_deletion([*self.files.get(id, ())]):
-            if file == f"{id}/{SUMMARY}":
-                for chunk in filter(find_chunk_id, self.location.list_folder(f"{CHUNKS}/{id}")):
-                    self.location.delete(chunk)
+        files = sort_for_deletion([*self.files.get(id, ())])
+        while files and f"/{MANIFEST}" in files[0]:
+            self.location.delete(files.pop(0))
+        for chunk in filter(find_chunk_id, self.location.list_folder(f"{CHUNKS}/{id}")):
+            self.location.delete(chunk)
+        for file in files:
             self.location.delete(file)
 
     def _load(self, id: str, backup: Backup | None) -> None:

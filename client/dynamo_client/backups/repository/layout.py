@@ -28,6 +28,8 @@ from dynamo_client.backups.snapshots.manifest import Manifest, check_fields, enc
 FORMAT = 1
 RECORDS, INDEX, USERS = "records", "index", "users"
 SUMMARY, CHUNKS = "log.json", "continuous"
+GATEWAY_RECOVERY = "dynamodb-recovery"
+"""The repository in a DynamoDB gateway's location. Further regions add a suffix."""
 
 _ID = r"[0-9]{6,}-[0-9]{8}T[0-9]{6}Z"
 _TIME = "%Y%m%dT%H%M%SZ"

@@ -26,8 +26,8 @@ from dynamo.inputs.compression import inflate
 from dynamo.inputs.json_files import parse_json
 from dynamo_client.backups.regions.scope import Reason, Scope
 from dynamo_client.backups.repository.files import FILE_BYTES_MAX, FILE_ROWS_MAX, MissingFile
-from dynamo_client.backups.repository.layout import CHUNKS, SUMMARY, name_mark
-from dynamo_client.backups.repository.locations import Location
+from dynamo_client.backups.repository.layout import CHUNKS, SUMMARY, find_chunk_id, name_mark
+from dynamo_client.backups.repository.locations import MANIFEST, Location
 from dynamo_client.backups.snapshots.manifest import check_fields, encode_fields
 
 FORMAT = 1
@@ -145,6 +145,17 @@ def find_missing_chunk(location: Location, id: str, summary: Summary) -> str | N
     found = location.list_folder(f"{CHUNKS}/{id}")
     files = (name_chunk(id, run, number) for run, count in summary.runs for number in range(count))
     return next((file for file in files if file not in found or found[file].is_archived), None)
+
+
+def check_summary_not_lost(location: Location, id: str) -> None:
+    """Raise DamagedLog if a backup has chunks but no summary. Raises LocationError.
+
+    The summary is written before the first chunk, and deleted after the manifest.
+    """
+    if any(map(find_chunk_id, location.list_folder(f"{CHUNKS}/{id}"))):
+        files = location.list_folder(id)
+        if f"{id}/{MANIFEST}" in files and f"{id}/{SUMMARY}" not in files:
+            raise DamagedLog(f"{id}/{SUMMARY} in {location.name} is missing; use another copy")
 
 
 def encode_chunk(file: str, entries: list[Entry], keyring: Keyring | None) -> bytes:

@@ -26,14 +26,22 @@ from dynamo_client.backups.repository.files import LocationError
 from dynamo_client.backups.repository.layout import (
     INDEX,
     RECORDS,
+    SUMMARY,
     USERS,
     Backup,
     build_id,
     describe_key,
     name_claim,
+    name_mark,
     parse_number,
 )
 from dynamo_client.backups.repository.locations import MANIFEST, Location
+from dynamo_client.backups.repository.spans import (
+    DamagedLog,
+    check_summary_not_lost,
+    find_missing_chunk,
+    read_summary,
+)
 from dynamo_client.backups.repository.streams import REMOVED, Row, StreamWriter
 from dynamo_client.backups.repository.verification import verify_backup
 from dynamo_client.backups.snapshots.manifest import Manifest
@@ -114,11 +122,29 @@ def _choose_parent(
     if len(catalog.chain(newest)) >= full_every:
         return None
     try:
+        _check_logs(catalog, newest)
         verify_backup(catalog, newest, keyring)
     except (CorruptData, LocationError) as error:
         warn(catalog.location.name, f"starting a new chain, because {newest.id} failed: {error}")
         return None
     return newest
+
+
+def _check_logs(catalog: Catalog, newest: Backup) -> None:
+    """Raise DamagedLog for a chain with a damaged log. Raises LocationError.
+
+    Such a backup is there to be deleted, which takes along all that build on it.
+    """
+    location, id = catalog.location, newest.id
+    for each in catalog.chain(newest):
+        if name_mark(f"{each.id}/{SUMMARY}") in catalog.files[each.id]:
+            raise DamagedLog(f"the log of {each.id} has failed a verification")
+    if f"{id}/{SUMMARY}" not in catalog.files[id]:
+        check_summary_not_lost(location, id)
+        return
+    with suppress(InvalidRequest):  # The summary has a newer format.
+        if file := find_missing_chunk(location, id, read_summary(location, id)):
+            raise DamagedLog(f"{file} is missing or archived")
 
 
 def _find_latest(catalog: Catalog, clusters: Clusters, identity: Identity) -> Backup | None:

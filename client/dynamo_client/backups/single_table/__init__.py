@@ -11,6 +11,7 @@ from dynamo_client.backups.continuous.stopping import stop_continuous
 from dynamo_client.backups.keys import has_encrypting_node
 from dynamo_client.backups.regions.residency import Residency
 from dynamo_client.backups.repository.files import LocationError
+from dynamo_client.backups.repository.layout import GATEWAY_RECOVERY
 from dynamo_client.backups.repository.retention import Retention
 from dynamo_client.backups.restoring.committed_items import Batches
 from dynamo_client.backups.restoring.loader import discard_table, fill_table, write_items
@@ -24,6 +25,7 @@ from dynamo_client.backups.single_table.reader import read_table
 __all__ = [
     "FOLDER",
     "GATEWAY_JOBS",
+    "GATEWAY_RECOVERY",
     "Archiver",
     "Batches",
     "KeyUnavailable",

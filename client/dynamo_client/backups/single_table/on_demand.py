@@ -17,6 +17,7 @@ from dynamo_client.backups.regions.scope import Scope
 from dynamo_client.backups.repository.files import LocationError
 from dynamo_client.backups.repository.layout import find_id
 from dynamo_client.backups.repository.locations import MANIFEST, open_location
+from dynamo_client.backups.repository.suggestions import suggest_location
 from dynamo_client.backups.restoring.table_restorer import SavedItems
 from dynamo_client.backups.single_table.archive import FOLDER, TableArchive, TableBackup
 from dynamo_client.backups.snapshots.manifest import Manifest
@@ -116,9 +117,9 @@ class OnDemandBackups:
             id = max([*unreadable, *(each.stored.id for each in self.list_of(table))], default="")
             if not id:
                 known = ", ".join(sorted({each.table for each in self.list_of(None)})) or "none"
-                raise InvalidRequest(
-                    f"{self._location} has no backup of {table!r}; it has backups of {known}"
-                )
+                problem = f"{self._location} has no backup of {table!r}; it has backups of {known}"
+                remedy = suggest_location(self._location)
+                raise InvalidRequest(f"{problem}; {remedy}" if remedy else problem)
         if id not in self.intact:
             if id in self.problems:
                 other = "".join(f", such as {each.stored.id}" for each in self.list_of(table)[-1:])
