@@ -25,6 +25,7 @@ from dynamo_client import (
     InvalidRequest,
     NotFound,
     PreconditionFailed,
+    backups,
     connect,
     sync,
 )
@@ -266,6 +267,22 @@ def test_a_recorded_codec_is_used(db: sync.Database, seeds: str, rule: str, tmp_
     dynamo("put", name, "k", "7")
     assert open_table(name).get("k").value == b"7"
     assert preview_item(TableConfig(name, TableId(1), codec="json"), [b"7"]) == "7"
+
+
+@pytest.mark.parametrize("rule", ["lww", "strong"])
+async def test_a_restore_keeps_the_bytes_of_a_table_with_a_codec(
+    seeds: str, rule: str, tmp_path: Path
+) -> None:
+    name, saved = f"saved-{rule}", {"number": b"7", "list": b"[1]"}
+    async with connect(seeds) as db:
+        await db.create_table(name, conflict_rule=rule, codec="json")
+        raw = (db.strong if rule == "strong" else db.table)(name, sync.RAW)
+        for key, payload in saved.items():
+            await raw.put(key, payload)
+        await backups.create_backup(db, tmp_path)
+        await raw.put("number", b"8")
+        await backups.restore_table(db, tmp_path, name, overwrite=True)
+        assert {key: (await raw.get(key)).value for key in saved} == saved
 
 
 @pytest.mark.parametrize(

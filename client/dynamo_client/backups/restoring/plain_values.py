@@ -25,7 +25,7 @@ from dynamo_client.transfer.progress import (
     Progress,
     run_concurrently,
 )
-from dynamo_client.transfer.rows import Row
+from dynamo_client.transfer.rows import ExactBytes, Row
 
 BATCH_ROWS = 128
 
@@ -77,8 +77,13 @@ async def copy_values(
             if writer is None:
                 await run_concurrently(_write_document(db, target, row, now_ms) for row in chunk)
             else:
-                await writer.write(chunk)
+                await writer.write([*map(_keep_bytes, chunk)])
         progress.add(count)
+
+
+def _keep_bytes(row: Row) -> Row:
+    """Saved values are in their table's codec already, so the writer must not convert them."""
+    return row._replace(payloads=tuple(map(ExactBytes, row.payloads)))
 
 
 async def _insert_in_batches(db: Database, name: str, rows: list[Row], now_ms: int) -> list[Row]:
