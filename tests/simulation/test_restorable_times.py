@@ -112,6 +112,27 @@ def test_the_lag_counts_no_point_of_a_damaged_chain(
     simulate(scenario)
 
 
+@pytest.mark.parametrize("is_mount_point", [False, True])
+def test_a_location_that_disappears_is_not_begun_anew(tmp_path: Path, is_mount_point: bool) -> None:
+    location, volume = tmp_path / "backups", tmp_path / "volume"
+
+    async def scenario(simulation: Simulation, db: Database) -> None:
+        await db.table("cart").put("early", 1)
+        async with archiving(db, location) as archiver:
+            location.rename(volume)
+            if is_mount_point:
+                location.mkdir()
+            await db.table("cart").put("late", 1)
+            await simulation.passing(6000)
+            assert not [*location.glob("*")]
+            assert "has disappeared" in (await read_reports(db, "archives", "problem"))[0]
+            volume.rename(location)
+            restored = await restore_cart(db, location, await archiver.flush(60))
+            assert restored == {b"early", b"late"}
+
+    simulate(scenario)
+
+
 def test_the_age_is_that_of_each_tables_last_point(tmp_path: Path) -> None:
     async def scenario(simulation: Simulation, db: Database) -> None:
         await db.create_table("single", n=1, r=1, w=1)

@@ -73,6 +73,7 @@ class DirectoryLocation:
     def __init__(self, name: str) -> None:
         self.name = name
         self._root = Path(name).expanduser()
+        self._written_root: os.stat_result | None = None
 
     def list_files(self) -> dict[str, StoredFile]:
         files: dict[str, StoredFile] = {}
@@ -96,16 +97,12 @@ class DirectoryLocation:
             return (self._root / file).read_bytes()
 
     def write(self, file: str, content: bytes) -> None:
-        path = self._root / file
         with self._translate_errors("write", file):
-            create_directory(path.parent)
-            create_private_file(path, content)
+            create_private_file(self._prepare(file), content)
 
     def replace(self, file: str, content: bytes) -> None:
-        path = self._root / file
         with self._translate_errors("write", file):
-            create_directory(path.parent)
-            overwrite_private_file(path, content)
+            overwrite_private_file(self._prepare(file), content)
 
     def delete(self, file: str) -> None:
         path = self._root / file
@@ -119,6 +116,28 @@ class DirectoryLocation:
 
     def purge(self, file: str) -> None:
         """A deleted file has no versions."""
+
+    def _prepare(self, file: str) -> Path:
+        """Create a file's folder, unless that would silently begin anew under a mount point."""
+        if self._has_vanished():
+            raise LocationError(
+                f"{self._root} has disappeared with its backups; mount its volume again, or "
+                "restart this process to begin a new location there"
+            )
+        path = self._root / file
+        create_directory(path.parent)
+        self._written_root = self._root.stat()
+        return path
+
+    def _has_vanished(self) -> bool:
+        """A volume that is mounted again may have a new identity, but it has its content."""
+        if self._written_root is None:
+            return False
+        try:
+            is_same = os.path.samestat(self._written_root, self._root.stat())
+            return not is_same and not os.listdir(self._root)
+        except FileNotFoundError:
+            return True
 
     def _list_backup(self, backup: Path) -> dict[str, StoredFile]:
         """Tolerate files that another process renames or deletes meanwhile."""
