@@ -1,6 +1,7 @@
 """Refuse the options of eventually consistent tables that other tables would ignore.
 
 `--strict` and `--blocking-repair` need no check: a majority of the owners always provides both.
+Nor does `--blind`: a write to these tables never reads first.
 """
 
 from dynamo.errors import InvalidQuorum, InvalidRequest
@@ -20,10 +21,9 @@ def check_quorum(db: Database, table: str | TableModel, option: str, quorum: int
         raise InvalidQuorum(f"{name} always uses a majority of its owners; omit {option} {quorum}")
 
 
-def refuse_sibling_options(table: str, context: bytes | None, blind: bool) -> None:
-    """Raise InvalidRequest for `--context` and `--blind`."""
-    if context is not None or blind:
-        option = "--blind" if blind else "--context"
+def refuse_context(table: str, context: bytes | None) -> None:
+    """Raise InvalidRequest for `--context`."""
+    if context is not None:
         raise InvalidRequest(
-            f"{table} has no siblings, so a write replaces its value; omit {option}"
+            f"{table} has no siblings, so a write replaces its value; omit --context"
         )

@@ -327,11 +327,9 @@ def test_no_python_option_is_ignored(db: sync.Database, seeds: str) -> None:
         "query {} k --r 9",
         "scan {} --r 9",
         "put {} k v --w 9",
-        "put {} k v --blind",
         "put {} k v --context AAAA",
         "put {} k --json-value --raw-file -",
         "delete {} k --w 9",
-        "delete {} k --blind",
         "watch {} --leases other",
     ],
 )
@@ -344,7 +342,7 @@ def test_no_command_option_is_ignored(seeds: str, table: str, command: str) -> N
 @pytest.mark.parametrize("table", ["ledger", "seats"])
 def test_commands_accept_the_quorum_that_is_used(seeds: str, table: str, key: str) -> None:
     for words in (
-        ["put", table, key, "v", "--w", "1"],
+        ["put", table, key, "v", "--w", "1", "--blind"],
         ["get", table, key, "--r", "1", "--strict"],
     ):
         assert CliRunner().invoke(app, ["--seeds", seeds, *words]).exit_code == 0

@@ -33,7 +33,6 @@ from dynamo_client.cli.output import (
 from dynamo_client.cli.parameters import Blind, Strict, TableName
 from dynamo_client.cli.result import CommandResult
 from dynamo_client.cli.runner import exit_on_error, run
-from dynamo_client.cli.strong_options import refuse_sibling_options
 from dynamo_client.cli.usage import NumericArgumentsCommand
 from dynamo_client.database import Database
 from dynamo_client.item import Item
@@ -100,8 +99,6 @@ async def _put_all(
 ) -> CommandResult:
     results, notes, status = list[dict[str, Any]](), list[str](), DONE
     opened = _open_table(db, table, strict)
-    if isinstance(opened, StrongTable):
-        refuse_sibling_options(table, None, blind)
     wrong, name = (int, "if_version") if isinstance(opened, Table) else (bytes, "context")
     if any(isinstance(write.context, wrong) for writes in batches for write in writes):
         raise InvalidRequest(

@@ -23,7 +23,7 @@ from dynamo_client.cli.output import (
 from dynamo_client.cli.parameters import Blind, KeyText, ReadQuorum, SortKey, Strict, TableName
 from dynamo_client.cli.result import CommandResult, Target, not_found, touch_result
 from dynamo_client.cli.runner import exit_on_error, run
-from dynamo_client.cli.strong_options import check_quorum, refuse_sibling_options
+from dynamo_client.cli.strong_options import check_quorum, refuse_context
 from dynamo_client.cli.usage import NumericArgumentsCommand
 from dynamo_client.database import Database
 from dynamo_client.item import Item
@@ -160,11 +160,11 @@ async def _put(
     notes = (STORED_AS_TEXT,) if _looks_like_json(value) else ()
     if model is not None:
         transactional.refuse_options(model, context, if_version or None, ttl)
-        _check_write_options(db, model, context, blind, w)
+        _check_write_options(db, model, context, w)
         result = await transactional.put(db, model, target, value, if_absent=if_version == 0)
         return result._replace(notes=result.notes or notes)
     if db.is_strong(target.table):
-        _check_write_options(db, target.table, context, blind, w)
+        _check_write_options(db, target.table, context, w)
         result = await strong.put(db, target, value, if_version, ttl)
         return result._replace(notes=result.notes or notes)
     _reject_if_version(target, if_version)
@@ -232,10 +232,10 @@ async def _delete(
 ) -> CommandResult:
     if model := await find_model(db, target.table):
         transactional.refuse_options(model, context, if_version)
-        _check_write_options(db, model, context, blind, w)
+        _check_write_options(db, model, context, w)
         return await transactional.delete(db, model, target)
     if db.is_strong(target.table):
-        _check_write_options(db, target.table, context, blind, w)
+        _check_write_options(db, target.table, context, w)
         return await strong.delete(db, target, if_version)
     _reject_if_version(target, if_version)
     table = db.table(target.table, lenient_codec(db, target.table), strict=target.strict)
@@ -281,9 +281,9 @@ def _looks_like_json(value: Any) -> bool:
 
 
 def _check_write_options(
-    db: Database, table: str | TableModel, context: bytes | None, blind: bool, w: int | None
+    db: Database, table: str | TableModel, context: bytes | None, w: int | None
 ) -> None:
-    refuse_sibling_options(table if isinstance(table, str) else table.info.name, context, blind)
+    refuse_context(table if isinstance(table, str) else table.info.name, context)
     check_quorum(db, table, "--w", w)
 
 
