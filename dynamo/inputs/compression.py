@@ -10,6 +10,7 @@ import shutil
 import zlib
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
+from copy import copy
 from functools import partial
 from itertools import chain
 from pathlib import PurePosixPath
@@ -36,7 +37,9 @@ _ZSTD_STEP_BYTES = 512
 _GZIP, _ZIP = b"\x1f\x8b", b"PK\x03\x04"
 _ZSTD = re.compile(rb"\x28\xb5\x2f\xfd|[\x50-\x5f]\x2a\x4d\x18")
 """A frame, or a skippable frame (RFC 8878, section 3.1.2)."""
-_ZIP_METHODS = {9: "Deflate64", 12: "bzip2", 14: "LZMA", 93: "Zstandard", 95: "xz", 99: "AES"}
+_STORED, _DEFLATE, _BZIP2, _LZMA = 0, 8, 12, 14
+_LZMA_MEMORY_BYTES = 128 << 20
+_ZIP_METHODS = {9: "Deflate64", 93: "Zstandard", 95: "xz", 99: "AES"}
 _UNSUPPORTED = {rb"\xfd7zXZ": "xz", rb"BZh\d1AY&SY": "bzip2", rb"7z\xbc\xaf": "7z"}
 
 
@@ -138,12 +141,30 @@ class ZipArchive(ExitStack):
 
     def read_pieces(self, member: str) -> Iterator[bytes]:
         """Yield a member's content. Raises KeyError if there is none of that name."""
-        # zipfile expands a read of any method but these two without a limit.
-        if (method := self._zip.getinfo(member).compress_type) not in (0, 8):
+        if (method := self._zip.getinfo(member).compress_type) in (_BZIP2, _LZMA):
+            with self._translate_errors():
+                yield from self._expand_member(member)
+            return
+        if method not in (_STORED, _DEFLATE):
             problem = f"the archive uses {_ZIP_METHODS.get(method, f'method {method}')}"
             raise InputError(self.filename, None, f"{problem}; unpack it first, or use Deflate")
         with self._translate_errors(), self._zip.open(member) as file:
             yield from iter(partial(file.read, _PIECE_BYTES), b"")
+
+    def _expand_member(self, member: str) -> Iterator[bytes]:
+        """Read bzip2 or LZMA as if stored, because zipfile expands those without a limit."""
+        info = self._zip.getinfo(member)
+        stored = copy(info)
+        stored.compress_type, stored.file_size = _STORED, info.compress_size
+        del stored.CRC  # It covers the expanded content.
+        with self._zip.open(stored) as file:
+            read = _read_bzip2 if info.compress_type == _BZIP2 else _read_zip_lzma
+            size = checksum = 0
+            for piece in read(file, info.file_size):
+                size, checksum = size + len(piece), zlib.crc32(piece, checksum)
+                yield piece
+        if (size, checksum) != (info.file_size, info.CRC):
+            raise ValueError(f"{member} has the wrong length or checksum")
 
     @contextmanager
     def _translate_errors(self) -> Iterator[None]:
@@ -194,6 +215,34 @@ def _read_gzip(file: IO[bytes], name: str) -> Iterator[bytes]:
         raise _build_damage_error(name, error) from None
 
 
+def _read_bzip2(file: IO[bytes], size: int) -> Iterator[bytes]:
+    import bz2
+
+    yield from _expand(bz2.BZ2Decompressor(), b"", file, size)
+
+
+def _read_zip_lzma(file: IO[bytes], size: int) -> Iterator[bytes]:
+    """The member starts with four bytes of its own and LZMA's five (APPNOTE.TXT, section 5.8.8)."""
+    import lzma
+
+    header = file.read(9)[4:] + b"\xff" * 8  # that of an .lzma file of unknown length
+    decompressor = lzma.LZMADecompressor(lzma.FORMAT_ALONE, _LZMA_MEMORY_BYTES)
+    try:
+        yield from _expand(decompressor, header, file, size)
+    except lzma.LZMAError as error:
+        raise ValueError(str(error)) from None
+
+
+def _expand(decompressor: Any, data: bytes, file: IO[bytes], size: int) -> Iterator[bytes]:
+    """Yield up to `size` bytes from a decompressor of bz2 or lzma, which is given `data` first."""
+    while size and not decompressor.eof:
+        if decompressor.needs_input and not (data := data + file.read(_PIECE_BYTES)):
+            return
+        piece, data = decompressor.decompress(data, min(size, _PIECE_BYTES)), b""
+        size -= len(piece)
+        yield piece
+
+
 def _read_zstd(file: IO[bytes], name: str) -> Iterator[bytes]:
     """The library's stream reader takes a truncated frame for a complete one."""
     try:
@@ -240,10 +289,10 @@ def _peek(stream: IO[bytes]) -> tuple[bytes, IO[bytes]]:
 def _make_seekable(stream: IO[bytes], stack: ExitStack) -> IO[bytes]:
     if stream.seekable():
         return stream
-    copy = stack.enter_context(TemporaryFile())  # noqa: SIM115
-    shutil.copyfileobj(stream, copy)
-    copy.seek(0)
-    return copy
+    file = stack.enter_context(TemporaryFile())  # noqa: SIM115
+    shutil.copyfileobj(stream, file)
+    file.seek(0)
+    return file
 
 
 class _PieceStream(io.RawIOBase):

@@ -1,6 +1,7 @@
 """Read JSON documents and stream JSON records."""
 
 import json
+import os
 import re
 from collections.abc import Iterator
 from decimal import Decimal
@@ -15,6 +16,8 @@ DEPTH_MAX = 512
 """Deeper values would exhaust Python's stack when they are encoded or printed."""
 DOCUMENT_MEMORY_BYTES_MAX = 300 << 20
 """The estimated memory of one parsed document, such as the manifest of a backup of 2 TB."""
+_MANIFEST_VARIABLE = "DYNAMO_MANIFEST_MIB"
+MANIFEST_REMEDY = f"for the manifest of a very large backup, raise {_MANIFEST_VARIABLE}"
 
 _TOO_DEEP = f"nested too deeply; at most {DEPTH_MAX} levels are allowed"
 _FILLER = re.compile(r"(?:[\s\ufeff]+|(?:#|//)[^\r\n]*)*")
@@ -39,8 +42,19 @@ def parse_json(text: str | bytes, *, exact_numbers: bool = False) -> Any:
 
 def check_json_size(text: str | bytes) -> None:
     """Raise ValueError if a document is too large for `parse_json`."""
-    if len(text) > PIECE_CHARS and is_dense_json([text], DOCUMENT_MEMORY_BYTES_MAX):
-        raise ValueError(f"parsing it would take over {DOCUMENT_MEMORY_BYTES_MAX >> 20} MiB")
+    if len(text) <= PIECE_CHARS:
+        return
+    limit_bytes = raise_manifest_limit(DOCUMENT_MEMORY_BYTES_MAX)
+    if is_dense_json([text], limit_bytes):
+        raise ValueError(f"parsing it would take over {limit_bytes >> 20} MiB; {MANIFEST_REMEDY}")
+
+
+def raise_manifest_limit(limit_bytes: int) -> int:
+    """Return the limit, or DYNAMO_MANIFEST_MIB if that is higher. Raises InputError."""
+    text = os.environ.get(_MANIFEST_VARIABLE) or "0"
+    if not re.fullmatch("[0-9]{1,9}", text):
+        raise InputError(_MANIFEST_VARIABLE, None, f"expected a number of MiB, not {text[:40]!r}")
+    return max(limit_bytes, int(text) << 20)
 
 
 def read_json(file: Path) -> Any:

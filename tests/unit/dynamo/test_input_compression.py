@@ -69,16 +69,26 @@ def test_every_container_is_read_whole(packed: bytes) -> None:
         read(packed[:-30])
 
 
+@pytest.mark.parametrize("method", [zipfile.ZIP_BZIP2, zipfile.ZIP_LZMA], ids=["bzip2", "lzma"])
+def test_a_zip_member_of_another_method_is_read_and_checked(method: int) -> None:
+    content = TEXT + TEXT[3:] * 20
+    packed = build_zip(content, method)
+    assert read(packed) == read(content)
+    checksum = struct.pack("<I", zlib.crc32(content))
+    for damaged in packed[:200] + bytes(8) + packed[208:], packed.replace(checksum, bytes(4)):
+        with pytest.raises(InputError, match="damaged or truncated"):
+            read(damaged)
+
+
 @pytest.mark.parametrize(
     ("packed", "cause"),
     [
-        (build_zip(TEXT, zipfile.ZIP_BZIP2), "bzip2"),
-        (build_zip(TEXT, zipfile.ZIP_LZMA), "LZMA"),
+        (build_zip(TEXT).replace(b"\0\0\x08\0", b"\0\0\x09\0"), "Deflate64"),
         (lzma.compress(TEXT), "xz"),
         (gzip.compress(tarfile.TarInfo("a.csv").tobuf() + TEXT), "tar"),
         (b"\x28\xb5\x2f\xfd\x00\xa0\x09\x00\x00a", "window"),
     ],
-    ids=range(5),
+    ids=range(4),
 )
 def test_an_unsupported_container_is_named(packed: bytes, cause: str) -> None:
     with pytest.raises(InputError, match=cause):
@@ -91,9 +101,11 @@ def test_an_unsupported_container_is_named(packed: bytes, cause: str) -> None:
         zstandard.compress,
         lambda content: gzip.compress(gzip.compress(content)),
         lambda content: build_zip(build_zip(content)),
+        lambda content: build_zip(content, zipfile.ZIP_BZIP2),
+        lambda content: build_zip(content, zipfile.ZIP_LZMA),
         lambda _: gzip.compress(gzip.compress(b"") * 100_000),
     ],
-    ids=["zstandard", "gzip twice", "zip twice", "empty members"],
+    ids=["zstandard", "gzip twice", "zip twice", "bzip2", "lzma", "empty members"],
 )
 def test_a_file_that_expands_too_far_is_refused(
     pack: Callable[[bytes], bytes], monkeypatch: pytest.MonkeyPatch
@@ -172,8 +184,11 @@ def test_a_repeated_parquet_value_is_decoded_in_small_batches(
 
 def test_a_dense_document_is_not_parsed(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(json_files, "DOCUMENT_MEMORY_BYTES_MAX", 2 << 20)
-    with pytest.raises(ValueError, match="would take over"):
-        json_files.parse_json(b"[" + b"{}," * 50_000 + b"{}]")
+    document = b"[" + b"{}," * 50_000 + b"{}]"
+    with pytest.raises(ValueError, match=r"would take over.*DYNAMO_MANIFEST_MIB"):
+        json_files.parse_json(document)
+    monkeypatch.setenv("DYNAMO_MANIFEST_MIB", "100")
+    assert len(json_files.parse_json(document)) == 50_001
 
 
 @pytest.mark.parametrize("parse", [parse_decimal, parse_integer, parse_datetime])

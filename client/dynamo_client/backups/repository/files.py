@@ -3,6 +3,7 @@
 from typing import NamedTuple
 
 from dynamo.errors import DynamoError
+from dynamo.inputs.json_files import MANIFEST_REMEDY, raise_manifest_limit
 
 FILE_BYTES_MAX, FILE_ROWS_MAX = 256 << 20, 1 << 20
 """Of a file, stored or decompressed. Writers end one at a few MiB, after a row of any size."""
@@ -28,6 +29,7 @@ class StoredFile(NamedTuple):
 
 def check_size(location: str, file: str, size: int) -> None:
     """Raise LocationError if a file is too large to be part of a backup."""
-    if size > FILE_BYTES_MAX:
+    if size > FILE_BYTES_MAX and size > raise_manifest_limit(FILE_BYTES_MAX):
         problem = f"it has {size:,} bytes, more than any file of a backup"
-        raise LocationError(f"cannot read {file} in {location}: {problem}; use another copy")
+        remedy = f"use another copy or, {MANIFEST_REMEDY}"
+        raise LocationError(f"cannot read {file} in {location}: {problem}; {remedy}")
