@@ -162,7 +162,7 @@ async def test_strong_batch_items_have_separate_outcomes(interfaces: Interfaces)
         with sync.connect(interfaces.seeds) as db:
             made, conflict = db.strong("ledger").batch_put([("a", 1, 0), ("b", 1, 7)])
             assert (made, type(conflict)) == (1, Conflict)
-            assert [item.get() for item in db.strong("ledger").batch_get("ab")] == [1, None]
+            assert [item.get() for item in db.strong("ledger").batch_get(["a", "b"])] == [1, None]
 
     await asyncio.to_thread(without_await)
     lines = [{"key": key, "value": 2, "if_version": 1} for key in "ab"]
@@ -191,7 +191,7 @@ async def test_strong_batches_enforce_the_batch_limits(interfaces: Interfaces) -
             await ledger.batch_put([("k", b""), *more])
     assert await ledger.put("k", large) == 1, "nothing was written"
     assert await ledger.batch_put(many) == [1] * 1000
-    assert [type(each) for each in await ledger.batch_get("k" * 17)].count(ValueTooLarge) == 1
+    assert [type(each) for each in await ledger.batch_get(["k"] * 17)].count(ValueTooLarge) == 1
     items = [{"table": "ledger", "key": b"k"}] * 17
     output = await interfaces.strong.BatchGet(
         strong_pb2.StrongBatchGetRequest(items=items), timeout=30
