@@ -51,6 +51,7 @@ TOPOLOGIES = {
     "loopback": Topology(3, [[0, 0, 0]] * 3),
     "zones": Topology(5, [[1, 2, 3], [2, 1, 2], [3, 2, 1]]),
     "far-zone": Topology(3, [[1, 3, 15], [3, 1, 15], [15, 15, 1]]),
+    "far-zones": Topology(4, [[1, 6, 9], [6, 1, 12], [9, 12, 1]]),
 }
 
 
@@ -69,7 +70,7 @@ class Median(NamedTuple):
 
 def main(
     topologies: Annotated[str, typer.Option(help="Which to run.")] = ",".join(TOPOLOGIES),
-    seconds: Seconds = 12,
+    seconds: Seconds = 60,
     as_json: Json = False,
 ) -> None:
     """Exit with 1 if a predicted median is over 15 % off."""

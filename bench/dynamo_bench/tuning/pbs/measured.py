@@ -109,7 +109,8 @@ def build_model(cluster: ClusterReport, pages: Pages, n: int) -> ClusterModel | 
 def pool_sparse(pages: Pages, zones: Mapping[str, object]) -> Pages:
     """Give a link with too few samples those of all links between the same zones.
 
-    Nodes that share no partition exchange little. A disk gets the samples of all disks.
+    Nodes that share no partition exchange little. A disk gets the samples of all disks. Copies are
+    spread over zones, so all links within one may be quiet; they count as its fastest link out.
     """
 
     def classify(node: str, peer: str) -> object:
@@ -120,15 +121,28 @@ def pool_sparse(pages: Pages, zones: Mapping[str, object]) -> Pages:
         for peer in page.keys() - {node}:
             alike[classify(node, peer)].append(page[peer])
     pooled = {kind: _add(each) for kind, each in alike.items()}
+    for zone in set(zones.values()):
+        outward = [pooled.get((zone, other), {}) for other in set(zones.values()) - {zone}]
+        if not _is_enough(pooled.get((zone, zone), {})) and any(map(_is_enough, outward)):
+            pooled[zone, zone] = max(filter(_is_enough, outward), key=_rate_speed)
     return {
         node: {
             peer: page[peer]
-            if page.get(peer, {}).get(inf, 0) >= histograms.SAMPLES_MIN
+            if _is_enough(page.get(peer, {}))
             else pooled.get(classify(node, peer), {})
             for peer in ("", *pages)
         }
         for node, page in pages.items()
     }
+
+
+def _is_enough(counts: Mapping[float, float]) -> bool:
+    return counts.get(inf, 0) >= histograms.SAMPLES_MIN
+
+
+def _rate_speed(counts: Mapping[float, float]) -> float:
+    """The counts are cumulative, so shorter delays give a higher sum."""
+    return sum(counts.values()) / counts[inf]
 
 
 def subtract_histograms(before: Histograms, after: Histograms) -> Histograms:
