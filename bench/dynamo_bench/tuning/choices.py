@@ -37,6 +37,8 @@ class QuorumChoice(NamedTuple):
     write_error_ms: float = 0.0
     probed: tuple[int, int] | None = None
     """After a trial: how many reads right after a write missed it, and how many there were."""
+    unsteady: Sequence[tuple[str, float, float]] = ()
+    """After a trial: the operations whose median may be far off, with its range in ms."""
 
     @property
     def is_strict(self) -> bool:

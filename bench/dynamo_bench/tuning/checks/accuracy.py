@@ -39,6 +39,8 @@ ERROR_MAX = 0.15
 TABLE, KEYS, RATE = "cart", 100, 100.0
 APPLICATION = Mix({"read": 0.6, "update": 0.4}, "zipfian", 400)
 SETTLE_S = 1.0
+LEAD_SHARE = 0.5
+"""How long the application runs first, as a part of the trial, for the nodes to learn its keys."""
 
 
 class Topology(NamedTuple):
@@ -97,6 +99,7 @@ async def _compare(name: str, seconds: float) -> list[Median]:
             connect(cluster.seeds, timeout_ms=10_000) as db,
             _run_application(db) as taken_ms,
         ):
+            await asyncio.sleep(LEAD_SHARE * seconds)
             seeds = "--seeds", cluster.seeds
             options = "--table", TABLE, "--trial", "--seconds", str(seconds), "--json"
             advice: dict[str, Any] = json.loads(

@@ -120,6 +120,7 @@ async def recommend(db: Database, question: Question) -> Recommendation:
     if best and live.table.spec is None:
         definition = comparison.format_definition(best.config)
     notes = [*_explain(live, question, analysis.impaired), *_explain_ties(best, rivals, question)]
+    notes += _explain_medians(best)
     sides = describe("present", present), describe("proposed", best)
     return Recommendation(ranking, *sides, rivals, command, definition, notes, question.demand)
 
@@ -226,6 +227,14 @@ def _explain(live: LiveCluster, question: Question, impaired: Sequence[str]) -> 
         yield f"There is no {kind} {question.table}; this is for a new one."
     if impaired:
         yield f"Down or sick now: {', '.join(impaired)}. Each loss is counted on top of that."
+
+
+def _explain_medians(best: Candidate | None) -> Iterator[str]:
+    for operation, low_ms, high_ms in best.choice.unsteady if best else ():
+        yield (
+            f"The proposed {operation} median lies between a faster and a slower group of "
+            f"requests; expect {low_ms:,.1f} to {high_ms:,.1f} ms, depending on the keys in use."
+        )
 
 
 def _explain_ties(

@@ -5,7 +5,7 @@ One open loop deals its operations to the tables in turn, so that a disturbance 
 
 import time
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import AsyncExitStack, suppress
 from dataclasses import replace
 from itertools import count, cycle, takewhile
@@ -37,6 +37,8 @@ PROBE_ONE_IN = 10
 """One in this many turns writes a new item and reads it at once."""
 IN_FLIGHT_MAX = 256
 PLACED_KEYS = 32
+SHIFT, MEDIAN_ERROR, NOISE_MS = 0.1, 0.15, 1.0
+"""A median is unsteady if this share of the requests would move it by this part, and these ms."""
 WARM_UP_STEP_S, WARM_UP_STEPS = 2.0, 10
 
 
@@ -80,7 +82,22 @@ class _Subject:
         return with_latencies(modelled, reads, writes)._replace(
             failed={"none": counts["failed"] / counts["operations"]},
             probed=(counts["stale"], counts["probes"]),
+            unsteady=find_unsteady({"read": self.taken_ms[False], "write": self.taken_ms[True]}),
         )
+
+
+def find_unsteady(taken_ms: Mapping[str, Sequence[float]]) -> list[tuple[str, float, float]]:
+    """Return the operations whose median lies between a fast and a slow group, with its range.
+
+    That happens when about half of the requests have a distant coordinator.
+    """
+    found = []
+    for name, samples in taken_ms.items():
+        if samples:
+            low, median, high = np.quantile(samples, [0.5 - SHIFT, 0.5, 0.5 + SHIFT]).tolist()
+            if max(high - median, median - low) > max(MEDIAN_ERROR * median, NOISE_MS):
+                found.append((name, low, high))
+    return found
 
 
 async def run_trial(

@@ -10,7 +10,7 @@ from dynamo.model.types import TableId
 from dynamo.operations.load.summary import HotItem, TableLoad
 from dynamo.ring.hashing import partition_of, token_of
 from dynamo_bench.tuning.live.demand import Demand, build_demand, learn_demand, read_demand
-from dynamo_bench.tuning.live.trial import place_hot_keys
+from dynamo_bench.tuning.live.trial import find_unsteady, place_hot_keys
 from dynamo_client import RAW, connect
 from dynamo_node import LocalCluster
 
@@ -83,3 +83,9 @@ def test_a_ycsb_file_can_stand_for_the_application(tmp_path: Path) -> None:
     (file := tmp_path / "workload").write_text("readproportion=0.9\nupdateproportion=0.1\n")
     demand = read_demand(file, needs_times=False, needs_profile=True)
     assert (demand.traffic.read_share, demand.value_bytes) == (pytest.approx(0.9), 1000)
+
+
+def test_a_median_between_two_groups_is_given_as_a_range() -> None:
+    split, mostly_near = [16.0] * 48 + [25.0] * 52, [16.0] * 70 + [25.0] * 30
+    taken_ms = {"write": split, "read": mostly_near, "local": [0.3, 0.6] * 50, "unused": []}
+    assert find_unsteady(taken_ms) == [("write", 16.0, 25.0)]
