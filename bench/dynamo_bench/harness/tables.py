@@ -29,6 +29,8 @@ class TableTemplate(NamedTuple):
         unused = ["n"] if self.config.regions else ["regions", "quorum"]
         if self.config.compression == "none":  # release 0.1.0 refuses the setting
             unused.append("compression")
+        if self.config.codec is None:  # and 0.3.0 this one
+            unused.append("codec")
         return {
             name: each for name, each in settings.items() if name not in ("name", "id", *unused)
         }

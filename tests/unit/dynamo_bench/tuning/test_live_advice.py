@@ -237,7 +237,7 @@ def test_a_quiet_link_borrows_only_from_links_between_the_same_zones() -> None:
 
 def test_quiet_links_within_a_zone_count_as_its_fastest_link_out() -> None:
     fast, slow = {0.001: 200.0, inf: 200.0}, {0.001: 0.0, inf: 900.0}
-    pages = {"a1": {"a2": {inf: 92.0}, "b1": slow, "c1": fast}, "a2": {}, "b1": {}, "c1": {}}
+    pages = {"a1": {"a2": {inf: 9.0}, "b1": slow, "c1": fast}, "a2": {}, "b1": {}, "c1": {}}
     pooled = pool_sparse(pages, {name: name[0] for name in pages})
     assert (pooled["a1"]["a2"], pooled["a2"]["a1"], pooled["b1"]["c1"]) == (fast, fast, {})
 
