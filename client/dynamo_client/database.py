@@ -10,7 +10,6 @@ import os
 import time
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import AsyncExitStack
-from inspect import iscoroutinefunction
 from types import TracebackType
 from typing import Any, Literal, TypeVar
 
@@ -51,6 +50,7 @@ from dynamo_client._cluster.view import View
 from dynamo_client._requests import admin, load
 from dynamo_client._requests.arguments import as_timeout_ms
 from dynamo_client._requests.batch.operations import BatchOperations
+from dynamo_client._requests.codec_checks import check_codec, name_format
 from dynamo_client._requests.item_operations import ItemOperations
 from dynamo_client._requests.operations import READS, Reads
 from dynamo_client._requests.region_admin import change_regions, describe_nodes, require_unreachable
@@ -520,14 +520,8 @@ class Database:
         return self._timeout_ms if timeout_ms is None else as_timeout_ms(timeout_ms)
 
     def _choose_codec(self, table: TableConfig, codec: Codec | None) -> Codec:
-        codec = codec or (self._codec if table.codec is None else CODECS[table.codec])
-        if not isinstance(codec, Codec):
-            raise InvalidRequest(
-                f"codec must be MSGPACK, JSON, RAW, typed(TYPE) or a Codec, not {codec!r}"
-            )
-        if iscoroutinefunction(codec.encode) or iscoroutinefunction(codec.decode):
-            raise InvalidRequest(f"the codec {codec.name} is async; give it plain functions")
-        written = MSGPACK.name if codec.name.startswith("typed(") else codec.name
+        codec = check_codec(codec or (self._codec if table.codec is None else CODECS[table.codec]))
+        written = name_format(codec)
         if table.codec not in (None, written) and written in ("msgpack", "json"):
             raise InvalidRequest(
                 f"{table.name} records the codec {table.codec}, but {codec.name} writes "

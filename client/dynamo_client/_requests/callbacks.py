@@ -38,6 +38,10 @@ def require_blocking(name: str, fn: F) -> F:
     return cast(F, call)
 
 
+def _unchanged(value: Any) -> Any:
+    return value
+
+
 class Deferred:
     """Lets the transaction engine, which cannot await, call a function that may be async.
 
@@ -45,18 +49,25 @@ class Deferred:
     repeats the request, in which the result applies only if the argument is still the same.
     """
 
-    __slots__ = ("_answer", "_fn", "_is_async")
+    __slots__ = ("_answer", "_fn", "_is_async", "_load", "_store")
 
-    def __init__(self, fn: Callable[[Any], Any]) -> None:
-        self._fn, self._is_async = fn, False
+    def __init__(
+        self,
+        fn: Callable[[Any], Any],
+        *,
+        load: Callable[[Any], Any] = _unchanged,
+        store: Callable[[Any], Any] = _unchanged,
+    ) -> None:
+        """`load` converts the function's argument, and `store` its result."""
+        self._fn, self._is_async, self._load, self._store = fn, False, load, store
         self._answer: tuple[str, Any, Exception | None] | None = None
         """The argument's repr, which unlike `==` tells 1 from True; the result; the error."""
 
     def __call__(self, argument: Any) -> Any:
         if not self._is_async:
-            result = self._fn(argument)
+            result = self._fn(self._load(argument))
             if not isawaitable(result):
-                return result
+                return self._store(result)
             _discard(result)
             self._is_async = True
             raise _ResultNeeded(self, None)  # the call may have modified its argument
@@ -70,7 +81,8 @@ class Deferred:
     async def compute(self, argument: Any) -> None:
         shown = repr(argument)
         try:
-            self._answer = shown, await call_and_await(self._fn, argument), None
+            result = await call_and_await(self._fn, self._load(argument))
+            self._answer = shown, self._store(result), None
         except Exception as error:
             self._answer = shown, None, error
 

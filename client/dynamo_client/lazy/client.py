@@ -1,9 +1,9 @@
 """A client that can be created at import time and keeps one connection per event loop."""
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
-from typing import Literal, Self, TypedDict, Unpack
+from typing import Literal, Self, TypedDict, TypeVar, Unpack
 
 from dynamo.security.access_keys import AccessKey
 from dynamo.wire.tls import Tls
@@ -12,8 +12,12 @@ from dynamo_client.codecs import MSGPACK, Codec
 from dynamo_client.database import Database, connect
 from dynamo_client.errors import Closed
 from dynamo_client.lazy.tables import LazyStrongTable, LazyTable, forward
+from dynamo_client.lazy.transactions import LazyTransactions
 from dynamo_client.strong import StrongTable
 from dynamo_client.table import Table
+from dynamo_client.transactions.optimistic import Transaction
+
+T = TypeVar("T")
 
 
 class ClientOptions(TypedDict, total=False):
@@ -42,6 +46,7 @@ class Client:
         self._recreate = partial(type(self), *seeds, **options)
         self._codec = options.get("codec", MSGPACK)
         self._connections: dict[asyncio.AbstractEventLoop, _Connection] = {}
+        self._transactions = LazyTransactions(self.database)
 
     async def database(self) -> Database:
         """Return the running loop's connection, for sessions and other `Database` methods."""
@@ -71,6 +76,17 @@ class Client:
             return (await self._database_with(name)).strong(name, codec)
 
         return LazyStrongTable(name, codec or self._codec, resolve)
+
+    @property
+    def transactions(self) -> LazyTransactions:
+        """The transactional tables, with the methods of `Transactions`."""
+        return self._transactions
+
+    async def transact(
+        self, fn: Callable[[Transaction], Awaitable[T]], *, timeout_ms: float | None = None
+    ) -> T:
+        """Run `fn` as a serializable transaction; see `Transactions.transact`."""
+        return await (await self._transactions._resolve()).transact(fn, timeout_ms=timeout_ms)
 
     _resolve = database
     create_table = forward(Database.create_table)

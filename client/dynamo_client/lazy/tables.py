@@ -66,7 +66,7 @@ class LazyIterator(Generic[T]):
         return self._iterator
 
 
-def _forward_iterator(
+def forward_iterator(
     method: Callable[Concatenate[Any, P], AsyncIterator[T]],
 ) -> Callable[Concatenate[Any, P], LazyIterator[T]]:
     parameters = signature(method)
@@ -77,7 +77,8 @@ def _forward_iterator(
             return method(await self._resolve(), *args, **kwargs)
 
         given = parameters.bind(self, *args, **kwargs).arguments
-        return LazyIterator(start, given.get("after") or given.get("cursor"))
+        position = given.get("after") or given.get("cursor")
+        return LazyIterator(start, position if isinstance(position, bytes) else None)
 
     return call
 
@@ -107,9 +108,9 @@ class LazyTable(_LazyTableBase[Table]):
     update = forward(Table.update)
     batch_get = forward(Table.batch_get)
     batch_put = forward(Table.batch_put)
-    query = _forward_iterator(Table.query)
-    scan = _forward_iterator(Table.scan)
-    watch = _forward_iterator(Table.watch)
+    query = forward_iterator(Table.query)
+    scan = forward_iterator(Table.scan)
+    watch = forward_iterator(Table.watch)
 
     def counter(self, key: Key, **options: Unpack[Options]) -> Counter:
         """Return a CRDT counter."""
@@ -137,9 +138,9 @@ class LazyStrongTable(_LazyTableBase[StrongTable]):
     compare_and_set = forward(StrongTable.compare_and_set)
     batch_get = forward(StrongTable.batch_get)
     batch_put = forward(StrongTable.batch_put)
-    query = _forward_iterator(StrongTable.query)
-    scan = _forward_iterator(StrongTable.scan)
-    watch = _forward_iterator(StrongTable.watch)
+    query = forward_iterator(StrongTable.query)
+    scan = forward_iterator(StrongTable.scan)
+    watch = forward_iterator(StrongTable.watch)
 
     def with_codec(self, codec: Codec) -> "LazyStrongTable":
         """Return the same table with another codec."""

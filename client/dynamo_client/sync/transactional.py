@@ -7,7 +7,9 @@ from dynamo.transactions.schema import TableInfo
 from dynamo.transactions.values import Record, Update, Written
 from dynamo_client._requests.arguments import as_list
 from dynamo_client._requests.callbacks import require_blocking
+from dynamo_client._requests.codec_checks import check_codec
 from dynamo_client._runtime.connector import Connector
+from dynamo_client.codecs import MSGPACK, Codec
 from dynamo_client.sync.calls import Caller
 from dynamo_client.table import Key
 from dynamo_client.transactions import table
@@ -37,13 +39,16 @@ class Records:
 class TransactionalTable:
     """See `dynamo_client.TransactionalTable`. Functions run in the client's own thread."""
 
-    def __init__(self, connector: Connector, target: str | TableInfo) -> None:
+    def __init__(
+        self, connector: Connector, target: str | TableInfo, codec: Codec | None = None
+    ) -> None:
+        self.codec = MSGPACK if codec is None else check_codec(codec)
         self._connector, self._target = connector, target
         self.name = target.name if isinstance(target, TableInfo) else target
 
     @property
     def _items(self) -> table.TransactionalTable:
-        return self._connector.connection().database.transactions.table(self._target)
+        return self._connector.connection().database.transactions.table(self._target, self.codec)
 
     # Generated below this line by tools/generate_sync.py; do not edit.
 

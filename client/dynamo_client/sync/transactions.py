@@ -18,6 +18,7 @@ from dynamo.transactions.values import LogPage, Update, Written
 from dynamo_client._requests.arguments import as_list
 from dynamo_client._requests.callbacks import require_blocking
 from dynamo_client._runtime.connector import Connector
+from dynamo_client.codecs import Codec
 from dynamo_client.security import AccessLevel
 from dynamo_client.sync.transactional import TransactionalTable
 from dynamo_client.table import Key
@@ -69,9 +70,9 @@ class Transactions:
     def _manager(self) -> manager.Transactions:
         return self._connector.connection().database.transactions
 
-    def table(self, table: str | TableInfo) -> TransactionalTable:
+    def table(self, table: str | TableInfo, codec: Codec | None = None) -> TransactionalTable:
         """Open a table without I/O. Given a TableInfo, it excludes a later table of that name."""
-        return TransactionalTable(self._connector, table)
+        return TransactionalTable(self._connector, table, codec)
 
     def write(
         self,

@@ -35,6 +35,7 @@ from dynamo.transactions.upkeep.maintainer import Maintainer
 from dynamo.transactions.values import LogPage, Written
 from dynamo_client._requests.arguments import as_key, as_timeout_ms
 from dynamo_client._requests.callbacks import Deferred, run_deferred
+from dynamo_client.codecs import MSGPACK, Codec
 from dynamo_client.security import AccessLevel, Security
 from dynamo_client.table import Key
 from dynamo_client.transactions.direct_grants import (
@@ -43,7 +44,7 @@ from dynamo_client.transactions.direct_grants import (
     list_direct_grants,
     plan_conversion,
 )
-from dynamo_client.transactions.optimistic import Action, Transaction, require_table
+from dynamo_client.transactions.optimistic import Action, AnyTable, Transaction, require_table
 from dynamo_client.transactions.remote import TABLE_CHANGE_MS, RemoteTables, Transport
 from dynamo_client.transactions.table import TransactionalTable
 
@@ -55,7 +56,7 @@ CLOSE_TIMEOUT_MS = 2000.0
 """How long closing waits for background work."""
 MOVE_POLL_S = 0.25
 
-ItemName = tuple[TransactionalTable, Key] | tuple[TransactionalTable, Key, Key]
+ItemName = tuple[AnyTable, Key] | tuple[AnyTable, Key, Key]
 
 
 class Transactions:
@@ -108,11 +109,15 @@ class Transactions:
     def _lifecycle(self) -> TableLifecycle:
         return TableLifecycle(self._engine)
 
-    def table(self, table: str | TableInfo) -> TransactionalTable:
-        """Open a table without I/O. Given a TableInfo, it excludes a later table of that name."""
+    def table(self, table: str | TableInfo, codec: Codec | None = None) -> TransactionalTable:
+        """Open a table without I/O. Given a TableInfo, it excludes a later table of that name.
+
+        `codec` defaults to MSGPACK, whatever the connection's is. Indexes and expiry can read the
+        fields of MSGPACK, JSON and typed values; other codecs cannot write to a table with either.
+        """
         ref = TableRef(table.name, table.id) if isinstance(table, TableInfo) else TableRef(table)
         check_name(ref.name)
-        return TransactionalTable(self, ref)
+        return TransactionalTable(self, ref, MSGPACK if codec is None else codec)
 
     async def create_table(
         self,
@@ -248,18 +253,25 @@ class Transactions:
             raise InvalidRequest("each action must be an Action(table, key, fn, sort_key)")
         if not isinstance(token, str | None) or type(fingerprint) is not bytes:
             raise InvalidRequest("token must be a str or None, and fingerprint must be bytes")
-        targets = _parse_targets([(each.table, each.key, each.sort_key) for each in actions])
-        request = CommitRequest(targets, [Deferred(action.fn) for action in actions])
-        deadline_ms = self._start(timeout_ms)
+        items = [(each.table, each.key, each.sort_key) for each in actions]
+        (opened, targets), deadline_ms = self._parse_items(items), self._start(timeout_ms)
+        updates = [table._defer(each.fn) for table, each in zip(opened, actions, strict=True)]
+        request, tables = CommitRequest(targets, updates), None
+        for table in {each.name: each for each in opened if each._conversion.hides_fields}.values():
+            await table._require_no_fields(deadline_ms)
         if token is not None:
             digests = map(layout.compute_digest, (as_key(token), fingerprint))
             request = CommitRequest(targets, request.updates, *digests)
             if self._remote is not None and self._remote.has_sent_token:
                 # The user may have become an administrator; only the nodes know its earlier tokens.
-                write = partial(self._remote.write, request, deadline_ms)
-                return await self._run_deferred(write, deadline_ms)
-        tables = await self._choose_tables()
-        return await self._run_deferred(partial(tables.write, request, deadline_ms), deadline_ms)
+                tables = self._remote
+        write = partial((tables or await self._choose_tables()).write, request, deadline_ms)
+        if (results := await self._run_deferred(write, deadline_ms)) is None:
+            return None
+        return [
+            table._conversion.load_written(each)
+            for table, each in zip(opened, results, strict=True)
+        ]
 
     async def read(
         self, items: Iterable[ItemName], *, timeout_ms: float | None = None
@@ -268,8 +280,9 @@ class Transactions:
 
         Raises TransactionCancelled if they do not stop changing.
         """
-        targets = _parse_targets(list(items))
-        return await (await self._choose_tables()).read(targets, self._start(timeout_ms))
+        opened, targets = self._parse_items(list(items))
+        values = await (await self._choose_tables()).read(targets, self._start(timeout_ms))
+        return [table._conversion.load(each) for table, each in zip(opened, values, strict=True)]
 
     async def transact(
         self, fn: Callable[[Transaction], Awaitable[T]], *, timeout_ms: float | None = None
@@ -281,7 +294,7 @@ class Transactions:
         """
         backoff = self._start_backoff(timeout_ms)
         while True:
-            transaction = Transaction(timeout_ms)
+            transaction = Transaction(timeout_ms, self)
             try:
                 result = await fn(transaction)
             except Exception:
@@ -393,6 +406,22 @@ class Transactions:
         """Let the nodes run this connection's transactions, as they do for restricted users."""
         self._uses_nodes = True
 
+    def _parse_items(
+        self, items: Sequence[ItemName]
+    ) -> tuple[list[TransactionalTable], list[Target]]:
+        if not 0 < len(items) <= ACTIONS_MAX:
+            raise InvalidRequest(
+                f"a transaction must have 1 to {ACTIONS_MAX} items, not {len(items)}"
+            )
+        tables, targets = [], []
+        for item in items:
+            if not isinstance(item, tuple) or len(item) not in (2, 3):
+                raise InvalidRequest(f"expected (table, key[, sort key]), not {item!r:.100}")
+            keys = layout.parse_keys(item[1], item[2] if len(item) == 3 else b"")
+            tables.append(require_table(item[0], self))
+            targets.append(Target(tables[-1]._ref, *keys))
+        return tables, targets
+
     async def _list_readers(self, table: str) -> bytes:
         """Return who may read the table's log after a drop, as the service does."""
         if not (self._security and self._transport and self._transport.is_authenticated):
@@ -432,15 +461,3 @@ def _covers_log(grants: Iterable[dict[str, Any]], table: str, name: str) -> bool
         or (grant["table"] in (name, QUALIFIER + table) and not grant["prefix"])
         for grant in grants
     )
-
-
-def _parse_targets(items: Sequence[ItemName]) -> list[Target]:
-    if not 0 < len(items) <= ACTIONS_MAX:
-        raise InvalidRequest(f"a transaction must have 1 to {ACTIONS_MAX} items, not {len(items)}")
-    targets = []
-    for item in items:
-        if not isinstance(item, tuple) or len(item) not in (2, 3):
-            raise InvalidRequest(f"expected (table, key[, sort key]), not {item!r:.100}")
-        keys = layout.parse_keys(item[1], item[2] if len(item) == 3 else b"")
-        targets.append(Target(require_table(item[0])._ref, *keys))
-    return targets

@@ -2,23 +2,42 @@
 that every item that was read still has the same value."""
 
 from functools import partial
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from dynamo.errors import InvalidRequest
 from dynamo.transactions.errors import TransactionCancelled, TransactionConflict
+from dynamo.transactions.schema import TableInfo
 from dynamo.transactions.storage.layout import parse_keys
 from dynamo.transactions.values import KEEP, Update
-from dynamo_client.codecs import MSGPACK, decode_value, encode_value
+from dynamo_client._requests.codec_checks import check_codec
+from dynamo_client.codecs import MSGPACK, Codec, decode_value, encode_value
 from dynamo_client.table import Key
 from dynamo_client.transactions.table import TransactionalTable, require_value
 
+if TYPE_CHECKING:
+    from dynamo_client.transactions.manager import Transactions
+
 _Name = tuple[str, bytes, bytes]
+
+
+class UnboundTable:
+    """A table of a `Client`. A transaction opens it on its own connection."""
+
+    def __init__(self, table: str | TableInfo, codec: Codec | None) -> None:
+        self._target, self.codec = table, MSGPACK if codec is None else check_codec(codec)
+        self.name = table.name if isinstance(table, TableInfo) else table
+
+    def _bind(self, transactions: "Transactions") -> TransactionalTable:
+        return transactions.table(self._target, self.codec)
+
+
+AnyTable = TransactionalTable | UnboundTable
 
 
 class Action(NamedTuple):
     """One item of a write transaction, and its update function."""
 
-    table: TransactionalTable
+    table: AnyTable
     key: Key
     fn: Update
     sort_key: Key = b""
@@ -27,39 +46,54 @@ class Action(NamedTuple):
 class Transaction:
     """One run of the function that `transact` was given. It sees its own writes."""
 
-    def __init__(self, timeout_ms: float | None = None) -> None:
-        self._timeout_ms = timeout_ms
+    def __init__(
+        self, timeout_ms: float | None = None, transactions: "Transactions | None" = None
+    ) -> None:
+        self._timeout_ms, self._transactions = timeout_ms, transactions
         self._tables: dict[_Name, TransactionalTable] = {}
+        """Opened with the default codec: `_read` and `_written` hold stored values."""
+        self._opaque: dict[str, TransactionalTable] = {}
         self._read: dict[_Name, bytes] = {}
         self._written: dict[_Name, bytes] = {}
 
-    async def get(self, table: TransactionalTable, key: Key, *, sort_key: Key = b"") -> Any:
+    async def get(self, table: AnyTable, key: Key, *, sort_key: Key = b"") -> Any:
         """Return an item's value, or None if it is missing."""
+        table = require_table(table, self._transactions)
         name = self._add(table, key, sort_key)
         if name not in self._written and name not in self._read:
-            value = await table.get(key, sort_key=sort_key, timeout_ms=self._timeout_ms)
+            value = await self._tables[name].get(
+                key, sort_key=sort_key, timeout_ms=self._timeout_ms
+            )
             self._read.setdefault(name, _encode(value))
-        return decode_value(MSGPACK, self._written.get(name) or self._read[name])
+        payload = self._written.get(name) or self._read[name]
+        return table._conversion.load(decode_value(MSGPACK, payload))
 
-    def put(self, table: TransactionalTable, key: Key, value: Any, *, sort_key: Key = b"") -> None:
+    def put(self, table: AnyTable, key: Key, value: Any, *, sort_key: Key = b"") -> None:
         """Write a value at the commit."""
-        payload = _encode(require_value(value))
+        table = require_table(table, self._transactions)
+        payload = _encode(table._conversion.store(require_value(value)))
+        if table._conversion.hides_fields:
+            self._opaque[table.name] = table
         self._written[self._add(table, key, sort_key)] = payload
 
-    def delete(self, table: TransactionalTable, key: Key, *, sort_key: Key = b"") -> None:
+    def delete(self, table: AnyTable, key: Key, *, sort_key: Key = b"") -> None:
         """Delete an item at the commit."""
+        table = require_table(table, self._transactions)
         self._written[self._add(table, key, sort_key)] = _encode(None)
 
     async def _commit(self) -> bool:
         """Return False if an item has changed since it was read."""
         if not self._written:
             return await self._is_current()
+        for table in self._opaque.values():
+            await table._require_no_fields(table._start(self._timeout_ms))
+        transactions = next(iter(self._tables.values()))._transactions
         actions = [
             Action(table, name[1], partial(self._update, name), name[2])
             for name, table in self._tables.items()
         ]
         try:
-            await actions[0].table._transactions.write(actions, timeout_ms=self._timeout_ms)
+            await transactions.write(actions, timeout_ms=self._timeout_ms)
         except TransactionCancelled as cancelled:
             reasons = [reason for reason in cancelled.reasons if reason is not None]
             if any(isinstance(reason, TransactionConflict) for reason in reasons):
@@ -81,12 +115,14 @@ class Transaction:
         return decode_value(MSGPACK, self._written[name]) if name in self._written else KEEP
 
     def _add(self, table: TransactionalTable, key: Key, sort_key: Key) -> _Name:
-        name = (require_table(table).name, *parse_keys(key, sort_key))
-        self._tables[name] = table
+        name = (table.name, *parse_keys(key, sort_key))
+        self._tables[name] = TransactionalTable(table._transactions, table._ref)
         return name
 
 
-def require_table(table: object) -> TransactionalTable:
+def require_table(table: object, transactions: "Transactions | None") -> TransactionalTable:
+    if isinstance(table, UnboundTable) and transactions is not None:
+        return table._bind(transactions)
     if not isinstance(table, TransactionalTable):
         raise InvalidRequest(f"expected a table from db.transactions.table, not {table!r:.100}")
     return table

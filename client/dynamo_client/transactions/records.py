@@ -15,6 +15,7 @@ from dynamo.transactions.engine.selection import Query, Scan
 from dynamo.transactions.schema import Field, keep_fields
 from dynamo.transactions.storage.layout import parse_keys
 from dynamo.transactions.values import Record
+from dynamo_client.transactions.conversion import IDENTITY, Conversion
 
 PAGE_ITEMS = 256
 _CURSOR_FORMAT = b"\x02"
@@ -33,13 +34,14 @@ class Cursors:
         body = _CURSOR_FORMAT + encode_value(MSGPACK, position)
         return body + self._sum(body)
 
-    def parse(self, after: object) -> Record | None:
-        """Return the record that `after=` names, with valid keys. Raises InvalidRequest."""
+    def parse(self, after: object, conversion: Conversion = IDENTITY) -> Record | None:
+        """Return the stored record that `after=` names, with valid keys. Raises InvalidRequest."""
         if after is None:
             return None
         if isinstance(after, Record):
             keys = parse_keys(after.key, after.sort_key)
-            return Record(*keys, after.value).with_order(after.order)
+            value = None if self._selection.index is None else conversion.store(after.value)
+            return Record(*keys, value).with_order(after.order)
         if type(after) is not bytes:
             raise InvalidRequest(f"after must be a cursor or a Record, not {type(after).__name__}")
         problem = "invalid cursor; pass one returned by the same query or scan of this table"
@@ -74,13 +76,14 @@ class Records:
         limit: int | None,
         cursors: Cursors | None = None,
         after: Record | None = None,
+        conversion: Conversion = IDENTITY,
     ) -> None:
         if limit is not None and (type(limit) is not int or limit < 1):
             raise InvalidRequest(f"limit must be a positive integer or None, got {limit!r}")
         self._read: ReadPage | None = read
         self._start, self._remaining = start, limit or 1 << 62
         self._buffer: deque[Record] = deque()
-        self._cursors, self._last = cursors, after
+        self._cursors, self._last, self._conversion = cursors, after, conversion
         self._fields: tuple[Field, ...] = ()
         self._indexed = after and after.value
 
@@ -119,11 +122,13 @@ class Records:
         return self.ready
 
     def take(self) -> Record:
-        """Return the next buffered record."""
+        """Return the next buffered record. Raises CannotDecode, which skips that record."""
         self._remaining -= 1
         record = self._buffer.popleft()
         self._move_behind(record)
-        return record
+        if self._conversion.is_identity:
+            return record
+        return Record(*record[:2], self._conversion.load(record.value)).with_order(record.order)
 
     async def take_batch(self, limit: int) -> list[Record]:
         """Return the next 1 to `limit` records, or none at the end. Raises DynamoError."""
@@ -132,6 +137,8 @@ class Records:
         count, take = min(limit, self._remaining, len(self._buffer)), self._buffer.popleft
         if count < 1:
             raise InvalidRequest(f"limit must be a positive integer, got {limit!r}")
+        if not self._conversion.is_identity:
+            return [self.take()]  # CannotDecode must skip no other record
         records = [take() for _ in range(count)]
         self._remaining -= count
         self._move_behind(records[-1])

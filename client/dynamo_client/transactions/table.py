@@ -5,7 +5,7 @@ from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, Unpack
 
-from dynamo.errors import DynamoError, InvalidRequest
+from dynamo.errors import CannotDecode, DynamoError, InvalidRequest
 from dynamo.transactions.engine.catalog import TableRef
 from dynamo.transactions.engine.commit import Target
 from dynamo.transactions.engine.ranges import RecordPage
@@ -19,8 +19,10 @@ from dynamo_client._requests.batch.fan_out import gather_results
 from dynamo_client._requests.bounds import Bounds as Bounds
 from dynamo_client._requests.bounds import merge_bounds
 from dynamo_client._requests.callbacks import Deferred
+from dynamo_client.codecs import MSGPACK, Codec
 from dynamo_client.table import Condition as Condition
 from dynamo_client.table import Key, as_key_pairs
+from dynamo_client.transactions.conversion import IDENTITY, Conversion
 from dynamo_client.transactions.records import Cursors
 from dynamo_client.transactions.records import Records as Records
 from dynamo_client.transactions.remote import Replace
@@ -37,22 +39,23 @@ as its unsent responses near `link_bytes_max`, and a slow item is requested agai
 
 
 class TransactionalTable:
-    """A table whose items can take part in transactions. Values use the default codec.
+    """A table whose items can take part in transactions.
 
     `timeout_ms` defaults to the connection's, but to at least 5 s; it applies to each page.
     All methods may raise UnknownTable, Unavailable, AccessDenied and InvalidRequest. Writes may
     also raise OutcomeUnknown, and TransactionConflict if transactions hold the item for too long.
     """
 
-    def __init__(self, transactions: "Transactions", ref: TableRef) -> None:
+    def __init__(self, transactions: "Transactions", ref: TableRef, codec: Codec = MSGPACK) -> None:
         self.name, self._ref, self._transactions = ref.name, ref, transactions
+        self.codec, self._conversion = codec, IDENTITY if codec is MSGPACK else Conversion(codec)
         self._start = transactions._start
 
     async def get(self, key: Key, *, sort_key: Key = b"", timeout_ms: float | None = None) -> Any:
         """Return an item's latest value, or None if it is missing."""
         target, deadline_ms = Target(self._ref, *parse_keys(key, sort_key)), self._start(timeout_ms)
         tables = self._transactions._find_local() or await self._transactions._choose_tables()
-        return await tables.get(target, deadline_ms)
+        return self._conversion.load(await tables.get(target, deadline_ms))
 
     async def batch_get(
         self,
@@ -86,7 +89,7 @@ class TransactionalTable:
         if rest := [at for at in range(len(pairs)) if at not in values]:
             gets = [partial(tables.get, Target(self._ref, *pairs[at]), deadline_ms) for at in rest]
             values.update(zip(rest, await gather_results(gets, CONCURRENT_READS), strict=True))
-        return [values[at] for at in range(len(pairs))]
+        return [self._load_result(values[at]) for at in range(len(pairs))]
 
     async def put(
         self,
@@ -99,11 +102,9 @@ class TransactionalTable:
         timeout_ms: float | None = None,
     ) -> Written:
         """Write a value other than None. Raises ConditionFailed if a condition fails."""
-        condition = None if condition is None else Deferred(condition)
-        if as_flag("if_absent", if_absent):
-            condition = partial(_is_absent, condition)
-        fn = _replace_if(condition, require_value(value))
-        return await self.update(key, fn, sort_key=sort_key, timeout_ms=timeout_ms)
+        stored = self._conversion.store(require_value(value))
+        fn = self._replace_if(stored, condition, as_flag("if_absent", if_absent))
+        return await self._write(key, sort_key, fn, self._start(timeout_ms))
 
     async def delete(
         self,
@@ -114,8 +115,8 @@ class TransactionalTable:
         timeout_ms: float | None = None,
     ) -> Written:
         """Delete an item if it exists. Raises ConditionFailed unless `condition(old value)`."""
-        fn = _replace_if(None if condition is None else Deferred(condition), None)
-        return await self.update(key, fn, sort_key=sort_key, timeout_ms=timeout_ms)
+        fn = self._replace_if(None, condition)
+        return await self._write(key, sort_key, fn, self._start(timeout_ms), is_delete=True)
 
     async def compare_and_set(
         self, key: Key, old: Any, new: Any, *, sort_key: Key = b"", timeout_ms: float | None = None
@@ -134,12 +135,9 @@ class TransactionalTable:
         quick and have no side effects. It may return KEEP, or raise to refuse the current value.
         An async `fn` costs further reads, and runs again if the item changes while it is awaited.
         """
-        target, deadline_ms = Target(self._ref, *parse_keys(key, sort_key)), self._start(timeout_ms)
-        tables = self._transactions._find_local() or await self._transactions._choose_tables()
-        if isinstance(fn, Replace):
-            return await tables.update(target, fn, deadline_ms)
-        request = partial(tables.update, target, Deferred(fn), deadline_ms)
-        return await self._transactions._run_deferred(request, deadline_ms)
+        is_blind = isinstance(fn, Replace) and self._conversion.is_identity
+        update = fn if is_blind else self._defer(fn)
+        return await self._write(key, sort_key, update, self._start(timeout_ms))
 
     def query(
         self,
@@ -204,40 +202,72 @@ class TransactionalTable:
         check_segment(segment, segments)
         return self._iterate(Scan(index, segment, segments), after, limit, timeout_ms)
 
+    async def _write(
+        self, key: Key, sort_key: Key, fn: Update, deadline_ms: float, *, is_delete: bool = False
+    ) -> Written:
+        """Apply a function of stored values."""
+        target, conversion = Target(self._ref, *parse_keys(key, sort_key)), self._conversion
+        if conversion.hides_fields and not is_delete:
+            await self._require_no_fields(deadline_ms)
+        tables = self._transactions._find_local() or await self._transactions._choose_tables()
+        if isinstance(fn, Replace):
+            return conversion.load_written(await tables.update(target, fn, deadline_ms))
+        request = partial(tables.update, target, fn, deadline_ms)
+        return conversion.load_written(await self._transactions._run_deferred(request, deadline_ms))
+
+    def _defer(self, fn: Update) -> Update:
+        """Turn a caller's function into one of stored values."""
+        return Deferred(fn, load=self._conversion.load, store=self._conversion.store)
+
+    def _replace_if(
+        self, stored: Any, condition: Condition | None, if_absent: bool = False
+    ) -> Update:
+        if condition is None and not if_absent:
+            return Replace(stored)
+        load = self._conversion.load
+        holds = None if condition is None else Deferred(condition, load=load)
+
+        def update(old: Any) -> Any:
+            if (if_absent and old is not None) or not (holds is None or holds(old)):
+                raise ConditionFailed(load(old))
+            return stored
+
+        return update
+
+    async def _require_no_fields(self, deadline_ms: float) -> None:
+        """Refuse to write bytes where they would silently escape an index or the expiry."""
+        tables = await self._transactions._choose_tables()
+        spec = (await tables.describe(self.name, True, deadline_ms)).spec
+        if spec.indexes or spec.expiry:
+            raise InvalidRequest(
+                f"the indexes or expiry of {self.name} read fields, but {self.codec.name} "
+                "writes plain bytes; use MSGPACK, JSON or typed(TYPE)"
+            )
+
+    def _load_result(self, found: Any) -> Any:
+        try:
+            return found if isinstance(found, DynamoError) else self._conversion.load(found)
+        except CannotDecode as error:
+            return error
+
     def _iterate(
         self, selection: Query | Scan, after: object, limit: int | None, timeout_ms: float | None
     ) -> Records:
         cursors = Cursors(self.name, selection)
-        last = cursors.parse(after)
+        last = cursors.parse(after, self._conversion)
 
         async def read_first(size: int, deadline_ms: float) -> RecordPage:
             tables = await self._transactions._choose_tables()
             return await tables.read_page(self._ref, selection, last, size, deadline_ms)
 
         start = partial(self._start, timeout_ms)
-        return Records(keep_order(read_first, last), start, limit, cursors, last)
+        return Records(keep_order(read_first, last), start, limit, cursors, last, self._conversion)
 
     def __repr__(self) -> str:
-        return f"TransactionalTable({self.name!r})"
+        return f"TransactionalTable({self.name!r}, codec={self.codec.name})"
 
 
 def require_value(value: Any) -> Any:
     if value is None:
         raise InvalidRequest("None cannot be stored, because it means missing; use delete")
     return value
-
-
-def _replace_if(condition: Condition | None, value: Any) -> Update:
-    if condition is None:
-        return Replace(value)
-
-    def update(old: Any) -> Any:
-        if not condition(old):
-            raise ConditionFailed(old)
-        return value
-
-    return update
-
-
-def _is_absent(condition: Condition | None, value: Any) -> bool:
-    return value is None and (condition is None or bool(condition(None)))

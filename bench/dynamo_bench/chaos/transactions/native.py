@@ -78,7 +78,7 @@ class NativeRequests:
             for step in steps
         ]
         if len(actions) == 1 and token is None:
-            await actions[0].table.update(actions[0].key, actions[0].fn)
+            await self._tx.table(steps[0].item.table).update(actions[0].key, actions[0].fn)
         else:
             await self._tx.write(actions, token=token)
 

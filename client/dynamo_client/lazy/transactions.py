@@ -1,0 +1,77 @@
+"""`Client.transactions`: each request uses the running loop's connection."""
+
+from collections.abc import Awaitable, Callable
+
+from dynamo.transactions.schema import TableInfo
+from dynamo_client.codecs import Codec
+from dynamo_client.database import Database
+from dynamo_client.lazy.tables import forward, forward_iterator
+from dynamo_client.transactions.manager import Transactions
+from dynamo_client.transactions.optimistic import UnboundTable
+from dynamo_client.transactions.table import TransactionalTable
+
+
+class LazyTransactions:
+    """Has the methods, arguments and errors of `Transactions`."""
+
+    def __init__(self, connect: Callable[[], Awaitable[Database]]) -> None:
+        self._connect, self._uses_nodes = connect, False
+
+    def table(self, table: str | TableInfo, codec: Codec | None = None) -> "LazyTransactionalTable":
+        """Return a table without connecting."""
+        return LazyTransactionalTable(self, table, codec)
+
+    def use_nodes(self) -> None:
+        """Let the nodes run the transactions that are requested here."""
+        self._uses_nodes = True
+
+    create_table = forward(Transactions.create_table)
+    move_table = forward(Transactions.move_table)
+    describe_regions = forward(Transactions.describe_regions)
+    describe_table = forward(Transactions.describe_table)
+    list_tables = forward(Transactions.list_tables)
+    alter_table = forward(Transactions.alter_table)
+    measure_backfill = forward(Transactions.measure_backfill)
+    create_index = forward(Transactions.create_index)
+    drop_index = forward(Transactions.drop_index)
+    drop_table = forward(Transactions.drop_table)
+    write = forward(Transactions.write)
+    read = forward(Transactions.read)
+    transact = forward(Transactions.transact)
+    list_logs = forward(Transactions.list_logs)
+    read_log = forward(Transactions.read_log)
+    log_position = forward(Transactions.log_position)
+    maintain = forward(Transactions.maintain)
+    sweep = forward(Transactions.sweep)
+    flush = forward(Transactions.flush)
+    grant = forward(Transactions.grant)
+    convert_grants = forward(Transactions.convert_grants)
+
+    async def _resolve(self) -> Transactions:
+        transactions = (await self._connect()).transactions
+        if self._uses_nodes:
+            transactions.use_nodes()
+        return transactions
+
+
+class LazyTransactionalTable(UnboundTable):
+    """Has the methods, arguments and errors of `TransactionalTable`."""
+
+    def __init__(
+        self, transactions: LazyTransactions, table: str | TableInfo, codec: Codec | None
+    ) -> None:
+        super().__init__(table, codec)
+        self._transactions = transactions
+
+    get = forward(TransactionalTable.get)
+    put = forward(TransactionalTable.put)
+    delete = forward(TransactionalTable.delete)
+    update = forward(TransactionalTable.update)
+    compare_and_set = forward(TransactionalTable.compare_and_set)
+    batch_get = forward(TransactionalTable.batch_get)
+    query = forward_iterator(TransactionalTable.query)
+    query_index = forward_iterator(TransactionalTable.query_index)
+    scan = forward_iterator(TransactionalTable.scan)
+
+    async def _resolve(self) -> TransactionalTable:
+        return self._bind(await self._transactions._resolve())
