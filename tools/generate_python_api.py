@@ -20,6 +20,9 @@ HEADER = """\
 Import these names from `dynamo_client`, unless a section names another module.
 `dynamo_client.sync` has the same API without `async`, and `dynamo_client.sync_backups` has that of
 `dynamo_client.backups`. The [client guide](../guide/client.md) has examples.
+
+`V` is a table's [value type](../guide/integrations.md#typed-values), and `MaybeV` is that or `None`
+for a missing item. Both are `Any` unless the table has a `typed` codec.
 """
 # Each export of dynamo_client goes to the first section whose pattern matches its module.
 SECTIONS = {
@@ -48,7 +51,7 @@ FURTHER = {
 # Members without an underscore that only the package itself calls.
 INTERNAL = {"of", "instead_of", "ask", "view", "ready", "more", "take", "with_order"}
 # Base classes whose members are listed under each subclass, because users never meet their names.
-HIDDEN_BASES = {"ChangeIterator"}
+HIDDEN_BASES = {"ChangeIterator", "_ActionFields"}
 # Classes whose constructors users call, apart from those that consist of their fields.
 CONSTRUCTED = {"Client", "LocalCluster", "ThreadedCluster"}
 LINE_LENGTH = 76

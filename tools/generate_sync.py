@@ -62,7 +62,8 @@ ITERATORS = ("Entries", "Changes", "StrongEntries", "StrongChanges", "Group", "R
 TASKLESS = {"get", "put", "delete", "touch", "compare_and_set"}
 """Methods of tables that need no asyncio task, and so can run in the calling thread."""
 CALLBACK_TYPES = ("Callable[", "Condition", "Update")
-AWAITABLE_RESULT = re.compile(r" \| Awaitable\[\w+\]|Awaitable\[\w+\] \| ")
+AWAITABLE = r"Awaitable\[\w+(\[\w+\])?\]"
+AWAITABLE_RESULT = re.compile(rf" \| {AWAITABLE}|{AWAITABLE} \| ")
 """The part of a callback's type that only the asyncio client accepts."""
 WRAPPED_PARAMETERS = {
     "db": ("Database", "db._database"),

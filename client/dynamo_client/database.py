@@ -11,8 +11,9 @@ import time
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import AsyncExitStack
 from types import TracebackType
-from typing import Any, Literal, TypeVar
+from typing import Any, Literal, TypeVar, overload
 
+from dynamo.codecs.codec import MaybeV, V
 from dynamo.config import NodeConfig, TableConfig
 from dynamo.errors import Code, Failure, InvalidRequest, Unavailable
 from dynamo.messages.anti_entropy import ANTI_ENTROPY_REQUEST
@@ -58,6 +59,7 @@ from dynamo_client._requests.single import DirectCall
 from dynamo_client._runtime.forks import ForkGuard
 from dynamo_client.codecs import CODECS, MSGPACK, Codec
 from dynamo_client.errors import FORKED, OTHER_LOOP, Closed
+from dynamo_client.merging import Merge, check_merge
 from dynamo_client.security import Security
 from dynamo_client.session import Session
 from dynamo_client.strong import StrongTable, strong_outcome
@@ -255,17 +257,45 @@ class Database:
             await self._lookup.refresh()
             self.view().table(name)
 
-    def table(self, name: str, codec: Codec | None = None, *, strict: bool = False) -> Table:
-        """Open an eventually consistent table. Raises UnknownTable.
+    @overload
+    def table(
+        self,
+        name: str,
+        codec: Codec[V, MaybeV] | None = None,
+        *,
+        strict: bool = False,
+        merge: None = None,
+    ) -> Table[V]: ...
+    @overload
+    def table(
+        self, name: str, codec: Codec[V, MaybeV], *, strict: bool = False, merge: Merge[V]
+    ) -> Table[V, V | None]: ...
+    @overload
+    def table(
+        self, name: str, codec: None = None, *, strict: bool = False, merge: Merge
+    ) -> Table[Any, Any]: ...
+    def table(
+        self,
+        name: str,
+        codec: Codec | None = None,
+        *,
+        strict: bool = False,
+        merge: Merge | None = None,
+    ) -> Table[Any, Any]:
+        """Open an eventually consistent table. Raises UnknownTable or InvalidRequest.
 
         `strict` disables fallback nodes, even if the table has sloppy quorums.
+
+        `merge(siblings)` turns two or more values into one, and may be async. Every read of the
+        table then returns at most one value, and `update` passes that value or None. Only a table
+        with the conflict rule `siblings` takes it.
         """
         self._require_router()
         assert self._operations is not None, "the database is open"
         operations = self._operations if self._session is None else self._session.operations
-        return self._table(operations, name, codec, strict)
+        return self._table(operations, name, codec, strict, merge)
 
-    def strong(self, name: str, codec: Codec | None = None) -> StrongTable:
+    def strong(self, name: str, codec: Codec[V, MaybeV] | None = None) -> StrongTable[V, MaybeV]:
         """Open a table with `conflict_rule: strong`. Raises UnknownTable or InvalidRequest."""
         config = self._find_table(name)
         if not config.is_strong:
@@ -530,7 +560,12 @@ class Database:
         return codec
 
     def _table(
-        self, operations: ItemOperations, name: str, codec: Codec | None, strict: bool
+        self,
+        operations: ItemOperations,
+        name: str,
+        codec: Codec | None,
+        strict: bool,
+        merge: Merge | None,
     ) -> Table:
         config = self._find_table(name)
         codec, timeout_ms = self._choose_codec(config, codec), self._timeout_ms
@@ -538,6 +573,7 @@ class Database:
             raise InvalidRequest(f"{name} is a strong table; open it with `strong()`")
         if type(strict) is not bool:
             raise InvalidRequest(f"strict must be True or False, not {strict!r}")
+        check_merge(config, merge)
         documents = config.conflict_rule == "crdt"
         kind = InternalTable if holds_rows(name) and CATALOG in self.view().by_name else Table
         return kind(
@@ -548,6 +584,7 @@ class Database:
             timeout_ms,
             strict,
             documents=documents,
+            merge=merge,
             has_ttl=lambda: bool(self.view().table_by_id(config.id).ttl_ms),
         )
 

@@ -12,8 +12,9 @@ Only removals read first: they remove exactly what that read observed.
 from collections.abc import AsyncIterator, Coroutine, Iterable
 from contextlib import asynccontextmanager
 from functools import partial
-from typing import Any, Self
+from typing import Any, Generic, Self
 
+from dynamo.codecs.codec import V
 from dynamo.crdt import documents
 from dynamo.crdt.entries import Entry, Kind, Path, Removal
 from dynamo.errors import InvalidRequest
@@ -76,12 +77,12 @@ class Counter(Part):
         await self._put(amount)
 
 
-class Set(Part):
+class Set(Part, Generic[V]):
     """An observed-remove set: an add wins over a concurrent remove."""
 
     _kind = Kind.SET
 
-    async def add(self, element: Any) -> None:
+    async def add(self, element: V) -> None:
         """Add an element, which must be hashable and encodable by the table's codec."""
         payload = encode_value(self.document.codec, element)
         try:
@@ -93,7 +94,7 @@ class Set(Part):
             raise CannotEncode(f"a set element must be hashable and decodable: {error}") from None
         await self._put(payload)
 
-    async def remove(self, element: Any) -> None:
+    async def remove(self, element: V) -> None:
         """Remove an element if it is present."""
         packed = encode_value(self.document.codec, element)
         await self.document.remove(Removal(self._path, self._kind, packed))
@@ -102,21 +103,25 @@ class Set(Part):
         """Remove all current elements."""
         await self.document.remove(Removal(self._path, self._kind))
 
-    async def get(self) -> set[Any]:
+    async def get(self) -> set[V]:
         """Read the elements. Lists are returned as tuples."""
         entries = (await self.document.read()).values
-        elements: set[Any] = documents.read(
+        elements: set[V] = documents.read(
             entries, self._path, self._kind, partial(_decode_element, self.document.codec)
         )
         return elements
 
 
-class Register(Part):
+class Register(Part, Generic[V]):
     """A last-writer-wins value; None if unset."""
 
     _kind = Kind.REGISTER
 
-    async def put(self, value: Any) -> None:
+    async def get(self) -> V | Any:
+        """Read the value, or None if it is unset."""
+        return await super().get()
+
+    async def put(self, value: V) -> None:
         """Replace the value."""
         await self._put(encode_value(self.document.codec, value))
 
@@ -159,18 +164,18 @@ class Minimum(Maximum):
     _kind = Kind.MIN
 
 
-class Map(Part):
+class Map(Part, Generic[V]):
     """Named CRDT fields. A field exists while it has content."""
 
     def counter(self, name: str) -> Counter:
         """Return a counter field."""
         return Counter(self.document, (*self._path, name))
 
-    def set(self, name: str) -> Set:
+    def set(self, name: str) -> Set[V]:
         """Return a set field."""
         return Set(self.document, (*self._path, name))
 
-    def register(self, name: str) -> Register:
+    def register(self, name: str) -> Register[V]:
         """Return a last-writer-wins field."""
         return Register(self.document, (*self._path, name))
 
@@ -186,7 +191,7 @@ class Map(Part):
         """Return a field that keeps the smallest number."""
         return Minimum(self.document, (*self._path, name))
 
-    def map(self, name: str) -> "Map":
+    def map(self, name: str) -> "Map[V]":
         """Return a nested map."""
         return Map(self.document, (*self._path, name))
 

@@ -1,20 +1,21 @@
 """Read results."""
 
 from collections.abc import Callable
-from typing import Any
+from typing import Generic
 
+from dynamo.codecs.codec import V
 from dynamo_client.errors import NotFound, Siblings
 
 Context = bytes | Callable[[], bytes]
 """A causal context, or a function that builds it on demand: most reads never need it."""
 
 
-class Item:
+class Item(Generic[V]):
     """All live values of a key, and the context that covers them. A missing item is false."""
 
     __slots__ = ("_context", "_expiry_ms", "values")
 
-    def __init__(self, values: list[Any], context: Context, expiry_ms: int = 0) -> None:
+    def __init__(self, values: list[V], context: Context, expiry_ms: int = 0) -> None:
         self._expiry_ms = expiry_ms  # 0: unknown, as after a read through a coordinator
         self.values = values
         """Every sibling, decoded; empty if there is none. Concurrent writes make several."""
@@ -37,7 +38,7 @@ class Item:
         return bool(self.values)
 
     @property
-    def value(self) -> Any:
+    def value(self) -> V:
         """The one value. Raises NotFound if there is none, Siblings if there are several."""
         if len(self.values) == 1:
             return self.values[0]
@@ -53,12 +54,12 @@ class Item:
         return f"Item(values={self.values!r}, context={self.context!r})"
 
 
-class Entry(Item):
+class Entry(Item[V]):
     """An item with its keys, as returned by a query or scan."""
 
     __slots__ = ("key", "sort_key")
 
-    def __init__(self, key: bytes, sort_key: bytes, values: list[Any], context: Context) -> None:
+    def __init__(self, key: bytes, sort_key: bytes, values: list[V], context: Context) -> None:
         super().__init__(values, context)
         self.key, self.sort_key = key, sort_key
 

@@ -13,8 +13,9 @@ import time
 from collections.abc import Callable, Coroutine, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Any, TypeAlias
+from typing import Any, TypeAlias, overload
 
+from dynamo.codecs.codec import MaybeV, V
 from dynamo.config import TableConfig
 from dynamo.errors import InvalidRequest
 from dynamo.messages.query import QueryResponse
@@ -38,9 +39,10 @@ from dynamo_client._requests.item_operations import ItemOperations
 from dynamo_client._requests.operations import REMOVED, RangeSelection, TableHandle, TimeLimit
 from dynamo_client.codecs import Codec
 from dynamo_client.item import Item
+from dynamo_client.merging import Merge
 from dynamo_client.table import Table
 
-TableFactory: TypeAlias = Callable[[ItemOperations, str, Codec | None, bool], Table]
+TableFactory: TypeAlias = Callable[[ItemOperations, str, Codec | None, bool, Merge | None], Table]
 
 _SCHEDULER = AsyncioScheduler(JITTER)
 
@@ -63,9 +65,33 @@ class Session:
         self._make_table = make_table
         self.operations = SessionOperations(operations, self._state, lambda: router.regions.moves)
 
-    def table(self, name: str, codec: Codec | None = None, *, strict: bool = False) -> Table:
+    @overload
+    def table(
+        self,
+        name: str,
+        codec: Codec[V, MaybeV] | None = None,
+        *,
+        strict: bool = False,
+        merge: None = None,
+    ) -> Table[V]: ...
+    @overload
+    def table(
+        self, name: str, codec: Codec[V, MaybeV], *, strict: bool = False, merge: Merge[V]
+    ) -> Table[V, V | None]: ...
+    @overload
+    def table(
+        self, name: str, codec: None = None, *, strict: bool = False, merge: Merge
+    ) -> Table[Any, Any]: ...
+    def table(
+        self,
+        name: str,
+        codec: Codec | None = None,
+        *,
+        strict: bool = False,
+        merge: Merge | None = None,
+    ) -> Table[Any, Any]:
         """Return a table bound to this session; see `Database.table`. Raises UnknownTable."""
-        return self._make_table(self.operations, name, codec, strict)
+        return self._make_table(self.operations, name, codec, strict, merge)
 
     def token(self) -> bytes:
         """Return an opaque token of at most 64 KiB, for `db.session(token)` in any process."""

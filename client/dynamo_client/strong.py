@@ -11,8 +11,9 @@ import inspect
 from collections.abc import Awaitable, Callable, Iterable
 from datetime import datetime
 from functools import partial
-from typing import Any, NamedTuple, Unpack
+from typing import Any, Generic, NamedTuple, TypeAlias, Unpack, overload
 
+from dynamo.codecs.codec import MaybeV, MaybeW, V, W
 from dynamo.errors import Code, DynamoError, Failure, InvalidRequest
 from dynamo.messages.query import QueryResponse
 from dynamo.messages.strong import STRONG_GET, STRONG_PUT, STRONG_TOUCH
@@ -28,6 +29,7 @@ from dynamo.transactions.errors import PreconditionFailed
 from dynamo_client._cluster.connections import JITTER
 from dynamo_client._requests.arguments import as_timeout_ms
 from dynamo_client._requests.batch.fan_out import check_size, gather_results
+from dynamo_client._requests.batch.write import WriteTuple
 from dynamo_client._requests.callbacks import call_and_await
 from dynamo_client._requests.expiry import (
     build_missing_error,
@@ -67,17 +69,18 @@ _KEEP_NEEDS_UPGRADE = "ttl=`keep` on a strong table needs release 0.4.0; upgrade
 
 _CONTENDED = "every attempt conflicted with another update of the item; raise timeout_ms"
 
-Change = Callable[[Any], Any | Awaitable[Any]]
+Change: TypeAlias = Callable[[V], W | Awaitable[W]]
 """Maps the current value (None if missing) to the new one."""
 
 
-class StrongItem:
+class StrongItem(Generic[V, MaybeV]):
     """An item of a strong table at some version. A missing item is false."""
 
     __slots__ = ("_value", "version")
 
     def __init__(self, value: Any, version: int) -> None:
-        self._value, self.version = value, version
+        self._value: V = value
+        self.version = version
 
     @property
     def found(self) -> bool:
@@ -88,12 +91,16 @@ class StrongItem:
         return self.found
 
     @property
-    def value(self) -> Any:
+    def value(self) -> V:
         """The value. Raises NotFound if there is none."""
         if not self.found:
             raise NotFound("the item has no value; check `found` first")
         return self._value
 
+    @overload
+    def get(self, default: None = None) -> MaybeV: ...
+    @overload
+    def get(self, default: object) -> V | Any: ...
     def get(self, default: Any = None) -> Any:
         """Return the value, or `default` if there is none."""
         return self._value if self.found else default
@@ -103,11 +110,11 @@ class StrongItem:
         return f"StrongItem({shown}version={self.version})"
 
 
-class StrongWrite(NamedTuple):
+class StrongWrite(NamedTuple, Generic[V]):
     """One put of a batch; the fields are those of `StrongTable.put`."""
 
     key: Any
-    value: Any
+    value: V
     if_version: int | None = None
     """0 writes only if the item is missing."""
     sort_key: Any = b""
@@ -124,7 +131,7 @@ class Conflict(PreconditionFailed):
         self.item, self.value = item, item.get()
 
 
-class StrongTable:
+class StrongTable(Generic[V, MaybeV]):
     """A strong table on one connection. `timeout_ms` defaults to the connection's.
 
     All methods may raise Unavailable and InvalidRequest; writes may raise OutcomeUnknown.
@@ -138,18 +145,18 @@ class StrongTable:
 
     async def get(
         self, key: Key, *, sort_key: Key = b"", timeout_ms: float | None = None
-    ) -> StrongItem:
+    ) -> StrongItem[V, MaybeV]:
         """Read an item's latest value and version."""
         return await self._get(*self._prepare(key, sort_key, timeout_ms))
 
     async def put(
         self,
         key: Key,
-        value: Any,
+        value: V,
         *,
         if_absent: bool = False,
         if_version: int | None = None,
-        condition: Condition | None = None,
+        condition: Condition[MaybeV] | None = None,
         sort_key: Key = b"",
         timeout_ms: float | None = None,
         ttl: Ttl = None,
@@ -174,7 +181,7 @@ class StrongTable:
         key: Key,
         *,
         if_version: int | None = None,
-        condition: Condition | None = None,
+        condition: Condition[MaybeV] | None = None,
         sort_key: Key = b"",
         timeout_ms: float | None = None,
     ) -> None:
@@ -239,8 +246,8 @@ class StrongTable:
     async def compare_and_set(
         self,
         key: Key,
-        old: Any,
-        new: Any,
+        old: V | None,
+        new: V,
         *,
         sort_key: Key = b"",
         timeout_ms: float | None = None,
@@ -259,12 +266,12 @@ class StrongTable:
     async def update(
         self,
         key: Key,
-        fn: Change,
+        fn: Change[MaybeV, V],
         *,
         sort_key: Key = b"",
         timeout_ms: float | None = None,
         ttl: Ttl = None,
-    ) -> StrongItem:
+    ) -> StrongItem[V, MaybeV]:
         """Atomically replace the value (None if missing) with `fn(value)`; return the written item.
 
         `fn` may be async. It runs again after a conflict, but never while a write's outcome is
@@ -306,7 +313,7 @@ class StrongTable:
 
     async def batch_get(
         self, keys: Iterable[Key | tuple[Key, Key]], *, timeout_ms: float | None = None
-    ) -> list[StrongItem | DynamoError]:
+    ) -> list[StrongItem[V, MaybeV] | DynamoError]:
         """Read many items independently; return an item or an error for each.
 
         The result is not a snapshot. Keys and limits are as for `Table.batch_get`.
@@ -324,7 +331,7 @@ class StrongTable:
         return await gather_results([partial(get, *each) for each in reads])
 
     async def batch_put(
-        self, writes: Iterable[StrongWrite | tuple[Any, ...]], *, timeout_ms: float | None = None
+        self, writes: Iterable[StrongWrite[V] | WriteTuple[V]], *, timeout_ms: float | None = None
     ) -> list[int | DynamoError]:
         """Write many items independently; return a version or an error for each.
 
@@ -362,7 +369,7 @@ class StrongTable:
         limit: int | None = None,
         after: bytes | None = None,
         timeout_ms: float | None = None,
-    ) -> StrongEntries:
+    ) -> StrongEntries[V]:
         """Like `Table.query`; each item is read linearizably and has a `version`."""
         bounds = {"gt": gt, "ge": ge, "lt": lt, "le": le}
         selection = RangeSelection(key, start, stop, prefix, reverse, after, bounds)
@@ -374,7 +381,7 @@ class StrongTable:
         limit: int | None = None,
         after: bytes | None = None,
         timeout_ms: float | None = None,
-    ) -> StrongEntries:
+    ) -> StrongEntries[V]:
         """Iterate over all items, grouped by partition key. Arguments are as for `query`."""
         return self._entries(RangeSelection(after=after), limit, timeout_ms)
 
@@ -385,7 +392,7 @@ class StrongTable:
         existing: bool = False,
         timeout_ms: float | None = None,
         patience_ms: float = 30_000,
-    ) -> StrongChanges:
+    ) -> StrongChanges[V]:
         """Like `Table.watch`, but delivers every version and deletion of an item, in order."""
         check_watch_cursor(cursor, existing)
         operations, handle = self._operations, TableHandle(self._id, self.codec)
@@ -404,17 +411,17 @@ class StrongTable:
 
     def group(
         self, name: str, leases: Leases, **options: Unpack[GroupOptions]
-    ) -> Group[StrongChange]:
+    ) -> Group[StrongChange[V]]:
         """Return a member of a consumer group, like `Table.group`."""
         return Group(self.name, name, leases, self.watch, **options)
 
-    def with_codec(self, codec: Codec) -> "StrongTable":
+    def with_codec(self, codec: Codec[W, MaybeW]) -> "StrongTable[W, MaybeW]":
         """Return the same table with another codec."""
         return StrongTable(self._operations, self._id, self.name, codec, self._timeout_ms)
 
     def _entries(
         self, selection: RangeSelection, limit: int | None, timeout_ms: float | None
-    ) -> StrongEntries:
+    ) -> StrongEntries[V]:
         operations = self._operations
         timeout_ms = self._timeout_ms if timeout_ms is None else timeout_ms
 

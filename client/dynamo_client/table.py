@@ -5,8 +5,11 @@ import inspect
 from collections.abc import Awaitable, Callable, Coroutine, Iterable
 from datetime import datetime
 from functools import partial
-from typing import Any, Unpack
+from typing import Any, Generic, TypeAlias, Unpack
 
+from typing_extensions import TypeVar
+
+from dynamo.codecs.codec import V
 from dynamo.errors import DeadlineExceeded, DynamoError, Failure, InvalidRequest, Unavailable
 from dynamo.messages.query import QueryResponse
 from dynamo.model.ranges import KeyRange
@@ -18,7 +21,7 @@ from dynamo.records.expiry_times import NEVER
 from dynamo.util.tuples import new_tuple
 from dynamo_client._cluster.connections import JITTER
 from dynamo_client._requests.arguments import as_list
-from dynamo_client._requests.batch.operations import Write
+from dynamo_client._requests.batch.write import Write, WriteTuple
 from dynamo_client._requests.document import Document, Options
 from dynamo_client._requests.expiry import build_missing_error, build_unread_error, to_datetime
 from dynamo_client._requests.item_operations import ItemOperations, SessionArgument
@@ -36,18 +39,19 @@ from dynamo_client.documents import (
 )
 from dynamo_client.errors import OutcomeUnknown
 from dynamo_client.item import Item
-from dynamo_client.streams.changes import Change, Changes, open_stream
-from dynamo_client.streams.entries import Entries
+from dynamo_client.merging import Merge, MergingDecoder, merge_siblings, read_merged
+from dynamo_client.streams.changes import Change, Changes, MergedChanges, open_stream
+from dynamo_client.streams.entries import Entries, MergedEntries
 from dynamo_client.streams.group import Group, Leases
 from dynamo_client.streams.group import Options as GroupOptions
 
 Key = str | bytes
 """A str key is encoded as UTF-8."""
 
-Merge = Callable[[list[Any]], Any | Awaitable[Any]]
-"""Maps an item's siblings (empty if it does not exist) to its new value."""
+Current = TypeVar("Current", default=list[V])
+"""What `update` passes to its function: the siblings, or with a merge function `V | None`."""
 
-Condition = Callable[[Any], bool | Awaitable[bool]]
+Condition: TypeAlias = Callable[[V], bool | Awaitable[bool]]
 """Tests an item's value, which is None if it is missing. It may run many times. Only the
 asyncio client accepts an async one."""
 
@@ -56,8 +60,11 @@ PAUSE_MS_MIN, PAUSE_MS_MAX = 5.0, 200.0
 _WRITE_DEFAULTS = tuple(Write(None, None))
 
 
-class Table:
-    """An open table. `timeout_ms` defaults to the connection's, R and W to the table's."""
+class Table(Generic[V, Current]):
+    """An open table. `timeout_ms` defaults to the connection's, R and W to the table's.
+
+    `Table[Cart]` has values of that type. With a merge function it is `Table[Cart, Cart | None]`.
+    """
 
     def __init__(
         self,
@@ -70,10 +77,11 @@ class Table:
         *,
         documents: bool = False,
         has_ttl: Callable[[], bool] = bool,
+        merge: Merge | None = None,
     ) -> None:
         """`strict` disables fallback nodes; `documents` marks a CRDT table. `has_ttl` returns
         whether the table has a TTL now."""
-        self._has_ttl = has_ttl
+        self._has_ttl, self._merge = has_ttl, merge
         self.name, self.codec, self._documents = name, codec, documents
         self._operations = operations
         self._handle = TableHandle(id, READ_ONLY if documents else codec, strict)
@@ -89,7 +97,7 @@ class Table:
         timeout_ms: float | None = None,
         blocking_repair: bool = False,
         session: SessionArgument | None = None,
-    ) -> Coroutine[Any, Any, Item]:
+    ) -> Coroutine[Any, Any, Item[V]]:
         """Read an item's siblings from R replicas.
 
         `blocking_repair` waits until W owners have stored the result, so that with R + W > N no
@@ -103,12 +111,14 @@ class Table:
             handle = handle._replace(blocking_repair=blocking_repair)
         operations = self._operations if session is None else session.instead_of(self._operations)
         found = operations.get(handle, key, sort_key, r, self._time_limit(timeout_ms))
+        if self._merge is not None:
+            return read_merged(found, self._merge)
         return as_plain(found, self.codec) if self._documents else found
 
     async def put(
         self,
         key: Key,
-        value: Any,
+        value: V,
         context: bytes | None = None,
         *,
         sort_key: Key = b"",
@@ -197,19 +207,20 @@ class Table:
     async def update(
         self,
         key: Key,
-        fn: Merge,
+        fn: Callable[[Current], V | Awaitable[V]],
         *,
         sort_key: Key = b"",
         r: int | None = None,
         w: int | None = None,
         timeout_ms: float | None = None,
         ttl: Ttl = None,
-    ) -> Item:
+    ) -> Item[V]:
         """Replace an item's siblings with `fn(siblings)` and return the written item.
 
-        `fn` may be async, and gets an empty list for a missing item. It runs again only if the
-        previous write was certainly not applied. A write with an unknown outcome is resent until
-        the deadline, and then raises OutcomeUnknown.
+        `fn` may be async, and gets an empty list for a missing item. If the table has a merge
+        function, `fn` gets one value or None instead. It runs again only if the previous write was
+        certainly not applied. A write with an unknown outcome is resent until the deadline, and
+        then raises OutcomeUnknown.
 
         In a table without a TTL, the item keeps its expiry unless `ttl` is given.
 
@@ -251,7 +262,7 @@ class Table:
         after: bytes | None = None,
         r: int | None = None,
         timeout_ms: float | None = None,
-    ) -> Entries:
+    ) -> Entries[V]:
         """Iterate over one partition key's items in sort key order.
 
         Selects up to `limit` items with start <= sort key < stop that begin with `prefix`. `ge` is
@@ -270,7 +281,7 @@ class Table:
         after: bytes | None = None,
         r: int | None = None,
         timeout_ms: float | None = None,
-    ) -> Entries:
+    ) -> Entries[V]:
         """Iterate over all items, grouped by partition key. Arguments are as for `query`.
 
         A scan is not a snapshot: each item is read at some time during the scan.
@@ -284,7 +295,7 @@ class Table:
         existing: bool = False,
         timeout_ms: float | None = None,
         patience_ms: float = 30_000,
-    ) -> Changes:
+    ) -> Changes[V]:
         """Iterate over changes, starting now or after the `cursor` of an earlier watch.
 
         Every acknowledged write, or one that supersedes it, is delivered at least once, and an
@@ -299,9 +310,11 @@ class Table:
         time_limit = self._time_limit(timeout_ms)
         key_scan = operations.build_scan(handle, RangeSelection()) if existing else None
         stream = open_stream(operations, handle, time_limit, cursor, key_scan, patience_ms)
+        if self._merge is not None:
+            return MergedChanges(stream, MergingDecoder(self._decode, self._merge))
         return Changes(stream, self._decode)
 
-    def group(self, name: str, leases: Leases, **options: Unpack[GroupOptions]) -> Group[Change]:
+    def group(self, name: str, leases: Leases, **options: Unpack[GroupOptions]) -> Group[Change[V]]:
         """Return a consumer group member, which is a context manager and an iterator.
 
         The strong table `leases` stores the group's assignments and cursors. Options are
@@ -311,7 +324,7 @@ class Table:
 
     def _entries(
         self, selection: RangeSelection, limit: int | None, r: int | None, timeout_ms: float | None
-    ) -> Entries:
+    ) -> Entries[V]:
         operations, handle = self._operations, self._handle
         time_limit = self._time_limit(timeout_ms)
 
@@ -319,17 +332,20 @@ class Table:
             return operations.page(handle, span, page_size, r, time_limit)
 
         scan = operations.build_scan(handle, selection)
+        if self._merge is not None:
+            decode = MergingDecoder(self._decode, self._merge)
+            return MergedEntries(read, decode, scan, limit, operations.is_wide(scan))
         return Entries(read, self._decode, scan, limit, operations.is_wide(scan))
 
     def counter(self, key: Key, **options: Unpack[Options]) -> Counter:
         """Return a CRDT counter. Raises InvalidRequest unless the conflict rule is `crdt`."""
         return Counter(self._document(key, options))
 
-    def set(self, key: Key, **options: Unpack[Options]) -> Set:
+    def set(self, key: Key, **options: Unpack[Options]) -> Set[V]:
         """Return a CRDT set. Raises like `counter`."""
         return Set(self._document(key, options))
 
-    def map(self, key: Key, **options: Unpack[Options]) -> Map:
+    def map(self, key: Key, **options: Unpack[Options]) -> Map[V]:
         """Return a CRDT map. Raises like `counter`."""
         return Map(self._document(key, options))
 
@@ -348,7 +364,7 @@ class Table:
         r: int | None = None,
         timeout_ms: float | None = None,
         blocking_repair: bool = False,
-    ) -> list[Item | DynamoError]:
+    ) -> list[Item[V] | DynamoError]:
         """Read up to 1,000 keys or (key, sort key) pairs; return an item or an error for each.
 
         Items beyond 16 MiB in total yield ValueTooLarge. Raises InvalidRequest for too many or
@@ -359,11 +375,15 @@ class Table:
         found = await self._operations.get_batch(handle, pairs, r, self._time_limit(timeout_ms))
         if self._documents:
             return [self._decode_document(each) for each in found]
+        if self._merge is not None:
+            for each in found:
+                if isinstance(each, Item):
+                    await merge_siblings(each, self._merge)
         return found
 
     async def batch_put(
         self,
-        writes: Iterable[Write | tuple[Any, ...]],
+        writes: Iterable[Write[V] | WriteTuple[V]],
         *,
         w: int | None = None,
         timeout_ms: float | None = None,
@@ -393,7 +413,7 @@ class Table:
         self,
         key: Key,
         sort_key: Key,
-        fn: Merge,
+        fn: Callable[[Any], Any],
         r: int | None,
         w: int | None,
         time_limit: TimeLimit,
@@ -404,7 +424,10 @@ class Table:
         if ttl == KEEP or (ttl is None and found._expiry_ms != NEVER and not self._has_ttl()):
             kept = await self._find_kept_expiry(found, key, sort_key, r, time_limit, ttl)
             handle = handle._replace(ttl=kept)
-        value = fn(found.values)
+        if self._merge is None:
+            value = fn(found.values)
+        else:
+            value = fn((await merge_siblings(found, self._merge)).value if found else None)
         if inspect.isawaitable(value):
             value = await value
         context = found.context

@@ -7,22 +7,28 @@ can read them. msgspec converts and validates; it passes Pydantic models to Pyda
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from functools import cache
-from typing import Any
+from typing import Any, overload
 from uuid import UUID
 
 import msgspec
 
+from dynamo.codecs.codec import V
 from dynamo.errors import InvalidRequest
 from dynamo_client.codecs import MSGPACK, Codec
 
 _STORED_TYPES = (bytes, bytearray, datetime, date, time, timedelta, Decimal, UUID)
 
 
-def typed(value_type: Any) -> Codec:
+@overload
+def typed(value_type: type[V]) -> Codec[V, V | None]: ...
+@overload
+def typed(value_type: object) -> Codec: ...
+def typed(value_type: Any) -> Codec[Any, Any]:
     """Return a codec that reads and writes `value_type`, such as `Order` or `list[Order]`.
 
-    Writing a value that is not valid for the type raises CannotEncode, and reading one raises
-    CannotDecode. Raises InvalidRequest for an unsupported type.
+    A table with this codec is generic in that type. Writing a value that is not valid for it raises
+    CannotEncode, and reading one raises CannotDecode. Raises InvalidRequest for an unsupported
+    type.
     """
     name = value_type.__name__ if isinstance(value_type, type) else repr(value_type)
     try:

@@ -2,23 +2,13 @@
 
 import json
 from collections.abc import Callable, Iterable
-from typing import Any, Final, NamedTuple, cast
+from typing import Any, Final, cast
 
 import msgpack
 
+from dynamo.codecs.codec import Codec as Codec
 from dynamo.codecs.extension_types import pack_extension, unpack_extension
 from dynamo.errors import CannotDecode, CannotEncode
-
-
-class Codec(NamedTuple):
-    """A serialization format.
-
-    `encode` and `decode` may raise any exception; callers see CannotEncode and CannotDecode.
-    """
-
-    name: str
-    encode: Callable[[Any], bytes]
-    decode: Callable[[bytes], Any]
 
 
 def encode_value(codec: Codec, value: Any) -> bytes:

@@ -1,8 +1,9 @@
 """The arguments and results of reads and writes."""
 
 from collections.abc import Callable
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, Generic, NamedTuple, TypeAlias
 
+from dynamo.codecs.codec import MaybeV, V
 from dynamo.errors import Code, Failure, OutcomeUnknown
 from dynamo.transactions.storage.envelope import decode_image
 from dynamo.util.tuples import new_tuple
@@ -16,6 +17,9 @@ class _Keep:
 KEEP: Final = _Keep()
 """The result with which an update function leaves the item as it is."""
 
+Updated: TypeAlias = V | _Keep | None
+"""The result of an update function."""
+
 Update = Callable[[Any], Any]
 """Maps a value (None if missing) to a new value, None to delete, or KEEP. It may run many times."""
 
@@ -26,7 +30,7 @@ class Unchecked(NamedTuple):
     value: Any
 
 
-class Written:
+class Written(Generic[V, MaybeV]):
     """An item before and after a write. Each access decodes a new copy; None means missing."""
 
     __slots__ = ("_new", "_old")
@@ -35,12 +39,14 @@ class Written:
         self._old, self._new = old, new
 
     @property
-    def old(self) -> Any:
-        return decode_image(self._old)
+    def old(self) -> MaybeV:
+        value: MaybeV = decode_image(self._old)
+        return value
 
     @property
-    def new(self) -> Any:
-        return decode_image(self._new)
+    def new(self) -> MaybeV:
+        value: MaybeV = decode_image(self._new)
+        return value
 
     def __repr__(self) -> str:
         return f"Written(old={self.old!r}, new={self.new!r})"
@@ -61,19 +67,19 @@ class WrittenWithoutOld(Written):
         return f"Written(new={self.new!r})"
 
 
-class Record(NamedTuple):
+class Record(NamedTuple, Generic[V]):
     """An item from a query or scan. Pass it as `after=` to resume behind it."""
 
     key: bytes
     sort_key: bytes = b""
-    value: Any = None
+    value: V = None  # type: ignore[assignment]  # only as `after=`
 
     @property
     def order(self) -> int:
         """Identifies the order of the scan that returned it, which a restore changes; else 0."""
         return 0
 
-    def with_order(self, order: int) -> "Record":
+    def with_order(self, order: int) -> "Record[V]":
         """Return a copy that resumes a scan only in this order, or with 0 in any."""
         scanned = new_tuple(_ScannedRecord, self)
         scanned.order = order

@@ -23,7 +23,7 @@ async def call_and_await(fn: Callable[[Any], Any], argument: Any) -> Any:
 
 def require_blocking(name: str, fn: F) -> F:
     """Return `fn` for the blocking client. It raises InvalidRequest if it turns out to be async."""
-    if fn is None:
+    if not callable(fn):
         return fn
     if iscoroutinefunction(fn):
         raise _build_refusal(name)

@@ -3,8 +3,9 @@
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
-from typing import Literal, Self, TypedDict, TypeVar, Unpack
+from typing import Any, Literal, Self, TypedDict, TypeVar, Unpack, overload
 
+from dynamo.codecs.codec import MaybeV, V
 from dynamo.security.access_keys import AccessKey
 from dynamo.wire.tls import Tls
 from dynamo_client._requests.operations import Reads
@@ -13,6 +14,7 @@ from dynamo_client.database import Database, connect
 from dynamo_client.errors import Closed
 from dynamo_client.lazy.tables import LazyStrongTable, LazyTable, forward
 from dynamo_client.lazy.transactions import LazyTransactions
+from dynamo_client.merging import Merge
 from dynamo_client.strong import StrongTable
 from dynamo_client.table import Table
 from dynamo_client.transactions.optimistic import Transaction
@@ -61,15 +63,41 @@ class Client:
             connection = self._connections[loop] = _Connection(self._template.clone())
         return await connection.wait_until_open()
 
-    def table(self, name: str, codec: Codec | None = None, *, strict: bool = False) -> LazyTable:
+    @overload
+    def table(
+        self,
+        name: str,
+        codec: Codec[V, MaybeV] | None = None,
+        *,
+        strict: bool = False,
+        merge: None = None,
+    ) -> LazyTable[V]: ...
+    @overload
+    def table(
+        self, name: str, codec: Codec[V, MaybeV], *, strict: bool = False, merge: Merge[V]
+    ) -> LazyTable[V, V | None]: ...
+    @overload
+    def table(
+        self, name: str, codec: None = None, *, strict: bool = False, merge: Merge
+    ) -> LazyTable[Any, Any]: ...
+    def table(
+        self,
+        name: str,
+        codec: Codec | None = None,
+        *,
+        strict: bool = False,
+        merge: Merge | None = None,
+    ) -> LazyTable[Any, Any]:
         """Return a table without connecting. Its requests raise UnknownTable for a wrong name."""
 
-        async def resolve() -> Table:
-            return (await self._database_with(name)).table(name, codec, strict=strict)
+        async def resolve() -> Table[Any, Any]:
+            return (await self._database_with(name)).table(name, codec, strict=strict, merge=merge)
 
         return LazyTable(name, codec or self._codec, resolve)
 
-    def strong(self, name: str, codec: Codec | None = None) -> LazyStrongTable:
+    def strong(
+        self, name: str, codec: Codec[V, MaybeV] | None = None
+    ) -> LazyStrongTable[V, MaybeV]:
         """Return a strong table without connecting, like `table`."""
 
         async def resolve() -> StrongTable:

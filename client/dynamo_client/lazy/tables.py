@@ -6,22 +6,27 @@ from functools import wraps
 from inspect import signature
 from typing import Any, Concatenate, Generic, ParamSpec, Self, TypeVar, Unpack
 
+from dynamo.codecs.codec import MaybeV, MaybeW, V, W
 from dynamo.crdt.entries import Change
 from dynamo_client._requests.document import Document, DocumentAccess, Options
 from dynamo_client.codecs import Codec
 from dynamo_client.documents import Counter, Map, Set
+from dynamo_client.streams import changes
 from dynamo_client.streams.group import Group
 from dynamo_client.streams.group import Options as GroupOptions
+from dynamo_client.streams.strong_changes import StrongChange
 from dynamo_client.strong import StrongTable
-from dynamo_client.table import Key, Table
+from dynamo_client.table import Current, Key, Table
 
 P = ParamSpec("P")
 T = TypeVar("T")
-TableT = TypeVar("TableT", bound=Table | StrongTable)
+Owner = TypeVar("Owner")
+"""The class of a forwarded method. With `Any` in its place, pyright would lose the value type."""
+TableT = TypeVar("TableT", bound=Table[Any, Any] | StrongTable)
 
 
 def forward(
-    method: Callable[Concatenate[Any, P], Awaitable[T]],
+    method: Callable[Concatenate[Owner, P], Awaitable[T]],
 ) -> Callable[Concatenate[Any, P], Coroutine[Any, Any, T]]:
     """Build a method that awaits `method` on the result of `self._resolve()`."""
 
@@ -67,7 +72,7 @@ class LazyIterator(Generic[T]):
 
 
 def forward_iterator(
-    method: Callable[Concatenate[Any, P], AsyncIterator[T]],
+    method: Callable[Concatenate[Owner, P], AsyncIterator[T]],
 ) -> Callable[Concatenate[Any, P], LazyIterator[T]]:
     parameters = signature(method)
 
@@ -83,69 +88,69 @@ def forward_iterator(
     return call
 
 
-class _LazyTableBase(Generic[TableT]):
+class _LazyTableBase(Generic[TableT, T]):
     def __init__(self, name: str, codec: Codec, resolve: Callable[[], Awaitable[TableT]]) -> None:
         self.name, self.codec, self._resolve = name, codec, resolve
 
     @asynccontextmanager
     async def group(
         self, name: str, leases: "LazyStrongTable", **options: Unpack[GroupOptions]
-    ) -> AsyncIterator[Group[Any]]:
+    ) -> AsyncIterator[Group[T]]:
         """Join a consumer group, like `Table.group`."""
-        table = await self._resolve()
+        table: Any = await self._resolve()
         async with table.group(name, await leases._resolve(), **options) as consumer:
             yield consumer
 
 
-class LazyTable(_LazyTableBase[Table]):
+class LazyTable(_LazyTableBase[Table[V, Current], changes.Change[V]], Generic[V, Current]):
     """Has the methods, arguments and errors of `Table`."""
 
-    get = forward(Table.get)
-    put = forward(Table.put)
-    expires_at = forward(Table.expires_at)
-    touch = forward(Table.touch)
-    delete = forward(Table.delete)
-    update = forward(Table.update)
-    batch_get = forward(Table.batch_get)
-    batch_put = forward(Table.batch_put)
-    query = forward_iterator(Table.query)
-    scan = forward_iterator(Table.scan)
-    watch = forward_iterator(Table.watch)
+    get = forward(Table[V, Current].get)
+    put = forward(Table[V, Current].put)
+    expires_at = forward(Table[V, Current].expires_at)
+    touch = forward(Table[V, Current].touch)
+    delete = forward(Table[V, Current].delete)
+    update = forward(Table[V, Current].update)
+    batch_get = forward(Table[V, Current].batch_get)
+    batch_put = forward(Table[V, Current].batch_put)
+    query = forward_iterator(Table[V, Current].query)
+    scan = forward_iterator(Table[V, Current].scan)
+    watch = forward_iterator(Table[V, Current].watch)
 
     def counter(self, key: Key, **options: Unpack[Options]) -> Counter:
         """Return a CRDT counter."""
         return Counter(_LazyDocument(self, key, options))
 
-    def set(self, key: Key, **options: Unpack[Options]) -> Set:
+    def set(self, key: Key, **options: Unpack[Options]) -> Set[V]:
         """Return a CRDT set."""
         return Set(_LazyDocument(self, key, options))
 
-    def map(self, key: Key, **options: Unpack[Options]) -> Map:
+    def map(self, key: Key, **options: Unpack[Options]) -> Map[V]:
         """Return a CRDT map."""
         return Map(_LazyDocument(self, key, options))
 
 
-class LazyStrongTable(_LazyTableBase[StrongTable]):
+class LazyStrongTable(_LazyTableBase[StrongTable[V, MaybeV], StrongChange[V]], Generic[V, MaybeV]):
     """Has the methods, arguments and errors of `StrongTable`."""
 
-    get = forward(StrongTable.get)
-    put = forward(StrongTable.put)
-    expires_at = forward(StrongTable.expires_at)
-    touch = forward(StrongTable.touch)
-    delete = forward(StrongTable.delete)
-    update = forward(StrongTable.update)
-    prepare = forward(StrongTable.prepare)
-    compare_and_set = forward(StrongTable.compare_and_set)
-    batch_get = forward(StrongTable.batch_get)
-    batch_put = forward(StrongTable.batch_put)
-    query = forward_iterator(StrongTable.query)
-    scan = forward_iterator(StrongTable.scan)
-    watch = forward_iterator(StrongTable.watch)
+    get = forward(StrongTable[V, MaybeV].get)
+    put = forward(StrongTable[V, MaybeV].put)
+    expires_at = forward(StrongTable[V, MaybeV].expires_at)
+    touch = forward(StrongTable[V, MaybeV].touch)
+    delete = forward(StrongTable[V, MaybeV].delete)
+    update = forward(StrongTable[V, MaybeV].update)
+    prepare = forward(StrongTable[V, MaybeV].prepare)
+    compare_and_set = forward(StrongTable[V, MaybeV].compare_and_set)
+    batch_get = forward(StrongTable[V, MaybeV].batch_get)
+    batch_put = forward(StrongTable[V, MaybeV].batch_put)
+    query = forward_iterator(StrongTable[V, MaybeV].query)
+    scan = forward_iterator(StrongTable[V, MaybeV].scan)
+    watch = forward_iterator(StrongTable[V, MaybeV].watch)
 
-    def with_codec(self, codec: Codec) -> "LazyStrongTable":
+    def with_codec(self, codec: Codec[W, MaybeW]) -> "LazyStrongTable[W, MaybeW]":
         """Return the same table with another codec."""
 
-        async def resolve() -> StrongTable:
+        async def resolve() -> StrongTable[W, MaybeW]:
             return (await self._resolve()).with_codec(codec)
 
         return LazyStrongTable(self.name, codec, resolve)
@@ -158,7 +163,7 @@ class _LazyDocument:
     remove = forward(Document.remove)
     change = forward(Document.change)
 
-    def __init__(self, table: LazyTable, key: Key, options: Options) -> None:
+    def __init__(self, table: LazyTable[Any, Any], key: Key, options: Options) -> None:
         self.codec = table.codec
         self._table, self._key, self._options = table, key, options
 

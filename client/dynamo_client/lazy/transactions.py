@@ -2,6 +2,7 @@
 
 from collections.abc import Awaitable, Callable
 
+from dynamo.codecs.codec import MaybeV, V
 from dynamo.transactions.schema import TableInfo
 from dynamo_client.codecs import Codec
 from dynamo_client.database import Database
@@ -17,7 +18,9 @@ class LazyTransactions:
     def __init__(self, connect: Callable[[], Awaitable[Database]]) -> None:
         self._connect, self._uses_nodes = connect, False
 
-    def table(self, table: str | TableInfo, codec: Codec | None = None) -> "LazyTransactionalTable":
+    def table(
+        self, table: str | TableInfo, codec: Codec[V, MaybeV] | None = None
+    ) -> "LazyTransactionalTable[V, MaybeV]":
         """Return a table without connecting."""
         return LazyTransactionalTable(self, table, codec)
 
@@ -54,7 +57,7 @@ class LazyTransactions:
         return transactions
 
 
-class LazyTransactionalTable(UnboundTable):
+class LazyTransactionalTable(UnboundTable[V, MaybeV]):
     """Has the methods, arguments and errors of `TransactionalTable`."""
 
     def __init__(
@@ -63,15 +66,15 @@ class LazyTransactionalTable(UnboundTable):
         super().__init__(table, codec)
         self._transactions = transactions
 
-    get = forward(TransactionalTable.get)
-    put = forward(TransactionalTable.put)
-    delete = forward(TransactionalTable.delete)
-    update = forward(TransactionalTable.update)
-    compare_and_set = forward(TransactionalTable.compare_and_set)
-    batch_get = forward(TransactionalTable.batch_get)
-    query = forward_iterator(TransactionalTable.query)
-    query_index = forward_iterator(TransactionalTable.query_index)
-    scan = forward_iterator(TransactionalTable.scan)
+    get = forward(TransactionalTable[V, MaybeV].get)
+    put = forward(TransactionalTable[V, MaybeV].put)
+    delete = forward(TransactionalTable[V, MaybeV].delete)
+    update = forward(TransactionalTable[V, MaybeV].update)
+    compare_and_set = forward(TransactionalTable[V, MaybeV].compare_and_set)
+    batch_get = forward(TransactionalTable[V, MaybeV].batch_get)
+    query = forward_iterator(TransactionalTable[V, MaybeV].query)
+    query_index = forward_iterator(TransactionalTable[V, MaybeV].query_index)
+    scan = forward_iterator(TransactionalTable[V, MaybeV].scan)
 
     async def _resolve(self) -> TransactionalTable:
         return self._bind(await self._transactions._resolve())

@@ -10,6 +10,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, Generic, Self, TypeVar
 
+from dynamo.codecs.codec import V
 from dynamo.messages.query import PageItem, QueryResponse
 from dynamo.model.keys import parse_item_key
 from dynamo.model.ranges import KeyRange, RangeScan
@@ -20,12 +21,12 @@ from dynamo_client._cluster.connections import JITTER
 from dynamo_client._requests.item_operations import ItemOperations
 from dynamo_client._requests.operations import Operations, TableHandle, TimeLimit
 from dynamo_client.item import Entry
-from dynamo_client.streams.entries import Decode
+from dynamo_client.merging import Decode, MergingDecoder
 
 T = TypeVar("T", bound=Entry)
 
 
-class Change(Entry):
+class Change(Entry[V]):
     """An item after a write. A deleted item has no values."""
 
     __slots__ = ()
@@ -90,10 +91,24 @@ class ChangeIterator(Generic[T]):
         return self._change_type(key, sort_key, self._decode(payloads) if payloads else [], context)
 
 
-class Changes(ChangeIterator[Change]):
+class Changes(ChangeIterator[Change[V]]):
     """Yields every acknowledged write or a later version; an item never goes backwards."""
 
-    _change_type = Change
+    _change_type: type[Change[V]] = Change
+
+
+class MergedChanges(Changes[V]):
+    """`Changes` with at most one value each. An error of the merge function skips that change."""
+
+    _decode: MergingDecoder
+
+    @property
+    def ready(self) -> bool:
+        return super().ready and self._decode.is_ready(self._stream.ready[0][1])
+
+    async def more(self) -> None:
+        await super().more()
+        await self._decode.prepare(self._stream.ready[0][1])
 
 
 def open_stream(

@@ -2,8 +2,9 @@
 
 from collections import deque
 from collections.abc import Callable, Coroutine
-from typing import Any
+from typing import Any, Generic, Self
 
+from dynamo.codecs.codec import V
 from dynamo.errors import InvalidRequest
 from dynamo.messages.query import QueryResponse
 from dynamo.model.keys import parse_item_key
@@ -11,17 +12,16 @@ from dynamo.model.ranges import KeyRange, RangeScan, encode_cursor
 from dynamo.model.types import ItemKey
 from dynamo.operations.wide_scans import read_partitions
 from dynamo_client.item import Entry
+from dynamo_client.merging import Decode, MergingDecoder
 
 NO_LIMIT = 1 << 30
 """Leaves the page size to the node."""
 
-Decode = Callable[[tuple[bytes, ...]], list[Any]]
-"""Decodes an item's payloads. Raises CannotDecode."""
 ReadPage = Callable[[KeyRange, int], Coroutine[Any, Any, QueryResponse]]
 """(key range, item limit) -> the range's first page. Raises DynamoError."""
 
 
-class Entries:
+class Entries(Generic[V]):
     """An asynchronous iterator for one consumer. It can be resumed after an error."""
 
     def __init__(
@@ -50,10 +50,10 @@ class Entries:
             return encode_cursor(self._last_key)
         return None if self._unread is None else encode_cursor(self._unread.span.edge)
 
-    def __aiter__(self) -> "Entries":
+    def __aiter__(self) -> Self:
         return self
 
-    async def __anext__(self) -> Entry:
+    async def __anext__(self) -> Entry[V]:
         if not await self.more():
             raise StopAsyncIteration
         return self.take()
@@ -77,10 +77,26 @@ class Entries:
             self._unread = self._unread.behind(page.upto)
         return self.ready
 
-    def take(self) -> Entry:
+    def take(self) -> Entry[V]:
         """Return the next buffered item. Raises CannotDecode, which skips that item."""
         self._last_key, payloads, context = self._buffer.popleft()
         if self._is_limited:
             self._remaining -= 1
         *_, key, sort_key = parse_item_key(self._last_key)
         return Entry(key, sort_key, self._decode(payloads), context)
+
+
+class MergedEntries(Entries[V]):
+    """`Entries` with one value each. An error of the merge function skips that item."""
+
+    _decode: MergingDecoder
+
+    @property
+    def ready(self) -> bool:
+        return super().ready and self._decode.is_ready(self._buffer[0][1])
+
+    async def more(self) -> bool:
+        await super().more()
+        if super().ready:
+            await self._decode.prepare(self._buffer[0][1])
+        return self.ready

@@ -3,6 +3,7 @@
 from collections.abc import Awaitable, Callable
 from functools import partial
 
+from dynamo.codecs.codec import V
 from dynamo.errors import Failure
 from dynamo.messages.query import QueryResponse
 from dynamo.messages.strong import BallotFields
@@ -19,7 +20,7 @@ from dynamo_client.streams.changes import ChangeIterator, build_poll
 from dynamo_client.streams.strong_entries import StrongEntry
 
 
-class StrongChange(StrongEntry):
+class StrongChange(StrongEntry[V]):
     """One version of a strong item. A deletion has no values."""
 
     __slots__ = ()
@@ -35,10 +36,10 @@ class StrongChange(StrongEntry):
         return self.number if self.found else 0
 
 
-class StrongChanges(ChangeIterator[StrongChange]):
+class StrongChanges(ChangeIterator[StrongChange[V]]):
     """Yields every version of each item in order. Raises CursorTooOld rather than skip one."""
 
-    _change_type = StrongChange
+    _change_type: type[StrongChange[V]] = StrongChange
 
 
 def open_strong_stream(

@@ -1,10 +1,11 @@
 """The iterator that queries and scans of a strong table return."""
 
+from dynamo.codecs.codec import V
 from dynamo_client.item import Entry
 from dynamo_client.streams.entries import Entries
 
 
-class StrongEntry(Entry):
+class StrongEntry(Entry[V]):
     """An item from a query or scan of a strong table."""
 
     __slots__ = ()
@@ -15,18 +16,15 @@ class StrongEntry(Entry):
         return int.from_bytes(self.context, "big")
 
 
-class StrongEntries(Entries):
+class StrongEntries(Entries[V]):
     """`Entries` whose items have a version."""
 
-    def __aiter__(self) -> "StrongEntries":
-        return self
-
-    async def __anext__(self) -> StrongEntry:
+    async def __anext__(self) -> StrongEntry[V]:
         if not await self.more():
             raise StopAsyncIteration
         return self.take()
 
-    def take(self) -> StrongEntry:
+    def take(self) -> StrongEntry[V]:
         """Return the next buffered item. Raises CannotDecode, which skips that item."""
         entry = super().take()
         return StrongEntry(entry.key, entry.sort_key, entry.values, entry.context)

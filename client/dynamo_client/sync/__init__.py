@@ -13,8 +13,9 @@ from collections.abc import Callable, Coroutine, Iterable, Sequence
 from concurrent.futures import Future
 from functools import partial
 from types import TracebackType
-from typing import Any, Literal, Self, TypeVar, Unpack
+from typing import Any, Literal, Self, TypeVar, Unpack, overload
 
+from dynamo.codecs.codec import MaybeV, V
 from dynamo.config import NodeConfig
 from dynamo.errors import (
     AccessDenied,
@@ -69,8 +70,9 @@ from dynamo.wire.tls import Tls
 from dynamo_client import database as asynchronous
 from dynamo_client._requests.arguments import as_list
 from dynamo_client._requests.batch.operations import Write
+from dynamo_client._requests.callbacks import require_blocking
 from dynamo_client._requests.operations import Reads
-from dynamo_client._runtime.connector import Connector, bind_table, find_codec
+from dynamo_client._runtime.connector import Connector, PerConnection, bind_table, find_codec
 from dynamo_client.codecs import JSON, MSGPACK, RAW, Codec
 from dynamo_client.errors import (
     CannotDecode,
@@ -83,6 +85,7 @@ from dynamo_client.errors import (
 )
 from dynamo_client.item import Entry, Item
 from dynamo_client.lazy.client import ClientOptions
+from dynamo_client.merging import BlockingMerge
 from dynamo_client.streams.changes import Change
 from dynamo_client.streams.strong_changes import StrongChange
 from dynamo_client.streams.strong_entries import StrongEntry
@@ -248,14 +251,41 @@ class Database:
         self._connector.refusal = "the database was closed; connect again"
         self._connector.close()
 
-    def table(self, name: str, codec: Codec | None = None, *, strict: bool = False) -> "Table":
-        """Open an eventually consistent table. Raises UnknownTable."""
-        table = bind_table(self._connector, name, lambda db: db.table(name, codec, strict=strict))
+    @overload
+    def table(
+        self,
+        name: str,
+        codec: Codec[V, MaybeV] | None = None,
+        *,
+        strict: bool = False,
+        merge: None = None,
+    ) -> "Table[V]": ...
+    @overload
+    def table(
+        self, name: str, codec: Codec[V, MaybeV], *, strict: bool = False, merge: BlockingMerge[V]
+    ) -> "Table[V, V | None]": ...
+    @overload
+    def table(
+        self, name: str, codec: None = None, *, strict: bool = False, merge: BlockingMerge
+    ) -> "Table[Any, Any]": ...
+    def table(
+        self,
+        name: str,
+        codec: Codec | None = None,
+        *,
+        strict: bool = False,
+        merge: BlockingMerge | None = None,
+    ) -> "Table[Any, Any]":
+        """Open an eventually consistent table. Raises UnknownTable or InvalidRequest."""
+        merge = require_blocking("merge", merge)
+        table: PerConnection[Any] = bind_table(
+            self._connector, name, lambda db: db.table(name, codec, strict=strict, merge=merge)
+        )
         return Table(
             self._connector, table, name, find_codec(self._connector, table, codec or self._codec)
         )
 
-    def strong(self, name: str, codec: Codec | None = None) -> "StrongTable":
+    def strong(self, name: str, codec: Codec[V, MaybeV] | None = None) -> StrongTable[V, MaybeV]:
         """Open a strong table. Raises UnknownTable or InvalidRequest."""
         table = bind_table(self._connector, name, lambda db: db.strong(name, codec))
         return StrongTable(

@@ -4,6 +4,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any, Generic, Self, TypeVar
 
+from dynamo.codecs.codec import V
 from dynamo_client import documents
 from dynamo_client._requests.document import ChangeBuffer
 from dynamo_client._runtime.connector import Connector, PerConnection
@@ -50,16 +51,16 @@ class Counter(Part[documents.Counter]):
         self._connector.wait(lambda: self._part.add(amount))
 
 
-class Set(Part[documents.Set]):
+class Set(Part[documents.Set[V]]):
     """An observed-remove set: an add wins over a concurrent remove."""
 
     # Generated below this line by tools/generate_sync.py; do not edit.
 
-    def add(self, element: Any) -> None:
+    def add(self, element: V) -> None:
         """Add an element, which must be hashable and encodable by the table's codec."""
         self._connector.wait(lambda: self._part.add(element))
 
-    def remove(self, element: Any) -> None:
+    def remove(self, element: V) -> None:
         """Remove an element if it is present."""
         self._connector.wait(lambda: self._part.remove(element))
 
@@ -67,17 +68,21 @@ class Set(Part[documents.Set]):
         """Remove all current elements."""
         self._connector.wait(lambda: self._part.clear())
 
-    def get(self) -> set[Any]:
+    def get(self) -> set[V]:
         """Read the elements. Lists are returned as tuples."""
         return self._connector.wait(lambda: self._part.get())
 
 
-class Register(Part[documents.Register]):
+class Register(Part[documents.Register[V]]):
     """A last-writer-wins value; None if unset."""
 
     # Generated below this line by tools/generate_sync.py; do not edit.
 
-    def put(self, value: Any) -> None:
+    def get(self) -> V | Any:
+        """Read the value, or None if it is unset."""
+        return self._connector.wait(lambda: self._part.get())
+
+    def put(self, value: V) -> None:
         """Replace the value."""
         self._connector.wait(lambda: self._part.put(value))
 
@@ -114,7 +119,7 @@ class Extreme(Part[documents.Maximum]):
         self._connector.wait(lambda: self._part.clear())
 
 
-class Map(Part[documents.Map]):
+class Map(Part[documents.Map[V]]):
     """Named CRDT fields. A field exists while it has content."""
 
     # Generated below this line by tools/generate_sync.py; do not edit.
@@ -123,11 +128,11 @@ class Map(Part[documents.Map]):
         """Return a counter field."""
         return Counter(self._connector, lambda: self._part.counter(name))
 
-    def set(self, name: str) -> Set:
+    def set(self, name: str) -> Set[V]:
         """Return a set field."""
         return Set(self._connector, lambda: self._part.set(name))
 
-    def register(self, name: str) -> Register:
+    def register(self, name: str) -> Register[V]:
         """Return a last-writer-wins field."""
         return Register(self._connector, lambda: self._part.register(name))
 
@@ -143,7 +148,7 @@ class Map(Part[documents.Map]):
         """Return a field that keeps the smallest number."""
         return Extreme(self._connector, lambda: self._part.minimum(name))
 
-    def map(self, name: str) -> "Map":
+    def map(self, name: str) -> "Map[V]":
         """Return a nested map."""
         return Map(self._connector, lambda: self._part.map(name))
 

@@ -2,6 +2,7 @@
 
 from typing import Generic, Self, TypeVar, cast
 
+from dynamo.codecs.codec import V
 from dynamo_client.item import Entry
 from dynamo_client.streams import changes, entries, strong_changes
 from dynamo_client.streams.strong_entries import StrongEntry
@@ -57,17 +58,17 @@ class _ChangeIterator(Generic[T]):
         return cast(T, self._source.take())
 
 
-class Entries(_EntryIterator[Entry]):
+class Entries(_EntryIterator[Entry[V]]):
     """A table's items in key order."""
 
 
-class StrongEntries(_EntryIterator[StrongEntry]):
+class StrongEntries(_EntryIterator[StrongEntry[V]]):
     """A strong table's items in key order."""
 
 
-class Changes(_ChangeIterator[changes.Change]):
+class Changes(_ChangeIterator[changes.Change[V]]):
     """An endless stream of a table's changes."""
 
 
-class StrongChanges(_ChangeIterator[strong_changes.StrongChange]):
+class StrongChanges(_ChangeIterator[strong_changes.StrongChange[V]]):
     """An endless stream of a strong table's changes."""

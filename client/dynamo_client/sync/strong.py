@@ -2,11 +2,13 @@
 
 from collections.abc import Callable, Iterable
 from datetime import datetime
-from typing import Any, Unpack
+from typing import Generic, Unpack
 
+from dynamo.codecs.codec import MaybeV, V
 from dynamo.errors import DynamoError
 from dynamo_client import strong
 from dynamo_client._requests.arguments import as_list
+from dynamo_client._requests.batch.write import WriteTuple
 from dynamo_client._requests.callbacks import require_blocking
 from dynamo_client._requests.ttl import Ttl
 from dynamo_client._runtime.connector import Connector, PerConnection
@@ -20,7 +22,7 @@ from dynamo_client.sync.iterators import StrongChanges, StrongEntries
 from dynamo_client.table import Condition, Key
 
 
-class StrongTable:
+class StrongTable(Generic[V, MaybeV]):
     """A strong table. `dynamo_client.StrongTable` documents the arguments and errors."""
 
     def __init__(
@@ -34,18 +36,18 @@ class StrongTable:
         self.name, self.codec = name, codec
 
     @property
-    def _table(self) -> strong.StrongTable:
+    def _table(self) -> strong.StrongTable[V, MaybeV]:
         return self._binding.get()
 
     def update(
         self,
         key: Key,
-        fn: Callable[[Any], Any],
+        fn: Callable[[MaybeV], V],
         *,
         sort_key: Key = b"",
         timeout_ms: float | None = None,
         ttl: Ttl = None,
-    ) -> StrongItem:
+    ) -> StrongItem[V, MaybeV]:
         """Atomically replace the value with `fn(value)`; `fn` runs in the calling thread."""
         table = self._table
         return run_update(
@@ -58,7 +60,9 @@ class StrongTable:
 
     # Generated below this line by tools/generate_sync.py; do not edit.
 
-    def get(self, key: Key, *, sort_key: Key = b"", timeout_ms: float | None = None) -> StrongItem:
+    def get(
+        self, key: Key, *, sort_key: Key = b"", timeout_ms: float | None = None
+    ) -> StrongItem[V, MaybeV]:
         """Read an item's latest value and version."""
         connection, table = self._binding.resolve()
         return connection.run(table.get(key, sort_key=sort_key, timeout_ms=timeout_ms))
@@ -66,11 +70,11 @@ class StrongTable:
     def put(
         self,
         key: Key,
-        value: Any,
+        value: V,
         *,
         if_absent: bool = False,
         if_version: int | None = None,
-        condition: Condition | None = None,
+        condition: Condition[MaybeV] | None = None,
         sort_key: Key = b"",
         timeout_ms: float | None = None,
         ttl: Ttl = None,
@@ -95,7 +99,7 @@ class StrongTable:
         key: Key,
         *,
         if_version: int | None = None,
-        condition: Condition | None = None,
+        condition: Condition[MaybeV] | None = None,
         sort_key: Key = b"",
         timeout_ms: float | None = None,
     ) -> None:
@@ -143,8 +147,8 @@ class StrongTable:
     def compare_and_set(
         self,
         key: Key,
-        old: Any,
-        new: Any,
+        old: V | None,
+        new: V,
         *,
         sort_key: Key = b"",
         timeout_ms: float | None = None,
@@ -158,14 +162,14 @@ class StrongTable:
 
     def batch_get(
         self, keys: Iterable[Key | tuple[Key, Key]], *, timeout_ms: float | None = None
-    ) -> list[StrongItem | DynamoError]:
+    ) -> list[StrongItem[V, MaybeV] | DynamoError]:
         """Read many items independently; return an item or an error for each."""
         return self._connector.wait(
             lambda: self._table.batch_get(as_list("keys", keys), timeout_ms=timeout_ms)
         )
 
     def batch_put(
-        self, writes: Iterable[StrongWrite | tuple[Any, ...]], *, timeout_ms: float | None = None
+        self, writes: Iterable[StrongWrite[V] | WriteTuple[V]], *, timeout_ms: float | None = None
     ) -> list[int | DynamoError]:
         """Write many items independently; return a version or an error for each."""
         return self._connector.wait(
@@ -187,7 +191,7 @@ class StrongTable:
         limit: int | None = None,
         after: bytes | None = None,
         timeout_ms: float | None = None,
-    ) -> StrongEntries:
+    ) -> StrongEntries[V]:
         """Like `Table.query`; each item is read linearizably and has a `version`."""
         return StrongEntries(
             self._connector.connection(),
@@ -213,7 +217,7 @@ class StrongTable:
         limit: int | None = None,
         after: bytes | None = None,
         timeout_ms: float | None = None,
-    ) -> StrongEntries:
+    ) -> StrongEntries[V]:
         """Iterate over all items, grouped by partition key. Arguments are as for `query`."""
         return StrongEntries(
             self._connector.connection(),
@@ -227,7 +231,7 @@ class StrongTable:
         existing: bool = False,
         timeout_ms: float | None = None,
         patience_ms: float = 30000,
-    ) -> StrongChanges:
+    ) -> StrongChanges[V]:
         """Like `Table.watch`, but delivers every version and deletion of an item, in order."""
         return StrongChanges(
             self._connector.connection(),
@@ -238,7 +242,7 @@ class StrongTable:
 
     def group(
         self, name: str, leases: "StrongTable", **options: Unpack[GroupOptions]
-    ) -> Group[StrongChange]:
+    ) -> Group[StrongChange[V]]:
         """Return a member of a consumer group, like `Table.group`."""
         return Group(
             self._connector.connection(), self._table.group(name, leases._table, **options)

@@ -2,19 +2,22 @@
 
 from collections.abc import Callable, Iterable
 from datetime import datetime
-from typing import Any, Unpack
+from typing import Any, Generic, Unpack, overload
 
+from dynamo.codecs.codec import MaybeV, V
 from dynamo.errors import DynamoError
 from dynamo_client import session as asynchronous_session
 from dynamo_client import table as asynchronous_table
 from dynamo_client._requests.arguments import as_list
-from dynamo_client._requests.batch.operations import Write
+from dynamo_client._requests.batch.write import Write, WriteTuple
+from dynamo_client._requests.callbacks import require_blocking
 from dynamo_client._requests.document import Options
 from dynamo_client._requests.ttl import Ttl
 from dynamo_client._runtime.connector import Connector, PerConnection, bind_table, find_codec
 from dynamo_client._runtime.loop_thread import LoopThread
 from dynamo_client.codecs import Codec
 from dynamo_client.item import Item
+from dynamo_client.merging import BlockingMerge
 from dynamo_client.streams.changes import Change
 from dynamo_client.streams.group import Options as GroupOptions
 from dynamo_client.sync.calls import run_update_in_steps
@@ -22,7 +25,7 @@ from dynamo_client.sync.documents import Counter, Map, Set
 from dynamo_client.sync.group import Group
 from dynamo_client.sync.iterators import Changes, Entries
 from dynamo_client.sync.strong import StrongTable
-from dynamo_client.table import Key
+from dynamo_client.table import Current, Key
 
 
 class Session:
@@ -44,10 +47,37 @@ class Session:
             self._latest = session
         return session
 
-    def table(self, name: str, codec: Codec | None = None, *, strict: bool = False) -> "Table":
+    @overload
+    def table(
+        self,
+        name: str,
+        codec: Codec[V, MaybeV] | None = None,
+        *,
+        strict: bool = False,
+        merge: None = None,
+    ) -> "Table[V]": ...
+    @overload
+    def table(
+        self, name: str, codec: Codec[V, MaybeV], *, strict: bool = False, merge: BlockingMerge[V]
+    ) -> "Table[V, V | None]": ...
+    @overload
+    def table(
+        self, name: str, codec: None = None, *, strict: bool = False, merge: BlockingMerge
+    ) -> "Table[Any, Any]": ...
+    def table(
+        self,
+        name: str,
+        codec: Codec | None = None,
+        *,
+        strict: bool = False,
+        merge: BlockingMerge | None = None,
+    ) -> "Table[Any, Any]":
         """Open a table in this session, like `Database.table`."""
-        table = bind_table(
-            self._connector, name, lambda _: self._session.table(name, codec, strict=strict)
+        merge = require_blocking("merge", merge)
+        table: PerConnection[Any] = bind_table(
+            self._connector,
+            name,
+            lambda _: self._session.table(name, codec, strict=strict, merge=merge),
         )
         return Table(
             self._connector, table, name, find_codec(self._connector, table, codec or self._codec)
@@ -62,13 +92,13 @@ class Session:
         return self._connector.wait(read_token)
 
 
-class Table:
+class Table(Generic[V, Current]):
     """An eventually consistent table. `dynamo_client.Table` documents the arguments and errors."""
 
     def __init__(
         self,
         connector: Connector,
-        table: PerConnection[asynchronous_table.Table],
+        table: PerConnection[asynchronous_table.Table[V, Current]],
         name: str,
         codec: Codec,
     ) -> None:
@@ -76,21 +106,21 @@ class Table:
         self.name, self.codec = name, codec
 
     @property
-    def _table(self) -> asynchronous_table.Table:
+    def _table(self) -> asynchronous_table.Table[V, Current]:
         return self._binding.get()
 
     def update(
         self,
         key: Key,
-        fn: Callable[[list[Any]], Any],
+        fn: Callable[[Current], V],
         *,
         sort_key: Key = b"",
         r: int | None = None,
         w: int | None = None,
         timeout_ms: float | None = None,
         ttl: Ttl = None,
-    ) -> Item:
-        """Replace an item's siblings with `fn(siblings)`; `fn` runs in the calling thread."""
+    ) -> Item[V]:
+        """Replace an item's siblings with the result of `fn`, which runs in the calling thread."""
         connection, table = self._binding.resolve()
         return run_update_in_steps(
             connection,
@@ -111,7 +141,7 @@ class Table:
         timeout_ms: float | None = None,
         blocking_repair: bool = False,
         session: Session | None = None,
-    ) -> Item:
+    ) -> Item[V]:
         """Read an item's siblings from R replicas."""
         connection, table = self._binding.resolve()
         return connection.run(
@@ -128,7 +158,7 @@ class Table:
     def put(
         self,
         key: Key,
-        value: Any,
+        value: V,
         context: bytes | None = None,
         *,
         sort_key: Key = b"",
@@ -219,7 +249,7 @@ class Table:
         after: bytes | None = None,
         r: int | None = None,
         timeout_ms: float | None = None,
-    ) -> Entries:
+    ) -> Entries[V]:
         """Iterate over one partition key's items in sort key order."""
         return Entries(
             self._connector.connection(),
@@ -247,7 +277,7 @@ class Table:
         after: bytes | None = None,
         r: int | None = None,
         timeout_ms: float | None = None,
-    ) -> Entries:
+    ) -> Entries[V]:
         """Iterate over all items, grouped by partition key. Arguments are as for `query`."""
         return Entries(
             self._connector.connection(),
@@ -261,7 +291,7 @@ class Table:
         existing: bool = False,
         timeout_ms: float | None = None,
         patience_ms: float = 30000,
-    ) -> Changes:
+    ) -> Changes[V]:
         """Iterate over changes, starting now or after the `cursor` of an earlier watch."""
         return Changes(
             self._connector.connection(),
@@ -272,7 +302,7 @@ class Table:
 
     def group(
         self, name: str, leases: "StrongTable", **options: Unpack[GroupOptions]
-    ) -> Group[Change]:
+    ) -> Group[Change[V]]:
         """Return a consumer group member, which is a context manager and an iterator."""
         return Group(
             self._connector.connection(), self._table.group(name, leases._table, **options)
@@ -282,11 +312,11 @@ class Table:
         """Return a CRDT counter. Raises InvalidRequest unless the conflict rule is `crdt`."""
         return Counter(self._connector, lambda: self._table.counter(key, **options))
 
-    def set(self, key: Key, **options: Unpack[Options]) -> Set:
+    def set(self, key: Key, **options: Unpack[Options]) -> Set[V]:
         """Return a CRDT set. Raises like `counter`."""
         return Set(self._connector, lambda: self._table.set(key, **options))
 
-    def map(self, key: Key, **options: Unpack[Options]) -> Map:
+    def map(self, key: Key, **options: Unpack[Options]) -> Map[V]:
         """Return a CRDT map. Raises like `counter`."""
         return Map(self._connector, lambda: self._table.map(key, **options))
 
@@ -297,7 +327,7 @@ class Table:
         r: int | None = None,
         timeout_ms: float | None = None,
         blocking_repair: bool = False,
-    ) -> list[Item | DynamoError]:
+    ) -> list[Item[V] | DynamoError]:
         """Read up to 1,000 keys or (key, sort key) pairs; return an item or an error for each."""
         return self._connector.wait(
             lambda: self._table.batch_get(
@@ -307,7 +337,7 @@ class Table:
 
     def batch_put(
         self,
-        writes: Iterable[Write | tuple[Any, ...]],
+        writes: Iterable[Write[V] | WriteTuple[V]],
         *,
         w: int | None = None,
         timeout_ms: float | None = None,

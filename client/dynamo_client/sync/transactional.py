@@ -1,10 +1,11 @@
 """The blocking interface to `dynamo_client.transactions.table`."""
 
-from collections.abc import Iterable
-from typing import Any, Self, Unpack
+from collections.abc import Callable, Iterable
+from typing import Any, Generic, Self, Unpack
 
+from dynamo.codecs.codec import MaybeV, V
 from dynamo.transactions.schema import TableInfo
-from dynamo.transactions.values import Record, Update, Written
+from dynamo.transactions.values import Record, Updated, Written
 from dynamo_client._requests.arguments import as_list
 from dynamo_client._requests.callbacks import require_blocking
 from dynamo_client._requests.codec_checks import check_codec
@@ -16,10 +17,10 @@ from dynamo_client.transactions import table
 from dynamo_client.transactions.table import Bounds, Condition
 
 
-class Records:
+class Records(Generic[V]):
     """The items of a query or scan, for one thread at a time."""
 
-    def __init__(self, caller: Caller, source: table.Records) -> None:
+    def __init__(self, caller: Caller, source: table.Records[V]) -> None:
         self._caller, self._source = caller, source
 
     @property
@@ -30,13 +31,13 @@ class Records:
     def __iter__(self) -> Self:
         return self
 
-    def __next__(self) -> Record:
+    def __next__(self) -> Record[V]:
         if not (self._source.ready or self._caller.wait(self._source.more)):
             raise StopIteration
         return self._source.take()
 
 
-class TransactionalTable:
+class TransactionalTable(Generic[V, MaybeV]):
     """See `dynamo_client.TransactionalTable`. Functions run in the client's own thread."""
 
     def __init__(
@@ -47,12 +48,12 @@ class TransactionalTable:
         self.name = target.name if isinstance(target, TableInfo) else target
 
     @property
-    def _items(self) -> table.TransactionalTable:
+    def _items(self) -> table.TransactionalTable[V, MaybeV]:
         return self._connector.connection().database.transactions.table(self._target, self.codec)
 
     # Generated below this line by tools/generate_sync.py; do not edit.
 
-    def get(self, key: Key, *, sort_key: Key = b"", timeout_ms: float | None = None) -> Any:
+    def get(self, key: Key, *, sort_key: Key = b"", timeout_ms: float | None = None) -> MaybeV:
         """Return an item's latest value, or None if it is missing."""
         return self._connector.wait(
             lambda: self._items.get(key, sort_key=sort_key, timeout_ms=timeout_ms)
@@ -64,7 +65,7 @@ class TransactionalTable:
         *,
         allow_stale: bool = False,
         timeout_ms: float | None = None,
-    ) -> list[Any]:
+    ) -> list[MaybeV | Any]:
         """Read up to 100 items independently; return a value, None or a DynamoError for each."""
         return self._connector.wait(
             lambda: self._items.batch_get(
@@ -75,13 +76,13 @@ class TransactionalTable:
     def put(
         self,
         key: Key,
-        value: Any,
+        value: V,
         *,
         sort_key: Key = b"",
         if_absent: bool = False,
-        condition: Condition | None = None,
+        condition: Condition[MaybeV] | None = None,
         timeout_ms: float | None = None,
-    ) -> Written:
+    ) -> Written[V, MaybeV]:
         """Write a value other than None. Raises ConditionFailed if a condition fails."""
         return self._connector.wait(
             lambda: self._items.put(
@@ -99,9 +100,9 @@ class TransactionalTable:
         key: Key,
         *,
         sort_key: Key = b"",
-        condition: Condition | None = None,
+        condition: Condition[MaybeV] | None = None,
         timeout_ms: float | None = None,
-    ) -> Written:
+    ) -> Written[V, MaybeV]:
         """Delete an item if it exists. Raises ConditionFailed unless `condition(old value)`."""
         return self._connector.wait(
             lambda: self._items.delete(
@@ -113,8 +114,14 @@ class TransactionalTable:
         )
 
     def compare_and_set(
-        self, key: Key, old: Any, new: Any, *, sort_key: Key = b"", timeout_ms: float | None = None
-    ) -> Written:
+        self,
+        key: Key,
+        old: V | None,
+        new: V,
+        *,
+        sort_key: Key = b"",
+        timeout_ms: float | None = None,
+    ) -> Written[V, MaybeV]:
         """Write `new` if the value equals `old` (None: missing), or raise ConditionFailed."""
         return self._connector.wait(
             lambda: self._items.compare_and_set(
@@ -123,8 +130,13 @@ class TransactionalTable:
         )
 
     def update(
-        self, key: Key, fn: Update, *, sort_key: Key = b"", timeout_ms: float | None = None
-    ) -> Written:
+        self,
+        key: Key,
+        fn: Callable[[MaybeV], Updated[V]],
+        *,
+        sort_key: Key = b"",
+        timeout_ms: float | None = None,
+    ) -> Written[V, MaybeV]:
         """Atomically replace the value with `fn(value)`, where None means missing."""
         return self._connector.wait(
             lambda: self._items.update(
@@ -143,7 +155,7 @@ class TransactionalTable:
         limit: int | None = None,
         timeout_ms: float | None = None,
         **bounds: Unpack[Bounds],
-    ) -> Records:
+    ) -> Records[V]:
         """Iterate over the items of one key, in the order of their sort keys' bytes."""
         return Records(
             self._connector.connection(),
@@ -171,7 +183,7 @@ class TransactionalTable:
         limit: int | None = None,
         timeout_ms: float | None = None,
         **bounds: Unpack[Bounds],
-    ) -> Records:
+    ) -> Records[V]:
         """Iterate over the items whose partition field is `key`, in the order of the sort field."""
         return Records(
             self._connector.connection(),
@@ -197,7 +209,7 @@ class TransactionalTable:
         after: bytes | Record | None = None,
         limit: int | None = None,
         timeout_ms: float | None = None,
-    ) -> Records:
+    ) -> Records[V]:
         """Iterate over one of `segments` disjoint parts of the table, grouped by key."""
         return Records(
             self._connector.connection(),

@@ -1,8 +1,9 @@
 """The blocking interface to `dynamo_client.transactions`."""
 
 from collections.abc import Callable, Iterable, Mapping
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple, Self, TypeVar
 
+from dynamo.codecs.codec import MaybeV, V
 from dynamo.errors import InvalidRequest
 from dynamo.transactions.errors import TransactionConflict
 from dynamo.transactions.schema import (
@@ -14,7 +15,7 @@ from dynamo.transactions.schema import (
     TableRegions,
     TableSpec,
 )
-from dynamo.transactions.values import LogPage, Update, Written
+from dynamo.transactions.values import LogPage, Update, Updated, Written
 from dynamo_client._requests.arguments import as_list
 from dynamo_client._requests.callbacks import require_blocking
 from dynamo_client._runtime.connector import Connector
@@ -31,13 +32,27 @@ T = TypeVar("T")
 ItemName = tuple[TransactionalTable, Key] | tuple[TransactionalTable, Key, Key]
 
 
-class Action(NamedTuple):
-    """One item of a write transaction, and its update function."""
-
+class _ActionFields(NamedTuple):
     table: TransactionalTable
     key: Key
     fn: Update
     sort_key: Key = b""
+
+
+class Action(_ActionFields):
+    """One item of a write transaction, and its update function."""
+
+    __slots__ = ()
+
+    # Only the constructor is generic, so that one list can hold the actions of several tables.
+    def __new__(
+        cls,
+        table: TransactionalTable[V, MaybeV],
+        key: Key,
+        fn: Callable[[MaybeV], Updated[V]],
+        sort_key: Key = b"",
+    ) -> Self:
+        return super().__new__(cls, table, key, fn, sort_key)
 
 
 class Transaction:
@@ -46,12 +61,14 @@ class Transaction:
     def __init__(self, connector: Connector, timeout_ms: float | None = None) -> None:
         self._connector, self._buffer = connector, optimistic.Transaction(timeout_ms)
 
-    def get(self, table: TransactionalTable, key: Key, *, sort_key: Key = b"") -> Any:
+    def get(self, table: TransactionalTable[V, MaybeV], key: Key, *, sort_key: Key = b"") -> MaybeV:
         """Return an item's value, or None if it is missing."""
-        items = _unwrap(table)
+        items: asynchronous.TransactionalTable[V, MaybeV] = _unwrap(table)
         return self._connector.wait(lambda: self._buffer.get(items, key, sort_key=sort_key))
 
-    def put(self, table: TransactionalTable, key: Key, value: Any, *, sort_key: Key = b"") -> None:
+    def put(
+        self, table: TransactionalTable[V, MaybeV], key: Key, value: V, *, sort_key: Key = b""
+    ) -> None:
         """Write a value at the commit."""
         self._buffer.put(_unwrap(table), key, value, sort_key=sort_key)
 
@@ -70,7 +87,9 @@ class Transactions:
     def _manager(self) -> manager.Transactions:
         return self._connector.connection().database.transactions
 
-    def table(self, table: str | TableInfo, codec: Codec | None = None) -> TransactionalTable:
+    def table(
+        self, table: str | TableInfo, codec: Codec[V, MaybeV] | None = None
+    ) -> TransactionalTable[V, MaybeV]:
         """Open a table without I/O. Given a TableInfo, it excludes a later table of that name."""
         return TransactionalTable(self._connector, table, codec)
 

@@ -6,6 +6,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, TypeVar, get_args
 
+from dynamo.codecs.codec import MaybeV, V
 from dynamo.errors import AccessDenied, InvalidRequest
 from dynamo.model.system_tables import ITEMS_PREFIX, is_internal
 from dynamo.process.grace import grace_period
@@ -109,7 +110,9 @@ class Transactions:
     def _lifecycle(self) -> TableLifecycle:
         return TableLifecycle(self._engine)
 
-    def table(self, table: str | TableInfo, codec: Codec | None = None) -> TransactionalTable:
+    def table(
+        self, table: str | TableInfo, codec: Codec[V, MaybeV] | None = None
+    ) -> TransactionalTable[V, MaybeV]:
         """Open a table without I/O. Given a TableInfo, it excludes a later table of that name.
 
         `codec` defaults to MSGPACK, whatever the connection's is. Indexes and expiry can read the

@@ -1,14 +1,16 @@
 """Transactions written as functions: reads are noted, writes are buffered, and the commit checks
 that every item that was read still has the same value."""
 
+from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, Any, Generic, NamedTuple, Self, TypeAlias
 
+from dynamo.codecs.codec import MaybeV, V
 from dynamo.errors import InvalidRequest
 from dynamo.transactions.errors import TransactionCancelled, TransactionConflict
 from dynamo.transactions.schema import TableInfo
 from dynamo.transactions.storage.layout import parse_keys
-from dynamo.transactions.values import KEEP, Update
+from dynamo.transactions.values import KEEP, Update, Updated
 from dynamo_client._requests.codec_checks import check_codec
 from dynamo_client.codecs import MSGPACK, Codec, decode_value, encode_value
 from dynamo_client.table import Key
@@ -20,7 +22,7 @@ if TYPE_CHECKING:
 _Name = tuple[str, bytes, bytes]
 
 
-class UnboundTable:
+class UnboundTable(Generic[V, MaybeV]):
     """A table of a `Client`. A transaction opens it on its own connection."""
 
     def __init__(self, table: str | TableInfo, codec: Codec | None) -> None:
@@ -31,16 +33,30 @@ class UnboundTable:
         return transactions.table(self._target, self.codec)
 
 
-AnyTable = TransactionalTable | UnboundTable
+AnyTable: TypeAlias = TransactionalTable[V, MaybeV] | UnboundTable[V, MaybeV]
 
 
-class Action(NamedTuple):
-    """One item of a write transaction, and its update function."""
-
+class _ActionFields(NamedTuple):
     table: AnyTable
     key: Key
     fn: Update
     sort_key: Key = b""
+
+
+class Action(_ActionFields):
+    """One item of a write transaction, and its update function."""
+
+    __slots__ = ()
+
+    # Only the constructor is generic, so that one list can hold the actions of several tables.
+    def __new__(
+        cls,
+        table: AnyTable[V, MaybeV],
+        key: Key,
+        fn: Callable[[MaybeV], Updated[V] | Awaitable[Updated[V]]],
+        sort_key: Key = b"",
+    ) -> Self:
+        return super().__new__(cls, table, key, fn, sort_key)
 
 
 class Transaction:
@@ -56,7 +72,7 @@ class Transaction:
         self._read: dict[_Name, bytes] = {}
         self._written: dict[_Name, bytes] = {}
 
-    async def get(self, table: AnyTable, key: Key, *, sort_key: Key = b"") -> Any:
+    async def get(self, table: AnyTable[V, MaybeV], key: Key, *, sort_key: Key = b"") -> MaybeV:
         """Return an item's value, or None if it is missing."""
         table = require_table(table, self._transactions)
         name = self._add(table, key, sort_key)
@@ -66,9 +82,10 @@ class Transaction:
             )
             self._read.setdefault(name, _encode(value))
         payload = self._written.get(name) or self._read[name]
-        return table._conversion.load(decode_value(MSGPACK, payload))
+        found: MaybeV = table._conversion.load(decode_value(MSGPACK, payload))
+        return found
 
-    def put(self, table: AnyTable, key: Key, value: Any, *, sort_key: Key = b"") -> None:
+    def put(self, table: AnyTable[V, MaybeV], key: Key, value: V, *, sort_key: Key = b"") -> None:
         """Write a value at the commit."""
         table = require_table(table, self._transactions)
         payload = _encode(table._conversion.store(require_value(value)))

@@ -6,8 +6,10 @@ covers what was selected, so it resumes no other query.
 
 from collections import deque
 from collections.abc import Callable
+from typing import Generic, Self
 from zlib import crc32
 
+from dynamo.codecs.codec import V
 from dynamo.codecs.values import MSGPACK, decode_value, encode_value
 from dynamo.errors import CannotDecode, InvalidRequest
 from dynamo.transactions.engine.ranges import ReadPage
@@ -66,7 +68,7 @@ class Cursors:
         return crc32(f"{self._table} {chosen.index!a} {part}".encode() + body).to_bytes(4)
 
 
-class Records:
+class Records(Generic[V]):
     """An asynchronous iterator for one consumer. It can be resumed after an error."""
 
     def __init__(
@@ -98,10 +100,10 @@ class Records:
         last = self._last and Record(*self._last[:2], self._indexed).with_order(self._last.order)
         return self._cursors.encode(last)
 
-    def __aiter__(self) -> "Records":
+    def __aiter__(self) -> Self:
         return self
 
-    async def __anext__(self) -> Record:
+    async def __anext__(self) -> Record[V]:
         if not (self.ready or await self.more()):
             raise StopAsyncIteration
         return self.take()
@@ -121,7 +123,7 @@ class Records:
             size = min(4 * size, PAGE_ITEMS)
         return self.ready
 
-    def take(self) -> Record:
+    def take(self) -> Record[V]:
         """Return the next buffered record. Raises CannotDecode, which skips that record."""
         self._remaining -= 1
         record = self._buffer.popleft()
@@ -130,7 +132,7 @@ class Records:
             return record
         return Record(*record[:2], self._conversion.load(record.value)).with_order(record.order)
 
-    async def take_batch(self, limit: int) -> list[Record]:
+    async def take_batch(self, limit: int) -> list[Record[V]]:
         """Return the next 1 to `limit` records, or none at the end. Raises DynamoError."""
         if not (self.ready or await self.more()):
             return []

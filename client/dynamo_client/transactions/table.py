@@ -1,10 +1,11 @@
 """The items of a transactional table."""
 
-from collections.abc import Iterable
+from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, Any, Unpack
+from typing import TYPE_CHECKING, Any, Generic, Unpack
 
+from dynamo.codecs.codec import MaybeV, V
 from dynamo.errors import CannotDecode, DynamoError, InvalidRequest
 from dynamo.transactions.engine.catalog import TableRef
 from dynamo.transactions.engine.commit import Target
@@ -13,7 +14,7 @@ from dynamo.transactions.engine.selection import Query, Scan, check_segment, fin
 from dynamo.transactions.errors import ConditionFailed
 from dynamo.transactions.storage.layout import parse_keys
 from dynamo.transactions.tables import EngineTables
-from dynamo.transactions.values import Record, Update, Written
+from dynamo.transactions.values import Record, Update, Updated, Written
 from dynamo_client._requests.arguments import as_flag, as_key
 from dynamo_client._requests.batch.fan_out import gather_results
 from dynamo_client._requests.bounds import Bounds as Bounds
@@ -38,7 +39,7 @@ CONCURRENT_READS = 25
 as its unsent responses near `link_bytes_max`, and a slow item is requested again."""
 
 
-class TransactionalTable:
+class TransactionalTable(Generic[V, MaybeV]):
     """A table whose items can take part in transactions.
 
     `timeout_ms` defaults to the connection's, but to at least 5 s; it applies to each page.
@@ -51,11 +52,14 @@ class TransactionalTable:
         self.codec, self._conversion = codec, IDENTITY if codec is MSGPACK else Conversion(codec)
         self._start = transactions._start
 
-    async def get(self, key: Key, *, sort_key: Key = b"", timeout_ms: float | None = None) -> Any:
+    async def get(
+        self, key: Key, *, sort_key: Key = b"", timeout_ms: float | None = None
+    ) -> MaybeV:
         """Return an item's latest value, or None if it is missing."""
         target, deadline_ms = Target(self._ref, *parse_keys(key, sort_key)), self._start(timeout_ms)
         tables = self._transactions._find_local() or await self._transactions._choose_tables()
-        return self._conversion.load(await tables.get(target, deadline_ms))
+        value: MaybeV = self._conversion.load(await tables.get(target, deadline_ms))
+        return value
 
     async def batch_get(
         self,
@@ -63,7 +67,7 @@ class TransactionalTable:
         *,
         allow_stale: bool = False,
         timeout_ms: float | None = None,
-    ) -> list[Any]:
+    ) -> list[MaybeV | Any]:
         """Read up to 100 items independently; return a value, None or a DynamoError for each.
 
         A key may be a (key, sort key) pair. The result is not a snapshot. With `allow_stale`, an
@@ -94,13 +98,13 @@ class TransactionalTable:
     async def put(
         self,
         key: Key,
-        value: Any,
+        value: V,
         *,
         sort_key: Key = b"",
         if_absent: bool = False,
-        condition: Condition | None = None,
+        condition: Condition[MaybeV] | None = None,
         timeout_ms: float | None = None,
-    ) -> Written:
+    ) -> Written[V, MaybeV]:
         """Write a value other than None. Raises ConditionFailed if a condition fails."""
         stored = self._conversion.store(require_value(value))
         fn = self._replace_if(stored, condition, as_flag("if_absent", if_absent))
@@ -111,24 +115,35 @@ class TransactionalTable:
         key: Key,
         *,
         sort_key: Key = b"",
-        condition: Condition | None = None,
+        condition: Condition[MaybeV] | None = None,
         timeout_ms: float | None = None,
-    ) -> Written:
+    ) -> Written[V, MaybeV]:
         """Delete an item if it exists. Raises ConditionFailed unless `condition(old value)`."""
         fn = self._replace_if(None, condition)
         return await self._write(key, sort_key, fn, self._start(timeout_ms), is_delete=True)
 
     async def compare_and_set(
-        self, key: Key, old: Any, new: Any, *, sort_key: Key = b"", timeout_ms: float | None = None
-    ) -> Written:
+        self,
+        key: Key,
+        old: V | None,
+        new: V,
+        *,
+        sort_key: Key = b"",
+        timeout_ms: float | None = None,
+    ) -> Written[V, MaybeV]:
         """Write `new` if the value equals `old` (None: missing), or raise ConditionFailed."""
         return await self.put(
             key, new, sort_key=sort_key, condition=lambda value: value == old, timeout_ms=timeout_ms
         )
 
     async def update(
-        self, key: Key, fn: Update, *, sort_key: Key = b"", timeout_ms: float | None = None
-    ) -> Written:
+        self,
+        key: Key,
+        fn: Callable[[MaybeV], Updated[V] | Awaitable[Updated[V]]],
+        *,
+        sort_key: Key = b"",
+        timeout_ms: float | None = None,
+    ) -> Written[V, MaybeV]:
         """Atomically replace the value with `fn(value)`, where None means missing.
 
         `fn` runs on the event loop, perhaps several times and on outdated values, so it must be
@@ -150,7 +165,7 @@ class TransactionalTable:
         limit: int | None = None,
         timeout_ms: float | None = None,
         **bounds: Unpack[Bounds],
-    ) -> Records:
+    ) -> Records[V]:
         """Iterate over the items of one key, in the order of their sort keys' bytes.
 
         The arguments are as for `Table.query`; `after` may also be a Record.
@@ -173,7 +188,7 @@ class TransactionalTable:
         limit: int | None = None,
         timeout_ms: float | None = None,
         **bounds: Unpack[Bounds],
-    ) -> Records:
+    ) -> Records[V]:
         """Iterate over the items whose partition field is `key`, in the order of the sort field.
 
         `key` and the bounds are values of those fields, or bytes in the fields' encoding. For a
@@ -194,7 +209,7 @@ class TransactionalTable:
         after: bytes | Record | None = None,
         limit: int | None = None,
         timeout_ms: float | None = None,
-    ) -> Records:
+    ) -> Records[V]:
         """Iterate over one of `segments` disjoint parts of the table, grouped by key.
 
         With `index`, only the items in that index are read, grouped by its partition field.
@@ -252,7 +267,7 @@ class TransactionalTable:
 
     def _iterate(
         self, selection: Query | Scan, after: object, limit: int | None, timeout_ms: float | None
-    ) -> Records:
+    ) -> Records[V]:
         cursors = Cursors(self.name, selection)
         last = cursors.parse(after, self._conversion)
 

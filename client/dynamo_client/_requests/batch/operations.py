@@ -47,6 +47,7 @@ from dynamo_client._requests.batch.sub_batch import (
     SubBatch,
     SubBatchSender,
 )
+from dynamo_client._requests.batch.write import Write as Write
 from dynamo_client._requests.operations import (
     ItemLocation,
     Operations,
@@ -74,17 +75,6 @@ _PUT_RESPONSE_TYPES: Final = (int, int, bytes, int)
 
 WriteResult: TypeAlias = bytes | DynamoError
 """A write's new context or its error."""
-
-
-class Write(NamedTuple):
-    """One put of a batch."""
-
-    key: Any
-    value: Any
-    context: Any = None
-    sort_key: Any = b""
-    ttl: Any = None
-    """As for `Table.put`."""
 
 
 class _BatchRequest(NamedTuple):
