@@ -221,7 +221,8 @@ async def as_plain(reading: Coroutine[Any, Any, Item], codec: Codec) -> Item:
 
 def plain_item(item: Item, codec: Codec) -> Item:
     """Convert an item's CRDT entries to one Python value, such as a number, set or dict."""
-    return Item([plain(codec, item.values, ())] if item.found else [], item.context)
+    values = [plain(codec, item.values, ())] if item.found else []
+    return Item(values, item.context, item._expiry_ms)
 
 
 def plain_value(codec: Codec, payloads: Iterable[bytes]) -> list[Any]:

@@ -1,13 +1,28 @@
 """Read results."""
 
 from collections.abc import Callable
-from typing import Generic
+from datetime import datetime
+from typing import Any, Generic
 
 from dynamo.codecs.codec import V
+from dynamo.errors import InvalidRequest
+from dynamo_client._requests.ttl import to_datetime
 from dynamo_client.errors import NotFound, Siblings
 
 Context = bytes | Callable[[], bytes]
 """A causal context, or a function that builds it on demand: most reads never need it."""
+
+
+def report_expiry(found: bool, expiry_ms: int) -> datetime | None:
+    """Return an item's `expires_at`. An unknown expiry must not pass for `never`."""
+    if not found:
+        raise NotFound("the item is missing or has expired, so it has no expiry")
+    if not expiry_ms:
+        raise InvalidRequest(
+            "an item from an update, a query, a watch or a node before 0.4.0 has no expiry; "
+            "call table.expires_at(key)"
+        )
+    return to_datetime(expiry_ms)
 
 
 class Item(Generic[V]):
@@ -16,7 +31,7 @@ class Item(Generic[V]):
     __slots__ = ("_context", "_expiry_ms", "values")
 
     def __init__(self, values: list[V], context: Context, expiry_ms: int = 0) -> None:
-        self._expiry_ms = expiry_ms  # 0: unknown, as after a read through a coordinator
+        self._expiry_ms = expiry_ms  # 0: unknown
         self.values = values
         """Every sibling, decoded; empty if there is none. Concurrent writes make several."""
         self._context = context
@@ -45,6 +60,18 @@ class Item(Generic[V]):
         if not self.values:
             raise NotFound("the item has no value; check `found` first")
         raise Siblings(self.values, self.context)
+
+    def get(self, default: Any = None) -> V | Any:
+        """Return the one value, or `default` if there is none. Raises Siblings."""
+        return self.value if self.values else default
+
+    @property
+    def expires_at(self) -> datetime | None:
+        """When the last value expires, or None if it never does. Raises NotFound.
+
+        Only the items of `get` and `batch_get` have it; others raise InvalidRequest.
+        """
+        return report_expiry(self.found, self._expiry_ms)
 
     def __getstate__(self) -> object:
         self._context = self.context  # a deferred context refers to the client's internals

@@ -16,7 +16,7 @@ from typing import Any, Generic, NamedTuple, TypeAlias, Unpack, overload
 from dynamo.codecs.codec import MaybeV, MaybeW, V, W
 from dynamo.errors import Code, DynamoError, Failure, InvalidRequest
 from dynamo.messages.query import QueryResponse
-from dynamo.messages.strong import STRONG_GET, STRONG_PUT, STRONG_TOUCH
+from dynamo.messages.strong import STRONG_GET, STRONG_PUT, STRONG_TOUCH, StrongResponse
 from dynamo.messages.ttl import KEEP_MS, is_refused_by_old_node
 from dynamo.model.keys import item_key, parse_item_key
 from dynamo.model.ranges import KeyRange
@@ -31,12 +31,7 @@ from dynamo_client._requests.arguments import as_timeout_ms
 from dynamo_client._requests.batch.fan_out import check_size, gather_results
 from dynamo_client._requests.batch.write import WriteTuple
 from dynamo_client._requests.callbacks import call_and_await
-from dynamo_client._requests.expiry import (
-    build_missing_error,
-    build_unread_error,
-    read_register_expiry,
-    to_datetime,
-)
+from dynamo_client._requests.expiry import build_unread_error, read_register_expiry
 from dynamo_client._requests.operations import (
     ItemLocation,
     Operations,
@@ -44,9 +39,10 @@ from dynamo_client._requests.operations import (
     TableHandle,
     write_error,
 )
-from dynamo_client._requests.ttl import KEEP, Ttl, parse_ttl_ms
+from dynamo_client._requests.ttl import KEEP, Ttl, parse_reported_ms, parse_ttl_ms, to_datetime
 from dynamo_client.codecs import Codec, decode_value, decode_values, encode_value
 from dynamo_client.errors import NotFound
+from dynamo_client.item import report_expiry
 from dynamo_client.streams.group import Group, Leases
 from dynamo_client.streams.group import Options as GroupOptions
 from dynamo_client.streams.strong_changes import StrongChange, StrongChanges, open_strong_stream
@@ -76,11 +72,11 @@ Change: TypeAlias = Callable[[V], W | Awaitable[W]]
 class StrongItem(Generic[V, MaybeV]):
     """An item of a strong table at some version. A missing item is false."""
 
-    __slots__ = ("_value", "version")
+    __slots__ = ("_expiry_ms", "_value", "version")
 
-    def __init__(self, value: Any, version: int) -> None:
+    def __init__(self, value: Any, version: int, expiry_ms: int = 0) -> None:
         self._value: V = value
-        self.version = version
+        self.version, self._expiry_ms = version, expiry_ms
 
     @property
     def found(self) -> bool:
@@ -96,6 +92,16 @@ class StrongItem(Generic[V, MaybeV]):
         if not self.found:
             raise NotFound("the item has no value; check `found` first")
         return self._value
+
+    @property
+    def values(self) -> list[V]:
+        """The value in a list, as in `Item`; empty if there is none."""
+        return [self._value] if self.found else []
+
+    @property
+    def expires_at(self) -> datetime | None:
+        """When the value expires, or None if it never does. Raises like `Item.expires_at`."""
+        return report_expiry(self.found, self._expiry_ms)
 
     @overload
     def get(self, default: None = None) -> MaybeV: ...
@@ -201,9 +207,10 @@ class StrongTable(Generic[V, MaybeV]):
         router, backoff = self._operations.router, Backoff(PAUSE_MS_MIN, PAUSE_MS_MAX)
         stored_key = item_key(place.partition, place.table.id, place.key, place.sort_key)
         while True:
-            _, version = await self._read(place, deadline_ms)
-            if version == NO_VALUE:
-                raise build_missing_error()
+            response = await self._read(place, deadline_ms)
+            version, expiry_ms = response.version, parse_reported_ms(response.expires_ms)
+            if version == NO_VALUE or expiry_ms:
+                return report_expiry(version != NO_VALUE, expiry_ms)
             found = await read_register_expiry(
                 router, place.table, stored_key, version, deadline_ms
             )
@@ -233,7 +240,7 @@ class StrongTable(Generic[V, MaybeV]):
         if type(response) is Failure:
             raise response._replace(unknown=True).error()
         if response.verdict == CONFLICT and if_version is not None:
-            raise Conflict(self._item(response.payload, response.version))
+            raise Conflict(self._parse_item(response))
         return bool(response.verdict == APPLIED)
 
     async def prepare(self, key: Key, *, sort_key: Key = b"") -> None:
@@ -322,10 +329,10 @@ class StrongTable(Generic[V, MaybeV]):
 
         async def get(place: ItemLocation, deadline_ms: float) -> StrongItem:
             nonlocal size
-            payload, version = await self._read(place, deadline_ms)
-            size += len(payload or b"")
+            response = await self._read(place, deadline_ms)
+            size += len(response.payload or b"")
             check_size(size)
-            return self._item(payload, version)
+            return self._parse_item(response)
 
         reads = [self._prepare(*pair, timeout_ms) for pair in as_key_pairs(keys)]
         return await gather_results([partial(get, *each) for each in reads])
@@ -439,14 +446,16 @@ class StrongTable(Generic[V, MaybeV]):
     async def _read_by_item_key(self, key: ItemKey, deadline_ms: float) -> tuple[bytes | None, int]:
         *_, partition_key, sort_key = parse_item_key(key)
         place = self._operations.place(self._id, partition_key, sort_key)
-        return await self._read(place, deadline_ms)
+        response = await self._read(place, deadline_ms)
+        return response.payload, response.version
 
-    async def _read(self, place: ItemLocation, deadline_ms: float) -> tuple[bytes | None, int]:
+    async def _read(self, place: ItemLocation, deadline_ms: float) -> StrongResponse:
         self._operations.reject_if_overloaded(deadline_ms)
         response = await self._operations.call_coordinator(STRONG_GET, place, (), deadline_ms)
         if type(response) is Failure:
             raise response.error()
-        return response.payload, response.version
+        found: StrongResponse = response
+        return found
 
     def _prepare(
         self, key: Key, sort_key: Key, timeout_ms: float | None
@@ -457,7 +466,7 @@ class StrongTable(Generic[V, MaybeV]):
         return self._operations.place(self._id, key, sort_key), deadline_ms
 
     async def _get(self, place: ItemLocation, deadline_ms: float) -> StrongItem:
-        return self._item(*await self._read(place, deadline_ms))
+        return self._parse_item(await self._read(place, deadline_ms))
 
     async def _put(
         self,
@@ -492,7 +501,7 @@ class StrongTable(Generic[V, MaybeV]):
                 raise write_error(response, place, operation)
             ahead_ms, stamp_min = 2 * ahead_ms or 1, required_stamp(response.message)
         if response.verdict == CONFLICT:
-            raise Conflict(self._item(response.payload, response.version))
+            raise Conflict(self._parse_item(response))
         version: int = response.version
         return version
 
@@ -520,8 +529,13 @@ class StrongTable(Generic[V, MaybeV]):
         owners = self._operations.router.owners(place.partition, place.table.serving)
         return all(peer.link is None or peer.link.version >= PROTOCOL_12 for peer in owners)
 
-    def _item(self, payload: bytes | None, version: int) -> StrongItem:
-        return StrongItem(None if payload is None else decode_value(self.codec, payload), version)
+    def _parse_item(self, response: StrongResponse) -> StrongItem:
+        expiry_ms = parse_reported_ms(response.expires_ms)
+        return self._item(response.payload, response.version, expiry_ms)
+
+    def _item(self, payload: bytes | None, version: int, expiry_ms: int = 0) -> StrongItem:
+        value = None if payload is None else decode_value(self.codec, payload)
+        return StrongItem(value, version, expiry_ms)
 
     def __repr__(self) -> str:
         return f"StrongTable({self.name!r}, codec={self.codec.name})"

@@ -23,7 +23,7 @@ from dynamo_client._cluster.connections import JITTER
 from dynamo_client._requests.arguments import as_list
 from dynamo_client._requests.batch.write import Write, WriteTuple
 from dynamo_client._requests.document import Document, Options
-from dynamo_client._requests.expiry import build_missing_error, build_unread_error, to_datetime
+from dynamo_client._requests.expiry import build_unread_error
 from dynamo_client._requests.item_operations import ItemOperations, SessionArgument
 from dynamo_client._requests.operations import REMOVED, RangeSelection, TableHandle, TimeLimit
 from dynamo_client._requests.ttl import KEEP, ExpiresAt, Ttl
@@ -160,9 +160,7 @@ class Table(Generic[V, Current]):
         """
         time_limit = self._time_limit(timeout_ms)
         found = await self._read_expiry(self._operations, key, sort_key, r, time_limit)
-        if not found:
-            raise build_missing_error()
-        return to_datetime(found._expiry_ms)
+        return found.expires_at
 
     async def touch(
         self,

@@ -18,6 +18,7 @@ from dynamo.messages.permissions import (
     WRITE_ITEM,
 )
 from dynamo.messages.registry import Recovery, declare
+from dynamo.messages.ttl import NOT_REPORTED
 from dynamo.messages.validation import (
     are_records,
     are_rows,
@@ -267,9 +268,11 @@ class GetResponse(NamedTuple):
     payloads: tuple[bytes, ...]
     context: bytes
     stamp: Stamp
+    expires_ms: int = 0
+    """When the last value expires, in ms since 1970; 0 if it never does. Protocol 12."""
 
 
-GET_RESPONSE = declare(GetResponse, 31, check=check_get_response)
+GET_RESPONSE = declare(GetResponse, 31, check=check_get_response, absent=(NOT_REPORTED,))
 
 
 class Failed(NamedTuple):

@@ -41,6 +41,7 @@ class MessageSpec:
         permission: Permission | None,
         epoch_check: bool,
         recovery: Recovery,
+        absent: tuple[Any, ...] = (),
     ) -> None:
         fields = [_resolve_types(hint) for hint in message_type.__annotations__.values()]
         self.message_type: type[Message] = message_type
@@ -53,6 +54,7 @@ class MessageSpec:
         self.permission = permission
         self.epoch_check = epoch_check
         self.recovery = recovery
+        self.absent = absent
 
 
 SPECS: Final[dict[int, MessageSpec]] = {}
@@ -68,6 +70,7 @@ def declare(
     permission: Permission | None = None,
     epoch_check: bool = False,
     recovery: Recovery = Recovery.SERVE,
+    absent: tuple[Any, ...] = (),
 ) -> int:
     """Register a NamedTuple as the message of `kind`, and return `kind`.
 
@@ -79,12 +82,14 @@ def declare(
         permission: What a client needs to send it. Without one, authorization refuses everybody.
         epoch_check: Whether to refuse it from a sender that has not seen the latest joint epoch.
         recovery: How to treat it after disk loss (`dynamo.kernel.recovery_guard`).
+        absent: The values of the last fields in a message from a release that lacks them
+            (`dynamo.messages.downgrade`).
     """
     name = message_type.__name__
     if kind in SPECS:
         owner = SPECS[kind].message_type.__name__
         raise ValueError(f"kind {kind} belongs to {owner}; choose an unused number for {name}")
-    spec = MessageSpec(message_type, check, from_clients, permission, epoch_check, recovery)
+    spec = MessageSpec(message_type, check, from_clients, permission, epoch_check, recovery, absent)
     header = ["kind"]
     if spec.has_deadline:
         header += ["id", "deadline_ms"]
@@ -104,6 +109,8 @@ def parse(raw: tuple[Any, ...]) -> Message:
         raise ProtocolViolation(f"unknown message kind {raw[:1]!r}") from error
     check = spec.check
     if not has_types(raw, spec.types, spec.alternatives) or (check is not None and not check(raw)):
+        if spec.absent and len(raw) + len(spec.absent) == len(spec.types):
+            return parse(raw + spec.absent)
         raise ProtocolViolation(f"malformed {spec.message_type.__name__}")
     return new_tuple(spec.message_type, raw)
 

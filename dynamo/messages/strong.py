@@ -17,6 +17,7 @@ from typing import Any, Final, NamedTuple, TypeAlias
 
 from dynamo.messages.permissions import READ_ITEM, READ_STORED_KEY, WRITE_ITEM
 from dynamo.messages.registry import declare
+from dynamo.messages.ttl import NOT_REPORTED
 from dynamo.messages.validation import COUNTER_LIMIT as COUNTER_LIMIT
 from dynamo.messages.validation import (
     are_keyed_rows,
@@ -136,9 +137,11 @@ class StrongResponse(NamedTuple):
     payload: bytes | None
     final: bool
     """Whether every other attempt of the operation must reach the same verdict."""
+    expires_ms: int = 0
+    """When `payload` expires, in ms since 1970; 0 if it never does. Protocol 12."""
 
 
-STRONG_RESPONSE = declare(StrongResponse, 92)
+STRONG_RESPONSE = declare(StrongResponse, 92, absent=(NOT_REPORTED,))
 
 
 class StrongReceived(NamedTuple):

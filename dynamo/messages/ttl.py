@@ -14,6 +14,8 @@ KEEP_MS = -(1 << 40)
 """As a StrongPut's `ttl_ms`: an existing item keeps its expiry, and a new one gets the table's TTL.
 A Put's `ttl_ms` below it is KEEP_MS minus an expiry time. Both need protocol 12."""
 _LATEST_EXPIRY_MS = 1 << 47
+NOT_REPORTED = -1
+"""As a response's `expires_ms`: it came from, or through, a node before protocol 12."""
 
 
 class Touch(NamedTuple):

@@ -33,6 +33,16 @@ def live_values(record: Record, now_ms: int) -> list[Value]:
     return [v for v in values if expiries.get(v.operation, NEVER) > now_ms] if expiries else values
 
 
+def find_last_expiry_ms(record: Record) -> int:
+    """Return the latest expiry of a record's values, even if it has passed; 0 for never."""
+    expiries = record.expiries
+    if not expiries:
+        return 0
+    ends = [expiries.get(v.operation, NEVER) for v in record.values if v.payload is not None]
+    last_ms = max(ends) if ends else NEVER
+    return 0 if last_ms == NEVER else last_ms
+
+
 def extend_expiries(record: Record, after_ms: int, until_ms: int) -> Record:
     """Extend the values that expire after `after_ms` to at least `until_ms`."""
     later = {

@@ -120,6 +120,17 @@ class ChangeOutcome(NamedTuple):
     """The current value, in a conflict or read."""
     final: bool = True
     """Whether no other attempt of the operation can come to another verdict."""
+    expires_ms: int = 0
+    """When `payload` expires; 0 for never."""
+
+
+def report_current(
+    register: Register, verdict: Verdict, version: int, final: bool = True
+) -> ChangeOutcome:
+    """Return the outcome of a read or a conflict, which carries the current value."""
+    payload = register.payload
+    expires_ms = 0 if payload is None else register.expires_ms
+    return new_tuple(ChangeOutcome, (verdict, version, payload, final, expires_ms))
 
 
 def decide(
@@ -148,11 +159,11 @@ def decide(
             expires_ms = register.expires_ms
         steps = () if steps is None else (*steps, current)
         after = new_tuple(Register, (version, payload, floor, outcomes, base, steps, expires_ms))
-        applied = new_tuple(ChangeOutcome, (Verdict.APPLIED, version, None, True))
+        applied = new_tuple(ChangeOutcome, (Verdict.APPLIED, version, None, True, 0))
         return _record_outcome(after, operation, version, window), applied
     # A past version can never match again. An absent item or a future version can.
     is_past = 0 < expected <= changes
-    outcome = ChangeOutcome(Verdict.CONFLICT, register.version, current, retried or is_past)
+    outcome = report_current(register, Verdict.CONFLICT, register.version, retried or is_past)
     if retried and not is_past:
         register = _record_outcome(register, operation, 0, window)
     return register, outcome
@@ -185,7 +196,7 @@ def merge_absent(one: bytes, other: bytes) -> bytes:
 def _apply_touch(register: Register, change: RegisterChange) -> tuple[Register, ChangeOutcome]:
     current, requested, version = register.expires_ms, change.expires_ms, register.version
     if version == NO_VALUE or change.expected not in (ANY_VERSION, version):
-        return register, ChangeOutcome(Verdict.CONFLICT, version, register.payload)
+        return register, report_current(register, Verdict.CONFLICT, version)
     later = max(current, requested) if current and requested else 0
     return register._replace(expires_ms=later), ChangeOutcome(Verdict.APPLIED, version)
 
@@ -193,7 +204,7 @@ def _apply_touch(register: Register, change: RegisterChange) -> tuple[Register, 
 def _recorded_outcome(register: Register, version: int) -> ChangeOutcome:
     if version:
         return ChangeOutcome(Verdict.APPLIED, version)
-    return ChangeOutcome(Verdict.CONFLICT, register.version, register.payload)
+    return report_current(register, Verdict.CONFLICT, register.version)
 
 
 def _record_outcome(

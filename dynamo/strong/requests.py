@@ -29,7 +29,14 @@ from dynamo.records.idempotency import KEYS_NEED_UPGRADE, is_keyed, write_identi
 from dynamo.records.restamping import refuse_old_write
 from dynamo.ring.joint import Rings
 from dynamo.strong.acceptor import Acceptor
-from dynamo.strong.register import NO_OPERATION, ChangeOutcome, Register, RegisterChange, Verdict
+from dynamo.strong.register import (
+    NO_OPERATION,
+    ChangeOutcome,
+    Register,
+    RegisterChange,
+    Verdict,
+    report_current,
+)
 from dynamo.util.tuples import new_tuple
 
 OPERATION_BYTES = 20
@@ -169,8 +176,8 @@ class RequestTracker:
         if outcome.verdict is Verdict.FORGOTTEN:
             failure = refuse_old_write("the operation is too old to deduplicate", outcome.version)
             return self.fail(request, failure, now_ms)
-        verdict, version, payload, final = outcome
-        fields = STRONG_RESPONSE, request.id, verdict, version, payload, final
+        verdict, version, payload, final, expires_ms = outcome
+        fields = STRONG_RESPONSE, request.id, verdict, version, payload, final, expires_ms
         return self.answer(request, new_tuple(StrongResponse, fields), now_ms)
 
     def answer(self, request: StrongRequest, response: Message, now_ms: float) -> list[Effect]:
@@ -291,4 +298,4 @@ class RequestTracker:
 
 def read(request: StrongRequest, register: Register) -> ChangeOutcome:
     version = register.changes if request.counts_deletes else register.version
-    return ChangeOutcome(Verdict.READ, version, register.payload)
+    return report_current(register, Verdict.READ, version)

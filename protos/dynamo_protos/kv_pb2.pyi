@@ -214,6 +214,7 @@ class GetResponse(_message.Message):
     CONTEXT_FIELD_NUMBER: _builtins.int
     FIELDS_FIELD_NUMBER: _builtins.int
     SESSION_FIELD_NUMBER: _builtins.int
+    EXPIRES_MS_FIELD_NUMBER: _builtins.int
     found: _builtins.bool
     """Whether the item has a value."""
     context: _builtins.bytes
@@ -222,6 +223,10 @@ class GetResponse(_message.Message):
     """
     session: _builtins.bytes
     """The token for the session's next call, if the request had a session. Opaque, at most 64 KiB."""
+    expires_ms: _builtins.int
+    """When the last value expires, in ms since 1970; 0 if it never does. It is -1 if the read went
+    through a node that is older than 0.4.0.
+    """
     @_builtins.property
     def values(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
         """The live values. More than one means concurrent writes (siblings): merge them and write the
@@ -240,10 +245,11 @@ class GetResponse(_message.Message):
         context: _builtins.bytes = ...,
         fields: _abc.Iterable[Global___Field] | None = ...,
         session: _builtins.bytes = ...,
+        expires_ms: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["context", b"context", "fields", b"fields", "found", b"found", "session", b"session", "values", b"values"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["context", b"context", "expires_ms", b"expires_ms", "fields", b"fields", "found", b"found", "session", b"session", "values", b"values"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

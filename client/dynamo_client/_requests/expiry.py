@@ -1,8 +1,7 @@
-"""Read expiry times from the replicas: a coordinator's responses carry none (decision 028)."""
+"""Read expiry times from the replicas, for coordinators before protocol 12 (decision 028)."""
 
 import asyncio
 from contextlib import suppress
-from datetime import UTC, datetime, timedelta
 
 from dynamo.config import TableConfig
 from dynamo.errors import Code, DynamoError, Failure, Unavailable
@@ -20,9 +19,6 @@ from dynamo.strong.register import decode_register
 from dynamo_client._cluster.peer import Peer
 from dynamo_client._cluster.router import Router
 from dynamo_client._requests.single import DirectCall
-from dynamo_client.errors import NotFound
-
-_EPOCH = datetime.fromtimestamp(0, UTC)
 
 
 async def read_register_expiry(
@@ -61,15 +57,6 @@ async def read_register_expiry(
         for task in requests:
             task.cancel()
         await asyncio.gather(*requests, return_exceptions=True)
-
-
-def to_datetime(expiry_ms: int) -> datetime | None:
-    """Return an expiry in UTC, or None for NEVER."""
-    return None if expiry_ms == NEVER else _EPOCH + timedelta(milliseconds=expiry_ms)
-
-
-def build_missing_error() -> NotFound:
-    return NotFound("the item is missing or has expired, so it has no expiry")
 
 
 def build_unread_error() -> DynamoError:

@@ -1,14 +1,16 @@
-"""Parse the `ttl` argument."""
+"""Parse the `ttl` argument, and convert the expiry that a node reports."""
 
-from datetime import timedelta
+from datetime import UTC, datetime, timedelta
 from typing import NamedTuple, TypeAlias
 
 from dynamo.errors import InvalidRequest
-from dynamo.messages.ttl import FOREVER_MS
+from dynamo.messages.ttl import FOREVER_MS, NOT_REPORTED
+from dynamo.records import expiry_times
 from dynamo.util.durations import duration_ms
 
 NEVER = "never"
 KEEP = "keep"
+_EPOCH = datetime.fromtimestamp(0, UTC)
 
 Ttl: TypeAlias = str | timedelta | None
 """`90s`, `15m`, `12h`, `30d`, a timedelta, `never`, or None for the table's TTL.
@@ -19,6 +21,16 @@ class ExpiresAt(NamedTuple):
     """In place of a TTL: a time in ms since 1970. Unlike a TTL, it gains nothing by a rewrite."""
 
     expiry_ms: int
+
+
+def parse_reported_ms(expires_ms: int) -> int:
+    """Convert a response's `expires_ms` to an item's expiry: a time, NEVER, or 0 if unknown."""
+    return 0 if expires_ms == NOT_REPORTED else expires_ms or expiry_times.NEVER
+
+
+def to_datetime(expiry_ms: int) -> datetime | None:
+    """Return an expiry in UTC, or None for NEVER."""
+    return None if expiry_ms == expiry_times.NEVER else _EPOCH + timedelta(milliseconds=expiry_ms)
 
 
 def parse_ttl_ms(ttl: object) -> int:

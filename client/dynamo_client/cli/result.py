@@ -1,8 +1,12 @@
 """The targets and results of commands."""
 
+from datetime import datetime
 from typing import Any, NamedTuple
 
+from dynamo.errors import InvalidRequest
 from dynamo_client.cli.output import DONE, NOT_FOUND, format_context
+from dynamo_client.item import Item
+from dynamo_client.strong import StrongItem
 
 
 class CommandResult(NamedTuple):
@@ -29,6 +33,24 @@ class Target(NamedTuple):
 
 def not_found(target: Target, report: dict[str, Any]) -> CommandResult:
     return CommandResult(NOT_FOUND, report, [], (f"{target.key!r} is not in {target.table}",))
+
+
+def describe_expiry(item: Item | StrongItem) -> dict[str, str]:
+    """Return the JSON field of an item that expires. Only a node before 0.4.0 makes it unknown."""
+    try:
+        return format_expiry(item.expires_at if item else None)
+    except InvalidRequest:
+        return {"expires_at": "unknown"}
+
+
+def format_expiry(time: datetime | None) -> dict[str, str]:
+    return {} if time is None else {"expires_at": time.isoformat(timespec="milliseconds")}
+
+
+def note_expiry(report: dict[str, Any]) -> tuple[str, ...]:
+    """Return the note for a report that has the field of `describe_expiry`."""
+    time = report.get("expires_at", "unknown")
+    return () if time == "unknown" else (f"expires at {time}",)
 
 
 def build_page(

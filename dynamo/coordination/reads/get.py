@@ -46,6 +46,7 @@ from dynamo.model.load import READ, Wait
 from dynamo.model.types import Instant, ItemKey, NodeId, Stamp
 from dynamo.ports import CORRUPT
 from dynamo.records.codec import DIGEST_BYTES, encode_context, encode_record, live_payloads
+from dynamo.records.expiry import find_last_expiry_ms
 from dynamo.records.record import Record, reader_context
 from dynamo.util.timers import TimerWheel
 
@@ -365,7 +366,8 @@ class GetCoordinator(Component):
         state.metrics.siblings.observe(len(payloads))
         seen = reader_context(record)
         context = encode_context(get.key, seen)
-        response = GetResponse(GET_RESPONSE, get.request_id, payloads, context, Stamp(seen.stamp))
+        stamp, expires_ms = Stamp(seen.stamp), find_last_expiry_ms(record) if payloads else 0
+        response = GetResponse(GET_RESPONSE, get.request_id, payloads, context, stamp, expires_ms)
         if (behind or get.damaged) and not (get.fallbacks_added and self._is_non_owner(get)):
             return [Send(get.source, response), NeedsRepair(get.key)]
         return [Send(get.source, response)]

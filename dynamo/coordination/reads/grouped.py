@@ -28,6 +28,7 @@ from dynamo.model.load import READ, Wait
 from dynamo.model.types import Instant, ItemKey, NodeId
 from dynamo.protocol import PROTOCOL_10
 from dynamo.records.codec import DIGEST_BYTES, decode_record, encode_context, live_payloads
+from dynamo.records.expiry import find_last_expiry_ms
 from dynamo.records.record import EMPTY_RECORD, reader_context
 from dynamo.util.timers import TimerWheel
 from dynamo.util.tuples import new_tuple
@@ -242,4 +243,5 @@ class GroupedGets(Component):
         self._state.metrics.siblings.observe(len(payloads))
         seen = reader_context(record)
         context = encode_context(key, seen)
-        return new_tuple(GetResponse, (GET_RESPONSE, 0, payloads, context, seen.stamp))
+        expires_ms = find_last_expiry_ms(record) if payloads else 0
+        return new_tuple(GetResponse, (GET_RESPONSE, 0, payloads, context, seen.stamp, expires_ms))

@@ -113,7 +113,7 @@ class BatchService:
                     single = Get(GET, 0, timeout_ms, 0, table.id, *keys[index], r, strict, repair)
                     response = await self._resend(response, single, GetResponse, left_ms)
                 budget.charge(index, response.payloads)
-                results.append(StoredItem(response.payloads, response.context))
+                results.append(StoredItem(response.payloads, response.context, response.expires_ms))
             except DynamoError as error:
                 results.append(error.with_traceback(None))  # Its frames retain the values.
 

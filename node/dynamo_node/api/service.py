@@ -97,6 +97,7 @@ class StoredItem(NamedTuple):
 
     payloads: tuple[bytes, ...]
     context: bytes
+    expires_ms: int = 0
 
     @property
     def found(self) -> bool:
@@ -269,7 +270,7 @@ class ApiService:
                 blocking_repair=options.blocking_repair,
             )
             response = await self.send(message, GetResponse, timeout_ms)
-            return StoredItem(response.payloads, response.context)
+            return StoredItem(response.payloads, response.context, response.expires_ms)
 
         if options.session is None:
             return await read(options.r, timeout_ms)

@@ -61,7 +61,7 @@ from dynamo_client._requests.operations import (
 from dynamo_client._requests.partial_decode import decode_sole_value
 from dynamo_client._requests.register_batch import RegisterBatch
 from dynamo_client._requests.stale_reads import DecidedBallots
-from dynamo_client._requests.ttl import parse_ttl_ms
+from dynamo_client._requests.ttl import parse_reported_ms, parse_ttl_ms
 from dynamo_client.codecs import RAW, encode_value
 
 FAILED_ROUNDS: Final = 3
@@ -276,7 +276,7 @@ class BatchOperations(Operations):
                 if stamp > batch.newest:
                     batch.newest = stamp
                 payload = None if end <= wall_ms else payload
-                found = build_single_item(batch.codec, key, data, payload)
+                found = build_single_item(batch.codec, key, data, payload, end)
             else:
                 found = self._resolve_record(batch.places.at(index), batch.codec, key, data)
         except DynamoError as error:
@@ -301,9 +301,10 @@ class BatchOperations(Operations):
                 if response.code is Code.VALUE_TOO_LARGE:  # else it is read alone
                     batch.take(index, response.error(), 0)
                 continue
+            expiry_ms = parse_reported_ms(response.expires_ms)
             try:
                 found: ReadResult = build_item(
-                    batch.handle.codec, response.payloads, response.context
+                    batch.handle.codec, response.payloads, response.context, expiry_ms
                 )
             except DynamoError as error:
                 found = error

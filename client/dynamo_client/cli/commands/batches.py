@@ -31,7 +31,7 @@ from dynamo_client.cli.output import (
     parse_context,
 )
 from dynamo_client.cli.parameters import Blind, Strict, TableName
-from dynamo_client.cli.result import CommandResult
+from dynamo_client.cli.result import CommandResult, describe_expiry
 from dynamo_client.cli.runner import exit_on_error, run
 from dynamo_client.cli.usage import NumericArgumentsCommand
 from dynamo_client.database import Database
@@ -133,10 +133,10 @@ def _open_table(db: Database, table: str, strict: bool) -> Table | StrongTable:
 
 
 def _item_json(item: Item | StrongItem) -> dict[str, Any]:
+    report = {"found": item.found, "values": item.values, **describe_expiry(item)}
     if isinstance(item, Item):
-        return {"found": item.found, "values": item.values, "context": format_context(item.context)}
-    values = [item.value] if item.found else []
-    return {"found": item.found, "values": values, "version": item.version}
+        return report | {"context": format_context(item.context)}
+    return report | {"version": item.version}
 
 
 async def _fill_contexts(table: Table, writes: list[Write]) -> list[Write]:

@@ -21,7 +21,14 @@ from dynamo_client.cli.output import (
     parse_context,
 )
 from dynamo_client.cli.parameters import Blind, KeyText, ReadQuorum, SortKey, Strict, TableName
-from dynamo_client.cli.result import CommandResult, Target, not_found, touch_result
+from dynamo_client.cli.result import (
+    CommandResult,
+    Target,
+    describe_expiry,
+    not_found,
+    note_expiry,
+    touch_result,
+)
 from dynamo_client.cli.runner import exit_on_error, run
 from dynamo_client.cli.strong_options import check_quorum, refuse_context
 from dynamo_client.cli.usage import NumericArgumentsCommand
@@ -89,13 +96,14 @@ async def _get(db: Database, target: Target, r: int | None, blocking_repair: boo
         "found": item.found,
         "values": item.values,
         "context": format_context(item.context),
+        **describe_expiry(item),
     }
     if not item.found:
         return not_found(target, report)
     if len(item.values) == 1:
-        return CommandResult(DONE, report, [format_value(item.value)])
+        return CommandResult(DONE, report, [format_value(item.value)], note_expiry(report))
     merge = "to replace all siblings, put with this --context"
-    return CommandResult(DONE, report, _format_siblings(item), (merge,))
+    return CommandResult(DONE, report, _format_siblings(item), (merge, *note_expiry(report)))
 
 
 @app.command(cls=NumericArgumentsCommand)

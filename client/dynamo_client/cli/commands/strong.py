@@ -4,7 +4,14 @@ from typing import Any
 
 from dynamo.codecs.json_view import format_value
 from dynamo_client.cli.output import DONE, NOT_APPLIED, lenient_codec
-from dynamo_client.cli.result import CommandResult, Target, not_found, touch_result
+from dynamo_client.cli.result import (
+    CommandResult,
+    Target,
+    describe_expiry,
+    not_found,
+    note_expiry,
+    touch_result,
+)
 from dynamo_client.database import Database
 from dynamo_client.strong import Conflict, StrongItem
 
@@ -16,7 +23,8 @@ async def get(db: Database, target: Target) -> CommandResult:
     report = {**target.as_json(), **_as_json(item)}
     if not item.found:
         return not_found(target, report)
-    return CommandResult(DONE, report, [format_value(item.value)], (f"version {item.version}",))
+    notes = (f"version {item.version}", *note_expiry(report))
+    return CommandResult(DONE, report, [format_value(item.value)], notes)
 
 
 async def put(
@@ -61,4 +69,9 @@ def _conflict(target: Target, conflict: Conflict) -> CommandResult:
 
 
 def _as_json(item: StrongItem) -> dict[str, Any]:
-    return {"found": item.found, "value": item.get(), "version": item.version}
+    return {
+        "found": item.found,
+        "value": item.get(),
+        "version": item.version,
+        **describe_expiry(item),
+    }

@@ -196,10 +196,15 @@ def _render_session(options: ReadOptions | WriteOptions) -> bytes:
 
 def render_item(table: TableConfig, item: StoredItem) -> kv_pb2.GetResponse:
     """Return an item's values, or its fields if it is a CRDT."""
+    (payloads, context, expires_ms), found = item, item.found
     if table.conflict_rule == "crdt":
-        fields = render_fields(item.payloads)
-        return kv_pb2.GetResponse(found=item.found, fields=fields, context=item.context)
-    return kv_pb2.GetResponse(found=item.found, values=item.payloads, context=item.context)
+        fields = render_fields(payloads)
+        response = kv_pb2.GetResponse(found=found, fields=fields, context=context)
+    else:
+        response = kv_pb2.GetResponse(found=found, values=payloads, context=context)
+    if expires_ms and found:
+        response.expires_ms = expires_ms
+    return response
 
 
 def _render_entries(table: TableConfig, page: Page) -> list[kv_pb2.Entry]:

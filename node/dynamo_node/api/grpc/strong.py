@@ -108,4 +108,6 @@ def _render_put(response: StrongResponse, operation_id: str) -> strong_pb2.Stron
 
 
 def _render_item(response: StrongResponse) -> strong_pb2.StrongItem:
-    return strong_pb2.StrongItem(value=response.payload, version=response.version)
+    payload, version = response.payload, response.version
+    expires_ms = 0 if payload is None else response.expires_ms
+    return strong_pb2.StrongItem(value=payload, version=version, expires_ms=expires_ms)

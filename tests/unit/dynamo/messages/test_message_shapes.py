@@ -22,6 +22,7 @@ from dynamo.messages import stream as w
 from dynamo.messages import strong as p
 from dynamo.messages import ttl as e
 from dynamo.messages import versions as v
+from dynamo.messages.downgrade import drop_new_fields
 from dynamo.messages.registry import SPECS, parse
 
 KEY = b"\x00\x01\x00\x00\x00\x01k\x00\x01"
@@ -235,7 +236,7 @@ def test_a_message_is_parsed_as_itself(sample: Any) -> None:
 @pytest.mark.parametrize("sample", SAMPLES, ids=IDS)
 def test_a_wrong_field_count_is_rejected(sample: Any) -> None:
     raw = tuple(sample)
-    for wrong in (raw[:-1], (*raw, 0), raw[:1], (*raw, None)):
+    for wrong in (drop_new_fields(raw)[:-1], (*raw, 0), raw[:1], (*raw, None)):
         if wrong != tuple(sample):  # A message may have no field but its kind.
             assert_rejected(wrong)
 

@@ -7,8 +7,9 @@ from dynamo.errors import InvalidRequest
 from dynamo.table_model import TableModel
 from dynamo.transactions.errors import ConditionFailed
 from dynamo_client.cli.output import DONE, NOT_APPLIED
-from dynamo_client.cli.result import CommandResult, Target, not_found
+from dynamo_client.cli.result import CommandResult, Target, format_expiry, not_found, note_expiry
 from dynamo_client.database import Database
+from dynamo_client.transactions.expiry import find_expiry
 
 
 async def get(db: Database, model: TableModel, target: Target) -> CommandResult:
@@ -17,7 +18,8 @@ async def get(db: Database, model: TableModel, target: Target) -> CommandResult:
     report = {**target.as_json(), "found": value is not None, "value": model.render_item(value)}
     if value is None:
         return not_found(target, report)
-    return CommandResult(DONE, report, [format_value(value)])
+    report |= format_expiry(find_expiry(model.info.spec, value, db.time_ms()))
+    return CommandResult(DONE, report, [format_value(value)], note_expiry(report))
 
 
 async def put(

@@ -21,12 +21,12 @@ class Results:
 
     def set_item(self, index: int, item: StoredItem) -> None:
         """Record a read of a table without CRDTs. Raises ValueTooLarge."""
-        payloads, context = item
+        payloads, context, expires_ms = item
         self._charge(sum(map(len, payloads)) + len(context))
         result = self._results[index].get
         result.context = context
         if payloads:
-            result.found = True
+            result.found, result.expires_ms = True, expires_ms
             result.values.extend(payloads)
 
     def set_receipt(self, index: int, kind: str, receipt: WriteReceipt) -> None:
