@@ -76,7 +76,7 @@ class Installation:
         paths = [str(site)]
         if missing:
             paths.append(str(directory / "downloaded"))
-            _install(directory / "downloaded", *missing)
+            _install(directory / "downloaded", "--constraint", ROOT / "requirements.lock", *missing)
         (packages / "wheel.pth").write_text(f"import sys; sys.path[:0] = {paths!r}\n")
 
     def command(self, script: str, *arguments: str) -> list[str]:

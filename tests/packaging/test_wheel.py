@@ -50,7 +50,7 @@ PACKAGES = {
     "ion": ["dynamo_ddb"],
     "node": ["dynamo", "dynamo_node", "dynamo_protos"],
     "parquet": ["dynamo_client"],
-    "peers": ["aetcd", "aiobotocore", "cassandra", "redis", "dynamo_bench"],
+    "peers": ["aetcd", "cassandra", "moto.server", "redis", "dynamo_bench"],
     "shop": ["dynamo_shop"],
     "stripe": ["stripe"],
     "tracing": ["dynamo_client"],

@@ -30,6 +30,9 @@ from dynamo_bench.performance.other_stores.comparison import (
     open_all,
 )
 from dynamo_bench.performance.other_stores.report import build_json, build_tables, render_page
+from dynamo_client import connect
+from dynamo_ddb.gateway import Listener, running_gateway
+from dynamo_node import LocalCluster
 
 PLAN = StoreComparisonPlan(rounds=2, seconds=0.001, keys=6, value_bytes=10, in_flight=2, settle_s=0)
 
@@ -242,50 +245,24 @@ async def test_cassandra_driver_errors_propagate() -> None:
         await asyncio.wait_for(cassandra.wrap_future(Response(PermissionError())), 5)
 
 
-class FakeDynamoDb:
-    """A fake DynamoDB whose table becomes active on the second poll."""
-
-    def __init__(self) -> None:
-        self.polls, self.tables = 0, list[str]()
-        self.items: dict[bytes, Any] = {}
-
-    async def __aenter__(self) -> "FakeDynamoDb":
-        return self
-
-    async def __aexit__(self, *_: object) -> None:
-        self.tables.clear()
-
-    async def list_tables(self) -> dict[str, Any]:
-        return {"TableNames": self.tables}
-
-    async def create_table(self, **request: Any) -> None:
-        self.tables.append(request["TableName"])
-
-    async def describe_table(self, **_: str) -> dict[str, Any]:
-        self.polls += 1
-        return {"Table": {"TableStatus": "ACTIVE" if self.polls > 1 else "CREATING"}}
-
-    async def put_item(self, **request: Any) -> None:
-        self.items[request["Item"]["key"]["B"]] = request["Item"]
-
-    async def get_item(self, **request: Any) -> Any:
-        assert request["ConsistentRead"]
-        return self.items[request["Key"]["key"]["B"]]
-
-
-async def test_dynamodb_uses_consistent_reads(
+@pytest.mark.slow
+async def test_dynamodb_signs_requests_that_a_gateway_accepts(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
-    endpoint = FakeDynamoDb()
-    session = SimpleNamespace(create_client=lambda *_, **__: endpoint)
-    modules = {
-        "aiobotocore.session": SimpleNamespace(get_session=lambda: session),
-        "aiobotocore.config": SimpleNamespace(AioConfig=dict),
-    }
-    monkeypatch.setattr(dynamodb, "import_client", modules.__getitem__)
     async with AsyncExitStack() as stack:
-        store = await dynamodb.open_store(
-            stack, AdapterOptions(tmp_path, 1, dynamodb="http://here")
-        )
+        cluster = await stack.enter_async_context(LocalCluster(1, secure=True))
+        db = await stack.enter_async_context(connect(cluster.seeds, tls=cluster.tls))
+        gateway = await stack.enter_async_context(running_gateway(db, Listener()))
+        await db.security.create_role("admins")
+        await db.security.grant("admins", "admin", "*")
+        await db.security.create_user("bench", roles=["admins"])
+        key = await db.security.create_key("bench")
+        options = AdapterOptions(tmp_path, 1, dynamodb=gateway.endpoint)
+        monkeypatch.setenv("AWS_ACCESS_KEY_ID", key.id)
+        monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", "wrong")
+        with pytest.raises(ConnectionError, match="InvalidSignature"):
+            await dynamodb.open_store(stack, options)
+        monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", key.secret)
+        store = await dynamodb.open_store(stack, options)
         await store.put(b"k", b"v")
-        assert await store.get(b"k") == {"key": {"B": b"k"}, "value": {"B": b"v"}}
+        assert await store.get(b"k") == {"Item": {"key": {"B": "aw=="}, "value": {"B": "dg=="}}}
