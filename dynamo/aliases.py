@@ -3,9 +3,12 @@
 import sys
 from functools import partial
 from importlib import import_module
-from importlib.abc import Loader
 from importlib.machinery import ModuleSpec
 from types import ModuleType
+from typing import TYPE_CHECKING, cast
+
+if TYPE_CHECKING:
+    from importlib.abc import Loader
 
 _TRANSFER_MODULES = [
     "csv_format",
@@ -106,13 +109,19 @@ RENAMED = {
 """Released names in those modules, and their present names."""
 
 
-class AliasImporter(Loader):
-    """Import a released path as a module that forwards attribute lookups to its replacement."""
+class AliasImporter:
+    """Import a released path as a module that forwards attribute lookups to its replacement.
+
+    It does not extend `importlib.abc.Loader`, whose module is slow to import.
+    """
 
     def find_spec(self, name: str, path: object, target: object = None) -> ModuleSpec | None:
         if name in _MOVED_PACKAGES:
             return ModuleSpec(name, None, is_package=True)
-        return ModuleSpec(name, self) if name in MOVED_MODULES else None
+        return ModuleSpec(name, cast("Loader", self)) if name in MOVED_MODULES else None
+
+    def create_module(self, spec: ModuleSpec) -> None:
+        """Let Python create an ordinary module."""
 
     def exec_module(self, module: ModuleType) -> None:
         target = import_module(MOVED_MODULES[module.__name__])

@@ -23,19 +23,34 @@ from dynamo.limits import (
     check_choice,
     check_integer,
     check_name,
+    check_unique,
 )
-from dynamo.model.keys import TABLE_ID_MAX
-from dynamo.model.placements import REGIONS_MAX, Placement
+from dynamo.model.placements import REGIONS_MAX
+from dynamo.model.table_config import (
+    N_LIMIT,
+    STRONG_IS_GLOBAL,
+    CodecName,
+    Compression,
+    ConflictRule,
+    QuorumScope,
+    TableConfig,
+    format_regions,
+    parse_count,
+    parse_regions,
+)
 from dynamo.model.types import NodeId, TableId
 from dynamo.model.workers import WORKERS_MAX, index_of, name_worker, node_of
 from dynamo.util.addresses import format_address
-from dynamo.util.durations import duration_ms
 
 __all__ = [
     "LOCAL_ID",
     "NODES_MAX",
+    "N_LIMIT",
     "PRESETS",
+    "STRONG_IS_GLOBAL",
     "ClusterConfig",
+    "CodecName",
+    "Compression",
     "ConfigError",
     "ConflictRule",
     "ConsoleConfig",
@@ -43,18 +58,17 @@ __all__ = [
     "Limits",
     "NodeConfig",
     "NodeLimits",
+    "QuorumScope",
     "SecurityConfig",
     "Shaping",
     "TableConfig",
     "Timing",
     "TlsConfig",
     "builtin",
+    "format_regions",
+    "parse_regions",
 ]
 
-ConflictRule = Literal["siblings", "lww", "crdt", "strong"]
-Compression = Literal["none", "zstd"]
-CodecName = Literal["msgpack", "json", "raw"]
-QuorumScope = Literal["local", "global"]
 Durability = Literal["fsync", "interval", "memory"]
 WorkerCount = int | Literal["auto"]
 
@@ -67,185 +81,12 @@ NODES_MAX = 100
 PARTITIONS_MAX = 1 << 16
 """Item keys hold a partition in two bytes."""
 
-N_LIMIT = 32
-"""The most replicas in one region: more only make every write slower."""
-
 WORKER_DIRECTORY = "worker-"
 """Followed by its number, the directory of a further worker within that of its node."""
 
 HASH = "mmh3-x64-128"
 
-STRONG_IS_GLOBAL = "a strong or transactional table always has a global quorum; omit quorum=local"
-
 _CLUSTER_ID = re.compile(r"[0-9a-f]{16,64}")
-
-
-@dataclass(frozen=True)
-class TableConfig:
-    """A table's replication, quorums and conflict resolution."""
-
-    name: str
-    id: TableId
-    """Part of every stored key: never change or reuse it. In cluster.yml it defaults to the table's
-    position, counting from 1."""
-    n: int = 3
-    """Replicas, at most the number of nodes. Raising it tolerates more lost disks and costs space
-    and traffic."""
-    r: int = 2
-    """Read quorum, at most N. Raising it makes reads fresher, slower and less available."""
-    w: int = 2
-    """Write quorum, at most N; a write survives the loss of W-1 disks. Raising it makes writes
-    slower and less available. Read and write quorums overlap when R + W > N."""
-    conflict_rule: ConflictRule = "siblings"
-    """`siblings` keeps concurrent writes until a client merges them; `lww` keeps the latest; `crdt`
-    merges counters, sets and maps; `strong` decides each write by a majority of the N owners and
-    ignores R, W and `sloppy`."""
-    sloppy: bool = True
-    """Use fallback nodes when owners are unreachable. False means strict quorums."""
-    value_bytes_max: int | None = None
-    """Lowers `limits.value_bytes_max` for this table."""
-    siblings_max: int | None = None
-    """Lowers `limits.siblings_max` for this table."""
-    ttl: str | None = None
-    """Default time to live after a put or touch, such as `90s`, `15m`, `12h` or `30d`. If unset,
-    values do not expire."""
-    compression: Compression = "none"
-    """`zstd` compresses each item on disk, which saves space on text and costs CPU time on reads.
-    After a change, `dynamo compact` converts the existing items."""
-    regions: tuple[tuple[str, int], ...] = ()
-    """Replicas by region, such as `{eu: 3, us: 3}`; it replaces `n`. The first region is the
-    table's home. By default, a table is kept in one region."""
-    quorum: QuorumScope = "local"
-    """`local` applies R and W within the caller's region and replicates to the others afterwards;
-    each region needs the same number of replicas. `global` reads and writes a strict majority of
-    all replicas, and ignores R, W and `sloppy`. Strong tables are always global."""
-    codec: CodecName | None = None
-    """`msgpack`, `json` or `raw`: the encoding of the values, which clients, the CLI and the
-    console then use. Changing it converts nothing. If unset, each client chooses."""
-
-    def __post_init__(self) -> None:
-        if self.regions != ():
-            self._apply_regions()
-        self.validate()
-        if self.is_strong:
-            for letter in "rw":
-                object.__setattr__(self, letter, self.n // 2 + 1)
-
-    def _apply_regions(self) -> None:
-        """Derive N: the replicas of one region, or of all if the table is global."""
-        regions = parse_regions(f"tables.{self.name}.regions", self.regions)
-        object.__setattr__(self, "regions", regions)
-        if not regions:
-            return
-        counts = [count for _, count in regions]
-        derived: dict[str, object] = {"n": counts[0]}
-        if self.is_global:
-            majority = sum(counts) // 2 + 1
-            derived = {"n": sum(counts), "r": majority, "w": majority}
-            derived |= {} if self.is_strong else {"sloppy": False}
-        elif len(set(counts)) > 1:
-            raise ConfigError(
-                f"tables.{self.name}.regions",
-                f"{format_regions(regions)} has unequal counts, but R and W apply in each region; "
-                "give each the same number, or set quorum to global",
-            )
-        for name, value in derived.items():
-            object.__setattr__(self, name, value)
-
-    @cached_property
-    def is_global(self) -> bool:
-        """Whether its quorums are majorities of the owners in all regions."""
-        return self.conflict_rule == "strong" or self.quorum == "global"
-
-    @property
-    def is_settling(self) -> bool:
-        """Whether it was altered and its owners are not yet in sync."""
-        return False
-
-    # The tables of an epoch override these placements (dynamo.model.effective_tables).
-
-    @cached_property
-    def placement(self) -> Placement:
-        """All owners, in every region. Repair and garbage collection use them."""
-        return self.n
-
-    @cached_property
-    def serving(self) -> Placement:
-        """The N owners among which this region's requests find their quorum."""
-        return self.n
-
-    @cached_property
-    def established(self) -> Placement:
-        """The serving owners that a transition neither adds nor removes."""
-        return self.n
-
-    @cached_property
-    def sides(self) -> tuple[Placement, Placement]:
-        """All owners before and after a transition; the same if there is none."""
-        return self.n, self.n
-
-    @cached_property
-    def quorum_groups(self) -> tuple[Placement, ...]:
-        """The sets of owners that acknowledge writes on their own: one per region if local."""
-        return (self.n,)
-
-    @cached_property
-    def is_strong(self) -> bool:
-        """Whether its items are linearizable registers (dynamo.strong)."""
-        return self.conflict_rule == "strong"
-
-    @cached_property
-    def extra(self) -> int:
-        """Responses needed in addition to R and W while N changes (dynamo.model.schema)."""
-        return 0
-
-    @property
-    def w_least(self) -> int:
-        """The minimum number of owners that hold an acknowledged write."""
-        return self.w
-
-    @property
-    def r_overlapping(self) -> int:
-        """The smallest R that overlaps every write quorum."""
-        return max(self.n - self.w_least + 1 - self.extra, 1)
-
-    def validate(self) -> None:
-        """Raise ConfigError unless 1 <= R, W <= N and every field is legal."""
-        path = f"tables.{self.name}"
-        check_name(path, self.name)
-        check_integer(f"{path}.id", self.id, 1, TABLE_ID_MAX)
-        for letter in "nrw":
-            check_integer(f"{path}.{letter}", getattr(self, letter), 1)
-        if self.r > self.n:
-            raise ConfigError(f"{path}.r", f"R={self.r} is above N={self.n}; lower R or raise N")
-        if self.w > self.n:
-            raise ConfigError(f"{path}.w", f"W={self.w} is above N={self.n}; lower W or raise N")
-        check_choice(f"{path}.conflict_rule", self.conflict_rule, get_args(ConflictRule))
-        check_boolean(f"{path}.sloppy", self.sloppy)
-        check_choice(f"{path}.compression", self.compression, get_args(Compression))
-        check_choice(f"{path}.quorum", self.quorum, get_args(QuorumScope))
-        if self.quorum == "global" and not self.regions:
-            raise ConfigError(f"{path}.quorum", "global needs `regions`, such as {eu: 2, us: 2}")
-        for name in ("value_bytes_max", "siblings_max"):
-            if getattr(self, name) is not None:
-                check_integer(f"{path}.{name}", getattr(self, name), 1)
-        if self.codec is not None:
-            check_choice(f"{path}.codec", self.codec, get_args(CodecName))
-            if self.conflict_rule == "crdt":
-                raise ConfigError(f"{path}.codec", "a CRDT table has no plain values; omit it")
-        if self.ttl is not None:
-            self._validate_ttl(f"{path}.ttl", self.ttl)
-
-    def _validate_ttl(self, path: str, ttl: str) -> None:
-        try:
-            duration_ms(ttl)
-        except ValueError as error:
-            raise ConfigError(path, str(error)) from None
-
-    @cached_property
-    def ttl_ms(self) -> int:
-        """The TTL in milliseconds, or 0 for no expiry."""
-        return 0 if self.ttl is None else duration_ms(self.ttl)
 
 
 @dataclass(frozen=True)
@@ -606,7 +447,7 @@ class ClusterConfig:
     def _validate_nodes(self) -> None:
         if not self.nodes:
             raise ConfigError("nodes", "a cluster needs at least one node")
-        _check_unique("name", ((f"nodes.{node.name}", node.name) for node in self.nodes))
+        check_unique("name", ((f"nodes.{node.name}", node.name) for node in self.nodes))
         taken: dict[tuple[str, str, int], str] = {}
         for node in self.nodes:
             path = f"nodes.{node.name}"
@@ -633,11 +474,11 @@ class ClusterConfig:
                     f"{node.limits.memory_table_bytes_max} is below 2 x record_bytes_max="
                     f"{self.limits.record_bytes_max}; raise it to fit the largest record",
                 )
-        _check_unique("address", ((f"nodes.{node.name}.port", node.seed) for node in self.nodes))
+        check_unique("address", ((f"nodes.{node.name}.port", node.seed) for node in self.nodes))
 
     def _validate_tables(self) -> None:
-        _check_unique("name", ((f"tables.{table.name}", table.name) for table in self.tables))
-        _check_unique("id", ((f"tables.{table.name}.id", table.id) for table in self.tables))
+        check_unique("name", ((f"tables.{table.name}", table.name) for table in self.tables))
+        check_unique("id", ((f"tables.{table.name}.id", table.id) for table in self.tables))
         data_nodes = sum(node.weight > 0 for node in self.nodes)
         for table in self.tables:
             path = f"tables.{table.name}"
@@ -721,7 +562,7 @@ def parse_workers(path: str, text: str) -> WorkerCount:
     """Parse a number of workers, or `auto`. Raises ConfigError."""
     if text == "auto":
         return "auto"
-    _check_workers(path, _as_count(text))
+    _check_workers(path, parse_count(text))
     return int(text)
 
 
@@ -735,37 +576,10 @@ def parse_region_names(path: str, value: str | Sequence[str]) -> tuple[str, ...]
     names = [name.strip() for name in value.split(",")] if isinstance(value, str) else value
     for name in names:
         check_name(path, name)
-    _check_unique("region", ((path, name) for name in names))
+    check_unique("region", ((path, name) for name in names))
     if len(names) > REGIONS_MAX:
         raise ConfigError(path, f"{len(names)} regions are more than {REGIONS_MAX}; use fewer")
     return tuple(names)
-
-
-def parse_regions(path: str, value: object) -> tuple[tuple[str, int], ...]:
-    """Parse replicas by region: a mapping, pairs, or text such as `eu:3,us:3`.
-
-    Raises ConfigError.
-    """
-    entries: object = value
-    if isinstance(value, str):
-        parts = [part.partition(":") for part in value.split(",")]
-        entries = [(name.strip(), _as_count(count)) for name, _, count in parts]
-    elif isinstance(value, Mapping):
-        entries = list(value.items())
-    if not isinstance(entries, list | tuple) or not all(
-        isinstance(entry, list | tuple) and len(entry) == 2 and entry[1] != "" for entry in entries
-    ):
-        raise ConfigError(path, f"{value!r:.200} must give replicas by region, such as eu:3,us:3")
-    for name, count in entries:
-        check_name(path, name)
-        check_integer(f"{path}.{name}", count, 1, N_LIMIT)
-    _check_unique("region", ((path, name) for name, _ in entries))
-    return tuple((name, count) for name, count in entries)
-
-
-def format_regions(regions: Iterable[tuple[str, int]]) -> str:
-    """Return replicas by region as `parse_regions` reads them."""
-    return ",".join(f"{name}:{count}" for name, count in regions)
 
 
 def check_table_regions(
@@ -789,11 +603,6 @@ def _in_first(regions: tuple[str, ...], n: int) -> tuple[tuple[str, int], ...]:
     return tuple((name, n) for name in regions[:1])
 
 
-def _as_count(text: str) -> int | str:
-    text = text.strip()
-    return int(text) if text.isascii() and text.isdigit() and len(text) < 10 else text
-
-
 def check_cluster_id(id: object, path: str = "cluster.id") -> None:
     """Raise ConfigError unless `id` is 16 to 64 hex digits or the template's `local`."""
     if id != LOCAL_ID and not (isinstance(id, str) and _CLUSTER_ID.fullmatch(id)):
@@ -807,11 +616,3 @@ def check_cluster_id(id: object, path: str = "cluster.id") -> None:
 def _check_number(path: str, value: object, maximum: int) -> None:
     if isinstance(value, bool) or not isinstance(value, int | float) or not 0 <= value <= maximum:
         raise ConfigError(path, f"{value!r} must be a number from 0 to {maximum}")
-
-
-def _check_unique(what: str, values: Iterable[tuple[str, object]]) -> None:
-    seen: set[object] = set()
-    for path, value in values:
-        if value in seen:
-            raise ConfigError(path, f"duplicate {what} {value}; choose a unique one")
-        seen.add(value)

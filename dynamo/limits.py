@@ -7,6 +7,7 @@ Field docstrings generate docs/reference/configuration.md.
 import re
 from collections.abc import Iterable
 from dataclasses import dataclass, fields, replace
+from typing import Final
 
 KIB = 1024
 MIB = 1024 * KIB
@@ -16,6 +17,8 @@ _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,62}")
 SHIPMENT_LINGER_MS = 20.0
 """How long a write waits for others to share its shipment. Raising it adds to the lag; lowering it
 takes more messages."""
+LARGE_WRITE_BYTES: Final = 4096
+"""Smaller writes bypass a node's write window; the limits on operations in flight bound them."""
 TICK_MS = 5.0
 """A node's timers fire up to this late. Lowering it causes more wake-ups under load."""
 
@@ -315,3 +318,11 @@ TEST = replace(
 
 PRESETS: dict[str, Timing] = {"lan": LAN, "wan": WAN, "local": LOCAL, "test": TEST}
 """`lan`: one data centre. `wan`: distant zones. `local`: one machine. `test`: short timeouts."""
+
+
+def check_unique(what: str, values: Iterable[tuple[str, object]]) -> None:
+    seen: set[object] = set()
+    for path, value in values:
+        if value in seen:
+            raise ConfigError(path, f"duplicate {what} {value}; choose a unique one")
+        seen.add(value)

@@ -84,7 +84,8 @@ def generate() -> dict[Path, str]:
 
 def _read_exports(package: ModuleType) -> Iterator[tuple[str, str]]:
     """Yield each name of `__all__` with the module that it is imported from; functions first."""
-    imports = [node for node in _parse(package.__name__).body if isinstance(node, ast.ImportFrom)]
+    nodes = ast.walk(_parse(package.__name__))
+    imports = [node for node in nodes if isinstance(node, ast.ImportFrom)]
     modules = {alias.name: node.module or "" for node in imports for alias in node.names}
 
     def rank(name: str) -> tuple[bool, bool, bool, str]:
@@ -202,7 +203,8 @@ def _format_row(*cells: str) -> str:
 def _unparse(annotation: ast.expr | None) -> str:
     if isinstance(annotation, ast.Constant):
         return str(annotation.value)  # a forward reference, or None
-    return ast.unparse(annotation) if annotation else ""
+    text = ast.unparse(annotation) if annotation else ""
+    return text if "Literal" in text else text.replace("'", "")
 
 
 def _is_public(name: str) -> bool:

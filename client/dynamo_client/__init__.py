@@ -6,6 +6,8 @@ async with connect("127.0.0.1:7400") as db:
     await cart.put("alice", [*(item.value if item.found else []), "apples"], item.context)
 """
 
+from typing import TYPE_CHECKING
+
 from dynamo.errors import (
     AccessDenied,
     CorruptData,
@@ -42,19 +44,9 @@ from dynamo.transactions.errors import (
     TransactionConflict,
     UnknownIndex,
 )
-from dynamo.transactions.schema import (
-    Composite,
-    Field,
-    Index,
-    LogInfo,
-    TableInfo,
-    TableRegions,
-    TableSpec,
-    encode_number,
-)
-from dynamo.transactions.values import KEEP, LogPage, LogRecord, Record, Written
 from dynamo.wire.tls import Tls
 from dynamo_client._requests.batch.operations import Write
+from dynamo_client._runtime.lazy_exports import export_lazily
 from dynamo_client.codecs import JSON, MSGPACK, RAW, Codec
 from dynamo_client.database import Database, connect
 from dynamo_client.errors import (
@@ -67,8 +59,6 @@ from dynamo_client.errors import (
     Siblings,
 )
 from dynamo_client.item import Entry, Item
-from dynamo_client.lazy.client import Client
-from dynamo_client.security import Security
 from dynamo_client.session import Session
 from dynamo_client.streams.changes import Change, Changes
 from dynamo_client.streams.entries import Entries
@@ -77,10 +67,41 @@ from dynamo_client.streams.strong_changes import StrongChange
 from dynamo_client.streams.strong_entries import StrongEntry
 from dynamo_client.strong import Conflict, StrongItem, StrongTable, StrongWrite
 from dynamo_client.table import Table
-from dynamo_client.transactions.manager import Transactions
-from dynamo_client.transactions.optimistic import Action, Transaction
-from dynamo_client.transactions.table import Records, TransactionalTable
-from dynamo_client.typed_values import typed
+
+if TYPE_CHECKING:
+    from dynamo.transactions.schema import (
+        Composite,
+        Field,
+        Index,
+        LogInfo,
+        TableInfo,
+        TableRegions,
+        TableSpec,
+        encode_number,
+    )
+    from dynamo.transactions.values import KEEP, LogPage, LogRecord, Record, Written
+    from dynamo_client.lazy.client import Client
+    from dynamo_client.security import Security
+    from dynamo_client.transactions.manager import Transactions
+    from dynamo_client.transactions.optimistic import Action, Transaction
+    from dynamo_client.transactions.table import Records, TransactionalTable
+    from dynamo_client.typed_values import typed
+
+export_lazily(
+    __name__,
+    {
+        "dynamo.transactions.schema": (
+            "Composite Field Index LogInfo TableInfo TableRegions TableSpec encode_number"
+        ),
+        "dynamo.transactions.values": "KEEP LogPage LogRecord Record Written",
+        "dynamo_client.lazy.client": "Client",
+        "dynamo_client.security": "Security",
+        "dynamo_client.transactions.manager": "Transactions",
+        "dynamo_client.transactions.optimistic": "Action Transaction",
+        "dynamo_client.transactions.table": "Records TransactionalTable",
+        "dynamo_client.typed_values": "typed",
+    },
+)
 
 __all__ = [
     "JSON",

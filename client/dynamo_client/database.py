@@ -3,6 +3,9 @@
 async with connect("127.0.0.1:7400") as db:
     cart = db.table("cart")
     context = await cart.put("alice", ["apples"])
+
+Methods import what reads and writes do not need, such as the transaction engine, so that programs
+start quickly. tests/architecture/test_client_imports.py lists those modules.
 """
 
 import asyncio
@@ -11,13 +14,10 @@ import time
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import AsyncExitStack
 from types import TracebackType
-from typing import Any, Literal, TypeVar, overload
+from typing import TYPE_CHECKING, Any, Literal, TypeVar, overload
 
 from dynamo.codecs.codec import MaybeV, V
-from dynamo.config import NodeConfig, TableConfig
 from dynamo.errors import Code, Failure, InvalidRequest, Unavailable
-from dynamo.messages.anti_entropy import ANTI_ENTROPY_REQUEST
-from dynamo.messages.diagnostics import REGIONAL_STATUS_REQUEST
 from dynamo.messages.kv import STATUS_REQUEST, STATUS_RESPONSE
 from dynamo.messages.membership import (
     ADD_REGION,
@@ -27,8 +27,8 @@ from dynamo.messages.membership import (
     AdminResponse,
 )
 from dynamo.model.system_tables import CATALOG, ITEMS_PREFIX, holds_rows
+from dynamo.model.table_config import TableConfig
 from dynamo.model.types import NodeId
-from dynamo.operations.load.summary import LoadReport
 from dynamo.records.operation_token import decode_operation
 from dynamo.ring import Ring
 from dynamo.security.access_keys import AccessKey
@@ -44,11 +44,10 @@ from dynamo_client._cluster.failover import RegionMonitor
 from dynamo_client._cluster.regions import Regions, parse_regions
 from dynamo_client._cluster.router import Router
 from dynamo_client._cluster.seeds import Seed, parse_seeds
-from dynamo_client._cluster.statuses import find_active_protocol
 from dynamo_client._cluster.table_lookup import TableLookup
 from dynamo_client._cluster.urls import find_url
 from dynamo_client._cluster.view import View
-from dynamo_client._requests import admin, load
+from dynamo_client._requests import admin
 from dynamo_client._requests.arguments import as_timeout_ms
 from dynamo_client._requests.batch.operations import BatchOperations
 from dynamo_client._requests.codec_checks import check_codec, name_format
@@ -60,14 +59,16 @@ from dynamo_client._runtime.forks import ForkGuard
 from dynamo_client.codecs import CODECS, MSGPACK, Codec
 from dynamo_client.errors import FORKED, OTHER_LOOP, Closed
 from dynamo_client.merging import Merge, check_merge
-from dynamo_client.security import Security
 from dynamo_client.session import Session
 from dynamo_client.strong import StrongTable, strong_outcome
 from dynamo_client.table import InternalTable, Table
-from dynamo_client.transactions.cluster_store import ClusterStore
-from dynamo_client.transactions.manager import Transactions
-from dynamo_client.transactions.node_transport import NodeTransport
-from dynamo_client.transactions.optimistic import Transaction
+
+if TYPE_CHECKING:
+    from dynamo.config import NodeConfig
+    from dynamo.operations.load.summary import LoadReport
+    from dynamo_client.security import Security
+    from dynamo_client.transactions.manager import Transactions
+    from dynamo_client.transactions.optimistic import Transaction
 
 T = TypeVar("T")
 
@@ -212,15 +213,21 @@ class Database:
         return self._require_router().regions.current or None
 
     @property
-    def security(self) -> Security:
+    def security(self) -> "Security":
         """Users, roles, access keys, rate limits and the audit log."""
+        from dynamo_client.security import Security
+
         return Security(self, self._require_router())
 
     @property
-    def transactions(self) -> Transactions:
+    def transactions(self) -> "Transactions":
         """Tables with multi-item transactions, secondary indexes and a change log."""
         router = self._require_router()
         if self._transactions is None:
+            from dynamo_client.transactions.cluster_store import ClusterStore
+            from dynamo_client.transactions.manager import Transactions
+            from dynamo_client.transactions.node_transport import NodeTransport
+
             assert self._operations is not None, "the database is open"
             store = ClusterStore(self, router, self._operations, self._lookup)
             transport = NodeTransport(router, has_tls=self._tls is not None)
@@ -229,7 +236,7 @@ class Database:
         return self._transactions
 
     async def transact(
-        self, fn: Callable[[Transaction], Awaitable[T]], *, timeout_ms: float | None = None
+        self, fn: Callable[["Transaction"], Awaitable[T]], *, timeout_ms: float | None = None
     ) -> T:
         """Run `fn` as a serializable transaction; see `Transactions.transact`."""
         return await self.transactions.transact(fn, timeout_ms=timeout_ms)
@@ -356,6 +363,8 @@ class Database:
         "nodes": {name: {"address": …, "state": "serving" | "full" | "rebuilding" | "restoring" |
         "unreachable", …}}}
         """
+        from dynamo.messages.diagnostics import REGIONAL_STATUS_REQUEST
+
         preferred = self._require_router().regions.rank(self.view())[:1]
         kind = REGIONAL_STATUS_REQUEST if preferred else STATUS_REQUEST
         nodes = await self._request_all(kind, timeout_ms, *preferred)
@@ -373,27 +382,33 @@ class Database:
 
         It rises with `dynamo upgrade finalize`.
         """
+        from dynamo_client._cluster.statuses import find_active_protocol
+
         return find_active_protocol((await self.status(timeout_ms=timeout_ms))["nodes"])
 
     async def load_report(
         self, table: str | None = None, *, seconds: int = 10, wait_s: float | None = 3.0
-    ) -> LoadReport:
+    ) -> "LoadReport":
         """Return the load of the last 2 to 60 `seconds`, by table, key and client.
 
         It covers one `table`, or all that the user may read. The nodes count the stored items on
         request; after `wait_s` their figures are extrapolated, and None starts no count. Raises
         UnknownTable, PermissionDenied, or Unavailable if no member answers.
         """
+        from dynamo_client._requests import load
+
         return await load.fetch_load(self._router_for_request(), self.ask, table, seconds, wait_s)
 
     async def configure_log(
         self, *, level: str | None = None, slow_ms: int | None = None, node: str | None = None
-    ) -> LoadReport:
+    ) -> "LoadReport":
         """Set the log `level`, or the duration from which a request is slow, until a restart.
 
         It applies to one `node` with its workers, or to all. The result has only `members` and
         `missing`. Raises InvalidRequest, PermissionDenied, or Unavailable if no member answers.
         """
+        from dynamo_client._requests import load
+
         return await load.configure_log(self._router_for_request(), self.ask, level, slow_ms, node)
 
     async def repair(self, *, timeout_ms: float | None = None) -> dict[str, Any]:
@@ -402,6 +417,8 @@ class Database:
         Returns `{node: {"in_sync": {peer: {"trees": …, "in_sync": …}}}}`; poll `status` for
         progress. An unreachable node has `state` and `reason` instead.
         """
+        from dynamo.messages.anti_entropy import ANTI_ENTROPY_REQUEST
+
         return await self._request_all(ANTI_ENTROPY_REQUEST, timeout_ms)
 
     async def change_members(
@@ -427,7 +444,7 @@ class Database:
         return await change_regions(self._router_for_request(), INIT_REGION, (name,), timeout_ms)
 
     async def add_region(
-        self, name: str, nodes: Iterable[NodeConfig], *, timeout_ms: float = 5000
+        self, name: str, nodes: Iterable["NodeConfig"], *, timeout_ms: float = 5000
     ) -> str:
         """Add a region of nodes that wait to join. They are members once `target()` is None."""
         fields = (name, *describe_nodes(name, nodes))

@@ -8,8 +8,8 @@ from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any, TypeAlias
 
 from dynamo.codecs.codec import V
-from dynamo.config import TableConfig
 from dynamo.errors import InvalidRequest
+from dynamo.model.table_config import TableConfig
 from dynamo_client._requests.callbacks import call_and_await
 from dynamo_client.item import Item
 

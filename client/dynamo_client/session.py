@@ -16,11 +16,11 @@ from functools import partial
 from typing import Any, TypeAlias, overload
 
 from dynamo.codecs.codec import MaybeV, V
-from dynamo.config import TableConfig
 from dynamo.errors import InvalidRequest
 from dynamo.messages.query import QueryResponse
 from dynamo.messages.stream import WatchResponse
 from dynamo.model.ranges import KeyRange, RangeScan
+from dynamo.model.table_config import TableConfig
 from dynamo.model.types import ItemKey, NodeId
 from dynamo.operations.scheduler import AsyncioScheduler
 from dynamo.operations.session_reads import catch_up, catch_up_batch, wait_for_writes

@@ -10,7 +10,6 @@ from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from typing import Any, Final, NamedTuple
 from uuid import UUID
-from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 
 from msgpack import ExtType
 
@@ -73,6 +72,8 @@ def unpack_extension(code: int, data: bytes) -> object:
 
 
 def _format_datetime(value: datetime) -> str:
+    from zoneinfo import ZoneInfo  # imported late: it would slow every client's start
+
     zone = value.tzinfo
     suffix = f"[{zone.key}]" if isinstance(zone, ZoneInfo) and zone.key else ""
     return datetime.isoformat(value) + suffix
@@ -84,6 +85,8 @@ def _parse_datetime(text: str) -> datetime:
     value = datetime.fromisoformat(moment)
     if not zone_name:
         return value
+    from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
+
     try:
         zone = ZoneInfo(zone_name)
     except (ZoneInfoNotFoundError, OSError):

@@ -20,6 +20,7 @@ from dynamo.coordination.item_requests import BATCHES
 from dynamo.coordination.writes.grouped import COALESCED_MIN
 from dynamo.errors import ProtocolViolation
 from dynamo.kernel.wiring import Components, EpochContext
+from dynamo.messages import topics  # noqa: F401 (declares every message)
 from dynamo.messages.diagnostics import RegionalStatusRequest
 from dynamo.messages.events import (
     Ack,

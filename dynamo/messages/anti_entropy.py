@@ -13,6 +13,7 @@ from typing import Any, NamedTuple, TypeAlias
 
 from dynamo.merkle.sketch import KEY_BYTES_MAX, SUMS
 from dynamo.merkle.tree import CHILDREN_BYTES, LEAVES, NODES
+from dynamo.messages.floors import NODES_AT_ONCE_MAX, Floor, are_floors
 from dynamo.messages.permissions import CLUSTER_ADMIN
 from dynamo.messages.registry import declare
 from dynamo.messages.validation import (
@@ -21,8 +22,6 @@ from dynamo.messages.validation import (
 )
 from dynamo.model.types import Actor, ItemKey, PartitionId
 
-NODES_AT_ONCE_MAX = 256
-"""Tree nodes per message. Raising it: fewer messages; lowering it: shorter event loop pauses."""
 KEYS_AT_ONCE_MAX = 256
 """Keys per ReadItems. Records that do not fit in one page are requested again."""
 
@@ -36,8 +35,6 @@ TreeNode: TypeAlias = tuple[PartitionId, int, int, int]
 Children: TypeAlias = tuple[PartitionId, int, int, bytes]
 """Partition, N, tree node index, child hashes. The hashes are empty for a leaf, for an unknown
 tree, and when only the GC watermarks differ."""
-Floor: TypeAlias = tuple[PartitionId, int, int]
-"""A GC watermark: partition, N, the latest operation stamp of any collected tombstone."""
 StableVectorEntry: TypeAlias = tuple[PartitionId, int, int, dict[Actor, int], dict[Actor, int]]
 """Partition, N, root hash (0 if unknown or unequal), the version vector up to which all dots were
 received, and the durable part of that vector."""
@@ -56,17 +53,6 @@ def _is_tree_node(node: object) -> bool:
         and tuple(map(type, node[:3])) == (int, int, int)
         and 0 <= node[0] < 1 << 16
         and 0 <= node[2] < NODES
-    )
-
-
-def are_floors(floors: tuple[Any, ...]) -> bool:
-    """Check a bounded tuple of `Floor` values."""
-    return len(floors) <= NODES_AT_ONCE_MAX and all(
-        type(floor) is tuple
-        and tuple(map(type, floor)) == (int, int, int)
-        and 0 <= floor[0] < 1 << 16
-        and 0 <= floor[2] < 1 << 64
-        for floor in floors
     )
 
 

@@ -10,7 +10,7 @@ from typing import Any, NamedTuple
 from dynamo.messages.permissions import CLUSTER_ADMIN, READ_CLUSTER, unaudited
 from dynamo.messages.registry import declare
 from dynamo.messages.validation import are_all, are_records
-from dynamo.model.schema import TABLES_MAX
+from dynamo.model.table_config import TABLES_MAX
 from dynamo.model.types import Actor, ItemKey, TableId
 
 NAME_CHARS_MAX = 1024

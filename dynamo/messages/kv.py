@@ -9,7 +9,7 @@ ReplicaScan, RegisterScan ▶ ReplicaPage
 from typing import Any, Final, NamedTuple
 
 from dynamo.errors import Code, Failure
-from dynamo.messages.anti_entropy import Floor, are_floors
+from dynamo.messages.floors import Floor, are_floors
 from dynamo.messages.permissions import (
     ANY_USER,
     CLUSTER_ADMIN,
@@ -28,7 +28,7 @@ from dynamo.messages.validation import (
     check_replica_stored,
 )
 from dynamo.model.keys import ITEM_KEY_BYTES_MIN, TABLE_ID_MAX
-from dynamo.model.schema import TABLES_MAX
+from dynamo.model.table_config import TABLES_MAX
 from dynamo.model.types import ItemKey, NodeId, OperationId, PartitionId, Stamp, TableId
 
 DIGEST_ONLY: Final = b""

@@ -14,11 +14,9 @@ from typing import Any, NamedTuple, TypeAlias
 from dynamo.merkle.tree import CHILDREN_BYTES, LEAVES, NODES
 from dynamo.messages.anti_entropy import (
     KEYS_AT_ONCE_MAX,
-    NODES_AT_ONCE_MAX,
-    Floor,
     TreeNode,
-    are_floors,
 )
+from dynamo.messages.floors import NODES_AT_ONCE_MAX, Floor, are_floors
 from dynamo.messages.registry import declare
 from dynamo.messages.validation import are_all, are_keys, are_records, are_rows
 from dynamo.model.types import Actor, ItemKey, NodeId, PartitionId

@@ -13,7 +13,6 @@ from dataclasses import dataclass, fields, replace
 from functools import cached_property, lru_cache
 from typing import Any
 
-from dynamo.config import TableConfig
 from dynamo.errors import InvalidRequest
 from dynamo.limits import ConfigError
 from dynamo.model.placements import (
@@ -25,6 +24,7 @@ from dynamo.model.placements import (
     restrict,
     unite,
 )
+from dynamo.model.table_config import TableConfig
 
 NO_SLOT = -1
 _INTERNED_MAX = 2048

@@ -17,7 +17,6 @@ from dataclasses import fields, replace
 from functools import lru_cache
 from typing import Any, NamedTuple, TypeAlias
 
-from dynamo.config import TableConfig, format_regions, parse_regions
 from dynamo.errors import InvalidRequest
 from dynamo.limits import ConfigError, Limits
 from dynamo.model.cursors import OldMajorities
@@ -34,11 +33,9 @@ from dynamo.model.keys import TABLE_ID_MAX
 from dynamo.model.placements import Placement, count_majority
 from dynamo.model.restores import NO_RESTORES, Restores
 from dynamo.model.system_tables import map_visible_names
+from dynamo.model.table_config import TABLES_MAX, TableConfig, format_regions, parse_regions
 from dynamo.model.types import TableId
 
-TABLES_MAX = 1024
-"""Tables per cluster. Raising it: each epoch and discovery response grows by about 150 bytes per
-table."""
 FIXED = ("id", "name", "conflict_rule")
 """Immutable fields: data is keyed by the id, clients use the name, and another conflict rule would
 drop values from existing records."""

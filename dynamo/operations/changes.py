@@ -17,13 +17,13 @@ from typing import Generic, NamedTuple, TypeAlias, TypeVar
 import mmh3
 import msgpack
 
-from dynamo.config import TableConfig
 from dynamo.errors import DynamoError, Failure, InvalidContext, Unavailable
 from dynamo.messages.query import PageItem, QueryResponse, strong_item
 from dynamo.messages.stream import WatchResponse
 from dynamo.messages.strong import BallotFields
 from dynamo.messages.versions import VersionsResponse
 from dynamo.model.ranges import KeyRange, RangeScan
+from dynamo.model.table_config import TableConfig
 from dynamo.model.types import ItemKey
 from dynamo.operations.backoff import Backoff
 from dynamo.operations.scheduler import Scheduler

@@ -20,9 +20,9 @@ import mmh3
 import msgpack
 from msgspec.msgpack import Encoder
 
-from dynamo.config import ConflictRule
 from dynamo.errors import CorruptData, InvalidContext
 from dynamo.model.causal_history import COUNTER_INFINITY, NO_GAPS, History
+from dynamo.model.table_config import ConflictRule
 from dynamo.model.types import ItemKey, OperationId
 from dynamo.records.expiry import align_expiries, evaluation_time_ms, live_values
 from dynamo.records.expiry_times import NO_EXPIRIES, Expiries, are_valid_expiries

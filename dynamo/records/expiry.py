@@ -10,9 +10,9 @@ single time. The entries of a CRDT document expire together.
 
 from collections.abc import Set as AbstractSet
 
-from dynamo.config import ConflictRule
 from dynamo.model.causal_history import Dot
 from dynamo.model.hlc import stamp_ms
+from dynamo.model.table_config import ConflictRule
 from dynamo.model.types import OperationId
 from dynamo.records.expiry_times import NEVER
 from dynamo.records.record import (

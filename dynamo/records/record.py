@@ -16,9 +16,9 @@ import struct
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import Final, NamedTuple
 
-from dynamo.config import ConflictRule
 from dynamo.model.causal_history import EMPTY, Dot, History
 from dynamo.model.hlc import LOGICAL_BITS
+from dynamo.model.table_config import ConflictRule
 from dynamo.model.types import Actor, OperationId, Stamp
 from dynamo.records.expiry_times import (
     NO_EXPIRIES,

@@ -12,9 +12,9 @@ from typing import TypeAlias
 
 import msgpack
 
-from dynamo.config import TableConfig
 from dynamo.model.effective_tables import NO_SLOT, RegionalTable
 from dynamo.model.placements import REGIONS_MAX, list_counts
+from dynamo.model.table_config import TableConfig
 
 SKEW_MS = 500
 """How far the session's clock may be behind that of a watermark; the default `skew_ms_max`."""

@@ -15,9 +15,9 @@ from zlib import crc32
 
 import msgpack
 
-from dynamo.config import TableConfig
 from dynamo.errors import Code, Failure, InvalidContext, InvalidRequest
 from dynamo.model.causal_history import EMPTY, History
+from dynamo.model.table_config import TableConfig
 from dynamo.model.types import ItemKey
 from dynamo.records.codec import encode_context, parse_context
 from dynamo.records.record import CausalContext

@@ -14,7 +14,6 @@ from typing import Final, Protocol
 from dynamo.component import OnDurable
 from dynamo.config import TableConfig
 from dynamo.errors import CorruptData
-from dynamo.messages.anti_entropy import Floor
 from dynamo.messages.batch import (
     BYTES_AT_ONCE_TARGET,
     REPLICA_PUTS_STORED,
@@ -24,6 +23,7 @@ from dynamo.messages.batch import (
 )
 from dynamo.messages.events import Ack, Disconnect, Effect, Send, Source
 from dynamo.messages.factories import ack, replica_digest, replica_record, replica_stored, send
+from dynamo.messages.floors import Floor
 from dynamo.messages.kv import (
     DIGEST_ONLY,
     REPLICA_MERGED,

@@ -22,9 +22,9 @@ from dataclasses import dataclass, field
 from functools import lru_cache
 from typing import NamedTuple
 
-from dynamo.config import N_LIMIT
 from dynamo.errors import InvalidRequest
 from dynamo.model.placements import REGIONS_MAX, Placement, build_placement, count_in, intersect
+from dynamo.model.table_config import N_LIMIT
 from dynamo.model.types import NodeId, PartitionId
 from dynamo.model.workers import count_nodes, has_workers, name_worker, node_of
 from dynamo.ring.hashing import PARTITIONS_MAX, partitions_are_legal

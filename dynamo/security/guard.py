@@ -12,6 +12,7 @@ from typing import Any, Final
 
 from dynamo.config import ClusterConfig
 from dynamo.errors import Code, Failure, ProtocolViolation
+from dynamo.messages import topics  # noqa: F401 (declares every message)
 from dynamo.messages.kv import REPLICA_REFUSED, ReplicaRefused, StatusResponse, failed
 from dynamo.messages.membership import AdminResponse
 from dynamo.messages.permissions import Access, Need, Scope

@@ -2,8 +2,8 @@
 
 from functools import partial
 
-from dynamo.config import TableConfig
 from dynamo.model.effective_tables import RegionalTable
+from dynamo.model.table_config import TableConfig
 from dynamo.model.types import NodeId, PartitionId
 from dynamo.ring.joint import Rings
 

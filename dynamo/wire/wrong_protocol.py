@@ -6,7 +6,6 @@ server" and backs off; after an HTTP/2 GOAWAY it would reconnect hundreds of tim
 Errors suggest a port from the default offsets: +100 for gRPC and +200 for metrics.
 """
 
-from email.utils import formatdate
 from typing import Final
 
 HTTP_METHODS: Final = (b"GET ", b"POST", b"PUT ", b"HEAD", b"DELE", b"OPTI", b"CONN", b"PATC")
@@ -41,6 +40,8 @@ def encode_http_refusal(first: bytes, reason: str) -> bytes | None:
     """Return an HTTP 400 response for an HTTP or gRPC client, otherwise None."""
     if not first.startswith((*HTTP_METHODS, _GRPC)):
         return None
+    from email.utils import formatdate  # imported late: it would slow every client's start
+
     body = f"{reason}\n".encode()
     head = f"HTTP/1.1 400 Bad Request\r\nContent-Length: {len(body)}\r\n"
     head += f"Date: {formatdate(usegmt=True)}\r\n"

@@ -15,6 +15,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from single_node import CART, SESSION, WALL_MS, SingleNode, sent
 
+from dynamo.messages import topics  # noqa: F401 (declares every message)
 from dynamo.messages.events import Send
 from dynamo.messages.kv import GetResponse, PutResponse
 from dynamo.messages.registry import SPECS, Message

@@ -9,7 +9,6 @@ exceeds the highest one observed, which orders a client's writes across coordina
 """
 
 import os
-from statistics import median_low
 from typing import Final
 
 from dynamo.model.hlc import LOGICAL_BITS, SET_BACK_MS, HybridClock
@@ -75,7 +74,7 @@ class ClusterClock:
         others = self._confirmed.intersection(offsets) - {node}
         self._confirmed = others | {node} if is_confirmed else others
         voters = self._confirmed if self._confirmed and len(offsets) < 3 else offsets
-        self._offset_ms = median_low([offsets[each] for each in voters])
+        self._offset_ms = sorted([offsets[each] for each in voters])[(len(voters) - 1) // 2]
         is_outlier = abs(offset_ms - self._offset_ms) > SET_BACK_MS
         self.is_in_doubt = is_outlier or (len(offsets) < 3 and not self._confirmed)
 

@@ -17,7 +17,6 @@ from collections.abc import Iterable
 from contextlib import suppress
 
 from dynamo.errors import Code, Failure
-from dynamo.membership.topology import Topology
 from dynamo.messages.membership import TOPOLOGY_REQUEST, TOPOLOGY_RESPONSE
 from dynamo.messages.region_health import REGION_HEALTH, REGION_PROBE, RegionHealth
 from dynamo.model.effective_tables import NO_SLOT
@@ -98,6 +97,8 @@ class RegionMonitor:
         response = await self._calls.run(call, now_ms, ahead=True)
         if isinstance(response, Failure):
             raise response.error()
+        from dynamo.membership.topology import Topology  # imported late: few clients get here
+
         topology = Topology.decoded(response.topology)
         return {*topology.former_regions, *dict((topology.target or topology.ring).slots)}
 

@@ -4,11 +4,11 @@ import asyncio
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 
-from dynamo.config import TableConfig
 from dynamo.errors import DynamoError, Failure
 from dynamo.messages.kv import CLUSTER_REQUEST, CLUSTER_RESPONSE, ClusterResponse
 from dynamo.model.effective_tables import RegionalTable
 from dynamo.model.placements import count_in, intersect
+from dynamo.model.table_config import TableConfig
 from dynamo.model.types import NodeId, PartitionId
 from dynamo.model.workers import node_of
 from dynamo.ring.hashing import PARTITIONS_MAX

@@ -5,7 +5,7 @@ leads to another id only after a restore, or after the cluster was founded again
 merely dropped and created again is another table.
 """
 
-from dynamo.config import TableConfig
+from dynamo.model.table_config import TableConfig
 from dynamo.model.types import TableId
 from dynamo_client._cluster.view import View
 

@@ -4,12 +4,13 @@ from collections.abc import Collection, Mapping
 from types import MappingProxyType
 from typing import NamedTuple
 
-from dynamo.config import ConfigError, Limits, TableConfig
 from dynamo.errors import Code, Failure, InvalidRequest, ProtocolViolation, UnknownTable
+from dynamo.limits import ConfigError, Limits
 from dynamo.messages.kv import ClusterResponse
 from dynamo.model.effective_tables import NO_SLOT, RegionalTable, see_from, table_from
 from dynamo.model.restores import RESTORED_FLAG, RESTORING_FLAG
 from dynamo.model.system_tables import map_visible_names
+from dynamo.model.table_config import TableConfig
 from dynamo.model.types import NodeId, TableId
 from dynamo.records.record import RetryWindow
 from dynamo.ring import Ring

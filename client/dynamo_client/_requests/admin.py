@@ -9,11 +9,12 @@ from contextlib import suppress
 from datetime import timedelta
 from typing import Any
 
-from dynamo.config import ConfigError, TableConfig, parse_regions
 from dynamo.errors import Code, Failure, InvalidRequest, Unavailable
+from dynamo.limits import ConfigError
 from dynamo.messages.membership import ADMIN_REQUEST, ADMIN_RESPONSE, AdminResponse
 from dynamo.model.effective_tables import get_settings
 from dynamo.model.placements import count_in
+from dynamo.model.table_config import TableConfig, parse_regions
 from dynamo.ring.joint import Rings
 from dynamo.ring.ring import Member, Ring
 from dynamo.transactions.errors import TableExists

@@ -6,8 +6,8 @@ Parameters are typed `object` because compiled code would reject other types wit
 from typing import Any, Final
 
 from dynamo.codecs.keys import as_key as as_key
-from dynamo.config import TableConfig
 from dynamo.errors import InvalidContext, InvalidQuorum, InvalidRequest
+from dynamo.model.table_config import TableConfig
 
 TIMEOUT_MS_MAX: Final = 86_400_000.0
 """One day."""

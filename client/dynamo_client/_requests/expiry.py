@@ -3,7 +3,6 @@
 import asyncio
 from contextlib import suppress
 
-from dynamo.config import TableConfig
 from dynamo.errors import Code, DynamoError, Failure, Unavailable
 from dynamo.messages.strong import (
     ACCEPTOR_STATE_REQUEST,
@@ -11,6 +10,7 @@ from dynamo.messages.strong import (
     AcceptorStateResponse,
 )
 from dynamo.model.keys import partition_of_key
+from dynamo.model.table_config import TableConfig
 from dynamo.model.types import ItemKey
 from dynamo.protocol import PROTOCOL_10
 from dynamo.records.expiry_times import NEVER

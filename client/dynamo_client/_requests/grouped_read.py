@@ -9,12 +9,12 @@ A group chooses replicas, hedges and fails over exactly like a single read.
 
 from typing import Any, Final, TypeAlias
 
-from dynamo.config import TableConfig
 from dynamo.errors import Code, Failure, ProtocolViolation
 from dynamo.messages.batch import REPLICA_GETS, REPLICA_RECORDS
 from dynamo.messages.kv import REPLICA_REFUSED, ReplicaRefused
 from dynamo.messages.registry import parse
 from dynamo.model.keys import partition_of_key
+from dynamo.model.table_config import TableConfig
 from dynamo.model.types import ItemKey, PartitionId
 from dynamo.records.codec import DIGEST_BYTES
 from dynamo.wire import Message

@@ -1,13 +1,15 @@
 """The commands that name, add, remove and evict regions."""
 
 from collections.abc import Iterable, Mapping
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
-from dynamo.config import NodeConfig
 from dynamo.errors import Code, Failure, InvalidRequest
 from dynamo.ring.joint import Rings
 from dynamo_client._cluster.router import Router
 from dynamo_client._requests.admin import change_members
+
+if TYPE_CHECKING:
+    from dynamo.config import NodeConfig
 
 
 async def change_regions(
@@ -22,8 +24,10 @@ async def change_regions(
     return response.text
 
 
-def describe_nodes(region: str, nodes: Iterable[NodeConfig]) -> tuple[object, ...]:
+def describe_nodes(region: str, nodes: Iterable["NodeConfig"]) -> tuple[object, ...]:
     """Return the fields of `add region` for these nodes. Raises InvalidRequest."""
+    from dynamo.config import NodeConfig
+
     fields: list[object] = []
     for node in nodes:
         if not isinstance(node, NodeConfig):

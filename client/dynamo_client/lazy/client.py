@@ -3,7 +3,7 @@
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
-from typing import Any, Literal, Self, TypedDict, TypeVar, Unpack, overload
+from typing import TYPE_CHECKING, Any, Literal, Self, TypedDict, TypeVar, Unpack, overload
 
 from dynamo.codecs.codec import MaybeV, V
 from dynamo.security.access_keys import AccessKey
@@ -13,11 +13,13 @@ from dynamo_client.codecs import MSGPACK, Codec
 from dynamo_client.database import Database, connect
 from dynamo_client.errors import Closed
 from dynamo_client.lazy.tables import LazyStrongTable, LazyTable, forward
-from dynamo_client.lazy.transactions import LazyTransactions
 from dynamo_client.merging import Merge
 from dynamo_client.strong import StrongTable
 from dynamo_client.table import Table
-from dynamo_client.transactions.optimistic import Transaction
+
+if TYPE_CHECKING:
+    from dynamo_client.lazy.transactions import LazyTransactions
+    from dynamo_client.transactions.optimistic import Transaction
 
 T = TypeVar("T")
 
@@ -48,7 +50,7 @@ class Client:
         self._recreate = partial(type(self), *seeds, **options)
         self._codec = options.get("codec", MSGPACK)
         self._connections: dict[asyncio.AbstractEventLoop, _Connection] = {}
-        self._transactions = LazyTransactions(self.database)
+        self._transactions: LazyTransactions | None = None
 
     async def database(self) -> Database:
         """Return the running loop's connection, for sessions and other `Database` methods."""
@@ -106,15 +108,19 @@ class Client:
         return LazyStrongTable(name, codec or self._codec, resolve)
 
     @property
-    def transactions(self) -> LazyTransactions:
+    def transactions(self) -> "LazyTransactions":
         """The transactional tables, with the methods of `Transactions`."""
+        if self._transactions is None:
+            from dynamo_client.lazy.transactions import LazyTransactions
+
+            self._transactions = LazyTransactions(self.database)
         return self._transactions
 
     async def transact(
-        self, fn: Callable[[Transaction], Awaitable[T]], *, timeout_ms: float | None = None
+        self, fn: Callable[["Transaction"], Awaitable[T]], *, timeout_ms: float | None = None
     ) -> T:
         """Run `fn` as a serializable transaction; see `Transactions.transact`."""
-        return await (await self._transactions._resolve()).transact(fn, timeout_ms=timeout_ms)
+        return await (await self.transactions._resolve()).transact(fn, timeout_ms=timeout_ms)
 
     _resolve = database
     create_table = forward(Database.create_table)

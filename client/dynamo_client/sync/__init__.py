@@ -13,10 +13,9 @@ from collections.abc import Callable, Coroutine, Iterable, Sequence
 from concurrent.futures import Future
 from functools import partial
 from types import TracebackType
-from typing import Any, Literal, Self, TypeVar, Unpack, overload
+from typing import TYPE_CHECKING, Any, Literal, Self, TypeVar, Unpack, overload
 
 from dynamo.codecs.codec import MaybeV, V
-from dynamo.config import NodeConfig
 from dynamo.errors import (
     AccessDenied,
     CorruptData,
@@ -42,7 +41,6 @@ from dynamo.errors import (
     ValueTooLarge,
     WrongCluster,
 )
-from dynamo.operations.load.summary import LoadReport
 from dynamo.ring import Ring
 from dynamo.security.access_keys import AccessKey
 from dynamo.transactions.errors import (
@@ -55,17 +53,6 @@ from dynamo.transactions.errors import (
     TransactionConflict,
     UnknownIndex,
 )
-from dynamo.transactions.schema import (
-    Composite,
-    Field,
-    Index,
-    LogInfo,
-    TableInfo,
-    TableRegions,
-    TableSpec,
-    encode_number,
-)
-from dynamo.transactions.values import KEEP, LogPage, LogRecord, Record, Written
 from dynamo.wire.tls import Tls
 from dynamo_client import database as asynchronous
 from dynamo_client._requests.arguments import as_list
@@ -73,6 +60,7 @@ from dynamo_client._requests.batch.operations import Write
 from dynamo_client._requests.callbacks import require_blocking
 from dynamo_client._requests.operations import Reads
 from dynamo_client._runtime.connector import Connector, PerConnection, bind_table, find_codec
+from dynamo_client._runtime.lazy_exports import export_lazily
 from dynamo_client.codecs import JSON, MSGPACK, RAW, Codec
 from dynamo_client.errors import (
     CannotDecode,
@@ -92,12 +80,41 @@ from dynamo_client.streams.strong_entries import StrongEntry
 from dynamo_client.strong import Conflict, StrongItem, StrongWrite
 from dynamo_client.sync.group import Group
 from dynamo_client.sync.iterators import Changes, Entries
-from dynamo_client.sync.security import Security
 from dynamo_client.sync.strong import StrongTable
 from dynamo_client.sync.table import Session, Table
-from dynamo_client.sync.transactional import Records, TransactionalTable
-from dynamo_client.sync.transactions import Action, Transaction, Transactions
-from dynamo_client.typed_values import typed
+
+if TYPE_CHECKING:
+    from dynamo.config import NodeConfig
+    from dynamo.operations.load.summary import LoadReport
+    from dynamo.transactions.schema import (
+        Composite,
+        Field,
+        Index,
+        LogInfo,
+        TableInfo,
+        TableRegions,
+        TableSpec,
+        encode_number,
+    )
+    from dynamo.transactions.values import KEEP, LogPage, LogRecord, Record, Written
+    from dynamo_client.sync.security import Security
+    from dynamo_client.sync.transactional import Records, TransactionalTable
+    from dynamo_client.sync.transactions import Action, Transaction, Transactions
+    from dynamo_client.typed_values import typed
+
+export_lazily(
+    __name__,
+    {
+        "dynamo.transactions.schema": (
+            "Composite Field Index LogInfo TableInfo TableRegions TableSpec encode_number"
+        ),
+        "dynamo.transactions.values": "KEEP LogPage LogRecord Record Written",
+        "dynamo_client.sync.security": "Security",
+        "dynamo_client.sync.transactional": "Records TransactionalTable",
+        "dynamo_client.sync.transactions": "Action Transaction Transactions",
+        "dynamo_client.typed_values": "typed",
+    },
+)
 
 __all__ = [
     "JSON",
@@ -302,16 +319,20 @@ class Database:
         return self._database.region
 
     @property
-    def security(self) -> Security:
+    def security(self) -> "Security":
         """Users, roles, access keys, rate limits and the audit log."""
+        from dynamo_client.sync.security import Security
+
         return Security(self._connector)
 
     @property
-    def transactions(self) -> Transactions:
+    def transactions(self) -> "Transactions":
         """Tables with multi-item transactions, secondary indexes and a change log."""
+        from dynamo_client.sync.transactions import Transactions
+
         return Transactions(self._connector)
 
-    def transact(self, fn: Callable[[Transaction], T], *, timeout_ms: float | None = None) -> T:
+    def transact(self, fn: Callable[["Transaction"], T], *, timeout_ms: float | None = None) -> T:
         """Run `fn` in this thread as a serializable transaction, again after a conflict."""
         return self.transactions.transact(fn, timeout_ms=timeout_ms)
 
@@ -357,7 +378,7 @@ class Database:
 
     def load_report(
         self, table: str | None = None, *, seconds: int = 10, wait_s: float | None = 3.0
-    ) -> LoadReport:
+    ) -> "LoadReport":
         """Return the load of the last 2 to 60 `seconds`, by table, key and client."""
         return self._connector.wait(
             lambda: self._database.load_report(table, seconds=seconds, wait_s=wait_s)
@@ -365,7 +386,7 @@ class Database:
 
     def configure_log(
         self, *, level: str | None = None, slow_ms: int | None = None, node: str | None = None
-    ) -> LoadReport:
+    ) -> "LoadReport":
         """Set the log `level`, or the duration from which a request is slow, until a restart."""
         return self._connector.wait(
             lambda: self._database.configure_log(level=level, slow_ms=slow_ms, node=node)
@@ -380,7 +401,7 @@ class Database:
         return self._connector.wait(lambda: self._database.init_region(name, timeout_ms=timeout_ms))
 
     def add_region(
-        self, name: str, nodes: Iterable[NodeConfig], *, timeout_ms: float = 5000
+        self, name: str, nodes: Iterable["NodeConfig"], *, timeout_ms: float = 5000
     ) -> str:
         """Add a region of nodes that wait to join. They are members once `target()` is None."""
         return self._connector.wait(

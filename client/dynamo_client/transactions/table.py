@@ -10,8 +10,9 @@ from dynamo.errors import CannotDecode, DynamoError, InvalidRequest
 from dynamo.transactions.engine.catalog import TableRef
 from dynamo.transactions.engine.commit import Target
 from dynamo.transactions.engine.ranges import RecordPage
-from dynamo.transactions.engine.selection import Query, Scan, check_segment, find_range
+from dynamo.transactions.engine.selection import Query, Scan, check_segment
 from dynamo.transactions.errors import ConditionFailed
+from dynamo.transactions.storage.bounds import find_range
 from dynamo.transactions.storage.layout import parse_keys
 from dynamo.transactions.tables import EngineTables
 from dynamo.transactions.values import Record, Update, Updated, Written

@@ -8,7 +8,7 @@ follows riak_kv_get_core).
 
 from typing import NamedTuple
 
-from dynamo.config import ConflictRule
+from dynamo.model.table_config import ConflictRule
 from dynamo.model.types import NodeId
 from dynamo.records.codec import DIGEST_BYTES, decode_record
 from dynamo.records.record import (

@@ -20,13 +20,12 @@ from typing import Any, Final, NamedTuple
 
 from dynamo.coordination.admission import RETRY_AFTER_MS
 from dynamo.errors import Code, Failure
+from dynamo.limits import LARGE_WRITE_BYTES
 from dynamo.messages.batch import BATCH_PUT, BATCH_RESPONSE, BatchPut
 from dynamo.messages.events import Effect, Received, Send, Source
 from dynamo.messages.kv import FAILED, PUT, PUT_RESPONSE, Put, failed
 from dynamo.messages.strong import STRONG_PUT, STRONG_RESPONSE, StrongPut
 
-LARGE_WRITE_BYTES: Final = 4096
-"""Smaller writes bypass the window; the limits on operations in flight bound them."""
 QUEUED_BYTES_MAX: Final = 128 << 20
 """Raising it: more memory; lowering it: clients must send more of a burst a second time."""
 SHARED_WINDOW_BYTES: Final = 512 << 10

@@ -25,8 +25,8 @@ import msgpack
 
 from dynamo.component import OnDurable
 from dynamo.errors import CorruptData
-from dynamo.messages.anti_entropy import Floor
 from dynamo.messages.events import Effect
+from dynamo.messages.floors import Floor
 from dynamo.model.causal_history import History
 from dynamo.model.keys import partition_of_key, table_of_key
 from dynamo.model.types import Actor, ItemKey, NodeId, PartitionId, TableId

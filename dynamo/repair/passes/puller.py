@@ -22,12 +22,12 @@ from dynamo.errors import CorruptData
 from dynamo.merkle.tree import FANOUT, FIRST_LEAF, LEAVES, ROOT, leaf_of
 from dynamo.messages.anti_entropy import (
     KEYS_AT_ONCE_MAX,
-    NODES_AT_ONCE_MAX,
     READ_SKETCH,
     ReadSketch,
     TreeNode,
     TreeSketch,
 )
+from dynamo.messages.floors import NODES_AT_ONCE_MAX
 from dynamo.messages.passes import (
     CHILDREN,
     COMPARE_PASS,

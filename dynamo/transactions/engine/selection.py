@@ -1,6 +1,6 @@
 """Queries and scans as values, and the ranges that they select."""
 
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from functools import partial
 from typing import Any
 
@@ -19,13 +19,13 @@ from dynamo.transactions.engine.ranges import (
 from dynamo.transactions.engine.wiring import Engine
 from dynamo.transactions.errors import TableNotReady, UnknownIndex
 from dynamo.transactions.schema import Field, encode_field, extract_field
+from dynamo.transactions.storage.bounds import find_range
 from dynamo.transactions.storage.composite_keys import join_parts
 from dynamo.transactions.storage.index_rows import IndexFields
-from dynamo.transactions.storage.layout import find_prefix_end, shorten_key
+from dynamo.transactions.storage.layout import shorten_key
 from dynamo.transactions.storage.port import Segment, SortRange
 from dynamo.transactions.values import Record
 
-BOUNDS = ("gt", "ge", "lt", "le", "prefix")
 SEGMENTS_MAX = 1_000_000
 
 
@@ -53,34 +53,6 @@ def check_segment(segment: object, segments: object) -> None:
         raise InvalidRequest(
             f"expected 0 <= segment < segments <= {SEGMENTS_MAX}, got {segment!r}, {segments!r}"
         )
-
-
-def find_range(
-    bounds: Mapping[str, Any],
-    encode: Callable[[Any], bytes],
-    encode_next: Callable[[Any], bytes] | None = None,
-) -> tuple[bytes, bytes | None]:
-    """Return the first sort key within the bounds, and the first beyond them if there is one.
-
-    `encode_next` gives the first key beyond a bound, if that is not its encoding and a zero byte.
-    """
-    starts, stops = [b""], []
-    for name, bound in bounds.items():
-        if name not in BOUNDS:
-            raise InvalidRequest(f"unknown bound {name}; use gt, ge, lt, le or prefix")
-        if bound is None:
-            continue
-        if name in ("gt", "le"):
-            encoded = encode_next(bound) if encode_next else encode(bound) + b"\x00"
-        else:
-            encoded = encode(bound)
-        if name in ("lt", "le"):
-            stops.append(encoded)
-        else:
-            starts.append(encoded)
-        if name == "prefix" and (end := find_prefix_end(encoded)):
-            stops.append(end)
-    return max(starts), min(stops, default=None)
 
 
 async def open_range(

@@ -25,7 +25,7 @@ from dynamo.messages.permissions import Access, Need
 from dynamo.process import offload
 from dynamo.transactions.engine.catalog import TableRef
 from dynamo.transactions.engine.commit import CommitRequest, Target
-from dynamo.transactions.engine.selection import BOUNDS, Query, Scan, check_segment
+from dynamo.transactions.engine.selection import Query, Scan, check_segment
 from dynamo.transactions.engine.wiring import Engine
 from dynamo.transactions.errors import (
     ConditionFailed,
@@ -44,6 +44,7 @@ from dynamo.transactions.schema import (
 from dynamo.transactions.service import requests
 from dynamo.transactions.service.conditions import build_update, explain, parse_value
 from dynamo.transactions.service.requests import Item, Outcome, Request, Row, encode
+from dynamo.transactions.storage.bounds import BOUNDS
 from dynamo.transactions.storage.layout import parse_keys
 from dynamo.transactions.tables import ACTIONS_MAX, EngineTables, needs_backfill
 from dynamo.transactions.values import LogPage, Record, Written

@@ -221,7 +221,7 @@ OPERATIONS: tuple[Bound, ...] = (
     ),
     Bound(
         "tables per cluster",
-        ("dynamo.model.schema:TABLES_MAX",),
+        ("dynamo.model.table_config:TABLES_MAX",),
         "creation is rejected until a table is dropped",
         "",
         "properties/test_schema_properties.py::test_table_count_is_limited",
@@ -319,7 +319,7 @@ OPERATIONS: tuple[Bound, ...] = (
     Bound(
         "anti-entropy message size",
         (
-            "dynamo.messages.anti_entropy:NODES_AT_ONCE_MAX",
+            "dynamo.messages.floors:NODES_AT_ONCE_MAX",
             "dynamo.messages.anti_entropy:KEYS_AT_ONCE_MAX",
             "dynamo.repair.anti_entropy.trees:ROWS_MAX",
         ),
@@ -458,14 +458,14 @@ ITEMS: tuple[Bound, ...] = (
     ),
     Bound(
         "value size",
-        (f"{_LIMITS}.value_bytes_max", "dynamo.config:TableConfig.value_bytes_max"),
+        (f"{_LIMITS}.value_bytes_max", "dynamo.model.table_config:TableConfig.value_bytes_max"),
         "ValueTooLarge",
         "",
         "unit/dynamo/kernel/test_kernel_input.py::test_an_invalid_put_is_rejected_without_writing",
     ),
     Bound(
         "siblings per item",
-        (f"{_LIMITS}.siblings_max", "dynamo.config:TableConfig.siblings_max"),
+        (f"{_LIMITS}.siblings_max", "dynamo.model.table_config:TableConfig.siblings_max"),
         "TooManySiblings for a put that adds one; merges and deletes are exempt",
         "dynamo_too_many_siblings_total",
         f"{_KERNEL_TEST}::test_siblings",

@@ -5,10 +5,10 @@ A `ItemLocation` is allocated only for an item that falls back to a single opera
 
 from typing import Final, TypeAlias
 
-from dynamo.config import TableConfig
 from dynamo.errors import DynamoError, ValueTooLarge
 from dynamo.messages.batch import BATCH_BYTES_MAX
 from dynamo.model.keys import item_key
+from dynamo.model.table_config import TableConfig
 from dynamo.model.types import ItemKey, PartitionId
 from dynamo.records.codec import DIGEST_BYTES
 from dynamo_client._cluster.peer import Peer

@@ -7,6 +7,7 @@ from guarded_cluster import N1, GuardedCluster, login
 from test_message_shapes import KEY, SAMPLES
 
 from dynamo.errors import ProtocolViolation
+from dynamo.messages import topics  # noqa: F401 (declares every message)
 from dynamo.messages.registry import SPECS
 from dynamo.security.guard import AuthSession
 from dynamo.security.principals import Credentials

@@ -9,7 +9,15 @@ from hypothesis import strategies as st
 
 from dynamo.errors import ProtocolViolation
 from dynamo.messages import anti_entropy as x
-from dynamo.messages import archive, diagnostics, fitness, passes, shipping, transactions
+from dynamo.messages import (
+    archive,
+    diagnostics,
+    fitness,
+    passes,
+    shipping,
+    topics,  # noqa: F401 (declares every message)
+    transactions,
+)
 from dynamo.messages import batch as b
 from dynamo.messages import gossip as d
 from dynamo.messages import kv as m

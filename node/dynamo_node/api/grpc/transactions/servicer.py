@@ -6,12 +6,12 @@ from dynamo.errors import CannotDecode, Code, Failure, InvalidRequest
 from dynamo.model.system_tables import ITEMS_PREFIX
 from dynamo.model.transactional_regions import Regions
 from dynamo.security.principals import Credentials
-from dynamo.transactions.engine.selection import BOUNDS
 from dynamo.transactions.errors import ConditionFailed, TransactionConflict
 from dynamo.transactions.service import requests
 from dynamo.transactions.service.conditions import COMPARISONS_MAX
 from dynamo.transactions.service.server import PAGE_ITEMS_MAX, TransactionService, check_count
 from dynamo.transactions.service.wire import build_error
+from dynamo.transactions.storage.bounds import BOUNDS
 from dynamo.transactions.storage.envelope import pack, unpack
 from dynamo.transactions.storage.layout import compute_digest, name_items
 from dynamo_node.api.callers import CURRENT_SESSION

@@ -1,0 +1,86 @@
+"""A program that only reads and writes does not pay for importing the rest of the client.
+
+If this fails, import the module in the method that needs it, and under `if TYPE_CHECKING` for
+annotations. `dynamo-bench startup` measures the cost.
+"""
+
+import ast
+import inspect
+import json
+import subprocess
+import sys
+
+import pytest
+
+import dynamo_client
+from dynamo_client import sync
+from dynamo_node import ThreadedCluster
+
+NOT_IMPORTED = (
+    "dynamo.config",  # TableConfig and its helpers are in dynamo.model.table_config
+    "dynamo.dynamodb",
+    "dynamo.health",
+    "dynamo.kernel",
+    "dynamo.membership",
+    "dynamo.messages.anti_entropy",
+    "dynamo.messages.topics",
+    "dynamo.operations.load",
+    "dynamo.ring.placement",
+    "dynamo.storage",
+    "dynamo.transactions.engine",
+    "dynamo_client.backups",
+    "dynamo_client.security",
+    "dynamo_client.transactions",
+    "dynamo_node",
+    "email",
+    "importlib.metadata",
+    "importlib.resources",
+    "pydantic",
+    "rich",
+    "statistics",
+    "typer",
+    "zoneinfo",
+)
+PROGRAM = """
+import sys
+before = {*sys.modules}
+import asyncio, json
+from dynamo_client import Client, connect, sync
+
+async def main():
+    async with connect(sys.argv[1]) as db:
+        await db.table("cart").put("a", 1)
+    await Client(sys.argv[1]).strong("ledger").put("a", 2)
+
+asyncio.run(main())
+with sync.connect(sys.argv[1]) as db:
+    assert (db.table("cart").get("a").value, db.strong("ledger").get("a").value) == (1, 2)
+    print(json.dumps([*sys.modules.keys() - before]))
+    assert db.transactions.table(db.transactions.create_table("accounts")).get("a") is None
+    assert db.status() and db.repair() and db.load_report() and db.security.whoami()
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.integration
+def test_reads_and_writes_import_no_heavy_module():
+    with ThreadedCluster(1) as cluster:
+        url = f"dynamo://{cluster.seeds}?timeout_ms=30000&connect_timeout_ms=30000"
+        output = subprocess.check_output([sys.executable, "-c", PROGRAM, url], timeout=120)
+    imported = json.loads(output)
+    assert "dynamo_client.table" in imported
+    prefixes = tuple(f"{name}." for name in NOT_IMPORTED)
+    assert [name for name in imported if f"{name}.".startswith(prefixes)] == []
+
+
+@pytest.mark.parametrize("package", [dynamo_client, sync])
+def test_type_checkers_see_the_same_exports_as_programs(package):
+    tree = ast.parse(inspect.getsource(package))
+    declared = {node.name: package.__name__ for node in tree.body if hasattr(node, "name")}
+    for node in ast.walk(tree):
+        if isinstance(node, ast.ImportFrom):
+            declared |= {alias.asname or alias.name: node.module for alias in node.names}
+    for name in package.__all__:
+        assert getattr(package, name) is getattr(sys.modules[declared[name]], name), name
+    assert set(package.__all__) <= set(dir(package))
+    assert not hasattr(package, "Transactionz")
