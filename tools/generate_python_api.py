@@ -28,7 +28,7 @@ for a missing item. Both are `Any` unless the table has a `typed` codec.
 SECTIONS = {
     "Connecting": r"\.(database|lazy\.client|session|tls|access_keys)$",
     "Tables": r"^dynamo_client\.(table|item|_requests\..*)$",
-    "Strong tables": r"\.strong$",
+    "Strong tables": r"\.(strong|locks)$",
     "Transactional tables": r"\.transactions\.",
     "Iterators and change streams": r"\.streams\.",
     "Codecs": r"codecs|typed_values",

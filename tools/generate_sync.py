@@ -58,7 +58,7 @@ TARGETS = (
     Target("sync_backups.py", "backups/__init__.py", "backups"),
 )
 SYNC_NAMES = {"Maximum": "Extreme", "Minimum": "Extreme"}
-ITERATORS = ("Entries", "Changes", "StrongEntries", "StrongChanges", "Group", "Records")
+ITERATORS = ("Entries", "Changes", "StrongEntries", "StrongChanges", "Group", "Records", "Lock")
 TASKLESS = {"get", "put", "delete", "touch", "compare_and_set"}
 """Methods of tables that need no asyncio task, and so can run in the calling thread."""
 CALLBACK_TYPES = ("Callable[", "Condition", "Update")

@@ -59,6 +59,7 @@ from dynamo_client.errors import (
     Siblings,
 )
 from dynamo_client.item import Entry, Item
+from dynamo_client.locks import LeaseLost, Lock, LockHeld
 from dynamo_client.session import Session
 from dynamo_client.streams.changes import Change, Changes
 from dynamo_client.streams.entries import Entries
@@ -138,6 +139,9 @@ __all__ = [
     "InvalidRequest",
     "Item",
     "KeyTooLarge",
+    "LeaseLost",
+    "Lock",
+    "LockHeld",
     "LogInfo",
     "LogPage",
     "LogRecord",

@@ -24,6 +24,7 @@ from dynamo.model.types import ItemKey, TableId
 from dynamo.operations.backoff import Backoff
 from dynamo.operations.strong_pages import resolve_page
 from dynamo.protocol import PROTOCOL_12
+from dynamo.records.operation_token import decode_operation
 from dynamo.records.restamping import required_stamp, restamp
 from dynamo.transactions.errors import PreconditionFailed
 from dynamo_client._cluster.connections import JITTER
@@ -43,6 +44,7 @@ from dynamo_client._requests.ttl import KEEP, Ttl, parse_reported_ms, parse_ttl_
 from dynamo_client.codecs import Codec, decode_value, decode_values, encode_value
 from dynamo_client.errors import NotFound
 from dynamo_client.item import report_expiry
+from dynamo_client.locks import Lock
 from dynamo_client.streams.group import Group, Leases
 from dynamo_client.streams.group import Options as GroupOptions
 from dynamo_client.streams.strong_changes import StrongChange, StrongChanges, open_strong_stream
@@ -422,6 +424,22 @@ class StrongTable(Generic[V, MaybeV]):
         """Return a member of a consumer group, like `Table.group`."""
         return Group(self.name, name, leases, self.watch, **options)
 
+    def lock(
+        self,
+        key: Key,
+        *,
+        ttl: Ttl = "30s",
+        wait_ms: float = 60_000,
+        holder: V | None = None,
+        sort_key: Key = b"",
+    ) -> Lock:
+        """Return a context manager that holds an item as a lock, and renews its lease.
+
+        If the holder crashes, the lock is free after `ttl`. Entering waits up to `wait_ms`; 0 tries
+        once. `holder` is the item's value, by default `HOST:PID`. The lock is not reentrant.
+        """
+        return Lock(self, key, sort_key, ttl, wait_ms, holder)
+
     def with_codec(self, codec: Codec[W, MaybeW]) -> "StrongTable[W, MaybeW]":
         """Return the same table with another codec."""
         return StrongTable(self._operations, self._id, self.name, codec, self._timeout_ms)
@@ -524,6 +542,13 @@ class StrongTable(Generic[V, MaybeV]):
                 item = conflict.item
         raise Conflict(item)
 
+    async def _find_version(self, operation_id: str) -> int:
+        """Return the version that a write made. Return 0 if that is none, which is then final, or
+        if the item has forgotten the write."""
+        _, key, sort_key, operation = decode_operation(operation_id)
+        place, deadline_ms = self._prepare(key, sort_key, None)
+        return await _fence(self._operations, place, operation, deadline_ms) or 0
+
     def _may_keep_expiry(self, place: ItemLocation) -> bool:
         """Return False if an owner is known to refuse it, which saves the refused request."""
         owners = self._operations.router.owners(place.partition, place.table.serving)
@@ -545,12 +570,20 @@ async def strong_outcome(
     operations: Operations, place: ItemLocation, operation: bytes, deadline_ms: float
 ) -> str:
     """Return `applied`, `not applied` or `unknown`, and fence an unapplied write."""
+    version = await _fence(operations, place, operation, deadline_ms)
+    return "unknown" if version is None else "applied" if version else "not applied"
+
+
+async def _fence(
+    operations: Operations, place: ItemLocation, operation: bytes, deadline_ms: float
+) -> int | None:
+    """Return the version that a write made, 0 if it never will, or None if it is too old."""
     body = (NEVER, None, operation, True, 0)
     response = await operations.call_coordinator(STRONG_PUT, place, body, deadline_ms)
     if type(response) is not Failure:
-        return "applied" if response.verdict == APPLIED else "not applied"
+        return int(response.version) if response.verdict == APPLIED else 0
     if response.code is Code.WRITE_TOO_OLD:
-        return "unknown"
+        return None
     raise response.error()
 
 

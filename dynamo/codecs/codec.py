@@ -22,7 +22,7 @@ MaybeW = TypeVar("MaybeW", default=W | Any)
 
 
 class Codec(NamedTuple, Generic[V, MaybeV]):
-    """A serialization format. `Codec[Product](...)` gives its tables that value type.
+    """A serialization format. A `Codec[Product]` gives its tables that value type.
 
     `encode` and `decode` may raise any exception; callers see CannotEncode and CannotDecode.
     """

@@ -7,6 +7,7 @@ other clients and kinds of model.
 import json
 import os
 import re
+import runpy
 import subprocess
 import sys
 from collections.abc import Callable, Iterator
@@ -81,6 +82,12 @@ def run_pyright(folder: Path) -> Report:
         for each in json.loads(output)["generalDiagnostics"]
         if each["severity"] == "error"
     }
+
+
+def test_the_annotations_are_valid_at_run_time(tmp_path: Path) -> None:
+    for name, text in list_variants():
+        (tmp_path / name).write_text(text, "utf-8")
+        assert "transactional" in runpy.run_path(str(tmp_path / name))
 
 
 @pytest.mark.parametrize("check", [run_mypy, run_pyright])

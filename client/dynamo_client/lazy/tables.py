@@ -1,7 +1,7 @@
 """Tables of a `Client`: each request resolves the table on the running loop's connection."""
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Sequence
-from contextlib import asynccontextmanager
+from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from functools import wraps
 from inspect import signature
 from typing import Any, Concatenate, Generic, ParamSpec, Self, TypeVar, Unpack
@@ -88,6 +88,18 @@ def forward_iterator(
     return call
 
 
+def _forward_context(
+    method: Callable[Concatenate[Owner, P], AbstractAsyncContextManager[T]],
+) -> Callable[Concatenate[Any, P], AbstractAsyncContextManager[T]]:
+    @asynccontextmanager
+    @wraps(method)
+    async def enter(self: Any, /, *args: P.args, **kwargs: P.kwargs) -> AsyncIterator[T]:
+        async with method(await self._resolve(), *args, **kwargs) as entered:
+            yield entered
+
+    return enter
+
+
 class _LazyTableBase(Generic[TableT, T]):
     def __init__(self, name: str, codec: Codec, resolve: Callable[[], Awaitable[TableT]]) -> None:
         self.name, self.codec, self._resolve = name, codec, resolve
@@ -146,6 +158,7 @@ class LazyStrongTable(_LazyTableBase[StrongTable[V, MaybeV], StrongChange[V]], G
     query = forward_iterator(StrongTable[V, MaybeV].query)
     scan = forward_iterator(StrongTable[V, MaybeV].scan)
     watch = forward_iterator(StrongTable[V, MaybeV].watch)
+    lock = _forward_context(StrongTable[V, MaybeV].lock)
 
     def with_codec(self, codec: Codec[W, MaybeW]) -> "LazyStrongTable[W, MaybeW]":
         """Return the same table with another codec."""

@@ -73,6 +73,7 @@ from dynamo_client.errors import (
 )
 from dynamo_client.item import Entry, Item
 from dynamo_client.lazy.client import ClientOptions
+from dynamo_client.locks import LeaseLost, LockHeld
 from dynamo_client.merging import BlockingMerge
 from dynamo_client.streams.changes import Change
 from dynamo_client.streams.strong_changes import StrongChange
@@ -80,6 +81,7 @@ from dynamo_client.streams.strong_entries import StrongEntry
 from dynamo_client.strong import Conflict, StrongItem, StrongWrite
 from dynamo_client.sync.group import Group
 from dynamo_client.sync.iterators import Changes, Entries
+from dynamo_client.sync.locks import Lock
 from dynamo_client.sync.strong import StrongTable
 from dynamo_client.sync.table import Session, Table
 
@@ -151,6 +153,9 @@ __all__ = [
     "InvalidRequest",
     "Item",
     "KeyTooLarge",
+    "LeaseLost",
+    "Lock",
+    "LockHeld",
     "LogInfo",
     "LogPage",
     "LogRecord",

@@ -19,6 +19,7 @@ from dynamo_client.strong import StrongItem, StrongWrite
 from dynamo_client.sync.calls import run_update
 from dynamo_client.sync.group import Group
 from dynamo_client.sync.iterators import StrongChanges, StrongEntries
+from dynamo_client.sync.locks import Lock
 from dynamo_client.table import Condition, Key
 
 
@@ -246,4 +247,19 @@ class StrongTable(Generic[V, MaybeV]):
         """Return a member of a consumer group, like `Table.group`."""
         return Group(
             self._connector.connection(), self._table.group(name, leases._table, **options)
+        )
+
+    def lock(
+        self,
+        key: Key,
+        *,
+        ttl: Ttl = "30s",
+        wait_ms: float = 60000,
+        holder: V | None = None,
+        sort_key: Key = b"",
+    ) -> Lock:
+        """Return a context manager that holds an item as a lock, and renews its lease."""
+        return Lock(
+            self._connector.connection(),
+            self._table.lock(key, ttl=ttl, wait_ms=wait_ms, holder=holder, sort_key=sort_key),
         )

@@ -1,4 +1,4 @@
-"""Typed tables of every kind. This is type-checked, never run."""
+"""Typed tables of every kind. The functions are type-checked, never called."""
 
 import pickle
 from dataclasses import dataclass
@@ -131,6 +131,9 @@ async def strong(db: Database) -> None:
     print((await anext(table.watch())).value.stok)  # wrong
     async with table.group("g", table) as changes:
         print((await anext(changes)).value.stok)  # wrong
+    async with table.lock("k", holder=TEA) as lock:
+        await table.put("k", lock.token)  # wrong
+    table.lock("k", holder="me")  # wrong
     await table.with_codec(typed(int)).put("k", TEA)  # not blocking  # wrong
 
 

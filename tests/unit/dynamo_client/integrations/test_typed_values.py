@@ -8,6 +8,7 @@ from enum import Enum
 from ipaddress import IPv4Address
 from uuid import UUID
 
+import msgspec
 import pydantic
 import pytest
 
@@ -94,6 +95,17 @@ ACCOUNT = Account(
 def test_values_round_trip(value_type, value):
     codec = pickle.loads(pickle.dumps(typed(value_type)))
     assert decode_value(codec, encode_value(codec, value)) == value
+
+
+def test_a_struct_is_stored_by_field_name_and_validated():
+    class Line(msgspec.Struct):
+        price: Decimal
+
+    payload = encode_value(typed(Line), Line(Decimal("4.50")))
+    assert decode_value(MSGPACK, payload) == {"price": Decimal("4.50")}
+    assert decode_value(typed(Line), payload) == Line(Decimal("4.50"))
+    with pytest.raises(CannotEncode, match="price"):
+        encode_value(typed(Line), Line([]))
 
 
 def test_typed_and_untyped_clients_share_values():

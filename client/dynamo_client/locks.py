@@ -1,0 +1,344 @@
+"""A lock with a lease, stored as one expiring item of a strong table (decision 046).
+
+    put(if_absent, ttl) ─▶ touch(if_version, ttl) … ─▶ delete(if_version)
+
+Programs that make these calls themselves share locks with this class.
+
+Invariant: while `is_held` is true, the item has not expired. A node sets the expiry after the
+request was sent, so the holder counts the TTL from the sending, on its monotonic clock, less an
+allowance for the nodes' clocks (Gray and Cheriton, "Leases", 1989).
+"""
+
+import asyncio
+import os
+import socket
+import time
+from collections.abc import Coroutine
+from contextlib import suppress
+from math import inf
+from types import TracebackType
+from typing import Any, Protocol, Self
+
+from dynamo.errors import (
+    CannotDecode,
+    CannotEncode,
+    Code,
+    DynamoError,
+    Failure,
+    InvalidRequest,
+    Unavailable,
+)
+from dynamo.operations.backoff import Backoff
+from dynamo.transactions.errors import PreconditionFailed
+from dynamo.util.durations import TTL_MS_MIN
+from dynamo_client._cluster.clock import FUTURE_MS
+from dynamo_client._cluster.connections import JITTER
+from dynamo_client._requests.ttl import KEEP, Ttl, parse_ttl_ms
+from dynamo_client.codecs import RAW, Codec, decode_value, encode_value
+from dynamo_client.errors import OutcomeUnknown
+from dynamo_client.table import Key
+
+RENEWALS_PER_LEASE = 3
+"""More than one, so that a lease survives an outage of two thirds of its length."""
+CLOCK_DRIFT = 0.01
+"""The share by which the holder's clock may run slower than the nodes'."""
+PAUSE_MS_MIN, PAUSE_MS_MAX = 10.0, 250.0
+"""Bounds of the jittered backoff of a waiter, and of a failed renewal. Raising them slows the
+handover of a lock; lowering them costs more reads."""
+
+_NOT_ACQUIRED = "it was not acquired; use it in a `with` statement"
+_REPLACED = "its item expired, or another client replaced or deleted it"
+
+
+class LockHeld(PreconditionFailed):
+    """Another holder kept the lock for all of `wait_ms`. `value` is the value of its item."""
+
+    kind = "lock held"
+
+    def __init__(self, key: Key, holder: Any) -> None:
+        super().__init__(f"the lock {key!r} is held by {holder!r:.200}; retry, or raise wait_ms")
+        self.value = holder
+
+
+class LeaseLost(DynamoError):
+    """A lock's lease ended while its block ran, so there may be another holder."""
+
+    kind = "lease lost"
+
+
+class LockTable(Protocol):
+    """The part of `StrongTable` that a lock uses."""
+
+    codec: Codec
+    _timeout_ms: float
+
+    def with_codec(self, codec: Codec) -> "LockTable":
+        """Return the same table with another codec."""
+
+    async def get(self, key: Key, *, sort_key: Key) -> Any:
+        """Read an item."""
+
+    async def put(self, key: Key, value: Any, *, if_absent: bool, sort_key: Key, ttl: Ttl) -> int:
+        """Write an item and return its version."""
+
+    async def touch(
+        self, key: Key, *, ttl: Ttl, if_version: int, sort_key: Key, timeout_ms: float
+    ) -> bool:
+        """Extend an item's expiry."""
+
+    async def delete(self, key: Key, *, if_version: int, sort_key: Key) -> None:
+        """Delete an item."""
+
+    async def _find_version(self, operation_id: str) -> int:
+        """Return the version that a write made, or 0."""
+
+
+class Lock:
+    """A lock that is held within one `async with`, and renewed in the background.
+
+    Entering raises LockHeld or Unavailable after `wait_ms`. If the lease is lost, the block is
+    cancelled, as by `asyncio.timeout`, and raises LeaseLost.
+    """
+
+    def __init__(
+        self, table: LockTable, key: Key, sort_key: Key, ttl: Ttl, wait_ms: float, holder: Any
+    ) -> None:
+        """Raises InvalidRequest."""
+        if ttl == KEEP or (ttl_ms := parse_ttl_ms(ttl)) < TTL_MS_MIN:
+            raise InvalidRequest(f"a lock's ttl must be a duration of at least 1s, not {ttl!r}")
+        if type(wait_ms) not in (int, float) or not wait_ms >= 0:
+            raise InvalidRequest(f"wait_ms must be a number of at least 0, not {wait_ms!r}")
+        self._table, self._codec = table.with_codec(RAW), table.codec
+        self._key, self._sort_key, self._ttl, self._wait_ms = key, sort_key, ttl, wait_ms
+        self._payload = _encode_holder(table.codec, holder)
+        self._lease_ms = ttl_ms * (1 - CLOCK_DRIFT) - FUTURE_MS
+        self._loop: asyncio.AbstractEventLoop | None = None
+        self._token = 0
+        self._unknown_put: str | None = None
+        """The operation id of a put that may have taken the lock."""
+        self._renewed_ms = -inf
+        """When the latest successful put or touch was sent."""
+        self._loss: str | None = _NOT_ACQUIRED
+        """Why the lock is not held. Once the block has begun, it is never cleared."""
+        self._renewer: asyncio.Task[None] | None = None
+        self._block: asyncio.Task[Any] | None = None
+        self._earlier_cancellations, self._has_cancelled = 0, False
+
+    @property
+    def token(self) -> int:
+        """The fencing token: the item's version, which is higher for each new holder."""
+        if self._renewer is None:
+            raise InvalidRequest(f"the lock {self._key!r} has no token: {_NOT_ACQUIRED}")
+        return self._token
+
+    @property
+    def is_held(self) -> bool:
+        """Whether the lease is still valid. This makes no request, and never turns true again."""
+        if self._loss is None and self._left_ms() <= 0:
+            self._loss = "it could not be renewed in time; raise ttl to outlast longer outages"
+        return self._loss is None
+
+    def check(self) -> None:
+        """Raise LeaseLost unless the lock is held."""
+        if not self.is_held:
+            raise self._build_loss()
+
+    async def __aenter__(self) -> Self:
+        await self._acquire()
+        if (task := asyncio.current_task()) is not None:
+            self._block, self._earlier_cancellations = task, task.cancelling()
+        return self
+
+    async def __aexit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        trace: TracebackType | None,
+    ) -> None:
+        block, self._block = self._block, None
+        is_own = False
+        if block is not None and self._has_cancelled:
+            is_own = block.uncancel() <= self._earlier_cancellations
+        lost = await self._release()
+        report_loss(lost, None if is_own and kind is asyncio.CancelledError else error)
+
+    async def _acquire(self) -> None:
+        if self._loop is not None:
+            raise InvalidRequest("this lock was used already; call `lock` for each `with`")
+        self._loop = loop = asyncio.get_running_loop()
+        deadline_ms, backoff = self._now_ms() + self._wait_ms, Backoff(PAUSE_MS_MIN, PAUSE_MS_MAX)
+        is_contended = False
+        try:
+            while True:
+                try:
+                    await _finish_despite_cancellation(self._attempt(is_contended))
+                    break
+                except (LockHeld, Unavailable) as error:
+                    is_contended = is_contended or isinstance(error, LockHeld)
+                    if (left_ms := deadline_ms - self._now_ms()) <= 0:
+                        raise
+                await asyncio.sleep(min(backoff.draw_s(JITTER), left_ms / 1000))
+        except (DynamoError, asyncio.CancelledError):
+            with suppress(DynamoError):  # the item then expires
+                await self._resolve_put()
+                await self._delete()
+            raise
+        self._loss = None
+        self._renewer = loop.create_task(self._keep_renewing(), name="dynamo-lock")
+
+    async def _attempt(self, is_contended: bool) -> None:
+        """Take the lock, and renew it if that took long. Raises LockHeld or Unavailable."""
+        await self._resolve_put()
+        if not self._token:
+            await self._put(is_contended)
+        if self._left_ms() < self._lease_ms / 2 and not await self._renew(self._lease_ms / 2):
+            self._token = 0
+            await self._put(is_contended)
+        if self._left_ms() <= 0:
+            reason = "the lock's lease ended before it was confirmed; raise ttl"
+            raise Failure(Code.DEADLINE_EXCEEDED, reason).error()
+
+    async def _put(self, is_contended: bool) -> None:
+        table, key, sort_key = self._table, self._key, self._sort_key
+        # A waiter reads first, because its failed writes would compete with the holder's renewals.
+        if is_contended and (item := await table.get(key, sort_key=sort_key)):
+            raise LockHeld(key, self._decode_holder(item.value))
+        sent_ms = self._now_ms()
+        try:
+            self._token = await table.put(
+                key, self._payload, if_absent=True, sort_key=sort_key, ttl=self._ttl
+            )
+        except PreconditionFailed as conflict:
+            raise LockHeld(key, self._decode_holder(conflict.value)) from None
+        except OutcomeUnknown as error:
+            self._unknown_put = error.operation_id
+            raise
+        self._renewed_ms = sent_ms
+
+    async def _resolve_put(self) -> None:
+        """Adopt a put whose response was lost, or make sure that it is never applied."""
+        if self._unknown_put is not None:
+            self._token = await self._table._find_version(self._unknown_put)
+            self._unknown_put, self._renewed_ms = None, -inf
+
+    async def _renew(self, timeout_ms: float) -> bool:
+        """Return False if the item has another version. Raises DynamoError."""
+        sent_ms, timeout_ms = self._now_ms(), min(timeout_ms, self._table._timeout_ms)
+        try:
+            await self._table.touch(
+                self._key,
+                ttl=self._ttl,
+                if_version=self._token,
+                sort_key=self._sort_key,
+                timeout_ms=max(timeout_ms, 1),
+            )
+        except PreconditionFailed:
+            return False
+        self._renewed_ms = sent_ms
+        return True
+
+    async def _keep_renewing(self) -> None:
+        backoff = Backoff(PAUSE_MS_MIN, PAUSE_MS_MAX)
+        slack_ms = self._lease_ms * (1 - 1 / RENEWALS_PER_LEASE)
+        try:
+            await asyncio.sleep((self._left_ms() - slack_ms) / 1000)
+            while self.is_held:
+                try:
+                    if not await self._renew(self._left_ms()):
+                        self._lose(_REPLACED)
+                        return
+                except Unavailable:
+                    await asyncio.sleep(min(backoff.draw_s(JITTER), self._left_ms() / 1000))
+                else:
+                    backoff.reset()
+                    await asyncio.sleep((self._left_ms() - slack_ms) / 1000)
+        except DynamoError as error:
+            self._lose(f"renewing it failed: {error}")
+        finally:
+            self._lose("its connection was closed")
+            if self._block is not None:
+                self._has_cancelled = self._block.cancel()
+
+    async def _release(self) -> LeaseLost | None:
+        """Stop renewing and delete the item. Return the error if the lease ended before."""
+        if self._renewer is None:
+            return None
+        lost = None if self.is_held else self._build_loss()
+        self._lose("it was released")
+        self._renewer.cancel()
+        try:
+            await self._delete()
+        except PreconditionFailed:
+            if lost is None and self._left_ms() > 0:  # so it did not just expire meanwhile
+                self._loss = _REPLACED
+                lost = self._build_loss()
+        except Unavailable:
+            pass  # the item expires
+        except DynamoError:
+            if lost is None:
+                raise
+        return lost
+
+    async def _delete(self) -> None:
+        if self._token:
+            await self._table.delete(self._key, if_version=self._token, sort_key=self._sort_key)
+
+    def _lose(self, reason: str) -> None:
+        self._loss = self._loss or reason
+
+    def _build_loss(self) -> LeaseLost:
+        return LeaseLost(f"the lock {self._key!r} is not held: {self._loss}")
+
+    def _decode_holder(self, payload: bytes | None) -> Any:
+        try:
+            return None if payload is None else decode_value(self._codec, payload)
+        except CannotDecode:
+            return payload
+
+    def _left_ms(self) -> float:
+        return self._renewed_ms + self._lease_ms - self._now_ms()
+
+    def _now_ms(self) -> float:
+        assert self._loop is not None, "the lock was entered"
+        return (self._loop.time() + _read_suspended_s()) * 1000
+
+
+def report_loss(lost: LeaseLost | None, error: BaseException | None) -> None:
+    """Raise `lost` at the end of a block, or note it on the block's own error."""
+    if lost is None or isinstance(error, LeaseLost):
+        return
+    if error is None:
+        raise lost
+    error.add_note(str(lost))
+
+
+async def _finish_despite_cancellation(attempt: Coroutine[Any, Any, None]) -> None:
+    """Delay a cancellation until the attempt ends, so that a lock that it takes is released."""
+    task = asyncio.create_task(attempt)
+    try:
+        await asyncio.wait([task])
+    except asyncio.CancelledError:
+        with suppress(DynamoError):
+            await task
+        raise
+    task.result()
+
+
+def _encode_holder(codec: Codec, holder: Any) -> bytes:
+    if holder is not None:
+        return encode_value(codec, holder)
+    name = f"{socket.gethostname()}:{os.getpid()}"
+    try:
+        return encode_value(codec, name.encode() if codec is RAW else name)
+    except CannotEncode:
+        raise CannotEncode(
+            f"{codec.name} cannot write a lock's default holder, which is a str; pass holder="
+        ) from None
+
+
+def _read_suspended_s() -> float:
+    """Return how long the machine has slept, which the event loop's clock leaves out."""
+    if not hasattr(time, "CLOCK_MONOTONIC"):
+        return 0.0
+    with_sleep = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
+    return round(time.clock_gettime(with_sleep) - time.monotonic(), 1)

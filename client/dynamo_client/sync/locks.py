@@ -1,0 +1,65 @@
+"""The blocking interface to `dynamo_client.locks`."""
+
+import os
+from concurrent.futures import CancelledError
+from contextlib import suppress
+from types import TracebackType
+from typing import Self
+
+from dynamo.errors import DynamoError
+from dynamo_client import locks
+from dynamo_client.errors import Closed
+from dynamo_client.sync.calls import Caller
+
+
+class Lock:
+    """A lock that is held within one `with`, and renewed by the client's thread.
+
+    A lost lease cannot interrupt the block: call `check`. Leaving the block raises LeaseLost.
+    """
+
+    def __init__(self, caller: Caller, lock: locks.Lock) -> None:
+        self._caller, self._lock, self._pid = caller, lock, os.getpid()
+
+    @property
+    def token(self) -> int:
+        """The fencing token: the item's version, which is higher for each new holder."""
+        return self._lock.token
+
+    @property
+    def is_held(self) -> bool:
+        """Whether the lease is still valid. It is false in a forked child."""
+        return self._pid == os.getpid() and self._lock.is_held
+
+    def check(self) -> None:
+        """Raise LeaseLost unless the lock is held."""
+        if self._pid != os.getpid():
+            raise locks.LeaseLost("the lock is held by the parent process; take one here")
+        self._lock.check()
+
+    def __enter__(self) -> Self:
+        try:
+            self._caller.wait(self._lock._acquire)
+        except DynamoError:
+            raise
+        except BaseException:  # an interrupt may arrive just after the lock was taken
+            with suppress(Closed):
+                self._caller.submit(self._lock._release)
+            raise
+        return self
+
+    def __exit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        trace: TracebackType | None,
+    ) -> None:
+        if self._pid != os.getpid():
+            return
+        try:
+            # Unlike `wait`, this still stops the renewals if the caller is interrupted.
+            lost = self._caller.submit(self._lock._release).result()
+        except (Closed, CancelledError):
+            self._lock._lose("its connection was closed")
+            lost = self._lock._build_loss()
+        locks.report_loss(lost, error)

@@ -1,0 +1,144 @@
+"""The interface of locks, in each client. `test_lock_leases.py` tests faults."""
+
+import asyncio
+import os
+import pickle
+import threading
+from collections.abc import Iterator
+from datetime import timedelta
+from typing import Any
+
+import pytest
+from cluster_thread import cluster_thread
+
+from dynamo_client import (
+    JSON,
+    RAW,
+    CannotEncode,
+    Client,
+    InvalidRequest,
+    LeaseLost,
+    LockHeld,
+    connect,
+    sync,
+    typed,
+)
+
+
+@pytest.fixture(scope="module")
+def seeds() -> Iterator[str]:
+    with cluster_thread() as cluster:
+        yield cluster.seeds
+
+
+@pytest.fixture
+def db(seeds: str) -> Iterator[sync.Database]:
+    with sync.connect(seeds) as db:
+        yield db
+
+
+def test_the_blocking_client_holds_releases_and_counts_up(db: sync.Database) -> None:
+    table = db.strong("ledger")
+    with table.lock("count") as first:
+        first.check()
+        assert table.get("count").value.endswith(f":{os.getpid()}")
+        with pytest.raises(LockHeld) as caught, table.lock("count", wait_ms=0):
+            pytest.fail("two holders")
+        assert pickle.loads(pickle.dumps(caught.value)).value == table.get("count").value
+        with pytest.raises(InvalidRequest, match="used already"), first:
+            pytest.fail("two holders")
+        with table.lock("count", sort_key="other", wait_ms=0):
+            assert first.is_held
+    with pytest.raises(KeyError), table.lock("count", wait_ms=0) as second:
+        raise KeyError
+    assert second.token > first.token
+    assert not any([first.is_held, second.is_held, table.get("count")])
+
+
+@pytest.mark.slow
+def test_the_blocking_client_renews_while_its_caller_is_busy(seeds: str, db: sync.Database) -> None:
+    observer = db.strong("ledger")
+    with sync.Client(seeds) as idle, idle.strong("ledger").lock("renewed", ttl="8s") as lock:
+        first = observer.expires_at("renewed")
+        while observer.expires_at("renewed") == first:
+            threading.Event().wait(0.1)
+            lock.check()
+
+
+def test_the_blocking_client_reports_a_loss_at_the_end(db: sync.Database) -> None:
+    table = db.strong("ledger")
+    with pytest.raises(LeaseLost), table.lock("lost"):
+        table.delete("lost")
+    with pytest.raises(KeyError) as caught, table.lock("lost"):  # noqa: PT012
+        table.delete("lost")
+        raise KeyError
+    assert "is not held" in caught.value.__notes__[0]
+    with pytest.raises(LeaseLost, match="closed"), table.lock("closed"):
+        db.close()
+
+
+@pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
+def test_a_forked_child_neither_holds_nor_releases(db: sync.Database) -> None:
+    table = db.strong("ledger")
+    with table.lock("forked") as lock:
+        if (child := os.fork()) == 0:
+            status = 1
+            try:
+                was_held = lock.is_held
+                lock.__exit__(None, None, None)
+                status = int(was_held)
+            finally:
+                os._exit(status)
+        assert os.waitpid(child, 0)[1] == 0
+        assert table.get("forked").version == lock.token
+
+
+async def test_tasks_of_the_module_level_client_take_turns(seeds: str) -> None:
+    tokens: list[int] = []
+
+    async def work() -> None:
+        async with client.strong("ledger").lock("turns") as lock:
+            tokens.append(lock.token)
+            await client.strong("ledger").get("turns")
+            tokens.append(lock.token)
+
+    async with Client(seeds) as client:
+        await asyncio.gather(work(), work(), work())
+    assert tokens == sorted([*set(tokens)] * 2)
+    assert len(tokens) == 6
+
+
+async def test_the_holder_is_written_with_the_codec_of_the_table(seeds: str) -> None:
+    async with connect(seeds) as db:
+        other = db.strong("ledger", typed(list[int]))
+        for codec, holder in ((JSON, None), (RAW, None), (typed(int), 7)):
+            table = db.strong("ledger", codec)
+            async with table.lock("codec", holder=holder):
+                assert (await table.get("codec")).value
+                with pytest.raises(LockHeld):  # although it cannot decode the holder
+                    async with other.lock("codec", holder=[1], wait_ms=0):
+                        pytest.fail("two holders")
+        with pytest.raises(CannotEncode, match="holder="):
+            table.lock("codec")
+
+
+@pytest.mark.parametrize(
+    "options",
+    [
+        *({"ttl": ttl} for ttl in (None, "never", "keep", 30, timedelta(milliseconds=999))),
+        *({"wait_ms": wait_ms} for wait_ms in (-1, None, "5s", True, float("nan"))),
+    ],
+    ids=str,
+)
+def test_a_bad_option_is_refused(db: sync.Database, options: dict[str, Any]) -> None:
+    with pytest.raises(InvalidRequest, match=next(iter(options))):
+        db.strong("ledger").lock("options", **options)
+
+
+def test_a_lock_outside_a_with_statement_is_not_held(db: sync.Database) -> None:
+    lock = db.strong("ledger").lock("unused")
+    assert not lock.is_held
+    with pytest.raises(LeaseLost, match="`with`"):
+        lock.check()
+    with pytest.raises(InvalidRequest, match="`with`"):
+        print(lock.token)
