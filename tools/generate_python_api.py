@@ -163,7 +163,7 @@ def _render_function(node: Function, owner: str = "") -> str:
     if arguments.vararg or arguments.kwonlyargs:
         parameters.append("*" + (_format_parameter(arguments.vararg) if arguments.vararg else ""))
     parameters += map(_format_parameter, arguments.kwonlyargs, arguments.kw_defaults)
-    if arguments.kwarg:
+    if arguments.kwarg and arguments.kwarg.arg != "unsupported":  # it only explains a refusal
         parameters.append("**" + _format_parameter(arguments.kwarg))
     keyword = "async def" if isinstance(node, ast.AsyncFunctionDef) else "def"
     start, end = f"{keyword} {node.name}(", f") -> {_unparse(node.returns)}"

@@ -58,7 +58,16 @@ TARGETS = (
     Target("sync_backups.py", "backups/__init__.py", "backups"),
 )
 SYNC_NAMES = {"Maximum": "Extreme", "Minimum": "Extreme"}
-ITERATORS = ("Entries", "Changes", "StrongEntries", "StrongChanges", "Group", "Records", "Lock")
+ITERATORS = (
+    "Entries",
+    "Changes",
+    "StrongEntries",
+    "StrongChanges",
+    "TransactionalChanges",
+    "Group",
+    "Records",
+    "Lock",
+)
 TASKLESS = {"get", "put", "delete", "touch", "compare_and_set"}
 """Methods of tables that need no asyncio task, and so can run in the calling thread."""
 CALLBACK_TYPES = ("Callable[", "Condition", "Update")
@@ -67,7 +76,7 @@ AWAITABLE_RESULT = re.compile(rf" \| {AWAITABLE}|{AWAITABLE} \| ")
 """The part of a callback's type that only the asyncio client accepts."""
 WRAPPED_PARAMETERS = {
     "db": ("Database", "db._database"),
-    "leases": ("'StrongTable'", "leases._table"),
+    "leases": ("'StrongTable'", "unwrap_leases(leases)"),
     "session": ("Session | None", "None if session is None else session._session"),
 }
 """Parameters that take a blocking object: its type, and the expression that unwraps it."""

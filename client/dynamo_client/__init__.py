@@ -33,6 +33,7 @@ from dynamo.errors import (
     ValueTooLarge,
     WrongCluster,
 )
+from dynamo.model.ignored_settings import IgnoredSetting
 from dynamo.security.access_keys import AccessKey
 from dynamo.transactions.errors import (
     ConditionFailed,
@@ -83,6 +84,7 @@ if TYPE_CHECKING:
     from dynamo.transactions.values import KEEP, LogPage, LogRecord, Record, Written
     from dynamo_client.lazy.client import Client
     from dynamo_client.security import Security
+    from dynamo_client.transactions.changes import TransactionalChange
     from dynamo_client.transactions.manager import Transactions
     from dynamo_client.transactions.optimistic import Action, Transaction
     from dynamo_client.transactions.table import Records, TransactionalTable
@@ -100,6 +102,7 @@ export_lazily(
         "dynamo_client.transactions.manager": "Transactions",
         "dynamo_client.transactions.optimistic": "Action Transaction",
         "dynamo_client.transactions.table": "Records TransactionalTable",
+        "dynamo_client.transactions.changes": "TransactionalChange",
         "dynamo_client.typed_values": "typed",
     },
 )
@@ -131,6 +134,7 @@ __all__ = [
     "Entry",
     "Field",
     "Group",
+    "IgnoredSetting",
     "IncompatiblePeer",
     "Index",
     "InvalidCertificate",
@@ -177,6 +181,7 @@ __all__ = [
     "Transaction",
     "TransactionCancelled",
     "TransactionConflict",
+    "TransactionalChange",
     "TransactionalTable",
     "Transactions",
     "Unauthenticated",

@@ -11,6 +11,7 @@ start quickly. tests/architecture/test_client_imports.py lists those modules.
 import asyncio
 import os
 import time
+import warnings
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import AsyncExitStack
 from types import TracebackType
@@ -26,6 +27,7 @@ from dynamo.messages.membership import (
     REMOVE_REGION,
     AdminResponse,
 )
+from dynamo.model.ignored_settings import IgnoredSetting, describe_ignored
 from dynamo.model.system_tables import CATALOG, ITEMS_PREFIX, holds_rows
 from dynamo.model.table_config import TableConfig
 from dynamo.model.types import NodeId
@@ -306,7 +308,7 @@ class Database:
         """Open a table with `conflict_rule: strong`. Raises UnknownTable or InvalidRequest."""
         config = self._find_table(name)
         if not config.is_strong:
-            raise InvalidRequest(f"{name} is not a strong table; open it with `table`")
+            raise InvalidRequest(f"{name} is not a strong table; open it with db.table")
         assert self._operations is not None, "the database is open"
         return StrongTable(
             self._operations, config.id, name, self._choose_codec(config, codec), self._timeout_ms
@@ -471,8 +473,10 @@ class Database:
 
         The defaults are N = 3 and R = W = 2, capped at the number of nodes. Without `regions`, it
         is kept in the region of the node that receives the command. Raises InvalidRequest
-        if the cluster rejects the table, Unavailable without a majority.
+        if the cluster rejects the table, Unavailable without a majority. A strong or global table
+        always uses a majority, so another `r` or `w`, or `sloppy=True`, warns with IgnoredSetting.
         """
+        _refuse_transactional("create_table", fields)
         await self._change_table("create", name, fields, timeout_ms)
 
     async def alter_table(self, /, name: str, *, timeout_ms: float = 5000, **fields: Any) -> None:
@@ -481,6 +485,7 @@ class Database:
         Until the owners are in sync, the stricter of the old and new N, R, W and `sloppy` apply.
         `n` of a transactional table changes its items and its indexes, and `regions` begins a move.
         """
+        _refuse_transactional("alter_table", fields)
         if type(name) is str and name not in self.view().by_name:
             name = find_store_name(name, await self.tables())
         await self._require_room(name, fields)
@@ -491,8 +496,20 @@ class Database:
         await self._change_table("alter", name, fields, timeout_ms)
 
     async def drop_table(self, name: str, *, timeout_ms: float = 5000) -> None:
-        """Drop a table and delete its items in the background. Raises like `create_table`."""
-        await self._change_table("drop", name, {}, timeout_ms)
+        """Drop a table of any kind and delete its items in the background.
+
+        If a plain and a transactional table share the name, it drops the plain one. A large
+        transactional table may need a longer timeout. Raises UnknownTable, and like `create_table`.
+        """
+        if not await self._is_only_transactional(name):
+            await self._change_table("drop", name, {}, timeout_ms)
+            return
+        try:
+            async with asyncio.timeout(as_timeout_ms(timeout_ms) / 1000):
+                await self.transactions.drop_table(name)
+        except TimeoutError:
+            reason = f"{name} may not have been dropped in time; call db.transactions.drop_table"
+            raise Failure(Code.DEADLINE_EXCEEDED, reason, unknown=True).error() from None
 
     async def tables(self) -> dict[str, dict[str, Any]]:
         """Fetch each table's settings by name; `settling` is true during a quorum transition."""
@@ -532,6 +549,12 @@ class Database:
         """Return the target ring of the membership change in progress, or None."""
         return self._require_router().view.rings.target
 
+    async def _is_only_transactional(self, name: object) -> bool:
+        if type(name) is not str or name in self.view().by_name:
+            return False
+        tables = await self.tables()
+        return name not in tables and {CATALOG, name_items(name)} <= tables.keys()
+
     async def _find_owner(self, items: object) -> str | None:
         """Return the transactional table whose items are in this table, if any."""
         if not (type(items) is str and items.startswith(ITEMS_PREFIX)):
@@ -557,6 +580,9 @@ class Database:
     ) -> None:
         await admin.change_table(self._router_for_request(), action, name, fields, timeout_ms)
         await self._lookup.wait_for_propagation()
+        table = self.view().by_name.get(name)
+        if table is not None and (warning := describe_ignored(table, fields)):
+            warnings.warn(warning, IgnoredSetting, stacklevel=3)
 
     def _find_table(self, name: str) -> TableConfig:
         if name not in self.view().by_name:
@@ -587,7 +613,7 @@ class Database:
         config = self._find_table(name)
         codec, timeout_ms = self._choose_codec(config, codec), self._timeout_ms
         if config.is_strong:
-            raise InvalidRequest(f"{name} is a strong table; open it with `strong()`")
+            raise InvalidRequest(f"{name} is a strong table; open it with db.strong")
         if type(strict) is not bool:
             raise InvalidRequest(f"strict must be True or False, not {strict!r}")
         check_merge(config, merge)
@@ -697,6 +723,13 @@ class Database:
         if self._router.calls.failure is not None:
             raise Closed("the database was closed; connect again")
         return self._router
+
+
+def _refuse_transactional(call: str, fields: dict[str, Any]) -> None:
+    named = sorted(fields.keys() & {"indexes", "change_log", "expiry", "metadata"})
+    if named or fields.get("conflict_rule") == "transactional":
+        what = named[0] if named else "that conflict rule"
+        raise InvalidRequest(f"{what} is for transactional tables; call db.transactions.{call}")
 
 
 async def _cancel_and_wait(task: "asyncio.Task[None]") -> None:

@@ -11,13 +11,14 @@ import inspect
 from collections.abc import Awaitable, Callable, Iterable
 from datetime import datetime
 from functools import partial
-from typing import Any, Generic, NamedTuple, TypeAlias, Unpack, overload
+from typing import Any, Generic, NamedTuple, Never, TypeAlias, Unpack, overload
 
 from dynamo.codecs.codec import MaybeV, MaybeW, V, W
 from dynamo.errors import Code, DynamoError, Failure, InvalidRequest
 from dynamo.messages.query import QueryResponse
 from dynamo.messages.strong import STRONG_GET, STRONG_PUT, STRONG_TOUCH, StrongResponse
 from dynamo.messages.ttl import KEEP_MS, is_refused_by_old_node
+from dynamo.model.keep import Keep
 from dynamo.model.keys import item_key, parse_item_key
 from dynamo.model.ranges import KeyRange
 from dynamo.model.types import ItemKey, TableId
@@ -50,6 +51,7 @@ from dynamo_client.streams.group import Options as GroupOptions
 from dynamo_client.streams.strong_changes import StrongChange, StrongChanges, open_strong_stream
 from dynamo_client.streams.strong_entries import StrongEntries
 from dynamo_client.table import Condition, Key, as_key_pairs, check_watch_cursor
+from dynamo_client.unsupported import STRONG, explain_missing_calls, refuse_options
 
 ANY_VERSION, NO_VALUE, NEVER = -1, 0, -2
 """Special expected versions (dynamo.messages.strong.StrongPut)."""
@@ -139,6 +141,7 @@ class Conflict(PreconditionFailed):
         self.item, self.value = item, item.get()
 
 
+@explain_missing_calls(STRONG)
 class StrongTable(Generic[V, MaybeV]):
     """A strong table on one connection. `timeout_ms` defaults to the connection's.
 
@@ -152,13 +155,22 @@ class StrongTable(Generic[V, MaybeV]):
         self._operations, self._id, self._timeout_ms = operations, id, timeout_ms
 
     async def get(
-        self, key: Key, *, sort_key: Key = b"", timeout_ms: float | None = None
+        self,
+        /,
+        key: Key,
+        *,
+        sort_key: Key = b"",
+        timeout_ms: float | None = None,
+        **unsupported: Never,
     ) -> StrongItem[V, MaybeV]:
         """Read an item's latest value and version."""
+        if unsupported:
+            refuse_options(self.name, STRONG, unsupported)
         return await self._get(*self._prepare(key, sort_key, timeout_ms))
 
     async def put(
         self,
+        /,
         key: Key,
         value: V,
         *,
@@ -168,6 +180,7 @@ class StrongTable(Generic[V, MaybeV]):
         sort_key: Key = b"",
         timeout_ms: float | None = None,
         ttl: Ttl = None,
+        **unsupported: Never,
     ) -> int:
         """Write a value and return its version. Raises Conflict if a condition fails.
 
@@ -175,6 +188,8 @@ class StrongTable(Generic[V, MaybeV]):
         `ttl` defaults to the table's. Expiry is linearizable
         too: once one client sees the item as expired, all do.
         """
+        if unsupported:
+            refuse_options(self.name, STRONG, unsupported)
         expected, payload = (
             _expected_version(if_absent, if_version),
             encode_value(self.codec, value),
@@ -186,14 +201,18 @@ class StrongTable(Generic[V, MaybeV]):
 
     async def delete(
         self,
+        /,
         key: Key,
         *,
         if_version: int | None = None,
         condition: Condition[MaybeV] | None = None,
         sort_key: Key = b"",
         timeout_ms: float | None = None,
+        **unsupported: Never,
     ) -> None:
         """Delete an item if it exists. Raises Conflict if a condition fails."""
+        if unsupported:
+            refuse_options(self.name, STRONG, unsupported)
         expected = _expected_version(False, if_version)
         place = self._prepare(key, sort_key, timeout_ms)
         if condition is None:
@@ -202,9 +221,17 @@ class StrongTable(Generic[V, MaybeV]):
             await self._put_if(*place, None, condition, expected)
 
     async def expires_at(
-        self, key: Key, *, sort_key: Key = b"", timeout_ms: float | None = None
+        self,
+        /,
+        key: Key,
+        *,
+        sort_key: Key = b"",
+        timeout_ms: float | None = None,
+        **unsupported: Never,
     ) -> datetime | None:
         """Return when an item expires, or None if it never does. Raises NotFound."""
+        if unsupported:
+            refuse_options(self.name, STRONG, unsupported)
         place, deadline_ms = self._prepare(key, sort_key, timeout_ms)
         router, backoff = self._operations.router, Backoff(PAUSE_MS_MIN, PAUSE_MS_MAX)
         stored_key = item_key(place.partition, place.table.id, place.key, place.sort_key)
@@ -224,18 +251,22 @@ class StrongTable(Generic[V, MaybeV]):
 
     async def touch(
         self,
+        /,
         key: Key,
         *,
         ttl: Ttl = None,
         if_version: int | None = None,
         sort_key: Key = b"",
         timeout_ms: float | None = None,
+        **unsupported: Never,
     ) -> bool:
         """Extend an item's expiry to at least `ttl` from now; return whether it exists.
 
         The version does not change. With `if_version`, raises Conflict if the item has another
         version or has expired. After Unavailable, the expiry may or may not have been extended.
         """
+        if unsupported:
+            refuse_options(self.name, STRONG, unsupported)
         place, deadline_ms = self._prepare(key, sort_key, timeout_ms)
         body = (_expected_version(False, if_version), parse_ttl_ms(ttl))
         response = await self._operations.call_coordinator(STRONG_TOUCH, place, body, deadline_ms)
@@ -254,6 +285,7 @@ class StrongTable(Generic[V, MaybeV]):
 
     async def compare_and_set(
         self,
+        /,
         key: Key,
         old: V | None,
         new: V,
@@ -261,11 +293,14 @@ class StrongTable(Generic[V, MaybeV]):
         sort_key: Key = b"",
         timeout_ms: float | None = None,
         ttl: Ttl = None,
+        **unsupported: Never,
     ) -> int:
         """Write `new` if the value equals `old` (None: missing), and return the new version.
 
         Raises Conflict otherwise.
         """
+        if unsupported:
+            refuse_options(self.name, STRONG, unsupported)
         place, deadline_ms = self._prepare(key, sort_key, timeout_ms)
         payload = encode_value(self.codec, new)
         return await self._put_if(
@@ -274,19 +309,24 @@ class StrongTable(Generic[V, MaybeV]):
 
     async def update(
         self,
+        /,
         key: Key,
-        fn: Change[MaybeV, V],
+        fn: Change[MaybeV, V | Keep],
         *,
         sort_key: Key = b"",
         timeout_ms: float | None = None,
         ttl: Ttl = None,
+        **unsupported: Never,
     ) -> StrongItem[V, MaybeV]:
         """Atomically replace the value (None if missing) with `fn(value)`; return the written item.
 
         `fn` may be async. It runs again after a conflict, but never while a write's outcome is
         unknown. One client's updates of an item are queued, and each starts from the previous
-        result. In a table without a TTL, the item keeps its expiry unless `ttl` is given.
+        result. If `fn` returns KEEP, nothing is written and the item is returned as it was read. In
+        a table without a TTL, the item keeps its expiry unless `ttl` is given.
         """
+        if unsupported:
+            refuse_options(self.name, STRONG, unsupported)
         place, deadline_ms = self._prepare(key, sort_key, timeout_ms)
         if ttl is None and not place.table.ttl_ms and self._may_keep_expiry(place):
             ttl = _KEEP_IF_SUPPORTED
@@ -305,7 +345,13 @@ class StrongTable(Generic[V, MaybeV]):
                 value = fn(item.get())
                 if inspect.isawaitable(value):
                     value = await value
-                payload = encode_value(self.codec, value)
+                if isinstance(value, Keep):
+                    if last_write is None:
+                        return item
+                    # No write will confirm the previous result, so it needs a read.
+                    item, last_write = await self._get(place, deadline_ms), None
+                    continue
+                payload, last_write = encode_value(self.codec, value), None
                 left_ms = self._operations.left_ms(deadline_ms)
                 try:
                     version = await self._put(place, deadline_ms, payload, item.version, ttl)
@@ -321,12 +367,19 @@ class StrongTable(Generic[V, MaybeV]):
                 item = await self._get(place, deadline_ms)  # the conflict's item is stale by now
 
     async def batch_get(
-        self, keys: Iterable[Key | tuple[Key, Key]], *, timeout_ms: float | None = None
+        self,
+        /,
+        keys: Iterable[Key | tuple[Key, Key]],
+        *,
+        timeout_ms: float | None = None,
+        **unsupported: Never,
     ) -> list[StrongItem[V, MaybeV] | DynamoError]:
         """Read many items independently; return an item or an error for each.
 
         The result is not a snapshot. Keys and limits are as for `Table.batch_get`.
         """
+        if unsupported:
+            refuse_options(self.name, STRONG, unsupported)
         size = 0
 
         async def get(place: ItemLocation, deadline_ms: float) -> StrongItem:
@@ -340,13 +393,20 @@ class StrongTable(Generic[V, MaybeV]):
         return await gather_results([partial(get, *each) for each in reads])
 
     async def batch_put(
-        self, writes: Iterable[StrongWrite[V] | WriteTuple[V]], *, timeout_ms: float | None = None
+        self,
+        /,
+        writes: Iterable[StrongWrite[V] | WriteTuple[V]],
+        *,
+        timeout_ms: float | None = None,
+        **unsupported: Never,
     ) -> list[int | DynamoError]:
         """Write many items independently; return a version or an error for each.
 
         Each write is a `StrongWrite` or an equivalent tuple. The batch is not a transaction. Raises
         InvalidRequest like `Table.batch_put`.
         """
+        if unsupported:
+            refuse_options(self.name, STRONG, unsupported)
         puts: dict[tuple[bytes, bytes], Callable[[], Awaitable[int]]] = {}
         size = 0
         for key, value, if_version, sort_key, ttl in map(_as_write, writes):
@@ -365,6 +425,7 @@ class StrongTable(Generic[V, MaybeV]):
 
     def query(
         self,
+        /,
         key: Key,
         *,
         start: Key = b"",
@@ -378,20 +439,27 @@ class StrongTable(Generic[V, MaybeV]):
         limit: int | None = None,
         after: bytes | None = None,
         timeout_ms: float | None = None,
+        **unsupported: Never,
     ) -> StrongEntries[V]:
         """Like `Table.query`; each item is read linearizably and has a `version`."""
+        if unsupported:
+            refuse_options(self.name, STRONG, unsupported)
         bounds = {"gt": gt, "ge": ge, "lt": lt, "le": le}
         selection = RangeSelection(key, start, stop, prefix, reverse, after, bounds)
         return self._entries(selection, limit, timeout_ms)
 
     def scan(
         self,
+        /,
         *,
         limit: int | None = None,
         after: bytes | None = None,
         timeout_ms: float | None = None,
+        **unsupported: Never,
     ) -> StrongEntries[V]:
         """Iterate over all items, grouped by partition key. Arguments are as for `query`."""
+        if unsupported:
+            refuse_options(self.name, STRONG, unsupported)
         return self._entries(RangeSelection(after=after), limit, timeout_ms)
 
     def watch(

@@ -5,13 +5,14 @@ import inspect
 from collections.abc import Awaitable, Callable, Coroutine, Iterable
 from datetime import datetime
 from functools import partial
-from typing import Any, Generic, TypeAlias, Unpack
+from typing import Any, Generic, Never, TypeAlias, Unpack
 
 from typing_extensions import TypeVar
 
 from dynamo.codecs.codec import V
 from dynamo.errors import DeadlineExceeded, DynamoError, Failure, InvalidRequest, Unavailable
 from dynamo.messages.query import QueryResponse
+from dynamo.model.keep import Keep
 from dynamo.model.ranges import KeyRange
 from dynamo.model.system_tables import describe_direct_write
 from dynamo.model.types import TableId
@@ -44,6 +45,7 @@ from dynamo_client.streams.changes import Change, Changes, MergedChanges, open_s
 from dynamo_client.streams.entries import Entries, MergedEntries
 from dynamo_client.streams.group import Group, Leases
 from dynamo_client.streams.group import Options as GroupOptions
+from dynamo_client.unsupported import EVENTUAL, explain_missing_calls, refuse_options
 
 Key = str | bytes
 """A str key is encoded as UTF-8."""
@@ -60,6 +62,7 @@ PAUSE_MS_MIN, PAUSE_MS_MAX = 5.0, 200.0
 _WRITE_DEFAULTS = tuple(Write(None, None))
 
 
+@explain_missing_calls(EVENTUAL)
 class Table(Generic[V, Current]):
     """An open table. `timeout_ms` defaults to the connection's, R and W to the table's.
 
@@ -90,6 +93,7 @@ class Table(Generic[V, Current]):
 
     def get(
         self,
+        /,
         key: Key,
         *,
         sort_key: Key = b"",
@@ -97,6 +101,7 @@ class Table(Generic[V, Current]):
         timeout_ms: float | None = None,
         blocking_repair: bool = False,
         session: SessionArgument | None = None,
+        **unsupported: Never,
     ) -> Coroutine[Any, Any, Item[V]]:
         """Read an item's siblings from R replicas.
 
@@ -106,6 +111,8 @@ class Table(Generic[V, Current]):
 
         Raises Unavailable, InvalidRequest or CannotDecode.
         """
+        if unsupported:
+            refuse_options(self.name, EVENTUAL, unsupported)
         handle = self._handle
         if blocking_repair is not False:
             handle = handle._replace(blocking_repair=blocking_repair)
@@ -117,6 +124,7 @@ class Table(Generic[V, Current]):
 
     async def put(
         self,
+        /,
         key: Key,
         value: V,
         context: bytes | None = None,
@@ -126,6 +134,7 @@ class Table(Generic[V, Current]):
         timeout_ms: float | None = None,
         ttl: Ttl = None,
         session: SessionArgument | None = None,
+        **unsupported: Never,
     ) -> bytes:
         """Write a value, replacing the siblings that `context` covers; return the new context.
 
@@ -135,6 +144,8 @@ class Table(Generic[V, Current]):
 
         Raises Unavailable if the write was not applied, OutcomeUnknown or InvalidRequest.
         """
+        if unsupported:
+            refuse_options(self.name, EVENTUAL, unsupported)
         # Unlike a compiled coroutine, this one warns if the caller forgets `await`.
         time_limit, handle = self._time_limit(timeout_ms), self._handle
         operations = self._operations if session is None else session.instead_of(self._operations)
@@ -148,39 +159,48 @@ class Table(Generic[V, Current]):
 
     async def expires_at(
         self,
+        /,
         key: Key,
         *,
         sort_key: Key = b"",
         r: int | None = None,
         timeout_ms: float | None = None,
+        **unsupported: Never,
     ) -> datetime | None:
         """Return when an item's last value expires, or None if it never does.
 
         Raises NotFound for a missing item, and otherwise like `get`.
         """
+        if unsupported:
+            refuse_options(self.name, EVENTUAL, unsupported)
         time_limit = self._time_limit(timeout_ms)
         found = await self._read_expiry(self._operations, key, sort_key, r, time_limit)
         return found.expires_at
 
     async def touch(
         self,
+        /,
         key: Key,
         *,
         ttl: Ttl = None,
         sort_key: Key = b"",
         w: int | None = None,
         timeout_ms: float | None = None,
+        **unsupported: Never,
     ) -> bool:
         """Extend an item's expiry to at least `ttl` from now; return whether it exists.
 
         `ttl` defaults to the table's. An expired item is never revived. Raises InvalidRequest, or
         Unavailable, after which the expiry may or may not have been extended.
         """
+        if unsupported:
+            refuse_options(self.name, EVENTUAL, unsupported)
         handle, time_limit = self._handle._replace(ttl=ttl), self._time_limit(timeout_ms)
         return await self._operations.touch(handle, key, sort_key, w, time_limit)
 
     async def delete(
         self,
+        /,
         key: Key,
         context: bytes | None = None,
         *,
@@ -188,11 +208,14 @@ class Table(Generic[V, Current]):
         w: int | None = None,
         timeout_ms: float | None = None,
         session: SessionArgument | None = None,
+        **unsupported: Never,
     ) -> bytes:
         """Delete what `context` covers (default: read first); return the new context.
 
         Deleting a missing item writes nothing. Raises like `put`.
         """
+        if unsupported:
+            refuse_options(self.name, EVENTUAL, unsupported)
         operations = self._operations if session is None else session.instead_of(self._operations)
         handle, time_limit = self._handle._replace(codec=RAW), self._start_deadline(timeout_ms)
         if context is None:
@@ -204,14 +227,16 @@ class Table(Generic[V, Current]):
 
     async def update(
         self,
+        /,
         key: Key,
-        fn: Callable[[Current], V | Awaitable[V]],
+        fn: Callable[[Current], V | Keep | Awaitable[V | Keep]],
         *,
         sort_key: Key = b"",
         r: int | None = None,
         w: int | None = None,
         timeout_ms: float | None = None,
         ttl: Ttl = None,
+        **unsupported: Never,
     ) -> Item[V]:
         """Replace an item's siblings with `fn(siblings)` and return the written item.
 
@@ -220,10 +245,13 @@ class Table(Generic[V, Current]):
         certainly not applied. A write with an unknown outcome is resent until the deadline, and
         then raises OutcomeUnknown.
 
-        In a table without a TTL, the item keeps its expiry unless `ttl` is given.
+        If `fn` returns KEEP, nothing is written and the item is returned as it was read. In a table
+        without a TTL, the item keeps its expiry unless `ttl` is given.
 
         This is not compare-and-set: concurrent updates leave siblings for the next one to merge.
         """
+        if unsupported:
+            refuse_options(self.name, EVENTUAL, unsupported)
         if self._documents:
             raise InvalidRequest(
                 f"{self.name} is a CRDT table; use counter, set or map instead of update"
@@ -246,6 +274,7 @@ class Table(Generic[V, Current]):
 
     def query(
         self,
+        /,
         key: Key,
         *,
         start: Key = b"",
@@ -260,6 +289,7 @@ class Table(Generic[V, Current]):
         after: bytes | None = None,
         r: int | None = None,
         timeout_ms: float | None = None,
+        **unsupported: Never,
     ) -> Entries[V]:
         """Iterate over one partition key's items in sort key order.
 
@@ -268,22 +298,28 @@ class Table(Generic[V, Current]):
         `after` is the `cursor` of an earlier query. `timeout_ms` applies to each page. Raises
         InvalidRequest; the iterator raises like `get`.
         """
+        if unsupported:
+            refuse_options(self.name, EVENTUAL, unsupported)
         bounds = {"gt": gt, "ge": ge, "lt": lt, "le": le}
         selection = RangeSelection(key, start, stop, prefix, reverse, after, bounds)
         return self._entries(selection, limit, r, timeout_ms)
 
     def scan(
         self,
+        /,
         *,
         limit: int | None = None,
         after: bytes | None = None,
         r: int | None = None,
         timeout_ms: float | None = None,
+        **unsupported: Never,
     ) -> Entries[V]:
         """Iterate over all items, grouped by partition key. Arguments are as for `query`.
 
         A scan is not a snapshot: each item is read at some time during the scan.
         """
+        if unsupported:
+            refuse_options(self.name, EVENTUAL, unsupported)
         return self._entries(RangeSelection(after=after), limit, r, timeout_ms)
 
     def watch(
@@ -357,17 +393,21 @@ class Table(Generic[V, Current]):
 
     async def batch_get(
         self,
+        /,
         keys: Iterable[Key | tuple[Key, Key]],
         *,
         r: int | None = None,
         timeout_ms: float | None = None,
         blocking_repair: bool = False,
+        **unsupported: Never,
     ) -> list[Item[V] | DynamoError]:
         """Read up to 1,000 keys or (key, sort key) pairs; return an item or an error for each.
 
         Items beyond 16 MiB in total yield ValueTooLarge. Raises InvalidRequest for too many or
         invalid keys before anything is sent.
         """
+        if unsupported:
+            refuse_options(self.name, EVENTUAL, unsupported)
         pairs = as_key_pairs(keys)
         handle = self._handle._replace(blocking_repair=blocking_repair)
         found = await self._operations.get_batch(handle, pairs, r, self._time_limit(timeout_ms))
@@ -381,10 +421,12 @@ class Table(Generic[V, Current]):
 
     async def batch_put(
         self,
+        /,
         writes: Iterable[Write[V] | WriteTuple[V]],
         *,
         w: int | None = None,
         timeout_ms: float | None = None,
+        **unsupported: Never,
     ) -> list[bytes | DynamoError]:
         """Write up to 1,000 items independently; return a new context or an error for each.
 
@@ -392,11 +434,16 @@ class Table(Generic[V, Current]):
         InvalidRequest, and writes nothing, if a write is invalid or repeats an item, or the batch
         exceeds 1,000 items or 16 MiB.
         """
+        if unsupported:
+            refuse_options(self.name, EVENTUAL, unsupported)
         if self._documents:
             raise InvalidRequest(
                 f"{self.name} is a CRDT table; use counter, set or map instead of batch_put"
             )
-        batch = [write if isinstance(write, Write) else _as_write(write) for write in writes]
+        batch = [
+            write if isinstance(write, Write) else _as_write(write)
+            for write in as_list("writes", writes)
+        ]
         return await self._operations.put_batch(
             self._handle, batch, w, self._time_limit(timeout_ms)
         )
@@ -428,6 +475,8 @@ class Table(Generic[V, Current]):
             value = fn((await merge_siblings(found, self._merge)).value if found else None)
         if inspect.isawaitable(value):
             value = await value
+        if type(value) is Keep:
+            return found
         context = found.context
         del found  # or the garbage collector scans the old values of every update in flight
         context = await operations.put(handle, key, sort_key, value, context, w, time_limit)

@@ -1,23 +1,16 @@
 """The arguments and results of reads and writes."""
 
 from collections.abc import Callable
-from typing import Any, Final, Generic, NamedTuple, TypeAlias
+from typing import Any, Generic, NamedTuple, TypeAlias
 
 from dynamo.codecs.codec import MaybeV, V
 from dynamo.errors import Code, Failure, OutcomeUnknown
+from dynamo.model.keep import KEEP as KEEP
+from dynamo.model.keep import Keep
 from dynamo.transactions.storage.envelope import decode_image
 from dynamo.util.tuples import new_tuple
 
-
-class _Keep:
-    def __repr__(self) -> str:
-        return "KEEP"
-
-
-KEEP: Final = _Keep()
-"""The result with which an update function leaves the item as it is."""
-
-Updated: TypeAlias = V | _Keep | None
+Updated: TypeAlias = V | Keep | None
 """The result of an update function."""
 
 Update = Callable[[Any], Any]

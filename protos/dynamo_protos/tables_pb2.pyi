@@ -199,12 +199,15 @@ class Table(_message.Message):
     ID_FIELD_NUMBER: _builtins.int
     FIELDS_FIELD_NUMBER: _builtins.int
     SETTLING_FIELD_NUMBER: _builtins.int
+    WARNING_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     """The table's name."""
     id: _builtins.int
     """A unique id that is never reused. Packed operation ids contain it."""
     settling: _builtins.bool
     """Whether an Alter is still in progress."""
+    warning: _builtins.str
+    """From Create and Alter: names the settings in the request that have no effect on this table."""
     @_builtins.property
     def fields(self) -> Global___TableFields:
         """The settings in effect."""
@@ -216,10 +219,11 @@ class Table(_message.Message):
         id: _builtins.int = ...,
         fields: Global___TableFields | None = ...,
         settling: _builtins.bool = ...,
+        warning: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["fields", b"fields"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["fields", b"fields", "id", b"id", "name", b"name", "settling", b"settling"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["fields", b"fields", "id", b"id", "name", b"name", "settling", b"settling", "warning", b"warning"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -12,6 +12,7 @@ ANNOTATION_IMPORTS = {
     ("dynamo.rpc.grpcio.server", "dynamo.rpc.listener"),
     ("dynamo.rpc.nghttp2.call", "dynamo.rpc.nghttp2.connection"),
     ("dynamo.rpc.nghttp2.connection", "dynamo.rpc.listener"),
+    ("dynamo_client.transactions.optimistic", "dynamo_client.transactions.manager"),
     ("dynamo_client.transactions.table", "dynamo_client.transactions.manager"),
     ("dynamo_shop.gateway.route", "dynamo_shop.gateway.visit"),
 }

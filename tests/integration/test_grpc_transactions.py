@@ -10,6 +10,8 @@ import grpc
 import pytest
 from grpc_status import rpc_status
 
+from dynamo.transactions.service.requests import Row
+from dynamo.transactions.storage.envelope import pack, unpack
 from dynamo_client import Database, connect
 from dynamo_node import LocalCluster
 from dynamo_node.api.servers import run_servers
@@ -210,18 +212,45 @@ async def test_bad_requests_name_the_field_and_change_nothing(both: tuple[Any, D
     ):
         assert field in (await refusal(stub.Write(write(good, bad))))[1]
     assert not (await stub.Scan(pb.TxScanRequest(table="people"))).items
+    sized, in_eu = {"path": ["until"], "bytes_max": 8}, pb.TxRegion(name="eu", replicas=1)
     for call, text in (
         (stub.Write(write()), "actions"),
         (stub.Query(pb.TxQueryRequest(table="people")), "key"),
         (stub.Scan(pb.TxScanRequest(table="people", page_token=b"x")), "page_token"),
         (stub.Scan(pb.TxScanRequest(table="people", segment=3)), "segment"),
         (stub.AlterTable(pb.TxAlterTableRequest(table="people")), "spec"),
+        (stub.CreateTable(pb.TxCreateTableRequest(table="t", spec={"expiry": sized})), "bytes_max"),
+        (stub.CreateTable(pb.TxCreateTableRequest(table="t", regions=[in_eu])), "region"),
         (stub.DropTable(pb.TxDropTableRequest(table="people", if_etag=b"old")), "etag"),
     ):
         assert text in (await refusal(call))[1]
     table = await stub.DescribeTable(pb.TxDescribeTableRequest(table="people"))
     alter = pb.TxAlterTableRequest(table="people", spec=table.spec, if_etag=table.etag)
     assert await stub.AlterTable(alter) == table
+
+
+async def test_a_page_token_continues_only_its_own_request(both: tuple[Any, Database]) -> None:
+    stub, db = both
+    value = {"city": "Oslo", "age": 1}
+    await db.transactions.table("people").batch_put(
+        [(k, value, None, s) for k in "ab" for s in "12"]
+    )
+
+    def query(key: str, **fields: Any) -> pb.TxQueryRequest:
+        return pb.TxQueryRequest(table="people", key={"string_value": key}, **fields)
+
+    token = (await stub.Query(query("a", limit=1))).next_page_token
+    scanned = (await stub.Scan(pb.TxScanRequest(table="people", limit=1))).next_page_token
+    for call in (
+        stub.Query(query("b", page_token=token)),
+        stub.Query(query("Oslo", index="by-age", page_token=token)),
+        stub.Scan(pb.TxScanRequest(table="people", page_token=token)),
+        stub.Scan(pb.TxScanRequest(table="people", segments=2, page_token=scanned)),
+    ):
+        assert "page_token is from another" in (await refusal(call))[1]
+    for same in token, pack(unpack(token, Row)):  # as release 0.3.0 reads and writes it
+        page = await stub.Query(query("a", page_token=same))
+        assert [item.sort_key for item in page.items] == [b"2"]
 
 
 async def test_a_page_token_is_refused_in_another_life_of_its_table(

@@ -20,6 +20,7 @@ from typing import Annotated, Any, TypeVar
 import typer
 import uvloop
 
+from dynamo.model.ignored_settings import drop_ignored
 from dynamo.model.system_tables import ITEMS_PREFIX
 from dynamo.transactions.storage.layout import name_items
 from dynamo_bench.harness.cluster import CannotMeasure
@@ -150,7 +151,8 @@ def _label(purpose: str) -> str:
 async def _create(db: Database, table: TableTemplate) -> None:
     try:
         if table.spec is None:
-            await db.create_table(table.name, timeout_ms=CHANGE_TIMEOUT_MS, **table.list_settings())
+            settings = drop_ignored(table.list_settings())
+            await db.create_table(table.name, timeout_ms=CHANGE_TIMEOUT_MS, **settings)
         else:
             await _create_transactional(db, table)
     except AccessDenied as error:

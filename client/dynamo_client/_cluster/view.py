@@ -65,7 +65,7 @@ class View(NamedTuple):
             if name in visible:
                 raise UnknownTable(
                     f"{name} is a transactional table, which this operation does not take; "
-                    "use db.transactions, or `dynamo get`, `put`, `scan` or `import`"
+                    "use db.transactions.table, or `dynamo get`, `put`, `scan` or `import`"
                 )
             known = ", ".join(sorted(visible))
             raise UnknownTable(f"unknown table {name!r}; the tables are {known}")

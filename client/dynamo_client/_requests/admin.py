@@ -9,7 +9,7 @@ from contextlib import suppress
 from datetime import timedelta
 from typing import Any
 
-from dynamo.errors import Code, Failure, InvalidRequest, Unavailable
+from dynamo.errors import Code, Failure, InvalidRequest, Unavailable, UnknownTable
 from dynamo.limits import ConfigError
 from dynamo.messages.membership import ADMIN_REQUEST, ADMIN_RESPONSE, AdminResponse
 from dynamo.model.effective_tables import get_settings
@@ -117,9 +117,11 @@ async def change_table(
 
 
 def _build_refusal(name: str, text: str) -> InvalidRequest:
-    if not text.startswith(f"table {name} already exists"):
-        return InvalidRequest(text)
-    error = TableExists(text)
+    error = InvalidRequest(text)
+    if text.startswith(f"table {name} already exists"):
+        error = TableExists(text)
+    elif text.startswith("no table is called"):
+        error = UnknownTable(text)
     error.kind = InvalidRequest.kind  # what released commands print in their JSON
     return error
 

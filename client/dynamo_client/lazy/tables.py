@@ -17,6 +17,7 @@ from dynamo_client.streams.group import Options as GroupOptions
 from dynamo_client.streams.strong_changes import StrongChange
 from dynamo_client.strong import StrongTable
 from dynamo_client.table import Current, Key, Table
+from dynamo_client.unsupported import EVENTUAL, STRONG, explain_missing_calls
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -100,20 +101,29 @@ def _forward_context(
     return enter
 
 
-class _LazyTableBase(Generic[TableT, T]):
-    def __init__(self, name: str, codec: Codec, resolve: Callable[[], Awaitable[TableT]]) -> None:
-        self.name, self.codec, self._resolve = name, codec, resolve
+class LazyGroups(Generic[T]):
+    """The `group` method of a table whose changes have this type."""
+
+    _resolve: Callable[[], Awaitable[Any]]
 
     @asynccontextmanager
     async def group(
         self, name: str, leases: "LazyStrongTable", **options: Unpack[GroupOptions]
     ) -> AsyncIterator[Group[T]]:
         """Join a consumer group, like `Table.group`."""
-        table: Any = await self._resolve()
-        async with table.group(name, await leases._resolve(), **options) as consumer:
+        table = await self._resolve()
+        opened = await leases._resolve() if isinstance(leases, LazyGroups) else leases
+        async with table.group(name, opened, **options) as consumer:
             yield consumer
 
 
+class _LazyTableBase(LazyGroups[T], Generic[TableT, T]):
+    def __init__(self, name: str, codec: Codec, resolve: Callable[[], Awaitable[TableT]]) -> None:
+        self.name, self.codec = name, codec
+        self._resolve: Callable[[], Awaitable[TableT]] = resolve
+
+
+@explain_missing_calls(EVENTUAL)
 class LazyTable(_LazyTableBase[Table[V, Current], changes.Change[V]], Generic[V, Current]):
     """Has the methods, arguments and errors of `Table`."""
 
@@ -142,6 +152,7 @@ class LazyTable(_LazyTableBase[Table[V, Current], changes.Change[V]], Generic[V,
         return Map(_LazyDocument(self, key, options))
 
 
+@explain_missing_calls(STRONG)
 class LazyStrongTable(_LazyTableBase[StrongTable[V, MaybeV], StrongChange[V]], Generic[V, MaybeV]):
     """Has the methods, arguments and errors of `StrongTable`."""
 

@@ -6,10 +6,12 @@ from dynamo.codecs.codec import MaybeV, V
 from dynamo.transactions.schema import TableInfo
 from dynamo_client.codecs import Codec
 from dynamo_client.database import Database
-from dynamo_client.lazy.tables import forward, forward_iterator
+from dynamo_client.lazy.tables import LazyGroups, forward, forward_iterator
+from dynamo_client.transactions.changes import TransactionalChange
 from dynamo_client.transactions.manager import Transactions
 from dynamo_client.transactions.optimistic import UnboundTable
 from dynamo_client.transactions.table import TransactionalTable
+from dynamo_client.unsupported import TRANSACTIONAL, explain_missing_calls
 
 
 class LazyTransactions:
@@ -57,7 +59,8 @@ class LazyTransactions:
         return transactions
 
 
-class LazyTransactionalTable(UnboundTable[V, MaybeV]):
+@explain_missing_calls(TRANSACTIONAL)
+class LazyTransactionalTable(UnboundTable[V, MaybeV], LazyGroups[TransactionalChange[V]]):
     """Has the methods, arguments and errors of `TransactionalTable`."""
 
     def __init__(
@@ -72,6 +75,9 @@ class LazyTransactionalTable(UnboundTable[V, MaybeV]):
     update = forward(TransactionalTable[V, MaybeV].update)
     compare_and_set = forward(TransactionalTable[V, MaybeV].compare_and_set)
     batch_get = forward(TransactionalTable[V, MaybeV].batch_get)
+    batch_put = forward(TransactionalTable[V, MaybeV].batch_put)
+    expires_at = forward(TransactionalTable[V, MaybeV].expires_at)
+    watch = forward_iterator(TransactionalTable[V, MaybeV].watch)
     query = forward_iterator(TransactionalTable[V, MaybeV].query)
     query_index = forward_iterator(TransactionalTable[V, MaybeV].query_index)
     scan = forward_iterator(TransactionalTable[V, MaybeV].scan)

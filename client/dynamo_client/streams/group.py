@@ -11,6 +11,7 @@ repeated if its consumer crashes, stalls or loses the slice before it commits th
 import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from dataclasses import dataclass
 from typing import Any, Generic, Protocol, TypedDict, TypeVar
 from uuid import uuid4
 
@@ -43,13 +44,21 @@ T_co = TypeVar("T_co", covariant=True)
 T = TypeVar("T")
 
 
-KeyFilter = Callable[[ItemKey], bool]
+@dataclass(frozen=True, slots=True)
+class SliceFilter:
+    """Selects the items of one of a group's slices."""
+
+    index: int
+    slices: int
+
+    def __call__(self, key: ItemKey) -> bool:
+        return partition_of_key(key) % self.slices == self.index
 
 
 class Stream(Protocol[T_co]):
     """The part of `ChangeIterator` that a group uses."""
 
-    def only(self, wanted: KeyFilter) -> "Stream[T_co]":
+    def only(self, wanted: SliceFilter) -> "Stream[T_co]":
         """Skip the items that the filter rejects."""
 
     async def begin(self) -> None:
@@ -131,13 +140,15 @@ class Group(Generic[T]):
         slices: int = SLICES,
         lease_ms: float = LEASE_MS,
     ) -> None:
-        """Raises InvalidRequest if `slices` or `lease_ms` is out of range."""
+        """Raises InvalidRequest for invalid `leases`, `slices` or `lease_ms`."""
         if type(slices) is not int or not 1 <= slices <= SLICES_MAX:
             raise InvalidRequest(
                 f"slices must be an integer from 1 to {SLICES_MAX}, got {slices!r}"
             )
         if not lease_ms >= LEASE_MS_MIN:
             raise InvalidRequest(f"lease_ms must be at least {LEASE_MS_MIN:.0f}, got {lease_ms!r}")
+        if not hasattr(leases, "with_codec"):
+            raise InvalidRequest(f"leases must be a table from db.strong, not {leases!r:.100}")
         self._key, self._name = groups_key(table), name
         self._leases = leases.with_codec(MSGPACK)
         self._watch, self._existing = watch, existing
@@ -257,12 +268,7 @@ class Group(Generic[T]):
         return stream.cursor
 
     def _open_slice(self, index: int, cursor: bytes | None) -> None:
-        slices = self._slices
-
-        def key_filter(key: ItemKey) -> bool:
-            return partition_of_key(key) % slices == index
-
-        stream = self._watch(cursor, existing=cursor is None).only(key_filter)
+        stream = self._watch(cursor, existing=cursor is None).only(SliceFilter(index, self._slices))
         self._readers[index] = _SliceReader(stream, cursor)
 
     async def _close_slices(self, indexes: list[int]) -> None:

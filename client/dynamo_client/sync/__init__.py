@@ -41,6 +41,7 @@ from dynamo.errors import (
     ValueTooLarge,
     WrongCluster,
 )
+from dynamo.model.ignored_settings import IgnoredSetting
 from dynamo.ring import Ring
 from dynamo.security.access_keys import AccessKey
 from dynamo.transactions.errors import (
@@ -102,6 +103,7 @@ if TYPE_CHECKING:
     from dynamo_client.sync.security import Security
     from dynamo_client.sync.transactional import Records, TransactionalTable
     from dynamo_client.sync.transactions import Action, Transaction, Transactions
+    from dynamo_client.transactions.changes import TransactionalChange
     from dynamo_client.typed_values import typed
 
 export_lazily(
@@ -114,6 +116,7 @@ export_lazily(
         "dynamo_client.sync.security": "Security",
         "dynamo_client.sync.transactional": "Records TransactionalTable",
         "dynamo_client.sync.transactions": "Action Transaction Transactions",
+        "dynamo_client.transactions.changes": "TransactionalChange",
         "dynamo_client.typed_values": "typed",
     },
 )
@@ -145,6 +148,7 @@ __all__ = [
     "Entry",
     "Field",
     "Group",
+    "IgnoredSetting",
     "IncompatiblePeer",
     "Index",
     "InvalidCertificate",
@@ -191,6 +195,7 @@ __all__ = [
     "Transaction",
     "TransactionCancelled",
     "TransactionConflict",
+    "TransactionalChange",
     "TransactionalTable",
     "Transactions",
     "Unauthenticated",
@@ -442,7 +447,7 @@ class Database:
         )
 
     def drop_table(self, name: str, *, timeout_ms: float = 5000) -> None:
-        """Drop a table and delete its items in the background. Raises like `create_table`."""
+        """Drop a table of any kind and delete its items in the background."""
         self._connector.wait(lambda: self._database.drop_table(name, timeout_ms=timeout_ms))
 
     def tables(self) -> dict[str, dict[str, Any]]:

@@ -1,12 +1,17 @@
 """The blocking interface to `dynamo_client.streams.group`."""
 
 from types import TracebackType
-from typing import Generic, TypeVar
+from typing import Any, Generic, TypeVar
 
 from dynamo_client.streams import group
 from dynamo_client.sync.calls import Caller
 
 T = TypeVar("T")
+
+
+def unwrap_leases(leases: object) -> Any:
+    """Return a blocking table's asyncio table. The group itself refuses what is no strong table."""
+    return getattr(leases, "_table", leases)
 
 
 class Group(Generic[T]):

@@ -2,10 +2,11 @@
 
 from collections.abc import Callable, Iterable
 from datetime import datetime
-from typing import Generic, Unpack
+from typing import Generic, Never, Unpack
 
 from dynamo.codecs.codec import MaybeV, V
 from dynamo.errors import DynamoError
+from dynamo.model.keep import Keep
 from dynamo_client import strong
 from dynamo_client._requests.arguments import as_list
 from dynamo_client._requests.batch.write import WriteTuple
@@ -17,12 +18,14 @@ from dynamo_client.streams.group import Options as GroupOptions
 from dynamo_client.streams.strong_changes import StrongChange
 from dynamo_client.strong import StrongItem, StrongWrite
 from dynamo_client.sync.calls import run_update
-from dynamo_client.sync.group import Group
+from dynamo_client.sync.group import Group, unwrap_leases
 from dynamo_client.sync.iterators import StrongChanges, StrongEntries
 from dynamo_client.sync.locks import Lock
 from dynamo_client.table import Condition, Key
+from dynamo_client.unsupported import STRONG, explain_missing_calls
 
 
+@explain_missing_calls(STRONG)
 class StrongTable(Generic[V, MaybeV]):
     """A strong table. `dynamo_client.StrongTable` documents the arguments and errors."""
 
@@ -43,11 +46,12 @@ class StrongTable(Generic[V, MaybeV]):
     def update(
         self,
         key: Key,
-        fn: Callable[[MaybeV], V],
+        fn: Callable[[MaybeV], V | Keep],
         *,
         sort_key: Key = b"",
         timeout_ms: float | None = None,
         ttl: Ttl = None,
+        **unsupported: Never,
     ) -> StrongItem[V, MaybeV]:
         """Atomically replace the value with `fn(value)`; `fn` runs in the calling thread."""
         table = self._table
@@ -55,21 +59,30 @@ class StrongTable(Generic[V, MaybeV]):
             self._connector,
             fn,
             lambda callback: table.update(
-                key, callback, sort_key=sort_key, timeout_ms=timeout_ms, ttl=ttl
+                key, callback, sort_key=sort_key, timeout_ms=timeout_ms, ttl=ttl, **unsupported
             ),
         )
 
     # Generated below this line by tools/generate_sync.py; do not edit.
 
     def get(
-        self, key: Key, *, sort_key: Key = b"", timeout_ms: float | None = None
+        self,
+        /,
+        key: Key,
+        *,
+        sort_key: Key = b"",
+        timeout_ms: float | None = None,
+        **unsupported: Never,
     ) -> StrongItem[V, MaybeV]:
         """Read an item's latest value and version."""
         connection, table = self._binding.resolve()
-        return connection.run(table.get(key, sort_key=sort_key, timeout_ms=timeout_ms))
+        return connection.run(
+            table.get(key, sort_key=sort_key, timeout_ms=timeout_ms, **unsupported)
+        )
 
     def put(
         self,
+        /,
         key: Key,
         value: V,
         *,
@@ -79,6 +92,7 @@ class StrongTable(Generic[V, MaybeV]):
         sort_key: Key = b"",
         timeout_ms: float | None = None,
         ttl: Ttl = None,
+        **unsupported: Never,
     ) -> int:
         """Write a value and return its version. Raises Conflict if a condition fails."""
         connection, table = self._binding.resolve()
@@ -92,17 +106,20 @@ class StrongTable(Generic[V, MaybeV]):
                 sort_key=sort_key,
                 timeout_ms=timeout_ms,
                 ttl=ttl,
+                **unsupported,
             )
         )
 
     def delete(
         self,
+        /,
         key: Key,
         *,
         if_version: int | None = None,
         condition: Condition[MaybeV] | None = None,
         sort_key: Key = b"",
         timeout_ms: float | None = None,
+        **unsupported: Never,
     ) -> None:
         """Delete an item if it exists. Raises Conflict if a condition fails."""
         connection, table = self._binding.resolve()
@@ -113,31 +130,47 @@ class StrongTable(Generic[V, MaybeV]):
                 condition=require_blocking("condition", condition),
                 sort_key=sort_key,
                 timeout_ms=timeout_ms,
+                **unsupported,
             )
         )
 
     def expires_at(
-        self, key: Key, *, sort_key: Key = b"", timeout_ms: float | None = None
+        self,
+        /,
+        key: Key,
+        *,
+        sort_key: Key = b"",
+        timeout_ms: float | None = None,
+        **unsupported: Never,
     ) -> datetime | None:
         """Return when an item expires, or None if it never does. Raises NotFound."""
         return self._connector.wait(
-            lambda: self._table.expires_at(key, sort_key=sort_key, timeout_ms=timeout_ms)
+            lambda: self._table.expires_at(
+                key, sort_key=sort_key, timeout_ms=timeout_ms, **unsupported
+            )
         )
 
     def touch(
         self,
+        /,
         key: Key,
         *,
         ttl: Ttl = None,
         if_version: int | None = None,
         sort_key: Key = b"",
         timeout_ms: float | None = None,
+        **unsupported: Never,
     ) -> bool:
         """Extend an item's expiry to at least `ttl` from now; return whether it exists."""
         connection, table = self._binding.resolve()
         return connection.run(
             table.touch(
-                key, ttl=ttl, if_version=if_version, sort_key=sort_key, timeout_ms=timeout_ms
+                key,
+                ttl=ttl,
+                if_version=if_version,
+                sort_key=sort_key,
+                timeout_ms=timeout_ms,
+                **unsupported,
             )
         )
 
@@ -147,6 +180,7 @@ class StrongTable(Generic[V, MaybeV]):
 
     def compare_and_set(
         self,
+        /,
         key: Key,
         old: V | None,
         new: V,
@@ -154,31 +188,49 @@ class StrongTable(Generic[V, MaybeV]):
         sort_key: Key = b"",
         timeout_ms: float | None = None,
         ttl: Ttl = None,
+        **unsupported: Never,
     ) -> int:
         """Write `new` if the value equals `old` (None: missing), and return the new version."""
         connection, table = self._binding.resolve()
         return connection.run(
-            table.compare_and_set(key, old, new, sort_key=sort_key, timeout_ms=timeout_ms, ttl=ttl)
+            table.compare_and_set(
+                key, old, new, sort_key=sort_key, timeout_ms=timeout_ms, ttl=ttl, **unsupported
+            )
         )
 
     def batch_get(
-        self, keys: Iterable[Key | tuple[Key, Key]], *, timeout_ms: float | None = None
+        self,
+        /,
+        keys: Iterable[Key | tuple[Key, Key]],
+        *,
+        timeout_ms: float | None = None,
+        **unsupported: Never,
     ) -> list[StrongItem[V, MaybeV] | DynamoError]:
         """Read many items independently; return an item or an error for each."""
         return self._connector.wait(
-            lambda: self._table.batch_get(as_list("keys", keys), timeout_ms=timeout_ms)
+            lambda: self._table.batch_get(
+                as_list("keys", keys), timeout_ms=timeout_ms, **unsupported
+            )
         )
 
     def batch_put(
-        self, writes: Iterable[StrongWrite[V] | WriteTuple[V]], *, timeout_ms: float | None = None
+        self,
+        /,
+        writes: Iterable[StrongWrite[V] | WriteTuple[V]],
+        *,
+        timeout_ms: float | None = None,
+        **unsupported: Never,
     ) -> list[int | DynamoError]:
         """Write many items independently; return a version or an error for each."""
         return self._connector.wait(
-            lambda: self._table.batch_put(as_list("writes", writes), timeout_ms=timeout_ms)
+            lambda: self._table.batch_put(
+                as_list("writes", writes), timeout_ms=timeout_ms, **unsupported
+            )
         )
 
     def query(
         self,
+        /,
         key: Key,
         *,
         start: Key = b"",
@@ -192,6 +244,7 @@ class StrongTable(Generic[V, MaybeV]):
         limit: int | None = None,
         after: bytes | None = None,
         timeout_ms: float | None = None,
+        **unsupported: Never,
     ) -> StrongEntries[V]:
         """Like `Table.query`; each item is read linearizably and has a `version`."""
         return StrongEntries(
@@ -209,20 +262,23 @@ class StrongTable(Generic[V, MaybeV]):
                 limit=limit,
                 after=after,
                 timeout_ms=timeout_ms,
+                **unsupported,
             ),
         )
 
     def scan(
         self,
+        /,
         *,
         limit: int | None = None,
         after: bytes | None = None,
         timeout_ms: float | None = None,
+        **unsupported: Never,
     ) -> StrongEntries[V]:
         """Iterate over all items, grouped by partition key. Arguments are as for `query`."""
         return StrongEntries(
             self._connector.connection(),
-            self._table.scan(limit=limit, after=after, timeout_ms=timeout_ms),
+            self._table.scan(limit=limit, after=after, timeout_ms=timeout_ms, **unsupported),
         )
 
     def watch(
@@ -246,7 +302,7 @@ class StrongTable(Generic[V, MaybeV]):
     ) -> Group[StrongChange[V]]:
         """Return a member of a consumer group, like `Table.group`."""
         return Group(
-            self._connector.connection(), self._table.group(name, leases._table, **options)
+            self._connector.connection(), self._table.group(name, unwrap_leases(leases), **options)
         )
 
     def lock(

@@ -2,10 +2,11 @@
 
 from collections.abc import Callable, Iterable
 from datetime import datetime
-from typing import Any, Generic, Unpack, overload
+from typing import Any, Generic, Never, Unpack, overload
 
 from dynamo.codecs.codec import MaybeV, V
 from dynamo.errors import DynamoError
+from dynamo.model.keep import Keep
 from dynamo_client import session as asynchronous_session
 from dynamo_client import table as asynchronous_table
 from dynamo_client._requests.arguments import as_list
@@ -22,10 +23,11 @@ from dynamo_client.streams.changes import Change
 from dynamo_client.streams.group import Options as GroupOptions
 from dynamo_client.sync.calls import run_update_in_steps
 from dynamo_client.sync.documents import Counter, Map, Set
-from dynamo_client.sync.group import Group
+from dynamo_client.sync.group import Group, unwrap_leases
 from dynamo_client.sync.iterators import Changes, Entries
 from dynamo_client.sync.strong import StrongTable
 from dynamo_client.table import Current, Key
+from dynamo_client.unsupported import EVENTUAL, explain_missing_calls
 
 
 class Session:
@@ -92,6 +94,7 @@ class Session:
         return self._connector.wait(read_token)
 
 
+@explain_missing_calls(EVENTUAL)
 class Table(Generic[V, Current]):
     """An eventually consistent table. `dynamo_client.Table` documents the arguments and errors."""
 
@@ -112,13 +115,14 @@ class Table(Generic[V, Current]):
     def update(
         self,
         key: Key,
-        fn: Callable[[Current], V],
+        fn: Callable[[Current], V | Keep],
         *,
         sort_key: Key = b"",
         r: int | None = None,
         w: int | None = None,
         timeout_ms: float | None = None,
         ttl: Ttl = None,
+        **unsupported: Never,
     ) -> Item[V]:
         """Replace an item's siblings with the result of `fn`, which runs in the calling thread."""
         connection, table = self._binding.resolve()
@@ -126,7 +130,14 @@ class Table(Generic[V, Current]):
             connection,
             fn,
             lambda callback: table.update(
-                key, callback, sort_key=sort_key, r=r, w=w, timeout_ms=timeout_ms, ttl=ttl
+                key,
+                callback,
+                sort_key=sort_key,
+                r=r,
+                w=w,
+                timeout_ms=timeout_ms,
+                ttl=ttl,
+                **unsupported,
             ),
         )
 
@@ -134,6 +145,7 @@ class Table(Generic[V, Current]):
 
     def get(
         self,
+        /,
         key: Key,
         *,
         sort_key: Key = b"",
@@ -141,6 +153,7 @@ class Table(Generic[V, Current]):
         timeout_ms: float | None = None,
         blocking_repair: bool = False,
         session: Session | None = None,
+        **unsupported: Never,
     ) -> Item[V]:
         """Read an item's siblings from R replicas."""
         connection, table = self._binding.resolve()
@@ -152,11 +165,13 @@ class Table(Generic[V, Current]):
                 timeout_ms=timeout_ms,
                 blocking_repair=blocking_repair,
                 session=None if session is None else session._session,
+                **unsupported,
             )
         )
 
     def put(
         self,
+        /,
         key: Key,
         value: V,
         context: bytes | None = None,
@@ -166,6 +181,7 @@ class Table(Generic[V, Current]):
         timeout_ms: float | None = None,
         ttl: Ttl = None,
         session: Session | None = None,
+        **unsupported: Never,
     ) -> bytes:
         """Write a value, replacing the siblings that `context` covers; return the new context."""
         connection, table = self._binding.resolve()
@@ -179,39 +195,47 @@ class Table(Generic[V, Current]):
                 timeout_ms=timeout_ms,
                 ttl=ttl,
                 session=None if session is None else session._session,
+                **unsupported,
             )
         )
 
     def expires_at(
         self,
+        /,
         key: Key,
         *,
         sort_key: Key = b"",
         r: int | None = None,
         timeout_ms: float | None = None,
+        **unsupported: Never,
     ) -> datetime | None:
         """Return when an item's last value expires, or None if it never does."""
         return self._connector.wait(
-            lambda: self._table.expires_at(key, sort_key=sort_key, r=r, timeout_ms=timeout_ms)
+            lambda: self._table.expires_at(
+                key, sort_key=sort_key, r=r, timeout_ms=timeout_ms, **unsupported
+            )
         )
 
     def touch(
         self,
+        /,
         key: Key,
         *,
         ttl: Ttl = None,
         sort_key: Key = b"",
         w: int | None = None,
         timeout_ms: float | None = None,
+        **unsupported: Never,
     ) -> bool:
         """Extend an item's expiry to at least `ttl` from now; return whether it exists."""
         connection, table = self._binding.resolve()
         return connection.run(
-            table.touch(key, ttl=ttl, sort_key=sort_key, w=w, timeout_ms=timeout_ms)
+            table.touch(key, ttl=ttl, sort_key=sort_key, w=w, timeout_ms=timeout_ms, **unsupported)
         )
 
     def delete(
         self,
+        /,
         key: Key,
         context: bytes | None = None,
         *,
@@ -219,6 +243,7 @@ class Table(Generic[V, Current]):
         w: int | None = None,
         timeout_ms: float | None = None,
         session: Session | None = None,
+        **unsupported: Never,
     ) -> bytes:
         """Delete what `context` covers (default: read first); return the new context."""
         connection, table = self._binding.resolve()
@@ -230,11 +255,13 @@ class Table(Generic[V, Current]):
                 w=w,
                 timeout_ms=timeout_ms,
                 session=None if session is None else session._session,
+                **unsupported,
             )
         )
 
     def query(
         self,
+        /,
         key: Key,
         *,
         start: Key = b"",
@@ -249,6 +276,7 @@ class Table(Generic[V, Current]):
         after: bytes | None = None,
         r: int | None = None,
         timeout_ms: float | None = None,
+        **unsupported: Never,
     ) -> Entries[V]:
         """Iterate over one partition key's items in sort key order."""
         return Entries(
@@ -267,21 +295,24 @@ class Table(Generic[V, Current]):
                 after=after,
                 r=r,
                 timeout_ms=timeout_ms,
+                **unsupported,
             ),
         )
 
     def scan(
         self,
+        /,
         *,
         limit: int | None = None,
         after: bytes | None = None,
         r: int | None = None,
         timeout_ms: float | None = None,
+        **unsupported: Never,
     ) -> Entries[V]:
         """Iterate over all items, grouped by partition key. Arguments are as for `query`."""
         return Entries(
             self._connector.connection(),
-            self._table.scan(limit=limit, after=after, r=r, timeout_ms=timeout_ms),
+            self._table.scan(limit=limit, after=after, r=r, timeout_ms=timeout_ms, **unsupported),
         )
 
     def watch(
@@ -305,7 +336,7 @@ class Table(Generic[V, Current]):
     ) -> Group[Change[V]]:
         """Return a consumer group member, which is a context manager and an iterator."""
         return Group(
-            self._connector.connection(), self._table.group(name, leases._table, **options)
+            self._connector.connection(), self._table.group(name, unwrap_leases(leases), **options)
         )
 
     def counter(self, key: Key, **options: Unpack[Options]) -> Counter:
@@ -322,27 +353,37 @@ class Table(Generic[V, Current]):
 
     def batch_get(
         self,
+        /,
         keys: Iterable[Key | tuple[Key, Key]],
         *,
         r: int | None = None,
         timeout_ms: float | None = None,
         blocking_repair: bool = False,
+        **unsupported: Never,
     ) -> list[Item[V] | DynamoError]:
         """Read up to 1,000 keys or (key, sort key) pairs; return an item or an error for each."""
         return self._connector.wait(
             lambda: self._table.batch_get(
-                as_list("keys", keys), r=r, timeout_ms=timeout_ms, blocking_repair=blocking_repair
+                as_list("keys", keys),
+                r=r,
+                timeout_ms=timeout_ms,
+                blocking_repair=blocking_repair,
+                **unsupported,
             )
         )
 
     def batch_put(
         self,
+        /,
         writes: Iterable[Write[V] | WriteTuple[V]],
         *,
         w: int | None = None,
         timeout_ms: float | None = None,
+        **unsupported: Never,
     ) -> list[bytes | DynamoError]:
         """Write up to 1,000 items independently; return a new context or an error for each."""
         return self._connector.wait(
-            lambda: self._table.batch_put(as_list("writes", writes), w=w, timeout_ms=timeout_ms)
+            lambda: self._table.batch_put(
+                as_list("writes", writes), w=w, timeout_ms=timeout_ms, **unsupported
+            )
         )

@@ -1,12 +1,14 @@
 """The items of a transactional table."""
 
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable, Mapping
 from contextlib import suppress
+from datetime import datetime
 from functools import partial
-from typing import TYPE_CHECKING, Any, Generic, Unpack
+from typing import TYPE_CHECKING, Any, Generic, Never, Unpack
 
 from dynamo.codecs.codec import MaybeV, V
 from dynamo.errors import CannotDecode, DynamoError, InvalidRequest
+from dynamo.security.transactional import QUALIFIER
 from dynamo.transactions.engine.catalog import TableRef
 from dynamo.transactions.engine.commit import Target
 from dynamo.transactions.engine.ranges import RecordPage
@@ -16,19 +18,26 @@ from dynamo.transactions.storage.bounds import find_range
 from dynamo.transactions.storage.layout import parse_keys
 from dynamo.transactions.tables import EngineTables
 from dynamo.transactions.values import Record, Update, Updated, Written
-from dynamo_client._requests.arguments import as_flag, as_key
-from dynamo_client._requests.batch.fan_out import gather_results
+from dynamo_client._requests.arguments import as_flag, as_key, as_list
+from dynamo_client._requests.batch.fan_out import check_count, check_size, gather_results
+from dynamo_client._requests.batch.write import Write, WriteTuple
 from dynamo_client._requests.bounds import Bounds as Bounds
 from dynamo_client._requests.bounds import merge_bounds
 from dynamo_client._requests.callbacks import Deferred
-from dynamo_client.codecs import MSGPACK, Codec
+from dynamo_client.codecs import MSGPACK, Codec, encode_value
+from dynamo_client.item import report_expiry
+from dynamo_client.streams.group import Group, Leases
+from dynamo_client.streams.group import Options as GroupOptions
 from dynamo_client.table import Condition as Condition
-from dynamo_client.table import Key, as_key_pairs
+from dynamo_client.table import Key, as_key_pairs, check_watch_cursor
+from dynamo_client.transactions.changes import TransactionalChange, TransactionalChanges
 from dynamo_client.transactions.conversion import IDENTITY, Conversion
+from dynamo_client.transactions.expiry import find_expiry_ms
 from dynamo_client.transactions.records import Cursors
 from dynamo_client.transactions.records import Records as Records
 from dynamo_client.transactions.remote import Replace
 from dynamo_client.transactions.scan_order import keep_order
+from dynamo_client.unsupported import TRANSACTIONAL, explain_missing_calls, refuse_options
 
 if TYPE_CHECKING:
     from dynamo_client.transactions.manager import Transactions
@@ -38,8 +47,12 @@ BATCH_KEYS_MAX = 100
 CONCURRENT_READS = 25
 """Items of a `batch_get` in flight. Raising it saves round trips, but a node rejects large reads
 as its unsent responses near `link_bytes_max`, and a slow item is requested again."""
+CONCURRENT_WRITES = 64
+"""Items of a `batch_put` in flight. Raising it helps on slow links; lowering it leaves more of a
+node's `OPEN_REQUESTS_MAX` to the user's other calls."""
 
 
+@explain_missing_calls(TRANSACTIONAL)
 class TransactionalTable(Generic[V, MaybeV]):
     """A table whose items can take part in transactions.
 
@@ -54,9 +67,17 @@ class TransactionalTable(Generic[V, MaybeV]):
         self._start = transactions._start
 
     async def get(
-        self, key: Key, *, sort_key: Key = b"", timeout_ms: float | None = None
+        self,
+        /,
+        key: Key,
+        *,
+        sort_key: Key = b"",
+        timeout_ms: float | None = None,
+        **unsupported: Never,
     ) -> MaybeV:
         """Return an item's latest value, or None if it is missing."""
+        if unsupported:
+            refuse_options(self.name, TRANSACTIONAL, unsupported)
         target, deadline_ms = Target(self._ref, *parse_keys(key, sort_key)), self._start(timeout_ms)
         tables = self._transactions._find_local() or await self._transactions._choose_tables()
         value: MaybeV = self._conversion.load(await tables.get(target, deadline_ms))
@@ -64,10 +85,12 @@ class TransactionalTable(Generic[V, MaybeV]):
 
     async def batch_get(
         self,
+        /,
         keys: Iterable[Key | tuple[Key, Key]],
         *,
         allow_stale: bool = False,
         timeout_ms: float | None = None,
+        **unsupported: Never,
     ) -> list[MaybeV | Any]:
         """Read up to 100 items independently; return a value, None or a DynamoError for each.
 
@@ -75,6 +98,8 @@ class TransactionalTable(Generic[V, MaybeV]):
         item that this connection has read so before may come from one replica, and is then a
         committed value that was the latest at most 5 s ago.
         """
+        if unsupported:
+            refuse_options(self.name, TRANSACTIONAL, unsupported)
         pairs = [parse_keys(*pair) for pair in as_key_pairs(keys)]
         if len(pairs) > BATCH_KEYS_MAX:
             raise InvalidRequest(
@@ -98,6 +123,7 @@ class TransactionalTable(Generic[V, MaybeV]):
 
     async def put(
         self,
+        /,
         key: Key,
         value: V,
         *,
@@ -105,45 +131,107 @@ class TransactionalTable(Generic[V, MaybeV]):
         if_absent: bool = False,
         condition: Condition[MaybeV] | None = None,
         timeout_ms: float | None = None,
+        **unsupported: Never,
     ) -> Written[V, MaybeV]:
         """Write a value other than None. Raises ConditionFailed if a condition fails."""
+        if unsupported:
+            refuse_options(self.name, TRANSACTIONAL, unsupported)
         stored = self._conversion.store(require_value(value))
         fn = self._replace_if(stored, condition, as_flag("if_absent", if_absent))
         return await self._write(key, sort_key, fn, self._start(timeout_ms))
 
+    async def batch_put(
+        self,
+        /,
+        writes: Iterable[Write[V] | WriteTuple[V]],
+        *,
+        timeout_ms: float | None = None,
+        **unsupported: Never,
+    ) -> list[Written[V, MaybeV] | DynamoError]:
+        """Write up to 1,000 items independently; return a `Written` or an error for each.
+
+        Writes are as for `StrongTable.batch_put`, without `ttl`; the only `if_version` is 0, for a
+        missing item. The batch is not a transaction. Raises InvalidRequest like `Table.batch_put`.
+        """
+        if unsupported:
+            refuse_options(self.name, TRANSACTIONAL, unsupported)
+        writes, deadline_ms = as_list("writes", writes), self._start(timeout_ms)
+        check_count(len(writes))
+        updates: dict[tuple[bytes, bytes], Update] = {}
+        size = 0
+        for key, value, if_absent, sort_key in map(self._parse_write, writes):
+            stored = self._conversion.store(require_value(value))
+            check_size(size := size + len(encode_value(MSGPACK, stored)))
+            if (item := parse_keys(key, sort_key)) in updates:
+                raise InvalidRequest(f"item {item!r} appears twice in the batch; keep one write")
+            updates[item] = self._replace_if(stored, None, if_absent)
+        if self._conversion.hides_fields:
+            await self._require_no_fields(deadline_ms)
+        puts = [partial(self._write, *item, fn, deadline_ms) for item, fn in updates.items()]
+        return await gather_results(puts, CONCURRENT_WRITES)
+
+    async def expires_at(
+        self,
+        /,
+        key: Key,
+        *,
+        sort_key: Key = b"",
+        timeout_ms: float | None = None,
+        **unsupported: Never,
+    ) -> datetime | None:
+        """Return the time in an item's `expiry` field, or None if it stays. Raises NotFound."""
+        if unsupported:
+            refuse_options(self.name, TRANSACTIONAL, unsupported)
+        target, deadline_ms = Target(self._ref, *parse_keys(key, sort_key)), self._start(timeout_ms)
+        tables = await self._transactions._choose_tables()
+        stored = await tables.get(target, deadline_ms)
+        spec = (await tables.describe(self.name, True, deadline_ms)).spec
+        now_ms = self._transactions._engine.store.wall_ms()
+        return report_expiry(stored is not None, find_expiry_ms(spec, stored, now_ms))
+
     async def delete(
         self,
+        /,
         key: Key,
         *,
         sort_key: Key = b"",
         condition: Condition[MaybeV] | None = None,
         timeout_ms: float | None = None,
+        **unsupported: Never,
     ) -> Written[V, MaybeV]:
         """Delete an item if it exists. Raises ConditionFailed unless `condition(old value)`."""
+        if unsupported:
+            refuse_options(self.name, TRANSACTIONAL, unsupported)
         fn = self._replace_if(None, condition)
         return await self._write(key, sort_key, fn, self._start(timeout_ms), is_delete=True)
 
     async def compare_and_set(
         self,
+        /,
         key: Key,
         old: V | None,
         new: V,
         *,
         sort_key: Key = b"",
         timeout_ms: float | None = None,
+        **unsupported: Never,
     ) -> Written[V, MaybeV]:
         """Write `new` if the value equals `old` (None: missing), or raise ConditionFailed."""
+        if unsupported:
+            refuse_options(self.name, TRANSACTIONAL, unsupported)
         return await self.put(
             key, new, sort_key=sort_key, condition=lambda value: value == old, timeout_ms=timeout_ms
         )
 
     async def update(
         self,
+        /,
         key: Key,
         fn: Callable[[MaybeV], Updated[V] | Awaitable[Updated[V]]],
         *,
         sort_key: Key = b"",
         timeout_ms: float | None = None,
+        **unsupported: Never,
     ) -> Written[V, MaybeV]:
         """Atomically replace the value with `fn(value)`, where None means missing.
 
@@ -151,6 +239,8 @@ class TransactionalTable(Generic[V, MaybeV]):
         quick and have no side effects. It may return KEEP, or raise to refuse the current value.
         An async `fn` costs further reads, and runs again if the item changes while it is awaited.
         """
+        if unsupported:
+            refuse_options(self.name, TRANSACTIONAL, unsupported)
         is_blind = isinstance(fn, Replace) and self._conversion.is_identity
         update = fn if is_blind else self._defer(fn)
         return await self._write(key, sort_key, update, self._start(timeout_ms))
@@ -171,8 +261,8 @@ class TransactionalTable(Generic[V, MaybeV]):
 
         The arguments are as for `Table.query`; `after` may also be a Record.
         """
-        merged = merge_bounds(start, stop, bounds)
-        find_range({**bounds, **merged}, as_key)  # reports a bad bound at once
+        merged = self._merge_bounds(start, stop, bounds)
+        find_range(merged, as_key)  # reports a bad bound at once
         keys = {name: as_key(bound) for name, bound in merged.items()}
         query = Query(None, parse_keys(key, b"")[0], keys, as_flag("reverse", reverse))
         return self._iterate(query, after, limit, timeout_ms)
@@ -198,11 +288,14 @@ class TransactionalTable(Generic[V, MaybeV]):
         """
         if index is None:
             raise InvalidRequest("index must be the name of an index, not None")
-        query = Query(index, key, merge_bounds(start, stop, bounds), as_flag("reverse", reverse))
+        query = Query(
+            index, key, self._merge_bounds(start, stop, bounds), as_flag("reverse", reverse)
+        )
         return self._iterate(query, after, limit, timeout_ms)
 
     def scan(
         self,
+        /,
         *,
         segment: int = 0,
         segments: int = 1,
@@ -210,13 +303,67 @@ class TransactionalTable(Generic[V, MaybeV]):
         after: bytes | Record | None = None,
         limit: int | None = None,
         timeout_ms: float | None = None,
+        **unsupported: Never,
     ) -> Records[V]:
         """Iterate over one of `segments` disjoint parts of the table, grouped by key.
 
         With `index`, only the items in that index are read, grouped by its partition field.
         """
+        if unsupported:
+            refuse_options(self.name, TRANSACTIONAL, unsupported)
         check_segment(segment, segments)
         return self._iterate(Scan(index, segment, segments), after, limit, timeout_ms)
+
+    def watch(
+        self,
+        cursor: bytes | None = None,
+        *,
+        existing: bool = False,
+        timeout_ms: float | None = None,
+        patience_ms: float = 30_000,
+    ) -> TransactionalChanges[V]:
+        """Like `Table.watch`, but delivers each change of an item in order, with its old value.
+
+        The table needs `change_log=True`. After `existing` items, the changes since the start of
+        the scan follow, so an item may return to an older value before it reaches its latest.
+        Once the log is switched off and read to its end, the iterator raises CursorTooOld.
+        """
+        check_watch_cursor(cursor, existing)
+        self._start(timeout_ms)  # reports a bad timeout at once
+        stored: TransactionalTable = TransactionalTable(self._transactions, self._ref)
+        return TransactionalChanges(
+            self._transactions._choose_tables,
+            self._ref,
+            self._conversion,
+            cursor=cursor,
+            existing=stored.scan(timeout_ms=timeout_ms) if existing else None,
+            start=partial(self._start, timeout_ms),
+            patience_ms=patience_ms,
+        )
+
+    def group(
+        self, name: str, leases: Leases, **options: Unpack[GroupOptions]
+    ) -> Group[TransactionalChange[V]]:
+        """Return a member of a consumer group, like `Table.group`. It needs a change log."""
+        return Group(QUALIFIER + self.name, name, leases, self.watch, **options)
+
+    def _parse_write(self, fields: object) -> tuple[Any, Any, bool, Any]:
+        """Return a batch write's key, value, `if_absent` and sort key. Raises InvalidRequest."""
+        if not isinstance(fields, tuple) or not 2 <= len(fields) <= 5:
+            raise InvalidRequest("each write must be (key, value[, 0 if absent[, sort key]])")
+        key, value, expected, sort_key, ttl = Write(*fields)
+        if_absent = type(expected) is int and expected == 0
+        name = "context" if isinstance(expected, bytes) else "if_version"
+        refuse_options(
+            self.name, TRANSACTIONAL, {name: None if if_absent else expected, "ttl": ttl}
+        )
+        return key, value, if_absent, sort_key
+
+    def _merge_bounds(self, start: Any, stop: Any, bounds: Mapping[str, Any]) -> dict[str, Any]:
+        known = Bounds.__annotations__
+        others = {name: bounds[name] for name in bounds if name not in known}
+        refuse_options(self.name, TRANSACTIONAL, others)
+        return merge_bounds(start, stop, {name: bounds[name] for name in bounds if name in known})
 
     async def _write(
         self, key: Key, sort_key: Key, fn: Update, deadline_ms: float, *, is_delete: bool = False

@@ -268,7 +268,8 @@ class Catalog:
 
 def unknown_table(name: str) -> UnknownTable:
     return UnknownTable(
-        f"there is no transactional table {name!r}; create it with db.transactions.create_table"
+        f"there is no transactional table {name!r}; create it with db.transactions.create_table, "
+        "or open another kind with db.table or db.strong"
     )
 
 

@@ -68,6 +68,11 @@ class _Shard(NamedTuple):
     tables: layout.LogTables
 
 
+def hash_for_shard(slot_key: bytes) -> int:
+    """Return the number whose remainder selects an item's shard."""
+    return int.from_bytes(layout.compute_digest(slot_key, 4))
+
+
 def build_shard_key(table: str, log_id: str, shard: int) -> bytes:
     return layout.build_shared_key(table, f"{log_id}/{shard}")
 
@@ -98,7 +103,7 @@ class ChangePublisher:
         wanted, name = {entry.log for entry in envelope.outbox}, item.table.name
         for log in item.table.definition.logs:
             if log.created_ms in wanted:
-                number = int.from_bytes(layout.compute_digest(item.slot.key, 4)) % log.shards
+                number = hash_for_shard(item.slot.key) % log.shards
                 key = build_shard_key(name, log.id, number)
                 shard = _Shard(key, log.created_ms, layout.locate_log(name, log.id))
                 if shard not in self._unpublished:

@@ -3,6 +3,7 @@
 Settings and their defaults are defined in `dynamo.config` and `dynamo.limits`.
 """
 
+import warnings
 from collections.abc import Iterable
 from dataclasses import fields, is_dataclass
 from difflib import get_close_matches
@@ -25,6 +26,7 @@ from dynamo.config import (
 from dynamo.inputs.errors import InputError
 from dynamo.inputs.source import read_text
 from dynamo.limits import check_choice
+from dynamo.model.ignored_settings import IgnoredSetting, describe_ignored
 from dynamo.model.types import NodeId
 from dynamo_node.config.renderer import render
 from dynamo_node.config.yaml_tree import ConfigFileError, read_tree
@@ -109,6 +111,8 @@ def _parse_table(name: str, position: int, section: Section, defaults: Section) 
     table = TableConfig(name=name, **{"id": position, **defaults, **section})
     if table.is_strong and section.get("quorum") == "local":
         raise ConfigError(f"tables.{name}.quorum", STRONG_IS_GLOBAL)
+    if warning := describe_ignored(table, section):
+        warnings.warn(warning, IgnoredSetting, stacklevel=1)
     return table
 
 

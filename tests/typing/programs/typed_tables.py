@@ -158,6 +158,11 @@ async def transactional(db: Database, transaction: Transaction) -> None:
     print((await anext(table.query("k"))).value.stok)  # wrong
     print((await anext(table.query_index("i", 1))).value.stok)  # wrong
     print((await anext(table.scan())).value.stok)  # wrong
+    await table.batch_put([("k", TEA)])
+    await table.batch_put([("k", 1)])  # wrong
+    await table.put("k", TEA, ttl="1h")  # wrong
+    print((await anext(table.watch())).value.stok)  # wrong
+    print((await anext(table.group("g", db.strong("s")))).value.stok)  # wrong
     transaction.put(table, "k", TEA)
     transaction.put(table, "k", 1)  # wrong
     print((await transaction.get(table, "k")).stock)  # wrong

@@ -24,6 +24,7 @@ from dynamo.messages.snapshot import (
     RESTORED,
 )
 from dynamo.model.effective_tables import table_as_value
+from dynamo.model.ignored_settings import drop_ignored
 from dynamo.model.restores import RESTORING_FLAG, Restore, Restores
 from dynamo.model.system_tables import COMPANION_PREFIXES, ITEMS_PREFIX
 from dynamo.model.types import NodeId
@@ -150,7 +151,7 @@ def check_table(view: View, saved: dict[str, Any]) -> bool:
 
 async def create_table(db: Database, saved: dict[str, Any], regions: RegionMap) -> None:
     """Create a table with its saved settings, lowering N, R and W to fit the cluster."""
-    settings = place_settings(saved, regions)
+    settings = drop_ignored(place_settings(saved, regions))
     await db.create_table(saved["name"], timeout_ms=TRANSFER_TIMEOUT_MS, **settings)
 
 

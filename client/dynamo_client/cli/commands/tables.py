@@ -1,5 +1,6 @@
 """`dynamo table create|alter|drop|list|describe`."""
 
+import warnings
 from collections.abc import Sequence
 from enum import StrEnum
 from typing import Annotated, Any
@@ -9,6 +10,7 @@ import typer
 from dynamo.config import TableConfig
 from dynamo.dynamodb.catalog_rules import check_spec
 from dynamo.errors import AccessDenied, DynamoError, InvalidRequest, Unavailable
+from dynamo.model.ignored_settings import IgnoredSetting, describe_ignored
 from dynamo.model.system_tables import CATALOG, is_internal
 from dynamo.security.transactional import QUALIFIER, name_items, qualify
 from dynamo.table_model import Description
@@ -96,7 +98,7 @@ def create(
             check_spec(name, spec := normalize_spec(changes.apply(spec)))
             await db.transactions.create_table(name, **spec._asdict() | _parse_fields(fields))
         result = await _describe_table(db, name if kind is Kind.PLAIN else QUALIFIER + name)
-        notes = [*result.notes, *await _list_rules(db, name)]
+        notes = [*result.notes, *_note_ignored(db, name, fields), *await _list_rules(db, name)]
         if {CATALOG, name, name_items(name)} <= db.view().by_name.keys():
             notes.append(
                 f"in commands, grants and limits, {name} means the plain table; "
@@ -104,7 +106,8 @@ def create(
             )
         return result._replace(notes=tuple(notes))
 
-    run(context, action)
+    with warnings.catch_warnings(action="ignore", category=IgnoredSetting):  # a note says it
+        run(context, action)
 
 
 @table.command()
@@ -161,9 +164,10 @@ def alter(
                 await table_remains.wait_until_erased(db, stored, progress_reporter(context))
         result = await _describe_table(db, name)
         notes = _describe_quorums(name, settings, db.view().by_name.get(name))
-        return result._replace(notes=(*result.notes, *notes))
+        return result._replace(notes=(*result.notes, *notes, *_note_ignored(db, stored, fields)))
 
-    run(context, action)
+    with warnings.catch_warnings(action="ignore", category=IgnoredSetting):
+        run(context, action)
 
 
 @table.command()
@@ -251,6 +255,12 @@ async def _describe_table(db: Database, name: str) -> CommandResult:
     remains = [each.text for each in await table_remains.find_remains(db, stored)]
     report = {**result.json, "waits_for": waits, "remains": remains}
     return result._replace(json=report, notes=(*waits, *remains))
+
+
+def _note_ignored(db: Database, name: str, fields: list[str] | None) -> list[str]:
+    table = db.view().by_name.get(name)
+    warning = table and describe_ignored(table, _parse_fields(fields))
+    return [warning] if warning else []
 
 
 def _describe_quorums(name: str, changes: dict[str, Any], table: TableConfig | None) -> list[str]:

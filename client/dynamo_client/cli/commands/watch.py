@@ -8,8 +8,9 @@ import typer
 
 from dynamo.codecs.json_view import format_value, to_json_types
 from dynamo.errors import InvalidRequest
+from dynamo.security.transactional import QUALIFIER
 from dynamo_client.cli.application import app
-from dynamo_client.cli.commands.transactional.watch import watch as watch_log
+from dynamo_client.cli.commands.transactional import watch as logs
 from dynamo_client.cli.output import (
     DELETED,
     DONE,
@@ -70,10 +71,15 @@ def watch(
         if group is None and leases != LEASES:
             raise InvalidRequest("--leases applies to a consumer group; add --group, or omit it")
         start = None if cursor is None else parse_context(cursor)
+        if group is not None and cursor is not None:
+            raise InvalidRequest("a group keeps its own cursors; omit --cursor")
         if model := await find_model(db, table):
-            if group is not None:
-                raise InvalidRequest(f"a {model.kind} table has no consumer groups; omit --group")
-            await watch_log(db, model, start, existing, limit, as_json=context.obj.json)
+            if group is None:
+                await logs.watch(db, model, start, existing, limit, as_json=context.obj.json)
+            else:
+                items = db.transactions.table(model.info)
+                joined = items.group(group, db.strong(leases), existing=existing)
+                await logs.consume(db, model, joined, limit, as_json=context.obj.json)
             raise typer.Exit(DONE)
         opened = (
             db.strong(table, lenient_codec(db, table))
@@ -81,8 +87,6 @@ def watch(
             else db.table(table, lenient_codec(db, table))
         )
         if group is not None:
-            if cursor is not None:
-                raise InvalidRequest("a group keeps its own cursors; omit --cursor")
             async with opened.group(group, db.strong(leases), existing=existing) as consumer:
                 await _print_changes(consumer, limit, as_json=context.obj.json)
             raise typer.Exit(DONE)
@@ -102,9 +106,10 @@ def groups(context: typer.Context, table: TableName, leases: Leases = LEASES) ->
     """List a table's consumer groups and their last reported lag."""
 
     async def action(db: Database) -> CommandResult:
-        db.view().table(table)
+        model = await find_model(db, table)
+        name = QUALIFIER + model.info.name if model else db.view().table(table).name
         report = {}
-        async for entry in db.strong(leases).with_codec(MSGPACK).query(groups_key(table)):
+        async for entry in db.strong(leases).with_codec(MSGPACK).query(groups_key(name)):
             _, members, slices = GroupState.read(entry.value)
             figures = len(members), len(slices), max(each.left for each in slices)
             report[format_value(entry.sort_key)] = dict(zip(FIGURES, figures, strict=True))

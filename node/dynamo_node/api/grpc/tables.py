@@ -2,6 +2,7 @@
 
 from dynamo.config import TableConfig
 from dynamo.errors import Code, Failure
+from dynamo.model.ignored_settings import describe_ignored
 from dynamo.util.addresses import format_address
 from dynamo_node.api.errors import to_error
 from dynamo_node.api.grpc.calls import unary
@@ -24,8 +25,9 @@ class TablesServicer(tables_pb2_grpc.TablesServicer):
     @unary(default_ms=COMMAND_TIMEOUT_MS)
     async def Create(self, request: tables_pb2.TableOrder, timeout_ms: int) -> tables_pb2.Table:
         """Create a table and return its settings."""
-        await self.api.administer("create table", _parse_command(request), timeout_ms)
-        return _render_table(self.api.find_table(request.name))
+        name, settings = _parse_command(request)
+        await self.api.administer("create table", (name, settings), timeout_ms)
+        return _render_change(self.api.find_table(name), settings)
 
     @unary(default_ms=COMMAND_TIMEOUT_MS)
     async def Alter(self, request: tables_pb2.TableOrder, timeout_ms: int) -> tables_pb2.Table:
@@ -37,7 +39,7 @@ class TablesServicer(tables_pb2_grpc.TablesServicer):
             if not settings:
                 return _render_table(self.api.find_table(name))
         await self.api.administer("alter table", (name, settings), timeout_ms)
-        return _render_table(self.api.find_table(request.name))
+        return _render_change(self.api.find_table(name), settings)
 
     @unary(default_ms=COMMAND_TIMEOUT_MS)
     async def Drop(
@@ -92,6 +94,12 @@ def _parse_command(request: tables_pb2.TableOrder) -> tuple[str, dict[str, objec
     if regions := request.fields.regions:
         settings["regions"] = tuple((each.region, each.replicas) for each in regions)
     return request.name, settings
+
+
+def _render_change(table: TableConfig, settings: dict[str, object]) -> tables_pb2.Table:
+    response = _render_table(table)
+    response.warning = describe_ignored(table, settings) or ""
+    return response
 
 
 def _render_table(table: TableConfig) -> tables_pb2.Table:

@@ -187,7 +187,7 @@ def test_an_index_key_of_several_fields(site: Site, kind: str) -> None:
         ("query {} a --index nope", "by-status"),
         ("query {} a --after AAAA", "invalid cursor"),
         ("watch {} --cursor AAAA", "invalid cursor"),
-        ("watch {} --group g", "--group"),
+        ("watch {} --group g --cursor AAAA", "omit --cursor"),
         ("touch {} a", "is a transactional table"),
         ("import {} - --key other", "omit --key"),
         ("table alter {} --index other=total:string", "total:N"),

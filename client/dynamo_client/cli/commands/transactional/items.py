@@ -6,10 +6,11 @@ from dynamo.codecs.json_view import format_value
 from dynamo.errors import InvalidRequest
 from dynamo.table_model import TableModel
 from dynamo.transactions.errors import ConditionFailed
+from dynamo_client._requests.ttl import to_datetime
 from dynamo_client.cli.output import DONE, NOT_APPLIED
 from dynamo_client.cli.result import CommandResult, Target, format_expiry, not_found, note_expiry
 from dynamo_client.database import Database
-from dynamo_client.transactions.expiry import find_expiry
+from dynamo_client.transactions.expiry import find_expiry_ms
 
 
 async def get(db: Database, model: TableModel, target: Target) -> CommandResult:
@@ -18,7 +19,7 @@ async def get(db: Database, model: TableModel, target: Target) -> CommandResult:
     report = {**target.as_json(), "found": value is not None, "value": model.render_item(value)}
     if value is None:
         return not_found(target, report)
-    report |= format_expiry(find_expiry(model.info.spec, value, db.time_ms()))
+    report |= format_expiry(to_datetime(find_expiry_ms(model.info.spec, value, db.time_ms())))
     return CommandResult(DONE, report, [format_value(value)], note_expiry(report))
 
 

@@ -30,6 +30,8 @@ async def parse_spec(spec: pb.TxTableSpec) -> TableSpec:
     ]
     metadata = await ValueConverter().parse(spec.metadata, "spec.metadata")
     expiry = _parse_field(spec.expiry, "number") if spec.HasField("expiry") else None
+    if expiry is not None and expiry.bytes_max is not None:
+        raise InvalidRequest("spec.expiry has no size limit; omit its bytes_max")
     return TableSpec(tuple(indexes), spec.change_log, expiry, metadata)
 
 

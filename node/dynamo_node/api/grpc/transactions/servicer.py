@@ -2,6 +2,8 @@
 
 from typing import Any
 
+from msgspec.structs import replace
+
 from dynamo.errors import CannotDecode, Code, Failure, InvalidRequest
 from dynamo.model.system_tables import ITEMS_PREFIX
 from dynamo.model.transactional_regions import Regions
@@ -12,11 +14,12 @@ from dynamo.transactions.service.conditions import COMPARISONS_MAX
 from dynamo.transactions.service.server import PAGE_ITEMS_MAX, TransactionService, check_count
 from dynamo.transactions.service.wire import build_error
 from dynamo.transactions.storage.bounds import BOUNDS
-from dynamo.transactions.storage.envelope import pack, unpack
+from dynamo.transactions.storage.envelope import pack
 from dynamo.transactions.storage.layout import compute_digest, name_items
 from dynamo_node.api.callers import CURRENT_SESSION
 from dynamo_node.api.grpc.calls import get_optional, unary
 from dynamo_node.api.grpc.transactions.definitions import parse_spec, render_log, render_table
+from dynamo_node.api.grpc.transactions.page_tokens import encode_token, parse_token
 from dynamo_node.api.grpc.transactions.values import ValueConverter
 from dynamo_node.api.service import DEADLINE_MS_MAX, ApiService
 from dynamo_node.transactions.callers import GuardedCaller
@@ -166,15 +169,15 @@ class TransactionsServicer(transactions_pb2_grpc.TransactionsServicer):
     async def _select(
         self, request: pb.TxQueryRequest | pb.TxScanRequest, timeout_ms: int, **fields: Any
     ) -> pb.TxPage:
-        try:
-            after = unpack(request.page_token, requests.Row) if request.page_token else None
-        except CannotDecode:
-            raise InvalidRequest("page_token is not one that a page returned") from None
         limit, index = request.limit or PAGE_ITEMS_MAX, request.index or None
-        select = requests.Select(request.table, limit, index=index, after=after, **fields)
+        select = requests.Select(request.table, limit, index=index, **fields)
+        if request.page_token:
+            select = replace(select, after=parse_token(request.page_token, select))
         page, values = await self._serve(select, timeout_ms), ValueConverter()
         items = [await _render_item(values, row, row.value) for row in page.rows]
-        return pb.TxPage(items=items, next_page_token=page.after and pack(page.after))
+        return pb.TxPage(
+            items=items, next_page_token=page.after and encode_token(page.after, select)
+        )
 
     async def _serve(self, request: requests.Request, timeout_ms: int) -> Any:
         self.api.check_accepting()
