@@ -37,6 +37,7 @@ from dynamo.security.access_keys import AccessKey
 from dynamo.tracing import INSTALL_HINT, is_installed
 from dynamo.transactions.storage.layout import find_store_name, name_items
 from dynamo.util.addresses import format_address
+from dynamo.wire.in_process import InProcessNode, SocketSource
 from dynamo.wire.tls import Credentials, Tls
 from dynamo_client._cluster.calls import CLOSED, Calls
 from dynamo_client._cluster.clock import FUTURE_MS, ClusterClock
@@ -45,7 +46,7 @@ from dynamo_client._cluster.discovery import catch_up, fetch_first_view, wait_fo
 from dynamo_client._cluster.failover import RegionMonitor
 from dynamo_client._cluster.regions import Regions, parse_regions
 from dynamo_client._cluster.router import Router
-from dynamo_client._cluster.seeds import Seed, parse_seeds
+from dynamo_client._cluster.seeds import EMBEDDED, Seed, parse_seeds, split_seeds
 from dynamo_client._cluster.table_lookup import TableLookup
 from dynamo_client._cluster.urls import find_url
 from dynamo_client._cluster.view import View
@@ -57,6 +58,7 @@ from dynamo_client._requests.item_operations import ItemOperations
 from dynamo_client._requests.operations import READS, Reads
 from dynamo_client._requests.region_admin import change_regions, describe_nodes, require_unreachable
 from dynamo_client._requests.single import DirectCall
+from dynamo_client._runtime.event_loop import find_green_selector_module
 from dynamo_client._runtime.forks import ForkGuard
 from dynamo_client.codecs import CODECS, MSGPACK, Codec
 from dynamo_client.errors import FORKED, OTHER_LOOP, Closed
@@ -76,7 +78,7 @@ T = TypeVar("T")
 
 
 def connect(
-    *seeds: str,
+    *seeds: str | InProcessNode,
     reads: Reads = "client",
     timeout_ms: float = 1000,
     codec: Codec = MSGPACK,
@@ -91,7 +93,8 @@ def connect(
     """Return a database to open with `async with`. One reachable seed is enough.
 
     `seeds`: HOST:PORT addresses, as separate arguments or comma-separated; or one URL, whose
-    options override the arguments.
+    options override the arguments; or `dynamo_node.Embedded(directory)`, for a store in this
+    process.
     `reads`: whether the client (fewer hops) or a coordinator reads the replicas.
     `timeout_ms`, `codec`: the defaults for operations and tables.
     `cluster`: connect only to the cluster with this fingerprint, as reported by `status`.
@@ -107,13 +110,13 @@ def connect(
     Opening raises NoNodeAnswered, WrongCluster, IncompatiblePeer, TlsFailed, InvalidCertificate,
     Unauthenticated or, for a bad token or an unknown region, InvalidRequest.
     """
-    for seed in seeds:
-        if not isinstance(seed, str):
-            raise InvalidRequest(
-                f"a seed must be a str, not {type(seed).__name__}; pass several as connect(*seeds)"
-            )
-    if url := find_url(seeds):
-        seeds, tls = (url.seeds,), url.select_tls(tls)
+    addresses, embedded = split_seeds(seeds)
+    if embedded is not None:
+        if tls or access_key or regions:
+            raise InvalidRequest("an embedded store has no tls, access_key or regions; omit them")
+        tls = False
+    if url := find_url(addresses):
+        addresses, tls = (url.seeds,), url.select_tls(tls)
         reads, codec = url.options.get("reads", reads), url.options.get("codec", codec)
         timeout_ms = url.options.get("timeout_ms", timeout_ms)
         connect_timeout_ms = url.options.get("connect_timeout_ms", connect_timeout_ms)
@@ -130,7 +133,7 @@ def connect(
         access_key = os.environ.get("DYNAMO_ACCESS_KEY")
     files = Tls.from_environment() if tls is None else tls or None
     return Database(
-        seeds=parse_seeds(*seeds),
+        seeds=(EMBEDDED,) if embedded else parse_seeds(*addresses),
         reads=reads,
         timeout_ms=timeout_ms,
         codec=codec,
@@ -140,7 +143,8 @@ def connect(
         tls=files,
         access_key=_parse_access_key(access_key, has_tls=files is not None),
         tracing=tracing,
-        regions=parse_regions(regions),
+        regions=() if embedded else parse_regions(regions),
+        embedded=embedded,
     )
 
 
@@ -160,8 +164,9 @@ class Database:
         access_key: AccessKey | None = None,
         tracing: bool = False,
         regions: tuple[str, ...] = (),
+        embedded: InProcessNode | None = None,
     ) -> None:
-        self._regions = regions
+        self._regions, self._embedded = regions, embedded
         self._tls, self._access_key, self._tracing = tls, access_key, tracing
         self._seeds, self._reads, self._codec, self._cluster = seeds, reads, codec, cluster
         self._timeout_ms, self._connect_timeout_ms = timeout_ms, connect_timeout_ms
@@ -257,6 +262,7 @@ class Database:
             tracing=self._tracing,
             access_key=self._access_key,
             regions=self._regions,
+            embedded=self._embedded,
         )
 
     async def require_table(self, name: str) -> None:
@@ -631,6 +637,17 @@ class Database:
             has_ttl=lambda: bool(self.view().table_by_id(config.id).ttl_ms),
         )
 
+    async def _attach(self) -> SocketSource | None:
+        """Keep the embedded store, if there is one, running until this connection closes."""
+        if self._embedded is None:
+            return None
+        if find_green_selector_module() is not None:
+            raise InvalidRequest(
+                "an embedded store needs real threads, which gevent or eventlet has patched; "
+                "serve the directory with `dynamo-node up --nodes 1`"
+            )
+        return await self._stack.enter_async_context(self._embedded.attach())
+
     async def _connect(self) -> Router:
         """Connect to the seeds, fetch the cluster view and start refreshing it."""
         calls, clock = Calls(), ClusterClock()
@@ -642,6 +659,7 @@ class Database:
             credentials,
             self._access_key,
             next(iter(self._regions), ""),
+            await self._attach(),
         )
         if self._tracing:
             from dynamo_client._cluster.tracing import CallTracer

@@ -83,7 +83,7 @@ def lock_directory(lock_file: Path, holder: str, error_type: type[Exception]) ->
     directory = lock_file.parent
     try:
         create_directory(directory)
-        descriptor = os.open(lock_file, os.O_RDWR | os.O_CREAT, 0o644)
+        descriptor = open_lock(lock_file)
     except OSError as error:
         reason = "it is a file, not a directory" if directory.is_file() else error.strerror
         raise error_type(f"{directory} cannot be used: {reason}; choose another --data") from error
@@ -100,7 +100,33 @@ def lock_directory(lock_file: Path, holder: str, error_type: type[Exception]) ->
         os.pwrite(descriptor, f"{os.getpid()}\n".encode(), 0)
         yield
     finally:
-        os.close(descriptor)
+        close_lock(descriptor)
+
+
+def open_lock(file: Path | str) -> int:
+    """Open or create a file for `flock`. A forked child does not keep the lock."""
+    descriptor = os.open(file, os.O_RDWR | os.O_CREAT, 0o644)
+    _LOCKS.add(descriptor)
+    return descriptor
+
+
+def close_lock(descriptor: int) -> None:
+    """Release the lock at once, even if a new child has yet to drop its descriptor."""
+    _LOCKS.discard(descriptor)
+    with suppress(OSError):
+        fcntl.flock(descriptor, fcntl.LOCK_UN)
+    os.close(descriptor)
+
+
+def _drop_inherited_locks() -> None:
+    """A lock lasts while any process has its descriptor, so a child could outlive the holder."""
+    for descriptor in _LOCKS:
+        with open(os.devnull, "rb") as nothing:
+            os.dup2(nothing.fileno(), descriptor, inheritable=False)
+
+
+_LOCKS: set[int] = set()
+os.register_at_fork(after_in_child=_drop_inherited_locks)
 
 
 @contextmanager

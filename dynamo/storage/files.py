@@ -15,6 +15,7 @@ from contextlib import suppress
 from typing import Protocol
 
 from dynamo.errors import DynamoError, StorageFailed
+from dynamo.process.files import close_lock, open_lock
 from dynamo.storage.system import preallocate, sync_data, sync_file
 
 SECTOR_BYTES = 512
@@ -107,13 +108,13 @@ class OsFiles:
         make_directory(path)
         try:
             self._directory = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
-            self._lock = os.open(f"{path}/LOCK", os.O_CREAT | os.O_RDWR | os.O_CLOEXEC, 0o644)
+            self._lock = open_lock(f"{path}/LOCK")
         except OSError as error:
             raise _translated(error, "open", path) from error
         try:
             fcntl.flock(self._lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except OSError as error:
-            os.close(self._lock)
+            close_lock(self._lock)
             os.close(self._directory)
             raise DirectoryInUse(f"{path} is in use by another process; stop it first") from error
 
@@ -229,7 +230,7 @@ class OsFiles:
         return status.f_bavail * status.f_frsize
 
     def release(self) -> None:
-        os.close(self._lock)
+        close_lock(self._lock)
         os.close(self._directory)
 
 

@@ -14,7 +14,9 @@ from typing import Final
 
 from dynamo.process.grace import grace_period
 from dynamo.process.listening import Acceptor, accept_connections
+from dynamo.util.addresses import format_address
 from dynamo.wire.handshake import Hello
+from dynamo.wire.in_process import SocketSource
 from dynamo.wire.limits import LinkLimits
 from dynamo.wire.link import Callbacks, Link
 from dynamo.wire.tls import Credentials
@@ -40,8 +42,10 @@ class LinkSet:
         callbacks: Callbacks,
         limits: LinkLimits | None = None,
         credentials: Credentials | None = None,
+        open_socket: SocketSource | None = None,
     ) -> None:
-        """With `credentials`, dials use TLS."""
+        """With `credentials`, dials use TLS. With `open_socket`, they never use the network."""
+        self._open_local_socket = open_socket
         self.limits, self.credentials = limits or LinkLimits(), credentials
         self.accepted: dict[Link, None] = {}
         """In connection order, like `dialed`."""
@@ -76,6 +80,11 @@ class LinkSet:
         server = await accept_connections(accept, host, port, backlog=ACCEPT_BACKLOG)
         self._servers.append(server)
         return server.port
+
+    async def accept(self, connected: socket.socket) -> None:
+        """Serve one end of a socket pair like an accepted connection."""
+        link = Link(self._callbacks, self.limits, dialing=False, among=self.accepted)
+        await self._loop.connect_accepted_socket(lambda: link, connected)
 
     async def dial(
         self, host: str, port: int, hello: Hello | None = None, callbacks: Callbacks | None = None
@@ -160,7 +169,7 @@ class LinkSet:
     async def _connect(self, link: Link, host: str, port: int, wrap: Wrapper) -> None:
         """Resolve `host` anew and try its addresses in turn. Each gets a share of the timeout, so
         one that drops packets does not hide the others."""
-        addresses = await _resolve(host, port)
+        addresses = [host] if self._open_local_socket else await _resolve(host, port)
         share_s = self.limits.handshake_timeout_ms / 1000 / len(addresses)
         failures: list[OSError] = []
         for address in addresses:
@@ -180,7 +189,11 @@ class LinkSet:
     ) -> None:
         loop = asyncio.get_running_loop()
         try:
-            await loop.create_connection(lambda: protocol, address, port)
+            if self._open_local_socket is None:
+                await loop.create_connection(lambda: protocol, address, port)
+            else:
+                await loop.create_connection(lambda: protocol, sock=self._open_local_socket())
+                link.address = format_address(address, port)
         except asyncio.CancelledError:
             # uvloop closes the socket without telling the protocol, even after `connection_made`.
             if link in self.dialed:

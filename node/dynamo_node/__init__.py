@@ -1,4 +1,5 @@
-"""The storage node: its asyncio runtime, the `dynamo-node` command and clusters for tests."""
+"""The storage node: its asyncio runtime, the `dynamo-node` command, the embedded store and
+clusters for tests."""
 
 from importlib import import_module
 from typing import TYPE_CHECKING, Any
@@ -6,19 +7,26 @@ from typing import TYPE_CHECKING, Any
 import dynamo  # noqa: F401 (installs the aliases of moved modules)
 
 if TYPE_CHECKING:
+    from dynamo.storage.files import DirectoryInUse
+    from dynamo_node.embedded.store import Embedded
     from dynamo_node.local.cluster import LocalCluster
     from dynamo_node.local.threaded import ThreadedCluster
 
-__all__ = ["LocalCluster", "ThreadedCluster"]
+__all__ = ["DirectoryInUse", "Embedded", "LocalCluster", "ThreadedCluster"]
 
-_MODULES = {"LocalCluster": "cluster", "ThreadedCluster": "threaded"}
+_MODULES = {
+    "DirectoryInUse": "dynamo.storage.files",
+    "Embedded": "dynamo_node.embedded.store",
+    "LocalCluster": "dynamo_node.local.cluster",
+    "ThreadedCluster": "dynamo_node.local.threaded",
+}
 
 
 def __getattr__(name: str) -> Any:
-    """Import the clusters lazily, so that the command line starts faster."""
+    """Import lazily, so that the command line starts faster."""
     if name not in _MODULES:
         raise AttributeError(f"module 'dynamo_node' has no attribute {name!r}")
     try:
-        return getattr(import_module(f"dynamo_node.local.{_MODULES[name]}"), name)
+        return getattr(import_module(_MODULES[name]), name)
     except ModuleNotFoundError as missing:
         raise ImportError(f"{missing}; pip install 'dynamo-kv[node]'") from missing

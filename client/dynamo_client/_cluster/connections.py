@@ -23,6 +23,7 @@ from dynamo.operations.backoff import Backoff
 from dynamo.security.access_keys import AccessKey
 from dynamo.util.addresses import format_address
 from dynamo.wire import Callbacks, Hello, Link, LinkLimits, LinkSet, Message, reason_of
+from dynamo.wire.in_process import SocketSource
 from dynamo.wire.tls import Credentials
 from dynamo_client._cluster.peer import Peer
 from dynamo_client._cluster.seeds import Seed
@@ -62,9 +63,11 @@ class ConnectionPool:
         credentials: Credentials | None = None,
         access_key: AccessKey | None = None,
         region: str = "",
+        open_socket: SocketSource | None = None,
     ) -> None:
         """`cluster` is the expected fingerprint; if empty, the first node's is adopted. `region`
-        is where the client says that it runs."""
+        is where the client says that it runs. `open_socket` leads to an embedded node."""
+        self.open_socket = open_socket
         self.cluster, self.credentials, self.access_key = cluster, credentials, access_key
         self.peers: dict[NodeId, Peer] = {}
         self.relayed: dict[NodeId, Peer] = {}
@@ -89,7 +92,7 @@ class ConnectionPool:
             self._on_messages,
             self._on_lost,
         )
-        self._set = LinkSet(callbacks, limits, credentials)
+        self._set = LinkSet(callbacks, limits, credentials, open_socket)
 
     async def __aenter__(self) -> "ConnectionPool":
         self._loop = asyncio.get_running_loop()

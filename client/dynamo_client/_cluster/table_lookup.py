@@ -123,6 +123,11 @@ def _find_readable(links: list[Link]) -> list[Link]:
 async def _fetch_once(seeds: tuple[Seed, ...], like: ConnectionPool) -> View:
     calls = Calls()
     async with ConnectionPool(
-        calls, like.cluster, LOOKUP_TIMEOUT_MS, like.credentials, like.access_key
+        calls,
+        like.cluster,
+        LOOKUP_TIMEOUT_MS,
+        like.credentials,
+        like.access_key,
+        open_socket=like.open_socket,
     ) as links:
         return await fetch_first_view(seeds, links, calls, ClusterClock(), LOOKUP_TIMEOUT_MS)

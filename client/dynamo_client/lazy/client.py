@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any, Literal, Self, TypedDict, TypeVar, Unpack
 
 from dynamo.codecs.codec import MaybeV, V
 from dynamo.security.access_keys import AccessKey
+from dynamo.wire.in_process import InProcessNode
 from dynamo.wire.tls import Tls
 from dynamo_client._requests.operations import Reads
 from dynamo_client.codecs import MSGPACK, Codec
@@ -44,7 +45,7 @@ class Client:
     Any request may raise what opening a connection raises; the next one tries again.
     """
 
-    def __init__(self, *seeds: str, **options: Unpack[ClientOptions]) -> None:
+    def __init__(self, *seeds: str | InProcessNode, **options: Unpack[ClientOptions]) -> None:
         """Validate the arguments, which are those of `connect`, without any I/O."""
         self._template = connect(*seeds, **options, session=False)
         self._recreate = partial(type(self), *seeds, **options)

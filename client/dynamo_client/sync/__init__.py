@@ -54,6 +54,7 @@ from dynamo.transactions.errors import (
     TransactionConflict,
     UnknownIndex,
 )
+from dynamo.wire.in_process import InProcessNode
 from dynamo.wire.tls import Tls
 from dynamo_client import database as asynchronous
 from dynamo_client._requests.arguments import as_list
@@ -216,7 +217,7 @@ _NOT_OPEN = "the database is not open; use `with connect(...) as db`, or Client(
 
 
 def connect(
-    *seeds: str,
+    *seeds: str | InProcessNode,
     reads: Reads = "client",
     timeout_ms: float = 1000,
     codec: Codec = MSGPACK,
@@ -478,7 +479,7 @@ class Client(Database):
     connection raises; the next one tries again.
     """
 
-    def __init__(self, *seeds: str, **options: Unpack[ClientOptions]) -> None:
+    def __init__(self, *seeds: str | InProcessNode, **options: Unpack[ClientOptions]) -> None:
         """Validate the arguments, which are those of `connect`, without any I/O."""
         template = asynchronous.connect(*seeds, **options, session=False)
         super().__init__(template)

@@ -185,6 +185,14 @@ def up(
         float | None,
         typer.Option(metavar="RTT", help="Add this round-trip time between regions, in ms."),
     ] = None,
+    grow: Annotated[
+        bool,
+        typer.Option(
+            "--grow",
+            help="Add the nodes that DATA lacks, and copy the tables that were on every node to up "
+            "to three. An embedded store becomes a cluster.",
+        ),
+    ] = False,
 ) -> None:
     """Run a cluster on this machine until Ctrl-C or SIGTERM.
 
@@ -203,7 +211,7 @@ def up(
     origins = tuple(dynamodb_cors_origin or ())
     if origins and dynamodb_port is None:
         raise typer.BadParameter("needs --dynamodb-port", param_hint="--dynamodb-cors-origin")
-    chosen = UpOptions(cluster, data, ready_file, restart, verbose, dynamodb_port, origins)
+    chosen = UpOptions(cluster, data, ready_file, restart, verbose, dynamodb_port, origins, grow)
     raise typer.Exit(run_cluster(chosen))
 
 

@@ -24,7 +24,8 @@ from typing import Literal
 
 import structlog
 
-from dynamo.config import PRESETS, ClusterConfig, builtin
+from dynamo.config import PRESETS, ClusterConfig, ConfigError, builtin
+from dynamo.model.workers import node_of
 from dynamo.process.ports import reserve_port
 from dynamo.wire.tls import Tls
 from dynamo_node.local.secure import (
@@ -60,6 +61,7 @@ class LocalCluster:
         `secure` does what `dynamo-node up --secure` does; connect with `tls=cluster.tls`.
         `encrypted` only gives the nodes a key file, as `up --dynamodb-port` does.
         `regions`, such as "eu,us", gives the built-in cluster `nodes` nodes in each.
+        Starting raises ConfigError if `path` holds a cluster of other nodes.
         """
         if regions and config is not None:
             raise ValueError("pass regions or config, not both")
@@ -106,10 +108,14 @@ class LocalCluster:
         if not structlog.is_configured():  # Keep info logs out of the application's tests.
             quiet = structlog.make_filtering_bound_logger(logging.WARNING)
             structlog.configure(wrapper_class=quiet)
-        new = self._is_new()
+        stored = [name for name in self.names if self._path and (self._path / name).exists()]
         try:
+            for name in stored:
+                await self._start_node(name, bootstrap=False)
+            self._require_same_nodes()
             for name in self.names:
-                await self._start_node(name, bootstrap=new)
+                if name not in stored:
+                    await self._start_node(name, bootstrap=not stored)
             await self.settled()
         except BaseException:
             await self.__aexit__(None, None, None)
@@ -155,12 +161,23 @@ class LocalCluster:
         is_restoring = node.kernel.components.fence.closes_cluster()
         return linked and (node.is_serving() or is_restoring or len(self._nodes) == 1)
 
-    def _is_new(self) -> bool:
-        return self._path is None or not any((self._path / name).exists() for name in self.names)
+    def _require_same_nodes(self) -> None:
+        """Raise ConfigError if the stored ring lacks a node, or these are no majority of it."""
+        topologies = [node.core.topology for node in self._nodes.values()]
+        if not topologies:
+            return
+        latest = max(topologies, key=lambda topology: topology.epoch)
+        members = sorted(set(map(node_of, latest.members)))
+        if not set(self.names).issubset(members) or 2 * len(self.names) <= len(members):
+            raise ConfigError(
+                "nodes",
+                f"{self._path} holds a cluster of {len(members)} ({', '.join(members)}), not of "
+                f"{len(self.names)} ({', '.join(self.names)}); pass the nodes that it has",
+            )
 
     async def _start_node(self, name: str, *, bootstrap: bool) -> None:
         stack = AsyncExitStack()
-        running = running_node(self.config, name, bootstrap=bootstrap)
+        running = running_node(self.config, name, bootstrap=bootstrap, has_small_log=True)
         self._nodes[name] = await stack.enter_async_context(running)
         self._running[name] = stack
 

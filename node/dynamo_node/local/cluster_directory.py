@@ -1,11 +1,12 @@
-"""The data directory of `dynamo-node up`.
+"""The data directory of `dynamo-node up` and of an embedded store.
 
     DIR/cluster.yml   the configuration in use, with the real cluster id
     DIR/certs         with --secure: the CA, and certificates for the nodes and the client root
     DIR/encryption.key   with --secure, or created with --dynamodb-port: the encryption keys
     DIR/cluster-id    that id, chosen at creation
     DIR/founding      nodes that have never been ready; only they start with --bootstrap
-    DIR/up.lock       held by the running `up`
+    DIR/growing       nodes that `up --grow` adds, until they have their copies
+    DIR/up.lock       held by the running `up` or embedded store
     DIR/n1, DIR/n2 …  one directory per node (node.lock, node.pid, data)
 
 Any other node with an empty directory has lost its disk and must rebuild from its peers, or
@@ -31,6 +32,8 @@ from dynamo_node.local.secure import (
 )
 from dynamo_node.runtime.directory import CannotStart, cluster_id
 
+LOCK = "up.lock"
+
 
 class ClusterDirectory:
     """A local cluster's directory. Call `lock`, then `adopt`."""
@@ -39,6 +42,8 @@ class ClusterDirectory:
         self.path = path.absolute()
         self._display_path = path
         self._founders: list[str] = []
+        self.added: list[str] = []
+        """The new nodes of a growth that has not finished."""
 
     @property
     def config_file(self) -> Path:
@@ -46,29 +51,38 @@ class ClusterDirectory:
         return self.path / "cluster.yml"
 
     def lock(self) -> AbstractContextManager[None]:
-        """Lock the directory. Raises CannotStart if another `up` holds it."""
-        return lock_directory(self._display_path / "up.lock", "`dynamo-node up`", CannotStart)
+        """Lock the directory. Raises CannotStart if another process holds it."""
+        holder = "`dynamo-node up` or an embedded store"
+        return lock_directory(self._display_path / LOCK, holder, CannotStart)
 
     def node(self, name: str) -> Path:
         """A node's directory."""
         return self.path / name
 
-    def adopt(self, requested: ClusterConfig, *, encrypts_new: bool = False) -> ClusterConfig:
+    def adopt(
+        self, requested: ClusterConfig, *, encrypts_new: bool = False, grows: bool = False
+    ) -> ClusterConfig:
         """Save and return `requested` with this directory's id and paths.
 
-        `encrypts_new` encrypts a new cluster, which then stays encrypted. Raises ConfigError if the
-        directory holds another cluster, and CannotStart if the data of all its nodes is lost.
+        `encrypts_new` encrypts a new cluster, which then stays encrypted. `grows` admits further
+        nodes. Raises ConfigError if the directory holds another cluster, and CannotStart if the
+        data of all its nodes is lost.
         """
         self.path.mkdir(parents=True, exist_ok=True)
-        if self.config_file.exists():
-            saved = load(self.config_file)
-            require_same_cluster(saved, requested, self._display_path)
+        saved = load(self.config_file) if self.config_file.exists() else None
+        if grows and saved is None:
+            raise ConfigError("--grow", f"{self._display_path} holds no cluster; check --data")
+        if saved is not None:
+            require_same_cluster(saved, requested, self._display_path, grows=grows)
             if requested.security == SecurityConfig() and self._was_secured(saved):
                 requested = secure_config(requested, self.path)
             elif self._was_encrypted(saved):
                 requested = encrypt_config(requested, self.path)
-            self._founders = self._read_founders()
+            self._founders = self._read_names("founding")
             self._require_surviving_node(requested)
+            unfinished, before = self._read_names("growing"), {node.name for node in saved.nodes}
+            names = [node.name for node in requested.nodes]
+            self.added = [name for name in names if name in unfinished or name not in before]
         elif not any(self.node(node.name).exists() for node in requested.nodes):
             self._write_founders([node.name for node in requested.nodes])
             if encrypts_new:
@@ -82,8 +96,16 @@ class ClusterDirectory:
             create_secrets(config, self.path)
         elif config.security.plaintext_copies:
             create_key(config, self.path)
-        write_atomically(self.config_file, render(config))
+        if config != saved:  # An embedded store must open on a full disk too.
+            if self.added:
+                self._write_names("growing", self.added)
+            write_atomically(self.config_file, render(config))
         return config
+
+    def mark_grown(self) -> None:
+        """From now on, start the added nodes like the others."""
+        self.added = []
+        (self.path / "growing").unlink(missing_ok=True)
 
     def needs_bootstrap(self, name: str) -> bool:
         """Return whether the node may treat an empty directory as complete."""
@@ -110,22 +132,30 @@ class ClusterDirectory:
                 f"rebuild from; remove {self._display_path} to start an empty cluster"
             )
 
-    def _read_founders(self) -> list[str]:
-        file = self.path / "founding"
+    def _read_names(self, file_name: str) -> list[str]:
+        file = self.path / file_name
         return file.read_text(encoding="utf-8").split() if file.exists() else []
 
     def _write_founders(self, names: Sequence[str]) -> None:
         self._founders = list(names)
-        write_atomically(self.path / "founding", "".join(f"{name}\n" for name in names))
+        self._write_names("founding", names)
+
+    def _write_names(self, file_name: str, names: Sequence[str]) -> None:
+        write_atomically(self.path / file_name, "".join(f"{name}\n" for name in names))
 
 
-def require_same_cluster(saved: ClusterConfig, requested: ClusterConfig, directory: Path) -> None:
+def require_same_cluster(
+    saved: ClusterConfig, requested: ClusterConfig, directory: Path, *, grows: bool = False
+) -> None:
     """Raise ConfigError if `requested` would lose data that was stored under `saved`."""
     before = [node.name for node in saved.nodes]
     after = [node.name for node in requested.nodes]
-    if sorted(before) != sorted(after):
+    can_grow = set(before) < set(after) and not (saved.regions or requested.regions)
+    if sorted(before) != sorted(after) and not (grows and can_grow):
         remedy = "change members with `dynamo member`"
-        if saved.regions:
+        if can_grow:
+            remedy = f"keep it with --nodes {len(before)}, add nodes with --grow, {remedy}"
+        elif saved.regions:
             remedy = f"start it with --config {directory / 'cluster.yml'}"
         elif requested.regions:
             remedy = "add regions with `dynamo region`"

@@ -38,6 +38,7 @@ class StatusReporter(Reporter):
             name: _COLOURS[i % len(_COLOURS)] for i, name in enumerate(names)
         }
         self._announced = False
+        self._ready_while_growing: dict[str, int] = {}
         self._members: Mapping[str, str] = {}
         """Addresses of all members, as reported by the node that became ready last."""
         self._left: set[str] = set()
@@ -89,11 +90,20 @@ class StatusReporter(Reporter):
 
     def on_all_ready(self, pids: dict[str, int]) -> None:
         """Update the ready file, and print the banner the first time."""
+        if self._directory.added:
+            self._ready_while_growing = pids
+            return
         if self._ready_file is not None:
             write_atomically(self._ready_file, json.dumps(self._describe(pids), indent=2) + "\n")
         if not self._announced:
             self._announced = True
             self._print_banner()
+
+    def on_grown(self) -> None:
+        """Report the readiness that was held back until every copy was in place."""
+        self._members = {**self._members, **{node.name: node.seed for node in self._config.nodes}}
+        if self._ready_while_growing:
+            self.on_all_ready(self._ready_while_growing)
 
     def _describe(self, pids: dict[str, int]) -> dict[str, Any]:
         nodes = [node for node in self._config.nodes if node.name in pids]

@@ -32,6 +32,7 @@ class UpOptions:
     verbose: bool = False
     dynamodb_port: int | None = None
     cors_origins: tuple[str, ...] = ()
+    grow: bool = False
 
 
 def up(options: UpOptions) -> int:
@@ -43,7 +44,9 @@ def up(options: UpOptions) -> int:
         require_free(resolved.nodes)
         if options.dynamodb_port is not None:
             dynamodb.check_port(options.dynamodb_port, resolved)
-        config = directory.adopt(options.config, encrypts_new=options.dynamodb_port is not None)
+        config = directory.adopt(
+            options.config, encrypts_new=options.dynamodb_port is not None, grows=options.grow
+        )
         reporter = StatusReporter(config, directory, options.ready_file)
         reporter.prepare()
         try:
@@ -71,8 +74,9 @@ async def _supervise(
     reporter: StatusReporter,
     options: UpOptions,
 ) -> int:
+    seeds = ",".join(node.seed for node in config.nodes if node.name not in directory.added)
     programs = [
-        SocketProgram(node.name, partial(_command, directory, options.verbose, node.name))
+        SocketProgram(node.name, partial(_command, directory, options.verbose, node.name, seeds))
         for node in config.nodes
     ]
     stages = [programs]
@@ -83,11 +87,22 @@ async def _supervise(
     policy = RestartPolicy() if options.restart else None
     supervisor = Supervisor(stages, reporter, policy, retired_status=HasLeft.status)
     StopSignalHandler(supervisor.stop, reporter.on_stopping).install()
-    return await supervisor.run()
+    return await supervisor.run(on_stage_ready=partial(_finish_growth, config, directory, reporter))
+
+
+async def _finish_growth(
+    config: ClusterConfig, directory: ClusterDirectory, reporter: StatusReporter, stage: int
+) -> None:
+    if directory.added:
+        from dynamo_node.local.growth import grow  # slow to import
+
+        await grow(config, directory.added, reporter.print_status)
+        directory.mark_grown()
+        reporter.on_grown()
 
 
 def _command(
-    directory: ClusterDirectory, verbose: bool, name: str, readiness_fd: int
+    directory: ClusterDirectory, verbose: bool, name: str, seeds: str, readiness_fd: int
 ) -> Sequence[str]:
     """Build the command for one start of a node."""
     is_terminal = sys.stderr.isatty()
@@ -97,4 +112,6 @@ def _command(
     options += ["--log-level", "warning" if is_terminal and not verbose else "info"]
     if directory.needs_bootstrap(name):
         options.append("--bootstrap")
+    elif name in directory.added:
+        options += ["--auto", "--join", seeds]
     return python_command("dynamo_node", "run", *options)

@@ -117,21 +117,26 @@ async def running_node(
     bootstrap: bool,
     engine: Engine | None = None,
     find_origin: OriginFinder | None = None,
+    has_small_log: bool = False,
+    embed: Callable[[LinkSet], None] | None = None,
 ) -> AsyncIterator[Node]:
     """Serve the native protocol inside the context; drain and stop cleanly on exit.
 
     `engine` is an unopened engine to use instead of the node's directory. `find_origin` replaces
-    cluster.yml as the source of the first topology.
+    cluster.yml as the source of the first topology. `has_small_log` is that of `open_store`. With
+    `embed`, the node opens no port and no link to a peer, and passes its links to that function.
     """
     me, metrics = config.node(name), Metrics()
     tls = NodeTls.load(config.security, name)
     try:
-        opened = await _open_core(config, me, bootstrap, engine, find_origin, metrics)
+        opened = await _open_core(
+            config, me, bootstrap, engine, find_origin, metrics, has_small_log
+        )
     except CorruptData as error:
         if engine is not None:
             raise
         mark_suspect(me, str(error))  # The node's own metadata is unreadable.
-        opened = await _open_core(config, me, bootstrap, None, find_origin, metrics)
+        opened = await _open_core(config, me, bootstrap, None, find_origin, metrics, has_small_log)
     store, this_boot, core, roster = opened
     store.follow_formats(partial(_select_formats, core))
     core.on_epoch = partial(_erase_vacated_tables, core, store, me.name)
@@ -148,9 +153,10 @@ async def running_node(
         if tls is not None:
             stack.push_async_callback(_cancel_and_wait, asyncio.create_task(tls.watch()))
         budget, discovery = budget_of(node), Discovery(node)
+        has_directory = engine is None and me.durability != "memory"
         vitals = VitalsMonitor(
             me.name,
-            Path(me.data) if engine is None and me.durability != "memory" else None,
+            Path(me.data) if has_directory and embed is None else None,
             list_links=node.links,
             measure_log_wait_s=driver.measure_log_wait_s,
         )
@@ -171,15 +177,18 @@ async def running_node(
             callbacks = node.tracer.wrap(callbacks)
         links = LinkSet(relays.wrap(discovery.wrap(callbacks)), limits, credentials_of(tls))
         await stack.enter_async_context(links)
-        await listen(links, me, tls)
-        dialing = asyncio.create_task(keep_linked(node, links, discovery, config.timing))
-        stack.push_async_callback(_cancel_and_wait, dialing)
+        if embed is None:
+            await listen(links, me, tls)
+            dialing = asyncio.create_task(keep_linked(node, links, discovery, config.timing))
+            stack.push_async_callback(_cancel_and_wait, dialing)
+        else:
+            embed(links)
         async with (
             run_engine(node) as node.transactions,
             serve_transactions(node),
             AsyncExitStack() as jobs,
         ):
-            if engine is None and me.durability != "memory":
+            if has_directory:
                 reinstating = asyncio.create_task(reinstate_registers(node, Path(me.data)))
                 reinstating.add_done_callback(node.fail_on_error)
                 jobs.push_async_callback(_cancel_and_wait, reinstating)
@@ -206,11 +215,14 @@ async def _open_core(
     engine: Engine | None,
     find_origin: OriginFinder | None,
     metrics: Metrics,
+    has_small_log: bool = False,
 ) -> tuple[Engine, Boot, NodeCore, str]:
     """Open the store and build the core; also return a founder's roster. Raises CorruptData."""
     loop = asyncio.get_running_loop()
     key_file = config.security.encryption_key_file
-    store, recovery = await loop.run_in_executor(None, open_store, me, engine, key_file)
+    store, recovery = await loop.run_in_executor(
+        None, open_store, me, engine, key_file, has_small_log
+    )
     try:
         if find_origin is None or store.get_meta(EPOCH_STATE) is not None:
             initial, roster = build_initial_topology(build_initial_ring(config), config), ""

@@ -16,17 +16,24 @@ from dynamo.storage.wal.recovery import Recovery
 from dynamo_node.recovery import quarantine
 from dynamo_node.recovery.quarantine import SUSPECT_MARKER
 
+FIRST_SEGMENT_BYTES = 512 << 10
+"""The log segments of a small store in an application's process. Raising it: fewer checkpoints,
+but an empty store takes up to nine times this much disk."""
+TABLE_PER_SEGMENT = 32
+"""Segments grow with the table, whose checkpoints cost more the larger it is."""
+
 log = structlog.get_logger()
 
 
 def open_store(
-    node: NodeConfig, engine: Engine | None = None, key_file: str = ""
+    node: NodeConfig, engine: Engine | None = None, key_file: str = "", has_small_log: bool = False
 ) -> tuple[Engine, Recovery]:
     """Open the node's store (or the given one) and return what was found in it. Blocks.
 
     A store that is damaged, or belongs to an ended membership, moves to `damaged-N`; the node then
     starts empty and rebuilds. Any other failure raises and leaves the files in place. That
-    includes KeyUnavailable, for a missing or wrong `key_file`.
+    includes KeyUnavailable, for a missing or wrong `key_file`. `has_small_log` sizes the log by the
+    data, instead of for the highest write rate.
     """
     if engine is not None:
         return engine, engine.open()
@@ -38,6 +45,8 @@ def open_store(
         watch_bytes_max=node.limits.watch_bytes_max,
     )
     root = Path(node.data)
+    if has_small_log:
+        options = _fit_log(options, root / "table" / "data.mdb")
     keyring = load_keyring(key_file) if key_file else None
     reason = quarantine.confirm_marker(root, keyring)
     if reason is None:
@@ -60,6 +69,17 @@ def open_store(
     quarantine.move_aside(root, reason)
     opened, recovery = open_engine(node.data, options, keyring)
     return opened, recovery._replace(damaged=True, fresh=False)
+
+
+def _fit_log(options: EngineOptions, table: Path) -> EngineOptions:
+    table_bytes = table.stat().st_blocks * 512 if table.exists() else 0
+    segment_bytes = FIRST_SEGMENT_BYTES
+    while segment_bytes * TABLE_PER_SEGMENT < table_bytes:
+        segment_bytes *= 2
+    if segment_bytes >= options.segment_bytes:
+        return options
+    log_bytes_max = options.log_bytes_max * segment_bytes // options.segment_bytes
+    return options._replace(segment_bytes=segment_bytes, log_bytes_max=log_bytes_max)
 
 
 def mark_suspect(node: NodeConfig, reason: str) -> None:

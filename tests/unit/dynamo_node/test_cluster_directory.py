@@ -119,7 +119,9 @@ def test_cluster_id_is_persistent(tmp_path: Path) -> None:
 
 def test_a_directory_has_one_owner(tmp_path: Path) -> None:
     with ClusterDirectory(tmp_path).lock():
-        refusal = rf"is in use by another `dynamo-node up` \(pid {os.getpid()}\)"
+        refusal = (
+            rf"is in use by another `dynamo-node up` or an embedded store \(pid {os.getpid()}\)"
+        )
         with pytest.raises(CannotStart, match=refusal), ClusterDirectory(tmp_path).lock():
             pass
     with ClusterDirectory(tmp_path).lock():

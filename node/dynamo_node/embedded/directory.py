@@ -1,0 +1,89 @@
+"""The directory of an embedded store: that of `dynamo-node up --nodes 1`, private to its owner."""
+
+import os
+import stat
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from dataclasses import replace
+from pathlib import Path
+
+from dynamo.config import ClusterConfig, NodeLimits, builtin
+from dynamo.errors import InvalidRequest
+from dynamo.process.files import create_directory, lock_directory
+from dynamo.storage.files import DirectoryInUse
+from dynamo_node.config.loader import load
+from dynamo_node.local.cluster_directory import LOCK, ClusterDirectory
+from dynamo_node.runtime.directory import CLUSTER_ID, claim_directory
+
+PRIVATE = 0o700
+LIMITS = NodeLimits(watch_writes_max=10_000, watch_bytes_max=512 << 10)
+"""A server's history for change streams would take 50 MB, even if the store has a single item."""
+_OWN_NAMES = (LOCK, CLUSTER_ID, "founding", "n1", "lost+found")
+"""What a directory without cluster.yml may hold, besides hidden files."""
+
+
+@contextmanager
+def open_directory(path: Path) -> Iterator[tuple[ClusterDirectory, ClusterConfig]]:
+    """Create, protect and lock the directory. Raises InvalidRequest, DirectoryInUse, OSError."""
+    directory = ClusterDirectory(path)
+    _make_private(directory)
+    with lock_directory(path / LOCK, "process", DirectoryInUse):
+        requested = (
+            load(directory.config_file) if directory.config_file.exists() else _build_config()
+        )
+        _require_embeddable(path, requested)
+        config = directory.adopt(requested)
+        me = config.nodes[0]
+        with lock_directory(Path(me.data) / "node.lock", "process", DirectoryInUse):
+            claim_directory(Path(me.data), config.id, me.name)
+            yield directory, config
+
+
+def require_one_member(path: Path, members: Sequence[str]) -> None:
+    """Raise InvalidRequest if the store has grown into a cluster."""
+    if len(members) > 1:
+        raise InvalidRequest(
+            f"{path} belongs to a cluster of {len(members)} nodes or workers "
+            f"({', '.join(members):.100}); run them with `dynamo-node` and connect by address"
+        )
+
+
+def _build_config() -> ClusterConfig:
+    config = builtin(1)
+    return replace(config, nodes=(replace(config.nodes[0], limits=LIMITS),))
+
+
+def _make_private(directory: ClusterDirectory) -> None:
+    path = directory.path
+    if path.exists() and not path.is_dir():
+        raise InvalidRequest(f"{path} is a file; an embedded store needs a directory")
+    create_directory(path)
+    status = path.stat()
+    if status.st_uid != os.geteuid():
+        raise InvalidRequest(
+            f"{path} belongs to another user (uid {status.st_uid}); open it as that user, or "
+            "choose a new directory"
+        )
+    names = {name for name in os.listdir(path) if not name.startswith(".")}
+    is_store = {directory.config_file.name, CLUSTER_ID} <= names
+    if not is_store and (foreign := names.difference(_OWN_NAMES)):
+        raise InvalidRequest(
+            f"{path} holds {min(foreign)} but no embedded store; choose an empty or new directory"
+        )
+    if stat.S_IMODE(status.st_mode) != PRIVATE:
+        path.chmod(PRIVATE)
+
+
+def _require_embeddable(path: Path, config: ClusterConfig) -> None:
+    require_one_member(path, [node.name for node in config.nodes])
+    me = config.nodes[0]
+    for setting, is_set in (
+        ("security.tls", config.security.tls is not None),
+        ("workers", me.workers != 1),
+        ("durability: memory", me.durability == "memory"),
+    ):
+        if is_set:
+            raise InvalidRequest(
+                f"{path / 'cluster.yml'} sets {setting}, which an embedded store cannot apply; "
+                "remove that, or serve the directory with `dynamo-node up`"
+            )

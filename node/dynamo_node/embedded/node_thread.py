@@ -1,0 +1,187 @@
+"""Run an embedded node on a thread and an event loop of its own.
+
+Every acknowledged write is in the log, so nothing has to run when the process exits.
+"""
+
+import asyncio
+import logging
+import socket
+import threading
+from collections.abc import Callable
+from concurrent.futures import Future
+from contextlib import suppress
+from pathlib import Path
+from typing import Any
+
+import structlog
+from structlog.typing import EventDict
+
+from dynamo.config import ConfigError
+from dynamo.errors import Closed, CorruptData, InvalidRequest, StorageFailed
+from dynamo.storage.engine import SEGMENTS_MAX
+from dynamo.wire import LinkSet
+from dynamo_node.embedded.directory import open_directory, require_one_member
+from dynamo_node.recovery.plan import load_plan
+from dynamo_node.recovery.quarantine import list_stores
+from dynamo_node.runtime.assembly import running_node
+from dynamo_node.runtime.directory import CannotStart
+from dynamo_node.runtime.node import Node
+
+THREAD_NAME = "dynamo-embedded"
+POLL_S = 0.005
+CATCH_UP_S = 30.0
+"""How long opening waits for the work that a crash or a recovery has left."""
+
+log = structlog.get_logger()
+
+
+class NodeThread:
+    """Serves a directory from its creation until `stop` or a fatal error."""
+
+    def __init__(self, directory: Path, *, after: "NodeThread | None") -> None:
+        """`after` had the directory before, and may still be stopping."""
+        self.started: Future[None] = Future()
+        self.stopped: Future[None] = Future()
+        for future in (self.started, self.stopped):
+            future.set_running_or_notify_cancel()  # Several connections wait; none may cancel it.
+        self._directory, self._stopping = directory, Future[None]()
+        self._failure: BaseException | None = None
+        self._accepting: set[asyncio.Task[None]] = set()
+        thread = threading.Thread(target=self._run, args=(after,), name=THREAD_NAME, daemon=True)
+        try:
+            thread.start()
+        except RuntimeError as error:
+            raise Closed(f"cannot start the embedded store's thread: {error}") from error
+
+    @property
+    def has_failed(self) -> bool:
+        return self._failure is not None
+
+    def stop(self) -> None:
+        """Begin to stop; `stopped` completes once the directory is unlocked."""
+        self._stopping.set_result(None)
+
+    def open_socket(self) -> socket.socket:
+        """Return one end of a socket pair, which has no address for others to reach."""
+        if self._failure is not None or self._stopping.done():
+            cause = self._failure or "it was closed"
+            raise ConnectionError(f"the embedded store has stopped: {cause}; open it again")
+        ours, theirs = socket.socketpair()
+        try:
+            self._loop.call_soon_threadsafe(self._accept, ours)
+        except RuntimeError:  # The loop has just closed, and the client finds the socket closed.
+            ours.close()
+        return theirs
+
+    def _accept(self, connected: socket.socket) -> None:
+        task = self._loop.create_task(self._links.accept(connected))
+        self._accepting.add(task)
+        task.add_done_callback(self._accepting.discard)
+
+    def _run(self, after: "NodeThread | None") -> None:
+        if after is not None:
+            after.stopped.result()
+        _divert_logs()
+        try:
+            with asyncio.Runner(loop_factory=_Loop) as runner:
+                runner.run(self._serve())
+        except BaseException as error:
+            self._failure = _translate(error, self._directory)
+            if self.started.done():
+                log.error("the embedded store failed", data=str(self._directory), reason=str(error))
+            else:
+                self.started.set_exception(self._failure)
+        finally:
+            self.stopped.set_result(None)
+
+    async def _serve(self) -> None:
+        self._loop = asyncio.get_running_loop()
+        with open_directory(self._directory) as (directory, config):
+            me = config.nodes[0]
+            async with running_node(
+                config,
+                me.name,
+                bootstrap=directory.needs_bootstrap(me.name),
+                has_small_log=True,
+                embed=self._take_links,
+            ) as node:
+                directory.mark_bootstrapped(me.name)
+                refusal = await self._prepare(node, Path(me.data))
+                if refusal is None:
+                    self.started.set_result(None)
+                    stopping = asyncio.wrap_future(self._stopping)
+                    await asyncio.wait([stopping, node.failed], return_when="FIRST_COMPLETED")
+                self._failure = refusal or (node.failed.exception() if node.failed.done() else None)
+                if self._accepting:
+                    await asyncio.wait(self._accepting)
+        if self._failure is not None:
+            raise self._failure
+
+    def _take_links(self, links: LinkSet) -> None:
+        self._links = links
+
+    async def _prepare(self, node: Node, data: Path) -> BaseException | None:
+        """Wait until the node can serve, or return why it cannot."""
+        try:
+            require_one_member(self._directory, node.core.topology.members)
+        except InvalidRequest as error:
+            return error
+        is_recovering = load_plan(data) is not None
+        if node.kernel.missing_partitions() or (list_stores(data) and not is_recovering):
+            return CorruptData(
+                f"the store in {self._directory} is damaged; salvage it with "
+                f"`dynamo-node recover {self._directory}`, or restore a backup into a new directory"
+            )
+
+        def is_behind() -> bool:
+            # Each crash leaves a log segment, and a short-lived program would never finish the
+            # checkpoint that removes them.
+            has_long_log = node.engine.figures().log_segments > SEGMENTS_MAX
+            is_reinstating = is_recovering and bool(list_stores(data))
+            return (has_long_log or is_reinstating) and node.engine.refusal() is None
+
+        with suppress(TimeoutError):
+            async with asyncio.timeout(CATCH_UP_S):
+                while is_behind() and not node.failed.done():
+                    await asyncio.sleep(POLL_S)
+        return node.failed.exception() if node.failed.done() else None
+
+
+class _Loop(asyncio.SelectorEventLoop):
+    """Opens and closes the store on the loop, because executors refuse work at interpreter exit."""
+
+    def run_in_executor(self, executor: Any, func: Callable[..., Any], *args: Any) -> Any:  # type: ignore[override]
+        if executor is not None:
+            return super().run_in_executor(executor, func, *args)
+        return self.create_task(_call_inline(func, args))
+
+
+async def _call_inline(function: Callable[..., Any], arguments: tuple[Any, ...]) -> Any:
+    result = function(*arguments)
+    await asyncio.sleep(0)  # A thread that was joined may have scheduled its last callback.
+    return result
+
+
+def _translate(error: BaseException, directory: Path) -> BaseException:
+    """Replace the errors of the `dynamo-node` command with those of the client."""
+    if isinstance(error, ConfigError | CannotStart):
+        return InvalidRequest(f"cannot open {directory}: {error}")
+    if isinstance(error, OSError):
+        return StorageFailed(f"cannot use {directory}: {error}")
+    return error
+
+
+def _divert_logs() -> None:
+    """Unless the application has configured structlog, it would print the node's log on stdout."""
+    processors = structlog.get_config()["processors"]
+    if not structlog.is_configured() and _send_to_logging not in processors:
+        processors.insert(0, _send_to_logging)
+
+
+def _send_to_logging(logger: object, method: str, event: EventDict) -> EventDict:
+    if threading.current_thread().name != THREAD_NAME:
+        return event
+    fields = "".join(f" {name}={value!r}" for name, value in event.items() if name != "event")
+    level = logging.getLevelNamesMapping().get(method.upper(), logging.ERROR)
+    logging.getLogger("dynamo_node").log(level, "%s%s", event.get("event"), fields)
+    raise structlog.DropEvent
