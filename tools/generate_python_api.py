@@ -46,14 +46,15 @@ FURTHER = {
         "list_periods stop_continuous export_table import_table",
     ),
     "Load reports": ("dynamo.operations.load.summary", "LoadReport TableLoad"),
+    "The embedded store": ("dynamo_node", "Embedded"),
     "Clusters for tests": ("dynamo_node", "LocalCluster ThreadedCluster"),
 }
 # Members without an underscore that only the package itself calls.
-INTERNAL = {"of", "instead_of", "ask", "view", "ready", "more", "take", "with_order"}
+INTERNAL = {"of", "instead_of", "ask", "attach", "view", "ready", "more", "take", "with_order"}
 # Base classes whose members are listed under each subclass, because users never meet their names.
 HIDDEN_BASES = {"ChangeIterator", "_ActionFields"}
 # Classes whose constructors users call, apart from those that consist of their fields.
-CONSTRUCTED = {"Client", "LocalCluster", "ThreadedCluster"}
+CONSTRUCTED = {"Client", "Embedded", "LocalCluster", "ThreadedCluster"}
 LINE_LENGTH = 76
 
 Function = ast.FunctionDef | ast.AsyncFunctionDef

@@ -206,6 +206,8 @@ def _application_may_import(package: str, imported: str) -> bool:
         return True
     if package == "dynamo_pytest" and imported in ("dynamo_node", "dynamo_ddb.threaded"):
         return True
+    if package == "dynamo_bench" and imported == "dynamo_node":  # for the embedded store
+        return True
     if package == "dynamo_ddb" and imported == "dynamo_client.backups.single_table":
         return True
     if package == "dynamo_ddb" and find_layer(imported) == (IO_LAYER, "dynamodb"):

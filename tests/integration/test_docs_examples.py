@@ -29,6 +29,8 @@ BLOCK = re.compile(
 )
 SEED, SHOP, VAULT = "127.0.0.1:7400", "127.0.0.1:7900", "127.0.0.1:7901"
 DYNAMODB = "http://127.0.0.1:8000"
+TUTORIAL = "docs/tutorial.md"
+"""Its blocks are the files of one program, which tests/packaging runs from the wheel."""
 
 
 class Example(NamedTuple):
@@ -129,8 +131,10 @@ def _served(directory: Path, command: str, *options: str) -> Iterator[str]:
 def test_an_example_runs(
     example: Example, seed: str, request: pytest.FixtureRequest, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    if not example.is_program:
+    if not example.is_program or example.path == TUTORIAL:
         return
+    if "Embedded(" in example.text:
+        request.getfixturevalue("monkeypatch").chdir(request.getfixturevalue("tmp_path"))
     places = {SEED: seed}
     if SHOP in example.text:
         places |= request.getfixturevalue("shop")

@@ -242,6 +242,14 @@ db.table("cart").put("first", 1)
         assert db.table("cart").get("last").value == 1
 
 
+@pytest.mark.integration
+def test_green_threads_are_refused(tmp_path: Path) -> None:
+    program = f"from gevent import monkey; monkey.patch_all(){PRELUDE}db.tables()"
+    command = [sys.executable, "-c", program, str(tmp_path)]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=60)
+    assert "InvalidRequest: an embedded store needs real threads" in done.stderr
+
+
 def describe_sockets() -> dict[str, tuple[int, object]]:
     """Return the family and address of each socket of this process, by inode."""
     found = {}

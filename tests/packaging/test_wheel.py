@@ -1,10 +1,12 @@
 """The built wheel works outside the checkout, with no extra and with each extra alone."""
 
 import json
+import re
+import shlex
 import subprocess
 import tomllib
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from functools import cache
 from pathlib import Path
 from urllib.request import urlopen
@@ -50,7 +52,7 @@ PACKAGES = {
     "ion": ["dynamo_ddb"],
     "node": ["dynamo", "dynamo_node", "dynamo_protos"],
     "parquet": ["dynamo_client"],
-    "peers": ["aetcd", "cassandra", "moto.server", "redis", "dynamo_bench"],
+    "peers": ["aetcd", "cassandra", "diskcache", "moto.server", "redis", "dynamo_bench"],
     "shop": ["dynamo_shop"],
     "stripe": ["stripe"],
     "tracing": ["dynamo_client"],
@@ -70,6 +72,15 @@ with sync.connect(sys.argv[1], timeout_ms=30_000, connect_timeout_ms=30_000) as 
     sync_backups.restore_table(db, "backups", "accounts", as_table="copy")
     assert db.transactions.table("copy").get("alice") == 5
 """
+RUN_PATIENTLY = """
+import runpy, sys
+import dynamo_client
+
+dynamo_client.connect.__kwdefaults__.update(timeout_ms=30_000, connect_timeout_ms=30_000)
+sys.path.insert(0, "")
+runpy.run_path(sys.argv[1], run_name="__main__")
+"""
+"""Runs a script with timeouts that a loaded machine does not trip."""
 TRACED_PROGRAM = """
 import sys
 from opentelemetry import trace
@@ -193,6 +204,8 @@ def test_a_feature_names_its_missing_extra(install: Install, dynamo: Dynamo) -> 
         assert_names_extra(client.run(*dynamo(*arguments)), extra)
     assert_names_extra(node.run("dynamo-node", "up", "--dynamodb-port=1", "--data=x"), "dynamodb")
     assert_names_extra(install("bench").run("dynamo-bench", "chaos-shop"), "shop")
+    embedding = client.run("python", "-c", "from dynamo_node import Embedded")
+    assert "pip install 'dynamo-kv[node]'" in embedding.stderr
     gateway = node.run("python", "-c", "import dynamo_ddb.threaded")
     assert "pip install 'dynamo-kv[dynamodb]'" in gateway.stderr
 
@@ -201,6 +214,33 @@ def test_a_node_serves_its_pages(port: int) -> None:
     for path in ("health", "metrics", "console"):
         with urlopen(f"http://127.0.0.1:{port + 200}/{path}", timeout=TIMEOUT_S) as response:
             assert response.read()
+
+
+def test_the_tutorial_works_as_written(site: Path, tmp_path: Path) -> None:
+    user, port = Installation(site, "node", tmp_path), free_port(3)
+    text = (ROOT / "docs/tutorial.md").read_text()
+    text = re.sub(r":740(\d)", lambda found: f":{port + int(found[1])}", text)
+    programs = []
+    with ExitStack() as servers:
+        for language, body in re.findall(r"^```(\w+)\n(.*?)^```", text, re.MULTILINE | re.DOTALL):
+            if language == "python":
+                (tmp_path / body.split()[1]).write_text(body)
+            elif language == "diff":
+                old, new = (line[1:] for line in body.splitlines())
+                source = (tmp_path / "shop.py").read_text()
+                assert old in source
+                (tmp_path / "shop.py").write_text(source.replace(old, new))
+            for step in re.split(r"^\$ ", body, flags=re.MULTILINE)[1:]:
+                line, _, expected = step.partition("\n")
+                program, *arguments = shlex.split(line)
+                programs.append(program)
+                if program == "dynamo-node":
+                    servers.enter_context(serving(user, program, *arguments, f"--port={port}"))
+                elif program == "python":
+                    assert user.check(program, "-c", RUN_PATIENTLY, *arguments) == expected, line
+                else:
+                    subprocess.run(line, shell=True, cwd=tmp_path, check=True, timeout=TIMEOUT_S)
+    assert programs.index("dynamo-node") < programs.index("kill") < len(programs) - 1
 
 
 def test_backup_encrypts(install: Install, dynamo: Dynamo) -> None:

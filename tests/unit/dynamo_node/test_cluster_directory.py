@@ -100,6 +100,24 @@ def test_another_cluster_in_the_directory_is_refused(tmp_path: Path) -> None:
         adopted(tmp_path, builtin(id="0" * 16))
 
 
+def test_a_growth_must_be_requested_and_then_resumes(tmp_path: Path) -> None:
+    with pytest.raises(ConfigError, match="holds no cluster"):
+        ClusterDirectory(tmp_path).adopt(builtin(), grows=True)
+    adopted(tmp_path, builtin(1))
+    with pytest.raises(ConfigError, match="--nodes 1, add nodes with --grow"):
+        adopted(tmp_path)
+    with pytest.raises(ConfigError, match="dynamo region"):
+        ClusterDirectory(tmp_path).adopt(builtin(regions="eu,us"), grows=True)
+    ClusterDirectory(tmp_path).adopt(builtin(), grows=True)
+    resumed = adopted(tmp_path)
+    assert resumed.added == ["n2", "n3"]
+    assert not any(map(resumed.needs_bootstrap, resumed.added))
+    resumed.mark_grown()
+    assert adopted(tmp_path).added == []
+    with pytest.raises(ConfigError, match="not of n1, n2;"):
+        ClusterDirectory(tmp_path).adopt(builtin(2), grows=True)
+
+
 def test_a_table_keeps_its_id(tmp_path: Path) -> None:
     adopted(tmp_path)
     cart, session = builtin().tables[:2]

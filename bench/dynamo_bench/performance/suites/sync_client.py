@@ -15,8 +15,9 @@ from functools import partial
 from itertools import cycle
 from pathlib import Path
 from statistics import median
-from typing import Any, NamedTuple
+from typing import Annotated, Any, NamedTuple
 
+import typer
 import uvloop
 from rich.table import Table
 
@@ -27,10 +28,18 @@ from dynamo_bench.harness.measure import LatencyStats, closed_loop, compute_stat
 from dynamo_bench.harness.options import Directory, Json, Rounds, Seconds
 from dynamo_bench.harness.progress import create_step_logger
 from dynamo_bench.harness.rounds import run_rounds
+from dynamo_bench.performance.other_stores.embedded import compare_embedded
 from dynamo_client import RAW, connect, sync
 
 KEYS, VALUE_BYTES, TIMEOUT_MS = 4096, 1024, 10_000
 REQUIRED_BY_THREADS = {1: 0.9, 16: 0.7}
+
+Embedded = Annotated[
+    bool,
+    typer.Option(
+        "--embedded", help="Compare the embedded store with sqlite3 and diskcache instead."
+    ),
+]
 
 
 class Sample(NamedTuple):
@@ -52,8 +61,12 @@ def sync_client(
     seconds: Seconds = 2,
     directory: Directory = None,
     as_json: Json = False,
+    embedded: Embedded = False,
 ) -> None:
     """Compare the blocking client's gets with the asyncio client's, at 1 and 16 threads."""
+    if embedded:
+        compare_embedded(rounds, seconds, directory, as_json)
+        return
     rows = uvloop.run(_compare(rounds, seconds, directory))
     cases = [
         row._asdict() | {"asyncio": row.asyncio._asdict(), "blocking": row.blocking._asdict()}

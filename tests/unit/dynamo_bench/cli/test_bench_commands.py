@@ -44,6 +44,17 @@ async def bench(*arguments: str) -> tuple[int | None, Any, str]:
 
 
 @pytest.mark.long
+@pytest.mark.long
+async def test_sync_compares_embedded_stores(tmp_path: Path) -> None:
+    options = ("--embedded", "--rounds", "1", "--seconds", "0.1", "--dir", str(tmp_path))
+    status, document, errors = await bench("sync", *options)
+    assert status == 0, errors
+    assert {*document["results"], *document["absent"]} >= {"dynamo-kv", "sqlite3", "diskcache"}
+    assert all(figure > 0 for each in document["results"].values() for figure in each.values())
+    assert document["results"]["dynamo-kv"]["empty_mb"] < 10
+    assert os.listdir(tmp_path) == []
+
+
 async def test_run_prints_and_saves_json(cluster: Cluster, tmp_path: Path) -> None:
     always = ["--seeds", cluster.seeds, "--duration", "0.2", "--warm-up", "0", "--keys", "100"]
     trace, saved = tmp_path / "trace.csv", tmp_path / "cell.json"
