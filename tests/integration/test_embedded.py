@@ -22,7 +22,7 @@ import structlog
 import uvloop
 from cluster_process import ClusterProcess, run
 
-from dynamo.config import ConfigError
+from dynamo.config import ConfigError, SecurityConfig
 from dynamo.errors import StorageFailed
 from dynamo.storage.engine import SEGMENTS_MAX
 from dynamo.storage.files import OsFiles
@@ -39,6 +39,7 @@ from dynamo_client import (
 from dynamo_node import DirectoryInUse, Embedded, ThreadedCluster
 from dynamo_node.config.loader import load
 from dynamo_node.config.renderer import render
+from dynamo_node.local.secure import root_files
 
 pytestmark = pytest.mark.slow
 
@@ -351,26 +352,30 @@ async def test_damage_is_reported_and_can_be_salvaged(tmp_path: Path) -> None:
 
 @pytest.mark.integration
 async def test_a_store_grows_to_three_replicas_of_everything(tmp_path: Path) -> None:
-    cluster = ClusterProcess(tmp_path / "data", 3, "--grow", "--no-restart")
+    """The tutorial's test does the same without --secure."""
+    cluster = ClusterProcess(tmp_path / "data", 3, "--grow", "--no-restart", "--secure")
     with sync.connect(Embedded(cluster.data)) as db:
         write_every_kind(db)
     async with cluster:
-        with sync.connect(cluster.seeds) as db:
+        tls = root_files(cluster.data)
+        with sync.connect(cluster.seeds, tls=tls) as db:
             tables = db.tables()
         assert {"tx-catalog", "tx.users", "tx-index.users", "stock", "cart"} <= tables.keys()
         sizes = {(each["n"], each["r"], each["w"], each["settling"]) for each in tables.values()}
         assert sizes == {(3, 2, 2, False)}
         cluster.kill("n1")
-        with sync.connect(cluster.seeds) as db:
+        with sync.connect(cluster.seeds, tls=tls) as db:
             check_every_kind(db)
             db.transact(
                 lambda transaction: transaction.put(db.transactions.table("accounts"), "bob", 1)
             )
     assert "belongs to a cluster of 3" in refuse(cluster.data)
-    config = load(cluster.data / "cluster.yml")  # as if the others had joined from other hosts
-    (cluster.data / "cluster.yml").write_text(
-        render(replace(config, nodes=config.nodes[:1], tables=()))
-    )
+    config = load(cluster.data / "cluster.yml")
+    alone = replace(config, nodes=config.nodes[:1], tables=())  # as if the others had used --join
+    (cluster.data / "cluster.yml").write_text(render(alone))
+    assert "sets security.tls" in refuse(cluster.data)
+    security = SecurityConfig(encryption_key_file=config.security.encryption_key_file)
+    (cluster.data / "cluster.yml").write_text(render(replace(alone, security=security)))
     assert "belongs to a cluster of 3" in refuse(cluster.data)
 
 

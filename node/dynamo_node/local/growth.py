@@ -5,10 +5,9 @@ raise the N of the system tables themselves (decision 216).
 """
 
 import asyncio
-from collections.abc import Callable, Collection
+from collections.abc import Callable
 
 from dynamo.config import ClusterConfig, TableConfig
-from dynamo.errors import ProtocolViolation
 from dynamo.membership.reconfiguration.system_replication import (
     DEFAULT_N,
     build_majority_options,
@@ -17,7 +16,10 @@ from dynamo.membership.reconfiguration.system_replication import (
 from dynamo.membership.topology import Topology
 from dynamo.messages.membership import ADMIN_REQUEST, AdminRequest, AdminResponse
 from dynamo.model.system_tables import is_auxiliary
-from dynamo_node.network.tls import NodeTls
+from dynamo.wire.tls import Credentials
+from dynamo_node.local.cluster_directory import ClusterDirectory
+from dynamo_node.local.secure import is_secured, root_files
+from dynamo_node.network.tls import NodeTls, credentials_of
 from dynamo_node.runtime.directory import CannotStart
 from dynamo_node.runtime.join import ask, fetch_topology
 
@@ -25,15 +27,17 @@ POLL_S = 0.1
 
 
 async def grow(
-    config: ClusterConfig, added: Collection[str], report: Callable[[str], None]
+    config: ClusterConfig, directory: ClusterDirectory, report: Callable[[str], None]
 ) -> None:
-    """Return once `added` are members and every copy is in place; `report` gets each new step."""
-    old = [node for node in config.nodes if node.name not in added]
+    """Return once the new nodes are members and have their copies; `report` gets each new step."""
+    old = [node for node in config.nodes if node.name not in directory.added]
     tls, last_step = NodeTls.load(config.security, old[0].name), ""
+    is_secure = is_secured(config, directory.path)
+    admin = Credentials(root_files(directory.path)) if is_secure else credentials_of(tls)
     while True:
         try:
-            step = await _advance(config, old[0].seed, len(old), tls)
-        except (CannotStart, ProtocolViolation) as error:
+            step = await _advance(config, old[0].seed, len(old), tls, admin)
+        except CannotStart as error:
             step = f"waiting for {old[0].name}: {error}"
         if step is None:
             return
@@ -43,7 +47,7 @@ async def grow(
 
 
 async def _advance(
-    config: ClusterConfig, seed: str, old_size: int, tls: NodeTls | None
+    config: ClusterConfig, seed: str, old_size: int, tls: NodeTls | None, admin: Credentials | None
 ) -> str | None:
     """Send the commands that are due. Return what remains to be done, if anything."""
     topology = await fetch_topology(seed, config, tls)
@@ -57,9 +61,13 @@ async def _advance(
     for table in capped:
         fields = (table.name, build_majority_options(n))
         request = AdminRequest(ADMIN_REQUEST, 0, "alter table", 0, fields)
-        response = await ask(seed, config, request, AdminResponse, tls)
-        if response.verdict == "refused":
-            return f"cannot raise the N of {table.name} yet: {response.text}"
+        try:
+            response = await ask(seed, config, request, AdminResponse, admin)
+            problem = response.text if response.verdict == "refused" else ""
+        except CannotStart as error:  # such as a cluster whose own roles deny it
+            problem = str(error)
+        if problem:
+            return f"waiting for `dynamo table alter {table.name} n={n}`, which failed: {problem}"
     required = find_required_sizes(topology.schema, topology.ring.holders)
     is_short = any(table.n < required.get(table.name, 0) for table in topology.schema.tables)
     if capped or is_short or topology.schema.before or topology.is_joint:

@@ -12,10 +12,9 @@ from rich.text import Text
 from dynamo.config import ClusterConfig, NodeConfig
 from dynamo.process.files import write_atomically
 from dynamo.process.reporter import Reporter, locate_command, shorten_path
-from dynamo.wire.tls import Tls
 from dynamo_node.local import dynamodb
 from dynamo_node.local.cluster_directory import ClusterDirectory
-from dynamo_node.local.secure import certificate_path, is_secured
+from dynamo_node.local.secure import certificate_path, is_secured, root_files
 from dynamo_node.runtime.directory import CannotStart
 
 _COLOURS = ("cyan", "magenta", "green", "yellow", "blue", "red")
@@ -185,8 +184,7 @@ class StatusReporter(Reporter):
     def _client_environment(self) -> dict[str, str]:
         if not is_secured(self._config, self._directory.path):
             return {}
-        certificates = certificate_path(self._directory.path)
-        return Tls(certificates / "ca.crt", certificates / "client.root.crt").environment()
+        return root_files(self._directory.path).environment()
 
     def _client_command(self) -> str:
         command, seed = locate_command("dynamo"), self._supervised_nodes()[0].seed

@@ -10,12 +10,19 @@ from dynamo.errors import InvalidCertificate, StorageFailed
 from dynamo.membership.upgrade import has_protocol_10
 from dynamo.storage.engine import NOT_FINALIZED
 from dynamo.storage.offline import read_store
+from dynamo.wire.tls import Tls
 from dynamo_node.runtime.directory import CannotStart
 
 
 def certificate_path(directory: Path) -> Path:
     """Return where a local cluster in `directory` keeps its certificates."""
     return directory.absolute() / "certs"
+
+
+def root_files(directory: Path) -> Tls:
+    """Return the certificate files of the user root of a secured local cluster."""
+    certificates = certificate_path(directory)
+    return Tls(certificates / "ca.crt", certificates / "client.root.crt")
 
 
 def key_path(directory: Path) -> Path:

@@ -96,7 +96,7 @@ async def _finish_growth(
     if directory.added:
         from dynamo_node.local.growth import grow  # slow to import
 
-        await grow(config, directory.added, reporter.print_status)
+        await grow(config, directory, reporter.print_status)
         directory.mark_grown()
         reporter.on_grown()
 

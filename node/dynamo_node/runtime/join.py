@@ -18,7 +18,8 @@ from dynamo.messages.membership import TOPOLOGY_REQUEST, TopologyResponse
 from dynamo.messages.registry import parse
 from dynamo.model.types import NodeId
 from dynamo.wire import Callbacks, Hello, Link, LinkSet, Message, reason_of
-from dynamo_node.network.tls import NodeTls, credentials_of
+from dynamo.wire.tls import Credentials
+from dynamo_node.network.tls import NodeTls
 from dynamo_node.runtime.directory import CannotStart
 
 SEED_TIMEOUT_S = 5.0
@@ -84,7 +85,7 @@ async def ask(
     config: ClusterConfig,
     request: Message,
     expected: type[Response],
-    tls: NodeTls | None,
+    tls: NodeTls | Credentials | None,
 ) -> Response:
     """Send one request to the node at HOST:PORT and return the response. Raises CannotStart."""
     async with _connect(seed, config, tls) as (link, received):
@@ -100,7 +101,7 @@ async def ask(
 
 @asynccontextmanager
 async def _connect(
-    seed: str, config: ClusterConfig, tls: NodeTls | None
+    seed: str, config: ClusterConfig, tls: NodeTls | Credentials | None
 ) -> AsyncIterator[tuple[Link, "asyncio.Future[Message | str]"]]:
     """Yield a client link and a future of its first message, or of the reason why it closed."""
     host, port = parse_address(seed)
@@ -119,7 +120,7 @@ async def _connect(
     )
     try:
         async with (
-            LinkSet(callbacks, None, credentials_of(tls)) as links,
+            LinkSet(callbacks, None, tls.credentials if isinstance(tls, NodeTls) else tls) as links,
             asyncio.timeout(SEED_TIMEOUT_S),
         ):
             link = await links.dial(host, port)
