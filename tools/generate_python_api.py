@@ -52,7 +52,7 @@ FURTHER = {
 # Members without an underscore that only the package itself calls.
 INTERNAL = {"of", "instead_of", "ask", "attach", "view", "ready", "more", "take", "with_order"}
 # Base classes whose members are listed under each subclass, because users never meet their names.
-HIDDEN_BASES = {"ChangeIterator", "_ActionFields"}
+HIDDEN_BASES = {"ChangeIterator", "InProcessNode", "_ActionFields"}
 # Classes whose constructors users call, apart from those that consist of their fields.
 CONSTRUCTED = {"Client", "Embedded", "LocalCluster", "ThreadedCluster"}
 LINE_LENGTH = 76

@@ -4,7 +4,6 @@ import asyncio
 import json
 import subprocess
 import tempfile
-from functools import partial
 from importlib.util import find_spec
 from pathlib import Path
 from statistics import median
@@ -41,7 +40,10 @@ def compare_embedded(rounds: int, seconds: float, directory: Path | None, as_jso
     """Show each installed store's medians. Raises CannotMeasure."""
     names = [name for name, store in STORES.items() if find_spec(store.modules[0])]
     absent = {name: "pip install 'dynamo-kv[peers]'" for name in STORES if name not in names}
-    measure = partial(asyncio.to_thread, _measure, seconds, directory)
+
+    async def measure(name: str) -> dict[str, float]:
+        return await asyncio.to_thread(_measure, seconds, directory, name)
+
     samples = asyncio.run(run_rounds(rounds, names, measure, log=create_step_logger()))
     results = {
         name: {figure: median(each[figure] for each in samples[name]) for figure in COLUMNS}
