@@ -547,6 +547,12 @@ def test_the_tables_behind_a_table_are_not_written_or_dropped(
             via.drop_plain(table)
 
 
+@through(Embedded, Served)
+def test_drop_table_of_the_database_respects_protection(site: Site, via: Any, full: str) -> None:
+    with site.refusing(full, "protect"):
+        via.drop_plain(full)
+
+
 def test_a_plain_table_with_such_a_name_is_written(site: Site) -> None:
     site.db.transactions.create_table("neighbour")
     site.db.create_table("tx.mine", conflict_rule="strong")
