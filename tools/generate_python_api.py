@@ -50,7 +50,18 @@ FURTHER = {
     "Clusters for tests": ("dynamo_node", "LocalCluster ThreadedCluster"),
 }
 # Members without an underscore that only the package itself calls.
-INTERNAL = {"of", "instead_of", "ask", "attach", "view", "ready", "more", "take", "with_order"}
+INTERNAL = {
+    "of",
+    "instead_of",
+    "ask",
+    "attach",
+    "view",
+    "ready",
+    "more",
+    "take",
+    "take_written_tables",
+    "with_order",
+}
 # Base classes whose members are listed under each subclass, because users never meet their names.
 HIDDEN_BASES = {"ChangeIterator", "InProcessNode", "_ActionFields"}
 # Classes whose constructors users call, apart from those that consist of their fields.

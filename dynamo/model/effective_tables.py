@@ -253,6 +253,8 @@ def _combine(before: TableConfig, after: TableConfig, n: int) -> dict[str, Any]:
 
 
 def _freeze(value: Any) -> Any:
+    if value is None or isinstance(value, int | str):  # most values; the next check is slow
+        return value
     if isinstance(value, Mapping):
         return tuple(value.items())
     return tuple(map(_freeze, value)) if isinstance(value, list | tuple) else value

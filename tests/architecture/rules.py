@@ -204,7 +204,13 @@ def may_import(importer: str, imported: str) -> bool:
 def _application_may_import(package: str, imported: str) -> bool:
     if imported in ("dynamo_client", "dynamo_client.sync"):
         return True
-    if package == "dynamo_pytest" and imported in ("dynamo_node", "dynamo_ddb.threaded"):
+    if package == "dynamo_pytest" and imported in (
+        "dynamo.config",
+        "dynamo.model.ignored_settings",
+        "dynamo.model.system_tables",
+        "dynamo_node",
+        "dynamo_ddb.threaded",
+    ):
         return True
     if package == "dynamo_bench" and imported == "dynamo_node":  # for the embedded store
         return True

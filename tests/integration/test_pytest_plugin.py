@@ -1,7 +1,10 @@
 """The pytest plugin, in a user's project with its own pytest process."""
 
+import os
+import shutil
 import subprocess
 import sys
+from pathlib import Path
 
 import pytest
 
@@ -60,5 +63,25 @@ def test_fixtures_in_a_users_project(tmp_path):
     command = [sys.executable, "-m", "pytest", "-q", "-Werror", "--strict-markers", "--tb=short"]
     done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=120)
     assert "4 passed, 2 errors" in done.stdout, done.stdout + done.stderr
-    assert "takes nodes, regions or config, not node" in done.stdout
+    assert "takes nodes, regions, config or shared, not node" in done.stdout
     assert "ConfigError: missing.yml" in done.stdout.replace(f"{tmp_path}/", "")
+
+
+@pytest.mark.slow
+@pytest.mark.integration
+@pytest.mark.parametrize(
+    "workers", [0, pytest.param(2, marks=pytest.mark.long)], ids=["serial", "xdist"]
+)
+def test_tests_on_a_shared_cluster_are_isolated(tmp_path, workers):
+    support = Path(__file__).parents[1] / "support"
+    (tmp_path / "pytest.ini").write_text(
+        f"[pytest]\ndynamo_shared = true\npythonpath = {support}\n"
+    )
+    shutil.copy(support / "shared_cluster_project.py", tmp_path / "test_app.py")
+    command = [sys.executable, "-m", "pytest", "-q", "-Werror", "--strict-markers", "--tb=short"]
+    command += ["-p", "dynamo_pytest", "-p", "xdist", f"-n{workers}", "--dist=each"]
+    environment = {**os.environ, "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
+    done = subprocess.run(
+        command, cwd=tmp_path, env=environment, capture_output=True, text=True, timeout=600
+    )
+    assert f"\n{15 * max(workers, 1)} passed in" in done.stdout, done.stdout + done.stderr

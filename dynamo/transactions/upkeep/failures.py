@@ -24,7 +24,9 @@ class FailureLog:
             logger.debug("%s was dropped during its upkeep", subject)
         except Exception as error:
             is_expected = isinstance(error, DynamoError)
-            if self._store.now_ms() >= self._quiet_until_ms:
+            if is_expected and self._store.is_superseded():
+                logger.debug("the catalog was replaced during the upkeep of %s", subject)
+            elif self._store.now_ms() >= self._quiet_until_ms:
                 self._quiet_until_ms = self._store.now_ms() + QUIET_MS
                 log = logger.warning if is_expected else logger.exception
                 log("upkeep of %s failed and will be retried: %s", subject, error)

@@ -35,6 +35,7 @@ from dynamo_node.local.secure import (
     encrypt_config,
     secure_config,
 )
+from dynamo_node.local.written_tables import WrittenTables
 from dynamo_node.runtime.assembly import running_node
 from dynamo_node.runtime.node import Node
 
@@ -78,6 +79,7 @@ class LocalCluster:
             create_key(self.config, directory)
         self._running: dict[str, AsyncExitStack] = {}
         self._nodes: dict[str, Node] = {}
+        self._written = WrittenTables()
 
     @property
     def seeds(self) -> str:
@@ -149,6 +151,13 @@ class LocalCluster:
         if name not in self._nodes:
             raise KeyError(f"{name} is not running; these are: {', '.join(self._nodes) or 'none'}")
         return self._nodes[name]
+
+    async def take_written_tables(self) -> set[str] | None:
+        """Return the tables written since the last call.
+
+        It is None at the first call, and after a node's stop or more writes than a node remembers.
+        """
+        return self._written.take(self._nodes.values())
 
     async def settled(self) -> None:
         """Wait until all running nodes are connected to each other and none is rebuilding."""

@@ -56,3 +56,7 @@ class ThreadedCluster:
     def start(self, name: str) -> None:
         """Restart a stopped node and wait until it is serving."""
         self._background.wait(self._cluster.start(name))
+
+    def take_written_tables(self) -> set[str] | None:
+        """Return the tables written since the last call; see `LocalCluster`."""
+        return self._background.wait(self._cluster.take_written_tables())
