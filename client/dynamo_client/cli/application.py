@@ -23,14 +23,13 @@ app = typer.Typer(
     name="dynamo",
     cls=group_commands(SECTIONS, base=RootGroup),
     no_args_is_help=True,
-    add_completion=False,
     pretty_exceptions_enable=False,
     rich_markup_mode=None,
 )
 
 
-def _print_version(is_requested: bool) -> None:
-    if is_requested:
+def _print_version(context: typer.Context, is_requested: bool) -> None:
+    if is_requested and not context.resilient_parsing:  # as it is during shell completion
         from dynamo.wire.version import version_of  # imported late: package metadata loads slowly
 
         typer.echo(version_of("dynamo"))

@@ -41,7 +41,7 @@ class MemberGroup(TyperGroup):
 
     def resolve_command(self, ctx: Any, args: list[str]) -> Any:
         plan = self.get_command(ctx, "plan")
-        if isinstance(plan, TyperGroup) and args[0] in plan.commands:
+        if isinstance(plan, TyperGroup) and args[0] in plan.commands and not ctx.resilient_parsing:
             path, change = ctx.command_path, args[0]
             ctx.fail(
                 f"`{path} plan {change}` shows what would move, `{path} commit {change}` does it"
@@ -57,7 +57,7 @@ class NumericArgumentsCommand(TyperCommand):
         leading = [*takewhile(lambda arg: arg != "--", args)]
         if any(re.match(r"-[0-9.]", arg) for arg in leading):
             known = {"--help", *(name for each in self.params for name in each.opts)}
-            for arg in leading:
+            for arg in () if ctx.resilient_parsing else leading:  # resilient: shell completion
                 if arg.startswith("--") and arg.partition("=")[0] not in known:
                     ctx.fail(f"No such option: {arg}")
             ctx.ignore_unknown_options = True

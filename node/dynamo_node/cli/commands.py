@@ -39,7 +39,6 @@ app = typer.Typer(
         }
     ),
     no_args_is_help=True,
-    add_completion=False,
     pretty_exceptions_enable=False,
     rich_markup_mode=None,
 )
@@ -102,8 +101,8 @@ Workers = Annotated[
 ]
 
 
-def _print_version(requested: bool) -> None:
-    if requested:
+def _print_version(context: typer.Context, requested: bool) -> None:
+    if requested and not context.resilient_parsing:  # as it is during shell completion
         typer.echo(version_of("dynamo-node"))
         raise typer.Exit
 

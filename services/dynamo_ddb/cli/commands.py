@@ -53,7 +53,6 @@ _TRIM_THRESHOLD, _MMAP_THRESHOLD = -1, -3
 app = typer.Typer(
     name="dynamo-ddb",
     no_args_is_help=True,
-    add_completion=False,
     pretty_exceptions_enable=False,
     rich_markup_mode=None,
 )

@@ -71,14 +71,13 @@ app = typer.Typer(
     ),
     help=ABOUT,
     no_args_is_help=True,
-    add_completion=False,
     pretty_exceptions_enable=False,
     rich_markup_mode=None,
 )
 
 
-def _print_version(requested: bool) -> None:
-    if requested:
+def _print_version(context: typer.Context, requested: bool) -> None:
+    if requested and not context.resilient_parsing:  # as it is during shell completion
         typer.echo(f"dynamo-shop {metadata.version('dynamo-kv')}")
         raise typer.Exit
 
