@@ -1,6 +1,7 @@
 # From the repository's root: docker build -f deploy/Dockerfile -t dynamo-kv:0.4.0.dev0 .
 
-ARG PYTHON_VERSION=3.11
+# The fastest version for which lmdb has a wheel. Only amazon.ion has none, and is built below.
+ARG PYTHON_VERSION=3.14
 
 FROM python:${PYTHON_VERSION}-bookworm AS build
 WORKDIR /src
