@@ -35,7 +35,7 @@ SECONDS_PER_CELL ?= 10
 # The tests start hundreds of processes, which start faster from bytecode.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: run wheel test test-all test-external test-fast test-upgrade test-lowest generate docs background check tidy types real virtual compiled compiled-if-possible test-compiled test-compiled-if-possible compiler javascript fuzz sim sim-shop sim-transactions chaos chaos-dynamodb chaos-regions chaos-shop lifecycle bench bench-shop bench-million paper peers kernel data protos clean
+.PHONY: run wheel portable-wheel test test-all test-external test-fast test-upgrade test-lowest generate docs background check tidy types real virtual compiled compiled-if-possible test-compiled test-compiled-if-possible compiler javascript fuzz sim sim-shop sim-transactions chaos chaos-dynamodb chaos-regions chaos-shop lifecycle bench bench-shop bench-million paper peers kernel data protos clean
 
 run: $(RUNNABLE)
 	@$(BIN)/dynamo-node up --data data
@@ -50,6 +50,13 @@ wheel: | $(BIN)/pip
 	    echo "For the compiled one, install them (Debian: apt-get install gcc python3-dev) and repeat."; fi; \
 	    $(BIN)/pip wheel --quiet --disable-pip-version-check --no-deps --wheel-dir dist .
 	@echo "Install it with: pip install '$$(echo dist/dynamo_kv-*.whl)[node]'"
+
+# The compiled wheel for other Linux machines, in dist/portable/. auditwheel fails if it needs a newer
+# glibc than MANYLINUX has. WHEEL=FILE checks a wheel that is built already.
+MANYLINUX ?= manylinux_2_28_$(shell uname -m)
+portable-wheel: $(if $(WHEEL),,wheel) | $(BIN)/pip
+	@$(PIP_INSTALL) 'auditwheel>=6' patchelf
+	PATH="$(CURDIR)/$(BIN):$$PATH" auditwheel repair --plat $(MANYLINUX) --wheel-dir dist/portable $(or $(WHEEL),dist/dynamo_kv-*.whl)
 
 # Install first. Then run the real-time tests, with the CPU-bound work beside them at low priority.
 test: tidy javascript compiler
@@ -128,9 +135,12 @@ CORE ?= compiled
 MEASURED := $(if $(filter source,$(CORE)),$(INSTALLED),$(SHIPPED)/.built)
 BENCH := $(if $(filter source,$(CORE)),,PYTHONPATH=$(CURDIR)/$(SHIPPED)) $(BIN)/dynamo-bench
 
-# Each run is added to bench/history.jsonl; `dynamo-bench history` draws them.
+# Each run is added to bench/history.jsonl; `dynamo-bench history` draws them. Then this code
+# and RELEASE, both from source, run in paired rounds; RELEASE= omits that, as it needs the git history.
+PAIRED_ROUNDS ?= 12
 bench: $(MEASURED)
 	$(BENCH) compare --seconds $(SECONDS_PER_CELL) --history bench/history.jsonl
+	$(if $(RELEASE),$(BIN)/dynamo-bench compare --release $(RELEASE) --rounds $(PAIRED_ROUNDS) --seconds 1.5)
 
 bench-million: $(MEASURED)
 	$(BENCH) compare --keys 1000000

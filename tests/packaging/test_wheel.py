@@ -33,6 +33,7 @@ OPTIONAL_MODULES = {
     "dynamo.staleness.worker": "bench",
     "dynamo.tracing.propagation": "tracing",
     "dynamo.tracing.spans": "tracing",
+    "dynamo_bench.performance.other_stores.library.sample_tests": "peers",
     "dynamo_client._cluster.tracing": "tracing",
     "dynamo_client.backups.repository.s3": "backup",
     "dynamo_client.cli.region_file": "node",

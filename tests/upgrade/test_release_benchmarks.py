@@ -21,6 +21,7 @@ RELEASE = "6a54a96"
     ("command", "cases", "figures"),
     [
         (("dynamodb", "--items", "512"), 14, {"throughput", "cpu"}),
+        (("compare",), 7, {"throughput", "cpu"}),
         (("transactions",), 4, {"throughput", "cpu", "latency"}),
     ],
 )

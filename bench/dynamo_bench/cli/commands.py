@@ -1,6 +1,7 @@
 """The `dynamo-bench` application and its smaller commands."""
 
 import tempfile
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Annotated
 
@@ -48,7 +49,7 @@ from dynamo_bench.performance.retail.ownership import choose_tables, holds_only_
 from dynamo_bench.performance.retail.regions import show_regional_replay
 from dynamo_bench.performance.retail.replay import CartComparison, Replayer, show_comparison
 from dynamo_bench.performance.suites import batches as batches_suite
-from dynamo_bench.performance.suites import catch_up, scale, strong_catch_up, strong_release
+from dynamo_bench.performance.suites import catch_up, release_load, scale, strong_catch_up
 from dynamo_bench.performance.suites import strong as strong_suite
 from dynamo_bench.performance.suites.dynamodb.commands import dynamodb, dynamodb_retail
 from dynamo_bench.performance.suites.growth.command import growth
@@ -115,7 +116,6 @@ app = typer.Typer(
     help="Tune and benchmark your cluster. Start with `dynamo-bench tune --seeds HOST:PORT --table "
     "NAME`. The commands under `Test the project` are for work on dynamo-kv itself.",
     no_args_is_help=True,
-    add_completion=False,
     pretty_exceptions_enable=False,
     rich_markup_mode=None,
 )
@@ -258,6 +258,7 @@ def replay(
 
 @app.command()
 def compare(
+    context: typer.Context,
     rounds: Rounds = 3,
     seconds: Seconds = 10,
     settle: Annotated[
@@ -274,8 +275,17 @@ def compare(
     ] = None,
     directory: Directory = None,
     as_json: Json = False,
+    release: Release = None,
 ) -> None:
-    """Compare a fresh cluster with the minimal baseline store."""
+    """Compare a fresh cluster with the minimal baseline store.
+
+    With --release, compare its puts and gets with that release's instead.
+    """
+    if release:
+        refuse_options(context, ("settle", "keys", "history_file"), "does not apply to --release")
+        cases = release_load.CASES
+        _compare_with_release(release, cases, rounds, seconds, value_bytes, directory, as_json)
+        return
     if history_file and keys > scale.ScalePlan().few_keys:
         raise typer.BadParameter(
             "records baseline ratios only; lower --keys", param_hint="--history"
@@ -393,15 +403,8 @@ def strong(
     With --release, compare only strong puts, with that release's.
     """
     if release:
-        module, puts = strong_release.MODULE, strong_release.CASES
-        costs = uvloop.run(
-            measure_versions(module, puts, release, rounds, seconds, value_bytes, directory)
-        )
-        changes = {
-            put: compute_median_ratios(costs[put, THIS], costs[put, RELEASE]) for put in puts
-        }
-        document = {"release": release, "release_ratios": changes}
-        output.show_result(as_json, document, build_release_table(release, changes))
+        puts = release_load.STRONG_PUTS
+        _compare_with_release(release, puts, rounds, seconds, value_bytes, directory, as_json)
         return
 
     async def measure() -> strong_suite.StrongResults:
@@ -502,6 +505,26 @@ def _compare_with_baseline(
     rounds = uvloop.run(measure())
     show_rows(console, compare_suite.build_rows(rounds))
     return compare_suite.as_json(rounds)
+
+
+def _compare_with_release(
+    release: str,
+    cases: Sequence[str],
+    rounds: int,
+    seconds: float,
+    value_bytes: int,
+    directory: Path | None,
+    as_json: bool,
+) -> None:
+    module = release_load.MODULE
+    costs = uvloop.run(
+        measure_versions(module, cases, release, rounds, seconds, value_bytes, directory)
+    )
+    ratios = {
+        case: compute_median_ratios(costs[case, THIS], costs[case, RELEASE]) for case in cases
+    }
+    document = {"release": release, "release_ratios": ratios}
+    output.show_result(as_json, document, build_release_table(release, ratios))
 
 
 def _compare_sizes(

@@ -21,6 +21,7 @@ from dynamo_bench.harness.options import (
     Seconds,
     ValueBytes,
     parse_choices,
+    refuse_options,
 )
 from dynamo_bench.harness.progress import create_step_logger
 from dynamo_bench.harness.releases import open_release
@@ -62,6 +63,7 @@ Rate = Annotated[
 
 
 def peers(
+    context: typer.Context,
     only: Only = ALL,
     workloads: Workloads = "put,get,ycsb-a",
     rounds: Rounds = 3,
@@ -77,6 +79,14 @@ def peers(
     cassandra_home: CassandraHome = None,
     rate: Rate = None,
     release: Release = None,
+    library: Annotated[
+        bool,
+        typer.Option(
+            "--library",
+            help="Instead, compare the CPU time of importing the client with redis-py's, and of a "
+            "test on a shared cluster with one on a reused moto server.",
+        ),
+    ] = False,
 ) -> None:
     """Compare dynamo-kv with Redis, etcd, Cassandra or DynamoDB.
 
@@ -88,6 +98,11 @@ def peers(
     from dynamo_bench.performance.other_stores.report import build_json, build_tables, render_page
     from dynamo_bench.performance.other_stores.steady import SteadyPlan
 
+    if library:
+        unused = context.params.keys() - {"library", "rounds", "directory", "as_json"}
+        refuse_options(context, unused, "does not apply to --library")
+        _compare_libraries(rounds, directory, as_json)
+        return
     names, loads = (
         parse_choices(only, NAMES, "--only"),
         parse_choices(workloads, WORKLOADS, "--workloads"),
@@ -126,6 +141,13 @@ def peers(
         document = {"machine": facts, **build_json(results), "settings": settings, "absent": absent}
         output.print_json(document)
     raise typer.Exit(0 if stores else 1)
+
+
+def _compare_libraries(rounds: int, directory: Path | None, as_json: bool) -> None:
+    from dynamo_bench.performance.other_stores.library.costs import build_table, measure_costs
+
+    costs = uvloop.run(measure_costs(rounds, directory))
+    output.show_result(as_json, {"costs": [cost._asdict() for cost in costs]}, build_table(costs))
 
 
 def _compare_steadily(

@@ -57,6 +57,8 @@ def test_every_command_has_help(
         ("paper", "figure 9"),
         ("report", "no such directory"),
         ("peers", "--only", "redis,mysql"),
+        ("peers", "--library", "--only", "redis"),
+        ("compare", "--release", "HEAD", "--history", "file"),
         ("history", "no such file"),
         ("compare", "--keys", "1000000", "--history", "file"),
         ("predict", "--fit", "wan", "--seeds", "127.0.0.1:1"),
