@@ -28,11 +28,14 @@ from dynamo.protocol import PROTOCOL_12
 from dynamo.records.operation_token import decode_operation
 from dynamo.records.restamping import required_stamp, restamp
 from dynamo.transactions.errors import PreconditionFailed
+from dynamo.util.tuples import new_tuple
 from dynamo_client._cluster.connections import JITTER
 from dynamo_client._requests.arguments import as_timeout_ms
 from dynamo_client._requests.batch.fan_out import check_size, gather_results
+from dynamo_client._requests.batch.strong_puts import RegisterWrite, put_in_batches
 from dynamo_client._requests.batch.write import WriteTuple
 from dynamo_client._requests.callbacks import call_and_await
+from dynamo_client._requests.coordinated import FirstAttempt
 from dynamo_client._requests.expiry import build_unread_error, read_register_expiry
 from dynamo_client._requests.operations import (
     ItemLocation,
@@ -407,21 +410,21 @@ class StrongTable(Generic[V, MaybeV]):
         """
         if unsupported:
             refuse_options(self.name, STRONG, unsupported)
-        puts: dict[tuple[bytes, bytes], Callable[[], Awaitable[int]]] = {}
-        size = 0
+        operations, puts, ttls = self._operations, list[RegisterWrite](), list[Ttl]()
+        deadline_ms = operations.deadline_ms(self._timeout_ms if timeout_ms is None else timeout_ms)
+        items, size = set[tuple[bytes, bytes]](), 0
         for key, value, if_version, sort_key, ttl in map(_as_write, writes):
-            place, deadline_ms = self._prepare(key, sort_key, timeout_ms)
-            payload, expected = (
-                encode_value(self.codec, value),
-                _expected_version(False, if_version),
-            )
-            self._operations.check(place, payload)
-            _encode_ttl(ttl)
+            place = operations.place(self._id, key, sort_key)
+            payload = encode_value(self.codec, value)
+            operations.check(place, payload)
+            fields = place, _expected_version(False, if_version), payload, _encode_ttl(ttl)
             check_size(size := size + len(payload))
-            if (item := (place.key, place.sort_key)) in puts:
+            if (item := (place.key, place.sort_key)) in items:
                 raise InvalidRequest(f"item {item!r} appears twice in the batch; keep one write")
-            puts[item] = partial(self._put, place, deadline_ms, payload, expected, ttl)
-        return await gather_results([*puts.values()])
+            items.add(item)
+            puts.append(new_tuple(RegisterWrite, fields))
+            ttls.append(ttl)
+        return await self._put_all(puts, ttls, deadline_ms)
 
     def query(
         self,
@@ -561,17 +564,22 @@ class StrongTable(Generic[V, MaybeV]):
         payload: bytes | None,
         expected: int,
         ttl: Ttl = None,
+        first: FirstAttempt | None = None,
     ) -> int:
         operations, ahead_ms, trailer = self._operations, 0, (_encode_ttl(ttl),)
-        operations.check(place, payload)
-        operations.reject_if_overloaded(deadline_ms)
+        if first is None:
+            operations.check(place, payload)
+            operations.reject_if_overloaded(deadline_ms)
         stamp_min = 0
         while True:
-            operation = restamp(operations.new_operation(ahead_ms), stamp_min)
+            operation = operations.new_operation(ahead_ms) if first is None else first.operation
+            if stamp_min:
+                operation = restamp(operation, stamp_min)
             body = (expected, payload, operation)
             response = await operations.call_coordinator(
-                STRONG_PUT, place, body, deadline_ms, is_write=True, trailer=trailer
+                STRONG_PUT, place, body, deadline_ms, is_write=True, trailer=trailer, first=first
             )
+            first = None
             if type(response) is not Failure:
                 break
             if trailer == (KEEP_MS,) and is_refused_by_old_node(response):
@@ -590,6 +598,19 @@ class StrongTable(Generic[V, MaybeV]):
             raise Conflict(self._parse_item(response))
         version: int = response.version
         return version
+
+    async def _put_all(
+        self, writes: list[RegisterWrite], ttls: list[Ttl], deadline_ms: float
+    ) -> list[int | DynamoError]:
+        """Return what `_put` would return or raise for each write."""
+
+        async def finish(at: int, first: FirstAttempt | StrongResponse | None) -> int:
+            if isinstance(first, StrongResponse):
+                raise Conflict(self._parse_item(first))
+            place, expected, payload, _ = writes[at]
+            return await self._put(place, deadline_ms, payload, expected, ttls[at], first)
+
+        return await put_in_batches(self._operations.router, writes, deadline_ms, finish)
 
     async def _put_if(
         self,

@@ -9,11 +9,13 @@ from dynamo.messages.batch import BATCH_GET, BATCH_PUT, REPLICA_GETS, REPLICA_PU
 from dynamo.messages.kv import GET, PUT, REPLICA_GET, REPLICA_PUT
 from dynamo.messages.query import QUERY, QUERY_KEYS, REGISTER_QUERY, REPLICA_QUERY
 from dynamo.messages.strong import (
+    ACCEPT_BATCH,
     ACCEPT_REQUEST,
     ACCEPTOR_STATE_REQUEST,
     STRONG_COUNT,
     STRONG_GET,
     STRONG_PUT,
+    STRONG_PUTS,
     STRONG_TOUCH,
 )
 from dynamo.messages.ttl import TOUCH
@@ -37,17 +39,22 @@ RANGE: Final = 5
 """Fields 4 and 5 are the bounds of a query or a scan."""
 STORED_RANGE: Final = 6
 """Fields 2 and 3 are."""
+REQUESTS: Final = 7
+"""Field 1 has messages with the layout STORED_KEY."""
 
 LAYOUTS: Final[dict[int, int]] = {
     **dict.fromkeys((GET, PUT, TOUCH, STRONG_GET, STRONG_COUNT, STRONG_PUT, STRONG_TOUCH), ITEM),
-    **dict.fromkeys((BATCH_GET, BATCH_PUT), BATCH),
+    **dict.fromkeys((BATCH_GET, BATCH_PUT, STRONG_PUTS), BATCH),
     **dict.fromkeys((REPLICA_GET, REPLICA_PUT, ACCEPTOR_STATE_REQUEST, ACCEPT_REQUEST), STORED_KEY),
     **dict.fromkeys((QUERY, QUERY_KEYS), RANGE),
     **dict.fromkeys((REPLICA_QUERY, REGISTER_QUERY), STORED_RANGE),
     REPLICA_GETS: STORED_KEYS,
     REPLICA_PUTS: STORED_ROWS,
+    ACCEPT_BATCH: REQUESTS,
 }
-BATCHES: Final = frozenset((BATCH_GET, BATCH_PUT, REPLICA_GETS, REPLICA_PUTS))
+BATCHES: Final = frozenset(
+    (BATCH_GET, BATCH_PUT, STRONG_PUTS, REPLICA_GETS, REPLICA_PUTS, ACCEPT_BATCH)
+)
 
 
 def count_items(raw: Any) -> int:
@@ -57,6 +64,8 @@ def count_items(raw: Any) -> int:
         return len(raw[5])
     if layout == STORED_KEYS:
         return len(raw[3])
+    if layout == REQUESTS:
+        return len(raw[1])
     return len(raw[2]) if layout == STORED_ROWS else 1
 
 
@@ -66,6 +75,8 @@ def find_item(raw: Any, index: int) -> tuple[TableId, bytes, bytes] | None:
     A query has an empty sort key. A negative `index` counts from the end of a batch.
     """
     layout = LAYOUTS[raw[0]]
+    if layout == REQUESTS:
+        return find_item(raw[1][index], 0)
     if layout == RANGE:
         return find_queried(raw[4], raw[5])
     if layout == STORED_RANGE:
@@ -98,6 +109,6 @@ def measure_value(raw: Any, index: int) -> int:
     payload: Any = None
     if raw[0] in (PUT, STRONG_PUT):
         payload = raw[8]
-    elif raw[0] == BATCH_PUT:
+    elif raw[0] in (BATCH_PUT, STRONG_PUTS):
         payload = raw[5][index][3]
     return -1 if payload is None else len(payload)

@@ -38,6 +38,7 @@ from dynamo.messages.strong import (
     STRONG_COUNT,
     STRONG_GET,
     STRONG_PUT,
+    STRONG_PUTS,
     STRONG_TOUCH,
 )
 from dynamo.messages.ttl import TOUCH
@@ -82,7 +83,7 @@ _ENTRY_BYTES: Final = 200
 _PACKED_ENTRY_BYTES: Final = 24
 _OPERATIONS: Final[dict[int, str]] = {
     **dict.fromkeys((GET, BATCH_GET, STRONG_GET, STRONG_COUNT), READ),
-    **dict.fromkeys((PUT, BATCH_PUT, TOUCH, STRONG_PUT, STRONG_TOUCH), WRITE),
+    **dict.fromkeys((PUT, BATCH_PUT, TOUCH, STRONG_PUT, STRONG_PUTS, STRONG_TOUCH), WRITE),
     **dict.fromkeys((QUERY_KIND, QUERY_KEYS), QUERY),
     **dict.fromkeys((REPLICA_GET, REPLICA_GETS, ACCEPTOR_STATE_REQUEST), REPLICA_READ),
 }

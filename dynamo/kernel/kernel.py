@@ -9,6 +9,7 @@ No network behaviour raises an exception. A sender that violates the protocol is
 """
 
 from collections.abc import Sequence
+from functools import partial
 from typing import Any
 
 from dynamo.component import AllAgree, Component, Decision, Handler, NeedsRepair, OnDurable, Rebuilt
@@ -56,7 +57,7 @@ from dynamo.messages.kv import (
 )
 from dynamo.messages.membership import AdminRequest
 from dynamo.messages.registry import SPECS, Message, parse
-from dynamo.messages.strong import AcceptRequest, StrongPut, StrongResponse, StrongTouch
+from dynamo.messages.strong import StrongPut, StrongPuts, StrongResponse, StrongTouch
 from dynamo.metrics import Metrics
 from dynamo.model.keys import (
     is_register_key,
@@ -69,6 +70,7 @@ from dynamo.model.types import Instant, ItemKey, NodeId, PartitionId
 from dynamo.ports import RecordStore
 from dynamo.records.record import Record
 from dynamo.repair.recovery.rebuild import MISSING, encode_partitions
+from dynamo.strong.requests import split_puts
 from dynamo.util.build import BUILD
 
 
@@ -100,6 +102,7 @@ class Kernel:
         self._readable = components.readable
         self._scheduler = components.scheduler
         self._fence = components.fence
+        self._paxos_outbox = components.strong.outbox
         self._change_reader = components.change_reader
         self._all: list[Component] = [*components.foreground, components.scheduler]
         self._hot_keys = HotKeys(self.state)
@@ -138,6 +141,8 @@ class Kernel:
             assert isinstance(event, ClientGone), "unknown event"
             for component in self._all:
                 component.client_disconnected(event.source)
+        while not self._paxos_outbox.is_empty:  # a local vote may start the next phase
+            self._perform(self._paxos_outbox.flush(), now)
         while self._replica.damaged:
             self._repair_corrupt(self._replica.damaged.pop(), now_ms)
         if effects:
@@ -259,8 +264,8 @@ class Kernel:
         for component in self._all:
             handlers.update(component.handlers())
         handlers[AdminRequest] = components.admit_command
-        handlers[AcceptRequest] = components.observe_accepts(handlers[AcceptRequest])
         handlers[StrongPut] = components.protect_registers(handlers[StrongPut])
+        handlers[StrongPuts] = partial(split_puts, handlers[StrongPut])
         handlers[StrongTouch] = components.protect_registers(handlers[StrongTouch])
         if self.state.ring.regions:
             handlers[StrongResponse] = components.route_strong_responses(handlers[StrongResponse])

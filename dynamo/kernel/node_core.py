@@ -45,7 +45,7 @@ from dynamo.messages.batch import REPLICA_PUTS
 from dynamo.messages.events import ClientGone, Effect, Event, PeerDown, PeerUp, Received, Send
 from dynamo.messages.kv import REPLICA_PUT, REPLICA_REFUSED, ReplicaRefused
 from dynamo.messages.registry import SPECS
-from dynamo.messages.strong import ACCEPT_REQUEST, RESERVE_ACCEPT
+from dynamo.messages.strong import ACCEPT_BATCH, ACCEPT_REQUEST, RESERVE_ACCEPT
 from dynamo.messages.validation import list_tables
 from dynamo.metrics import Metrics
 from dynamo.model.cluster_time import ClusterTime
@@ -66,7 +66,7 @@ from dynamo.security.replication import PolicyService
 _TRANSFER_ID_OFFSET = 1 << 31
 """Keeps the request ids of transfers apart from those of the kernel."""
 
-_WRITE_KINDS = frozenset([REPLICA_PUT, REPLICA_PUTS, ACCEPT_REQUEST, RESERVE_ACCEPT])
+_WRITE_KINDS = frozenset([REPLICA_PUT, REPLICA_PUTS, ACCEPT_REQUEST, ACCEPT_BATCH, RESERVE_ACCEPT])
 
 WAS_MEMBER = "was a member"
 """Metadata key set once the node has been a member. A stored value: do not reword it."""

@@ -55,6 +55,8 @@ _RESPONSES: Final = frozenset(
         shipping.WATERMARK,
         strong.ACCEPTOR_STATE_RESPONSE,
         strong.ACCEPTED,
+        strong.PROMISE_BATCH,
+        strong.ACCEPTED_BATCH,
     )
 )
 
@@ -97,6 +99,10 @@ def _read_key(state: CoordinatorState, message: Any) -> ReadSet:
 
 def _read_register(state: CoordinatorState, message: Any) -> ReadSet:
     return ReadSet((register_key(message.key),))
+
+
+def _read_requests(state: CoordinatorState, message: Any) -> ReadSet:
+    return ReadSet(tuple([register_key(request[2]) for request in message.requests]))
 
 
 def _read_keys(state: CoordinatorState, message: Any) -> ReadSet:
@@ -160,12 +166,15 @@ _PREDICTORS: Final[dict[type[Any], Callable[[CoordinatorState, Any], ReadSet]]] 
     strong.StrongTouch: _read_item,
     strong.StrongPrepare: _read_item,
     batch.BatchPut: lambda state, message: _place(state, message.table, message.writes),
+    strong.StrongPuts: lambda state, message: _place(state, message.table, message.writes),
     batch.BatchGet: lambda state, message: _place(state, message.table, message.items),
     kv.ReplicaPut: _read_key,
     kv.ReplicaGet: _read_key,
     kv.RepairRequest: _read_key,
     strong.PrepareRequest: _read_register,
     strong.AcceptRequest: _read_register,
+    strong.PrepareBatch: _read_requests,
+    strong.AcceptBatch: _read_requests,
     strong.AcceptorStateRequest: _read_register,
     batch.ReplicaGets: _read_keys,
     anti_entropy.ReadItems: _read_keys,

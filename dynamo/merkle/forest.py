@@ -21,8 +21,8 @@ from zlib_ng import zlib_ng
 
 from dynamo.merkle.sketch import KeySketch
 from dynamo.merkle.tree import LEAVES, ROOT, HashTree, leaf_of
-from dynamo.model.keys import is_register_key, item_of_register
-from dynamo.model.types import ItemKey, PartitionId, TableId
+from dynamo.model.keys import REGISTERS
+from dynamo.model.types import PartitionId, TableId
 
 Layout = dict[TableId, int]
 """N by table."""
@@ -38,6 +38,7 @@ _FORMAT: Final = 2
 _ACTION_BITS: Final = 12
 _SET_N: Final = LEAVES
 _CLEAR: Final = LEAVES + 1
+_REGISTER_PREFIX: Final = REGISTERS[0]
 _ENTRY: Final = struct.Struct("<QQ")
 
 _SavedTree = tuple[int, bytes, tuple[bytes, ...]]
@@ -102,10 +103,10 @@ class Forest:
         """Clear the partition unless `change` announced this write. Engines call it for each."""
         if key == self._hashed_key:
             self._hashed_key = None
-        elif key[:6] in self.by_prefix:
+        elif (prefix := key[:6]) in self.by_prefix:
             self.clear(PartitionId(key[0] << 8 | key[1]))
-        elif self._registers is not None and is_register_key(key):
-            self._registers.check_write(item_of_register(ItemKey(key)))
+        elif prefix == _REGISTER_PREFIX and self._registers is not None:
+            self._registers.check_write(key[6:])
 
     def set_n(self, partition: PartitionId, table: TableId, n: int) -> None:
         """Add a table to a layout, or remove it with N = 0.

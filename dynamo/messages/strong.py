@@ -1,27 +1,37 @@
 """Messages for strong tables (CASPaxos, dynamo.strong).
 
     StrongPut, StrongGet, StrongTouch ────▶ StrongResponse or Failed
+    StrongPuts ───────────────────────────▶ the same for each write, or one Failed
     StrongCount ──────────────────────────▶ StrongResponse or Failed
     StrongPrepare ────────────────────────▶ no response
     PrepareRequest, AcceptorStateRequest ─▶ AcceptorStateResponse
     AcceptRequest ────────────────────────▶ Accepted
+    PrepareBatch ─────────────────────────▶ PromiseBatch
+    AcceptBatch ──────────────────────────▶ AcceptedBatch
     TombstoneCheck ───────────────────────▶ TombstonesHeld, and then RemoveTombstones
 
 With regions, a node forwards the client's requests to an owner, which first sends StrongReceived.
 
-An acceptor may instead respond with BallotRejected or ReplicaRefused. A ballot is encoded as (ring
-epoch, counter, proposer).
+An acceptor may instead respond with BallotRejected or ReplicaRefused, and may answer any request of
+a batch by itself. A ballot is encoded as (ring epoch, counter, proposer).
 """
 
 from typing import Any, Final, NamedTuple, TypeAlias
 
-from dynamo.messages.permissions import READ_ITEM, READ_STORED_KEY, WRITE_ITEM
+from dynamo.limits import LARGE_WRITE_BYTES
+from dynamo.messages.batch import ITEMS_AT_ONCE_MAX
+from dynamo.messages.permissions import READ_ITEM, READ_STORED_KEY, WRITE_BATCH, WRITE_ITEM
 from dynamo.messages.registry import declare
 from dynamo.messages.ttl import NOT_REPORTED
 from dynamo.messages.validation import COUNTER_LIMIT as COUNTER_LIMIT
 from dynamo.messages.validation import (
+    are_accepts,
+    are_all,
     are_keyed_rows,
     are_keys,
+    are_prepares,
+    are_promises,
+    are_strong_writes,
     check_accept,
     check_prepare,
     check_state_request,
@@ -62,6 +72,35 @@ class StrongPut(NamedTuple):
 
 
 STRONG_PUT = declare(StrongPut, 90, from_clients=True, permission=WRITE_ITEM)
+
+
+ITEM_ID_SHIFT: Final = 48
+BATCHED_VALUE_BYTES_MAX: Final = LARGE_WRITE_BYTES - 1
+"""A larger value needs a StrongPut, which the write window paces by its size."""
+
+
+def _check_puts(raw: tuple[Any, ...]) -> bool:
+    is_small = 0 <= raw[1] < 1 << ITEM_ID_SHIFT and 0 < len(raw[5]) <= ITEMS_AT_ONCE_MAX
+    return is_small and are_strong_writes(raw[5], BATCHED_VALUE_BYTES_MAX)
+
+
+class StrongPuts(NamedTuple):
+    """The first attempts of several `StrongPut`s. Protocol 12.
+
+    Write number n, counted from 1, is answered under `id | n << ITEM_ID_SHIFT` as soon as it ends.
+    A Failed under `id` itself means that none was begun.
+    """
+
+    kind: int
+    id: int
+    deadline_ms: int
+    epoch: int
+    table: TableId
+    writes: tuple[tuple[bytes, bytes, int, bytes | None, OperationId, int], ...]
+    """Key, sort key, expected, payload, operation and ttl_ms."""
+
+
+STRONG_PUTS = declare(StrongPuts, 424, check=_check_puts, from_clients=True, permission=WRITE_BATCH)
 
 
 class StrongGet(NamedTuple):
@@ -250,6 +289,60 @@ class BallotRejected(NamedTuple):
 
 
 BALLOT_REJECTED = declare(BallotRejected, 98, check=lambda raw: 0 <= raw[2] < COUNTER_LIMIT)
+
+
+def _is_batch(raw: tuple[Any, ...]) -> bool:
+    return len(raw[1]) <= ITEMS_AT_ONCE_MAX
+
+
+class PrepareBatch(NamedTuple):
+    """Several `PrepareRequest`s of the kind PREPARE_REQUEST. Protocol 12, as are the next three."""
+
+    kind: int
+    requests: tuple[tuple[Any, ...], ...]
+
+
+PREPARE_BATCH = declare(
+    PrepareBatch, 420, check=lambda raw: _is_batch(raw) and are_prepares(raw[1], PREPARE_REQUEST)
+)
+
+
+class PromiseBatch(NamedTuple):
+    """The `AcceptorStateResponse`s to some requests of a `PrepareBatch`."""
+
+    kind: int
+    responses: tuple[tuple[Any, ...], ...]
+
+
+PROMISE_BATCH = declare(
+    PromiseBatch,
+    421,
+    check=lambda raw: _is_batch(raw) and are_promises(raw[1], ACCEPTOR_STATE_RESPONSE),
+)
+
+
+class AcceptBatch(NamedTuple):
+    """Several `AcceptRequest`s of the kind ACCEPT_REQUEST."""
+
+    kind: int
+    requests: tuple[tuple[Any, ...], ...]
+
+
+ACCEPT_BATCH = declare(
+    AcceptBatch, 422, check=lambda raw: _is_batch(raw) and are_accepts(raw[1], ACCEPT_REQUEST)
+)
+
+
+class AcceptedBatch(NamedTuple):
+    """The values of these requests of an `AcceptBatch` are durable."""
+
+    kind: int
+    ids: tuple[int, ...]
+
+
+ACCEPTED_BATCH = declare(
+    AcceptedBatch, 423, check=lambda raw: _is_batch(raw) and are_all(raw[1], int)
+)
 
 
 class TombstoneCheck(NamedTuple):

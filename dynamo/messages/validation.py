@@ -11,6 +11,10 @@ COUNTER_LIMIT: Final = 1 << 62
 """No proposer reaches this counter, so a ballot that does is malformed."""
 
 _PAGE_ITEM: Final = (bytes, tuple, bytes)
+_STRONG_WRITE: Final = (bytes, bytes, int, bytes, bytes, int)
+_STRONG_DELETE: Final = (bytes, bytes, int, type(None), bytes, int)
+_PREPARE: Final = (int, int, bytes, tuple)
+_PROMISE: Final = (int, int, tuple, bytes, bool)
 _WRITE: Final = (bytes, bytes, bytes, bytes, bytes, bool, int)
 _BLIND_DELETE: Final = (bytes, bytes, type(None), type(None), bytes, bool, int)
 
@@ -60,6 +64,15 @@ def are_records(rows: tuple[Any, ...]) -> bool:
 
 def are_batch_writes(rows: tuple[Any, ...]) -> bool:
     return all(type(row) is tuple and has_types(row, _WRITE, _BLIND_DELETE) for row in rows)
+
+
+def are_strong_writes(rows: tuple[Any, ...], value_bytes_max: int) -> bool:
+    for row in rows:
+        if type(row) is not tuple or not has_types(row, _STRONG_WRITE, _STRONG_DELETE):
+            return False
+        if len(row[3] or b"") > value_bytes_max:
+            return False
+    return True
 
 
 def check_key(raw: tuple[Any, ...]) -> bool:
@@ -113,3 +126,35 @@ def check_state_request(raw: tuple[Any, ...]) -> bool:
 
 def check_state_response(raw: tuple[Any, ...]) -> bool:
     return is_ballot(raw[2])
+
+
+def are_prepares(requests: tuple[Any, ...], kind: int) -> bool:
+    """Return whether `parse` would take each for a PrepareRequest of this kind."""
+    return are_rows(requests, _PREPARE) and all(
+        raw[0] == kind and check_prepare(raw) for raw in requests
+    )
+
+
+def are_promises(responses: tuple[Any, ...], kind: int) -> bool:
+    """Likewise for AcceptorStateResponses that have a value."""
+    return are_rows(responses, _PROMISE) and all(
+        raw[0] == kind and is_ballot(raw[2]) for raw in responses
+    )
+
+
+def are_accepts(requests: tuple[Any, ...], kind: int) -> bool:
+    """Likewise for AcceptRequests. Every strong write passes here, so the checks are inline."""
+    for raw in requests:
+        if type(raw) is not tuple or len(raw) != 6:
+            return False
+        own_kind, id, key, ballot, value, next_counter = raw
+        if not (
+            type(own_kind) is type(id) is type(next_counter) is int
+            and type(key) is type(value) is bytes
+            and own_kind == kind
+            and len(key) >= ITEM_KEY_BYTES_MIN
+            and is_ballot(ballot)
+            and ballot[1] < next_counter < COUNTER_LIMIT
+        ):
+            return False
+    return True

@@ -11,6 +11,8 @@ promise does not block the next epoch.
 from collections.abc import Iterable
 from typing import NamedTuple
 
+import mmh3
+
 from dynamo.errors import CorruptData
 from dynamo.strong.formats import UNPACK_ERRORS, pack, unpack_acceptor
 from dynamo.strong.register import decode_register, encode_register
@@ -26,6 +28,14 @@ class Ballot(NamedTuple):
 
 
 NO_BALLOT = Ballot(0, 0, "")
+
+
+def hash_ballot(key: bytes, accepted: tuple[object, ...]) -> int:
+    """Return the Merkle hash of a register that has accepted this ballot; 0 for NO_BALLOT."""
+    if accepted == NO_BALLOT:
+        return 0
+    hashed: int = mmh3.mmh3_x64_128_uintdigest(key + pack(accepted), 0) >> 66
+    return hashed
 
 
 class Acceptor(NamedTuple):

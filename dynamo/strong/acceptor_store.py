@@ -20,6 +20,8 @@ An absent register has its table's floor (`gc.floors`), and promises without a s
 In a joint epoch, a new owner does not report values of earlier epochs: they may have been
 collected since, and the old owners decide.
 
+The requests of a batch pass the same checks one by one, and share a sync and a response (`outbox`).
+
 For a corrupt register the owner refuses reads and prepares. It still knows the *fence*, a ballot
 above all its promises, and may accept a value at or above it. That repairs the register, provided a
 majority of the other owners completed the prepare phase.
@@ -39,18 +41,18 @@ from dynamo.messages.events import Send, Source
 from dynamo.messages.kv import REPLICA_REFUSED, ReplicaRefused
 from dynamo.messages.registry import Message
 from dynamo.messages.strong import (
-    ACCEPTED,
     ACCEPTOR_STATE_RESPONSE,
     AWAITS_OLD_OWNERS,
     BALLOT_REJECTED,
     JOINER_ACCEPT,
     RESERVE_ACCEPT,
     RESERVE_PREPARE,
-    Accepted,
+    AcceptBatch,
     AcceptorStateRequest,
     AcceptorStateResponse,
     AcceptRequest,
     BallotRejected,
+    PrepareBatch,
     PrepareRequest,
     Tombstone,
 )
@@ -65,9 +67,10 @@ from dynamo.model.types import Actor, Instant, ItemKey, NodeId, PartitionId, Tab
 from dynamo.ports import BARRIER, BEHIND, COPIED, CORRUPT, DISK_FULL, MEMORY_FULL, RecordStore
 from dynamo.protocol import PROTOCOL_10
 from dynamo.ring.joint import Rings
-from dynamo.strong.acceptor import INITIAL_ACCEPTOR, NO_BALLOT, Acceptor, Ballot
+from dynamo.strong.acceptor import INITIAL_ACCEPTOR, NO_BALLOT, Acceptor, Ballot, hash_ballot
 from dynamo.strong.chain import build_link
 from dynamo.strong.gc.floors import NO_FLOOR, Floor, Floors
+from dynamo.strong.outbox import send_acceptances, send_promises
 from dynamo.strong.promises import Promises
 from dynamo.strong.register import decode_register
 from dynamo.strong.reserve import fits_full_disk
@@ -107,14 +110,19 @@ class AcceptorStore(Component):
         holds: Callable[[TableConfig, float], str] = lambda table, now_ms: "",
         delay: Callable[[str, Retry], Sequence[Decision] | None] = lambda cause, retry: None,
         announce: Callable[[ItemKey, bytes | None], None] = lambda key, record: None,
+        announce_delta: Callable[[ItemKey, int], None] = lambda key, delta: None,
         *,
         is_joining: bool = False,
     ) -> None:
         """`abstains` returns why this node cannot vote in a partition, or an empty string. Corrupt
         register keys are appended to `damaged` for repair. `holds` returns why a table must accept
         no value at that time, or an empty string. The accept is then refused, unless `delay`
-        returns decisions and calls it again later. `announce` tells the Merkle trees of a write."""
+        returns decisions and calls it again later. `announce` tells the Merkle trees of a write,
+        and so does `announce_delta`, which takes the XOR of the old and the new hash."""
         self._delay, self._announce, self._is_joining = delay, announce, is_joining
+        self._announce_delta = announce_delta
+        self.on_accept: Callable[[AcceptRequest, Sequence[Decision]], None] = lambda *_: None
+        """Called with each accept request and its refusal, which is empty if it is stored."""
         self.removals: dict[PartitionId, int] = {}
         """The number of registers removed in each partition."""
         self._state, self._epoch, self._holds = state, state.rings.epoch, holds
@@ -127,7 +135,9 @@ class AcceptorStore(Component):
     def handlers(self) -> dict[type[Any], Handler]:
         return {
             PrepareRequest: self._on_prepare,
+            PrepareBatch: self._on_prepare_batch,
             AcceptRequest: self._on_accept,
+            AcceptBatch: self._on_accept_batch,
             AcceptorStateRequest: self._on_read,
             ReplicaVersionsRequest: self._on_versions,
         }
@@ -218,29 +228,48 @@ class AcceptorStore(Component):
         return self._state.me not in rings.ring.preference_list(partition_of_key(key), n)
 
     def _on_prepare(self, source: Source, message: PrepareRequest, now: Instant) -> list[Decision]:
-        ballot = new_tuple(Ballot, message.ballot)
-        state, refused = self._load_if_voter(source, message, ballot.epoch)
-        if state is None:
-            return refused
-        after = state.promise(ballot)
-        if after is None:
-            return self._reject_ballot(source, message.id, state)
-        key, has_no_value = message.key, state.accepted == NO_BALLOT
-        accepted, value, is_vote = state.accepted, state.value, state.is_vote
-        if has_no_value or self._may_be_collected(key, state):
-            accepted, value, is_vote = NO_BALLOT, self.floors.of(table_of_key(key)).as_value(), True
-        fields = ACCEPTOR_STATE_RESPONSE, message.id, accepted[:], value, is_vote
-        response = _reply(source, new_tuple(AcceptorStateResponse, fields))
-        if has_no_value and self._promise_in_memory(key, ballot):
-            return response
-        self._promises.raise_fence_over(ballot)
+        return self._prepare(source, [message])
+
+    def _on_prepare_batch(
+        self, source: Source, message: PrepareBatch, now: Instant
+    ) -> list[Decision]:
+        return self._prepare(source, [new_tuple(PrepareRequest, raw) for raw in message.requests])
+
+    def _prepare(self, source: Source, requests: list[PrepareRequest]) -> list[Decision]:
+        """Promises in memory are sent at once, and the others after the sync."""
+        decisions: list[Decision] = []
+        in_memory: list[AcceptorStateResponse] = []
+        logged: list[AcceptorStateResponse] = []
+        for request in requests:
+            key, ballot = request.key, new_tuple(Ballot, request.ballot)
+            state, refused = self._load_if_voter(source, request, ballot.epoch)
+            if state is None:
+                decisions += refused
+            elif (after := state.promise(ballot)) is None:
+                decisions += self._reject_ballot(source, request.id, state)
+            elif state.accepted == NO_BALLOT and self._promise_in_memory(key, ballot):
+                in_memory.append(self._build_promise(request, state))
+            else:
+                logged.append(self._build_promise(request, state))
+                self._keep(key, state, after, COPIED)
+        if in_memory:
+            decisions += send_promises(source, in_memory)
+        if not logged:
+            return decisions
         fence = self._promises.fence
 
-        def respond(_: float) -> list[Decision]:
+        def respond(_: float) -> Sequence[Decision]:
             self._promises.record_durable(fence)
-            return response
+            return send_promises(source, logged)
 
-        return self._keep(key, after, OnDurable(respond), is_change=False)
+        return [*decisions, *self._respond_after_sync(OnDurable(respond))]
+
+    def _build_promise(self, request: PrepareRequest, state: Acceptor) -> AcceptorStateResponse:
+        key, accepted, value, is_vote = request.key, state.accepted, state.value, state.is_vote
+        if accepted == NO_BALLOT or self._may_be_collected(key, state):
+            accepted, value, is_vote = NO_BALLOT, self.floors.of(table_of_key(key)).as_value(), True
+        fields = ACCEPTOR_STATE_RESPONSE, request.id, accepted[:], value, is_vote
+        return new_tuple(AcceptorStateResponse, fields)
 
     def _promise_in_memory(self, key: ItemKey, ballot: Ballot) -> bool:
         """Earlier releases ignore the fence for absent registers, so they must not come back."""
@@ -253,30 +282,81 @@ class AcceptorStore(Component):
         )
 
     def _on_accept(self, source: Source, message: AcceptRequest, now: Instant) -> list[Decision]:
-        ballot = new_tuple(Ballot, message.ballot)
-        state, refused = self._load_if_voter(source, message, ballot.epoch)
+        on_durable = OnDurable(lambda _: self._acknowledge(source, [message]))
+        refused = self._accept(source, message, now, on_durable) or []
+        self.on_accept(message, refused)
+        return refused
+
+    def _on_accept_batch(
+        self, source: Source, message: AcceptBatch, now: Instant
+    ) -> list[Decision]:
+        """A stored request clears its table and epoch for those that follow it."""
+        decisions: list[Decision] = []
+        stored: list[AcceptRequest] = []
+        cleared_table, cleared_epoch = b"", 0
+        for raw in message.requests:
+            request = new_tuple(AcceptRequest, raw)
+            key, epoch = request.key, request.ballot[0]
+            state: Acceptor | None = None
+            is_cleared = key[2:6] == cleared_table and epoch == cleared_epoch
+            if is_cleared and not self.abstains(partition_of_key(key)):
+                state = self._read(key)
+            if state is not None:
+                refused = self._vote(source, request, state, None)
+            else:
+                refused = self._accept(source, request, now, None)
+                if refused is None and self._store.refusal() is None:
+                    cleared_table, cleared_epoch = key[2:6], epoch
+            if refused is None:
+                stored.append(request)
+            else:
+                decisions += refused
+            self.on_accept(request, refused or ())
+        if stored:
+            on_durable = OnDurable(lambda _: self._acknowledge(source, stored))
+            decisions += self._respond_after_sync(on_durable)
+        return decisions
+
+    def _accept(
+        self, source: Source, request: AcceptRequest, now: Instant, token: OnDurable | None
+    ) -> list[Decision] | None:
+        """Store the value and return None, or return the decisions that refuse or delay it."""
+        state, refused = self._load_if_voter(source, request, request.ballot[0])
         if state is None:
             return refused
-        if self._is_joining and message.kind != JOINER_ACCEPT:
-            return _reply(source, ReplicaRefused(REPLICA_REFUSED, message.id, AWAITS_OLD_OWNERS))
-        if cause := self._holds(self._state.tables[table_of_key(message.key)], now.monotonic_ms):
-            delayed = self._delay(cause, partial(self._on_accept, source, message, now))
+        if self._is_joining and request.kind != JOINER_ACCEPT:
+            return _reply(source, ReplicaRefused(REPLICA_REFUSED, request.id, AWAITS_OLD_OWNERS))
+        if cause := self._holds(self._state.tables[table_of_key(request.key)], now.monotonic_ms):
+            delayed = self._delay(cause, partial(self._on_accept, source, request, now))
             if delayed is not None:
                 return list(delayed)
-            return _reply(source, ReplicaRefused(REPLICA_REFUSED, message.id, cause))
-        after = state.accept(ballot, message.value, message.next_counter)
-        if after is None:
-            return self._reject_ballot(source, message.id, state)
-        self._unsynced[message.key] = ballot
-        on_durable = OnDurable(lambda _: self._acknowledge(source, message.id, message.key, ballot))
-        return self._keep(message.key, after, on_durable, is_change=True)
+            return _reply(source, ReplicaRefused(REPLICA_REFUSED, request.id, cause))
+        return self._vote(source, request, state, token)
 
-    def _acknowledge(self, source: Source, id: int, key: ItemKey, ballot: Ballot) -> list[Decision]:
-        """Acknowledge a durable value, unless another replaced it before the sync."""
-        if self._unsynced.get(key) != ballot:
-            return self._reject_ballot(source, id, self.held(key))
-        del self._unsynced[key]
-        return _reply(source, new_tuple(Accepted, (ACCEPTED, id)))
+    def _vote(
+        self, source: Source, request: AcceptRequest, state: Acceptor, token: OnDurable | None
+    ) -> list[Decision] | None:
+        key, ballot = request.key, new_tuple(Ballot, request.ballot)
+        after = state.accept(ballot, request.value, request.next_counter)
+        if after is None:
+            return self._reject_ballot(source, request.id, state)
+        self._unsynced[key] = ballot
+        self._keep(key, state, after, token)
+        return None
+
+    def _acknowledge(self, source: Source, requests: list[AcceptRequest]) -> list[Decision]:
+        """Acknowledge each durable value, unless another replaced it before the sync."""
+        decisions: list[Decision] = []
+        ids: list[int] = []
+        for request in requests:
+            key = request.key
+            if self._unsynced.get(key) == request.ballot:
+                del self._unsynced[key]
+                ids.append(request.id)
+            else:
+                decisions += self._reject_ballot(source, request.id, self.held(key))
+        decisions += send_acceptances(source, ids)
+        return decisions
 
     def _on_read(
         self, source: Source, message: AcceptorStateRequest, now: Instant
@@ -386,18 +466,23 @@ class AcceptorStore(Component):
     def _reject_ballot(self, source: Source, id: int, state: Acceptor) -> list[Decision]:
         return _reply(source, BallotRejected(BALLOT_REJECTED, id, state.promised.counter))
 
-    def _keep(
-        self, key: ItemKey, after: Acceptor, answer: OnDurable, *, is_change: bool
-    ) -> list[Decision]:
-        """Log the fence if it must rise, then the state, and respond when both are durable."""
+    def _keep(self, key: ItemKey, before: Acceptor, after: Acceptor, token: Hashable) -> None:
+        """Log the fence if it must rise, and then the state."""
         self._promises.raise_fence_over(after.promised)
         self._promises.hand_over(key)
-        if is_change:
-            self._write(key, after, answer)
-        else:
-            self._write(key, after, COPIED)
-            self._store.put_meta(BARRIER, b"", answer)
-        return []
+        if self._damaged:  # `before` may stand for a corrupt register, whose hash is unknown
+            self._write(key, after, token)
+            return
+        delta = 0
+        if after.accepted != before.accepted:
+            delta = hash_ballot(key, before.accepted) ^ hash_ballot(key, after.accepted)
+        self._announce_delta(key, delta)
+        self._store.put(register_key(key), after.encoded(), token)
+
+    def _respond_after_sync(self, answer: OnDurable) -> Sequence[Decision]:
+        """Respond once everything that has been logged so far is durable."""
+        self._store.put_meta(BARRIER, b"", answer)
+        return ()
 
 
 def _is_deleted(state: Acceptor) -> bool:

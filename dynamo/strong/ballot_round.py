@@ -64,6 +64,7 @@ class WriteRound:
     """The votes for one ballot: first promises, then acceptances."""
 
     __slots__ = (
+        "_has_quorum",
         "_holders",
         "_newest",
         "_voter_set",
@@ -81,6 +82,7 @@ class WriteRound:
     def __init__(self, voter_set: VoterSet, ballot: Ballot) -> None:
         self._voter_set, self.ballot = voter_set, ballot
         self._votes: set[NodeId] = set()
+        self._has_quorum = False
         self.against: dict[NodeId, str] = {}
         """The cause of each refusal."""
         self.rejected_by_counter = 0
@@ -114,7 +116,7 @@ class WriteRound:
     def propose(self, next_counter: int) -> None:
         """Enter the accept phase."""
         self.next_counter = next_counter
-        self._votes, self.against = set(), {}
+        self._votes, self._has_quorum, self.against = set(), False, {}
 
     @property
     def is_proposed(self) -> bool:
@@ -147,10 +149,11 @@ class WriteRound:
         return [node for node in nodes if node not in self._votes and node not in self.against]
 
     def _count_vote(self, node: NodeId) -> bool:
-        if node in self._votes or self._voter_set.is_quorum(self._votes):
+        if self._has_quorum or node in self._votes:
             return False
         self._votes.add(node)
-        return self._voter_set.is_quorum(self._votes)
+        self._has_quorum = self._voter_set.is_quorum(self._votes)
+        return self._has_quorum
 
 
 class ReadRound:

@@ -9,14 +9,12 @@ this node asked for it can therefore have been collected only by a removal here 
 
 from collections.abc import Callable
 
-import mmh3
-
 from dynamo.errors import CorruptData
 from dynamo.model.keys import partition_of_key, table_of_key
 from dynamo.model.types import ItemKey, PartitionId, TableId
-from dynamo.strong.acceptor import NO_BALLOT, Acceptor
+from dynamo.strong.acceptor import Acceptor, hash_ballot
 from dynamo.strong.acceptor_store import AcceptorStore
-from dynamo.strong.formats import UNPACK_ERRORS, pack, unpack_acceptor
+from dynamo.strong.formats import UNPACK_ERRORS, unpack_acceptor
 
 
 def hash_register(key: ItemKey, record: bytes | None) -> int:
@@ -27,8 +25,7 @@ def hash_register(key: ItemKey, record: bytes | None) -> int:
         accepted = unpack_acceptor(record).accepted
     except UNPACK_ERRORS:
         return 0
-    hashed: int = mmh3.mmh3_x64_128_uintdigest(key + pack(accepted), 0) >> 66
-    return 0 if accepted == NO_BALLOT else hashed
+    return hash_ballot(key, accepted)
 
 
 class RegisterCatchUp:

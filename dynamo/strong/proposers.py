@@ -8,6 +8,8 @@ the next round. That includes reads, because another proposer may already have d
 value. A rejected ballot is retried with randomized exponential backoff. After one rejection the
 other voters get only a short time to form a quorum, because one of them may be sick.
 
+The requests of different items share messages (`outbox`), and nothing else.
+
 `prepare` runs the first phase before any request waits. To the acceptors, the accept that follows
 is merely late, so they reject it if another ballot has intervened (decision 303).
 
@@ -47,6 +49,7 @@ from dynamo.protocol import PROTOCOL_11
 from dynamo.records.record import RetryWindow
 from dynamo.strong.acceptor import Acceptor, Ballot
 from dynamo.strong.ballot_round import VoterSet, WriteRound
+from dynamo.strong.outbox import PaxosOutbox
 from dynamo.strong.register import (
     ChangeOutcome,
     Register,
@@ -158,6 +161,7 @@ class Proposer:
         """Rounds of absent items that have their promises, and await a request."""
         self._voter_sets: dict[tuple[PartitionId, tuple[int, int], int], VoterSet] = {}
         self.counter = 0
+        self.outbox = PaxosOutbox(lambda: state.protocol)
 
     def voter_set(self, key: ItemKey) -> VoterSet:
         rings, table = self._state.rings, self._state.tables[table_of_key(key)]
@@ -172,7 +176,10 @@ class Proposer:
     def reachable(self, voter_set: VoterSet) -> tuple[NodeId, ...]:
         """Return the voters that are linked or local."""
         up, me = self._state.peers.up, self._state.me
-        return tuple([node for node in voter_set.nodes if node in up or node == me])
+        for node in voter_set.nodes:
+            if node not in up and node != me:
+                return tuple([node for node in voter_set.nodes if node in up or node == me])
+        return voter_set.nodes
 
     def add(self, request: StrongRequest, now_ms: float) -> list[Effect]:
         """Queue a request for its item's next round."""
@@ -219,10 +226,13 @@ class Proposer:
             return []
         self._note_phase(item, node, now_ms)
         item.early_attempts = 0
-        if item.waiting:
-            return self._propose(item, now_ms)
-        self._keep_promises(item, item.round)
-        return []
+        if not item.waiting:
+            self._keep_promises(item, item.round)
+            return []
+        nodes = self.reachable(item.voter_set)
+        if not item.voter_set.is_quorum(nodes):
+            return self._fail_without_quorum(item, {}, now_ms)
+        return self._propose(item, nodes, now_ms)
 
     def accepted(self, node: NodeId, id: int, now_ms: float) -> list[Effect]:
         """Count an acceptance. At a quorum, respond and start the next round."""
@@ -319,7 +329,10 @@ class Proposer:
     def _start_round(self, item: _ItemQueue, now_ms: float) -> list[Effect]:
         """Start a round if any request is waiting."""
         self._end_round(item)
-        item.waiting = [request for request in item.waiting if request.is_open]
+        for request in item.waiting:
+            if not request.is_open:
+                item.waiting = [each for each in item.waiting if each.is_open]
+                break
         if not item.waiting:
             if not item.early_attempts:
                 self._items.pop(item.key, None)
@@ -332,19 +345,21 @@ class Proposer:
         if prepared is not None and prepared == local[:2] and self._state.store.refusal() is None:
             item.round = WriteRound(item.voter_set, prepared[0])
             item.round.value, item.round.decided = local.value, local.accepted
-            return self._propose(item, now_ms)
+            return self._propose(item, nodes, now_ms)
         absent = self._prepared_absent.pop(item.key, None) if self._prepared_absent else None
         if absent and absent.ballot == local.promised and self._state.store.refusal() is None:
             item.round = absent
-            return self._propose(item, now_ms)
+            return self._propose(item, nodes, now_ms)
         epoch = self._state.rings.epoch
         if local.promised.epoch == epoch:
             self.counter = max(self.counter, local.promised.counter)
         self.counter += 1
-        item.round = WriteRound(item.voter_set, Ballot(epoch, self.counter, self._me))
-        id = self._start_phase(item, now_ms)
+        item.round = WriteRound(item.voter_set, new_tuple(Ballot, (epoch, self.counter, self._me)))
+        id = self._start_phase(item, nodes, now_ms)
         kind = RESERVE_PREPARE if item.uses_reserve else PREPARE_REQUEST
-        return [Broadcast(nodes, PrepareRequest(kind, id, item.key, item.round.ballot[:]))]
+        fields = kind, id, item.key, item.round.ballot[:]
+        self.outbox.add(nodes, new_tuple(PrepareRequest, fields), len(item.key))
+        return []
 
     def _start_reserve_round(self, item: _ItemQueue, now_ms: float) -> list[Effect]:
         """Retry after full disks refused a round. A refused put must cause no disk write."""
@@ -378,19 +393,18 @@ class Proposer:
             return self._check_entry(item.key, before.payload, after.payload)
         return None
 
-    def _propose(self, item: _ItemQueue, now_ms: float) -> list[Effect]:
-        """Apply the waiting requests and send the result for acceptance."""
+    def _propose(self, item: _ItemQueue, nodes: tuple[NodeId, ...], now_ms: float) -> list[Effect]:
+        """Apply the waiting requests and send the result to `nodes`, the reachable quorum."""
         assert item.round is not None, "no round"
-        nodes = self.reachable(item.voter_set)
-        if not item.voter_set.is_quorum(nodes):
-            return self._fail_without_quorum(item, {}, now_ms)
         try:
             value = item.round.value or reduce(merge_absent, item.round.floors, b"")
             register = decode_register(value, item.round.decided)
             register = apply_expiry(register, self._expiry_clock_ms)
         except CorruptData as error:
             return self._drop(item, Failure(Code.CORRUPT_DATA, str(error)), now_ms)
-        waiting, item.waiting = sorted(item.waiting, key=_batch_order), []
+        waiting, item.waiting = item.waiting, []
+        if len(waiting) > 1:
+            waiting.sort(key=_batch_order)
         effects: list[Effect] = []
         for request in waiting:
             if not request.is_open:
@@ -406,15 +420,15 @@ class Proposer:
             request.tried |= outcome.verdict is Verdict.APPLIED
             item.proposed.append((request, outcome))
         self.counter += 1
-        item.round.value = encode_register(register)
+        item.round.value = value = encode_register(register)
         item.round.propose(self.counter)
-        id, ballot, value = self._start_phase(item, now_ms), item.round.ballot[:], item.round.value
+        id, ballot = self._start_phase(item, nodes, now_ms), item.round.ballot[:]
         kind = RESERVE_ACCEPT if item.uses_reserve else ACCEPT_REQUEST
         fields = kind, id, item.key, ballot, value, self.counter
-        effects.append(new_tuple(Broadcast, (nodes, new_tuple(AcceptRequest, fields))))
+        self.outbox.add(nodes, new_tuple(AcceptRequest, fields), len(item.key) + len(value))
         return effects
 
-    def _start_phase(self, item: _ItemQueue, now_ms: float) -> int:
+    def _start_phase(self, item: _ItemQueue, reachable: tuple[NodeId, ...], now_ms: float) -> int:
         """Return a new request id and start its timer. Unreachable voters count as refusals."""
         assert item.round is not None, "no round"
         self._by_request_id.pop(item.request_id, None)
@@ -422,10 +436,10 @@ class Proposer:
         self._by_request_id[id] = item
         item.phase_ms = now_ms
         self._phase_timers.add(now_ms + ROUND_MS + self._round_trips.longest_ms, id)
-        reachable = self.reachable(item.voter_set)
-        for node in item.voter_set.nodes:
-            if node not in reachable:
-                item.round.refused(node, "unreachable")
+        if len(reachable) < len(item.voter_set.nodes):
+            for node in item.voter_set.nodes:
+                if node not in reachable:
+                    item.round.refused(node, "unreachable")
         return id
 
     def _on_round_lost(self, item: _ItemQueue, rejected: WriteRound, now_ms: float) -> list[Effect]:

@@ -16,6 +16,7 @@ Expiry is a change too. It is decided before it is reported, so all clients agre
 
 from collections.abc import Callable
 from enum import IntEnum
+from operator import itemgetter
 from typing import Final, NamedTuple
 
 from dynamo.errors import CorruptData
@@ -142,9 +143,12 @@ def decide(
         return _apply_touch(register, change)
     changes, current, floor, outcomes, base, steps, _ = register
     identity = write_identity(operation)
-    for known, version in outcomes:
-        if known.endswith(identity):
-            return register, _recorded_outcome(register, version)
+    if outcomes and identity in b"".join(
+        map(_get_operation, outcomes)
+    ):  # one search instead of a test for each
+        for known, version in outcomes:
+            if known.endswith(identity):
+                return register, _recorded_outcome(register, version)
     newest = register.newest_stamp
     # An idempotency key has no age: an outcome lookup cannot rule out that it was dropped.
     if operation_stamp(operation) <= floor or (expected == NEVER and floor and is_keyed(operation)):
@@ -215,7 +219,7 @@ def _record_outcome(
     if len(outcomes) > 1 and operation < outcomes[-2][0]:
         outcomes.sort()
     newest_ms = operation_stamp(outcomes[-1][0]) >> _LOGICAL_BITS
-    plain = list_unkeyed([known for known, _ in outcomes])
+    plain = list_unkeyed([*map(_get_operation, outcomes)])
     dropped = _outdated(plain, newest_ms, window)
     if len(plain) < len(outcomes):
         keyed = [known for known, _ in outcomes if is_keyed(known)]
@@ -223,7 +227,10 @@ def _record_outcome(
     changes, payload, floor, _, base, steps, expires_ms = register
     if dropped:
         floor = max([floor, *map(operation_stamp, dropped)])
-        outcomes = [outcome for outcome in outcomes if outcome[0] not in dropped]
+        if len(plain) == len(outcomes):
+            del outcomes[: len(dropped)]
+        else:
+            outcomes = [outcome for outcome in outcomes if outcome[0] not in dropped]
     return new_tuple(Register, (changes, payload, floor, tuple(outcomes), base, steps, expires_ms))
 
 
@@ -264,5 +271,6 @@ def decode_register(data: bytes, decided: BallotFields | None = None) -> Registe
     )
 
 
+_get_operation: Final = itemgetter(0)
 _LOGICAL_BITS: Final = 16
 """Width of the logical counter in an HLC stamp."""

@@ -3,16 +3,20 @@
 from collections.abc import Callable
 from typing import Any, Protocol, TypeAlias
 
+from dynamo.component import Decision, Handler
 from dynamo.config import Limits, TableConfig, Timing
 from dynamo.errors import Code, Failure
 from dynamo.messages.events import Effect, Reinstate, Send, Source
 from dynamo.messages.kv import failed
 from dynamo.messages.registry import Message
 from dynamo.messages.strong import (
+    ITEM_ID_SHIFT,
+    STRONG_PUT,
     STRONG_RESPONSE,
     StrongCount,
     StrongGet,
     StrongPut,
+    StrongPuts,
     StrongResponse,
     StrongTouch,
 )
@@ -294,6 +298,18 @@ class RequestTracker:
                 Code.VALUE_TOO_LARGE, f"the value has {size} bytes; the limit is {limit}"
             )
         return None if message.ttl_ms == KEEP_MS else validate_ttl(message.ttl_ms)
+
+
+def split_puts(put: Handler, source: Source, batch: StrongPuts, now: Instant) -> list[Decision]:
+    """Pass each write of a batch to `put`, the handler of single ones."""
+    _, id, deadline_ms, epoch, table, writes = batch
+    decisions: list[Decision] = []
+    for key, sort_key, expected, payload, operation, ttl_ms in writes:
+        id += 1 << ITEM_ID_SHIFT
+        head = STRONG_PUT, id, deadline_ms, epoch, table, key, sort_key
+        message = new_tuple(StrongPut, (*head, expected, payload, operation, False, ttl_ms))
+        decisions += put(source, message, now)
+    return decisions
 
 
 def read(request: StrongRequest, register: Register) -> ChangeOutcome:

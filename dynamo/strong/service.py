@@ -21,9 +21,11 @@ from dynamo.messages.strong import (
     STRONG_GET,
     STRONG_RECEIVED,
     Accepted,
+    AcceptedBatch,
     AcceptorStateRequest,
     AcceptorStateResponse,
     BallotRejected,
+    PromiseBatch,
     StrongCount,
     StrongGet,
     StrongPrepare,
@@ -40,6 +42,7 @@ from dynamo.records.record import RetryWindow
 from dynamo.strong.acceptor import NO_BALLOT, Acceptor, Ballot
 from dynamo.strong.acceptor_store import ONLY_COPIED
 from dynamo.strong.ballot_round import ReadRound
+from dynamo.strong.outbox import PaxosOutbox
 from dynamo.strong.proposers import (
     GRAIN_MS,
     LONG_PHASE_SHARE,
@@ -62,6 +65,7 @@ from dynamo.strong.requests import (
 from dynamo.strong.routing import HomeRouter
 from dynamo.strong.versions import VersionReader
 from dynamo.util.timers import TimerWheel
+from dynamo.util.tuples import new_tuple
 
 READ_GRACE_MS = 10.0
 """Minimum wait for the remaining owners when a majority disagrees; a slow read waits its elapsed
@@ -126,6 +130,7 @@ class StrongCoordinator(Component):
             expiry_clock_ms,
             check_entry,
         )
+        self.outbox: PaxosOutbox = self._proposer.outbox
         self._router: HomeRouter | None = None
         if state.rings.ring.regions:
             self._router = HomeRouter(
@@ -153,6 +158,8 @@ class StrongCoordinator(Component):
             StrongReceived: self._on_receipt,
             AcceptorStateResponse: self._on_acceptor_state,
             Accepted: lambda s, m, now: self._proposer.accepted(s, m.id, now.monotonic_ms),
+            PromiseBatch: self._on_promise_batch,
+            AcceptedBatch: self._on_accepted_batch,
             BallotRejected: self._on_ballot_rejected,
             StrongVersions: self._on_versions,
             ReplicaVersionsResponse: lambda s, m, now: self._versions.on_response(
@@ -387,6 +394,21 @@ class StrongCoordinator(Component):
             return self._propose(pending.request, now_ms)  # decide the expiry first
         outcome = read(pending.request, register)
         return self._requests.complete(pending.request, outcome, now_ms)
+
+    def _on_promise_batch(self, node: NodeId, message: PromiseBatch, now: Instant) -> list[Effect]:
+        effects: list[Effect] = []
+        for raw in message.responses:
+            promise = new_tuple(AcceptorStateResponse, raw)
+            effects += self._proposer.promised(node, promise, now.monotonic_ms)
+        return effects
+
+    def _on_accepted_batch(
+        self, node: NodeId, message: AcceptedBatch, now: Instant
+    ) -> list[Effect]:
+        effects: list[Effect] = []
+        for id in message.ids:
+            effects += self._proposer.accepted(node, id, now.monotonic_ms)
+        return effects
 
     def _on_ballot_rejected(
         self, node: NodeId, message: BallotRejected, now: Instant

@@ -119,6 +119,15 @@ async def test_one_trace_spans_client_coordinator_and_replicas(spans: Spans) -> 
         await spans.wait_for(*(f"app > Get > ReplicaGet@{name}" for name in cluster.names))
 
 
+async def test_each_write_of_a_strong_batch_has_both_phases_in_its_trace(spans: Spans) -> None:
+    async with cluster_of(True, True, True) as cluster, connect(cluster.seeds, **OPTIONS) as db:
+        with application_span():
+            await db.strong("ledger").batch_put([(f"k{number}", 1) for number in range(12)])
+    for phase in "PrepareRequest", "AcceptRequest":
+        parents = {span.parent.span_id for span in spans.get_finished_spans() if span.name == phase}
+        assert len(parents) == 12
+
+
 async def test_every_item_of_a_batched_read_is_traced(spans: Spans) -> None:
     async with cluster_of(True) as cluster, connect(cluster.seeds, **OPTIONS) as db:
         table = db.transactions.table(await db.transactions.create_table("items"))

@@ -1,12 +1,13 @@
 """Linearizability (P7) and complete streams in 150 simulated clusters; `make test` runs 10."""
 
 import pytest
-from mutations.strong import CORRUPTION, NEW_ITEMS
+from mutations.strong import BATCHES, CORRUPTION, NEW_ITEMS
 
 from dynamo.testing.runner.strong_scenario import (
     StrongScenario,
     draw_collection_config,
     draw_resize_config,
+    draw_strong_config,
 )
 from dynamo.testing.workloads.strong.items import CALLS_MAX, UNKNOWN_MAX
 from dynamo.testing.workloads.strong.queries import StrongQueryScenario
@@ -62,6 +63,22 @@ def test_deleted_items_are_collected_under_faults(seeds: range) -> None:
         assert not result.violation, f"seed {seed}: {result.violation}"
         collected += result.outcomes["collected under faults"]
     assert collected >= len(seeds)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "seeds",
+    [range(2), *(pytest.param(range(at, at + 10), marks=pytest.mark.long) for at in (2, 12, 22))],
+    ids=str,
+)
+def test_batched_items_are_linearizable_under_each_seeds_faults(seeds: range) -> None:
+    for seed in seeds:
+        config = draw_strong_config(seed)._replace(
+            keys=BATCHES.keys, strong_batches=BATCHES.strong_batches, cold_disks=seed % 2 == 1
+        )
+        result = StrongScenario(seed, config).run()
+        assert not result.violation, f"seed {seed}: {result.violation}"
+        assert result.outcomes["batches"] >= 10
 
 
 @pytest.mark.slow

@@ -20,6 +20,8 @@ from dynamo.transactions.storage.port import (
     ABSENT,
     Slot,
     Stored,
+    Swap,
+    Swapped,
 )
 from dynamo.transactions.storage.retrying import TABLE_CHANGE_TIMEOUT_MS, RetryingStore
 from dynamo.util.tuples import new_tuple
@@ -28,6 +30,7 @@ from dynamo_client._cluster.statuses import fetch_statuses
 from dynamo_client._cluster.table_lookup import TableLookup
 from dynamo_client._requests import admin
 from dynamo_client._requests.batch.operations import BatchOperations, Write
+from dynamo_client._requests.batch.strong_puts import RegisterWrite
 from dynamo_client._requests.operations import TableHandle, TimeLimit
 from dynamo_client.codecs import RAW
 from dynamo_client.strong import Conflict, StrongTable
@@ -219,6 +222,23 @@ class ClusterStore(RetryingStore):
         except Conflict as conflict:
             return False, Stored(conflict.item.get(), conflict.item.version)
         return True, ABSENT if payload is None else Stored(payload, written)
+
+    async def _swap_all_once(self, swaps: Sequence[Swap], deadline_ms: float) -> list[Swapped]:
+        operations, id, writes = self._operations, TableId(swaps[0].slot.table), []
+        for (_, key, sort_key), payload, version in swaps:
+            place = operations.place(id, key, sort_key)
+            writes.append(new_tuple(RegisterWrite, (place, version, payload, 0)))
+        versions = await self._open_registers(id)._put_all(writes, [None] * len(swaps), deadline_ms)
+        results: list[Swapped] = []
+        for (_, payload, _), written in zip(swaps, versions, strict=True):
+            if isinstance(written, int):
+                stored = ABSENT if payload is None else new_tuple(Stored, (payload, written))
+                results.append((True, stored))
+            elif isinstance(written, Conflict):
+                results.append((False, Stored(written.item.get(), written.item.version)))
+            else:
+                results.append(written)
+        return results
 
     async def _look_up_outcome(self, operation_id: str, timeout_ms: float) -> str:
         return await self._db.outcome(operation_id, timeout_ms=timeout_ms)

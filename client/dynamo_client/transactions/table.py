@@ -167,8 +167,12 @@ class TransactionalTable(Generic[V, MaybeV]):
             updates[item] = self._replace_if(stored, None, if_absent)
         if self._conversion.hides_fields:
             await self._require_no_fields(deadline_ms)
-        puts = [partial(self._write, *item, fn, deadline_ms) for item, fn in updates.items()]
-        return await gather_results(puts, CONCURRENT_WRITES)
+        changes = [(*item, fn) for item, fn in updates.items()]
+        results = await self._write_direct(changes, deadline_ms)
+        left = [at for at in range(len(changes)) if at not in results]
+        puts = [partial(self._write, *changes[at], deadline_ms) for at in left]
+        results.update(zip(left, await gather_results(puts, CONCURRENT_WRITES), strict=True))
+        return [results[at] for at in range(len(changes))]
 
     async def expires_at(
         self,
@@ -377,6 +381,22 @@ class TransactionalTable(Generic[V, MaybeV]):
             return conversion.load_written(await tables.update(target, fn, deadline_ms))
         request = partial(tables.update, target, fn, deadline_ms)
         return conversion.load_written(await self._transactions._run_deferred(request, deadline_ms))
+
+    async def _write_direct(
+        self, changes: list[tuple[bytes, bytes, Update]], deadline_ms: float
+    ) -> dict[int, Any]:
+        """Return, by position, the results of the changes that a local engine makes together."""
+        results: dict[int, Any] = {}
+        load = self._conversion.load_written
+        with suppress(DynamoError):  # each `_write` reports its own
+            tables = self._transactions._find_local() or await self._transactions._choose_tables()
+            if not isinstance(tables, EngineTables):
+                return results
+            for first in range(0, len(changes), BATCH_KEYS_MAX):
+                part = changes[first : first + BATCH_KEYS_MAX]
+                for at, each in (await tables.update_direct(self._ref, part, deadline_ms)).items():
+                    results[first + at] = each if isinstance(each, DynamoError) else load(each)
+        return results
 
     def _defer(self, fn: Update) -> Update:
         """Turn a caller's function into one of stored values."""

@@ -15,7 +15,7 @@ from dynamo.ring.joint import Rings
 
 
 class RegisterTrees(MerkleTrees):
-    """Every writer of a register must call `announce` first."""
+    """Every writer of a register must call `announce` or `announce_delta` first."""
 
     def __init__(
         self,

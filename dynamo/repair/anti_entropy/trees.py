@@ -412,11 +412,15 @@ class MerkleTrees:
         self._update_tree(key, record)
         self._last_key = _NO_KEY
 
+    def announce_delta(self, key: ItemKey, delta: int) -> None:
+        """Like `announce`, for a writer that has the XOR of the item's old and new hash."""
+        self._add_delta(key, delta)
+        self._last_key = _NO_KEY
+
     def _update_tree(self, key: ItemKey, record: bytes | None) -> None:
-        """Swap the old record's hash for the new one, in the key's tree and in passes under way."""
-        is_hashed = key[:6] in self.forest.by_prefix
-        scan = self._scan if self._scan is not None and self._scan.has_passed(key) else None
-        if not is_hashed and scan is None:
+        """Swap the old record's hash for the new one."""
+        scan = self._scan
+        if key[:6] not in self.forest.by_prefix and (scan is None or not scan.has_passed(key)):
             return
         before = self._last_record
         if key != self._last_key:
@@ -425,10 +429,13 @@ class MerkleTrees:
             except CorruptData:
                 self._invalidate(partition_of_key(key))
                 return
-        delta = self.hash_item(key, before) ^ self.hash_item(key, record)
-        if scan is not None:
-            scan.add(key, delta)
-        if is_hashed:
+        self._add_delta(key, self.hash_item(key, before) ^ self.hash_item(key, record))
+
+    def _add_delta(self, key: ItemKey, delta: int) -> None:
+        """Change the key's tree, and the passes under way."""
+        if self._scan is not None and self._scan.has_passed(key):
+            self._scan.add(key, delta)
+        if key[:6] in self.forest.by_prefix:
             self.forest.change(key, leaf_of(key), delta)
             if key <= self._audit_cursor and key > self._audit_first:
                 self._add_to_audit(key, delta)

@@ -4,7 +4,7 @@ Connections are FIFO in each direction, and messages pass through msgpack. A bre
 what each side sent, and each side notices after its own delay. A silent route buffers messages.
 Unlike TCP, faults can also duplicate and reorder messages within a connection.
 
-The network never duplicates a Put or a StrongPut, even a forwarded one. Nodes do not store
+The network never duplicates a Put or a strong put, even a forwarded one. Nodes do not store
 refusals, so reporting a refused put as not applied relies on TCP's at-most-once delivery.
 """
 
@@ -16,7 +16,7 @@ from typing import Any, Protocol
 from msgpack import Packer, unpackb
 
 from dynamo.messages.kv import PUT
-from dynamo.messages.strong import STRONG_PUT
+from dynamo.messages.strong import STRONG_PUT, STRONG_PUTS
 from dynamo.testing.cluster.world import World
 
 Messages = tuple[Any, ...]
@@ -26,6 +26,8 @@ WAN_MS = 40.0
 
 _pack = Packer().pack
 """Shared, because creating a packer costs more than packing a message."""
+
+_NEVER_DUPLICATED = (PUT, STRONG_PUT, STRONG_PUTS)
 
 
 class Endpoint(Protocol):
@@ -198,7 +200,7 @@ class Connection:
             later = due - world.now + network.latency_ms(route)
             if route.echo_ms:
                 later += route.echo_ms * route.rng.random()
-            if duplicates := tuple(each for each in messages if each[0] not in (PUT, STRONG_PUT)):
+            if duplicates := tuple(each for each in messages if each[0] not in _NEVER_DUPLICATED):
                 world.at(later, self._arrive, 1 - side, duplicates, world.now)
 
     def close(self, side: int, reason: str) -> None:

@@ -120,6 +120,8 @@ class ScenarioConfig(NamedTuple):
     """Admin commands that alter, create or drop tables."""
     duplicates: float = 0.0
     """The fraction of writes that clients send twice, without marking the copy as a retry."""
+    strong_batches: float = 0.0
+    """The fraction of a strong client's turns in which it changes several items in one request."""
     replays: bool = False
     """Whether writes reported as not applied are delivered again."""
     rest_ms: float = 0.0

@@ -9,6 +9,7 @@ collected, and are written again.
 from collections import Counter
 from collections.abc import Callable
 from dataclasses import replace
+from random import Random
 from typing import NamedTuple
 
 from dynamo.config import TableConfig
@@ -60,7 +61,8 @@ def draw_strong_config(seed: int) -> ScenarioConfig:
     """Draw a configuration with one strong table and `fsync` durability."""
     config = draw_config(seed, ScenarioConfig(tables=TABLES, keys=KEYS))
     options = config.options._replace(durability="fsync")
-    return config._replace(options=options, watchers=WATCHERS)
+    batches = Random(f"{seed} strong batches").choice((0.0, 0.3))
+    return config._replace(options=options, watchers=WATCHERS, strong_batches=batches)
 
 
 def draw_collection_config(seed: int) -> ScenarioConfig:
@@ -99,7 +101,14 @@ class StrongScenario:
         ]
         self._counts: Counter[str] = Counter()
         self._clients = [
-            StrongClient(self._cluster, number, self.histories, self._counts, config.duplicates)
+            StrongClient(
+                self._cluster,
+                number,
+                self.histories,
+                self._counts,
+                config.duplicates,
+                config.strong_batches,
+            )
             for number in range(CLIENTS)
         ]
         self._watchers = [

@@ -9,6 +9,7 @@ from typing import Any
 
 from dynamo.messages.membership import CLIENT_EPOCH, ClientEpoch
 from dynamo.messages.registry import Message, parse
+from dynamo.messages.strong import ITEM_ID_SHIFT, STRONG_PUTS, StrongPuts
 from dynamo.model.types import NodeId
 from dynamo.testing.cluster.cluster import Cluster
 from dynamo.testing.cluster.network import DIALER, Connection, Messages
@@ -65,6 +66,28 @@ class Calls:
         for _, message, then, timeout_ms in requests:
             self._pending[message.id] = (then, node)
             self._world.at(timeout_ms, self._time_out, message.id)
+
+    def send_strong_puts(self, begin: Callable[[], None]) -> None:
+        """Like `send_in_one_frame`, for the first attempts of strong puts, as one `StrongPuts`."""
+        requests = self._collect(begin)
+        node, first, id = requests[0].node, requests[0].message, self.next_id()
+        if node not in self._connections:
+            for request in requests:
+                self.call(*request)
+            return
+        ids = [id | number << ITEM_ID_SHIFT for number in range(1, len(requests) + 1)]
+        for item_id, (_, _, then, timeout_ms) in zip(ids, requests, strict=True):
+            self._pending[item_id] = (then, node)
+            self._world.at(timeout_ms, self._time_out, item_id)
+
+        def refuse_all(response: Any) -> None:
+            for item_id in ids if response != LOST else ():
+                if (pending := self._pending.pop(item_id, None)) is not None:
+                    pending[0](response)
+
+        writes = tuple((*each.message[5:10], each.message.ttl_ms) for each in requests)
+        batch = StrongPuts(STRONG_PUTS, id, first.deadline_ms, first.epoch, first.table, writes)
+        self._send(node, batch, refuse_all, max(each.timeout_ms for each in requests))
 
     def send_one_way(self, node: NodeId, message: Message) -> None:
         """Send a message that has no response, if a connection is open."""

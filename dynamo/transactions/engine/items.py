@@ -1,5 +1,8 @@
 """Linearizable reads and writes of single items, which may meet other clients' intents."""
 
+import asyncio
+from collections.abc import Sequence
+from contextlib import suppress
 from functools import partial
 from typing import TypeVar
 
@@ -84,6 +87,32 @@ class Items:
         """Change an item. Raises UpdateRejected."""
         step = partial(edits.write, self._store, fn=fn, is_expiry=is_expiry)
         written: Written = await self._run(item, step, deadline_ms)
+        await self._catch_up(item, deadline_ms)
+        return written
+
+    async def write_direct(
+        self, items: Sequence[ItemLocation], fns: Sequence[Update], deadline_ms: float
+    ) -> dict[int, Written | DynamoError]:
+        """Try to `write` items of one table together. Those without a result are unchanged."""
+        steps = [partial(edits.write, self._store, fn=fn) for fn in fns]
+        results = await self._registers.write_direct(items, steps, deadline_ms)
+        with suppress(DynamoError):
+            table = await self._catalog.open(items[0].table.ref, deadline_ms)
+            if table.generation <= items[0].table.generation:
+                return results
+
+        async def catch_up(at: int) -> None:
+            try:
+                await self._catch_up(items[at], deadline_ms)
+            except OutcomeUnknown as error:
+                results[at] = error
+
+        written = [at for at, result in results.items() if not isinstance(result, DynamoError)]
+        await asyncio.gather(*map(catch_up, written))
+        return results
+
+    async def _catch_up(self, item: ItemLocation, deadline_ms: float) -> None:
+        """Upgrade a written item if its table has changed meanwhile. Raises OutcomeUnknown."""
         try:
             table = await self._catalog.open(item.table.ref, deadline_ms)
             if table.generation > item.table.generation:
@@ -94,7 +123,6 @@ class Items:
             # The write is stored, but it may be missing from an index that was added meanwhile.
             failure = error.failure if isinstance(error, Unavailable) else None
             raise OutcomeUnknown(failure or Failure(Code.NOT_SERVING, str(error)), "") from None
-        return written
 
     async def upgrade(self, item: ItemLocation, deadline_ms: float) -> Envelope:
         """Bring an envelope up to the table's generation, and return it."""

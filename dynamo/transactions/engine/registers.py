@@ -12,14 +12,20 @@ from collections import OrderedDict
 from collections.abc import Callable, Collection, Sequence
 from typing import Any, NamedTuple, TypeVar
 
-from dynamo.errors import Code, Failure, OutcomeUnknown
+from dynamo.errors import Code, DynamoError, Failure, OutcomeUnknown, UnknownTable
 from dynamo.process import offload
 from dynamo.transactions.engine.background import BackgroundTasks
 from dynamo.transactions.engine.catalog import Catalog, ItemLocation, OpenTable
-from dynamo.transactions.engine.edits import NONCE_BYTES, retire_marks
+from dynamo.transactions.engine.edits import (
+    NONCE_BYTES,
+    BlockedByIntent,
+    UpdateRejected,
+    retire_marks,
+)
 from dynamo.transactions.engine.indexes import IndexWriter, compare_rows
 from dynamo.transactions.storage.envelope import Envelope, decode_envelope, encode_envelope
-from dynamo.transactions.storage.port import ABSENT, Slot, Store, Stored
+from dynamo.transactions.storage.port import ABSENT, Slot, Store, Stored, Swap
+from dynamo.util.tuples import new_tuple
 
 T = TypeVar("T")
 Step = Callable[[ItemLocation, Envelope], tuple[Envelope, T]]
@@ -106,6 +112,60 @@ class Registers:
         else:
             future.set_exception(_TOO_MANY.error())
         return future
+
+    async def write_direct(
+        self, items: Sequence[ItemLocation], steps: Sequence[Step[T]], deadline_ms: float
+    ) -> dict[int, T | DynamoError]:
+        """Run one step on each of a table's items, and swap them together, once.
+
+        Return the results and the store's errors by position. The other items are unchanged and
+        need `submit`, as do all in a table with indexes or a log, whose writes have more to do.
+        """
+        store, table = self._store, items[0].table
+        if table.indexes or table.definition.log:
+            return {}
+        slots = {at: item.slot for at, item in enumerate(items) if item.slot not in self._waiting}
+        unknown = [slot for slot in slots.values() if slot not in self._remembered]
+        if unknown and not table.expects_inserts:
+            found = await self.read_direct(unknown, deadline_ms)
+            table.expects_inserts = bool(found) and not any(found.values())
+        known = {at: self._remembered.get(slot, ABSENT) for at, slot in slots.items()}
+        if (await self._catalog.open(table.ref, deadline_ms)).generation != table.generation:
+            return {}
+        planned = await offload.compute(self._plan_swaps, items, steps, known)
+        if not planned or store.now_ms() >= deadline_ms:
+            return {}
+        outcomes = await store.swap_all([swap for _, swap, _ in planned], deadline_ms)
+        results: dict[int, T | DynamoError] = {}
+        for (at, swap, result), outcome in zip(planned, outcomes, strict=True):
+            if isinstance(outcome, tuple):
+                self.remember(swap.slot, outcome[1])
+                if outcome[0]:
+                    results[at] = result
+                elif not swap.version:
+                    table.expects_inserts = False
+            elif not isinstance(outcome, UnknownTable):  # the table may only have been replaced
+                results[at] = outcome
+        return results
+
+    def _plan_swaps(
+        self, items: Sequence[ItemLocation], steps: Sequence[Step[T]], known: dict[int, Stored]
+    ) -> list[tuple[int, Swap, T]]:
+        """Leave out a step that raises or changes nothing: only a read could confirm that."""
+        planned: list[tuple[int, Swap, T]] = []
+        for at, stored in known.items():
+            item = items[at]
+            try:
+                before = self._open_envelope(item, stored)
+                if before.generation != item.table.generation or before.marks or before.outbox:
+                    continue
+                after, result = steps[at](item, before)
+                payload = stored.payload if after is before else encode_envelope(after)
+            except (BlockedByIntent, UpdateRejected, DynamoError):  # `submit` reports it
+                continue
+            if payload != stored.payload and not self._is_overfull(after, payload):
+                planned.append((at, new_tuple(Swap, (item.slot, payload, stored.version)), result))
+        return planned
 
     def clean(
         self, item: ItemLocation, edit: Callable[[Envelope], Envelope], deadline_ms: float

@@ -5,11 +5,13 @@ Deadlines are on the `now_ms` clock. Methods raise DynamoError; Unavailable from
 nothing was written, unless it is an OutcomeUnknown.
 """
 
-from collections.abc import Sequence
+import asyncio
+from collections.abc import Awaitable, Iterable, Sequence
 from random import Random
 from typing import NamedTuple, Protocol
 
 from dynamo.config import TableConfig
+from dynamo.errors import DynamoError
 from dynamo.model.transactional_regions import Regions
 
 
@@ -29,6 +31,30 @@ class Stored(NamedTuple):
 
 
 ABSENT = Stored(None, 0)
+
+
+class Swap(NamedTuple):
+    """The arguments of `Store.swap`."""
+
+    slot: Slot
+    payload: bytes | None
+    version: int
+
+
+Swapped = tuple[bool, Stored] | DynamoError
+"""What `Store.swap` returns or raises."""
+
+
+async def gather_swaps(swaps: Iterable[Awaitable[tuple[bool, Stored]]]) -> list[Swapped]:
+    """Run swaps concurrently."""
+
+    async def run(swap: Awaitable[tuple[bool, Stored]]) -> Swapped:
+        try:
+            return await swap
+        except DynamoError as error:
+            return error
+
+    return await asyncio.gather(*map(run, swaps))
 
 
 class SortRange(NamedTuple):
@@ -158,6 +184,10 @@ class Store(Protocol):
         self, slot: Slot, payload: bytes | None, version: int, deadline_ms: float
     ) -> tuple[bool, Stored]:
         """Write or delete a register if it has `version`. Return whether it had, and its state."""
+
+    async def swap_all(self, swaps: Sequence[Swap], deadline_ms: float) -> list[Swapped]:
+        """Swap distinct registers of one table, independently of each other."""
+        return await gather_swaps([self.swap(*each, deadline_ms) for each in swaps])
 
     async def get_row(self, slot: Slot, deadline_ms: float) -> bytes | None:
         """Read a row."""

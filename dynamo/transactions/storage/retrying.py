@@ -42,7 +42,18 @@ from dynamo.protocol import PROTOCOL_11
 from dynamo.ring.hashing import partition_of, token_of
 from dynamo.ring.ring import Ring
 from dynamo.transactions.storage.layout import CATALOG, find_prefix_end
-from dynamo.transactions.storage.port import ABSENT, Page, Segment, Slot, SortRange, Store, Stored
+from dynamo.transactions.storage.port import (
+    ABSENT,
+    Page,
+    Segment,
+    Slot,
+    SortRange,
+    Store,
+    Stored,
+    Swap,
+    Swapped,
+    gather_swaps,
+)
 from dynamo.util.tuples import new_tuple
 
 T = TypeVar("T")
@@ -216,21 +227,49 @@ class RetryingStore(Store):
         self, slot: Slot, payload: bytes | None, version: int, deadline_ms: float
     ) -> tuple[bool, Stored]:
         self._require_usable()
+        try:
+            until_ms = self._limit_attempt(ATTEMPT_MS, deadline_ms)
+            return await self._swap_once(slot, payload, version, until_ms)
+        except DynamoError as error:
+            failed = error
+        return await self._retry_swap(Swap(slot, payload, version), failed, deadline_ms)
+
+    async def swap_all(self, swaps: Sequence[Swap], deadline_ms: float) -> list[Swapped]:
+        self._require_usable()
+        results = await self._swap_all_once(swaps, self._limit_attempt(ATTEMPT_MS, deadline_ms))
+        errors = {at: each for at, each in enumerate(results) if isinstance(each, DynamoError)}
+        retries = [self._retry_swap(swaps[at], error, deadline_ms) for at, error in errors.items()]
+        for at, result in zip(errors, await gather_swaps(retries), strict=True):
+            results[at] = result
+        return results
+
+    async def _swap_all_once(self, swaps: Sequence[Swap], deadline_ms: float) -> list[Swapped]:
+        return await gather_swaps([self._swap_once(*each, deadline_ms) for each in swaps])
+
+    async def _retry_swap(
+        self, swap: Swap, error: DynamoError, deadline_ms: float
+    ) -> tuple[bool, Stored]:
+        """Continue after the first attempt has failed with `error`."""
         backoff, attempt_ms = Backoff(PAUSE_MS_MIN, PAUSE_MS_MAX), ATTEMPT_MS
         while True:
-            # Half of the remaining time is kept for learning the outcome.
-            now_ms = self.now_ms()
-            until_ms = min(now_ms + attempt_ms, (now_ms + deadline_ms) / 2)
+            if isinstance(error, OutcomeUnknown):
+                if await self._was_applied(error, deadline_ms):
+                    payload = swap.payload
+                    return True, ABSENT if payload is None else Stored(payload, _UNKNOWN_VERSION)
+                error = error.failure._replace(unknown=False).error()
+            elif not isinstance(error, Unavailable):
+                raise error
+            await self._pause_or_raise(error, backoff, deadline_ms)
             attempt_ms *= 2
             try:
-                return await self._swap_once(slot, payload, version, until_ms)
-            except OutcomeUnknown as unknown:
-                if await self._was_applied(unknown, deadline_ms):
-                    return True, ABSENT if payload is None else Stored(payload, _UNKNOWN_VERSION)
-                error = unknown.failure._replace(unknown=False).error()
-                await self._pause_or_raise(error, backoff, deadline_ms)
-            except Unavailable as error:
-                await self._pause_or_raise(error, backoff, deadline_ms)
+                return await self._swap_once(*swap, self._limit_attempt(attempt_ms, deadline_ms))
+            except DynamoError as again:
+                error = again
+
+    def _limit_attempt(self, attempt_ms: float, deadline_ms: float) -> float:
+        """Return a swap's deadline. Half of the remaining time is kept for learning the outcome."""
+        now_ms = self.now_ms()
+        return min(now_ms + attempt_ms, (now_ms + deadline_ms) / 2)
 
     async def read_page(
         self,

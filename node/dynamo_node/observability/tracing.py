@@ -17,8 +17,8 @@ from opentelemetry.trace import Span, SpanKind, get_current_span
 from dynamo.errors import ProtocolViolation
 from dynamo.messages.events import Broadcast, Effect, Send, Source
 from dynamo.messages.kv import FAILED, REPLICA_REFUSED, REPLICA_STORED, Failed, failure_of
-from dynamo.messages.registry import SPECS
-from dynamo.messages.strong import AcceptRequest, PrepareRequest
+from dynamo.messages.registry import SPECS, parse
+from dynamo.messages.strong import ACCEPT_BATCH, PREPARE_BATCH, AcceptRequest, PrepareRequest
 from dynamo.model.types import TableId
 from dynamo.security.authorization import TABLE_BYTES
 from dynamo.tracing.propagation import (
@@ -128,12 +128,22 @@ class NodeTracer:
             if isinstance(effect, Send | Broadcast) and effect.message[0] in TRACED_KINDS:
                 result += self._add_context(effect)
                 continue
+            if isinstance(effect, Send) and self._is_traced_batch(effect.message):
+                for request in effect.message[1]:
+                    result += self._add_context(Send(effect.to, parse(request)))
+                continue
             if isinstance(effect, Send):
                 for id in _answered_ids(effect.message):
                     if (effect.to, id) in self._open:
                         self._end((effect.to, id), _name_error(effect.message))
             result.append(effect)
         return result
+
+    def _is_traced_batch(self, message: Message) -> bool:
+        """An envelope has one parent, so the Paxos requests of such a batch must travel singly."""
+        if message[0] not in (PREPARE_BATCH, ACCEPT_BATCH):
+            return False
+        return self._current is not None or any(each[2] in self._by_sent for each in message[1])
 
     def _identify(self, link: Link, message: Message) -> tuple[_Operation | None, Message]:
         """Return the operation that a message starts or continues, and the bare message."""

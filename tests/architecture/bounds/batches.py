@@ -16,6 +16,16 @@ BATCHES: tuple[Bound, ...] = (
         f"{_BATCHES_TEST}::test_an_oversized_message_disconnects_the_client",
     ),
     Bound(
+        "a value in a batch of strong writes; a key and value in a batch of Paxos messages",
+        (
+            "dynamo.messages.strong:BATCHED_VALUE_BYTES_MAX",
+            "dynamo.strong.outbox:BATCHED_BYTES_MAX",
+        ),
+        "the write or message is sent by itself",
+        "",
+        "unit/dynamo/strong/test_paxos_batches.py::test_large_values_travel_alone",
+    ),
+    Bound(
         "values in one batch response",
         ("dynamo.messages.batch:ANSWERS_BYTES_MAX",),
         "items that do not fit fail and can be read singly",

@@ -5,20 +5,30 @@ from dataclasses import replace
 from typing import Any
 
 from dynamo.component import OnDurable
+from dynamo.kernel import kernel
+from dynamo.messages.strong import PrepareRequest
 from dynamo.model.cluster_time import ClusterTime
-from dynamo.model.keys import partition_bounds, register_key
+from dynamo.model.keys import partition_bounds
 from dynamo.model.types import ItemKey, NodeId, PartitionId
 from dynamo.records.record import RetryWindow
 from dynamo.replica.replica import PAGE_ITEMS_MAX, Replica
-from dynamo.strong import proposers, service
+from dynamo.strong import acceptor_store, proposers, service
 from dynamo.strong.acceptor import INITIAL_ACCEPTOR, NO_BALLOT, Acceptor, Ballot
 from dynamo.strong.acceptor_store import AcceptorStore
 from dynamo.strong.ballot_round import ReadRound, VoterSet, WriteRound
 from dynamo.strong.catch_up import RegisterCatchUp
 from dynamo.strong.chain import VersionChain
+from dynamo.strong.outbox import send_acceptances, send_promises
 from dynamo.strong.promises import Promises
-from dynamo.strong.register import ChangeOutcome, Register, RegisterChange, apply_expiry, decide
-from dynamo.strong.requests import StrongRequest, read
+from dynamo.strong.register import (
+    ANY_VERSION,
+    ChangeOutcome,
+    Register,
+    RegisterChange,
+    apply_expiry,
+    decide,
+)
+from dynamo.strong.requests import StrongRequest, read, split_puts
 from dynamo.testing.runner.scenario import ScenarioConfig
 from dynamo.testing.runner.strong_scenario import TABLES
 from mutations.mutation import FREQUENT_CHECKPOINTS, Mutation
@@ -34,11 +44,41 @@ def _trust_first_response(
     return self._values[accepted] if value is None else value
 
 
-def _vote_before_sync(
-    self: AcceptorStore, key: ItemKey, after: Acceptor, answer: OnDurable, *, is_change: bool
-) -> list[Any]:
-    self._store.put(register_key(key), after.encoded(), None)
-    return answer.then(0.0)
+def _vote_before_sync(self: AcceptorStore, source: Any, message: Any, now: Any) -> list[Any]:
+    refused = self._accept(source, message, now, None)
+    return self._acknowledge(source, [message]) if refused is None else refused
+
+
+_on_accept_batch = AcceptorStore._on_accept_batch
+
+
+def _vote_batch_before_sync(self: AcceptorStore, source: Any, message: Any, now: Any) -> list[Any]:
+    self._respond_after_sync = lambda answer: answer.then(0.0)
+    try:
+        return _on_accept_batch(self, source, message, now)
+    finally:
+        del self._respond_after_sync
+
+
+def _acknowledge_whole_batch(self: AcceptorStore, source: Any, message: Any, now: Any) -> list[Any]:
+    _on_accept_batch(self, source, message, now)
+    ids = [request[1] for request in message.requests]
+    return list(self._respond_after_sync(OnDurable(lambda _: send_acceptances(source, ids))))
+
+
+def _promise_first_only(self: AcceptorStore, source: Any, message: Any, now: Any) -> list[Any]:
+    first, *others = [PrepareRequest(*raw) for raw in message.requests]
+    reports = [self._build_promise(each, self.held(each.key)) for each in others]
+    return [*self._prepare(source, [first]), *send_promises(source, reports)]
+
+
+def _send_first_value(to: Any, promises: list[Any]) -> list[Any]:
+    return send_promises(to, [promises[0]._replace(id=each.id) for each in promises])
+
+
+def _ignore_versions(put: Any, source: Any, batch: Any, now: Any) -> list[Any]:
+    writes = tuple((*write[:2], ANY_VERSION, *write[3:]) for write in batch.writes)
+    return split_puts(put, source, batch._replace(writes=writes), now)
 
 
 def _vote_always(
@@ -55,8 +95,7 @@ def _damaged_is_none(self: AcceptorStore, key: ItemKey) -> Acceptor:
 
 
 def _first_side(self: VoterSet, nodes: Any) -> bool:
-    side = self._sides[0]
-    return 2 * sum(node in nodes for node in side) > len(side)
+    return self.is_old_quorum(nodes)
 
 
 def _records_only(
@@ -107,6 +146,7 @@ CORRUPTION = _SMALL._replace(
     kinds=("damaged value", "damaged value", "crash", "partition", "delay", "slow disk")
 )
 NEW_ITEMS = _SMALL._replace(keys=12, tracks=6, kinds=("delay", "reordering"))
+BATCHES = _SMALL._replace(keys=6, strong_batches=0.7, kinds=("delay", "reordering"))
 _LOSSES = _SMALL._replace(kinds=("lost disk", "delay", "partition", "pause"))
 
 MUTATIONS: dict[str, Mutation] = {
@@ -121,8 +161,9 @@ MUTATIONS: dict[str, Mutation] = {
     ),
     "vote sent before fsync": Mutation(
         "Power fails, and an owner forgets what it voted for.",
-        ((AcceptorStore, "_keep", _vote_before_sync),),
+        ((AcceptorStore, "_on_accept", _vote_before_sync),),
         _ONE_REPLICA._replace(kinds=("crash", "slow disk")),
+        seed=3,
     ),
     "strong retry is not deduplicated": Mutation(
         "A retry after a lost response changes the item twice.",
@@ -133,6 +174,7 @@ MUTATIONS: dict[str, Mutation] = {
         "During a ring change, the old owners decide alone.",
         ((VoterSet, "is_quorum", _first_side),),
         _MOVES,
+        seed=1,
     ),
     "partition copy omits registers": Mutation(
         "New owners lack earlier decisions.",
@@ -186,5 +228,31 @@ MUTATIONS: dict[str, Mutation] = {
         "Two proposers both create an item.",
         ((Promises, "of_absent", lambda *_: NO_BALLOT),),
         NEW_ITEMS,
+    ),
+    "batch acknowledged before fsync": Mutation(
+        "Power fails, and an owner forgets the values of a batch.",
+        ((AcceptorStore, "_on_accept_batch", _vote_batch_before_sync),),
+        _ONE_REPLICA._replace(strong_batches=0.7, kinds=("crash", "slow disk")),
+        seed=2,
+    ),
+    "batch acknowledges its rejected items": Mutation(
+        "A value is decided although a majority has promised a higher ballot.",
+        ((AcceptorStore, "_on_accept_batch", _acknowledge_whole_batch),),
+        BATCHES,
+    ),
+    "batch promises only its first item": Mutation(
+        "An earlier round still completes, and its change is lost.",
+        ((AcceptorStore, "_on_prepare_batch", _promise_first_only),),
+        BATCHES,
+    ),
+    "batch mixes up its promises": Mutation(
+        "An item takes the value of another.",
+        ((acceptor_store, "send_promises", _send_first_value),),
+        BATCHES,
+    ),
+    "batch drops its conditions": Mutation(
+        "A conditional write replaces another version.",
+        ((kernel, "split_puts", _ignore_versions),),
+        BATCHES,
     ),
 }

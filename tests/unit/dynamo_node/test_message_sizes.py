@@ -23,7 +23,11 @@ from dynamo.messages.stream import CHANGES_RESPONSE, WATCH_RESPONSE, ChangesResp
 from dynamo.messages.strong import (
     ACCEPTOR_STATE_RESPONSE,
     STRONG_RESPONSE,
+    AcceptBatch,
     AcceptorStateResponse,
+    AcceptRequest,
+    PrepareBatch,
+    PromiseBatch,
     StrongResponse,
 )
 from dynamo.messages.versions import (
@@ -81,6 +85,10 @@ RECORDS = ((KEY, LARGE), (KEY, LARGE))
             2,
         ),
         (VersionsResponse(VERSIONS_RESPONSE, 1, ((1, LARGE), (2, None)), BALLOT, False), 1),
+        (AcceptRequest(0, 1, b"key", BALLOT, LARGE, 2), 1),
+        (PrepareBatch(0, ((0, 1, LARGE, BALLOT),) * 2), 2),
+        (PromiseBatch(0, ((0, 1, BALLOT, LARGE, True),) * 2), 2),
+        (AcceptBatch(0, ((0, 1, b"key", BALLOT, LARGE, 2),) * 2), 2),
         (ReplicaRefused(REPLICA_REFUSED, 1, "no"), 0),
     ],
     ids=lambda value: type(value).__name__,

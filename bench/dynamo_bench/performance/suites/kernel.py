@@ -17,8 +17,10 @@ from dynamo.messages.kv import (
     Put,
     PutResponse,
 )
+from dynamo.messages.strong import ITEM_ID_SHIFT, STRONG_PUTS, StrongPuts, StrongResponse
 from dynamo.model.types import NodeId, OperationId
 from dynamo.records.record import OPERATIONS_MIN, operation_id
+from dynamo.strong.register import ANY_VERSION
 from dynamo.testing.cluster.in_memory import CART, WALL_MS, InMemoryCluster
 
 BATCH_ITEMS = 100
@@ -32,6 +34,8 @@ class KernelCost(NamedTuple):
     get_us: float
     batched_put_us: float
     """Per item, in batches of BATCH_ITEMS split by coordinator."""
+    batched_strong_put_us: float
+    """Likewise, for items whose coordinator has the promises of their last round."""
 
 
 def measure(keys: int = 2000, rounds: int = 5, value_bytes: int = 1024) -> KernelCost:
@@ -80,12 +84,34 @@ def measure(keys: int = 2000, rounds: int = 5, value_bytes: int = 1024) -> Kerne
                     assert isinstance(response, PutResponse), f"put failed: {response}"
                     contexts[write[0]] = response.context
 
+    ledger = next(table for table in builtin().tables if table.is_strong).id
+    proposers = {
+        key: cluster.ring.preference_list(cluster.place(key, ledger)[0], 3)[0] for key in names
+    }
+
+    def put_strong_batches() -> None:
+        cluster.now_ms += 1000
+        for first in range(0, keys, BATCH_ITEMS):
+            by_node: dict[NodeId, list[Any]] = {}
+            for key in names[first : first + BATCH_ITEMS]:
+                write = (key, b"", ANY_VERSION, value, new_operation(), 0)
+                by_node.setdefault(proposers[key], []).append(write)
+            for node, writes in by_node.items():
+                batch = StrongPuts(STRONG_PUTS, REQUEST_ID, 1000, 1, ledger, tuple(writes))
+                cluster.feed_message(node, batch)
+                cluster.settle()
+                for number in range(1, len(writes) + 1):
+                    response = cluster.answers.pop(REQUEST_ID | number << ITEM_ID_SHIFT)
+                    assert isinstance(response, StrongResponse), f"put failed: {response}"
+
     for _ in range(OPERATIONS_MIN + 2):
         put_all()
+        put_strong_batches()
     return KernelCost(
         put_us=_median_cpu_us(put_all, rounds) / keys,
         get_us=_median_cpu_us(get_all, rounds) / keys,
         batched_put_us=_median_cpu_us(put_batches, rounds) / keys,
+        batched_strong_put_us=_median_cpu_us(put_strong_batches, rounds) / keys,
     )
 
 
@@ -102,5 +128,6 @@ if __name__ == "__main__":
     cost = measure()
     print(
         f"kernel only: {cost.put_us:.1f} us per put, {cost.get_us:.1f} us per get, "
-        f"{cost.batched_put_us:.1f} us per put in batches of {BATCH_ITEMS}"
+        f"{cost.batched_put_us:.1f} us per put in batches of {BATCH_ITEMS}, "
+        f"{cost.batched_strong_put_us:.1f} us per strong put in such batches"
     )

@@ -1,4 +1,4 @@
-"""Run a batch as concurrent single operations. Each strong item needs its own Paxos round."""
+"""Run a batch as concurrent single operations."""
 
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence

@@ -88,9 +88,11 @@ class StrongClient:
         histories: list[ItemHistory],
         counts: "Counter[str]",
         duplicates: float = 0.0,
+        batches: float = 0.0,
     ) -> None:
-        """`duplicates`: the fraction of changes that are also hedged to a second node."""
-        self._duplicates = duplicates
+        """`duplicates`: the fraction of changes that are also hedged to a second node.
+        `batches`: the fraction of turns that change several items in one request."""
+        self._duplicates, self._batches = duplicates, batches
         self.name, self._number = f"s{number}", number
         self._cluster, self._world = cluster, cluster.world
         self._rng = cluster.world.rng(f"strong client {number}")
@@ -101,7 +103,7 @@ class StrongClient:
         self._histories, self._counts = histories, counts
         self._seen: dict[bytes, int] = {}
         """The version of each item that this client saw last."""
-        self._sequence = 0
+        self._sequence = self._open = 0
         self.done = False
 
     def work(self) -> None:
@@ -115,12 +117,25 @@ class StrongClient:
             if not self.done:
                 self._world.at(THINK_MS, self.work)
             return
-        history = rng.choice(available)
-        history.in_flight += 1
-        if not change:
-            self.read(history, lambda _: self._end(history))
+        if change and self._batches and len(available) > 1 and rng.random() < self._batches:
+            chosen = rng.sample(available, rng.randint(2, len(available)))
+            self._counts["batches"] += 1
+            self._calls.send_strong_puts(lambda: self._draw_changes(chosen))
             return
-        seen = self._seen.get(history.key, NO_VALUE)
+        history = rng.choice(available)
+        if change:
+            self._draw_changes([history])
+            return
+        self._begin(history)
+        self.read(history, lambda _: self._end(history))
+
+    def _draw_changes(self, histories: list[ItemHistory]) -> None:
+        for history in histories:
+            self._begin(history)
+            self._draw_change(history)
+
+    def _draw_change(self, history: ItemHistory) -> None:
+        rng, seen = self._rng, self._seen.get(history.key, NO_VALUE)
         expected = rng.choice((ANY_VERSION, NO_VALUE, seen, seen, seen))
         payload = None if rng.random() < 0.15 else b"%s-%d" % (self.name.encode(), self._sequence)
         if payload is None and history.rest_ms:
@@ -130,7 +145,7 @@ class StrongClient:
 
     def write(self, history: ItemHistory, payload: bytes | None) -> None:
         """Put or delete unconditionally. Call it once `work` is done."""
-        history.in_flight += 1
+        self._begin(history)
         self._change(history, RegisterRequest(payload, ANY_VERSION))
 
     def read(
@@ -154,9 +169,15 @@ class StrongClient:
         node = node or rng.choice(self._cluster.topology.members)
         self._calls.call(node, message, on_response, TIMEOUT_MS)
 
+    def _begin(self, history: ItemHistory) -> None:
+        history.in_flight += 1
+        self._open += 1
+
     def _end(self, history: ItemHistory) -> None:
         history.in_flight -= 1
-        self._world.at(THINK_MS * self._rng.random(), self.work)
+        self._open -= 1
+        if not self._open:
+            self._world.at(THINK_MS * self._rng.random(), self.work)
 
     def _change(self, history: ItemHistory, request: RegisterRequest) -> None:
         stamp = self._hybrid.next(self._clock.wall_ms())

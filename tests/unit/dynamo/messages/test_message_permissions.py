@@ -38,6 +38,7 @@ ALLOWED: dict[str, set[str]] = {
     "BatchPut": WRITERS,
     "Touch": WRITERS,
     "StrongPut": WRITERS,
+    "StrongPuts": WRITERS,
     "StrongTouch": WRITERS,
     "StrongPrepare": WRITERS,
     "OutcomeRequest": WRITERS,

@@ -36,6 +36,10 @@ from dynamo.messages.registry import SPECS, parse
 KEY = b"\x00\x01\x00\x00\x00\x01k\x00\x01"
 FLOORS = ((1, 3, (1 << 64) - 1),)
 LINK: v.LinkFields = ((1, 3, "n1"), 5, None, (b"4", None), (1, 2, "n1"))
+STRONG_WRITE = (b"k", b"", -1, b"v", b"o" * 20, 0)
+PREPARE = (p.PREPARE_REQUEST, 3, KEY, (1, 2, "n1/a 1"))
+PROMISE = (p.ACCEPTOR_STATE_RESPONSE, 3, (1, 1, "n1/a 1"), b"value", True)
+ACCEPT = (p.ACCEPT_REQUEST, 4, KEY, (1, 2, "n1/a 1"), b"value", 3)
 SAMPLES: list[Any] = [
     m.Put(m.PUT, 1, 1000, 1, 1, b"k", b"", None, b"v", b"o" * 20, 0),  # type: ignore[arg-type]
     m.Put(m.PUT, 1, 1000, 1, 1, b"k", b"", b"c", None, b"o" * 20, 2),  # type: ignore[arg-type]
@@ -127,6 +131,11 @@ SAMPLES: list[Any] = [
     p.AcceptorStateResponse(p.ACCEPTOR_STATE_RESPONSE, 5, (1, 2, "n1/a 1"), None),
     p.AcceptorStateResponse(p.ACCEPTOR_STATE_RESPONSE, 5, (1, 2, "n1/a 1"), b"value"),
     p.Accepted(p.ACCEPTED, 4),
+    p.StrongPuts(p.STRONG_PUTS, 1, 0, 0, 9, (STRONG_WRITE,)),  # type: ignore[arg-type]
+    p.PrepareBatch(p.PREPARE_BATCH, (PREPARE, PREPARE)),
+    p.PromiseBatch(p.PROMISE_BATCH, (PROMISE, PROMISE)),
+    p.AcceptBatch(p.ACCEPT_BATCH, (ACCEPT, ACCEPT)),
+    p.AcceptedBatch(p.ACCEPTED_BATCH, (4, 5)),
     p.BallotRejected(p.BALLOT_REJECTED, 4, 7),
     c.EpochMessage(c.EPOCH_MESSAGE, 0, (1, (1, "n1", "a"))),
     c.EpochReport(c.EPOCH_REPORT, 2, "a", (("copies from n1", b"\x00\x07\x00\x08"),), 3, False),
@@ -382,6 +391,14 @@ def test_every_kind_has_a_sample_and_a_parser() -> None:
         (m.GET_RESPONSE, 1, ("a",), b"c", 5),
         (shipping.SHIPMENT, 1, ((KEY, b"record", b""),), (1,), False),
         (shipping.SHIPPING_REPORT, 1, (("us", "5"),), (), (), False),
+        (p.STRONG_PUTS, 1, 0, 0, 9, ()),
+        (p.STRONG_PUTS, 1 << p.ITEM_ID_SHIFT, 0, 0, 9, (STRONG_WRITE,)),
+        (p.STRONG_PUTS, 1, 0, 0, 9, (STRONG_WRITE[:-1],)),
+        (p.PREPARE_BATCH, ((p.RESERVE_PREPARE, *PREPARE[1:]),)),
+        (p.PREPARE_BATCH, ((*PREPARE[:3], (1, -1, "")),)),
+        (p.PROMISE_BATCH, ((*PROMISE[:3], None, True),)),
+        (p.ACCEPT_BATCH, ((p.JOINER_ACCEPT, *ACCEPT[1:]),)),
+        (p.ACCEPTED_BATCH, ("4",)),
         (d.PROBE, 1, -1, 0),
         (d.PROBE, 1, 1 << 62, 0),
         (d.PROBE, 1, 0, 4),
@@ -400,6 +417,18 @@ def test_every_kind_has_a_sample_and_a_parser() -> None:
 )
 def test_invalid_ranges_and_nested_values_are_rejected(raw: tuple[Any, ...]) -> None:
     assert_rejected(raw)
+
+
+@pytest.mark.parametrize("field", range(len(ACCEPT)))
+def test_a_batch_takes_exactly_the_accepts_that_are_valid_alone(field: int) -> None:
+    def is_valid(raw: tuple[Any, ...]) -> bool:
+        with suppress(ProtocolViolation):
+            return bool(parse(raw))
+        return False
+
+    for value in (None, True, 2, 1 << 62, 2.5, "k", b"k", KEY, (), (1, 3, "n"), (1, 1, b"n")):
+        request = (*ACCEPT[:field], value, *ACCEPT[field + 1 :])
+        assert is_valid((p.ACCEPT_BATCH, (ACCEPT, request))) == is_valid(request), value
 
 
 anything = st.recursive(

@@ -1,0 +1,220 @@
+"""The first attempt at a batch of strong writes, as one request per coordinator (decision 030).
+
+Invariant: each write goes to the node that a single put would choose, and ends as that put's first
+attempt could have. One without a verdict continues as a `CoordinatedCall` with the same operation
+id, so the retry policy exists only once.
+"""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
+from typing import Any, Final, NamedTuple
+
+from dynamo.errors import Code, DynamoError, Failure, ProtocolViolation
+from dynamo.messages.batch import ITEMS_AT_ONCE_MAX
+from dynamo.messages.kv import FAILED, failure_of
+from dynamo.messages.registry import parse
+from dynamo.messages.strong import (
+    BATCHED_VALUE_BYTES_MAX,
+    ITEM_ID_SHIFT,
+    STRONG_PUTS,
+    STRONG_RESPONSE,
+    StrongResponse,
+)
+from dynamo.model.types import OperationId
+from dynamo.operations.retries import MARGIN_MS
+from dynamo.protocol import PROTOCOL_12
+from dynamo.strong.register import Verdict
+from dynamo.wire import Message
+from dynamo_client._cluster.calls import RECHECK_MS
+from dynamo_client._cluster.peer import IN_FLIGHT_MAX, Peer
+from dynamo_client._cluster.router import Router, pick_available
+from dynamo_client._requests.batch.fan_out import check_count, gather_results
+from dynamo_client._requests.coordinated import FirstAttempt
+from dynamo_client._requests.operations import ItemLocation
+
+WRITES_MIN: Final = 3
+"""Fewer writes are cheaper one by one."""
+
+_NOT_SENT: Final = Failure(Code.NOT_SERVING, "the node cannot take the batch")
+_NO_ANSWER: Final = Failure(Code.DEADLINE_EXCEEDED, "no answer in time", unknown=True)
+
+
+Finish = Callable[[int, FirstAttempt | StrongResponse | None], Awaitable[int]]
+"""Takes a write's position, and its conflict or failed attempt, if any. Returns the new version."""
+
+
+class RegisterWrite(NamedTuple):
+    """The fields of a `StrongPut`."""
+
+    place: ItemLocation
+    expected: int
+    payload: bytes | None
+    ttl_ms: int
+
+
+class StrongPutBatch:
+    """The writes of one coordinator. Its future is done when no more responses are awaited."""
+
+    def __init__(self, router: Router, peer: Peer, place: ItemLocation, deadline_ms: float) -> None:
+        """`place` is that of any write, for its table."""
+        self.id, self.future, self.deadline_ms = 0, router.calls.future(), deadline_ms
+        self._router, self._calls, self._peer, self._table = router, router.calls, peer, place.table
+        self._indexes: list[int] = []
+        """Each write's position in the caller's batch."""
+        self._responses: list[Any] = []
+        """Each write's StrongResponse or Failure, or None."""
+        self._rows: list[tuple[bytes, bytes, int, bytes | None, OperationId, int]] = []
+        self._open = 0
+        self._sent_ms = self._progress_ms = self._patience_ms = 0.0
+
+    def add(self, index: int, write: RegisterWrite, operation: OperationId) -> int:
+        """Add a write, and return their number."""
+        place, expected, payload, ttl_ms = write
+        self._rows.append((place.key, place.sort_key, expected, payload, operation, ttl_ms))
+        self._indexes.append(index)
+        self._responses.append(None)
+        return len(self._rows)
+
+    def take_versions(self, ending: Any, results: list[Any]) -> dict[int, Any]:
+        """Store the applied writes' versions, and return the arguments of `Finish` for the others.
+
+        `ending` is the future's result, which is a Failure if a response is missing.
+        """
+        left: dict[int, Any] = {}
+        for at, index in enumerate(self._indexes):
+            response, operation = self._responses[at], self._rows[at][4]
+            if response is None:
+                first = FirstAttempt(operation, self._peer, ending, False)
+                left[index] = first if ending.unknown else None
+            elif type(response) is Failure:
+                left[index] = FirstAttempt(operation, self._peer, response, True)
+            elif response.verdict == Verdict.CONFLICT:
+                left[index] = response
+            else:
+                results[index] = response.version
+        return left
+
+    def advance(self, now_ms: float) -> None:
+        router, peer, count = self._router, self._peer, len(self._rows)
+        link = peer.link
+        if link is None or link.version < PROTOCOL_12 or peer.in_flight + count > IN_FLIGHT_MAX:
+            self._calls.finish(self, _NOT_SENT)
+            return
+        self._open, self._sent_ms, self._progress_ms = count, now_ms, now_ms
+        peer.in_flight += count - 1  # the node's limit counts writes
+        peer.record_request(now_ms)
+        peer.record_write_attempt(now_ms)
+        left_ms = self.deadline_ms - now_ms
+        head = STRONG_PUTS, self.id, max(1, int(left_ms - MARGIN_MS)), router.view.ring.epoch
+        link.send((*head, self._table.id, tuple(self._rows)))
+        wan_ms = router.allow_for_wan_ms(self._table)
+        self._patience_ms = self._calls.limit_failover_ms(left_ms) + wan_ms
+        self._calls.wake(self, min(now_ms + self._patience_ms, self.deadline_ms))
+
+    def on_response(self, peer: Peer, message: Message, now_ms: float) -> None:
+        response: Any = parse(message)
+        at: int = (message[1] >> ITEM_ID_SHIFT) - 1
+        if message[0] == FAILED:
+            response = failure_of(response)
+        elif message[0] != STRONG_RESPONSE or at < 0:
+            raise ProtocolViolation(f"unexpected response of kind {message[0]}")
+        if at < 0:  # a refusal of the whole, which may be about only one of the writes
+            self._calls.finish(self, response)
+            return
+        if self._responses[at] is not None:
+            return
+        self._responses[at], self._progress_ms = response, now_ms
+        self._open -= 1
+        peer.release_slot()
+        if self._open:
+            return
+        if message[0] == STRONG_RESPONSE:
+            peer.record_write_success()
+            took_ms = max(now_ms - self._sent_ms - self._router.allow_for_wan_ms(self._table), 0.0)
+            peer.on_slow(peer, took_ms)
+            self._calls.record_coordinator_latency(took_ms)
+        self._calls.finish(self, True)
+
+    def on_link_lost(self, peer: Peer, reason: str, now_ms: float) -> None:
+        if peer is self._peer:
+            self._calls.finish(self, Failure(Code.NOT_SERVING, reason, unknown=self._open > 0))
+
+    def on_timer(self, now_ms: float) -> None:
+        """Leave a node that has stopped answering the writes, as a single put would."""
+        due_ms = self._progress_ms + self._patience_ms
+        if now_ms >= self.deadline_ms:
+            self._calls.finish(self, _NO_ANSWER._replace(unknown=self._open > 0))
+        elif self._open and now_ms >= due_ms and self._may_fail_over(now_ms):
+            self._calls.finish(self, _NO_ANSWER)
+        else:
+            self._calls.wake(self, min(max(due_ms, now_ms + RECHECK_MS), self.deadline_ms))
+
+    def release(self) -> None:
+        for _ in range(self._open):
+            self._peer.release_slot()
+
+    def _may_fail_over(self, now_ms: float) -> bool:
+        self._router.slow_nodes.watch(self._peer)
+        peers = [each for each in self._router.links.peers.values() if each is not self._peer]
+        others = [each for each in peers if each.link is not None]
+        is_free = self._peer.is_suspect(now_ms) and not all(
+            each.is_suspect(now_ms) for each in others
+        )
+        return bool(others) and (is_free or self._calls.retries.spend())
+
+
+async def put_in_batches(
+    router: Router, writes: Sequence[RegisterWrite], deadline_ms: float, finish: Finish
+) -> list[int | DynamoError]:
+    """Return a version or an error for each write of one table. Raises InvalidRequest."""
+    check_count(len(writes))
+    results: list[Any] = [None] * len(writes)
+    batches, alone = _plan_batches(router, writes, deadline_ms)
+    sending = [_send(router, batch, finish, results) for batch in batches]
+    await asyncio.gather(*sending, _finish_singly(dict.fromkeys(alone), finish, results))
+    return results
+
+
+async def _send(router: Router, batch: StrongPutBatch, finish: Finish, results: list[Any]) -> None:
+    ending = await router.calls.run(batch, router.calls.now_ms())
+    await _finish_singly(batch.take_versions(ending, results), finish, results)
+
+
+async def _finish_singly(left: dict[int, Any], finish: Finish, results: list[Any]) -> None:
+    if left:
+        found = await gather_results([partial(finish, at, first) for at, first in left.items()])
+        for at, result in zip(left, found, strict=True):
+            results[at] = result
+
+
+def _plan_batches(
+    router: Router, writes: Sequence[RegisterWrite], deadline_ms: float
+) -> tuple[list[StrongPutBatch], list[int]]:
+    """Return the batches of one table's writes, and the positions of those to send singly.
+
+    A span belongs to one write, so a client that traces makes no batches.
+    """
+    if len(writes) < WRITES_MIN or router.calls.tracer is not None:
+        return [], [*range(len(writes))]
+    now_ms, clock = router.calls.now_ms(), router.clock
+    batches: list[StrongPutBatch] = []
+    alone: list[int] = []
+    filling: dict[Peer, StrongPutBatch] = {}
+    chosen: dict[tuple[Peer, ...], Peer | None] = {}
+    for index, write in enumerate(writes):
+        place = write.place
+        owners = router.coordinators(place.table, place.partition)
+        if owners not in chosen:
+            chosen[owners] = pick_available(owners, (), now_ms, to_write=True)
+        peer = chosen[owners]
+        if peer is None or len(write.payload or b"") > BATCHED_VALUE_BYTES_MAX:
+            alone.append(index)
+            continue
+        batch = filling.get(peer)
+        if batch is None:
+            batch = filling[peer] = StrongPutBatch(router, peer, place, deadline_ms)
+            batches.append(batch)
+        if batch.add(index, write, clock.operation(now_ms)) == ITEMS_AT_ONCE_MAX:
+            del filling[peer]
+    return batches, alone
