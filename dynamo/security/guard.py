@@ -240,7 +240,7 @@ class Guard:
         policies = self._policies
         self.is_active: bool = policies.is_needed
         """Whether messages must pass through `admit`."""
-        directory = Directory(policies.policy, self._config, is_current=policies.is_current)
+        directory = Directory(policies.policy, self._config, is_current=policies.knows_users)
         self._directory = directory
         self._shortcuts: dict[Principal, dict[int, Shortcut]] = {}
         self._user_buckets = update_buckets(self._user_buckets, "user", directory.user_rates)

@@ -7,7 +7,8 @@ policy spreads along any path of links. A command is acknowledged once all conne
 it, and succeeds only if they are a majority.
 
 A node that has just started may have missed a revocation. Until it has caught up with one peer it
-is not *current*, and serves only the administrators of cluster.yml.
+is not *current*, and serves only the administrators of cluster.yml. Two new nodes can catch up with
+each other, so an empty policy denies a user only once every member has announced one.
 """
 
 from collections import Counter
@@ -81,6 +82,7 @@ class PolicyService(Component):
             self.policy, self.was_corrupt = EMPTY_POLICY, True
         self._durable = self.policy.version
         self._has_caught_up = peers.needs_no_peer()
+        self._has_heard_all = False
         self._announced: dict[NodeId, Version] = {}
         """What each connected peer holds."""
         self._told: set[NodeId] = set()
@@ -92,6 +94,13 @@ class PolicyService(Component):
     def is_current(self) -> bool:
         """Whether this node has caught up with a peer since it started, or has no peers."""
         return self._has_caught_up or self._peers.needs_no_peer()
+
+    @property
+    def knows_users(self) -> bool:
+        """Whether a user or key that the policy lacks may be reported as unknown."""
+        if self.policy.version or self._config.authorization != "required":
+            return self.is_current
+        return self._has_heard_all or self._peers.needs_no_peer()
 
     @property
     def is_needed(self) -> bool:
@@ -209,7 +218,7 @@ class PolicyService(Component):
     def _derive_signing_key(
         self, source: Source, message: SigningKeyRequest, now: Instant
     ) -> list[Effect]:
-        if not self.is_current:  # The key may have been revoked while this node was down.
+        if not self.knows_users:  # The key may have been revoked while this node was down.
             return self._refuse_as_stale(source, message.id)
         result = describe_signer(self.policy, message.key_id, message.scope)
         return [_respond(source, message.id, "done", result=result)]
@@ -260,6 +269,11 @@ class PolicyService(Component):
         if is_confirmed and not ahead and not self._has_caught_up:
             self._has_caught_up = True
             self.on_change()
+        if is_confirmed and not ahead and not self._has_heard_all:
+            others = filter(self._peers.can_confirm, self._peers.members())
+            if all(each in self._announced or each == self._peers.me for each in others):
+                self._has_heard_all = True
+                self.on_change()
         if ahead and self._fetch is None:
             self._fetch = ahead[0], now_ms + CONFIRM_MS
             effects.append(Send(ahead[0], PolicyFetch(POLICY_FETCH)))

@@ -6,10 +6,12 @@ from dynamo.errors import Code, CorruptData
 from dynamo.messages.events import Received
 from dynamo.messages.security import (
     POLICY_COMMAND,
+    SIGNING_KEY_REQUEST,
     AuditHeads,
     PolicyFetch,
     PolicyState,
     PolicyVersion,
+    SigningKeyRequest,
 )
 from dynamo.protocol import PROTOCOL_MIN
 from dynamo.security.replication import COMMANDS_MAX, CONFIRM_MS, POLICY
@@ -69,6 +71,26 @@ def test_a_node_with_an_empty_disk_gets_the_policy_from_a_peer() -> None:
     cluster.link_all()
     cluster.settle()
     assert holders(cluster) == {N1, N2, N3}
+
+
+def test_two_empty_nodes_do_not_tell_each_other_that_there_are_no_users() -> None:
+    cluster = with_alice()
+    cluster.restart(N2, wipe=True)
+    cluster.restart(N3, wipe=True)
+    cluster.link(N2, N3)
+    cluster.settle()
+    assert cluster.read(login(key=ALICE), at=N2) is Code.NOT_SERVING
+    lookup = SigningKeyRequest(SIGNING_KEY_REQUEST, 0, ALICE.id, "scope")
+    assert cluster.request(login("root"), lookup, N2).verdict == "busy"
+    cluster.link(N1, N2)
+    cluster.settle()
+    assert holders(cluster) == {N1, N2, N3}
+
+
+def test_a_cluster_without_users_says_that_a_key_is_unknown() -> None:
+    cluster = GuardedCluster(3)
+    cluster.stop_node(N3, "stopped")
+    assert cluster.read(login(key=ALICE)) is Code.UNAUTHENTICATED
 
 
 def test_a_corrupt_policy_is_replaced_by_a_peers() -> None:
