@@ -29,11 +29,16 @@ from dynamo.protocol import PROTOCOL_10
 from dynamo.security.access_keys import RANDOM_BYTES, AccessKey
 from dynamo.security.audit.chain import LOGS, AuditEntry, Head, decode_entry, verify_log
 from dynamo.wire.frames import pack_message
+from dynamo_client._cluster.peer import Peer
 from dynamo_client._cluster.router import Router
 from dynamo_client._requests.arguments import as_key, as_list
 
 TIMEOUT_MS = 5000
 """Longer than a node waits for its peers to confirm a change."""
+NEXT_NODE_S = 0.1
+"""How long a read of the policy waits before it also asks another node, or asks all again."""
+
+_NO_NODE = Failure(Code.NOT_SERVING, "no node is reachable; check that the cluster is up")
 
 AccessLevel = Literal["read", "write", "admin"]
 Unconfirmed = tuple[str, ...]
@@ -73,11 +78,11 @@ class Security:
 
     async def whoami(self) -> dict[str, Any]:
         """Return this connection's `user` (None if anonymous), its `grants` and the node's mode."""
-        return (await self._ask_any(WHO_AM_I)).result
+        return await self._read(WHO_AM_I)
 
     async def describe(self) -> dict[str, Any]:
         """Return `users` with their roles and key ids, `roles`, `table_limits` and `admins`."""
-        return (await self._ask_any(POLICY_QUERY)).result
+        return await self._read(POLICY_QUERY)
 
     async def create_user(self, user: str, *, roles: Sequence[str] = ()) -> Unconfirmed:
         """Create a user, who logs in with a certificate of that name or with an access key."""
@@ -114,10 +119,7 @@ class Security:
         `scope` is `DATE/REGION/SERVICE`. The result has the `signing_key`, and the `owner` of the
         access key with its `grants` and `per_second` limit. It is None for an unknown key.
         """
-        response = await self._ask_any(SIGNING_KEY_REQUEST, key_id, scope)
-        if response.verdict != "done":
-            raise Failure(Code.NOT_SERVING, response.text).error()
-        return response.result or None
+        return await self._read(SIGNING_KEY_REQUEST, key_id, scope) or None
 
     async def report_denials(
         self, denials: Sequence[tuple[str, str, str, str]], *, omitted: int = 0
@@ -227,12 +229,55 @@ class Security:
             ).error()
         return tuple(response.result["unconfirmed"])
 
+    async def _read(self, kind: int, *body: object) -> dict[str, Any]:
+        """Return the first result of any node. One that is silent or just started is passed over.
+
+        A gateway's requests all wait for such a read, so it must not depend on one node.
+        """
+        router, error = self._router, _NO_NODE.error()
+        deadline_ms = router.calls.now_ms() + TIMEOUT_MS
+        asked: dict[asyncio.Task[dict[str, Any]], NodeId] = {}
+        failed: list[NodeId] = []
+
+        def pick(excluded: list[NodeId]) -> Peer | None:
+            return router.pick_any([*excluded, *asked.values(), *failed])
+
+        try:
+            while router.calls.now_ms() < deadline_ms:
+                if (peer := await router.pick_fit(pick)) is not None:
+                    asked[asyncio.create_task(self._read_from(peer.node, kind, body))] = peer.node
+                elif not asked and not failed:
+                    break
+                else:
+                    failed.clear()
+                    if not asked:
+                        await asyncio.sleep(NEXT_NODE_S)
+                        continue
+                done, _ = await asyncio.wait(
+                    asked, timeout=NEXT_NODE_S, return_when=asyncio.FIRST_COMPLETED
+                )
+                for task in done:
+                    failed.append(asked.pop(task))
+                    try:
+                        return task.result()
+                    except Unavailable as problem:
+                        error = problem
+            raise error
+        finally:
+            for task in asked:
+                task.cancel()
+            await asyncio.gather(*asked, return_exceptions=True)
+
+    async def _read_from(self, node: NodeId, kind: int, body: Sequence[object]) -> dict[str, Any]:
+        response: PolicyResponse = await self._ask(node, kind, POLICY_RESPONSE, *body)
+        if response.verdict != "done":
+            raise Failure(Code.NOT_SERVING, response.text).error()
+        return response.result
+
     async def _ask_any(self, kind: int, *body: object) -> PolicyResponse:
         peer = await self._router.pick_fit()
         if peer is None:
-            raise Failure(
-                Code.NOT_SERVING, "no node is reachable; check that the cluster is up"
-            ).error()
+            raise _NO_NODE.error()
         response: PolicyResponse = await self._ask(peer.node, kind, POLICY_RESPONSE, *body)
         return response
 
