@@ -75,15 +75,22 @@ class ImportWorker:
         bucket = await asyncio.to_thread(self._policy.open, source["S3Bucket"], prefix, owner)
         with closing(bucket):
             files = await self._list_files(lease.job, bucket, prefix)
-            parse = partial(
-                read_object, request=request, key_types=table.definition.attribute_types
-            )
+            mismatch: dict[str, Any] = {}
+
+            def report(message: str) -> None:
+                """DynamoDB imports such a file, so the job completes, but not without an error."""
+                printable = message.encode(errors="backslashreplace").decode()
+                mismatch.update(ErrorCount=1, FailureCode=INVALID, FailureMessage=printable)
+
+            types = table.definition.attribute_types
+            parse = partial(read_object, request=request, key_types=types, on_mismatch=report)
             entries = chain.from_iterable([file.read(parse) for file in files])
             count = size = 0
             async for batch in read_batches(entries, table.check):
                 yield batch.records
                 count, size = count + batch.item_count, size + batch.item_bytes
-                await lease.renew(result={"ProcessedItemCount": count, "ProcessedSizeBytes": size})
+                progress = {"ProcessedItemCount": count, "ProcessedSizeBytes": size}
+                await lease.renew(result=progress | mismatch)
 
     async def _list_files(self, job: Job, bucket: Bucket, prefix: str) -> list[DataFile]:
         keys = [*await asyncio.to_thread(bucket.list_objects, prefix)]

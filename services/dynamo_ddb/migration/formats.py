@@ -1,10 +1,10 @@
 """Reads the items of one object of an import: DynamoDB JSON, CSV or Ion."""
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import replace
 from typing import Any
 
-from dynamo.inputs.errors import InputError, warn
+from dynamo.inputs.errors import InputError
 from dynamo.inputs.records import find_field
 from dynamo.inputs.source import Source
 from dynamo.inputs.tables import read_rows
@@ -15,11 +15,15 @@ ROW_CHARS_MAX = 2 << 20
 
 
 def read_object(
-    source: Source, request: Mapping[str, Any], key_types: Mapping[str, str]
+    source: Source,
+    request: Mapping[str, Any],
+    key_types: Mapping[str, str],
+    on_mismatch: Callable[[str], None],
 ) -> Iterator[ImportedItem]:
     """Return the items, as an ImportTable request describes them. Raises InputError.
 
-    `key_types` starts with the partition key.
+    `key_types` starts with the partition key. `on_mismatch` is told of a column that is spelled
+    almost like a key attribute.
     """
     if request["InputFormat"] == "ION":
         from dynamo_ddb.migration.ion_reader import read_items
@@ -29,25 +33,33 @@ def read_object(
     source = replace(source, encoding=source.encoding or "utf-8")
     if request["InputFormat"] == "CSV":
         options = request.get("InputFormatOptions", {}).get("Csv", {})
-        return _read_csv(replace(source, chars_max=ROW_CHARS_MAX), options, key_types)
+        return _read_csv(replace(source, chars_max=ROW_CHARS_MAX), options, key_types, on_mismatch)
     return read_json_entries(source)
 
 
 def _read_csv(
-    source: Source, options: Mapping[str, Any], key_types: Mapping[str, str]
+    source: Source,
+    options: Mapping[str, Any],
+    key_types: Mapping[str, str],
+    on_mismatch: Callable[[str], None],
 ) -> Iterator[ImportedItem]:
     """As in DynamoDB, all but key attributes are strings, and an empty cell is no attribute."""
-    header = options.get("HeaderList")
-    for line, row in read_rows(source, options.get("Delimiter", ",")):
-        if header is None:
-            _check_header(source.name, line, header := row, key_types)
-        elif len(row) != len(header):
+    rows = read_rows(source, options.get("Delimiter", ","))
+    if (header := options.get("HeaderList")) is None:
+        if (first := next(rows, None)) is None:
+            return
+        _check_header(source.name, first[0], header := first[1], key_types)
+    for name in key_types:
+        if (column := find_field(dict.fromkeys(header), name)) not in (None, name):
+            problem = f"the column {column!r:.300} is not the key attribute {name!r}"
+            on_mismatch(f"{source.name}: {problem}, so its index lacks these items; rename it")
+    for line, row in rows:
+        if len(row) != len(header):
             problem = f"invalid CSV: {len(row)} columns, but the header has {len(header)}"
             raise InputError(source.name, line, problem)
-        else:
-            cells = zip(header, row, strict=True)
-            item = {name: {key_types.get(name, "S"): cell} for name, cell in cells if cell}
-            yield ImportedItem(item, source.name, line, None)
+        cells = zip(header, row, strict=True)
+        item = {name: {key_types.get(name, "S"): cell} for name, cell in cells if cell}
+        yield ImportedItem(item, source.name, line, None)
 
 
 def _check_header(file: str, line: int, header: list[str], key_types: Mapping[str, str]) -> None:
@@ -61,6 +73,3 @@ def _check_header(file: str, line: int, header: list[str], key_types: Mapping[st
             f"invalid CSV: the header {header!r:.200} lacks the key {key!r}; check the first line, "
             "or set Delimiter or HeaderList in InputFormatOptions",
         )
-    for name in key_types:
-        if (column := find_field(columns, name)) not in (None, name):
-            warn(file, f"the column {column!r} is not the key attribute {name!r}; rename it")

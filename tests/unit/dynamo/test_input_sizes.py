@@ -126,6 +126,26 @@ def test_a_large_parquet_group_of_small_rows_is_read(tmp_path, monkeypatch) -> N
         assert [record for _, record in read_records(file, ["id"])] == rows
 
 
+def encode_thrift_integer(number: int) -> bytes:
+    number *= 2
+    groups = [number >> shift & 127 for shift in range(0, number.bit_length(), 7)]
+    return bytes([*(each | 128 for each in groups[:-1]), groups[-1]])
+
+
+@pytest.mark.slow
+def test_a_parquet_footer_that_understates_a_page_is_not_believed(monkeypatch) -> None:
+    monkeypatch.setattr(sizes, "RECORD_MEMORY_BYTES_MAX", 16 << 20)
+    options, file = {"use_dictionary": False, "write_statistics": False}, io.BytesIO()
+    table = pyarrow.table({"id": ["a" * (20 << 20)]})
+    pyarrow.parquet.write_table(table, file, compression="zstd", **options)
+    size = pyarrow.parquet.read_metadata(file).row_group(0).total_byte_size
+    forged = file.getvalue().replace(*map(encode_thrift_integer, (size, 1 << 20)))
+    assert pyarrow.parquet.read_metadata(io.BytesIO(forged)).row_group(0).total_byte_size == 1 << 20
+    monkeypatch.delattr(pyarrow.parquet.ParquetFile, "iter_batches")
+    with pytest.raises(InputError, match=r"row 1 .*damaged file"):
+        read(forged)
+
+
 def test_a_dense_workbook_row() -> None:
     workbook, plain, dense = openpyxl.Workbook(), io.BytesIO(), io.BytesIO()
     workbook.active.append(["id"])

@@ -46,6 +46,27 @@ def test_layouts_encodings_and_gzip(text: str) -> None:
         assert read(gzip.compress(text.encode(encoding))) == PEOPLE
 
 
+@pytest.mark.parametrize(
+    ("encoding", "names", "cause"),
+    [
+        ("cp932", ["山田", "田中", "テスト", "さとう", "東京都", "ﾔﾏﾀﾞﾀﾛｳ"], "cp932"),
+        ("cp1251", ["Иван"], "cp1251"),
+        ("gbk", ["王伟", "北京市"], "gbk"),
+    ],
+)
+def test_another_encoding_is_refused(encoding: str, names: list[str], cause: str) -> None:
+    for name in names:
+        with pytest.raises(InputError, match=f"line 2.*--encoding.*{cause}"):
+            read(f"id,name\n1,{name}\n".encode(encoding))
+
+
+def test_western_text_is_not_taken_for_another_encoding() -> None:
+    names = ["Žižek", "“I’m", "„Je“ so", "d’œuvre été…\xa0»", "jäääärne", "ação", "€€€€", "a—b–c"]
+    data = "".join(f"1,{name}\n" for name in names).encode("cp1252")
+    comment = "# 山田\n".encode("cp932")
+    assert [each["name"] for each in read(b"id,name\n" + comment + data)] == names
+
+
 def test_a_one_line_array_may_exceed_the_record_limit(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(source, "RECORD_CHARS_MAX", 100)
     assert read(gzip.compress(json.dumps(PEOPLE * 200).encode())) == PEOPLE * 200

@@ -109,3 +109,20 @@ def test_a_header_in_another_case_reaches_the_index(
             indexed = db.transactions.table(name).query_index("by-city", "Oslo")
             assert [record.key for record in indexed] == [b"m1"]
             assert "uses `city`, and ignores `City`" in caplog.text
+
+
+def test_import_table_reports_a_header_in_another_case(ddb: Client, bucket: FakeS3) -> None:
+    jobs = []
+    for number, (header, options) in enumerate(
+        [(b"pk,City\n", {}), (b"", {"HeaderList": ["pk", "City"]}), (b"pk,city\n", {})]
+    ):
+        bucket.versions[f"{number}/a.csv"] = [Version("", header + b"m1,Oslo\n")]
+        request = build_import(f"{number}/", InputFormat="CSV", InputFormatOptions={"Csv": options})
+        table = request["TableCreationParameters"]
+        table["AttributeDefinitions"] = build_types(pk="S", city="S")
+        table["GlobalSecondaryIndexes"] = [build_index("by-city", "city")]
+        jobs.append(ddb.import_table(**request))
+    for job, errors in zip(jobs, (1, 1, 0), strict=True):
+        ended = wait_for_import(ddb, job)[1]
+        assert (ended["ImportStatus"], ended["ImportedItemCount"]) == ("COMPLETED", 1)
+        assert ended["ErrorCount"] == ended.get("FailureMessage", "").count("'City'") == errors

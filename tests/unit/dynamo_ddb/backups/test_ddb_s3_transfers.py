@@ -57,7 +57,10 @@ def put(bucket: FakeS3, key: str, content: bytes | None) -> None:
 def parse(content: bytes, format: str, **csv: Any) -> list[Any]:
     request = {"InputFormat": format, "InputFormatOptions": {"Csv": csv}}
     with open_source(io.BytesIO(content), name="key") as source:
-        return [each.parse(normalize_item) for each in read_object(source, request, {"pk": "N"})]
+        return [
+            each.parse(normalize_item)
+            for each in read_object(source, request, {"pk": "N"}, pytest.fail)
+        ]
 
 
 def test_an_export_has_dynamodbs_layout(
