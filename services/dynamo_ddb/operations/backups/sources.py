@@ -97,6 +97,7 @@ async def delete_through_job(context: Context, name: str) -> TableInfo | None:
 
 async def _back_up_and_delete(context: Context, table: Table) -> TableInfo:
     remedy = "turn off its point-in-time recovery to delete it without a backup"
+    awaits_backup = await context.backups.are_gateways_upgraded()
     try:
         job = await add_backup_job(context, table, f"{table.name}$DeletedTableBackup", "SYSTEM")
     except ContinuousBackupsUnavailableException as error:
@@ -106,7 +107,7 @@ async def _back_up_and_delete(context: Context, table: Table) -> TableInfo:
 
     def begin(current: TableDefinition) -> TableDefinition:
         check_unprotected(current)
-        transition = Transition("DELETING", job.id, job.table_id, awaits_backup=True)
+        transition = Transition("DELETING", job.id, job.table_id, awaits_backup)
         return replace(current, transition=transition)
 
     try:
