@@ -146,6 +146,8 @@ class StoreStatus(Struct, frozen=True):
     """A digest of the node's address, and of its directory's path and inode."""
     boots: tuple[int, ...]
     """The numbers of its latest starts, oldest first."""
+    up_since_ms: int = 0
+    """Stays the same while any node of the cluster runs."""
 
 
 class TrialStatus(Struct, frozen=True):
@@ -309,6 +311,8 @@ class Vitals(Struct, frozen=True):
     """The paths of stores that were moved aside and not recovered."""
     recovered: tuple[str, ...] = ()
     """Those of the recovered ones, which stay until an operator deletes them."""
+    erased_from: dict[str, tuple[int, ...]] = {}
+    """The recovered stores from which the node erases moved tables, and the ids that are done."""
     paused_share: float = 0.0
     packet_loss: dict[str, float] | None = None
     """The share lost on the way to each linked node; None if the system does not count it."""

@@ -110,6 +110,7 @@ def _merge_vitals(vitals: Sequence[Vitals]) -> Vitals:
         _combine(vitals, highest=("disk_wait_s", "disk_sync_s", "disk_error", "paused_share")),
         quarantined=tuple(path for each in vitals for path in each.quarantined),
         recovered=tuple(path for each in vitals for path in each.recovered),
+        erased_from={path: ids for each in vitals for path, ids in each.erased_from.items()},
         packet_loss={peer: max(shares) for peer, shares in losses.items()} if counted else None,
     )
 

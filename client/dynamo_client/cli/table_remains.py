@@ -1,7 +1,7 @@
 """Find out what the regions that a table has left still have of it (decision 255).
 
 Invariant: nothing is reported only if every member of those regions has said that it erased the
-table, or has no files, and has no store set aside.
+table, or has no files, and has no store set aside from which it has not.
 """
 
 import asyncio
@@ -10,7 +10,7 @@ from collections.abc import Callable, Collection, Iterator
 from functools import partial
 from typing import NamedTuple
 
-from dynamo.health.reports import NodeReport, fetch_report
+from dynamo.health.reports import NodeReport, Vitals, fetch_report
 from dynamo.model.effective_tables import list_vacated_slots
 from dynamo.model.system_tables import COMPANION_PREFIXES, ITEMS_PREFIX, LOG
 from dynamo.model.types import NodeId
@@ -77,10 +77,15 @@ def _explain(report: NodeReport, ids: Collection[int], epoch: int) -> Iterator[t
     if not report.is_reachable:
         yield f"cannot be checked ({report.reason})", True
         return
-    if report.vitals and (stores := [*report.vitals.quarantined, *report.vitals.recovered]):
-        yield f"keeps {', '.join(stores)}; delete that once its data is not needed", True
+    vitals = report.vitals or Vitals()
+    if stores := ", ".join(vitals.quarantined):
+        yield f"keeps {stores}; run `dynamo-node recover`, or delete it if it is not needed", True
+    if stores := ", ".join(each for each in vitals.recovered if each not in vitals.erased_from):
+        yield f"keeps {stores}; delete that once its data is not needed", True
     disk, step = status.disk, status.disk.erasure_waits_for
     if not disk.used_bytes or {*ids} <= {*(disk.erased_tables or ())}:
+        pending = (path for path, erased in vitals.erased_from.items() if not {*ids} <= {*erased})
+        yield from ((f"is rewriting {path}", False) for path in pending)
         return
     if disk.erased_tables is None and status.ring_epoch >= epoch:
         yield "runs a release that does not erase tables; upgrade it", True

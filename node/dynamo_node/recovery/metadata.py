@@ -21,6 +21,7 @@ from dynamo.repair.backup.restore import RESTORING
 from dynamo.repair.recovery.boot import IDENTITY, ROLLED_BACK, decode_identity
 from dynamo.repair.recovery.rebuild import MISSING, decode_partitions, encode_partitions
 from dynamo.ring.ring import Ring
+from dynamo.security.replication import POLICY
 from dynamo.strong.gc.floors import FLOORS, decode_floors, encode_floors, merge_floors
 from dynamo.strong.promises import FENCE
 
@@ -85,6 +86,22 @@ def read_metadata(node: NodeId, get_meta: GetMeta) -> NodeMetadata | None:
         state_without_vote = EpochState(found.topology, False, Acceptor())
         return found._replace(state=state_without_vote, missing=found.owned())
     return found
+
+
+def is_recoverable(name: str) -> bool:
+    """Return whether `recover` or an operator may need this metadata. None of it names an item."""
+    names = (
+        IDENTITY,
+        EPOCH_STATE,
+        MISSING,
+        ROLLED_BACK,
+        WAS_MEMBER,
+        RESTORING,
+        FENCE,
+        FLOORS,
+        POLICY,
+    )
+    return name in names or name.startswith(("settled ", "audit "))
 
 
 def rebuilt_partitions(successor: NodeMetadata, old: NodeMetadata) -> Partitions:

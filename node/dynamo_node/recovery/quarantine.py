@@ -4,6 +4,7 @@ DIR/damaged            marker with a reason: verify the store before using it
 DIR/quarantining/      a move in progress, finished by the next start
 DIR/damaged-N/         a quarantined store; a higher N is more recent
 DIR/recovered-N/       the same, after `dynamo-node recover` has processed it
+DIR/rewrit*            a copy of one without the tables that have left the region (`erasure`)
 DIR/reinstate.json     the registers that the running node has yet to return (`plan`)
 """
 

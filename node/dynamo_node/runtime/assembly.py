@@ -64,6 +64,7 @@ from dynamo_node.observability.diagnostics import DiagnosticsSource
 from dynamo_node.observability.load import LoadSource
 from dynamo_node.observability.traffic import TrafficHistory
 from dynamo_node.observability.vitals.monitor import VitalsMonitor
+from dynamo_node.recovery.erasure import RecoveredStores
 from dynamo_node.recovery.reinstate import reinstate_registers
 from dynamo_node.runtime.directory import CannotStart, identify_place
 from dynamo_node.runtime.engines import mark_suspect, open_store
@@ -154,10 +155,12 @@ async def running_node(
             stack.push_async_callback(_cancel_and_wait, asyncio.create_task(tls.watch()))
         budget, discovery = budget_of(node), Discovery(node)
         has_directory = engine is None and me.durability != "memory"
+        recovered = RecoveredStores(node, Path(me.data))
         vitals = VitalsMonitor(
             me.name,
             Path(me.data) if has_directory and embed is None else None,
             list_links=node.links,
+            list_erased=lambda: recovered.erased,
             measure_log_wait_s=driver.measure_log_wait_s,
         )
         node.read_vitals = stack.enter_context(vitals).read
@@ -189,9 +192,10 @@ async def running_node(
             AsyncExitStack() as jobs,
         ):
             if has_directory:
-                reinstating = asyncio.create_task(reinstate_registers(node, Path(me.data)))
-                reinstating.add_done_callback(node.fail_on_error)
-                jobs.push_async_callback(_cancel_and_wait, reinstating)
+                for job in (reinstate_registers(node, Path(me.data)), recovered.run()):
+                    task = asyncio.create_task(job)
+                    task.add_done_callback(node.fail_on_error)
+                    jobs.push_async_callback(_cancel_and_wait, task)
             yield node
         await _drain(node, config.timing.drain_timeout_ms)
 

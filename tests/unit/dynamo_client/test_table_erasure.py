@@ -1,6 +1,8 @@
 """`dynamo table alter --wait` ends when the old region's files lack the table, or says why not."""
 
 import json
+import re
+import shutil
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -9,6 +11,7 @@ import pytest
 from ddb_clients import poll
 from typer.testing import CliRunner
 
+from dynamo.storage.offline import verify_store
 from dynamo.storage.port import EngineOptions
 from dynamo_client import Field, Index, sync
 from dynamo_client.cli import app
@@ -28,10 +31,11 @@ def test_every_kind_of_table_is_erased_and_what_remains_is_named(
 
     def run(*words: str) -> Any:
         options = ["--seeds", cluster.seeds, "--timeout-ms", "20000", "--json", "table"]
-        return json.loads(CliRunner().invoke(app, [*options, *words]).stdout)
+        output = CliRunner().invoke(app, [*options, *words]).stdout
+        return json.loads(re.sub(r"(?m)^\d{4}-.*", "", output))  # The nodes log there too.
 
-    def is_in_us(table: str) -> bool:
-        files = [path for path in (tmp_path / "us1").rglob("*") if path.is_file()]
+    def is_in_us(table: str, folder: str = "") -> bool:
+        files = [path for path in (tmp_path / "us1" / folder).rglob("*") if path.is_file()]
         return any(f"of {table}".encode() in path.read_bytes() for path in files)
 
     with (
@@ -46,14 +50,26 @@ def test_every_kind_of_table_is_erased_and_what_remains_is_named(
         db.transactions.table("orders").put("key of orders", order)
         db.transactions.flush()
 
-        assert is_in_us("orders")
+        cluster.stop("us1")
+        recovered = shutil.copytree(tmp_path / "us1", tmp_path / "copy").rename(
+            tmp_path / "us1" / "recovered-2"
+        )
+        cluster.start("us1")
+        assert is_in_us("orders", "recovered-2")
         assert run("alter", "orders", "regions=eu:1", "--wait")["remains"] == []
         assert (is_in_us("orders"), is_in_us("people")) == (False, True)
+        assert is_in_us("people", "recovered-2")
+        assert not verify_store(str(recovered)).problems
 
+        damaged = shutil.copytree(recovered, tmp_path / "us1" / "damaged-3")
         (tmp_path / "us1" / "recovered-1").mkdir()
         run("alter", "people", "regions=eu:1", "--wait")
+        assert is_in_us("people", "damaged-3"), "it may have the only copy"
+        poll(lambda: len(run("describe", "people")["remains"]) == 2)
+        first, second = run("describe", "people")["remains"]
+        assert ("damaged-3" in first, "recovered-1" in second) == (True, True)
+        shutil.rmtree(damaged)
         assert not is_in_us("people")
-        assert "recovered-1" in poll(lambda: run("describe", "people")["remains"])[0]
         assert [*db.table("people").get("key of people").values] == ["value of people"]
         assert db.transactions.table("orders").get("key of orders") == order
 

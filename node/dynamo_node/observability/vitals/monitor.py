@@ -26,11 +26,12 @@ class VitalsMonitor:
         directory: Path | None,
         *,
         list_links: Callable[[], Mapping[Source, Link]],
+        list_erased: Callable[[], dict[str, tuple[int, ...]]],
         measure_log_wait_s: Callable[[], float],
     ) -> None:
         """`directory` is None for a node that keeps its data in memory."""
         self._node, self._list_links = node_of(me), list_links
-        self._measure_log_wait_s = measure_log_wait_s
+        self._list_erased, self._measure_log_wait_s = list_erased, measure_log_wait_s
         self._disk = None if directory is None else DiskProbe(directory)
         self._pauses, self._losses, self._stack = PauseMeter(), LossMeter(), ExitStack()
 
@@ -54,6 +55,7 @@ class VitalsMonitor:
             disk_error=disk.error if disk else "",
             quarantined=disk.quarantined if disk else (),
             recovered=disk.recovered if disk else (),
+            erased_from=self._list_erased(),
             paused_share=self._pauses.share,
             packet_loss=self._losses.shares,
         )
