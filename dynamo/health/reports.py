@@ -148,6 +148,8 @@ class StoreStatus(Struct, frozen=True):
     """The numbers of its latest starts, oldest first."""
     up_since_ms: int = 0
     """Stays the same while any node of the cluster runs."""
+    host_boot: str = ""
+    """Stays the same until the node's machine or container restarts."""
 
 
 class TrialStatus(Struct, frozen=True):

@@ -11,7 +11,7 @@ same in all protocol versions.
 """
 
 from collections.abc import Iterable
-from typing import Annotated, Any, Final, Literal, NamedTuple, cast, get_args
+from typing import Annotated, Any, Final, Literal, NamedTuple, TypeVar, cast, get_args
 
 import msgpack
 import msgspec
@@ -34,8 +34,13 @@ Durability = Literal["", "fsync", "interval", "memory"]
 _PREFIX_BYTES: Final = len(MAGIC) + 2
 
 _Text = Annotated[str, msgspec.Meta(max_length=TEXT_MAX)]
+_Incarnation = Annotated[str, msgspec.Meta(max_length=16)]
 _Address = tuple[_Text, Annotated[int, msgspec.Meta(gt=0, lt=1 << 16)]]
 MemberAddress = tuple[str, tuple[str, int]]
+Start = tuple[str, str, int]
+"""A node's name, incarnation and boot number."""
+_Entry = TypeVar("_Entry")
+_STARTS_BYTES: Final = 384
 
 
 class Hello(NamedTuple):
@@ -93,6 +98,11 @@ class Hello(NamedTuple):
     """From a node: its host's wall clock."""
     time_ms: int = 0
     """From a node: the cluster time, if it is confirmed (dynamo.model.cluster_time)."""
+    ancestors: tuple[str, ...] = ()
+    witnessed: tuple[Start, ...] = ()
+    """These two tell a node's cluster from a copy (dynamo.repair.recovery.lineage)."""
+    up_since_ms: int = 0
+    """From a node: since when, as far as it knows, some node of the cluster has always run."""
 
     def __repr__(self) -> str:
         return f"Hello({self._replace(access_key=self.access_key and '***')._asdict()})"
@@ -110,12 +120,21 @@ def encode_hello(hello: Hello) -> bytes:
 
 def fit_members(members: Iterable[MemberAddress]) -> tuple[MemberAddress, ...]:
     """Return the first of `members` that fit into a Hello beside its other fields."""
-    fitting, room = [], HELLO_BYTES_MAX // 2
-    for member in members:
-        room -= len(msgpack.packb(member))
+    return _fit(members, HELLO_BYTES_MAX // 2)
+
+
+def fit_starts(starts: Iterable[Start]) -> tuple[Start, ...]:
+    """Return the first of `starts` that fit into a Hello beside its other fields."""
+    return _fit(starts, _STARTS_BYTES)
+
+
+def _fit(entries: Iterable[_Entry], room: int) -> tuple[_Entry, ...]:
+    fitting = []
+    for entry in entries:
+        room -= len(msgpack.packb(entry))
         if room < 0:
             break
-        fitting.append(member)
+        fitting.append(entry)
     return tuple(fitting)
 
 
@@ -230,6 +249,9 @@ def _decode(body: bytes) -> Hello | Refusal:
         grpc_port=_read_number(fields, "grpc_port") if "grpc_port" in fields else 0,
         clock_ms=_read_number(fields, "clock_ms") if "clock_ms" in fields else 0,
         time_ms=_read_number(fields, "time_ms") if "time_ms" in fields else 0,
+        up_since_ms=_read_number(fields, "up_since_ms") if "up_since_ms" in fields else 0,
+        ancestors=_read_optional(fields, "ancestors", tuple[_Incarnation, ...]),
+        witnessed=_read_optional(fields, "witnessed", tuple[tuple[_Text, _Text, int], ...]),
     )
     if hello.version_min > hello.version_max:
         raise ProtocolViolation(f"a hello offers protocol {_format_versions(hello)}")

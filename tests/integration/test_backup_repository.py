@@ -298,7 +298,8 @@ async def test_wrong_usage_is_explained(cluster: LocalCluster, tmp_path: Path) -
     for words, status, message in [
         (["create", "gs://bucket"], 2, "s3://BUCKET"),
         (["list", "s3:/bucket"], 2, "s3://BUCKET"),
-        (["list", tmp_path / "typo"], 0, "has no backups"),
+        (["list", tmp_path / "typo"], 0, "does not exist, so it has no backups"),
+        (["list", tmp_path / "typo", "--max-age", "1h"], 1, "does not exist"),
         (["create", tmp_path, "--keep-for", "month"], 2, "30d"),
         (["schedule", tmp_path, "--every", "5"], 2, "--every"),
         (["schedule", tmp_path, "--every", "1h", "--trial-every", "5"], 2, "--trial-every"),

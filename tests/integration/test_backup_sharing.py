@@ -17,9 +17,9 @@ from dynamo.errors import InvalidRequest, Overloaded
 from dynamo_client import Database, backups
 from dynamo_client.backups.repository import writer
 from dynamo_client.backups.repository.catalog import Catalog
-from dynamo_client.backups.repository.clusters import Clusters
+from dynamo_client.backups.repository.clusters import REBUILD_GRACE, Clusters
 from dynamo_client.backups.repository.locations import DirectoryLocation
-from dynamo_client.backups.repository.retention import REBUILD_GRACE, Retention, find_expired, prune
+from dynamo_client.backups.repository.retention import Retention, find_expired, prune
 from dynamo_client.backups.snapshots.snapshot_writer import read_snapshot
 
 pytestmark = pytest.mark.slow

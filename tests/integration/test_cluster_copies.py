@@ -3,8 +3,9 @@
 import json
 import shutil
 from dataclasses import replace
-from datetime import datetime
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
+from secrets import token_hex
 from typing import Any
 
 import pytest
@@ -14,16 +15,23 @@ from recovery_simulation import archiving
 
 from dynamo.config import builtin
 from dynamo.process.ports import reserve_port
+from dynamo.repair.recovery.boot import Boot
+from dynamo.storage.memory.engine import MemoryEngine
 from dynamo_client import Database, InvalidRequest, backups, connect
-from dynamo_client.backups.repository.retention import Retention
+from dynamo_client.backups.repository.catalog import Catalog
+from dynamo_client.backups.repository.clusters import Clusters
+from dynamo_client.backups.repository.locations import open_location
+from dynamo_client.backups.repository.retention import Retention, find_expired
 from dynamo_client.backups.single_table import expire_archive, list_periods
 from dynamo_node import LocalCluster
 from dynamo_node.runtime import assembly
-from dynamo_node.runtime.node import Node
+from dynamo_node.runtime.peer_boots import PeerBoots
+from dynamo_node.runtime.peer_identity import Linked, PeerIdentity
 
 pytestmark = pytest.mark.slow
 
 CONFIG = replace(builtin(1, id="a" * 16), partitions=16)
+PAIR = replace(builtin(2, id="a" * 16), partitions=16)
 
 
 async def save(db: Database, location: Path, value: str, **options: Any) -> Any:
@@ -128,23 +136,117 @@ async def test_copied_directories_are_another_cluster(
             await read_saved(production, tmp_path / "other")
 
 
-async def test_a_clones_node_does_not_displace_a_running_member(
-    monkeypatch: pytest.MonkeyPatch,
+async def test_a_separately_founded_node_does_not_pass_for_a_member_that_is_down(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
-    accepted, opened = list[bool](), Node.opened
-
-    def record(node: Node, link: Any, hello: Any) -> None:
-        opened(node, link, hello)
-        if node.me == "n2":
-            accepted.append(link.is_open)
-
-    monkeypatch.setattr(Node, "opened", record)
-    async with LocalCluster(config=replace(builtin(2, id="a" * 16), partitions=16)) as cluster:
+    async with LocalCluster(path=tmp_path / "real", config=PAIR) as cluster:
         n1, n2 = cluster.config.nodes  # The clone's cluster.yml still has the original's n2.
-        clone = replace(cluster.config, nodes=(replace(n1, port=reserve_port()), n2))
-        accepted.clear()
-        async with assembly.running_node(clone, "n1", bootstrap=True):
-            await until(lambda: len(accepted) > 2, "three attempts")
-        assert not any(accepted)
-        assert cluster.node("n2").is_linked("n1")
-        assert not cluster.node("n1").failed.done()
+        other = replace(n1, port=reserve_port(), data=str(tmp_path / "clone"))
+        async with connect(f"{cluster.seeds},{other.seed}") as db:
+            await db.table("session").put("price", "real")
+            await cluster.stop("n1")
+            config = replace(cluster.config, nodes=(other, n2))
+            async with assembly.running_node(config, "n1", bootstrap=True) as clone:
+                await until(lambda: clone.is_linked("n2") or clone.unreachable, "an attempt")
+                assert not cluster.node("n2").is_linked("n1")
+                await until(lambda: f"not connecting: n1 at {other.seed}" in caplog.text, "refusal")
+        await cluster.start("n1")
+        await cluster.stop("n2")
+        shutil.rmtree(n2.data)  # At the member's address, it replaces a lost disk.
+        async with assembly.running_node(cluster.config, "n2", bootstrap=True) as again:
+            await until(lambda: again.is_linked("n1") and cluster.node("n1").is_linked("n2"), "n2")
+
+
+async def test_a_copied_node_does_not_pass_for_a_member_that_is_down(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    async with LocalCluster(path=tmp_path / "real", config=PAIR):
+        pass
+    shutil.copytree(tmp_path / "real", tmp_path / "copy")
+    original, copy = (LocalCluster(path=tmp_path / each, config=PAIR) for each in ("real", "copy"))
+    seed = copy.config.node("n1").seed
+    async with original, connect(f"{original.seeds},{seed}") as db, copy:
+        await db.table("session").put("price", "real")
+        await original.stop("n1")
+        await until(lambda: f"not connecting: n1 at {seed}" in caplog.text, "the client's refusal")
+        await copy.stop("n2")  # Its n1 now tries the address that n2 had in the original.
+        member, clone = original.node("n2"), copy.node("n1")
+        await until(lambda: member.failed.done() or "n2" in clone.unreachable, "an attempt")
+        assert not member.failed.done()
+        assert not member.is_linked("n1")
+        await original.start("n1")
+        assert (await db.table("session").get("price", r=2)).value == "real"
+
+
+@pytest.mark.parametrize("is_heard", [True, False], ids=["a copy", "a restart"])
+async def test_a_copy_that_ran_beside_a_member_cannot_replace_it_later(is_heard: bool) -> None:
+    async with LocalCluster(config=PAIR) as cluster:
+        member, me = (cluster.node(name).hello(None) for name in cluster.names)
+        core = cluster.node("n2").core
+    boot = Boot(me.incarnation, 1, 0, frozenset())
+    identity = PeerIdentity(core, MemoryEngine(), PeerBoots(MemoryEngine()), boot)
+    caller = member._replace(boot=member.boot + (1 << 40), boot_history=(member.boot,))
+    for attempt in range(4):
+        linked = Linked(member, attempt if is_heard else min(attempt, 1))
+        assert identity.explain_refusal(caller, me, {"n1": linked}, attempt * 60_000.0)
+    assert bool(identity.explain_refusal(caller, me, {}, 240_000.0)) == is_heard
+    assert not identity.explain_refusal(member, me, {}, 240_000.0)
+
+
+def list_expired(location: Path, days: float, cluster: int = -1) -> list[int]:
+    """Return what `--keep 1` would delete that many days from now."""
+    catalog, now = Catalog(open_location(str(location))), datetime.now(UTC) + timedelta(days)
+    chosen = sorted(Clusters(catalog).all, key=lambda each: each.ids[0])[cluster]
+    return [int(id[:6]) for id in find_expired(catalog, Retention(1), now, chosen)]
+
+
+async def test_a_machine_image_prunes_nothing_of_the_original(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    location, data, copy = tmp_path / "backups", tmp_path / "data", tmp_path / "copy"
+    monkeypatch.setattr(assembly, "identify_place", lambda *_: "the same")
+    monkeypatch.setattr(assembly, "identify_host_boot", token_hex)
+    async with LocalCluster(path=data, config=CONFIG) as cluster, connect(cluster.seeds) as db:
+        await save(db, location, "real")
+        async with archiving(db, location) as archiver:
+            await archiver.flush()
+    shutil.copytree(data, copy)
+    async with LocalCluster(path=copy, config=CONFIG) as image, connect(image.seeds) as clone:
+        await expire_archive(clone, str(location), None)
+        for _ in range(2):
+            await save(clone, location, "test", full_every=1, keep=1)
+    assert numbers(location) == [1, 2, 4]
+    assert list_expired(location, 1.1) == [2, 1], "unless the original returns, it was a restart"
+    async with LocalCluster(path=data, config=CONFIG) as cluster, connect(cluster.seeds) as db:
+        await save(db, location, "still real")
+    assert list_expired(location, 30, cluster=0) == []
+
+
+async def test_reboots_do_not_end_pruning(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(assembly, "identify_host_boot", token_hex)
+    location = tmp_path / "backups"
+    cluster = LocalCluster(path=tmp_path / "data", config=PAIR)
+    async with cluster, connect(cluster.seeds) as db:
+        await save(db, location, "real")
+        for name in cluster.names:
+            await cluster.stop(name)
+            await cluster.start(name)
+            await until(lambda: count_uptimes(cluster) == 1, "the first messages")
+        async with connect(cluster.seeds) as again:
+            await save(again, location, "real", full_every=1, keep=1)
+    assert numbers(location) == [2], "a rolling restart is no copy's start"
+    for _ in range(2):
+        async with cluster, connect(cluster.seeds) as db:
+            await save(db, location, "real", full_every=1, keep=1)
+    assert numbers(location) == [2, 3, 4]
+    assert list_expired(location, 1.1) == [3]  # The first hold knew no interval.
+    assert list_expired(location, 7.1) == [3, 2]
+    monkeypatch.undo()
+    for _ in range(2):
+        async with cluster, connect(cluster.seeds) as db:
+            await save(db, tmp_path / "other", "real", full_every=1, keep=1)
+    assert numbers(tmp_path / "other") == [2], "only the processes have restarted"
+
+
+def count_uptimes(cluster: LocalCluster) -> int:
+    return len({cluster.node(name).hello(None).up_since_ms for name in cluster.names})

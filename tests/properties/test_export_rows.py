@@ -4,7 +4,8 @@ import io
 import json
 
 import msgpack
-from hypothesis import given
+import pytest
+from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from dynamo.inputs.records import Record, read_records
@@ -48,7 +49,9 @@ def test_json_values_are_exported_as_json(key: str, names: list[str]) -> None:
     assert json.loads(line) == {"key": key, "values": names}
 
 
-@given(st.lists(ROWS, max_size=5))
+@pytest.mark.slow
+@settings(max_examples=20)  # Each starts a process.
+@given(st.lists(ROWS, max_size=25))
 def test_parquet_round_trips(rows: list[Row]) -> None:
     file = io.BytesIO()
     with parquet_rows(file) as written:

@@ -25,6 +25,7 @@ from dynamo.util.addresses import format_address
 from dynamo.wire import Callbacks, Hello, Link, LinkLimits, LinkSet, Message, reason_of
 from dynamo.wire.in_process import SocketSource
 from dynamo.wire.tls import Credentials
+from dynamo_client._cluster.clones import CloneGuard
 from dynamo_client._cluster.peer import Peer
 from dynamo_client._cluster.seeds import Seed
 
@@ -78,6 +79,7 @@ class ConnectionPool:
         """Called for each new link to a member."""
         self.on_linked: Callable[[NodeId, Hello], None] = lambda *_: None
         """Called with the name and handshake of each newly linked node."""
+        self._clones = CloneGuard()
         self._slow: set[Peer] = set()
         self._changed = asyncio.Event()
         self._epoch = 0
@@ -138,6 +140,7 @@ class ConnectionPool:
         """Disconnect from nodes that have left the ring."""
         for node in list(nodes):
             peer = self.peers.pop(node)
+            self._clones.forget(node)
             self._undecided.discard(node)
             if (task := self._redial_tasks.pop(node, None)) is not None:
                 task.cancel()
@@ -274,6 +277,11 @@ class ConnectionPool:
             link.close("this client expects another cluster")
             return
         self.cluster = hello.cluster
+        links = (peer.link for peer in self.peers.values() if peer.link is not None)
+        linked = [each.their_hello for each in links if each.their_hello is not None]
+        if reason := self._clones.admit(hello, link.address, linked):
+            link.close(reason)
+            return
         node = NodeId(hello.name)
         link.tag = peer = self.peers.setdefault(node, Peer(node))
         if peer.link is not None:

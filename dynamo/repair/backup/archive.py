@@ -88,6 +88,8 @@ class ArchiveService(Component):
         self._delayed: list[Retry] = []
         self._tables, self._trials = TableReports(), TrialReports(store)
         self._origin: dict[str, Any] = {}
+        self.up_since_ms = 0
+        """Names a time in which some node has always run. A rolling restart keeps it."""
         with suppress(CorruptData, msgspec.DecodeError):  # the archivers register again
             if stored := store.get_meta(ARCHIVES):
                 names = msgspec.msgpack.decode(stored, type=list[str])
@@ -104,9 +106,9 @@ class ArchiveService(Component):
             ReportTrial: self._report_trial,
         }
 
-    def identify_store(self, place: str, boots: Sequence[int]) -> None:
+    def identify_store(self, place: str, boots: Sequence[int], host_boot: str = "") -> None:
         """Publish what tells this store from a copy: where it lies, and its starts up to now."""
-        self._origin = {"place": place, "boots": [*boots[-BOOTS_MAX:]]}
+        self._origin = {"place": place, "boots": [*boots[-BOOTS_MAX:]], "host_boot": host_boot}
 
     def holds(self, table: TableConfig) -> str:
         """Return HELD if a strong table's accept must go to `delay`, or else an empty string."""
@@ -156,7 +158,8 @@ class ArchiveService(Component):
                 **self._tables.describe(name, self._archives, now_ms),
             }
         parts = {"archives": archives, "trials": self._trials.describe(now_ms)}
-        return {key: part for key, part in (parts | {"store": self._origin}).items() if part}
+        store = self._origin and self._origin | {"up_since_ms": self.up_since_ms}
+        return {key: part for key, part in (parts | {"store": store}).items() if part}
 
     def _follow(self, source: Source, request: FollowLog, now: Instant) -> Sequence[Decision]:
         name, now_ms = request.archive, now.monotonic_ms

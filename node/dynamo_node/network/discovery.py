@@ -7,7 +7,7 @@ from random import Random
 
 import structlog
 
-from dynamo.errors import ProtocolViolation
+from dynamo.errors import ProtocolViolation, WrongCluster
 from dynamo.membership.addresses import Address, AddressBook
 from dynamo.model.types import NodeId
 from dynamo.util.addresses import format_address
@@ -26,6 +26,8 @@ class Discovery:
         self._configured = node.config.addresses(node.me)
         self._book = AddressBook(node.engine)
         self._random = Random()
+        self._met: set[NodeId] = set()
+        """The members that have been linked since this node started."""
         node.core.reconfiguration.announced = self._book.confirmed
 
     def wrap(self, inner: Callbacks) -> Callbacks:
@@ -38,7 +40,7 @@ class Discovery:
         def on_open(link: Link, theirs: Hello) -> None:
             inner.on_open(link, theirs)
             if theirs.role == "node" and not (
-                self._node.failed.done() or self._node.is_twin(theirs)
+                self._node.failed.done() or self._node.explain_refusal(theirs)
             ):
                 self._learn(theirs, is_accepted=link.is_open)
 
@@ -52,7 +54,11 @@ class Discovery:
             host, port = untried[0]
             ours = self._add_addresses(hello) if hello.role == "node" else hello
             try:
-                return await links.dial(host, port, ours)
+                link = await links.dial(host, port, ours)
+                theirs = link.their_hello if hello.role == "node" and not link.is_open else None
+                if theirs is not None and (why := self._node.explain_refusal(theirs)):
+                    raise WrongCluster(why)
+                return link
             except (OSError, ProtocolViolation) as error:
                 failures[host, port] = f"{format_address(host, port)}: {reason_of(error)}"
         raise ConnectionError("; ".join(failures.values()) or "another member has its address")
@@ -60,6 +66,7 @@ class Discovery:
     def forget_former_members(self) -> None:
         """Drop the addresses of nodes that are not in the current ring."""
         self._book.retain(self._node.core.topology.members)
+        self._met.intersection_update(self._node.core.topology.members)
 
     def _candidates(self, peer: NodeId) -> list[Address]:
         # A protocol 9 node ignores `expects`: dialing it by mistake would replace its working link.
@@ -68,7 +75,12 @@ class Discovery:
             for member, address in self._node.core.members().items()
             if member != peer and self._node.is_linked(member)
         }
-        candidates = self._book.candidates(peer, self._configured, self._ring_addresses())
+        ring = self._ring_addresses()
+        candidates = self._book.candidates(peer, self._configured, ring)
+        me = self._node.me
+        if ring.get(me) not in (None, self._configured[me]) and peer not in self._met:
+            # This node has moved. If it is a copy, its learned addresses are the original's.
+            candidates.sort(key=lambda address: address != self._configured.get(peer))
         return [address for address in candidates if address not in taken]
 
     def _ring_addresses(self) -> dict[NodeId, Address]:
@@ -89,10 +101,16 @@ class Discovery:
     def _learn(self, hello: Hello, *, is_accepted: bool) -> None:
         peer, members = NodeId(hello.name), self._node.core.members()
         if is_accepted:
+            self._met.add(peer)
             self._book.confirm(peer, hello.address)
             address = self._book.confirmed.get(peer)
             if address is not None and address != members.get(peer, address):
-                log.info("peer has a new address", peer=peer, address=format_address(*address))
+                log.warning(
+                    "peer has a new address",
+                    peer=peer,
+                    address=format_address(*address),
+                    if_it_is_a_clone="stop it, and start the member itself",
+                )
         elif peer in members:
             self._book.announce(peer, hello.address)
         for name, reported in hello.members:

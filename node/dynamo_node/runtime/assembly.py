@@ -66,7 +66,7 @@ from dynamo_node.observability.traffic import TrafficHistory
 from dynamo_node.observability.vitals.monitor import VitalsMonitor
 from dynamo_node.recovery.erasure import RecoveredStores
 from dynamo_node.recovery.reinstate import reinstate_registers
-from dynamo_node.runtime.directory import CannotStart, identify_place
+from dynamo_node.runtime.directory import CannotStart, identify_host_boot, identify_place
 from dynamo_node.runtime.engines import mark_suspect, open_store
 from dynamo_node.runtime.node import Node
 from dynamo_node.runtime.peering import keep_linked
@@ -244,7 +244,9 @@ async def _open_core(
         )
         core = NodeCore(config, identity, store, metrics, stored, this_boot.missing)
         place = identify_place(me.address, Path(me.data)) if me.data else ""
-        core.archive.identify_store(place, (*this_boot.history, this_boot.number))
+        core.archive.identify_store(
+            place, (*this_boot.history, this_boot.number), identify_host_boot()
+        )
         core.transactions.rules = catalog_rules
         return store, this_boot, core, roster
     except BaseException:

@@ -84,6 +84,21 @@ def identify_place(address: str, directory: Path) -> str:
     return sha256(repr((address, os.path.realpath(directory), inode)).encode()).hexdigest()[:16]
 
 
+def identify_host_boot() -> str:
+    """Return a digest that lasts until the machine or container restarts; empty if unknown.
+
+    A running copy with the original's address has another kernel, or another network namespace.
+    """
+    try:
+        parts = (
+            Path("/proc/sys/kernel/random/boot_id").read_text(),
+            os.readlink("/proc/self/ns/net"),
+        )
+    except OSError:
+        return ""
+    return sha256(repr(parts).encode()).hexdigest()[:16]
+
+
 def cluster_id(directory: Path, configured: str = LOCAL_ID) -> str:
     """Return the cluster id stored in `directory`, creating it on first use.
 

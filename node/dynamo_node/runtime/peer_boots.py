@@ -4,13 +4,15 @@ A node on a restored disk image would reuse dots. Its peers report a later boot 
 and it restarts as a new incarnation. The rules are in `dynamo.repair.recovery.rollback_detection`.
 """
 
+from collections.abc import Iterable
+
 from dynamo.repair.recovery.rollback_detection import (
     decode_known_boots,
     encode_known_boots,
     observe_boot,
 )
 from dynamo.storage.port import Engine
-from dynamo.wire.handshake import Hello
+from dynamo.wire.handshake import Hello, Start, fit_starts
 
 _META_NAME = "starts of peers"
 
@@ -30,6 +32,21 @@ class PeerBoots:
         ):
             return None
         return max(known.number, hello.boot + 1)
+
+    def is_new_disk(self, hello: Hello) -> bool:
+        """Return whether the peer's name was last seen with another incarnation."""
+        known = self._known.get(hello.name)
+        return known is not None and known.incarnation != hello.incarnation
+
+    def list_incarnations(self) -> list[str]:
+        """Return the present and former incarnations of all peers."""
+        return [each for at in self._known.values() for each in (at.incarnation, *at.former)]
+
+    def list_starts(self, peers: Iterable[str]) -> tuple[Start, ...]:
+        """Return the latest starts of as many of these peers as a handshake can list."""
+        known = self._known
+        names = (name for name in dict.fromkeys(peers) if name in known)
+        return fit_starts((name, known[name].incarnation, known[name].number) for name in names)
 
     def remember(self, hello: Hello) -> bool:
         """Record the boot with the next log group. Return False if it shows a rollback."""

@@ -163,8 +163,8 @@ class ArchiveWorker:
         await store.write_retention(suffix, ArchiveRetention(days, stopped_ms))
         is_over = now_ms() - stopped_ms > days * DAY_S * 1000
         keep_for = None if is_over else f"{days}d"
-        await expire_archive(self._database, self._history.name_location(suffix), keep_for)
-        if is_over:
+        location = self._history.name_location(suffix)
+        if await expire_archive(self._database, location, keep_for) and is_over:
             await store.write_retention(suffix, None)
 
 

@@ -15,14 +15,20 @@ from dynamo_client.backups.single_table import (
     Residency,
     TableArchive,
     TableBackup,
+    describe_owner,
     has_encrypting_node,
+    is_deletable,
     load_keyring,
 )
 from dynamo_ddb.auth.callers import Access, Caller
 from dynamo_ddb.auth.stream_readers import is_former_reader, list_readers
 from dynamo_ddb.backups.options import NO_LOCATION, BackupOptions
 from dynamo_ddb.clock import now_ms
-from dynamo_ddb.errors import AccessDeniedException, ContinuousBackupsUnavailableException
+from dynamo_ddb.errors import (
+    AccessDeniedException,
+    BackupInUseException,
+    ContinuousBackupsUnavailableException,
+)
 from dynamo_ddb.jobs.store import DAY_S, Job
 from dynamo_ddb.names import build_arn
 from dynamo_ddb.tables.catalog import Catalog
@@ -113,6 +119,7 @@ class BackupLibrary:
             "type": type,
             "table": description,
             "table_id": table.info.id,
+            "cluster": await describe_owner(self._database),
             "regions": await Residency(self._database).find_regions(table.name),
             "ttl_attribute": table.definition.ttl_attribute,
             "recovery_since_ms": max(recovery.since_ms, table.info.created_ms)
@@ -155,6 +162,16 @@ class BackupLibrary:
                 f"User: {cause}; use a key that could read it then, or one with read on `*`",
                 cause=cause,
             )
+
+    async def delete(self, backup: Backup) -> None:
+        """Raise BackupInUseException for the backup of another cluster, such as the original."""
+        stored = [each.stored for each in await self.list_backups() if each.stored]
+        if not await is_deletable(self._database, backup.id, stored):
+            raise BackupInUseException(
+                f"Backup was taken by another cluster, which may still need it: {backup.arn}. If "
+                f"that one is gone, run `dynamo backup delete LOCATION --backup {backup.id} --yes`"
+            )
+        await self.open_archive().delete(backup.id)
 
     async def prune(self) -> None:
         """Delete expired backups of deleted tables."""

@@ -5,9 +5,8 @@ from collections.abc import Callable, Coroutine
 from contextlib import AbstractAsyncContextManager, suppress
 from typing import Any
 
-from dynamo.protocol import PROTOCOL_12
 from dynamo_client import Database, Unavailable
-from dynamo_client.backups.single_table import Batches, Residency, can_close_tables
+from dynamo_client.backups.single_table import Batches, Residency, can_close_tables, has_protocol_12
 from dynamo_ddb.backups.archiving import RECHECK_S, ArchiveWorker, start_archiving
 from dynamo_ddb.backups.history import History
 from dynamo_ddb.backups.library import BackupLibrary
@@ -66,7 +65,7 @@ class Backups:
 
     async def are_gateways_upgraded(self) -> bool:
         """Until then one of release 0.3.0 may take over a job, and cannot clear `awaits_backup`."""
-        return await self._database.active_protocol() >= PROTOCOL_12
+        return await has_protocol_12(self._database)
 
     async def _run_upkeep(self) -> None:
         await asyncio.sleep(FIRST_UPKEEP_S)

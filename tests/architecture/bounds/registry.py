@@ -419,6 +419,13 @@ OPERATIONS: tuple[Bound, ...] = (
         "unit/dynamo/repair/test_former_owner.py::test_page_is_bounded_in_count_and_bytes",
     ),
     Bound(
+        "incarnations by which a cluster is told from a clone",
+        ("dynamo.repair.recovery.lineage:ANCESTORS_MAX",),
+        "the oldest are kept",
+        "",
+        "unit/dynamo/repair/test_boot_history.py::test_a_full_history_fits_in_the_handshake",
+    ),
+    Bound(
         "starts in a node's boot history",
         ("dynamo.repair.recovery.rollback_detection:BOOT_HISTORY_MAX",),
         "the oldest is evicted",

@@ -14,8 +14,9 @@ backups never include those of a series that follows it.
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
-from datetime import datetime
+from datetime import datetime, timedelta
 from hashlib import sha256
+from itertools import pairwise
 from types import MappingProxyType
 from typing import Any, NamedTuple
 
@@ -32,6 +33,11 @@ from dynamo_client.backups.repository.spans import Summary, read_summary
 from dynamo_client.backups.snapshots.manifest import SOURCE_CHARS
 
 FINGERPRINT_CHARS = 8
+REBUILD_GRACE = timedelta(days=7)
+"""How long a rebuilt cluster leaves its predecessor's backups alone. If it is really a clone with
+the same id and name, the original's next backup or restore point tells the two apart."""
+RESTART_GRACE = timedelta(days=1)
+"""The shortest `Hold`. It lasts for two intervals between backups, and REBUILD_GRACE at most."""
 _UNCLAIMED = "000000"
 """The suffix of the series that release 0.2.0 wrote."""
 
@@ -42,10 +48,23 @@ class Store(NamedTuple):
     place: str
     boots: tuple[int, ...]
     """Its latest starts, oldest first. A claim has only the last."""
+    up_since_ms: int = 0
+    """Stays the same through a rolling restart, but not in a copy."""
+    host_boot: str = ""
+    """Likewise through a restart of the node's process alone."""
 
     def has_started_as(self, boot: int) -> bool:
         """Return False if that start is not in this store's past, so another store made it."""
         return not KnownBoots("", boot).is_rolled_back("", self.boots[-1], self.boots[:-1])
+
+
+class Hold(NamedTuple):
+    """Backups that stay after all machines were down at once, which is how an image starts."""
+
+    after: int
+    through: int
+    """Backup numbers."""
+    until_ms: int
 
 
 class Origin(msgspec.Struct, frozen=True):
@@ -59,6 +78,9 @@ class Origin(msgspec.Struct, frozen=True):
     """When it began to follow. A later restore point of the other shows that this is a clone."""
     stores: dict[str, Store] = {}
     """By actor id. Releases up to 0.3.0 record none."""
+    holds: tuple[Hold, ...] = ()
+    shares: tuple[str, int] | None = None
+    """A series, and the number of its last backup before another copy of the stores took it."""
 
 
 class Identity(NamedTuple):
@@ -189,20 +211,63 @@ class Clusters:
         """Return the series of a running cluster's next backup, and the content of its claim."""
         own = self.find_running(identity)
         stores = {
-            actor: Store(each.place, each.boots[-1:]) for actor, each in identity.stores.items()
+            actor: each._replace(boots=each.boots[-1:]) for actor, each in identity.stores.items()
         }
         origin = Origin(identity.name, stores=stores)
         if own is not None and own.is_overtaken:
-            return self._name_series(identity), origin
+            shares = own.series[-1], parse_number(own.ids[-1])
+            return self._name_series(identity), Origin(origin.name, stores=stores, shares=shares)
         series = own.series[-1] if own else self._name_series(identity)
-        if own is not None and own.origin.follows:
-            return series, Origin(origin.name, own.origin.follows, own.origin.follows_ms, stores)
+        if own is not None:
+            holds = self._plan_holds(own, identity, taken)
+            origin = msgspec.structs.replace(
+                own.origin, name=origin.name, stores=stores, holds=holds
+            )
+        if origin.follows:
+            return series, origin
         if (source := self._find_source(identity, own)) is None:
             return series, origin
         newest = self.find_newest(source)
         # The clocks of the two clusters may differ.
         since_ms = max(round(taken.timestamp() * 1000), self._find_last_point_ms(source))
-        return series, Origin(origin.name, (self.series[newest], newest), since_ms, stores)
+        follows = self.series[newest], newest
+        return series, msgspec.structs.replace(origin, follows=follows, follows_ms=since_ms)
+
+    def list_contested(self, cluster: Cluster, now: datetime) -> set[str]:
+        """Return a cluster's backups that a copy of its stores needs too, or may yet."""
+        now_ms = now.timestamp() * 1000
+        holds = [each[:2] for each in cluster.origin.holds if now_ms < each.until_ms]
+        shared = (
+            each.origin.shares for each in self._stages if each.series[-1] not in cluster.series
+        )
+        holds += [(-1, last) for series, last in filter(None, shared) if series in cluster.series]
+        return {id for id in cluster.ids for after, to in holds if after < parse_number(id) <= to}
+
+    def may_be_live_elsewhere(self, own: Cluster, identity: Identity, now: datetime) -> bool:
+        """Return whether a cluster's log has a recent point from before all its machines booted."""
+        age_ms = now.timestamp() * 1000 - self._find_last_point_ms(own)
+        return self._has_restarted(own, identity) and timedelta(milliseconds=age_ms) < RESTART_GRACE
+
+    def _has_restarted(self, own: Cluster, identity: Identity) -> bool:
+        shared = self._pair_stores(self.find_newest(own), identity)
+        before = {mark for then, _ in shared for mark in (then.up_since_ms, then.host_boot) if mark}
+        return bool(shared) and not any(
+            then.boots[-1] == now.boots[-1] or before & {now.up_since_ms, now.host_boot}
+            for then, now in shared
+        )
+
+    def _plan_holds(self, own: Cluster, identity: Identity, taken: datetime) -> tuple[Hold, ...]:
+        """A hold skips the backups of the previous one, or frequent restarts would end pruning."""
+        earlier, taken_ms = own.origin.holds, round(taken.timestamp() * 1000)
+        holds = tuple(each for each in earlier if taken_ms < each.until_ms)
+        after = max((each.through for each in earlier), default=-1)
+        through = parse_number(self.find_newest(own))
+        if after >= through or not self._has_restarted(own, identity):
+            return holds
+        times = map(parse_time, filter(self._catalog.is_finished, own.ids))
+        interval = max((second - first for first, second in pairwise(times)), default=REBUILD_GRACE)
+        grace = min(max(2 * interval, RESTART_GRACE), REBUILD_GRACE)
+        return (*holds, Hold(after, through, taken_ms + round(grace.total_seconds() * 1000)))
 
     def _name_series(self, identity: Identity) -> str:
         """The name depends on the stores' starts only if a copy in the same place has taken it."""
@@ -322,7 +387,9 @@ def identify(status: Mapping[str, Any]) -> Identity:
     name = max((node.cluster_name or "" for node in nodes), default="")
     restored_from = max((node.restored_from or "" for node in nodes), default="")
     actors = frozenset(node.actor for node in nodes if node.actor)
-    stores = {node.actor: Store(node.store.place, node.store.boots) for node in nodes if node.store}
+    stores = {
+        node.actor: Store(*msgspec.structs.astuple(node.store)) for node in nodes if node.store
+    }
     return Identity(status["cluster"], actors, name, restored_from, stores)
 
 

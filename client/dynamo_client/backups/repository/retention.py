@@ -17,7 +17,7 @@ from dynamo.inputs.errors import warn
 from dynamo.model.restores import RESTORING_FLAG
 from dynamo.util.durations import duration_ms
 from dynamo_client.backups.repository.catalog import Catalog
-from dynamo_client.backups.repository.clusters import Cluster, Clusters
+from dynamo_client.backups.repository.clusters import REBUILD_GRACE, Cluster, Clusters
 from dynamo_client.backups.repository.deletion import (
     NotAllDeleted,
     delete_backups,
@@ -31,9 +31,6 @@ from dynamo_client.backups.repository.locations import Location
 from dynamo_client.backups.repository.spans import DamagedLog, read_summary
 from dynamo_client.backups.repository.verification import check_files
 
-REBUILD_GRACE = timedelta(days=7)
-"""How long a rebuilt cluster leaves its predecessor's backups alone. If it is really a clone with
-the same id and name, the original's next backup or restore point tells the two apart."""
 OPEN_SPAN_GRACE = timedelta(hours=1)
 """How long after its last point the newest span is taken to have an archiver."""
 
@@ -127,6 +124,9 @@ def prune(
     for table, last in _find_kept_copies(catalog.intact(cluster.ids), now).items():
         remedy = "restore it with --table, or give it up with `dynamo backup delete`"
         warn(catalog.location.name, f"{last.id} stays as the last backup of {table}; {remedy}")
+    if held := Clusters(catalog).list_contested(cluster, now):
+        cause = "from before all machines were down, and an image of them may need them"
+        warn(catalog.location.name, f"the backups up to {max(held)} stay: they are {cause}")
     if not dry_run:
         delete_backups(catalog, expired, delete_versions=retention.delete_versions)
         purge_hidden(catalog.location, {id: hidden[id] for id in purged})
@@ -182,11 +182,11 @@ def find_expired(
 def list_inherited(
     catalog: Catalog, clusters: Clusters, cluster: Cluster, now: datetime
 ) -> set[str]:
-    """Return the backups from before a recent rebuild, which may yet prove to be a clone."""
+    """Return the backups from before a recent rebuild or restart, which may prove to be a clone."""
     ids = {id for id in cluster.ids if clusters.series[id] != cluster.series[-1]}
     times = [backup.taken for backup in catalog.intact([*ids])]
     since = max([datetime.fromtimestamp(cluster.origin.follows_ms / 1000, UTC), *times])
-    return ids if now - since < REBUILD_GRACE else set()
+    return clusters.list_contested(cluster, now) | (ids if now - since < REBUILD_GRACE else set())
 
 
 def _list_needed_spans(

@@ -6,6 +6,7 @@ This is all that the DynamoDB gateway uses of the backup code.
 from dynamo.encryption.errors import KeyUnavailable
 from dynamo.encryption.key_file import load_keyring
 from dynamo.model.system_tables import GATEWAY_JOBS
+from dynamo.protocol import PROTOCOL_12
 from dynamo_client.backups.continuous.archiver import Archiver
 from dynamo_client.backups.continuous.stopping import stop_continuous
 from dynamo_client.backups.keys import has_encrypting_node
@@ -20,7 +21,9 @@ from dynamo_client.backups.single_table.archive import FOLDER, TableArchive, Tab
 from dynamo_client.backups.single_table.exact_time import find_complete_ms
 from dynamo_client.backups.single_table.expiry import expire_archive
 from dynamo_client.backups.single_table.history import list_periods, read_past_table
+from dynamo_client.backups.single_table.ownership import describe_owner, is_deletable
 from dynamo_client.backups.single_table.reader import read_table
+from dynamo_client.database import Database
 
 __all__ = [
     "FOLDER",
@@ -36,11 +39,14 @@ __all__ = [
     "TableBackup",
     "can_close_tables",
     "create_s3_client",
+    "describe_owner",
     "discard_table",
     "expire_archive",
     "fill_table",
     "find_complete_ms",
     "has_encrypting_node",
+    "has_protocol_12",
+    "is_deletable",
     "list_periods",
     "load_keyring",
     "read_past_table",
@@ -48,6 +54,11 @@ __all__ = [
     "stop_continuous",
     "write_items",
 ]
+
+
+async def has_protocol_12(db: Database) -> bool:
+    """Return whether the upgrade from release 0.3.0 has been finalized. Raises DynamoError."""
+    return await db.active_protocol() >= PROTOCOL_12
 
 
 def create_s3_client() -> object:

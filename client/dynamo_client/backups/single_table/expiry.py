@@ -12,23 +12,28 @@ from dynamo_client.backups.repository.retention import Retention, list_inherited
 from dynamo_client.database import Database
 
 
-async def expire_archive(db: Database, location: str, keep_for: str | None) -> None:
+async def expire_archive(db: Database, location: str, keep_for: str | None) -> bool:
     """Prune this cluster's backups by age; without `keep_for`, delete even the newest.
 
     The last copy of a table that was lost with its region stays, and so does the archive of a
-    cluster that this one has only just succeeded. Raises DynamoError.
+    cluster that this one has only just succeeded. Return False if it must be called again later
+    for that reason. Raises DynamoError.
     """
     identity, now = identify(await db.status()), datetime.fromtimestamp(db.time_ms() / 1000, UTC)
 
-    def expire() -> None:
+    def expire() -> bool:
         catalog = Catalog(open_location(location))
         clusters = Clusters(catalog)
         if (own := clusters.find_running(identity)) is None:
-            return
+            return True
+        if clusters.may_be_live_elsewhere(own, identity, now):
+            return False
+        inherited = list_inherited(catalog, clusters, own, now)
         if keep_for is not None or find_last_copies(catalog.intact(own.ids)):
             prune(catalog, Retention(1, keep_for), own, now=now)
         else:
-            ids = {*own.ids} - list_inherited(catalog, clusters, own, now)
+            ids = {*own.ids} - inherited
             delete_backups(catalog, sorted(ids, reverse=True), delete_versions=False)
+        return not inherited
 
-    await asyncio.to_thread(expire)
+    return await asyncio.to_thread(expire)

@@ -94,6 +94,7 @@ class OnDemandBackups:
         if not (found or self.problems) and location.rpartition("/")[2] == FOLDER:
             archive = TableArchive(location, keyring)
             found, self.problems = archive.survey()
+        self.archive = archive
         for stored in found:
             try:
                 table = stored.description["table"]
@@ -132,6 +133,15 @@ class OnDemandBackups:
         return backup
 
 
+def parse_on_demand_id(backup: str | None, cluster: str | None) -> str | None:
+    """Return the id if `--backup` names an on-demand backup. Raises InvalidRequest."""
+    if (named := _ID_OR_ARN.fullmatch(backup or "")) is None:
+        return None
+    if cluster is not None:
+        raise InvalidRequest("an on-demand backup is selected by its id alone; omit --cluster")
+    return named[1]
+
+
 def choose_on_demand(
     location: str,
     backup: str | None,
@@ -146,11 +156,8 @@ def choose_on_demand(
     if is_snapshot(location):
         return None
     if backup is not None:
-        if (named := _ID_OR_ARN.fullmatch(backup)) is None:
-            return None
-        if cluster is not None:
-            raise InvalidRequest("an on-demand backup belongs to no cluster; omit --cluster")
-        return OnDemandBackups(location, keyring).select(named[1], table)
+        id = parse_on_demand_id(backup, cluster)
+        return None if id is None else OnDemandBackups(location, keyring).select(id, table)
     try:
         found = OnDemandBackups(location, keyring)
     except LocationError:  # The cluster's backups do not depend on that folder.

@@ -52,7 +52,7 @@ from dynamo_client.cli.commands.snapshot import (
     describe_lacking,
     describe_regions,
 )
-from dynamo_client.cli.on_demand_backups import add_on_demand, verify_on_demand
+from dynamo_client.cli.on_demand_backups import add_on_demand, delete_on_demand, verify_on_demand
 from dynamo_client.cli.output import DONE, NOT_APPLIED, WRONG_USAGE, format_columns
 from dynamo_client.cli.result import CommandResult
 from dynamo_client.cli.runner import exit_on_error, finish, progress_reporter, run, show
@@ -232,7 +232,8 @@ def list_(
 ) -> None:
     """List the backups, each table's latest restorable time, and the periods. Needs no cluster.
 
-    Exits with 1 on known damage.
+    Exits with 1 on known damage. A directory that does not exist is reported, but fails only with
+    --max-age, so that a script can list before its first backup.
     """
     with exit_on_error(context):
         limit_s = None if max_age is None else _parse_seconds("--max-age", max_age)
@@ -356,8 +357,11 @@ def delete(
     yes: Annotated[bool, typer.Option("--yes", help="Delete them; else only name them.")] = False,
     delete_versions: DeleteVersions = False,
 ) -> None:
-    """Delete a damaged backup, or all backups of a retired cluster. Needs no cluster."""
+    """Delete a damaged or on-demand backup, or all of a retired cluster. Needs no cluster."""
     with exit_on_error(context):
+        options = {"yes": yes, "delete_versions": delete_versions}
+        if result := delete_on_demand(location, backup, cluster, **options):
+            finish(context, result)
         catalog = Catalog(open_location(location))
         clusters = Clusters(catalog)
         chosen = None if cluster is None else clusters.choose(cluster)

@@ -59,7 +59,7 @@ async def delete_backup(context: Context, request: Members) -> Members:
         if backup.id in (job.id, job.task.get("backup")):
             state = "created" if job.id == backup.id else f"restored to {job.table}"
             raise BackupInUseException(f"Backup is being {state}: {backup.arn}")
-    await context.backups.library.open_archive().delete(backup.id)
+    await context.backups.library.delete(backup)
     description = _describe(backup)
     description["BackupDetails"]["BackupStatus"] = "DELETED"
     return {"BackupDescription": description}

@@ -6,9 +6,17 @@ import pytest
 
 from dynamo.errors import CorruptData, ProtocolViolation
 from dynamo.repair.recovery.boot import BOOT_HISTORY, IDENTITY, DiskState, boot, read_boot_history
+from dynamo.repair.recovery.lineage import ANCESTORS_MAX, merge_ancestors
 from dynamo.repair.recovery.rollback_detection import BOOT_HISTORY_MAX
 from dynamo.storage.memory.engine import MemoryEngine
-from dynamo.wire.handshake import TEXT_MAX, Hello, HelloDecoder, encode_hello, fit_members
+from dynamo.wire.handshake import (
+    TEXT_MAX,
+    Hello,
+    HelloDecoder,
+    encode_hello,
+    fit_members,
+    fit_starts,
+)
 from dynamo_node.runtime.peer_boots import PeerBoots
 
 CLOCK_MS = count(1_700_000_000_000)
@@ -80,6 +88,10 @@ def test_a_full_history_fits_in_the_handshake() -> None:
     text = "x" * TEXT_MAX
     members = fit_members((f"n{number}", ("node.example", 7400)) for number in range(1000))
     largest = hello._replace(name=text, expects=text, address=(text, 7400), members=members)
+    starts = fit_starts((f"n{number}", hello.incarnation, hello.boot) for number in range(1000))
+    ancestors = merge_ancestors(f"{number:09}" for number in range(1000))
+    largest = largest._replace(ancestors=ancestors, witnessed=starts)
+    assert len(ancestors) == ANCESTORS_MAX
     assert HelloDecoder().feed(encode_hello(largest)) == largest
 
 

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 from ddb_backups import EVERY_TYPE, back_up, draw_name, read_items, restore
-from ddb_clients import Client, build_index, create_client, create_table, wire
+from ddb_clients import Client, build_index, create_client, create_table, refused, wire
 from typer.testing import CliRunner
 
 from dynamo_client import sync, sync_backups
@@ -165,3 +165,22 @@ def test_a_restored_table_stays_in_its_region(patient_nodes: None) -> None:
                     map_regions=renames,
                 )
                 assert [*db.transactions.describe_regions(f"in-{region}").regions] == [region]
+
+
+def test_only_a_command_deletes_the_backup_of_another_cluster(
+    ddb: Client, options: BackupOptions, dynamo: Any
+) -> None:
+    arn = back_up(ddb, create_table(ddb))
+    with (
+        ThreadedCluster(1) as clone,
+        ThreadedGateway(clone.seeds, backups=options, timeout_ms=20_000) as gateway,
+        closing(create_client(gateway.endpoint)) as other,
+        refused("BackupInUseException", "dynamo backup delete"),
+    ):
+        other.delete_backup(BackupArn=arn)
+    command = "backup", "delete", options.location, "--backup", arn
+    assert dynamo(*command).exit_code == 2
+    ddb.describe_backup(BackupArn=arn)
+    assert dynamo(*command, "--yes").exit_code == 0
+    with refused("BackupNotFoundException"):
+        ddb.describe_backup(BackupArn=arn)

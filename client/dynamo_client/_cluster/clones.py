@@ -1,0 +1,53 @@
+"""Keep a client on one cluster when a clone with the same id answers too (decision 198).
+
+Invariant: a node is refused only while the client is linked to one that contradicts it. Without
+links, a clone cannot be told from the cluster's own rebuild, which clients must follow (194).
+"""
+
+import logging
+from collections.abc import Sequence
+
+from dynamo.repair.recovery import lineage
+from dynamo.wire import Hello
+
+log = logging.getLogger("dynamo_client")
+
+
+class CloneGuard:
+    """The last handshake of each node that one client has accepted."""
+
+    def __init__(self) -> None:
+        self._accepted: dict[str, Hello] = {}
+        self._warned = ""
+
+    def admit(self, node: Hello, address: str, linked: Sequence[Hello]) -> str:
+        """Record a node's handshake, or return why it must be refused."""
+        witnesses = [each for each in linked if each.ancestors]
+        is_foreign = self._is_founded_separately(node)
+        for other in witnesses:
+            is_copy = lineage.knows_other_start(node, other)
+            if is_foreign or is_copy or lineage.knows_other_start(other, node):
+                problem = f"{node.name} at {address} has the cluster id of {other.name}"
+                reason = f"{problem}, but another history; {lineage.REMEDY}"
+                if self._warned != node.incarnation:
+                    self._warned = node.incarnation
+                    log.warning("not connecting: %s", reason)
+                return reason
+        if is_foreign:
+            self._accepted.clear()
+            problem = f"following {node.name} at {address}, whose cluster was founded again"
+            log.warning("%s; if it is a clone, %s", problem, lineage.REMEDY)
+        self._accepted[node.name] = node
+        return ""
+
+    def forget(self, node: str) -> None:
+        """Drop a node that has left the ring."""
+        self._accepted.pop(node, None)
+
+    def _is_founded_separately(self, node: Hello) -> bool:
+        known = self._accepted.values()
+        ancestors = {each for hello in known for each in hello.ancestors}
+        return lineage.are_unrelated(ancestors, node.ancestors) and any(
+            lineage.knows_other_disk(node, each) or lineage.knows_other_disk(each, node)
+            for each in known
+        )

@@ -1,0 +1,64 @@
+"""Tell from two handshakes that their nodes have one cluster id but not one history (decision 198).
+
+A cluster that was founded separately has other *ancestors*: the oldest incarnations that its nodes
+have heard of. One that was started on copied directories has the same, but its nodes have
+*witnessed* starts of each other that the original's nodes never made.
+
+Nodes of release 0.3.0 send neither, and so contradict nothing.
+"""
+
+from collections.abc import Collection, Iterable
+from typing import Protocol
+
+from dynamo.repair.recovery.rollback_detection import KnownBoots
+
+ANCESTORS_MAX = 8
+"""Incarnations by which a cluster is known. Each takes 10 bytes of a handshake."""
+REMEDY = "check the addresses, and give a clone its own cluster.id"
+
+
+class Handshake(Protocol):
+    """What a node says of itself and of other members; see `dynamo.wire.handshake.Hello`."""
+
+    @property
+    def name(self) -> str: ...
+
+    @property
+    def incarnation(self) -> str: ...
+
+    @property
+    def boot(self) -> int: ...
+
+    @property
+    def boot_history(self) -> tuple[int, ...]: ...
+
+    @property
+    def witnessed(self) -> tuple[tuple[str, str, int], ...]: ...
+
+
+def merge_ancestors(*groups: Iterable[str]) -> tuple[str, ...]:
+    """Return the oldest of these incarnations."""
+    return tuple(sorted({each for group in groups for each in group if each})[:ANCESTORS_MAX])
+
+
+def are_unrelated(ours: Collection[str], theirs: Collection[str]) -> bool:
+    """Return whether both sides have ancestors, but share none.
+
+    That is no proof by itself: it also holds for founders that have yet to meet.
+    """
+    return bool(ours and theirs) and set(ours).isdisjoint(theirs)
+
+
+def knows_other_disk(witness: Handshake, node: Handshake) -> bool:
+    """Return whether `witness` is, or last met, another incarnation under the node's name."""
+    known = [(witness.name, witness.incarnation, witness.boot), *witness.witnessed]
+    return any(name == node.name and disk != node.incarnation for name, disk, _ in known)
+
+
+def knows_other_start(witness: Handshake, node: Handshake) -> bool:
+    """Return whether `witness` met a start of the node's store that is not in the node's past."""
+    return any(
+        KnownBoots(disk, boot).is_rolled_back(disk, node.boot, node.boot_history)
+        for name, disk, boot in witness.witnessed
+        if (name, disk) == (node.name, node.incarnation)
+    )
