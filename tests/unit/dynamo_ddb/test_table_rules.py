@@ -34,10 +34,9 @@ from dynamo.dynamodb.definition import (
 )
 from dynamo.model.system_tables import is_transactional
 from dynamo.process.threaded import BackgroundContext
-from dynamo.protocol import PROTOCOL_11
 from dynamo.transactions.service import requests
 from dynamo.transactions.upkeep.lifecycle import TableLifecycle
-from dynamo_client import RAW, Database, Field, Index, InvalidRequest, TableSpec, sync
+from dynamo_client import RAW, Field, Index, InvalidRequest, TableSpec, sync
 from dynamo_client.backups.single_table import TableArchive
 from dynamo_client.cli import app
 from dynamo_ddb.backups import workers
@@ -457,14 +456,14 @@ def test_a_deletion_that_a_released_gateway_began_is_finished(site: Site) -> Non
 def test_a_released_gateway_can_finish_a_deletion_until_the_upgrade_is_finalized(
     site: Site, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async def read_protocol(_: object) -> int:
-        return PROTOCOL_11
+    async def deny(_: object) -> bool:
+        return False
 
     async def skip(*_: object) -> None:
         """Release 0.3.0 drops the table without this step."""
 
     name = site.create(RECOVERED)
-    monkeypatch.setattr(Database, "active_protocol", read_protocol)
+    monkeypatch.setattr("dynamo_ddb.backups.service.has_protocol_12", deny)
     monkeypatch.setattr(workers, "allow_drop", skip)
     site.ddb.delete_table(TableName=name)
     poll(lambda: name not in site.db.transactions.list_tables())
