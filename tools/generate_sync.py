@@ -1,7 +1,8 @@
 """Generate the blocking client's forwarding methods: `python tools/generate_sync.py`.
 
 In each target, the code after MARKER is replaced with a wrapper for every public method of the
-asyncio class that is not written by hand above the marker. Imports are maintained by hand.
+asyncio class that is not written by hand above the marker. Other imports than LATE_IMPORTS are
+maintained by hand.
 """
 
 import ast
@@ -68,6 +69,13 @@ ITERATORS = (
     "Records",
     "Lock",
 )
+LATE_IMPORTS = {
+    **dict.fromkeys(("Entries", "Changes", "StrongEntries", "StrongChanges"), "iterators"),
+    **dict.fromkeys(("Counter", "Set", "Map"), "documents"),
+    "Group": "group",
+    "Lock": "locks",
+}
+"""The classes that a table's methods import from `sync` when called, with their modules."""
 TASKLESS = {"get", "put", "delete", "touch", "compare_and_set"}
 """Methods of tables that need no asyncio task, and so can run in the calling thread."""
 CALLBACK_TYPES = ("Callable[", "Condition", "Update")
@@ -141,6 +149,9 @@ def _render_wrapper(function: Function, target: Target) -> str:
     elif class_name in CRDTS or class_name in SYNC_NAMES:
         returns = SYNC_NAMES.get(class_name, returns)
         call = f"{SYNC_NAMES.get(class_name, class_name)}(self._connector, lambda: {call})"
+    if target.delegate == "self._table" and class_name in LATE_IMPORTS:
+        names = f"{class_name}, unwrap_leases" if class_name == "Group" else class_name
+        preamble = f"from dynamo_client.sync.{LATE_IMPORTS[class_name]} import {names}\n\n"
     for parameter in (*function.args.args, *function.args.kwonlyargs):
         if parameter.arg in WRAPPED_PARAMETERS:
             parameter.annotation = ast.Name(WRAPPED_PARAMETERS[parameter.arg][0])

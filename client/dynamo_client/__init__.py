@@ -60,13 +60,6 @@ from dynamo_client.errors import (
     Siblings,
 )
 from dynamo_client.item import Entry, Item
-from dynamo_client.locks import LeaseLost, Lock, LockHeld
-from dynamo_client.session import Session
-from dynamo_client.streams.changes import Change, Changes
-from dynamo_client.streams.entries import Entries
-from dynamo_client.streams.group import Group
-from dynamo_client.streams.strong_changes import StrongChange
-from dynamo_client.streams.strong_entries import StrongEntry
 from dynamo_client.strong import Conflict, StrongItem, StrongTable, StrongWrite
 from dynamo_client.table import Table
 
@@ -83,7 +76,14 @@ if TYPE_CHECKING:
     )
     from dynamo.transactions.values import KEEP, LogPage, LogRecord, Record, Written
     from dynamo_client.lazy.client import Client
+    from dynamo_client.locks import LeaseLost, Lock, LockHeld
     from dynamo_client.security import Security
+    from dynamo_client.session import Session
+    from dynamo_client.streams.changes import Change, Changes
+    from dynamo_client.streams.entries import Entries
+    from dynamo_client.streams.group import Group
+    from dynamo_client.streams.strong_changes import StrongChange
+    from dynamo_client.streams.strong_entries import StrongEntry
     from dynamo_client.transactions.changes import TransactionalChange
     from dynamo_client.transactions.manager import Transactions
     from dynamo_client.transactions.optimistic import Action, Transaction
@@ -98,11 +98,18 @@ export_lazily(
         ),
         "dynamo.transactions.values": "KEEP LogPage LogRecord Record Written",
         "dynamo_client.lazy.client": "Client",
+        "dynamo_client.locks": "LeaseLost Lock LockHeld",
         "dynamo_client.security": "Security",
+        "dynamo_client.session": "Session",
+        "dynamo_client.streams.changes": "Change Changes",
+        "dynamo_client.streams.entries": "Entries",
+        "dynamo_client.streams.group": "Group",
+        "dynamo_client.streams.strong_changes": "StrongChange",
+        "dynamo_client.streams.strong_entries": "StrongEntry",
+        "dynamo_client.transactions.changes": "TransactionalChange",
         "dynamo_client.transactions.manager": "Transactions",
         "dynamo_client.transactions.optimistic": "Action Transaction",
         "dynamo_client.transactions.table": "Records TransactionalTable",
-        "dynamo_client.transactions.changes": "TransactionalChange",
         "dynamo_client.typed_values": "typed",
     },
 )

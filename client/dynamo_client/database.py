@@ -63,7 +63,6 @@ from dynamo_client._runtime.forks import ForkGuard
 from dynamo_client.codecs import CODECS, MSGPACK, Codec
 from dynamo_client.errors import FORKED, OTHER_LOOP, Closed
 from dynamo_client.merging import Merge, check_merge
-from dynamo_client.session import Session
 from dynamo_client.strong import StrongTable, strong_outcome
 from dynamo_client.table import InternalTable, Table
 
@@ -71,6 +70,7 @@ if TYPE_CHECKING:
     from dynamo.config import NodeConfig
     from dynamo.operations.load.summary import LoadReport
     from dynamo_client.security import Security
+    from dynamo_client.session import Session
     from dynamo_client.transactions.manager import Transactions
     from dynamo_client.transactions.optimistic import Transaction
 
@@ -324,13 +324,15 @@ class Database:
         """Return whether the table must be opened with `strong`. Raises UnknownTable."""
         return self._find_table(name).is_strong
 
-    def session(self, token: bytes = b"") -> Session:
+    def session(self, token: bytes = b"") -> "Session":
         """Start a session with read-your-writes and monotonic reads at any R.
 
         `token` resumes an earlier session. Raises InvalidRequest if it is malformed.
         """
         self._require_router()
         assert self._operations is not None, "the database is open"
+        from dynamo_client.session import Session
+
         return Session(self._operations, self._table, token)
 
     def token(self) -> bytes:

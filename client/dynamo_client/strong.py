@@ -11,7 +11,7 @@ import inspect
 from collections.abc import Awaitable, Callable, Iterable
 from datetime import datetime
 from functools import partial
-from typing import Any, Generic, NamedTuple, Never, TypeAlias, Unpack, overload
+from typing import TYPE_CHECKING, Any, Generic, NamedTuple, Never, TypeAlias, Unpack, overload
 
 from dynamo.codecs.codec import MaybeV, MaybeW, V, W
 from dynamo.errors import Code, DynamoError, Failure, InvalidRequest
@@ -48,13 +48,15 @@ from dynamo_client._requests.ttl import KEEP, Ttl, parse_reported_ms, parse_ttl_
 from dynamo_client.codecs import Codec, decode_value, decode_values, encode_value
 from dynamo_client.errors import NotFound
 from dynamo_client.item import report_expiry
-from dynamo_client.locks import Lock
-from dynamo_client.streams.group import Group, Leases
-from dynamo_client.streams.group import Options as GroupOptions
-from dynamo_client.streams.strong_changes import StrongChange, StrongChanges, open_strong_stream
-from dynamo_client.streams.strong_entries import StrongEntries
 from dynamo_client.table import Condition, Key, as_key_pairs, check_watch_cursor
 from dynamo_client.unsupported import STRONG, explain_missing_calls, refuse_options
+
+if TYPE_CHECKING:
+    from dynamo_client.locks import Lock
+    from dynamo_client.streams.group import Group, Leases
+    from dynamo_client.streams.group import Options as GroupOptions
+    from dynamo_client.streams.strong_changes import StrongChange, StrongChanges
+    from dynamo_client.streams.strong_entries import StrongEntries
 
 ANY_VERSION, NO_VALUE, NEVER = -1, 0, -2
 """Special expected versions (dynamo.messages.strong.StrongPut)."""
@@ -443,7 +445,7 @@ class StrongTable(Generic[V, MaybeV]):
         after: bytes | None = None,
         timeout_ms: float | None = None,
         **unsupported: Never,
-    ) -> StrongEntries[V]:
+    ) -> "StrongEntries[V]":
         """Like `Table.query`; each item is read linearizably and has a `version`."""
         if unsupported:
             refuse_options(self.name, STRONG, unsupported)
@@ -459,7 +461,7 @@ class StrongTable(Generic[V, MaybeV]):
         after: bytes | None = None,
         timeout_ms: float | None = None,
         **unsupported: Never,
-    ) -> StrongEntries[V]:
+    ) -> "StrongEntries[V]":
         """Iterate over all items, grouped by partition key. Arguments are as for `query`."""
         if unsupported:
             refuse_options(self.name, STRONG, unsupported)
@@ -472,12 +474,14 @@ class StrongTable(Generic[V, MaybeV]):
         existing: bool = False,
         timeout_ms: float | None = None,
         patience_ms: float = 30_000,
-    ) -> StrongChanges[V]:
+    ) -> "StrongChanges[V]":
         """Like `Table.watch`, but delivers every version and deletion of an item, in order."""
         check_watch_cursor(cursor, existing)
         operations, handle = self._operations, TableHandle(self._id, self.codec)
         key_scan = operations.build_scan(handle, RangeSelection()) if existing else None
         decode = partial(decode_values, self.codec)
+        from dynamo_client.streams.strong_changes import StrongChanges, open_strong_stream
+
         stream = open_strong_stream(
             operations,
             handle,
@@ -490,9 +494,11 @@ class StrongTable(Generic[V, MaybeV]):
         return StrongChanges(stream, decode)
 
     def group(
-        self, name: str, leases: Leases, **options: Unpack[GroupOptions]
-    ) -> Group[StrongChange[V]]:
+        self, name: str, leases: "Leases", **options: "Unpack[GroupOptions]"
+    ) -> "Group[StrongChange[V]]":
         """Return a member of a consumer group, like `Table.group`."""
+        from dynamo_client.streams.group import Group
+
         return Group(self.name, name, leases, self.watch, **options)
 
     def lock(
@@ -503,12 +509,14 @@ class StrongTable(Generic[V, MaybeV]):
         wait_ms: float = 60_000,
         holder: V | None = None,
         sort_key: Key = b"",
-    ) -> Lock:
+    ) -> "Lock":
         """Return a context manager that holds an item as a lock, and renews its lease.
 
         If the holder crashes, the lock is free after `ttl`. Entering waits up to `wait_ms`; 0 tries
         once. `holder` is the item's value, by default `HOST:PID`. The lock is not reentrant.
         """
+        from dynamo_client.locks import Lock
+
         return Lock(self, key, sort_key, ttl, wait_ms, holder)
 
     def with_codec(self, codec: Codec[W, MaybeW]) -> "StrongTable[W, MaybeW]":
@@ -517,7 +525,7 @@ class StrongTable(Generic[V, MaybeV]):
 
     def _entries(
         self, selection: RangeSelection, limit: int | None, timeout_ms: float | None
-    ) -> StrongEntries[V]:
+    ) -> "StrongEntries[V]":
         operations = self._operations
         timeout_ms = self._timeout_ms if timeout_ms is None else timeout_ms
 
@@ -530,6 +538,8 @@ class StrongTable(Generic[V, MaybeV]):
 
         key_scan = operations.build_scan(TableHandle(self._id, self.codec), selection)
         decode = partial(decode_values, self.codec)
+        from dynamo_client.streams.strong_entries import StrongEntries
+
         return StrongEntries(read, decode, key_scan, limit, operations.is_wide(key_scan))
 
     async def _read_by_item_key(self, key: ItemKey, deadline_ms: float) -> tuple[bytes | None, int]:

@@ -5,7 +5,7 @@ import inspect
 from collections.abc import Awaitable, Callable, Coroutine, Iterable
 from datetime import datetime
 from functools import partial
-from typing import Any, Generic, Never, TypeAlias, Unpack
+from typing import TYPE_CHECKING, Any, Generic, Never, TypeAlias, Unpack
 
 from typing_extensions import TypeVar
 
@@ -23,29 +23,23 @@ from dynamo.util.tuples import new_tuple
 from dynamo_client._cluster.connections import JITTER
 from dynamo_client._requests.arguments import as_list
 from dynamo_client._requests.batch.write import Write, WriteTuple
-from dynamo_client._requests.document import Document, Options
 from dynamo_client._requests.expiry import build_unread_error
 from dynamo_client._requests.item_operations import ItemOperations, SessionArgument
 from dynamo_client._requests.operations import REMOVED, RangeSelection, TableHandle, TimeLimit
 from dynamo_client._requests.ttl import KEEP, ExpiresAt, Ttl
 from dynamo_client.codecs import RAW, Codec, decode_values
-from dynamo_client.documents import (
-    READ_ONLY,
-    Counter,
-    Map,
-    Set,
-    as_plain,
-    plain_item,
-    plain_value,
-)
 from dynamo_client.errors import OutcomeUnknown
 from dynamo_client.item import Item
 from dynamo_client.merging import Merge, MergingDecoder, merge_siblings, read_merged
-from dynamo_client.streams.changes import Change, Changes, MergedChanges, open_stream
-from dynamo_client.streams.entries import Entries, MergedEntries
-from dynamo_client.streams.group import Group, Leases
-from dynamo_client.streams.group import Options as GroupOptions
 from dynamo_client.unsupported import EVENTUAL, explain_missing_calls, refuse_options
+
+if TYPE_CHECKING:
+    from dynamo_client._requests.document import Document, Options
+    from dynamo_client.documents import Counter, Map, Set
+    from dynamo_client.streams.changes import Change, Changes
+    from dynamo_client.streams.entries import Entries
+    from dynamo_client.streams.group import Group, Leases
+    from dynamo_client.streams.group import Options as GroupOptions
 
 Key = str | bytes
 """A str key is encoded as UTF-8."""
@@ -87,9 +81,14 @@ class Table(Generic[V, Current]):
         self._has_ttl, self._merge = has_ttl, merge
         self.name, self.codec, self._documents = name, codec, documents
         self._operations = operations
-        self._handle = TableHandle(id, READ_ONLY if documents else codec, strict)
+        self._handle = TableHandle(id, codec, strict)
         self._default_time_limit = TimeLimit(timeout_ms)
-        self._decode = partial(plain_value if documents else decode_values, codec)
+        self._decode: Callable[..., Any] = partial(decode_values, codec)
+        if documents:
+            from dynamo_client.documents import READ_ONLY, plain_value
+
+            self._handle = TableHandle(id, READ_ONLY, strict)
+            self._decode = partial(plain_value, codec)
 
     def get(
         self,
@@ -120,7 +119,11 @@ class Table(Generic[V, Current]):
         found = operations.get(handle, key, sort_key, r, self._time_limit(timeout_ms))
         if self._merge is not None:
             return read_merged(found, self._merge)
-        return as_plain(found, self.codec) if self._documents else found
+        if not self._documents:
+            return found
+        from dynamo_client.documents import as_plain
+
+        return as_plain(found, self.codec)
 
     async def put(
         self,
@@ -290,7 +293,7 @@ class Table(Generic[V, Current]):
         r: int | None = None,
         timeout_ms: float | None = None,
         **unsupported: Never,
-    ) -> Entries[V]:
+    ) -> "Entries[V]":
         """Iterate over one partition key's items in sort key order.
 
         Selects up to `limit` items with start <= sort key < stop that begin with `prefix`. `ge` is
@@ -313,7 +316,7 @@ class Table(Generic[V, Current]):
         r: int | None = None,
         timeout_ms: float | None = None,
         **unsupported: Never,
-    ) -> Entries[V]:
+    ) -> "Entries[V]":
         """Iterate over all items, grouped by partition key. Arguments are as for `query`.
 
         A scan is not a snapshot: each item is read at some time during the scan.
@@ -329,7 +332,7 @@ class Table(Generic[V, Current]):
         existing: bool = False,
         timeout_ms: float | None = None,
         patience_ms: float = 30_000,
-    ) -> Changes[V]:
+    ) -> "Changes[V]":
         """Iterate over changes, starting now or after the `cursor` of an earlier watch.
 
         Every acknowledged write, or one that supersedes it, is delivered at least once, and an
@@ -343,22 +346,28 @@ class Table(Generic[V, Current]):
         operations, handle = self._operations, self._handle
         time_limit = self._time_limit(timeout_ms)
         key_scan = operations.build_scan(handle, RangeSelection()) if existing else None
+        from dynamo_client.streams.changes import Changes, MergedChanges, open_stream
+
         stream = open_stream(operations, handle, time_limit, cursor, key_scan, patience_ms)
         if self._merge is not None:
             return MergedChanges(stream, MergingDecoder(self._decode, self._merge))
         return Changes(stream, self._decode)
 
-    def group(self, name: str, leases: Leases, **options: Unpack[GroupOptions]) -> Group[Change[V]]:
+    def group(
+        self, name: str, leases: "Leases", **options: "Unpack[GroupOptions]"
+    ) -> "Group[Change[V]]":
         """Return a consumer group member, which is a context manager and an iterator.
 
         The strong table `leases` stores the group's assignments and cursors. Options are
         `existing`, `slices` and `lease_ms`. Raises InvalidRequest.
         """
+        from dynamo_client.streams.group import Group
+
         return Group(self.name, name, leases, self.watch, **options)
 
     def _entries(
         self, selection: RangeSelection, limit: int | None, r: int | None, timeout_ms: float | None
-    ) -> Entries[V]:
+    ) -> "Entries[V]":
         operations, handle = self._operations, self._handle
         time_limit = self._time_limit(timeout_ms)
 
@@ -366,29 +375,39 @@ class Table(Generic[V, Current]):
             return operations.page(handle, span, page_size, r, time_limit)
 
         scan = operations.build_scan(handle, selection)
+        from dynamo_client.streams.entries import Entries, MergedEntries
+
         if self._merge is not None:
             decode = MergingDecoder(self._decode, self._merge)
             return MergedEntries(read, decode, scan, limit, operations.is_wide(scan))
         return Entries(read, self._decode, scan, limit, operations.is_wide(scan))
 
-    def counter(self, key: Key, **options: Unpack[Options]) -> Counter:
+    def counter(self, key: Key, **options: "Unpack[Options]") -> "Counter":
         """Return a CRDT counter. Raises InvalidRequest unless the conflict rule is `crdt`."""
+        from dynamo_client.documents import Counter
+
         return Counter(self._document(key, options))
 
-    def set(self, key: Key, **options: Unpack[Options]) -> Set[V]:
+    def set(self, key: Key, **options: "Unpack[Options]") -> "Set[V]":
         """Return a CRDT set. Raises like `counter`."""
+        from dynamo_client.documents import Set
+
         return Set(self._document(key, options))
 
-    def map(self, key: Key, **options: Unpack[Options]) -> Map[V]:
+    def map(self, key: Key, **options: "Unpack[Options]") -> "Map[V]":
         """Return a CRDT map. Raises like `counter`."""
+        from dynamo_client.documents import Map
+
         return Map(self._document(key, options))
 
-    def _document(self, key: Key, options: Options) -> Document:
+    def _document(self, key: Key, options: "Options") -> "Document":
         if not self._documents:
             raise InvalidRequest(
                 f"{self.name} has plain values; counters, sets and maps need a `crdt` table"
             )
         handle = self._handle._replace(codec=self.codec)
+        from dynamo_client._requests.document import Document
+
         return Document(self._operations, handle, key, self._default_time_limit.timeout_ms, options)
 
     async def batch_get(
@@ -449,6 +468,8 @@ class Table(Generic[V, Current]):
         )
 
     def _decode_document(self, found: Item | DynamoError) -> Item | DynamoError:
+        from dynamo_client.documents import plain_item
+
         try:
             return plain_item(found, self.codec) if isinstance(found, Item) else found
         except DynamoError as error:

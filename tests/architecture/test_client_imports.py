@@ -1,7 +1,7 @@
 """A program that only reads and writes does not pay for importing the rest of the client.
 
 If this fails, import the module in the method that needs it, and under `if TYPE_CHECKING` for
-annotations. `dynamo-bench startup` measures the cost.
+annotations. `dynamo-bench peers --library` measures the cost.
 """
 
 import ast
@@ -18,6 +18,7 @@ from dynamo_node import ThreadedCluster
 
 NOT_IMPORTED = (
     "dynamo.config",  # TableConfig and its helpers are in dynamo.model.table_config
+    "dynamo.crdt",
     "dynamo.dynamodb",
     "dynamo.health",
     "dynamo.kernel",
@@ -29,7 +30,11 @@ NOT_IMPORTED = (
     "dynamo.storage",
     "dynamo.transactions.engine",
     "dynamo_client.backups",
+    "dynamo_client.lazy",
+    "dynamo_client.locks",
     "dynamo_client.security",
+    "dynamo_client.session",
+    "dynamo_client.streams",
     "dynamo_client.transactions",
     "dynamo_node",
     "email",
@@ -44,13 +49,13 @@ NOT_IMPORTED = (
 PROGRAM = """
 import sys
 before = {*sys.modules}
-import asyncio, json
-from dynamo_client import Client, connect, sync
+import asyncio, dynamo_client, json
+from dynamo_client import connect, sync
 
 async def main():
     async with connect(sys.argv[1]) as db:
         await db.table("cart").put("a", 1)
-    await Client(sys.argv[1]).strong("ledger").put("a", 2)
+        await db.strong("ledger").put("a", 2)
 
 asyncio.run(main())
 with sync.connect(sys.argv[1]) as db:
@@ -58,6 +63,7 @@ with sync.connect(sys.argv[1]) as db:
     print(json.dumps([*sys.modules.keys() - before]))
     assert db.transactions.table(db.transactions.create_table("accounts")).get("a") is None
     assert db.status() and db.repair() and db.load_report() and db.security.whoami()
+    assert dynamo_client.documents.Map and [entry.value for entry in db.table("cart").scan()] == [1]
 """
 
 

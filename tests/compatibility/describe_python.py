@@ -1,9 +1,11 @@
 """Describe Python names by how callers reach them, never by the module that defines them."""
 
+import ast
 import dis
 import inspect
 import sys
 from collections.abc import Iterator
+from functools import cache
 from importlib import import_module
 from typing import Any, get_args, get_origin
 
@@ -130,8 +132,18 @@ def _return_type(function: Any) -> Any:
         return annotation
     try:
         return eval(annotation, getattr(function, "__globals__", {}))
-    except NameError:  # Imported only for type checking.
-        return None
+    except NameError:
+        return eval(annotation, _import_for_type_checking(function.__module__))
+
+
+@cache
+def _import_for_type_checking(module: str) -> dict[str, Any]:
+    """Return a module's names, with those that it imports under `if TYPE_CHECKING`."""
+    names = {**vars(sys.modules[module])}
+    for node in ast.parse(inspect.getsource(sys.modules[module])).body:
+        if isinstance(node, ast.If) and ast.unparse(node.test) == "TYPE_CHECKING":
+            exec(ast.unparse(ast.Module(node.body, [])), names)
+    return names
 
 
 def _own_classes(annotation: Any) -> Iterator[type]:

@@ -3,6 +3,7 @@
 import sys
 from collections.abc import Mapping
 from importlib import import_module
+from importlib.util import find_spec
 
 
 def export_lazily(package: str, names_by_module: Mapping[str, str]) -> None:
@@ -15,9 +16,12 @@ def export_lazily(package: str, names_by_module: Mapping[str, str]) -> None:
     modules = {name: module for module, names in names_by_module.items() for name in names.split()}
 
     def look_up(name: str) -> object:
-        if name not in modules:
-            raise AttributeError(f"module {package!r} has no attribute {name!r}")
-        namespace[name] = getattr(import_module(modules[name]), name)
-        return namespace[name]
+        if name in modules:
+            namespace[name] = getattr(import_module(modules[name]), name)
+            return namespace[name]
+        # Releases imported their submodules, so programs may say `dynamo_client.documents.Map`.
+        if name.isidentifier() and find_spec(f"{package}.{name}"):
+            return import_module(f"{package}.{name}")
+        raise AttributeError(f"module {package!r} has no attribute {name!r}")
 
     namespace.update(__getattr__=look_up, __dir__=lambda: sorted({*namespace, *modules}))

@@ -74,16 +74,8 @@ from dynamo_client.errors import (
     Siblings,
 )
 from dynamo_client.item import Entry, Item
-from dynamo_client.lazy.client import ClientOptions
-from dynamo_client.locks import LeaseLost, LockHeld
 from dynamo_client.merging import BlockingMerge
-from dynamo_client.streams.changes import Change
-from dynamo_client.streams.strong_changes import StrongChange
-from dynamo_client.streams.strong_entries import StrongEntry
 from dynamo_client.strong import Conflict, StrongItem, StrongWrite
-from dynamo_client.sync.group import Group
-from dynamo_client.sync.iterators import Changes, Entries
-from dynamo_client.sync.locks import Lock
 from dynamo_client.sync.strong import StrongTable
 from dynamo_client.sync.table import Session, Table
 
@@ -101,6 +93,14 @@ if TYPE_CHECKING:
         encode_number,
     )
     from dynamo.transactions.values import KEEP, LogPage, LogRecord, Record, Written
+    from dynamo_client.lazy.client import ClientOptions
+    from dynamo_client.locks import LeaseLost, LockHeld
+    from dynamo_client.streams.changes import Change
+    from dynamo_client.streams.strong_changes import StrongChange
+    from dynamo_client.streams.strong_entries import StrongEntry
+    from dynamo_client.sync.group import Group
+    from dynamo_client.sync.iterators import Changes, Entries
+    from dynamo_client.sync.locks import Lock
     from dynamo_client.sync.security import Security
     from dynamo_client.sync.transactional import Records, TransactionalTable
     from dynamo_client.sync.transactions import Action, Transaction, Transactions
@@ -114,6 +114,13 @@ export_lazily(
             "Composite Field Index LogInfo TableInfo TableRegions TableSpec encode_number"
         ),
         "dynamo.transactions.values": "KEEP LogPage LogRecord Record Written",
+        "dynamo_client.locks": "LeaseLost LockHeld",
+        "dynamo_client.streams.changes": "Change",
+        "dynamo_client.streams.strong_changes": "StrongChange",
+        "dynamo_client.streams.strong_entries": "StrongEntry",
+        "dynamo_client.sync.group": "Group",
+        "dynamo_client.sync.iterators": "Changes Entries",
+        "dynamo_client.sync.locks": "Lock",
         "dynamo_client.sync.security": "Security",
         "dynamo_client.sync.transactional": "Records TransactionalTable",
         "dynamo_client.sync.transactions": "Action Transaction Transactions",
@@ -479,7 +486,7 @@ class Client(Database):
     connection raises; the next one tries again.
     """
 
-    def __init__(self, *seeds: str | InProcessNode, **options: Unpack[ClientOptions]) -> None:
+    def __init__(self, *seeds: str | InProcessNode, **options: "Unpack[ClientOptions]") -> None:
         """Validate the arguments, which are those of `connect`, without any I/O."""
         template = asynchronous.connect(*seeds, **options, session=False)
         super().__init__(template)

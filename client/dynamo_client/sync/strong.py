@@ -2,7 +2,7 @@
 
 from collections.abc import Callable, Iterable
 from datetime import datetime
-from typing import Generic, Never, Unpack
+from typing import TYPE_CHECKING, Generic, Never, Unpack
 
 from dynamo.codecs.codec import MaybeV, V
 from dynamo.errors import DynamoError
@@ -14,15 +14,17 @@ from dynamo_client._requests.callbacks import require_blocking
 from dynamo_client._requests.ttl import Ttl
 from dynamo_client._runtime.connector import Connector, PerConnection
 from dynamo_client.codecs import Codec
-from dynamo_client.streams.group import Options as GroupOptions
-from dynamo_client.streams.strong_changes import StrongChange
 from dynamo_client.strong import StrongItem, StrongWrite
 from dynamo_client.sync.calls import run_update
-from dynamo_client.sync.group import Group, unwrap_leases
-from dynamo_client.sync.iterators import StrongChanges, StrongEntries
-from dynamo_client.sync.locks import Lock
 from dynamo_client.table import Condition, Key
 from dynamo_client.unsupported import STRONG, explain_missing_calls
+
+if TYPE_CHECKING:
+    from dynamo_client.streams.group import Options as GroupOptions
+    from dynamo_client.streams.strong_changes import StrongChange
+    from dynamo_client.sync.group import Group
+    from dynamo_client.sync.iterators import StrongChanges, StrongEntries
+    from dynamo_client.sync.locks import Lock
 
 
 @explain_missing_calls(STRONG)
@@ -245,8 +247,10 @@ class StrongTable(Generic[V, MaybeV]):
         after: bytes | None = None,
         timeout_ms: float | None = None,
         **unsupported: Never,
-    ) -> StrongEntries[V]:
+    ) -> "StrongEntries[V]":
         """Like `Table.query`; each item is read linearizably and has a `version`."""
+        from dynamo_client.sync.iterators import StrongEntries
+
         return StrongEntries(
             self._connector.connection(),
             self._table.query(
@@ -274,8 +278,10 @@ class StrongTable(Generic[V, MaybeV]):
         after: bytes | None = None,
         timeout_ms: float | None = None,
         **unsupported: Never,
-    ) -> StrongEntries[V]:
+    ) -> "StrongEntries[V]":
         """Iterate over all items, grouped by partition key. Arguments are as for `query`."""
+        from dynamo_client.sync.iterators import StrongEntries
+
         return StrongEntries(
             self._connector.connection(),
             self._table.scan(limit=limit, after=after, timeout_ms=timeout_ms, **unsupported),
@@ -288,8 +294,10 @@ class StrongTable(Generic[V, MaybeV]):
         existing: bool = False,
         timeout_ms: float | None = None,
         patience_ms: float = 30000,
-    ) -> StrongChanges[V]:
+    ) -> "StrongChanges[V]":
         """Like `Table.watch`, but delivers every version and deletion of an item, in order."""
+        from dynamo_client.sync.iterators import StrongChanges
+
         return StrongChanges(
             self._connector.connection(),
             self._table.watch(
@@ -298,9 +306,11 @@ class StrongTable(Generic[V, MaybeV]):
         )
 
     def group(
-        self, name: str, leases: "StrongTable", **options: Unpack[GroupOptions]
-    ) -> Group[StrongChange[V]]:
+        self, name: str, leases: "StrongTable", **options: "Unpack[GroupOptions]"
+    ) -> "Group[StrongChange[V]]":
         """Return a member of a consumer group, like `Table.group`."""
+        from dynamo_client.sync.group import Group, unwrap_leases
+
         return Group(
             self._connector.connection(), self._table.group(name, unwrap_leases(leases), **options)
         )
@@ -313,8 +323,10 @@ class StrongTable(Generic[V, MaybeV]):
         wait_ms: float = 60000,
         holder: V | None = None,
         sort_key: Key = b"",
-    ) -> Lock:
+    ) -> "Lock":
         """Return a context manager that holds an item as a lock, and renews its lease."""
+        from dynamo_client.sync.locks import Lock
+
         return Lock(
             self._connector.connection(),
             self._table.lock(key, ttl=ttl, wait_ms=wait_ms, holder=holder, sort_key=sort_key),

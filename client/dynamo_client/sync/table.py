@@ -2,32 +2,34 @@
 
 from collections.abc import Callable, Iterable
 from datetime import datetime
-from typing import Any, Generic, Never, Unpack, overload
+from typing import TYPE_CHECKING, Any, Generic, Never, Unpack, overload
 
 from dynamo.codecs.codec import MaybeV, V
 from dynamo.errors import DynamoError
 from dynamo.model.keep import Keep
-from dynamo_client import session as asynchronous_session
 from dynamo_client import table as asynchronous_table
 from dynamo_client._requests.arguments import as_list
 from dynamo_client._requests.batch.write import Write, WriteTuple
 from dynamo_client._requests.callbacks import require_blocking
-from dynamo_client._requests.document import Options
 from dynamo_client._requests.ttl import Ttl
 from dynamo_client._runtime.connector import Connector, PerConnection, bind_table, find_codec
 from dynamo_client._runtime.loop_thread import LoopThread
 from dynamo_client.codecs import Codec
 from dynamo_client.item import Item
 from dynamo_client.merging import BlockingMerge
-from dynamo_client.streams.changes import Change
-from dynamo_client.streams.group import Options as GroupOptions
 from dynamo_client.sync.calls import run_update_in_steps
-from dynamo_client.sync.documents import Counter, Map, Set
-from dynamo_client.sync.group import Group, unwrap_leases
-from dynamo_client.sync.iterators import Changes, Entries
 from dynamo_client.sync.strong import StrongTable
 from dynamo_client.table import Current, Key
 from dynamo_client.unsupported import EVENTUAL, explain_missing_calls
+
+if TYPE_CHECKING:
+    from dynamo_client import session as asynchronous_session
+    from dynamo_client._requests.document import Options
+    from dynamo_client.streams.changes import Change
+    from dynamo_client.streams.group import Options as GroupOptions
+    from dynamo_client.sync.documents import Counter, Map, Set
+    from dynamo_client.sync.group import Group
+    from dynamo_client.sync.iterators import Changes, Entries
 
 
 class Session:
@@ -39,10 +41,10 @@ class Session:
         self._binding = PerConnection(connector, self._resume)
 
     @property
-    def _session(self) -> asynchronous_session.Session:
+    def _session(self) -> "asynchronous_session.Session":
         return self._binding.get()
 
-    def _resume(self, connection: LoopThread) -> asynchronous_session.Session:
+    def _resume(self, connection: LoopThread) -> "asynchronous_session.Session":
         token = self._token if self._latest is None else self._latest.token()
         session = connection.database.session(token)
         if not connection.is_spare:
@@ -277,8 +279,10 @@ class Table(Generic[V, Current]):
         r: int | None = None,
         timeout_ms: float | None = None,
         **unsupported: Never,
-    ) -> Entries[V]:
+    ) -> "Entries[V]":
         """Iterate over one partition key's items in sort key order."""
+        from dynamo_client.sync.iterators import Entries
+
         return Entries(
             self._connector.connection(),
             self._table.query(
@@ -308,8 +312,10 @@ class Table(Generic[V, Current]):
         r: int | None = None,
         timeout_ms: float | None = None,
         **unsupported: Never,
-    ) -> Entries[V]:
+    ) -> "Entries[V]":
         """Iterate over all items, grouped by partition key. Arguments are as for `query`."""
+        from dynamo_client.sync.iterators import Entries
+
         return Entries(
             self._connector.connection(),
             self._table.scan(limit=limit, after=after, r=r, timeout_ms=timeout_ms, **unsupported),
@@ -322,8 +328,10 @@ class Table(Generic[V, Current]):
         existing: bool = False,
         timeout_ms: float | None = None,
         patience_ms: float = 30000,
-    ) -> Changes[V]:
+    ) -> "Changes[V]":
         """Iterate over changes, starting now or after the `cursor` of an earlier watch."""
+        from dynamo_client.sync.iterators import Changes
+
         return Changes(
             self._connector.connection(),
             self._table.watch(
@@ -332,23 +340,31 @@ class Table(Generic[V, Current]):
         )
 
     def group(
-        self, name: str, leases: "StrongTable", **options: Unpack[GroupOptions]
-    ) -> Group[Change[V]]:
+        self, name: str, leases: "StrongTable", **options: "Unpack[GroupOptions]"
+    ) -> "Group[Change[V]]":
         """Return a consumer group member, which is a context manager and an iterator."""
+        from dynamo_client.sync.group import Group, unwrap_leases
+
         return Group(
             self._connector.connection(), self._table.group(name, unwrap_leases(leases), **options)
         )
 
-    def counter(self, key: Key, **options: Unpack[Options]) -> Counter:
+    def counter(self, key: Key, **options: "Unpack[Options]") -> "Counter":
         """Return a CRDT counter. Raises InvalidRequest unless the conflict rule is `crdt`."""
+        from dynamo_client.sync.documents import Counter
+
         return Counter(self._connector, lambda: self._table.counter(key, **options))
 
-    def set(self, key: Key, **options: Unpack[Options]) -> Set[V]:
+    def set(self, key: Key, **options: "Unpack[Options]") -> "Set[V]":
         """Return a CRDT set. Raises like `counter`."""
+        from dynamo_client.sync.documents import Set
+
         return Set(self._connector, lambda: self._table.set(key, **options))
 
-    def map(self, key: Key, **options: Unpack[Options]) -> Map[V]:
+    def map(self, key: Key, **options: "Unpack[Options]") -> "Map[V]":
         """Return a CRDT map. Raises like `counter`."""
+        from dynamo_client.sync.documents import Map
+
         return Map(self._connector, lambda: self._table.map(key, **options))
 
     def batch_get(
