@@ -2,10 +2,25 @@
 
 import os
 import time
+from collections import defaultdict
 from collections.abc import Sequence
+from contextlib import suppress
 from pathlib import Path
 
 from dynamo_bench.harness.cluster import CannotMeasure
+
+
+def list_process_tree(root: int) -> list[int]:
+    """Return the ids of a process and its descendants."""
+    children = defaultdict[int, list[int]](list)
+    for stat in Path("/proc").glob("[0-9]*/stat"):
+        with suppress(OSError):
+            parent = int(stat.read_bytes().rpartition(b")")[2].split()[1])
+            children[parent].append(int(stat.parent.name))
+    pids = [root]
+    for pid in pids:
+        pids += children[pid]
+    return pids
 
 
 def read_cpu_s(pids: Sequence[int]) -> float:

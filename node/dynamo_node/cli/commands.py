@@ -1,5 +1,6 @@
 """The commands and options of `dynamo-node`."""
 
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import Annotated
@@ -192,6 +193,10 @@ def up(
             "to three. An embedded store becomes a cluster.",
         ),
     ] = False,
+    exchange_interval_ms: Annotated[
+        int | None,
+        typer.Option(min=1, help="Anti-entropy interval; replaces timing.exchange_interval_ms."),
+    ] = None,
 ) -> None:
     """Run a cluster on this machine until Ctrl-C or SIGTERM.
 
@@ -200,6 +205,9 @@ def up(
     cluster = _choose_config(nodes, regions, data, port, config)
     if wan_ms is not None:
         cluster = add_wan_delay(cluster, wan_ms)
+    if exchange_interval_ms is not None:
+        timing = replace(cluster.timing, exchange_interval_ms=exchange_interval_ms)
+        cluster = replace(cluster, timing=timing)
     if secure:
         if cluster.security != SecurityConfig():
             raise typer.BadParameter(f"{config} has its own `security`", param_hint="--secure")

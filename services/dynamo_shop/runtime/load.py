@@ -11,6 +11,8 @@ from collections import deque
 from contextvars import ContextVar
 
 TICK_S = 0.1
+QUIET_TICK_S = 0.5
+"""Replaces TICK_S while nobody browses. Raising it delays the shedding of a sudden surge."""
 LAG_S = 0.010
 """Average lag that counts as overload. Lowering it sheds sooner; raising it slows checkout, which
 waits for the loop dozens of times."""
@@ -97,12 +99,13 @@ class LoadMonitor:
         """Record that a service shed a call. Shedding it here is much cheaper."""
         self._is_congested = True
 
-    def tick(self, elapsed_s: float) -> None:
-        """Record that a timer of TICK_S took `elapsed_s`."""
+    def tick(self, elapsed_s: float, extra_s: float = 0.0) -> None:
+        """Record that a timer of TICK_S and `extra_s` took `elapsed_s`."""
         self._now_s += elapsed_s
-        self.lag_s += LAG_WEIGHT * (max(elapsed_s - TICK_S, 0) - self.lag_s)
+        late_s = max(elapsed_s - TICK_S - extra_s, 0)
+        self.lag_s += LAG_WEIGHT * (late_s - self.lag_s)
         self._demand += LAG_WEIGHT * (self._requests / max(elapsed_s, TICK_S) - self._demand)
-        is_late = elapsed_s - TICK_S > LAG_S
+        is_late = late_s > LAG_S
         is_lagging, self._was_late = self.lag_s > LAG_S and is_late and self._was_late, is_late
         if (is_lagging or self._is_congested) and self._demand > DEMAND_MIN:
             self._cut_rate()
@@ -128,6 +131,7 @@ class LoadMonitor:
         """Measure until cancelled."""
         loop = asyncio.get_running_loop()
         while True:
-            started_s = loop.time()
-            await asyncio.sleep(TICK_S)
-            self.tick(loop.time() - started_s)
+            is_quiet = self._demand < 1 and not self.is_degraded
+            started_s, extra_s = loop.time(), QUIET_TICK_S - TICK_S if is_quiet else 0.0
+            await asyncio.sleep(TICK_S + extra_s)
+            self.tick(loop.time() - started_s, extra_s)

@@ -44,6 +44,8 @@ def test_print_config(command: Command) -> None:
     assert command("up", "--print-config")[:2] == (0, CLUSTER_YML.read_text(encoding="utf-8"))
     _, text, _ = command("up", "--print-config", "--nodes", "5", "--port", "8000", "--data", "d")
     assert parse(text) == builtin(5, "d", 8000)
+    _, text, _ = command("up", "--print-config", "--exchange-interval-ms", "30000")
+    assert parse(text).timing.exchange_interval_ms == 30_000
 
 
 CLUSTER_YML = Path(__file__).resolve().parents[3] / "cluster.yml"

@@ -1,5 +1,6 @@
 """The `gameday` command."""
 
+from pathlib import Path
 from typing import Annotated
 
 import typer
@@ -10,9 +11,11 @@ from dynamo_bench.chaos.report import MARKS
 from dynamo_bench.harness import output
 from dynamo_bench.harness.machine import machine_facts
 from dynamo_bench.harness.options import Directory, JsonAndProgress
+from dynamo_bench.shop.gameday.idle import check_idle, measure_idle_percent
 from dynamo_bench.shop.gameday.report import PhaseResult, is_capacity_exceeded
 from dynamo_bench.shop.gameday.run import GamedayPlan, GamedayResult, run
 
+ACCOUNTS = 60
 _COLUMNS = (
     "offered/s",
     "served/s",
@@ -39,8 +42,11 @@ def gameday(
     ] = 100,
     accounts: Annotated[
         int, typer.Option(min=1, help="Customers; each makes one purchase at a time.")
-    ] = 60,
+    ] = ACCOUNTS,
     seed: Annotated[int, typer.Option(help="Seed of the arrival times.")] = 0,
+    idle: Annotated[
+        bool, typer.Option("--idle", help="Send no load; measure the CPU time for --seconds.")
+    ] = False,
     directory: Directory = None,
     as_json: JsonAndProgress = False,
 ) -> None:
@@ -48,6 +54,10 @@ def gameday(
 
     Exit status: 0 all checks passed, 1 a check failed, 2 usage error.
     """
+    if idle:
+        if (rate, accounts, seed) != (None, ACCOUNTS, 0):
+            raise typer.BadParameter("--idle sends no load; omit --rate, --accounts and --seed")
+        raise typer.Exit(0 if _report_idle(seconds, directory, as_json) else 1)
     out, facts = output.create_console(stderr=as_json), machine_facts()
     plan = GamedayPlan(rate, seconds, accounts, seed)
     result = uvloop.run(run(plan, directory, lambda text: out.print(text, style="dim")))
@@ -65,6 +75,18 @@ def gameday(
     if as_json:
         output.print_json({"machine": facts, **plan._asdict(), **_as_json(result)})
     raise typer.Exit(0 if result.holds else 1)
+
+
+def _report_idle(seconds: float, directory: Path | None, as_json: bool) -> bool:
+    out, facts = output.create_console(stderr=as_json), machine_facts()
+    percent = uvloop.run(measure_idle_percent(seconds, directory))
+    verdict = check_idle(percent)
+    out.print(MARKS[verdict.holds], f" {verdict.claim}: {verdict.because}", soft_wrap=True)
+    output.show_facts(out, facts)
+    if as_json:
+        figures = {"seconds": seconds, "idle_cpu_percent": round(percent, 2)}
+        output.print_json({"machine": facts, **figures, "holds": verdict.holds})
+    return bool(verdict.holds)
 
 
 def _format_phase(phase: PhaseResult) -> list[str]:

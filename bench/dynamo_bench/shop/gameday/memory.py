@@ -1,9 +1,10 @@
 """The peak memory of a process and its descendants."""
 
 import asyncio
-from collections import defaultdict
 from contextlib import suppress
 from pathlib import Path
+
+from dynamo_bench.harness.cpu import list_process_tree
 
 INTERVAL_S = 3.0
 
@@ -21,14 +22,8 @@ class MemoryWatch:
 
     def _measure_bytes(self) -> int:
         """Sum the proportional set sizes, which count a shared page once."""
-        children = defaultdict[int, list[int]](list)
-        for stat in Path("/proc").glob("[0-9]*/stat"):
-            with suppress(OSError):
-                parent = int(stat.read_bytes().rpartition(b")")[2].split()[1])
-                children[parent].append(int(stat.parent.name))
-        total_kib, pids = 0, [self._pid]
-        while pids:
-            pids += children[pid := pids.pop()]
+        total_kib = 0
+        for pid in list_process_tree(self._pid):
             with suppress(OSError):
                 lines = Path(f"/proc/{pid}/smaps_rollup").read_text().splitlines()
                 total_kib += sum(int(line.split()[1]) for line in lines if line.startswith("Pss:"))

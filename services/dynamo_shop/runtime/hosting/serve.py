@@ -36,6 +36,8 @@ from dynamo_shop.util.priority import FOREGROUND
 GRACE_S = 10.0
 """Time for in-flight calls at shutdown. Raising it can delay the exit."""
 PROBE_INTERVAL_S, PROBE_TIMEOUT_MS = 1.0, 1000
+SERVING_PROBE_INTERVAL_S = 2.0
+"""While the store answers. Raising it reports an outage later; lowering it costs idle CPU time."""
 
 Work: TypeAlias = Callable[[], Awaitable[None]]
 
@@ -205,7 +207,7 @@ async def _monitor_health(server: ShopServer, tables: Tables) -> AsyncIterator[N
 
 async def _probe_store(server: ShopServer, tables: Tables, serving: bool) -> None:
     while True:
-        await asyncio.sleep(PROBE_INTERVAL_S)
+        await asyncio.sleep(SERVING_PROBE_INTERVAL_S if serving else PROBE_INTERVAL_S)
         available = await tables.is_available(PROBE_TIMEOUT_MS)
         if available is not serving:
             structlog.get_logger().warning("store availability changed", answers=available)

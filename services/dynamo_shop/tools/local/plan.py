@@ -32,6 +32,9 @@ _FIRST_NODE, _GROUPS = -500, (0, 100, 200)
 _METRICS, _GATEWAY = -100, 10
 PORT_MIN, PORT_MAX = 1024 - _FIRST_NODE, 65_535 - _GATEWAY
 
+EXCHANGE_INTERVAL_MS = 30_000
+"""Of a store without regions. Anti-entropy and its sweeps are much of an idle shop's CPU time."""
+
 
 class ShopLayout(NamedTuple):
     """Derives every address and path from a base port and a data directory."""
@@ -182,7 +185,7 @@ class ShopLayout(NamedTuple):
         options = ["--data", str(self.directory / "store"), "--nodes", str(NODES)]
         options += ["--port", str(self.port + _FIRST_NODE), "--ready-file", str(ready)]
         options += ["--secure"] if self.secure else []
-        options += self._regions()
+        options += self._regions() or ["--exchange-interval-ms", str(EXCHANGE_INTERVAL_MS)]
         options += [] if self.wan_ms is None else ["--wan-ms", str(self.wan_ms)]
         return Program("store", python_command("dynamo_node", "up", *options), ready)
 

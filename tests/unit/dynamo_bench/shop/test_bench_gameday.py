@@ -1,12 +1,15 @@
 """The figures of a game day, and a short run against a real shop."""
 
 import json
+import os
 import subprocess
 import sys
 from pathlib import Path
 
 import pytest
 
+from dynamo_bench.harness.cpu import list_process_tree
+from dynamo_bench.shop.gameday.idle import check_idle
 from dynamo_bench.shop.gameday.phases import PEAK, PHASES, Phase, kill_node
 from dynamo_bench.shop.gameday.report import (
     Period,
@@ -71,3 +74,14 @@ def test_short_game_day_passes_the_audit(tmp_path: Path):
     assert sum(each["checkouts"] for each in result["phases"]) > 0
     assert [each["holds"] for each in result["audit"]] == [True] * 6, result["audit"]
     assert result["memory_bytes"] > 0
+
+
+def test_the_idle_figure_covers_grandchildren_and_fails_at_the_goal():
+    script = "cat <&0 & echo $!; wait"
+    with subprocess.Popen(
+        ["bash", "-c", script], stdin=subprocess.PIPE, stdout=subprocess.PIPE
+    ) as child:
+        grandchild = int(child.stdout.readline())
+        assert {child.pid, grandchild} <= set(list_process_tree(os.getpid()))
+        assert list_process_tree(child.pid) == [child.pid, grandchild]
+    assert [check_idle(percent).holds for percent in (9.9, 10)] == [True, False]

@@ -6,6 +6,7 @@ from contextlib import AsyncExitStack
 import grpc
 import pytest
 from shop_server import running_shop
+from virtual_loop import passing, run_virtually
 
 from dynamo_protos.shop import cart_pb2, catalog_pb2, catalog_pb2_grpc
 from dynamo_shop.domain.errors import Busy, PeerFailed
@@ -203,3 +204,20 @@ def test_features_return_sooner_after_a_short_overload(overload_s, is_over):
     assert load.is_degraded
     _offer(load, 60, 0, 2)
     assert load.is_degraded is not is_over
+
+
+def test_a_quiet_monitor_ticks_less_often_and_sees_no_lag(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def run() -> None:
+        load, ticks = LoadMonitor(), list[float]()
+        tick = load.tick
+        monkeypatch.setattr(load, "tick", lambda s, extra_s: (ticks.append(s), tick(s, extra_s)))
+        task = asyncio.create_task(load.run())
+        await passing(2.25)
+        assert (len(ticks), load.lag_s) == (4, pytest.approx(0, abs=1e-6))
+        for _ in range(50):
+            load.admit_browsing()
+            await passing(0.02)
+        assert ticks[-1] == pytest.approx(TICK_S)
+        task.cancel()
+
+    run_virtually(run())
