@@ -5,7 +5,7 @@ shop sends must be due at that moment. In the end the order agrees with Stripe, 
 has everything that was promised.
 """
 
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from typing import Any
 
 import msgspec
@@ -41,8 +41,9 @@ STEPS = (
     *(("ship", 0), ("ship", 1), ("cancel", 0), ("return", 0), ("return", 0), ("retry", 0)),
     *(("refund", 300), ("dashboard", 400), ("dashboard", 1100), ("dashboard", 10**6)),
     *(("dispute", 1000), ("dispute", 10**6), ("win", 0), ("decline", 0), ("webhook", 0)),
-    *(("win", -1), ("close", 0), ("settle", 0)),
+    *(("win", -1), ("close", 0), ("settle", 0), ("refund", -1), ("dispute", -1)),
 )
+"""A refund or dispute of -1 cents is for the whole payment."""
 
 
 class StripeModel:
@@ -58,7 +59,7 @@ class StripeModel:
 
     @property
     def refunded(self) -> int:
-        return sum(each["amount"] for each in self.refunds)
+        return sum(each["amount"] for each in self.refunds if each["status"] != "failed")
 
     @property
     def charged_back(self) -> int:
@@ -106,8 +107,8 @@ class Story:
         """What the customer had from elsewhere when staff chose to refund more."""
         self.by_hand = 0
         """What staff have paid in cash."""
-        self.was_repaid_after_cash = False
-        """If so, the customer may have too much, which the shop cannot prevent."""
+        self.was_overpaid = False
+        """If so, the bank or the Dashboard may have paid too much; the shop cannot prevent that."""
 
     async def buy(self) -> None:
         self.shop.shop.flags.apply({"warehouse.manual_picking": True})
@@ -125,7 +126,7 @@ class Story:
         stripe, self.requests = self.stripe, self.requests + 1
         id = f"r{self.requests}"
         left = stripe.intent["amount"] - stripe.refunded - stripe.charged_back
-        self.was_repaid_after_cash |= bool(self.by_hand) and step in ("dashboard", "dispute")
+        self.was_overpaid |= bool(self.by_hand) and step in ("dashboard", "dispute")
         match step:
             case "ship":
                 await self.ship(force=bool(cents))
@@ -141,6 +142,7 @@ class Story:
             case "refund":
                 outside = sum(each["amount"] for each in stripe.refunds if "metadata" not in each)
                 self.separate = max(self.separate, outside + stripe.charged_back)
+                cents = cents if cents > 0 else stripe.intent["amount"]
                 amount = as_message(Money("EUR", cents * CENT_NANOS))
                 await self.call(
                     "RefundOrder", order_pb2.RefundOrderRequest, request_id=id, amount=amount
@@ -152,9 +154,11 @@ class Story:
                     await self.shop.ask("order", "RetryRefund", request, timeout=20)
             case "dashboard" if left > 0:
                 stripe.add_refund(min(cents, left))
-            case "dispute" if left > 0:
+            case "dispute" if left > 0 or cents < 0:
+                self.was_overpaid |= cents < 0
+                cents = min(cents, left) if cents > 0 else stripe.intent["amount"]
                 dispute = {"id": f"du_{id}", "status": "needs_response", "currency": "eur"}
-                stripe.disputes.append(dispute | {"amount": min(cents, left)})
+                stripe.disputes.append(dispute | {"amount": cents})
             case "win" if stripe.disputes:
                 stripe.disputes[cents]["status"] = "won"
             case "close" if (await self.shop.get_saga(self.id)).HasField("refund_owed"):
@@ -175,7 +179,9 @@ class Story:
 
     async def ship(self, force: bool) -> None:
         before = await self.shop.get_order(self.id)
-        is_held = bool(before.chargebacks) or not derive_account(before).kept.nanos
+        stripe, unpaid = self.stripe, _cents(derive_account(before).unpaid)
+        is_refunded = stripe.refunded + unpaid >= stripe.intent["amount"]
+        is_held = bool(stripe.charged_back) or is_refunded or await self.is_all_promised()
         if not force:
             pack = warehouse_pb2.AdvanceJobRequest(job_id=self.id, state="JOB_STATE_PACKED")
             await self.shop.ask("warehouse", "AdvanceJob", pack)
@@ -197,6 +203,9 @@ class Story:
         asked = [r for r in order.staff_refunds if not r.follows_dispute]
         refunds = [read_amount(order, r.refund) for r in (*list_received(order.returns), *asked)]
         return self.stripe.intent["amount"] if is_cancelled(order) else sum(map(_cents, refunds))
+
+    async def is_all_promised(self) -> bool:
+        return bool(await self.count_promised() >= self.stripe.intent["amount"])
 
     async def check_sent(self) -> None:
         promised = await self.count_promised()
@@ -230,7 +239,7 @@ class Story:
         credited = sum(_cents(read_amount(order, each.total)) for each in order.credits)
         due = max(promised, stripe.refunded + self.by_hand)
         assert credited == min(due, stripe.intent["amount"])
-        if not self.was_repaid_after_cash:
+        if not self.was_overpaid:
             assert repaid <= stripe.intent["amount"]
             assert not self.by_hand or repaid <= promised + self.separate
 
@@ -250,6 +259,22 @@ def _cents(amount: Money) -> int:
     return amount.nanos // CENT_NANOS
 
 
+def run_story(tell: Callable[[Story], Awaitable[None]]) -> None:
+    stripe = StripeModel()
+    keys = StripeSettings(StripeAccount("pk_test_dummy"), "sk_test_dummy", ())
+
+    async def run() -> None:
+        story = Story(stripe)
+        await story.buy()
+        await tell(story)
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr("dynamo_shop.services.payment.stripe.servicer.StripeApi", lambda _: stripe)
+        patch.setattr("dynamo_shop.services.payment.servicer.read_stripe_settings", lambda _: keys)
+        patch.setattr(Bank, "Describe", _describe_card)
+        run_virtually(run())
+
+
 @settings(max_examples=scale_examples(40))
 @given(st.lists(st.sampled_from(STEPS), min_size=2, max_size=9), st.booleans())
 @example([("dashboard", 1100), ("return", 0), ("return", 0)], True)
@@ -267,19 +292,54 @@ def _cents(amount: Money) -> int:
 @example([("dispute", 1000), ("cancel", 0), ("webhook", 0), ("close", 0), ("win", 0)], False)
 @example([("dispute", 1000), ("cancel", 0), ("settle", 0), ("win", 0)], False)
 @example([("decline", 0), ("refund", 300), ("cancel", 0), ("settle", 0)], False)
+@example([("dashboard", 10**6), ("ship", 0)], False)
+@example([("dispute", 1000), ("ship", 1)], False)
+@example([("decline", 0), ("refund", -1), ("ship", 0)], False)
+@example([("cancel", 0), ("dispute", -1), ("webhook", 0)], False)
+@example([("refund", 300), ("dispute", -1), ("return", 0), ("win", 0), ("return", 0)], True)
 def test_nobody_is_paid_twice_or_left_unpaid(steps: list[tuple[str, int]], ships: bool) -> None:
-    stripe = StripeModel()
-    keys = StripeSettings(StripeAccount("pk_test_dummy"), "sk_test_dummy", ())
-
-    async def run() -> None:
-        story = Story(stripe)
-        await story.buy()
+    async def tell(story: Story) -> None:
         for step in [("ship", 0)] * ships + steps:
             await story.take(*step)
         await story.finish()
 
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setattr("dynamo_shop.services.payment.stripe.servicer.StripeApi", lambda _: stripe)
-        patch.setattr("dynamo_shop.services.payment.servicer.read_stripe_settings", lambda _: keys)
-        patch.setattr(Bank, "Describe", _describe_card)
-        run_virtually(run())
+    run_story(tell)
+
+
+def test_cancellation_refunds_the_rest_of_an_unannounced_dashboard_refund() -> None:
+    async def tell(story: Story) -> None:
+        await story.take("dashboard", 400)
+        await story.take("cancel", 0)
+        assert story.stripe.refunded == story.stripe.intent["amount"]
+
+    run_story(tell)
+
+
+@pytest.mark.parametrize("then", ["win", "return"])
+def test_chargeback_repays_a_refund_that_failed_late(then: str) -> None:
+    """The usual reason for a dispute: a promised refund did not arrive."""
+
+    async def tell(story: Story) -> None:
+        async def read_owed() -> tuple[int, list[str]]:
+            await story.take("webhook", 0)
+            request = payment_pb2.ListFailedRefundsRequest()
+            listed = await story.shop.ask("payment", "ListFailedRefunds", request)
+            order = await story.shop.get_order(story.id)
+            return _cents(owed_total(order)), [each.refund_id for each in listed.refunds]
+
+        await story.take("ship", 0)
+        await story.take("return", 0)
+        (refund,) = story.stripe.refunds
+        refund["status"], cents = "failed", refund["amount"]
+        assert await read_owed() == (cents, ["re_0"])
+        await story.take("dispute", cents)
+        assert await read_owed() == (0, [])
+        for method in ("RetryFailedRefund", "SettleFailedRefund"):
+            request = payment_pb2.FailedRefundRequest(refund_id="re_0", note="Cash")
+            assert (await story.shop.ask("payment", method, request)).reason == "ALREADY_REPAID"
+        await story.take(then, 0)  # a second return uses the chargeback instead
+        owed, listed = await read_owed()
+        promised = await story.count_promised()
+        assert (owed, listed) == (promised - story.stripe.charged_back, ["re_0"])
+
+    run_story(tell)

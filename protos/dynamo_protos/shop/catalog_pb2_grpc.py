@@ -111,7 +111,7 @@ class CatalogServiceServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def ListFeatured(self, request, context):
-        """Returns the featured products, sorted by id.
+        """Returns a page of the featured products, sorted by id.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -148,7 +148,7 @@ class CatalogServiceServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def ListVariants(self, request, context):
-        """Returns up to 250 products of a variant group, sorted by id.
+        """Returns the products of a variant group, sorted by id, 250 a page.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

@@ -42,7 +42,7 @@ class CatalogServiceStub:
     BatchGetProducts: _grpc.UnaryUnaryMultiCallable[_catalog_pb2.BatchGetProductsRequest, _catalog_pb2.BatchGetProductsResponse]
     """Returns up to 50 products in request order, and lists the missing ones."""
     ListFeatured: _grpc.UnaryUnaryMultiCallable[_catalog_pb2.ListFeaturedRequest, _catalog_pb2.ListFeaturedResponse]
-    """Returns the featured products, sorted by id."""
+    """Returns a page of the featured products, sorted by id."""
     ListProducts: _grpc.UnaryUnaryMultiCallable[_catalog_pb2.ListProductsRequest, _catalog_pb2.ListProductsResponse]
     """Returns a page of products in unspecified order."""
     PutProduct: _grpc.UnaryUnaryMultiCallable[_catalog_pb2.PutProductRequest, _catalog_pb2.Product]
@@ -56,7 +56,7 @@ class CatalogServiceStub:
     fails the call before anything is written. Safe to repeat.
     """
     ListVariants: _grpc.UnaryUnaryMultiCallable[_catalog_pb2.ListVariantsRequest, _catalog_pb2.ListVariantsResponse]
-    """Returns up to 250 products of a variant group, sorted by id."""
+    """Returns the products of a variant group, sorted by id, 250 a page."""
     ListChanges: _grpc.UnaryUnaryMultiCallable[_catalog_pb2.ListChangesRequest, _catalog_pb2.ListChangesResponse]
     """The change feed: all products first, then each changed product at least once."""
 
@@ -70,7 +70,7 @@ class CatalogServiceAsyncStub(CatalogServiceStub):
     BatchGetProducts: _aio.UnaryUnaryMultiCallable[_catalog_pb2.BatchGetProductsRequest, _catalog_pb2.BatchGetProductsResponse]  # type: ignore[assignment]
     """Returns up to 50 products in request order, and lists the missing ones."""
     ListFeatured: _aio.UnaryUnaryMultiCallable[_catalog_pb2.ListFeaturedRequest, _catalog_pb2.ListFeaturedResponse]  # type: ignore[assignment]
-    """Returns the featured products, sorted by id."""
+    """Returns a page of the featured products, sorted by id."""
     ListProducts: _aio.UnaryUnaryMultiCallable[_catalog_pb2.ListProductsRequest, _catalog_pb2.ListProductsResponse]  # type: ignore[assignment]
     """Returns a page of products in unspecified order."""
     PutProduct: _aio.UnaryUnaryMultiCallable[_catalog_pb2.PutProductRequest, _catalog_pb2.Product]  # type: ignore[assignment]
@@ -84,7 +84,7 @@ class CatalogServiceAsyncStub(CatalogServiceStub):
     fails the call before anything is written. Safe to repeat.
     """
     ListVariants: _aio.UnaryUnaryMultiCallable[_catalog_pb2.ListVariantsRequest, _catalog_pb2.ListVariantsResponse]  # type: ignore[assignment]
-    """Returns up to 250 products of a variant group, sorted by id."""
+    """Returns the products of a variant group, sorted by id, 250 a page."""
     ListChanges: _aio.UnaryUnaryMultiCallable[_catalog_pb2.ListChangesRequest, _catalog_pb2.ListChangesResponse]  # type: ignore[assignment]
     """The change feed: all products first, then each changed product at least once."""
 
@@ -119,7 +119,7 @@ class CatalogServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _catalog_pb2.ListFeaturedRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_catalog_pb2.ListFeaturedResponse, _abc.Awaitable[_catalog_pb2.ListFeaturedResponse]]:
-        """Returns the featured products, sorted by id."""
+        """Returns a page of the featured products, sorted by id."""
 
     @_abc_1.abstractmethod
     def ListProducts(
@@ -163,7 +163,7 @@ class CatalogServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _catalog_pb2.ListVariantsRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_catalog_pb2.ListVariantsResponse, _abc.Awaitable[_catalog_pb2.ListVariantsResponse]]:
-        """Returns up to 250 products of a variant group, sorted by id."""
+        """Returns the products of a variant group, sorted by id, 250 a page."""
 
     @_abc_1.abstractmethod
     def ListChanges(

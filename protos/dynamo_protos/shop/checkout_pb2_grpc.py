@@ -127,7 +127,7 @@ class CheckoutServiceServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def ListStuckSagas(self, request, context):
-        """Lists up to 100 purchases that keep failing, are parked, or stopped for an operator.
+        """Lists the purchases that keep failing, are parked, or stopped for an operator, 100 a page.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

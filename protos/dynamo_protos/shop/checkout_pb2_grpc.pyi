@@ -51,7 +51,7 @@ class CheckoutServiceStub:
     GetSaga: _grpc.UnaryUnaryMultiCallable[_checkout_pb2.GetSagaRequest, _checkout_pb2.Saga]
     """Returns the purchase's step log, in order."""
     ListStuckSagas: _grpc.UnaryUnaryMultiCallable[_checkout_pb2.ListStuckSagasRequest, _checkout_pb2.ListStuckSagasResponse]
-    """Lists up to 100 purchases that keep failing, are parked, or stopped for an operator."""
+    """Lists the purchases that keep failing, are parked, or stopped for an operator, 100 a page."""
     RetrySaga: _grpc.UnaryUnaryMultiCallable[_checkout_pb2.RetrySagaRequest, _checkout_pb2.Saga]
     """Unparks a purchase and retries its current step without waiting for the backoff."""
     ParkSaga: _grpc.UnaryUnaryMultiCallable[_checkout_pb2.ParkSagaRequest, _checkout_pb2.Saga]
@@ -85,7 +85,7 @@ class CheckoutServiceAsyncStub(CheckoutServiceStub):
     GetSaga: _aio.UnaryUnaryMultiCallable[_checkout_pb2.GetSagaRequest, _checkout_pb2.Saga]  # type: ignore[assignment]
     """Returns the purchase's step log, in order."""
     ListStuckSagas: _aio.UnaryUnaryMultiCallable[_checkout_pb2.ListStuckSagasRequest, _checkout_pb2.ListStuckSagasResponse]  # type: ignore[assignment]
-    """Lists up to 100 purchases that keep failing, are parked, or stopped for an operator."""
+    """Lists the purchases that keep failing, are parked, or stopped for an operator, 100 a page."""
     RetrySaga: _aio.UnaryUnaryMultiCallable[_checkout_pb2.RetrySagaRequest, _checkout_pb2.Saga]  # type: ignore[assignment]
     """Unparks a purchase and retries its current step without waiting for the backoff."""
     ParkSaga: _aio.UnaryUnaryMultiCallable[_checkout_pb2.ParkSagaRequest, _checkout_pb2.Saga]  # type: ignore[assignment]
@@ -152,7 +152,7 @@ class CheckoutServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _checkout_pb2.ListStuckSagasRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_checkout_pb2.ListStuckSagasResponse, _abc.Awaitable[_checkout_pb2.ListStuckSagasResponse]]:
-        """Lists up to 100 purchases that keep failing, are parked, or stopped for an operator."""
+        """Lists the purchases that keep failing, are parked, or stopped for an operator, 100 a page."""
 
     @_abc_1.abstractmethod
     def RetrySaga(

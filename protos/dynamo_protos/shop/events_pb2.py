@@ -24,7 +24,7 @@ _sym_db = _symbol_database.Default()
 
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1f\x64ynamo_protos/shop/events.proto\x12\x07shop.v1\"\xe1\x01\n\x05\x45vent\x12\x10\n\x08\x65vent_id\x18\x01 \x01(\t\x12\x0b\n\x03key\x18\x02 \x01(\t\x12\x0c\n\x04kind\x18\x03 \x01(\t\x12\x0f\n\x07payload\x18\x04 \x01(\x0c\x12\x32\n\nattributes\x18\x05 \x03(\x0b\x32\x1e.shop.v1.Event.AttributesEntry\x12\x14\n\x0ctrace_parent\x18\x06 \x01(\t\x12\r\n\x05\x61t_ms\x18\x07 \x01(\x03\x12\x0e\n\x06offset\x18\x08 \x01(\x03\x1a\x31\n\x0f\x41ttributesEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"?\n\x0ePublishRequest\x12\r\n\x05topic\x18\x01 \x01(\t\x12\x1e\n\x06\x65vents\x18\x02 \x03(\x0b\x32\x0e.shop.v1.Event\"\x11\n\x0fPublishResponse\"\xb2\x01\n\x10ReadGroupRequest\x12\r\n\x05topic\x18\x01 \x01(\t\x12\r\n\x05group\x18\x02 \x01(\t\x12\x0e\n\x06member\x18\x03 \x01(\t\x12\x10\n\x08position\x18\x04 \x01(\x03\x12\x1e\n\x06\x66\x61iled\x18\x05 \x03(\x0b\x32\x0e.shop.v1.Event\x12\r\n\x05kinds\x18\x06 \x03(\t\x12\x0f\n\x07wait_ms\x18\x07 \x01(\x03\x12\x0f\n\x07\x62\x61\x63klog\x18\x08 \x01(\x05\x12\r\n\x05renew\x18\t \x01(\x08\"~\n\x11ReadGroupResponse\x12\x1e\n\x06\x65vents\x18\x01 \x03(\x0b\x32\x0e.shop.v1.Event\x12\x10\n\x08position\x18\x02 \x01(\x03\x12&\n\x07retries\x18\x03 \x03(\x0b\x32\x15.shop.v1.QueueMessage\x12\x0f\n\x07\x62\x61\x63klog\x18\x04 \x01(\x05\"\"\n\x11ListGroupsRequest\x12\r\n\x05topic\x18\x01 \x01(\t\"<\n\x12ListGroupsResponse\x12&\n\x06groups\x18\x01 \x03(\x0b\x32\x16.shop.v1.ConsumerGroup\"+\n\rConsumerGroup\x12\r\n\x05group\x18\x01 \x01(\t\x12\x0b\n\x03lag\x18\x02 \x01(\x03\"?\n\x0e\x45nqueueRequest\x12\r\n\x05queue\x18\x01 \x01(\t\x12\x1e\n\x06\x65vents\x18\x02 \x03(\x0b\x32\x0e.shop.v1.Event\"\x11\n\x0f\x45nqueueResponse\"t\n\x16ReceiveMessagesRequest\x12\r\n\x05queue\x18\x01 \x01(\t\x12\r\n\x05limit\x18\x02 \x01(\x05\x12\x15\n\rvisibility_ms\x18\x03 \x01(\x03\x12\x0f\n\x07wait_ms\x18\x04 \x01(\x03\x12\x14\n\x0creceives_max\x18\x05 \x01(\x05\"\x8a\x01\n\x0cQueueMessage\x12\r\n\x05queue\x18\x01 \x01(\t\x12\x12\n\nmessage_id\x18\x02 \x01(\t\x12\x1d\n\x05\x65vent\x18\x03 \x01(\x0b\x32\x0e.shop.v1.Event\x12\x15\n\rreceive_count\x18\x04 \x01(\x05\x12\x12\n\nvisible_ms\x18\x05 \x01(\x03\x12\r\n\x05\x65rror\x18\x06 \x01(\t\"8\n\rQueueMessages\x12\'\n\x08messages\x18\x01 \x03(\x0b\x32\x15.shop.v1.QueueMessage\"_\n\x14SettleMessageRequest\x12\r\n\x05queue\x18\x01 \x01(\t\x12\x12\n\nmessage_id\x18\x02 \x01(\t\x12\x15\n\rreceive_count\x18\x03 \x01(\x05\x12\r\n\x05\x65rror\x18\x04 \x01(\t\"\x17\n\x15SettleMessageResponse\"\'\n\x16ListDeadLettersRequest\x12\r\n\x05queue\x18\x01 \x01(\t\"3\n\x0eRedriveRequest\x12\r\n\x05queue\x18\x01 \x01(\t\x12\x12\n\nmessage_id\x18\x02 \x01(\t\" \n\x0fRedriveResponse\x12\r\n\x05moved\x18\x01 \x01(\x05\"\xca\x01\n\tEventRule\x12\x0f\n\x07rule_id\x18\x01 \x01(\t\x12\r\n\x05topic\x18\x02 \x01(\t\x12\r\n\x05kinds\x18\x03 \x03(\t\x12\x36\n\nattributes\x18\x04 \x03(\x0b\x32\".shop.v1.EventRule.AttributesEntry\x12\r\n\x05queue\x18\x05 \x01(\t\x12\x14\n\x0c\x61\x66ter_offset\x18\x06 \x01(\x03\x1a\x31\n\x0f\x41ttributesEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"$\n\x11\x44\x65leteRuleRequest\x12\x0f\n\x07rule_id\x18\x01 \x01(\t\"\x14\n\x12\x44\x65leteRuleResponse\"\x12\n\x10ListRulesRequest\"6\n\x11ListRulesResponse\x12!\n\x05rules\x18\x01 \x03(\x0b\x32\x12.shop.v1.EventRule2\xfa\x05\n\rEventsService\x12<\n\x07Publish\x12\x17.shop.v1.PublishRequest\x1a\x18.shop.v1.PublishResponse\x12\x42\n\tReadGroup\x12\x19.shop.v1.ReadGroupRequest\x1a\x1a.shop.v1.ReadGroupResponse\x12\x45\n\nListGroups\x12\x1a.shop.v1.ListGroupsRequest\x1a\x1b.shop.v1.ListGroupsResponse\x12<\n\x07\x45nqueue\x12\x17.shop.v1.EnqueueRequest\x1a\x18.shop.v1.EnqueueResponse\x12J\n\x0fReceiveMessages\x12\x1f.shop.v1.ReceiveMessagesRequest\x1a\x16.shop.v1.QueueMessages\x12N\n\rSettleMessage\x12\x1d.shop.v1.SettleMessageRequest\x1a\x1e.shop.v1.SettleMessageResponse\x12J\n\x0fListDeadLetters\x12\x1f.shop.v1.ListDeadLettersRequest\x1a\x16.shop.v1.QueueMessages\x12<\n\x07Redrive\x12\x17.shop.v1.RedriveRequest\x1a\x18.shop.v1.RedriveResponse\x12\x31\n\x07PutRule\x12\x12.shop.v1.EventRule\x1a\x12.shop.v1.EventRule\x12\x45\n\nDeleteRule\x12\x1a.shop.v1.DeleteRuleRequest\x1a\x1b.shop.v1.DeleteRuleResponse\x12\x42\n\tListRules\x12\x19.shop.v1.ListRulesRequest\x1a\x1a.shop.v1.ListRulesResponseB#\n\x07shop.v1B\x06\x45ventsZ\x10\x64ynamo-kv/shopv1b\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1f\x64ynamo_protos/shop/events.proto\x12\x07shop.v1\"\xe1\x01\n\x05\x45vent\x12\x10\n\x08\x65vent_id\x18\x01 \x01(\t\x12\x0b\n\x03key\x18\x02 \x01(\t\x12\x0c\n\x04kind\x18\x03 \x01(\t\x12\x0f\n\x07payload\x18\x04 \x01(\x0c\x12\x32\n\nattributes\x18\x05 \x03(\x0b\x32\x1e.shop.v1.Event.AttributesEntry\x12\x14\n\x0ctrace_parent\x18\x06 \x01(\t\x12\r\n\x05\x61t_ms\x18\x07 \x01(\x03\x12\x0e\n\x06offset\x18\x08 \x01(\x03\x1a\x31\n\x0f\x41ttributesEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"?\n\x0ePublishRequest\x12\r\n\x05topic\x18\x01 \x01(\t\x12\x1e\n\x06\x65vents\x18\x02 \x03(\x0b\x32\x0e.shop.v1.Event\"\x11\n\x0fPublishResponse\"\xb2\x01\n\x10ReadGroupRequest\x12\r\n\x05topic\x18\x01 \x01(\t\x12\r\n\x05group\x18\x02 \x01(\t\x12\x0e\n\x06member\x18\x03 \x01(\t\x12\x10\n\x08position\x18\x04 \x01(\x03\x12\x1e\n\x06\x66\x61iled\x18\x05 \x03(\x0b\x32\x0e.shop.v1.Event\x12\r\n\x05kinds\x18\x06 \x03(\t\x12\x0f\n\x07wait_ms\x18\x07 \x01(\x03\x12\x0f\n\x07\x62\x61\x63klog\x18\x08 \x01(\x05\x12\r\n\x05renew\x18\t \x01(\x08\"~\n\x11ReadGroupResponse\x12\x1e\n\x06\x65vents\x18\x01 \x03(\x0b\x32\x0e.shop.v1.Event\x12\x10\n\x08position\x18\x02 \x01(\x03\x12&\n\x07retries\x18\x03 \x03(\x0b\x32\x15.shop.v1.QueueMessage\x12\x0f\n\x07\x62\x61\x63klog\x18\x04 \x01(\x05\"\"\n\x11ListGroupsRequest\x12\r\n\x05topic\x18\x01 \x01(\t\"<\n\x12ListGroupsResponse\x12&\n\x06groups\x18\x01 \x03(\x0b\x32\x16.shop.v1.ConsumerGroup\"+\n\rConsumerGroup\x12\r\n\x05group\x18\x01 \x01(\t\x12\x0b\n\x03lag\x18\x02 \x01(\x03\"?\n\x0e\x45nqueueRequest\x12\r\n\x05queue\x18\x01 \x01(\t\x12\x1e\n\x06\x65vents\x18\x02 \x03(\x0b\x32\x0e.shop.v1.Event\"\x11\n\x0f\x45nqueueResponse\"t\n\x16ReceiveMessagesRequest\x12\r\n\x05queue\x18\x01 \x01(\t\x12\r\n\x05limit\x18\x02 \x01(\x05\x12\x15\n\rvisibility_ms\x18\x03 \x01(\x03\x12\x0f\n\x07wait_ms\x18\x04 \x01(\x03\x12\x14\n\x0creceives_max\x18\x05 \x01(\x05\"\x8a\x01\n\x0cQueueMessage\x12\r\n\x05queue\x18\x01 \x01(\t\x12\x12\n\nmessage_id\x18\x02 \x01(\t\x12\x1d\n\x05\x65vent\x18\x03 \x01(\x0b\x32\x0e.shop.v1.Event\x12\x15\n\rreceive_count\x18\x04 \x01(\x05\x12\x12\n\nvisible_ms\x18\x05 \x01(\x03\x12\r\n\x05\x65rror\x18\x06 \x01(\t\"Q\n\rQueueMessages\x12\'\n\x08messages\x18\x01 \x03(\x0b\x32\x15.shop.v1.QueueMessage\x12\x17\n\x0fnext_page_token\x18\x02 \x01(\t\"_\n\x14SettleMessageRequest\x12\r\n\x05queue\x18\x01 \x01(\t\x12\x12\n\nmessage_id\x18\x02 \x01(\t\x12\x15\n\rreceive_count\x18\x03 \x01(\x05\x12\r\n\x05\x65rror\x18\x04 \x01(\t\"\x17\n\x15SettleMessageResponse\";\n\x16ListDeadLettersRequest\x12\r\n\x05queue\x18\x01 \x01(\t\x12\x12\n\npage_token\x18\x02 \x01(\t\"3\n\x0eRedriveRequest\x12\r\n\x05queue\x18\x01 \x01(\t\x12\x12\n\nmessage_id\x18\x02 \x01(\t\" \n\x0fRedriveResponse\x12\r\n\x05moved\x18\x01 \x01(\x05\"\xca\x01\n\tEventRule\x12\x0f\n\x07rule_id\x18\x01 \x01(\t\x12\r\n\x05topic\x18\x02 \x01(\t\x12\r\n\x05kinds\x18\x03 \x03(\t\x12\x36\n\nattributes\x18\x04 \x03(\x0b\x32\".shop.v1.EventRule.AttributesEntry\x12\r\n\x05queue\x18\x05 \x01(\t\x12\x14\n\x0c\x61\x66ter_offset\x18\x06 \x01(\x03\x1a\x31\n\x0f\x41ttributesEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"$\n\x11\x44\x65leteRuleRequest\x12\x0f\n\x07rule_id\x18\x01 \x01(\t\"\x14\n\x12\x44\x65leteRuleResponse\"\x12\n\x10ListRulesRequest\"6\n\x11ListRulesResponse\x12!\n\x05rules\x18\x01 \x03(\x0b\x32\x12.shop.v1.EventRule2\xfa\x05\n\rEventsService\x12<\n\x07Publish\x12\x17.shop.v1.PublishRequest\x1a\x18.shop.v1.PublishResponse\x12\x42\n\tReadGroup\x12\x19.shop.v1.ReadGroupRequest\x1a\x1a.shop.v1.ReadGroupResponse\x12\x45\n\nListGroups\x12\x1a.shop.v1.ListGroupsRequest\x1a\x1b.shop.v1.ListGroupsResponse\x12<\n\x07\x45nqueue\x12\x17.shop.v1.EnqueueRequest\x1a\x18.shop.v1.EnqueueResponse\x12J\n\x0fReceiveMessages\x12\x1f.shop.v1.ReceiveMessagesRequest\x1a\x16.shop.v1.QueueMessages\x12N\n\rSettleMessage\x12\x1d.shop.v1.SettleMessageRequest\x1a\x1e.shop.v1.SettleMessageResponse\x12J\n\x0fListDeadLetters\x12\x1f.shop.v1.ListDeadLettersRequest\x1a\x16.shop.v1.QueueMessages\x12<\n\x07Redrive\x12\x17.shop.v1.RedriveRequest\x1a\x18.shop.v1.RedriveResponse\x12\x31\n\x07PutRule\x12\x12.shop.v1.EventRule\x1a\x12.shop.v1.EventRule\x12\x45\n\nDeleteRule\x12\x1a.shop.v1.DeleteRuleRequest\x1a\x1b.shop.v1.DeleteRuleResponse\x12\x42\n\tListRules\x12\x19.shop.v1.ListRulesRequest\x1a\x1a.shop.v1.ListRulesResponseB#\n\x07shop.v1B\x06\x45ventsZ\x10\x64ynamo-kv/shopv1b\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -63,29 +63,29 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_QUEUEMESSAGE']._serialized_start=1011
   _globals['_QUEUEMESSAGE']._serialized_end=1149
   _globals['_QUEUEMESSAGES']._serialized_start=1151
-  _globals['_QUEUEMESSAGES']._serialized_end=1207
-  _globals['_SETTLEMESSAGEREQUEST']._serialized_start=1209
-  _globals['_SETTLEMESSAGEREQUEST']._serialized_end=1304
-  _globals['_SETTLEMESSAGERESPONSE']._serialized_start=1306
-  _globals['_SETTLEMESSAGERESPONSE']._serialized_end=1329
-  _globals['_LISTDEADLETTERSREQUEST']._serialized_start=1331
-  _globals['_LISTDEADLETTERSREQUEST']._serialized_end=1370
-  _globals['_REDRIVEREQUEST']._serialized_start=1372
-  _globals['_REDRIVEREQUEST']._serialized_end=1423
-  _globals['_REDRIVERESPONSE']._serialized_start=1425
-  _globals['_REDRIVERESPONSE']._serialized_end=1457
-  _globals['_EVENTRULE']._serialized_start=1460
-  _globals['_EVENTRULE']._serialized_end=1662
+  _globals['_QUEUEMESSAGES']._serialized_end=1232
+  _globals['_SETTLEMESSAGEREQUEST']._serialized_start=1234
+  _globals['_SETTLEMESSAGEREQUEST']._serialized_end=1329
+  _globals['_SETTLEMESSAGERESPONSE']._serialized_start=1331
+  _globals['_SETTLEMESSAGERESPONSE']._serialized_end=1354
+  _globals['_LISTDEADLETTERSREQUEST']._serialized_start=1356
+  _globals['_LISTDEADLETTERSREQUEST']._serialized_end=1415
+  _globals['_REDRIVEREQUEST']._serialized_start=1417
+  _globals['_REDRIVEREQUEST']._serialized_end=1468
+  _globals['_REDRIVERESPONSE']._serialized_start=1470
+  _globals['_REDRIVERESPONSE']._serialized_end=1502
+  _globals['_EVENTRULE']._serialized_start=1505
+  _globals['_EVENTRULE']._serialized_end=1707
   _globals['_EVENTRULE_ATTRIBUTESENTRY']._serialized_start=221
   _globals['_EVENTRULE_ATTRIBUTESENTRY']._serialized_end=270
-  _globals['_DELETERULEREQUEST']._serialized_start=1664
-  _globals['_DELETERULEREQUEST']._serialized_end=1700
-  _globals['_DELETERULERESPONSE']._serialized_start=1702
-  _globals['_DELETERULERESPONSE']._serialized_end=1722
-  _globals['_LISTRULESREQUEST']._serialized_start=1724
-  _globals['_LISTRULESREQUEST']._serialized_end=1742
-  _globals['_LISTRULESRESPONSE']._serialized_start=1744
-  _globals['_LISTRULESRESPONSE']._serialized_end=1798
-  _globals['_EVENTSSERVICE']._serialized_start=1801
-  _globals['_EVENTSSERVICE']._serialized_end=2563
+  _globals['_DELETERULEREQUEST']._serialized_start=1709
+  _globals['_DELETERULEREQUEST']._serialized_end=1745
+  _globals['_DELETERULERESPONSE']._serialized_start=1747
+  _globals['_DELETERULERESPONSE']._serialized_end=1767
+  _globals['_LISTRULESREQUEST']._serialized_start=1769
+  _globals['_LISTRULESREQUEST']._serialized_end=1787
+  _globals['_LISTRULESRESPONSE']._serialized_start=1789
+  _globals['_LISTRULESRESPONSE']._serialized_end=1843
+  _globals['_EVENTSSERVICE']._serialized_start=1846
+  _globals['_EVENTSSERVICE']._serialized_end=2608
 # @@protoc_insertion_point(module_scope)

@@ -140,7 +140,7 @@ class EventsServiceServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def ListDeadLetters(self, request, context):
-        """Lists up to 100 dead letters, by queue and then oldest first. They are kept for 28 days.
+        """Lists dead letters, 100 a page, by queue and then oldest first. They are kept for 28 days.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

@@ -54,7 +54,7 @@ class EventsServiceStub:
     reason RECEIPT_EXPIRED if it has been received again.
     """
     ListDeadLetters: _grpc.UnaryUnaryMultiCallable[_events_pb2.ListDeadLettersRequest, _events_pb2.QueueMessages]
-    """Lists up to 100 dead letters, by queue and then oldest first. They are kept for 28 days."""
+    """Lists dead letters, 100 a page, by queue and then oldest first. They are kept for 28 days."""
     Redrive: _grpc.UnaryUnaryMultiCallable[_events_pb2.RedriveRequest, _events_pb2.RedriveResponse]
     """Moves up to 100 dead letters back to their queue, with a receive count of 0."""
     PutRule: _grpc.UnaryUnaryMultiCallable[_events_pb2.EventRule, _events_pb2.EventRule]
@@ -84,7 +84,7 @@ class EventsServiceAsyncStub(EventsServiceStub):
     reason RECEIPT_EXPIRED if it has been received again.
     """
     ListDeadLetters: _aio.UnaryUnaryMultiCallable[_events_pb2.ListDeadLettersRequest, _events_pb2.QueueMessages]  # type: ignore[assignment]
-    """Lists up to 100 dead letters, by queue and then oldest first. They are kept for 28 days."""
+    """Lists dead letters, 100 a page, by queue and then oldest first. They are kept for 28 days."""
     Redrive: _aio.UnaryUnaryMultiCallable[_events_pb2.RedriveRequest, _events_pb2.RedriveResponse]  # type: ignore[assignment]
     """Moves up to 100 dead letters back to their queue, with a receive count of 0."""
     PutRule: _aio.UnaryUnaryMultiCallable[_events_pb2.EventRule, _events_pb2.EventRule]  # type: ignore[assignment]
@@ -153,7 +153,7 @@ class EventsServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _events_pb2.ListDeadLettersRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_events_pb2.QueueMessages, _abc.Awaitable[_events_pb2.QueueMessages]]:
-        """Lists up to 100 dead letters, by queue and then oldest first. They are kept for 28 days."""
+        """Lists dead letters, 100 a page, by queue and then oldest first. They are kept for 28 days."""
 
     @_abc_1.abstractmethod
     def Redrive(

@@ -25,7 +25,7 @@ _sym_db = _symbol_database.Default()
 from dynamo_protos.shop import common_pb2 as dynamo__protos_dot_shop_dot_common__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1e\x64ynamo_protos/shop/fraud.proto\x12\x07shop.v1\x1a\x1f\x64ynamo_protos/shop/common.proto\"\xf7\x01\n\x0f\x45valuateRequest\x12\x10\n\x08order_id\x18\x01 \x01(\t\x12\x0f\n\x07user_id\x18\x02 \x01(\t\x12\x1d\n\x05total\x18\x03 \x01(\x0b\x32\x0e.shop.v1.Money\x12\r\n\x05\x65mail\x18\x04 \x01(\t\x12!\n\x07\x61\x64\x64ress\x18\x05 \x01(\x0b\x32\x10.shop.v1.Address\x12\x18\n\x10\x63\x61rd_fingerprint\x18\x06 \x01(\t\x12\x12\n\nip_address\x18\x07 \x01(\t\x12\r\n\x05units\x18\x08 \x01(\x03\x12\x1a\n\x12\x61\x63\x63ount_created_ms\x18\t \x01(\x03\x12\x17\n\x0f\x62illing_country\x18\n \x01(\t\"\x17\n\x15RecordDeclineResponse\"\xbe\x02\n\nAssessment\x12\x10\n\x08order_id\x18\x01 \x01(\t\x12\x0f\n\x07user_id\x18\x02 \x01(\t\x12\x1d\n\x05total\x18\x03 \x01(\x0b\x32\x0e.shop.v1.Money\x12\r\n\x05score\x18\x04 \x01(\x01\x12$\n\x06\x61\x63tion\x18\x05 \x01(\x0e\x32\x14.shop.v1.FraudAction\x12%\n\x07reasons\x18\x06 \x03(\x0b\x32\x14.shop.v1.FraudReason\x12\x13\n\x0b\x61ssessed_ms\x18\x07 \x01(\x03\x12\x15\n\rmodel_version\x18\x08 \x01(\t\x12\x16\n\x0eshadow_version\x18\t \x01(\t\x12\x14\n\x0cshadow_score\x18\n \x01(\x01\x12\x16\n\x0e\x66\x61iled_engines\x18\x0b \x03(\t\x12\x12\n\ndecided_by\x18\x0c \x01(\t\x12\x0c\n\x04note\x18\r \x01(\t\"C\n\x0b\x46raudReason\x12\x0f\n\x07rule_id\x18\x01 \x01(\t\x12\x13\n\x0b\x64\x65scription\x18\x02 \x01(\t\x12\x0e\n\x06points\x18\x03 \x01(\x01\"(\n\x14GetAssessmentRequest\x12\x10\n\x08order_id\x18\x01 \x01(\t\"\x14\n\x12ListReviewsRequest\"?\n\x13ListReviewsResponse\x12(\n\x0b\x61ssessments\x18\x01 \x03(\x0b\x32\x13.shop.v1.Assessment\"T\n\rDecideRequest\x12\x10\n\x08order_id\x18\x01 \x01(\t\x12\x0f\n\x07\x61pprove\x18\x02 \x01(\x08\x12\x12\n\ndecided_by\x18\x03 \x01(\t\x12\x0c\n\x04note\x18\x04 \x01(\t\"\x16\n\x14GetFraudRulesRequest\"\x7f\n\nFraudRules\x12!\n\x05rules\x18\x01 \x03(\x0b\x32\x12.shop.v1.FraudRule\x12\x14\n\x0cmodel_points\x18\x02 \x01(\x01\x12\x16\n\x0e\x66\x61ilure_points\x18\x03 \x01(\x01\x12 \n\x18\x64isposable_email_domains\x18\x04 \x03(\t\"}\n\tFraudRule\x12\x0f\n\x07rule_id\x18\x01 \x01(\t\x12\x13\n\x0b\x64\x65scription\x18\x02 \x01(\t\x12\r\n\x05group\x18\x03 \x01(\t\x12+\n\nconditions\x18\x04 \x03(\x0b\x32\x17.shop.v1.FraudCondition\x12\x0e\n\x06points\x18\x05 \x01(\x01\"c\n\x0e\x46raudCondition\x12\x0f\n\x07\x66\x65\x61ture\x18\x01 \x01(\t\x12\x15\n\x08\x61t_least\x18\x02 \x01(\x01H\x00\x88\x01\x01\x12\x12\n\x05\x62\x65low\x18\x03 \x01(\x01H\x01\x88\x01\x01\x42\x0b\n\t_at_leastB\x08\n\x06_below\"\x17\n\x15GetFraudModelsRequest\"W\n\x0b\x46raudModels\x12#\n\x06\x61\x63tive\x18\x01 \x01(\x0b\x32\x13.shop.v1.FraudModel\x12#\n\x06shadow\x18\x02 \x01(\x0b\x32\x13.shop.v1.FraudModel\"\xc3\x01\n\nFraudModel\x12\x0f\n\x07version\x18\x01 \x01(\t\x12\x12\n\ntrained_on\x18\x02 \x01(\t\x12\x11\n\tintercept\x18\x03 \x01(\x01\x12;\n\x0c\x63oefficients\x18\x04 \x03(\x0b\x32%.shop.v1.FraudModel.CoefficientsEntry\x12\x0b\n\x03\x61uc\x18\x05 \x01(\x01\x1a\x33\n\x11\x43oefficientsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x01:\x02\x38\x01*\x8f\x01\n\x0b\x46raudAction\x12\x1c\n\x18\x46RAUD_ACTION_UNSPECIFIED\x10\x00\x12\x18\n\x14\x46RAUD_ACTION_APPROVE\x10\x01\x12\x17\n\x13\x46RAUD_ACTION_VERIFY\x10\x02\x12\x17\n\x13\x46RAUD_ACTION_REVIEW\x10\x03\x12\x16\n\x12\x46RAUD_ACTION_BLOCK\x10\x04\x32\xcc\x04\n\x0c\x46raudService\x12\x39\n\x08\x45valuate\x12\x18.shop.v1.EvaluateRequest\x1a\x13.shop.v1.Assessment\x12I\n\rRecordDecline\x12\x18.shop.v1.EvaluateRequest\x1a\x1e.shop.v1.RecordDeclineResponse\x12\x43\n\rGetAssessment\x12\x1d.shop.v1.GetAssessmentRequest\x1a\x13.shop.v1.Assessment\x12H\n\x0bListReviews\x12\x1b.shop.v1.ListReviewsRequest\x1a\x1c.shop.v1.ListReviewsResponse\x12\x35\n\x06\x44\x65\x63ide\x12\x16.shop.v1.DecideRequest\x1a\x13.shop.v1.Assessment\x12>\n\x08GetRules\x12\x1d.shop.v1.GetFraudRulesRequest\x1a\x13.shop.v1.FraudRules\x12\x34\n\x08PutRules\x12\x13.shop.v1.FraudRules\x1a\x13.shop.v1.FraudRules\x12\x41\n\tGetModels\x12\x1e.shop.v1.GetFraudModelsRequest\x1a\x14.shop.v1.FraudModels\x12\x37\n\tPutModels\x12\x14.shop.v1.FraudModels\x1a\x14.shop.v1.FraudModelsB\"\n\x07shop.v1B\x05\x46raudZ\x10\x64ynamo-kv/shopv1b\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1e\x64ynamo_protos/shop/fraud.proto\x12\x07shop.v1\x1a\x1f\x64ynamo_protos/shop/common.proto\"\xf7\x01\n\x0f\x45valuateRequest\x12\x10\n\x08order_id\x18\x01 \x01(\t\x12\x0f\n\x07user_id\x18\x02 \x01(\t\x12\x1d\n\x05total\x18\x03 \x01(\x0b\x32\x0e.shop.v1.Money\x12\r\n\x05\x65mail\x18\x04 \x01(\t\x12!\n\x07\x61\x64\x64ress\x18\x05 \x01(\x0b\x32\x10.shop.v1.Address\x12\x18\n\x10\x63\x61rd_fingerprint\x18\x06 \x01(\t\x12\x12\n\nip_address\x18\x07 \x01(\t\x12\r\n\x05units\x18\x08 \x01(\x03\x12\x1a\n\x12\x61\x63\x63ount_created_ms\x18\t \x01(\x03\x12\x17\n\x0f\x62illing_country\x18\n \x01(\t\"\x17\n\x15RecordDeclineResponse\"\xbe\x02\n\nAssessment\x12\x10\n\x08order_id\x18\x01 \x01(\t\x12\x0f\n\x07user_id\x18\x02 \x01(\t\x12\x1d\n\x05total\x18\x03 \x01(\x0b\x32\x0e.shop.v1.Money\x12\r\n\x05score\x18\x04 \x01(\x01\x12$\n\x06\x61\x63tion\x18\x05 \x01(\x0e\x32\x14.shop.v1.FraudAction\x12%\n\x07reasons\x18\x06 \x03(\x0b\x32\x14.shop.v1.FraudReason\x12\x13\n\x0b\x61ssessed_ms\x18\x07 \x01(\x03\x12\x15\n\rmodel_version\x18\x08 \x01(\t\x12\x16\n\x0eshadow_version\x18\t \x01(\t\x12\x14\n\x0cshadow_score\x18\n \x01(\x01\x12\x16\n\x0e\x66\x61iled_engines\x18\x0b \x03(\t\x12\x12\n\ndecided_by\x18\x0c \x01(\t\x12\x0c\n\x04note\x18\r \x01(\t\"C\n\x0b\x46raudReason\x12\x0f\n\x07rule_id\x18\x01 \x01(\t\x12\x13\n\x0b\x64\x65scription\x18\x02 \x01(\t\x12\x0e\n\x06points\x18\x03 \x01(\x01\"(\n\x14GetAssessmentRequest\x12\x10\n\x08order_id\x18\x01 \x01(\t\"(\n\x12ListReviewsRequest\x12\x12\n\npage_token\x18\x01 \x01(\t\"X\n\x13ListReviewsResponse\x12(\n\x0b\x61ssessments\x18\x01 \x03(\x0b\x32\x13.shop.v1.Assessment\x12\x17\n\x0fnext_page_token\x18\x02 \x01(\t\"T\n\rDecideRequest\x12\x10\n\x08order_id\x18\x01 \x01(\t\x12\x0f\n\x07\x61pprove\x18\x02 \x01(\x08\x12\x12\n\ndecided_by\x18\x03 \x01(\t\x12\x0c\n\x04note\x18\x04 \x01(\t\"\x16\n\x14GetFraudRulesRequest\"\x7f\n\nFraudRules\x12!\n\x05rules\x18\x01 \x03(\x0b\x32\x12.shop.v1.FraudRule\x12\x14\n\x0cmodel_points\x18\x02 \x01(\x01\x12\x16\n\x0e\x66\x61ilure_points\x18\x03 \x01(\x01\x12 \n\x18\x64isposable_email_domains\x18\x04 \x03(\t\"}\n\tFraudRule\x12\x0f\n\x07rule_id\x18\x01 \x01(\t\x12\x13\n\x0b\x64\x65scription\x18\x02 \x01(\t\x12\r\n\x05group\x18\x03 \x01(\t\x12+\n\nconditions\x18\x04 \x03(\x0b\x32\x17.shop.v1.FraudCondition\x12\x0e\n\x06points\x18\x05 \x01(\x01\"c\n\x0e\x46raudCondition\x12\x0f\n\x07\x66\x65\x61ture\x18\x01 \x01(\t\x12\x15\n\x08\x61t_least\x18\x02 \x01(\x01H\x00\x88\x01\x01\x12\x12\n\x05\x62\x65low\x18\x03 \x01(\x01H\x01\x88\x01\x01\x42\x0b\n\t_at_leastB\x08\n\x06_below\"\x17\n\x15GetFraudModelsRequest\"W\n\x0b\x46raudModels\x12#\n\x06\x61\x63tive\x18\x01 \x01(\x0b\x32\x13.shop.v1.FraudModel\x12#\n\x06shadow\x18\x02 \x01(\x0b\x32\x13.shop.v1.FraudModel\"\xc3\x01\n\nFraudModel\x12\x0f\n\x07version\x18\x01 \x01(\t\x12\x12\n\ntrained_on\x18\x02 \x01(\t\x12\x11\n\tintercept\x18\x03 \x01(\x01\x12;\n\x0c\x63oefficients\x18\x04 \x03(\x0b\x32%.shop.v1.FraudModel.CoefficientsEntry\x12\x0b\n\x03\x61uc\x18\x05 \x01(\x01\x1a\x33\n\x11\x43oefficientsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x01:\x02\x38\x01*\x8f\x01\n\x0b\x46raudAction\x12\x1c\n\x18\x46RAUD_ACTION_UNSPECIFIED\x10\x00\x12\x18\n\x14\x46RAUD_ACTION_APPROVE\x10\x01\x12\x17\n\x13\x46RAUD_ACTION_VERIFY\x10\x02\x12\x17\n\x13\x46RAUD_ACTION_REVIEW\x10\x03\x12\x16\n\x12\x46RAUD_ACTION_BLOCK\x10\x04\x32\xcc\x04\n\x0c\x46raudService\x12\x39\n\x08\x45valuate\x12\x18.shop.v1.EvaluateRequest\x1a\x13.shop.v1.Assessment\x12I\n\rRecordDecline\x12\x18.shop.v1.EvaluateRequest\x1a\x1e.shop.v1.RecordDeclineResponse\x12\x43\n\rGetAssessment\x12\x1d.shop.v1.GetAssessmentRequest\x1a\x13.shop.v1.Assessment\x12H\n\x0bListReviews\x12\x1b.shop.v1.ListReviewsRequest\x1a\x1c.shop.v1.ListReviewsResponse\x12\x35\n\x06\x44\x65\x63ide\x12\x16.shop.v1.DecideRequest\x1a\x13.shop.v1.Assessment\x12>\n\x08GetRules\x12\x1d.shop.v1.GetFraudRulesRequest\x1a\x13.shop.v1.FraudRules\x12\x34\n\x08PutRules\x12\x13.shop.v1.FraudRules\x1a\x13.shop.v1.FraudRules\x12\x41\n\tGetModels\x12\x1e.shop.v1.GetFraudModelsRequest\x1a\x14.shop.v1.FraudModels\x12\x37\n\tPutModels\x12\x14.shop.v1.FraudModels\x1a\x14.shop.v1.FraudModelsB\"\n\x07shop.v1B\x05\x46raudZ\x10\x64ynamo-kv/shopv1b\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -35,8 +35,8 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['DESCRIPTOR']._serialized_options = b'\n\007shop.v1B\005FraudZ\020dynamo-kv/shopv1'
   _globals['_FRAUDMODEL_COEFFICIENTSENTRY']._loaded_options = None
   _globals['_FRAUDMODEL_COEFFICIENTSENTRY']._serialized_options = b'8\001'
-  _globals['_FRAUDACTION']._serialized_start=1650
-  _globals['_FRAUDACTION']._serialized_end=1793
+  _globals['_FRAUDACTION']._serialized_start=1695
+  _globals['_FRAUDACTION']._serialized_end=1838
   _globals['_EVALUATEREQUEST']._serialized_start=77
   _globals['_EVALUATEREQUEST']._serialized_end=324
   _globals['_RECORDDECLINERESPONSE']._serialized_start=326
@@ -48,27 +48,27 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_GETASSESSMENTREQUEST']._serialized_start=741
   _globals['_GETASSESSMENTREQUEST']._serialized_end=781
   _globals['_LISTREVIEWSREQUEST']._serialized_start=783
-  _globals['_LISTREVIEWSREQUEST']._serialized_end=803
-  _globals['_LISTREVIEWSRESPONSE']._serialized_start=805
-  _globals['_LISTREVIEWSRESPONSE']._serialized_end=868
-  _globals['_DECIDEREQUEST']._serialized_start=870
-  _globals['_DECIDEREQUEST']._serialized_end=954
-  _globals['_GETFRAUDRULESREQUEST']._serialized_start=956
-  _globals['_GETFRAUDRULESREQUEST']._serialized_end=978
-  _globals['_FRAUDRULES']._serialized_start=980
-  _globals['_FRAUDRULES']._serialized_end=1107
-  _globals['_FRAUDRULE']._serialized_start=1109
-  _globals['_FRAUDRULE']._serialized_end=1234
-  _globals['_FRAUDCONDITION']._serialized_start=1236
-  _globals['_FRAUDCONDITION']._serialized_end=1335
-  _globals['_GETFRAUDMODELSREQUEST']._serialized_start=1337
-  _globals['_GETFRAUDMODELSREQUEST']._serialized_end=1360
-  _globals['_FRAUDMODELS']._serialized_start=1362
-  _globals['_FRAUDMODELS']._serialized_end=1449
-  _globals['_FRAUDMODEL']._serialized_start=1452
-  _globals['_FRAUDMODEL']._serialized_end=1647
-  _globals['_FRAUDMODEL_COEFFICIENTSENTRY']._serialized_start=1596
-  _globals['_FRAUDMODEL_COEFFICIENTSENTRY']._serialized_end=1647
-  _globals['_FRAUDSERVICE']._serialized_start=1796
-  _globals['_FRAUDSERVICE']._serialized_end=2384
+  _globals['_LISTREVIEWSREQUEST']._serialized_end=823
+  _globals['_LISTREVIEWSRESPONSE']._serialized_start=825
+  _globals['_LISTREVIEWSRESPONSE']._serialized_end=913
+  _globals['_DECIDEREQUEST']._serialized_start=915
+  _globals['_DECIDEREQUEST']._serialized_end=999
+  _globals['_GETFRAUDRULESREQUEST']._serialized_start=1001
+  _globals['_GETFRAUDRULESREQUEST']._serialized_end=1023
+  _globals['_FRAUDRULES']._serialized_start=1025
+  _globals['_FRAUDRULES']._serialized_end=1152
+  _globals['_FRAUDRULE']._serialized_start=1154
+  _globals['_FRAUDRULE']._serialized_end=1279
+  _globals['_FRAUDCONDITION']._serialized_start=1281
+  _globals['_FRAUDCONDITION']._serialized_end=1380
+  _globals['_GETFRAUDMODELSREQUEST']._serialized_start=1382
+  _globals['_GETFRAUDMODELSREQUEST']._serialized_end=1405
+  _globals['_FRAUDMODELS']._serialized_start=1407
+  _globals['_FRAUDMODELS']._serialized_end=1494
+  _globals['_FRAUDMODEL']._serialized_start=1497
+  _globals['_FRAUDMODEL']._serialized_end=1692
+  _globals['_FRAUDMODEL_COEFFICIENTSENTRY']._serialized_start=1641
+  _globals['_FRAUDMODEL_COEFFICIENTSENTRY']._serialized_end=1692
+  _globals['_FRAUDSERVICE']._serialized_start=1841
+  _globals['_FRAUDSERVICE']._serialized_end=2429
 # @@protoc_insertion_point(module_scope)

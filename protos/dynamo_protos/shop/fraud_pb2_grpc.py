@@ -106,7 +106,7 @@ class FraudServiceServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def ListReviews(self, request, context):
-        """Lists up to 100 orders that await a decision, oldest first.
+        """Lists the orders that await a decision, oldest first, 100 a page.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

@@ -41,7 +41,7 @@ class FraudServiceStub:
     GetAssessment: _grpc.UnaryUnaryMultiCallable[_fraud_pb2.GetAssessmentRequest, _fraud_pb2.Assessment]
     """Assessments are kept for 30 days."""
     ListReviews: _grpc.UnaryUnaryMultiCallable[_fraud_pb2.ListReviewsRequest, _fraud_pb2.ListReviewsResponse]
-    """Lists up to 100 orders that await a decision, oldest first."""
+    """Lists the orders that await a decision, oldest first, 100 a page."""
     Decide: _grpc.UnaryUnaryMultiCallable[_fraud_pb2.DecideRequest, _fraud_pb2.Assessment]
     """Ends a review. Idempotent. FAILED_PRECONDITION with reason ALREADY_DECIDED if it ended
     otherwise, and NOT_FOUND if the order was not sent to review.
@@ -61,7 +61,7 @@ class FraudServiceAsyncStub(FraudServiceStub):
     GetAssessment: _aio.UnaryUnaryMultiCallable[_fraud_pb2.GetAssessmentRequest, _fraud_pb2.Assessment]  # type: ignore[assignment]
     """Assessments are kept for 30 days."""
     ListReviews: _aio.UnaryUnaryMultiCallable[_fraud_pb2.ListReviewsRequest, _fraud_pb2.ListReviewsResponse]  # type: ignore[assignment]
-    """Lists up to 100 orders that await a decision, oldest first."""
+    """Lists the orders that await a decision, oldest first, 100 a page."""
     Decide: _aio.UnaryUnaryMultiCallable[_fraud_pb2.DecideRequest, _fraud_pb2.Assessment]  # type: ignore[assignment]
     """Ends a review. Idempotent. FAILED_PRECONDITION with reason ALREADY_DECIDED if it ended
     otherwise, and NOT_FOUND if the order was not sent to review.
@@ -102,7 +102,7 @@ class FraudServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _fraud_pb2.ListReviewsRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_fraud_pb2.ListReviewsResponse, _abc.Awaitable[_fraud_pb2.ListReviewsResponse]]:
-        """Lists up to 100 orders that await a decision, oldest first."""
+        """Lists the orders that await a decision, oldest first, 100 a page."""
 
     @_abc_1.abstractmethod
     def Decide(

@@ -6,6 +6,9 @@ Stock and expiring reservations.
 Invariants: received + adjusted = on_hand + shipped, and the sum of holds never exceeds on_hand.
 A product's warehouse levels add up to on_hand + unallocated. Stock that names no warehouse is in
 the warehouse `default`.
+
+Adjust and Transfer add no units to an unknown warehouse (INVALID_ARGUMENT). Transfer, SetQuota and
+SetReorderPoint need a product that is in the catalog or has had stock (NOT_FOUND).
 """
 
 from collections import abc as _abc
@@ -405,6 +408,7 @@ class AdjustRequest(_message.Message):
     WAREHOUSE_ID_FIELD_NUMBER: _builtins.int
     EXPECTED_ON_HAND_FIELD_NUMBER: _builtins.int
     VALIDATE_ONLY_FIELD_NUMBER: _builtins.int
+    REQUIRE_PRODUCT_FIELD_NUMBER: _builtins.int
     product_id: _builtins.str
     difference: _builtins.int
     """Negative to reduce the stock."""
@@ -417,6 +421,10 @@ class AdjustRequest(_message.Message):
     """Optional, for a count: FAILED_PRECONDITION with reason STOCK_CHANGED unless this is on_hand."""
     validate_only: _builtins.bool
     """Fail as the adjustment would, or return the unchanged stock."""
+    require_product: _builtins.bool
+    """NOT_FOUND unless the product is in the catalog or has had stock. REST always sets this; an
+    import does not, because it stocks a product before it publishes it.
+    """
     def __init__(
         self,
         *,
@@ -427,10 +435,11 @@ class AdjustRequest(_message.Message):
         warehouse_id: _builtins.str = ...,
         expected_on_hand: _builtins.int | None = ...,
         validate_only: _builtins.bool = ...,
+        require_product: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_expected_on_hand", b"_expected_on_hand", "expected_on_hand", b"expected_on_hand"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_expected_on_hand", b"_expected_on_hand", "difference", b"difference", "expected_on_hand", b"expected_on_hand", "product_id", b"product_id", "reason", b"reason", "request_id", b"request_id", "validate_only", b"validate_only", "warehouse_id", b"warehouse_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_expected_on_hand", b"_expected_on_hand", "difference", b"difference", "expected_on_hand", b"expected_on_hand", "product_id", b"product_id", "reason", b"reason", "request_id", b"request_id", "require_product", b"require_product", "validate_only", b"validate_only", "warehouse_id", b"warehouse_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__expected_on_hand: _TypeAlias = _typing.Literal["expected_on_hand"]  # noqa: Y015
     _WhichOneofArgType__expected_on_hand: _TypeAlias = _typing.Literal["_expected_on_hand", b"_expected_on_hand"]  # noqa: Y015

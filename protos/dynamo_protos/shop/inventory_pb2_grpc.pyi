@@ -6,6 +6,9 @@ Stock and expiring reservations.
 Invariants: received + adjusted = on_hand + shipped, and the sum of holds never exceeds on_hand.
 A product's warehouse levels add up to on_hand + unallocated. Stock that names no warehouse is in
 the warehouse `default`.
+
+Adjust and Transfer add no units to an unknown warehouse (INVALID_ARGUMENT). Transfer, SetQuota and
+SetReorderPoint need a product that is in the catalog or has had stock (NOT_FOUND).
 """
 
 from collections import abc as _abc

@@ -240,7 +240,7 @@ class PaymentServiceServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def ListFailedRefunds(self, request, context):
-        """Lists up to 200 refunds that failed after they were accepted, and are still owed.
+        """Lists the refunds that failed after they were accepted and are still owed, 200 a page.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

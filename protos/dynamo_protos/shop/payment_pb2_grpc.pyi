@@ -83,7 +83,7 @@ class PaymentServiceStub:
     ReceiveStripeEvent: _grpc.UnaryUnaryMultiCallable[_payment_pb2.StripeEvent, _payment_pb2.NotifyResponse]
     """Takes an event from Stripe. FAILED_PRECONDITION with reason BAD_SIGNATURE."""
     ListFailedRefunds: _grpc.UnaryUnaryMultiCallable[_payment_pb2.ListFailedRefundsRequest, _payment_pb2.ListFailedRefundsResponse]
-    """Lists up to 200 refunds that failed after they were accepted, and are still owed."""
+    """Lists the refunds that failed after they were accepted and are still owed, 200 a page."""
     RetryFailedRefund: _grpc.UnaryUnaryMultiCallable[_payment_pb2.FailedRefundRequest, _payment_pb2.FailedRefund]
     """Sends a failed refund to the card again. Idempotent until that attempt fails.
     FAILED_PRECONDITION with reason ALREADY_REPAID after a later refund in Stripe's Dashboard.
@@ -137,7 +137,7 @@ class PaymentServiceAsyncStub(PaymentServiceStub):
     ReceiveStripeEvent: _aio.UnaryUnaryMultiCallable[_payment_pb2.StripeEvent, _payment_pb2.NotifyResponse]  # type: ignore[assignment]
     """Takes an event from Stripe. FAILED_PRECONDITION with reason BAD_SIGNATURE."""
     ListFailedRefunds: _aio.UnaryUnaryMultiCallable[_payment_pb2.ListFailedRefundsRequest, _payment_pb2.ListFailedRefundsResponse]  # type: ignore[assignment]
-    """Lists up to 200 refunds that failed after they were accepted, and are still owed."""
+    """Lists the refunds that failed after they were accepted and are still owed, 200 a page."""
     RetryFailedRefund: _aio.UnaryUnaryMultiCallable[_payment_pb2.FailedRefundRequest, _payment_pb2.FailedRefund]  # type: ignore[assignment]
     """Sends a failed refund to the card again. Idempotent until that attempt fails.
     FAILED_PRECONDITION with reason ALREADY_REPAID after a later refund in Stripe's Dashboard.
@@ -278,7 +278,7 @@ class PaymentServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _payment_pb2.ListFailedRefundsRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_payment_pb2.ListFailedRefundsResponse, _abc.Awaitable[_payment_pb2.ListFailedRefundsResponse]]:
-        """Lists up to 200 refunds that failed after they were accepted, and are still owed."""
+        """Lists the refunds that failed after they were accepted and are still owed, 200 a page."""
 
     @_abc_1.abstractmethod
     def RetryFailedRefund(

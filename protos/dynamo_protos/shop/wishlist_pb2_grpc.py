@@ -87,7 +87,8 @@ class WishlistServiceServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def AddWish(self, request, context):
-        """Missing associated documentation comment in .proto file."""
+        """INVALID_ARGUMENT if the catalog does not sell the product.
+        """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')

@@ -34,6 +34,7 @@ class WishlistServiceStub:
     def __new__(cls, channel: _aio.Channel) -> WishlistServiceAsyncStub: ...
     GetWishlist: _grpc.UnaryUnaryMultiCallable[_wishlist_pb2.WishlistRequest, _wishlist_pb2.Wishlist]
     AddWish: _grpc.UnaryUnaryMultiCallable[_wishlist_pb2.WishRequest, _wishlist_pb2.Wishlist]
+    """INVALID_ARGUMENT if the catalog does not sell the product."""
     RemoveWish: _grpc.UnaryUnaryMultiCallable[_wishlist_pb2.WishRequest, _wishlist_pb2.Wishlist]
     ShareWishlist: _grpc.UnaryUnaryMultiCallable[_wishlist_pb2.WishlistRequest, _wishlist_pb2.WishlistShare]
     """Returns a token that lets anyone read the list. It replaces the previous token."""
@@ -49,6 +50,7 @@ class WishlistServiceAsyncStub(WishlistServiceStub):
     def __init__(self, channel: _aio.Channel) -> None: ...
     GetWishlist: _aio.UnaryUnaryMultiCallable[_wishlist_pb2.WishlistRequest, _wishlist_pb2.Wishlist]  # type: ignore[assignment]
     AddWish: _aio.UnaryUnaryMultiCallable[_wishlist_pb2.WishRequest, _wishlist_pb2.Wishlist]  # type: ignore[assignment]
+    """INVALID_ARGUMENT if the catalog does not sell the product."""
     RemoveWish: _aio.UnaryUnaryMultiCallable[_wishlist_pb2.WishRequest, _wishlist_pb2.Wishlist]  # type: ignore[assignment]
     ShareWishlist: _aio.UnaryUnaryMultiCallable[_wishlist_pb2.WishlistRequest, _wishlist_pb2.WishlistShare]  # type: ignore[assignment]
     """Returns a token that lets anyone read the list. It replaces the previous token."""
@@ -72,7 +74,8 @@ class WishlistServiceServicer(metaclass=_abc_1.ABCMeta):
         self,
         request: _wishlist_pb2.WishRequest,
         context: _ServicerContext,
-    ) -> _typing.Union[_wishlist_pb2.Wishlist, _abc.Awaitable[_wishlist_pb2.Wishlist]]: ...
+    ) -> _typing.Union[_wishlist_pb2.Wishlist, _abc.Awaitable[_wishlist_pb2.Wishlist]]:
+        """INVALID_ARGUMENT if the catalog does not sell the product."""
 
     @_abc_1.abstractmethod
     def RemoveWish(

@@ -13,10 +13,10 @@ from dynamo_protos.shop.order_pb2 import Order, OrderReturn, PaymentShare
 from dynamo_shop.domain.money import Money, total
 from dynamo_shop.domain.orders import (
     charged_back_total,
+    has_refund_in_flight,
     is_cancelled,
     is_paid,
     is_shipped,
-    late_failures_total,
     list_accepted,
     list_received,
     list_refunds,
@@ -107,9 +107,35 @@ def shortfall_total(order: Order) -> Money:
     return _at_least_zero(shortfall) if disputed else shortfall.times(0)
 
 
+def list_owed_failures(order: Order) -> list[order_pb2.LateFailure]:
+    """Return the refunds that failed late, except those that a chargeback has wholly repaid.
+
+    They are owed again if the shop wins the dispute, or if a later return uses the chargeback.
+    """
+    account, owed = derive_account(order), []
+    surplus, charged_back = account.surplus, account.charged_back
+    separate = {each.return_id: each.repaid_separately for each in list_refunds(order)}
+    for each in (each for each in order.late_failures if each.is_owed):
+        amount = read_amount(order, each.amount)
+        if each.return_id in separate:
+            spare = surplus - read_amount(order, separate[each.return_id])
+        else:  # one from the provider's dashboard is itself a part of the surplus
+            spare = surplus if is_cancelled(order) else surplus - amount
+        if amount > min(spare, charged_back):
+            owed.append(each)
+        else:
+            surplus, charged_back = surplus - amount, charged_back - amount
+    return owed
+
+
+def owed_failures_total(order: Order) -> Money:
+    amounts = (read_amount(order, each.amount) for each in list_owed_failures(order))
+    return total(order.total.currency_code, amounts)
+
+
 def owed_total(order: Order) -> Money:
     """Return the refunds that are due and have not reached the customer."""
-    return derive_account(order).unpaid + shortfall_total(order) + late_failures_total(order)
+    return derive_account(order).unpaid + shortfall_total(order) + owed_failures_total(order)
 
 
 def refundable_total(order: Order) -> Money:
@@ -127,8 +153,18 @@ def find_hold(order: Order) -> str:
         return ""
     if order.chargebacks:
         return "the customer's bank has charged the payment back"
-    is_refunded = order.payment_state == order_pb2.ORDER_PAYMENT_STATE_REFUNDED
-    return "the whole payment was refunded" if is_refunded else ""
+    if order.payment_state == order_pb2.ORDER_PAYMENT_STATE_REFUNDED:
+        return "the whole payment was refunded"
+    if not (order.refunds or order.staff_refunds):
+        return ""
+    account = derive_account(order)
+    unpaid = account.unpaid.times(int(not has_refund_in_flight(order)))  # it may count twice
+    if account.captured <= max(account.promised, account.refunded + unpaid):
+        return "the whole payment is being refunded"
+    is_card_refunded = any(each in order.refunds for each in order.payments)
+    if is_card_refunded and account.refunded > account.promised:
+        return "one card's whole payment was refunded at the provider"
+    return ""
 
 
 def _at_least_zero(amount: Money) -> Money:

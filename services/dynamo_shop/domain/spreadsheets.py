@@ -5,7 +5,7 @@ from datetime import UTC, datetime
 from dynamo_protos.shop.order_pb2 import Order
 from dynamo_shop.domain.json_messages import format_amount, get_enum_names
 from dynamo_shop.domain.money import Money, as_message, total
-from dynamo_shop.domain.order_accounts import owed_total
+from dynamo_shop.domain.order_accounts import derive_account, owed_failures_total, owed_total
 from dynamo_shop.domain.orders import (
     charged_back_total,
     delivered_refunds_total,
@@ -18,7 +18,7 @@ ORDER_COLUMNS = (
     *("number", "order_id", "placed_at_utc", "invoice", "fulfilment", "payment"),
     *("name", "email", "country", "state", "products", "currency"),
     *("items", "shipping", "discount", "tax", "tax_included", "total", "refunded", "charged_back"),
-    *("refund_owed", "credit_total", "credit_tax", "credit_notes"),
+    *("refund_owed", "credit_total", "credit_tax", "credit_notes", "paid_by_hand"),
 )
 _FORMULA_STARTS = tuple("=+-@\uff1d\uff0b\uff0d\uff20")
 """With their full-width forms, which East Asian versions of Excel accept."""
@@ -30,8 +30,12 @@ def escape_formula(text: str) -> str:
     return f"'{text}" if is_formula else text
 
 
-def build_order_row(order: Order) -> list[str]:
-    """Return the cells of ORDER_COLUMNS."""
+def build_order_row(order: Order, is_cancellation_unpaid: bool = False) -> list[str]:
+    """Return the cells of ORDER_COLUMNS. Only its saga knows if a cancellation is still unpaid."""
+    account = derive_account(order)
+    owed = (
+        account.kept + owed_failures_total(order) if is_cancellation_unpaid else owed_total(order)
+    )
     placed = datetime.fromtimestamp(order.placed_ms // 1000, UTC)
     products = ", ".join(
         f"{each.quantity} x {each.name or each.product_id}" for each in order.lines
@@ -47,14 +51,20 @@ def build_order_row(order: Order) -> list[str]:
     credits = [each.total for each in order.credits], [each.tax for each in order.credits]
     code = order.total.currency_code
     *parts, paid = (read_amount(order, each) for each in stated)
+    settled = (
+        read_amount(order, each.amount) for each in order.late_failures if each.settlement_note
+    )
+    bounced = total(code, settled)
+    refunded = max(delivered_refunds_total(order) - bounced, bounced.times(0))
     return [
         *map(escape_formula, texts),
         *map(_format, (items_total(order), *parts)),
         "yes" if order.breakdown.tax_included else "no",
-        *map(_format, (paid, delivered_refunds_total(order), charged_back_total(order))),
-        _format(owed_total(order)),
+        *map(_format, (paid, refunded, charged_back_total(order))),
+        _format(owed),
         *(_format(total(code, (read_amount(order, each) for each in sums))) for sums in credits),
         " ".join(each.number for each in order.credits if each.number),
+        _format(account.paid_by_hand + bounced),
     ]
 
 

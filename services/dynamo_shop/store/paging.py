@@ -1,12 +1,16 @@
 """Page sizes and page tokens of listing RPCs."""
 
-from collections.abc import Callable, Sequence
+import asyncio
+from collections.abc import Awaitable, Callable, Sequence
+from typing import TypeVar
 
 from dynamo_client import Entry, InvalidRequest, StrongTable, Table
 from dynamo_shop.domain.errors import InvalidArgument, InvalidPageToken
 from dynamo_shop.util.deadline import Deadline
 
 _TOKEN_CHARS, _SCAN_ENTRIES = 200, 500
+
+T = TypeVar("T")
 
 
 def parse_limit(limit: int, default: int, most: int) -> int:
@@ -26,6 +30,34 @@ def parse_sort_key(page_token: str) -> str:
 def build_page_token(entries: Sequence[Entry], limit: int) -> str:
     """Return the last sort key of a full page, or "" for the last page."""
     return entries[-1].sort_key.decode() if len(entries) == limit else ""
+
+
+async def query_matching(
+    table: Table | StrongTable,
+    key: str,
+    load: Callable[[Entry], Awaitable[T | None]],
+    limit: int,
+    page_token: str,
+    deadline: Deadline,
+) -> tuple[list[T], str]:
+    """Return a page of what `load` makes of a key's entries, without Nones, and the next token.
+
+    Reads on until the page is full or half the time is used. Raises InvalidArgument or DynamoError.
+    """
+    page, after, spare_ms = list[T](), parse_sort_key(page_token), deadline.left_ms() / 2
+    while True:
+        found = table.query(key, start=f"{after}\0", limit=limit + 1, timeout_ms=deadline.left_ms())
+        entries = [entry async for entry in found]
+        for entry, loaded in zip(entries, await asyncio.gather(*map(load, entries)), strict=True):
+            if loaded is not None:
+                if len(page) == limit:
+                    return page, after
+                page.append(loaded)
+            after = entry.sort_key.decode()
+        if len(entries) <= limit:
+            return page, ""
+        if deadline.is_over(spare_ms):
+            return page, after
 
 
 async def scan_page(

@@ -171,7 +171,7 @@ SHOP: tuple[Bound, ...] = (
             "dynamo_shop.services.catalog.servicer:PAGE_MAX",
             "dynamo_shop.services.catalog.servicer:FEATURED_MAX",
         ),
-        "RESOURCE_EXHAUSTED for a larger page size; extra featured products are omitted",
+        "RESOURCE_EXHAUSTED for a larger page size; further featured products are on the next page",
         "",
         f"{_BROWSING_TEST}::test_products_are_paginated",
     ),

@@ -16,9 +16,9 @@ SHOP_CATALOG: tuple[Bound, ...] = (
         f"{_DETAILS_TEST}::test_batch_and_attribute_limits",
     ),
     Bound(
-        "listed variants of a group",
+        "variants per page",
         ("dynamo_shop.services.catalog.servicer:VARIANTS_MAX",),
-        "the rest are not listed, but can be found and bought",
+        "the rest are on the next page",
         "",
         f"{_DETAILS_TEST}::test_variants_follow_their_group",
     ),

@@ -21,7 +21,7 @@ SHOP_ORDERS: tuple[Bound, ...] = (
             "dynamo_shop.services.payment.stripe.failed_refunds:LISTED_MAX",
             "dynamo_shop.services.payment.stripe.failed_refunds:NOTE_CHARS_MAX",
         ),
-        "the rest appear as these are paid; a longer note is rejected",
+        "the rest are on the next page; a longer note is rejected",
         "",
         "unit/dynamo_shop/services/test_shop_stripe.py"
         "::test_refund_that_fails_later_stays_listed_until_it_is_paid",

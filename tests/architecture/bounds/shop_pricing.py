@@ -75,7 +75,7 @@ SHOP_PRICING: tuple[Bound, ...] = (
     Bound(
         "fraud reviews listed",
         (f"{_FRAUD}.reviews:PAGE_MAX",),
-        "newer ones appear as older ones are decided",
+        "newer ones are on the next page",
         "",
         f"{_FRAUD_TEST}::test_review_page_limit",
     ),

@@ -8,7 +8,7 @@ import strawberry
 from dynamo_shop.domain.json_messages import format_amount, to_json
 from dynamo_shop.gateway.graphql.loaders import Loaders
 from dynamo_shop.gateway.routes.cart import GET_CART
-from dynamo_shop.gateway.routes.catalog import LIST_FEATURED, LIST_VARIANTS
+from dynamo_shop.gateway.routes.catalog import LIST_FEATURED, list_group
 from dynamo_shop.gateway.routes.order import GET_ORDER, LIST_ORDERS
 from dynamo_shop.gateway.routes.review import LIST_REVIEWS
 from dynamo_shop.gateway.routes.search import SEARCH
@@ -98,7 +98,8 @@ class Product:
     async def variants(self: Any, info: Info) -> "list[Product] | None":
         if not self.group_id:
             return []
-        return list((await info.context.run(LIST_VARIANTS, group_id=self.group_id)).products)
+        group: Any = await list_group(info.context.run, self.group_id)
+        return list(group)
 
 
 @strawberry.type
@@ -194,7 +195,7 @@ class Query:
     async def product(self, info: Info, product_id: str) -> Any:
         return await info.context.load_product(product_id)
 
-    @_resolver(list[Product] | None, description="The featured products.")
+    @_resolver(list[Product] | None, description="The first 50 featured products.")
     async def products(self, info: Info) -> Any:
         return (await info.context.run(LIST_FEATURED)).products
 

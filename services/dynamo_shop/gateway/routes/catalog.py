@@ -1,5 +1,9 @@
 """Products and their variants."""
 
+from collections.abc import Awaitable, Callable
+from typing import Any
+
+from dynamo_protos.shop.catalog_pb2 import Product
 from dynamo_shop.gateway.route import ALL, REQUEST_ID, Route
 
 CACHE_S = 5
@@ -17,6 +21,7 @@ LIST_FEATURED = Route(
     "catalog.ListFeatured",
     "browse",
     "List featured products.",
+    accept=("page_token",),
     cache_s=CACHE_S,
 )
 LIST_VARIANTS = Route(
@@ -24,7 +29,7 @@ LIST_VARIANTS = Route(
     "catalog.ListVariants",
     "browse",
     "List the products of a variant group.",
-    accept=("market",),
+    accept=("market", "page_token"),
     cache_s=CACHE_S,
 )
 GET_STORED_PRODUCT = Route(
@@ -70,3 +75,13 @@ ROUTES = (
         bind={"idempotency_key": REQUEST_ID},
     ),
 )
+
+
+async def list_group(run: Callable[..., Awaitable[Any]], group_id: str) -> list[Product]:
+    """Return every page of a variant group. `run` runs a route."""
+    products, token = list[Product](), ""
+    while True:
+        page = await run(LIST_VARIANTS, group_id=group_id, page_token=token)
+        products += page.products
+        if not (token := page.next_page_token):
+            return products

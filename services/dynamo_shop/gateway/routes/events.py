@@ -7,7 +7,7 @@ LIST_DEAD_LETTERS = Route(
     "events.ListDeadLetters",
     "administer",
     "List the events that their consumers gave up on.",
-    accept=("queue",),
+    accept=("queue", "page_token"),
 )
 REDRIVE = Route(
     "POST /api/admin/dead-letters/redrive",

@@ -7,6 +7,7 @@ LIST_REVIEWS = Route(
     "fraud.ListReviews",
     "administer",
     "List the orders that await a decision.",
+    accept=("page_token",),
 )
 DECIDE = Route(
     "POST /api/admin/fraud/reviews/{order_id}",

@@ -57,6 +57,7 @@ LIST_FAILED_REFUNDS = Route(
     "payment.ListFailedRefunds",
     "administer",
     "List the refunds that Stripe accepted but could not deliver.",
+    accept=("page_token",),
 )
 RETRY_FAILED_REFUND = Route(
     "POST /api/admin/failed-refunds/{refund_id}/retry",

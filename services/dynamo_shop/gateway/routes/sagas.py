@@ -7,6 +7,7 @@ LIST_STUCK = Route(
     "checkout.ListStuckSagas",
     "administer",
     "List the purchases that keep failing, are parked or have stopped.",
+    accept=("page_token",),
 )
 GET_SAGA = Route(
     "GET /api/admin/sagas/{order_id}", "checkout.GetSaga", "administer", "Get a purchase's steps."

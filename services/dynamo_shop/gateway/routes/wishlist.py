@@ -2,29 +2,15 @@
 
 from functools import partial
 
-from dynamo_protos.shop import wishlist_pb2
 from dynamo_shop.gateway.route import USER_ID, Route
-from dynamo_shop.gateway.routes.cart import require_product
-from dynamo_shop.gateway.visit import Visit
 
 _MyRoute = partial(Route, bind={"user_id": USER_ID})
-
-
-async def _add_wish(visit: Visit, request: wishlist_pb2.WishRequest) -> wishlist_pb2.Wishlist:
-    await require_product(visit, request.product_id)
-    wishlist: wishlist_pb2.Wishlist = await visit.call("wishlist.AddWish", request)
-    return wishlist
-
 
 GET_WISHLIST = _MyRoute(
     "GET /api/wishlist", "wishlist.GetWishlist", "use_account", "Get your wishlist."
 )
 ADD_WISH = _MyRoute(
-    "PUT /api/wishlist/items/{product_id}",
-    "wishlist.AddWish",
-    "use_account",
-    "Add a product.",
-    handler=_add_wish,
+    "PUT /api/wishlist/items/{product_id}", "wishlist.AddWish", "use_account", "Add a product."
 )
 REMOVE_WISH = _MyRoute(
     "DELETE /api/wishlist/items/{product_id}",

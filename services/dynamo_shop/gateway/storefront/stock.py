@@ -7,6 +7,7 @@ therefore ask the inventory, and all pages of a process share the answers for a 
 from collections.abc import Sequence
 
 from dynamo_protos.shop.catalog_pb2 import Product
+from dynamo_shop.gateway.routes.catalog import list_group
 from dynamo_shop.gateway.routes.shipping import CATALOG_BATCH_SIZE
 from dynamo_shop.gateway.storefront.view import View
 from dynamo_shop.util.concurrency import for_each, split_batches
@@ -44,7 +45,7 @@ async def _select_available(view: View, ids: Sequence[str]) -> set[str]:
 async def _list_available_variants(view: View, product: Product) -> list[Product]:
     if not product.group_id:
         return []
-    group = (await view.visit.call("catalog.ListVariants", group_id=product.group_id)).products
+    group = await list_group(view.run, product.group_id)
     available = await _select_available(view, [each.product_id for each in group])
     return [
         Product(product_id=each.product_id, attributes=each.attributes, price=each.price)

@@ -106,13 +106,13 @@ class View:
         query = urlencode([pair for pair in (*kept, *changes.items()) if pair[1]], doseq=True)
         return f"{self._page_path}?{query}" if query else self._page_path
 
-    def link_pages(self, next_token: str) -> tuple[str, str]:
+    def link_pages(self, next_token: str, name: str = "page") -> tuple[str, str]:
         """Return the URLs of the previous and next page, or "". They keep the earlier tokens."""
-        tokens = self.query.getlist("page")
+        tokens = self.query.getlist(name)
         following = [*tokens[-TOKENS_KEPT:], next_token]
         return (
-            self.link(page=tokens[:-1]) if tokens else "",
-            self.link(page=following) if next_token else "",
+            self.link(**{name: tokens[:-1]}) if tokens else "",
+            self.link(**{name: following}) if next_token else "",
         )
 
     @property

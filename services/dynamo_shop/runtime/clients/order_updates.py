@@ -5,6 +5,7 @@ Updates only move an order forward, so they may be repeated, reordered or race w
 
 from dynamo_protos.shop import order_pb2, order_pb2_grpc
 from dynamo_shop.domain.money import Money, as_message
+from dynamo_shop.domain.order_accounts import list_owed_failures
 from dynamo_shop.runtime.peers import Peers, call_peer, ignore_reasons
 from dynamo_shop.util.deadline import Deadline
 
@@ -53,6 +54,15 @@ class OrderUpdates:
         )
         with ignore_reasons(*NO_ORDER):
             await self._advance(request, deadline)
+
+    async def is_repaid_by_bank(self, order_id: str, refund_id: str, deadline: Deadline) -> bool:
+        """Return whether a chargeback has repaid a refund that failed late."""
+        request = order_pb2.GetOrderRequest(order_id=order_id)
+        with ignore_reasons(*NO_ORDER):
+            order = await call_peer(self._orders.GetOrder, request, deadline.left_ms())
+            failed = {each.refund_id for each in order.late_failures if each.is_owed}
+            return refund_id in failed - {each.refund_id for each in list_owed_failures(order)}
+        return False
 
     async def record_delivery(self, order_id: str, deadline: Deadline) -> None:
         shipped, delivered = (

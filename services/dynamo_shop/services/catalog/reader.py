@@ -17,6 +17,7 @@ from dynamo_shop.services.catalog.merging import StampedProduct, resolve_stamped
 from dynamo_shop.services.catalog.messages import to_proto
 from dynamo_shop.services.catalog.schedules import PriceSchedules
 from dynamo_shop.store.batches import read_batch
+from dynamo_shop.store.paging import parse_sort_key
 from dynamo_shop.util.cache import Cache
 from dynamo_shop.util.concurrency import await_both
 from dynamo_shop.util.deadline import Deadline
@@ -38,7 +39,7 @@ class ProductReader:
         self._schedules = schedules
         self._table, self._r = table, overlapping_r
         self._products = Cache[str, _Cached](CACHED_PRODUCTS_MAX, CACHE_TTL_S)
-        self._lists = Cache[tuple[str, str], list[str]](CACHED_LISTS_MAX, CACHE_TTL_S)
+        self._lists = Cache[tuple[str, str, str], list[str]](CACHED_LISTS_MAX, CACHE_TTL_S)
 
     async def read(self, ids: Sequence[str], deadline: Deadline) -> list[catalog_pb2.Product]:
         """Return the known products in order, including removed ones. Do not modify them."""
@@ -53,14 +54,18 @@ class ProductReader:
             for id, cached in known.items()
         ]
 
-    async def list_ids(self, index: Table, key: str, limit: int, deadline: Deadline) -> list[str]:
-        """Return the product ids in one partition of an index table."""
+    async def list_ids(
+        self, index: Table, key: str, limit: int, page_token: str, deadline: Deadline
+    ) -> tuple[list[str], str]:
+        """Return a page of the ids in one partition of an index table, and the next token."""
+        start = f"{parse_sort_key(page_token)}\0"
 
         async def load() -> list[str]:
-            entries = index.query(key, limit=limit, timeout_ms=deadline.left_ms())
+            entries = index.query(key, start=start, limit=limit + 1, timeout_ms=deadline.left_ms())
             return [entry.sort_key.decode() async for entry in entries]
 
-        return await self._lists.get((index.name, key), load)
+        ids = await self._lists.get((index.name, key, start), load)
+        return ids[:limit], ids[limit - 1] if len(ids) > limit else ""
 
     def remember(self, id: str, stamped: StampedProduct) -> None:
         """Merge a written version into the cache."""

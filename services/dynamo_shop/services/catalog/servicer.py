@@ -153,10 +153,12 @@ class CatalogService(catalog_pb2_grpc.CatalogServiceServicer):
         self, request: catalog_pb2.ListFeaturedRequest, timeout_ms: float
     ) -> catalog_pb2.ListFeaturedResponse:
         deadline, index = Deadline(timeout_ms), self._tables.table(FEATURED.name)
-        ids = await self._reader.list_ids(index, _FEATURED, FEATURED_MAX, deadline)
+        ids, token = await self._reader.list_ids(
+            index, _FEATURED, FEATURED_MAX, request.page_token, deadline
+        )
         products = await self._read_on_sale(ids, "", deadline)
         return catalog_pb2.ListFeaturedResponse(
-            products=[product for product in products if product.featured]
+            products=[product for product in products if product.featured], next_page_token=token
         )
 
     @read_rpc
@@ -165,10 +167,13 @@ class CatalogService(catalog_pb2_grpc.CatalogServiceServicer):
     ) -> catalog_pb2.ListVariantsResponse:
         check_id("group_id", request.group_id)
         deadline, index = Deadline(timeout_ms), self._tables.table(VARIANTS.name)
-        ids = await self._reader.list_ids(index, request.group_id, VARIANTS_MAX, deadline)
+        ids, token = await self._reader.list_ids(
+            index, request.group_id, VARIANTS_MAX, request.page_token, deadline
+        )
         products = await self._read_on_sale(ids, request.market, deadline)
         return catalog_pb2.ListVariantsResponse(
-            products=[product for product in products if product.group_id == request.group_id]
+            products=[product for product in products if product.group_id == request.group_id],
+            next_page_token=token,
         )
 
     @poll_rpc

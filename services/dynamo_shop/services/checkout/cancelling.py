@@ -102,7 +102,7 @@ class CancellationSteps:
         for share in payments_of(order):
             id = share.payment_id
             get = payment_pb2.GetPaymentRequest(payment_id=id)
-            payment = await call_peer(self._payments.GetPayment, get, deadline.left_ms())
+            payment = await call_peer(self._payments.SyncPayment, get, deadline.left_ms())
             captured = read_amount(order, payment.captured)
             was_captured |= bool(captured.nanos)
             if payment.state == payment_pb2.PAYMENT_STATE_DISPUTED:

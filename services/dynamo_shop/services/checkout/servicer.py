@@ -145,8 +145,10 @@ class CheckoutService(checkout_pb2_grpc.CheckoutServiceServicer):
     async def ListStuckSagas(
         self, request: checkout_pb2.ListStuckSagasRequest, timeout_ms: float
     ) -> checkout_pb2.ListStuckSagasResponse:
-        stuck = await self._orchestrator.stuck.find_all(Deadline(timeout_ms))
-        return checkout_pb2.ListStuckSagasResponse(sagas=map(_to_saga, stuck))
+        deadline = Deadline(timeout_ms)
+        stuck, token = await self._orchestrator.stuck.list_page(request.page_token, deadline)
+        sagas = map(_to_saga, stuck)
+        return checkout_pb2.ListStuckSagasResponse(sagas=sagas, next_page_token=token)
 
     @write_rpc
     async def RetrySaga(

@@ -10,12 +10,13 @@ from contextlib import suppress
 
 from prometheus_client import Gauge
 
-from dynamo_client import DynamoError
+from dynamo_client import DynamoError, Entry
 from dynamo_shop.domain.errors import ShopError
 from dynamo_shop.runtime.service import ServiceHost
 from dynamo_shop.services.checkout.purchase import Purchase
 from dynamo_shop.services.checkout.records import SagaRecords
 from dynamo_shop.services.checkout.saga import is_stuck
+from dynamo_shop.store.paging import query_matching
 from dynamo_shop.store.tables import TableSpec
 from dynamo_shop.util.deadline import Deadline
 
@@ -38,23 +39,24 @@ class StuckSagas:
     async def add(self, order_id: str, deadline: Deadline) -> None:
         await self._table.put(_KEY, None, sort_key=order_id, timeout_ms=deadline.left_ms())
 
-    async def find_all(self, deadline: Deadline) -> list[Purchase]:
-        """Return up to LISTED stuck purchases, removing the entries of those that recovered."""
-        stuck: list[Purchase] = []
-        async for entry in self._table.query(_KEY, timeout_ms=deadline.left_ms()):
+    async def list_page(self, page_token: str, deadline: Deadline) -> tuple[list[Purchase], str]:
+        """Return stuck purchases and the next token. Removes the entries of recovered ones."""
+
+        async def load(entry: Entry) -> Purchase | None:
             record = await self._records.load(entry.sort_key.decode(), deadline)
-            if record is None or not is_stuck(record.purchase.log, self._wall_ms()):
-                await self._table.delete(_KEY, entry.context, sort_key=entry.sort_key)
-                continue
-            stuck.append(record.purchase)
-            if len(stuck) == LISTED:
-                break
-        self._gauge.set(len(stuck))
-        return stuck
+            if record is not None and is_stuck(record.purchase.log, self._wall_ms()):
+                return record.purchase
+            await self._table.delete(_KEY, entry.context, sort_key=entry.sort_key)
+            return None
+
+        stuck, token = await query_matching(self._table, _KEY, load, LISTED, page_token, deadline)
+        if not page_token:
+            self._gauge.set(len(stuck))
+        return stuck, token
 
     async def count(self) -> None:
         """Keep the metric current, until cancelled."""
         while True:
             with suppress(DynamoError, ShopError):
-                await self.find_all(Deadline(TIMEOUT_MS))
+                await self.list_page("", Deadline(TIMEOUT_MS))
             await asyncio.sleep(COUNT_INTERVAL_S)

@@ -15,10 +15,11 @@ import structlog
 
 from dynamo_client import Conflict, StrongTable
 from dynamo_protos.shop.events_pb2 import Event, QueueMessage, SettleMessageRequest
-from dynamo_shop.domain.errors import FailedPrecondition
+from dynamo_shop.domain.errors import FailedPrecondition, InvalidPageToken
 from dynamo_shop.runtime.long_poll import Waiters
 from dynamo_shop.runtime.service import ServiceHost
 from dynamo_shop.services.events.logic import TEXT_CHARS_MAX, as_value, from_value
+from dynamo_shop.store.paging import parse_sort_key
 from dynamo_shop.store.tables import TableSpec
 from dynamo_shop.util.concurrency import for_each
 from dynamo_shop.util.deadline import Deadline
@@ -128,16 +129,24 @@ class MessageQueues:
                 break
         self.waiters.notify(queue)
 
-    async def list_dead(self, prefix: str, deadline: Deadline) -> list[StoredMessage]:
-        """List the dead letters whose `queue/message id` starts with `prefix`."""
+    async def list_dead(
+        self, prefix: str, deadline: Deadline, page_token: str = ""
+    ) -> tuple[list[StoredMessage], str]:
+        """Return dead letters whose `queue/message id` starts with `prefix`, and the next token."""
+        start, stop = max(prefix, f"{parse_sort_key(page_token)}\0"), f"{prefix}\x7f"
+        if start >= stop:
+            raise InvalidPageToken()
         entries = self._dead.query(
-            _DEAD, prefix=prefix, limit=MESSAGES_MAX, timeout_ms=deadline.left_ms()
+            _DEAD, start=start, stop=stop, limit=MESSAGES_MAX + 1, timeout_ms=deadline.left_ms()
         )
         found = [StoredMessage(from_value(QueueMessage, e.value), e.version) async for e in entries]
-        return found[: _count_fitting([each.message for each in found])]
+        page = found[: _count_fitting([each.message for each in found[:MESSAGES_MAX]])]
+        if len(page) == len(found):
+            return page, ""
+        return page, f"{page[-1].message.queue}/{page[-1].message.message_id}"
 
     async def redrive(self, queue: str, message_id: str, deadline: Deadline) -> int:
-        found = await self.list_dead(f"{queue}/{message_id}", deadline)
+        found, _ = await self.list_dead(f"{queue}/{message_id}", deadline)
         dead = [each for each in found if message_id in ("", each.message.message_id)]
         await self.add(queue, {each.message_id: each.event for each, _ in dead}, deadline)
         for message, version in dead:

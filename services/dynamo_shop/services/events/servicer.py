@@ -152,8 +152,11 @@ class EventsService(events_pb2_grpc.EventsServiceServicer):
         if request.queue:
             check_name("queue", request.queue)
         prefix = f"{request.queue}/" if request.queue else ""
-        found = await self._queues.list_dead(prefix, Deadline(timeout_ms))
-        return events_pb2.QueueMessages(messages=[each.message for each in found])
+        found, token = await self._queues.list_dead(
+            prefix, Deadline(timeout_ms), request.page_token
+        )
+        messages = [each.message for each in found]
+        return events_pb2.QueueMessages(messages=messages, next_page_token=token)
 
     @write_rpc
     async def Redrive(
@@ -205,7 +208,8 @@ class EventsService(events_pb2_grpc.EventsServiceServicer):
     async def _count_dead_letters(self) -> None:
         while True:
             with suppress(DynamoError, ShopError):
-                self._dead_letters.set(len(await self._queues.list_dead("", Deadline(TIMEOUT_MS))))
+                found, _ = await self._queues.list_dead("", Deadline(TIMEOUT_MS))
+                self._dead_letters.set(len(found))
             await asyncio.sleep(METRICS_INTERVAL_S)
 
     def _open_log(self, topic: str) -> TopicLog:

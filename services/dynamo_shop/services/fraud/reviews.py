@@ -7,17 +7,16 @@ The case is the truth; readers of the queue skip and remove entries of decided c
 
 from typing import Any
 
-from dynamo_client import Conflict, StrongTable
+from dynamo_client import Conflict, Entry, StrongTable
 from dynamo_protos.shop import fraud_pb2
 from dynamo_shop.domain.errors import FailedPrecondition, NotFound
 from dynamo_shop.store.messages import decode_message, encode_message
+from dynamo_shop.store.paging import query_matching
 from dynamo_shop.store.tables import TableSpec
-from dynamo_shop.util.concurrency import for_each
 from dynamo_shop.util.deadline import Deadline
 
 CASES = TableSpec("shop_fraud_case", "strong", {"ttl": "30d"})
 PAGE_MAX = 100
-READ_CONCURRENCY = 16
 
 _QUEUE = "review queue"
 """Cannot collide with an order: ids contain no spaces."""
@@ -73,21 +72,19 @@ class ReviewQueue:
     async def dequeue(self, case: fraud_pb2.Assessment, deadline: Deadline) -> None:
         await self._table.delete(_QUEUE, sort_key=_sort_key(case), timeout_ms=deadline.left_ms())
 
-    async def list_open(self, deadline: Deadline) -> list[fraud_pb2.Assessment]:
-        entries = self._table.query(_QUEUE, limit=PAGE_MAX, timeout_ms=deadline.left_ms())
-        cases: dict[str, fraud_pb2.Assessment] = {}
+    async def list_open(
+        self, page_token: str, deadline: Deadline
+    ) -> tuple[list[fraud_pb2.Assessment], str]:
+        async def load(entry: Entry) -> fraud_pb2.Assessment | None:
+            if (case := await self.find(entry.value, deadline)) is None:
+                return None  # it is being opened
+            is_own = entry.sort_key.decode() == _sort_key(case)  # or a failed opening left it
+            if is_own and case.action == fraud_pb2.FRAUD_ACTION_REVIEW:
+                return case
+            await self._table.delete(_QUEUE, sort_key=entry.sort_key, timeout_ms=deadline.left_ms())
+            return None
 
-        async def load(entry: tuple[bytes, str]) -> None:
-            sort_key, order_id = entry
-            if (case := await self.find(order_id, deadline)) is None:
-                return  # it is being opened
-            if case.action == fraud_pb2.FRAUD_ACTION_REVIEW:
-                cases[order_id] = case
-            else:
-                await self._table.delete(_QUEUE, sort_key=sort_key, timeout_ms=deadline.left_ms())
-
-        await for_each([(e.sort_key, e.value) async for e in entries], load, READ_CONCURRENCY)
-        return sorted(cases.values(), key=_sort_key)
+        return await query_matching(self._table, _QUEUE, load, PAGE_MAX, page_token, deadline)
 
 
 def _sort_key(assessment: fraud_pb2.Assessment) -> str:

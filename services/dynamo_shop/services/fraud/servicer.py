@@ -110,8 +110,8 @@ class FraudService(fraud_pb2_grpc.FraudServiceServicer):
     async def ListReviews(
         self, request: fraud_pb2.ListReviewsRequest, timeout_ms: float
     ) -> fraud_pb2.ListReviewsResponse:
-        cases = await self._reviews.list_open(Deadline(timeout_ms))
-        return fraud_pb2.ListReviewsResponse(assessments=cases)
+        cases, token = await self._reviews.list_open(request.page_token, Deadline(timeout_ms))
+        return fraud_pb2.ListReviewsResponse(assessments=cases, next_page_token=token)
 
     @write_rpc
     async def Decide(

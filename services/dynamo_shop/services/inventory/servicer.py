@@ -6,9 +6,10 @@ from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 
 from dynamo_protos.shop import common_pb2, inventory_pb2, inventory_pb2_grpc
-from dynamo_shop.domain.errors import FailedPrecondition, InvalidArgument, LimitExceeded
+from dynamo_shop.domain.errors import FailedPrecondition, InvalidArgument, LimitExceeded, NotFound
 from dynamo_shop.domain.ids import DEFAULT_WAREHOUSE, check_id
 from dynamo_shop.runtime.calls import read_rpc, write_rpc
+from dynamo_shop.runtime.clients.references import check_warehouse, is_unknown_product
 from dynamo_shop.runtime.service import Service, ServiceHost
 from dynamo_shop.services.inventory.allocations import NOT_COMMITTED
 from dynamo_shop.services.inventory.levels import LevelEvents, render_stock
@@ -148,6 +149,9 @@ class InventoryService(inventory_pb2_grpc.InventoryServiceServicer):
     ) -> inventory_pb2.Stock:
         check_quantity("difference", abs(request.difference))
         shares, deadline = _assign(request.warehouse_id, request.difference), Deadline(timeout_ms)
+        if request.require_product:
+            await self._check_product(request.product_id, deadline)
+        await self._check_target(request.product_id, "warehouse_id", request.warehouse_id, deadline)
         id, seen = request.request_id, request.expected_on_hand
         expected = seen if request.HasField("expected_on_hand") else None
         return await self._adjust(
@@ -162,10 +166,13 @@ class InventoryService(inventory_pb2_grpc.InventoryServiceServicer):
         check_id("from_warehouse_id", source)
         check_id("to_warehouse_id", target)
         check_id("request_id", id)
+        deadline = Deadline(timeout_ms)
+        await self._check_product(request.product_id, deadline)
+        await self._check_target(request.product_id, "to_warehouse_id", target, deadline)
         return await self._change(
             request.product_id,
             lambda stock: stock.transfer(source, target, request.quantity, id, self._wall_ms()),
-            Deadline(timeout_ms),
+            deadline,
         )
 
     @write_rpc
@@ -175,10 +182,11 @@ class InventoryService(inventory_pb2_grpc.InventoryServiceServicer):
         check_id("channel", request.channel)
         check_id("request_id", request.request_id)
         units, now_ms = request.units if request.HasField("units") else None, self._wall_ms()
+        await self._check_product(request.product_id, deadline := Deadline(timeout_ms))
         return await self._change(
             request.product_id,
             lambda stock: stock.with_quota(request.channel, units, request.request_id, now_ms),
-            Deadline(timeout_ms),
+            deadline,
         )
 
     @write_rpc
@@ -186,10 +194,11 @@ class InventoryService(inventory_pb2_grpc.InventoryServiceServicer):
         self, request: inventory_pb2.SetReorderPointRequest, timeout_ms: float
     ) -> inventory_pb2.Stock:
         check_quantity("units", request.units, 0)
+        await self._check_product(request.product_id, deadline := Deadline(timeout_ms))
         return await self._change(
             request.product_id,
             lambda stock: stock._replace(reorder_point=request.units),
-            Deadline(timeout_ms),
+            deadline,
         )
 
     @write_rpc
@@ -219,6 +228,24 @@ class InventoryService(inventory_pb2_grpc.InventoryServiceServicer):
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(reservations.timers.watch(reservations.on_timer, TIMER_POLL_S))
             tasks.create_task(self._levels.run())
+
+    async def _check_product(self, id: str, deadline: Deadline) -> None:
+        """Stock that exists can be managed even if the catalog does not list it yet."""
+        stock = await self._read_stock(id, deadline)
+        if stock.on_hand or stock.shipped:
+            return
+        if await is_unknown_product(self._peers, id, deadline, even_removed=True):
+            raise NotFound(f"there is no product {id!r}")
+
+    async def _check_target(self, product_id: str, field: str, id: str, deadline: Deadline) -> None:
+        """Units that are in an unknown warehouse already can still be corrected."""
+        if id and id not in (await self._read_stock(product_id, deadline)).warehouses:
+            await check_warehouse(self._peers, field, id, deadline)
+
+    async def _read_stock(self, product_id: str, deadline: Deadline) -> Stock:
+        check_id("product_id", product_id)
+        (stock,) = await self._reservations.stocks([product_id], deadline)
+        return stock
 
     async def _find_origins(
         self, request: inventory_pb2.ReceiveRequest, deadline: Deadline
@@ -255,9 +282,7 @@ class InventoryService(inventory_pb2_grpc.InventoryServiceServicer):
             return stock.apply_change(difference, request_id, now_ms, shares)
 
         if validate_only:
-            check_id("product_id", product_id)
-            (stock,) = await self._reservations.stocks([product_id], deadline)
-            apply(stock)
+            apply(stock := await self._read_stock(product_id, deadline))
             return render_stock(product_id, stock, now_ms)
         return await self._change(product_id, apply, deadline)
 
@@ -303,5 +328,5 @@ SERVICE = Service(
     register=inventory_pb2_grpc.add_InventoryServiceServicer_to_server,
     tables=(STOCKS, RESERVATIONS, declare_timers("reservation", "stock-level"), KEYS),
     work=InventoryService.work,
-    uses=("catalog", "events"),
+    uses=("catalog", "events", "warehouse"),
 )

@@ -14,6 +14,7 @@ from dynamo_shop.domain.errors import FailedPrecondition, InvalidArgument, PeerF
 from dynamo_shop.domain.order_accounts import find_hold
 from dynamo_shop.domain.orders import is_cancelled, is_paid, is_shipped
 from dynamo_shop.runtime.clients.dispatch import Dispatcher
+from dynamo_shop.runtime.clients.payment_sync import sync_before_packing
 from dynamo_shop.runtime.events import ORDERS, PEER, PROMPT_PACE_S, consume, read_order_change
 from dynamo_shop.runtime.failures import PERMANENT_CODES, after_first_write
 from dynamo_shop.runtime.service import ServiceHost
@@ -51,6 +52,9 @@ class Fulfilment:
         """Store the tracking before packing, so that the dispatcher books no carrier."""
         id = request.order_id
         track = partial(_set_tracking, _parse_tracking(request.tracking), request.force)
+        await sync_before_packing(
+            self._host.peers, await self._records.load(id, deadline), deadline
+        )
         order = await self._records.change(id, track, deadline)
         if is_shipped(order):
             return order

@@ -26,6 +26,7 @@ from dynamo_shop.domain.json_messages import build_user_record
 from dynamo_shop.domain.orders import is_cancelled, is_paid, is_shipped
 from dynamo_shop.runtime.calls import poll_rpc, read_rpc, slow_write_rpc, write_rpc
 from dynamo_shop.runtime.clients.dispatch import Dispatcher
+from dynamo_shop.runtime.clients.payment_sync import sync_payments
 from dynamo_shop.runtime.failures import after_first_write
 from dynamo_shop.runtime.long_poll import limit_wait_ms
 from dynamo_shop.runtime.service import Service, ServiceHost
@@ -72,7 +73,7 @@ ERASURE_CONCURRENCY = 8
 
 class OrderService(order_pb2_grpc.OrderServiceServicer):
     def __init__(self, host: ServiceHost) -> None:
-        self.calls = host.calls
+        self.calls, self._peers = host.calls, host.peers
         self._orders, self._dispatcher = OrderRecords(host), Dispatcher(host.peers)
         self._user_index = host.tables.table(USER_INDEX.name)
         self._open_returns = OpenReturns(host, self._orders)
@@ -322,7 +323,7 @@ class OrderService(order_pb2_grpc.OrderServiceServicer):
         """Like `_refund_return`, for a change that decides how much to send to the cards."""
         check_id("order_id", id)
         check_id("return_id", return_id)
-        await self._returns.sync_payments(await self._orders.load(id, deadline), deadline)
+        await sync_payments(self._peers, await self._orders.load(id, deadline), deadline)
         return await self._refund_return(id, return_id, change, deadline)
 
     async def _refund_return(

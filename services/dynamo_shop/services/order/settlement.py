@@ -16,7 +16,7 @@ from dynamo_protos.shop import (
 from dynamo_protos.shop.order_pb2 import Order, PaymentShare
 from dynamo_shop.domain.errors import PeerFailed
 from dynamo_shop.domain.money import Money, as_message, total
-from dynamo_shop.domain.orders import list_refunds, payments_of
+from dynamo_shop.domain.orders import list_refunds
 from dynamo_shop.runtime.failures import PERMANENT_CODES
 from dynamo_shop.runtime.peers import Peers, call_peer, ignore_reasons
 from dynamo_shop.services.order.balancing import split_refund
@@ -42,13 +42,6 @@ class ReturnSettlement:
         self._warehouse = peers.stub("warehouse", warehouse_pb2_grpc.WarehouseServiceStub)
         self._stock = peers.stub("inventory", inventory_pb2_grpc.InventoryServiceStub)
         self._payments = peers.stub("payment", payment_pb2_grpc.PaymentServiceStub)
-
-    async def sync_payments(self, order: Order, deadline: Deadline) -> None:
-        """Have the payments report to the order what the provider has not announced yet."""
-        for share in payments_of(order):
-            request = payment_pb2.GetPaymentRequest(payment_id=share.payment_id)
-            with ignore_reasons("NOT_FOUND", "PEER_MISSING", "UNIMPLEMENTED"):
-                await call_peer(self._payments.SyncPayment, request, deadline.left_ms())
 
     async def settle(self, order: Order, deadline: Deadline) -> Order:
         """Finish every RECEIVED return. The order's timer must cover the call."""

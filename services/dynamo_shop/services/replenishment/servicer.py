@@ -28,6 +28,7 @@ from dynamo_shop.domain.ids import check_id
 from dynamo_shop.domain.settings import COVER_DAYS, LEAD_DAYS, REPLENISHMENT_MODE
 from dynamo_shop.runtime import events
 from dynamo_shop.runtime.calls import read_rpc, write_rpc
+from dynamo_shop.runtime.clients.references import check_warehouse
 from dynamo_shop.runtime.failures import after_first_write
 from dynamo_shop.runtime.peers import call_peer
 from dynamo_shop.runtime.service import Service, ServiceHost
@@ -111,8 +112,7 @@ class ReplenishmentService(replenishment_pb2_grpc.ReplenishmentServiceServicer):
     ) -> PurchaseOrder:
         id, deadline = request.product_id, Deadline(timeout_ms)
         check_id("product_id", id)
-        if request.warehouse_id:
-            check_id("warehouse_id", request.warehouse_id)
+        await check_warehouse(self._host.peers, "warehouse_id", request.warehouse_id, deadline)
         if request.state not in (logic.ORDERED, logic.RECEIVED, logic.CANCELLED):
             raise InvalidArgument("state", "state must be ordered, received or cancelled")
         await self._schedule_recovery(id, deadline)
@@ -226,6 +226,6 @@ SERVICE = Service(
     register=replenishment_pb2_grpc.add_ReplenishmentServiceServicer_to_server,
     tables=(FORECASTS, ORDERS, declare_timers("purchasing")),
     needs=("inventory",),
-    uses=("events",),
+    uses=("events", "warehouse"),
     work=ReplenishmentService.work,
 )

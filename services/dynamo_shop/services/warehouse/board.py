@@ -7,22 +7,23 @@ A job that is not packed at once has a timer from before its creation until its 
 event is published. The timer also runs the worker and repairs the index.
 """
 
-import asyncio
 from collections.abc import Callable
 
-from dynamo_client import Conflict
+from dynamo_client import Conflict, Entry
 from dynamo_protos.shop import order_pb2, order_pb2_grpc
 from dynamo_protos.shop.warehouse_pb2 import JOB_STATE_PACKED, JOB_STATE_QUEUED, JobState, PickJob
 from dynamo_shop.domain.errors import NotFound
 from dynamo_shop.domain.order_accounts import find_hold
 from dynamo_shop.runtime.clients.dispatch import find_packing_delay_ms
 from dynamo_shop.runtime.clients.order_updates import NO_ORDER
+from dynamo_shop.runtime.clients.payment_sync import sync_before_packing
 from dynamo_shop.runtime.events import ORDERS, build_event, publish
 from dynamo_shop.runtime.failures import after_first_write
 from dynamo_shop.runtime.peers import call_peer, ignore_reasons
 from dynamo_shop.runtime.service import ServiceHost
 from dynamo_shop.services.warehouse.jobs import advance_job, is_open, plan_work
 from dynamo_shop.store.messages import decode_message, encode_message
+from dynamo_shop.store.paging import query_matching
 from dynamo_shop.store.tables import TableSpec
 from dynamo_shop.store.timers import TIMERS, DurableTimers
 from dynamo_shop.util.cache import Cache
@@ -63,11 +64,15 @@ class JobBoard:
         item = await self._jobs.get(job_id, timeout_ms=deadline.left_ms())
         return decode_message(PickJob, item.value) if item.found else None
 
-    async def load_hold(self, job_id: str, deadline: Deadline) -> str:
+    async def load_hold(self, job_id: str, deadline: Deadline, asks_provider: bool = False) -> str:
         """Return why the job's order must not be packed, or an empty string."""
         request = order_pb2.GetOrderRequest(order_id=job_id)
         with ignore_reasons(*NO_ORDER):
-            return find_hold(await call_peer(self._orders.GetOrder, request, deadline.left_ms()))
+            order = await call_peer(self._orders.GetOrder, request, deadline.left_ms())
+            if asks_provider and not order.tracking.carrier:  # ShipOrder has asked already
+                await sync_before_packing(self._host.peers, order, deadline)
+                order = await call_peer(self._orders.GetOrder, request, deadline.left_ms())
+            return find_hold(order)
         return ""
 
     async def create(self, job: PickJob, deadline: Deadline) -> PickJob:
@@ -115,24 +120,14 @@ class JobBoard:
                 await publish(self._host.peers, ORDERS, [event], deadline.left_ms())
 
     async def list_open(
-        self, warehouse_id: str, limit: int, after: str, deadline: Deadline
+        self, warehouse_id: str, limit: int, page_token: str, deadline: Deadline
     ) -> tuple[list[PickJob], str]:
-        """Return open jobs and the next token, when the page is full or half the time is up."""
-        page, spare_ms = list[PickJob](), deadline.left_ms() / 2
-        while True:
-            found = self._open.query(
-                _OPEN, start=f"{after}\0", limit=limit, timeout_ms=deadline.left_ms()
-            )
-            keys = [entry.sort_key.decode() async for entry in found]
-            jobs = await asyncio.gather(*(self.find(k.partition("/")[2], deadline) for k in keys))
-            for after, job in zip(keys, jobs, strict=True):
-                places = [pick.warehouse_id for pick in job.picks] if job and is_open(job) else []
-                if job and places and warehouse_id in ("", *places):
-                    page.append(job)
-                    if len(page) == limit:
-                        return page, after
-            if len(keys) < limit or deadline.is_over(spare_ms):
-                return page, after if len(keys) == limit else ""
+        async def load(entry: Entry) -> PickJob | None:
+            job = await self.find(entry.sort_key.decode().partition("/")[2], deadline)
+            places = [pick.warehouse_id for pick in job.picks] if job and is_open(job) else []
+            return job if places and warehouse_id in ("", *places) else None
+
+        return await query_matching(self._open, _OPEN, load, limit, page_token, deadline)
 
     async def on_timer(self, job_id: str, since_ms: int) -> int | None:
         deadline, now_ms = Deadline(TIMER_TIMEOUT_MS), self._host.wall_ms()

@@ -26,7 +26,7 @@ from dynamo_shop.services.warehouse import jobs
 from dynamo_shop.services.warehouse.board import JOBS, OPEN_JOBS, JobBoard, require_job
 from dynamo_shop.services.warehouse.locations import normalize_warehouse, rank_warehouses
 from dynamo_shop.store.messages import decode_message, encode_message
-from dynamo_shop.store.paging import parse_limit, parse_sort_key
+from dynamo_shop.store.paging import parse_limit
 from dynamo_shop.store.tables import TableSpec
 from dynamo_shop.store.timers import declare_timers
 from dynamo_shop.util.cache import Cache
@@ -111,8 +111,8 @@ class WarehouseService(warehouse_pb2_grpc.WarehouseServiceServicer):
             check_id("warehouse_id", request.warehouse_id)
         if request.state not in (warehouse_pb2.JOB_STATE_PICKING, warehouse_pb2.JOB_STATE_PACKED):
             raise InvalidArgument("state", "state must be PICKING or PACKED")
-        deadline = Deadline(timeout_ms)
-        if hold := await self.board.load_hold(request.job_id, deadline):
+        deadline, packs = Deadline(timeout_ms), request.state == warehouse_pb2.JOB_STATE_PACKED
+        if hold := await self.board.load_hold(request.job_id, deadline, asks_provider=packs):
             message = f"{hold}; cancel the order, or ship it anyway from its page"
             raise FailedPrecondition("ON_HOLD", message)
         advance = partial(jobs.advance_job, state=request.state, warehouse_id=request.warehouse_id)
@@ -133,8 +133,8 @@ class WarehouseService(warehouse_pb2_grpc.WarehouseServiceServicer):
         self, request: warehouse_pb2.ListJobsRequest, timeout_ms: float
     ) -> warehouse_pb2.ListJobsResponse:
         limit, id = parse_limit(request.limit, PAGE_DEFAULT, PAGE_MAX), request.warehouse_id
-        after, deadline = parse_sort_key(request.page_token), Deadline(timeout_ms)
-        found, token = await self.board.list_open(id, limit, after, deadline)
+        deadline = Deadline(timeout_ms)
+        found, token = await self.board.list_open(id, limit, request.page_token, deadline)
         await for_each(found, partial(self._add_destination, deadline), PAGE_DEFAULT)
         return warehouse_pb2.ListJobsResponse(jobs=found, next_page_token=token)
 
@@ -230,6 +230,6 @@ SERVICE = Service(
     register=warehouse_pb2_grpc.add_WarehouseServiceServicer_to_server,
     tables=(WAREHOUSES, JOBS, OPEN_JOBS, declare_timers("pick")),
     needs=("inventory",),
-    uses=("events", "order"),
+    uses=("events", "order", "payment"),
     work=WarehouseService.work,
 )

@@ -7,14 +7,16 @@ shop_wishlist_share   user id -> SHA-256 of the share token, which is USER_ID.SE
 import hashlib
 import hmac
 import secrets
+from contextlib import suppress
 from typing import Any
 
 from dynamo_protos.shop import privacy_pb2, wishlist_pb2_grpc
 from dynamo_protos.shop.wishlist_pb2 import Wishlist, WishlistRequest, WishlistShare, WishRequest
-from dynamo_shop.domain.errors import LimitExceeded, NotFound
+from dynamo_shop.domain.errors import InvalidArgument, LimitExceeded, NotFound, PeerFailed
 from dynamo_shop.domain.ids import ID_CHARS_MAX, check_id
 from dynamo_shop.domain.json_messages import build_user_record
 from dynamo_shop.runtime.calls import read_rpc, write_rpc
+from dynamo_shop.runtime.clients.references import is_unknown_product
 from dynamo_shop.runtime.service import Service, ServiceHost
 from dynamo_shop.store.tables import TableSpec
 from dynamo_shop.util.deadline import Deadline
@@ -28,7 +30,7 @@ WISHES_MAX = 500
 
 class WishlistService(wishlist_pb2_grpc.WishlistServiceServicer):
     def __init__(self, host: ServiceHost) -> None:
-        self.calls = host.calls
+        self.calls, self._peers = host.calls, host.peers
         self._lists = host.tables.table(WISHLISTS.name)
         self._shares = host.tables.strong(SHARES.name)
 
@@ -40,6 +42,10 @@ class WishlistService(wishlist_pb2_grpc.WishlistServiceServicer):
     async def AddWish(self, request: WishRequest, timeout_ms: float) -> Wishlist:
         check_id("product_id", request.product_id)
         deadline = Deadline(timeout_ms)
+        with suppress(PeerFailed):  # wishes outlast an outage of the catalog
+            half = Deadline(timeout_ms / 2)
+            if await is_unknown_product(self._peers, request.product_id, half, even_removed=False):
+                raise InvalidArgument("product_id", "product_id is not in the catalog")
         products = {*await self._open(request.user_id, deadline).get(), request.product_id}
         if len(products) > WISHES_MAX:
             raise LimitExceeded(f"the wishlist has {WISHES_MAX} products; remove one first")
@@ -112,4 +118,5 @@ SERVICE = Service(
     make=WishlistService,
     register=wishlist_pb2_grpc.add_WishlistServiceServicer_to_server,
     tables=(WISHLISTS, SHARES),
+    uses=("catalog",),
 )

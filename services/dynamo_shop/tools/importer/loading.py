@@ -10,6 +10,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 
 from dynamo_protos.shop import catalog_pb2, catalog_pb2_grpc, inventory_pb2, inventory_pb2_grpc
+from dynamo_shop.domain.errors import PeerFailed
 from dynamo_shop.domain.money import as_message
 from dynamo_shop.runtime.peers import Peers, call_with_retries
 from dynamo_shop.tools.importer.contents import FileContents, StockedProduct
@@ -94,6 +95,11 @@ class ProductLoader:
             if (units := self._default_stock if stock is None else stock) is not None
         }
 
+        async def read(ids: Sequence[str]) -> Sequence[inventory_pb2.Stock]:
+            request = inventory_pb2.GetAvailabilityRequest(product_ids=ids)
+            found = await call_with_retries(self._inventory.GetAvailability, request, deadline)
+            return list(found.stocks)
+
         async def adjust(stock: inventory_pb2.Stock) -> None:
             target, is_new = targets[stock.product_id], not stock.on_hand and not stock.sold
             if not (difference := max(target, stock.held) - stock.on_hand):
@@ -104,10 +110,16 @@ class ProductLoader:
                 request = inventory_pb2.AdjustRequest(
                     product_id=stock.product_id, difference=difference, request_id=id
                 )
-                await call_with_retries(self._inventory.Adjust, request, deadline)
+                if self._reset_stock:
+                    request.expected_on_hand = stock.on_hand
+                try:
+                    await call_with_retries(self._inventory.Adjust, request, deadline)
+                except PeerFailed as error:
+                    if error.reason != "STOCK_CHANGED":
+                        raise
+                    await adjust(*await read([stock.product_id]))
+                    return
             self.counts["stocked" if is_new or self._reset_stock else "kept"] += 1
 
         if targets:
-            request = inventory_pb2.GetAvailabilityRequest(product_ids=targets)
-            found = await call_with_retries(self._inventory.GetAvailability, request, deadline)
-            await for_each(found.stocks, adjust, BATCH)
+            await for_each(await read(list(targets)), adjust, BATCH)

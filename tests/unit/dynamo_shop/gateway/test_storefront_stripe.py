@@ -160,7 +160,8 @@ async def test_order_follows_a_late_failure_and_a_won_dispute(web: Web, stripe: 
 
     async def read_amounts() -> list[str]:
         (row,) = csv.DictReader((await staff.client.get("/staff/orders.csv")).text.splitlines())
-        return [row[name] for name in ("payment", "refunded", "charged_back", "refund_owed")]
+        names = ("payment", "refunded", "charged_back", "refund_owed", "paid_by_hand")
+        return [row[name] for name in names]
 
     ann, staff = await reach_payment(web), await Shopper(web).register("sam", "staff")
     await ann.submit("/payment", stripe_token=stripe.tokenize())
@@ -177,15 +178,15 @@ async def test_order_follows_a_late_failure_and_a_won_dispute(web: Web, stripe: 
     await staff.open("/staff/orders")
     await staff.reload_until("$4.00 to refund")
     assert "Banks have returned 1 refund" in staff.page.text
-    assert await read_amounts() == ["refund_failed", "0.00", "0.00", "4.00"]
+    assert await read_amounts() == ["refund_failed", "0.00", "0.00", "4.00", "0.00"]
     await staff.open("/staff/stuck")
     await staff.submit(f"{refund.id}/settle", note="Bank transfer")
     assert "$4.00 paid in another way: Bank transfer" in (await ann.open(url)).text
 
     await deliver(stripe.dispute("du_1", "needs_response"))
-    assert await read_amounts() == ["partially_refunded", "4.00", "17.98", "0.00"]
+    assert await read_amounts() == ["partially_refunded", "0.00", "17.98", "0.00", "4.00"]
     await deliver(stripe.dispute("du_1", "won"))
-    assert await read_amounts() == ["partially_refunded", "4.00", "0.00", "0.00"]
+    assert await read_amounts() == ["partially_refunded", "0.00", "0.00", "0.00", "4.00"]
     assert "Chargeback reversed $17.98" in (await staff.open(url)).text
     await staff.submit("/refund", amount="1")
     assert [each.amount for each in stripe.list("refund")] == [400, 100]

@@ -218,6 +218,7 @@ async def test_wishlist_converges_after_a_partition(web: Web) -> None:
     async def change(rpc: str, product_id: str) -> None:
         await web.call(f"wishlist.{rpc}Wish", user_id="ann", product_id=product_id)
 
+    await asyncio.gather(web.stock("mug"), web.stock("hat"))
     await change("Add", "mug")
     await change("Add", "hat")
     here = web.shop.tables.table("shop_wishlist")

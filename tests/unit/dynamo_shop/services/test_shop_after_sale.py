@@ -232,3 +232,23 @@ def test_cancellation_does_not_refund_a_chargeback(cards: tuple[str, ...]) -> No
         assert list(shop.bank.captured()) == [id]
 
     run(story)
+
+
+@pytest.mark.parametrize("is_by_staff", [False, True])
+def test_refunding_one_of_two_cards_at_the_provider_holds_the_order(is_by_staff: bool) -> None:
+    """The first card paid 5 euros, so a goodwill refund by staff also uses it up."""
+
+    async def story(shop: Market) -> None:
+        shop.shop.flags.apply({"warehouse.manual_picking": True})
+        id = await shop.order({}, "good", "other")
+        if is_by_staff:
+            goodwill = order_pb2.RefundOrderRequest(order_id=id, amount=euros(5), request_id="r")
+            await shop.call("order", "RefundOrder", goodwill)
+        else:
+            stolen = payment_pb2.RefundRequest(payment_id=id, request_id="fraud")
+            await shop.call("payment", "Refund", stolen)
+        pack = warehouse_pb2.AdvanceJobRequest(job_id=id, state="JOB_STATE_PACKED")
+        packed = await shop.ask("warehouse", "AdvanceJob", pack)
+        assert getattr(packed, "reason", "") == ("" if is_by_staff else "ON_HOLD")
+
+    run(story)

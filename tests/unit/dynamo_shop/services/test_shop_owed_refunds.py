@@ -1,6 +1,7 @@
 """A declined refund stays on a staff list until it is paid, and is never paid twice."""
 
 import asyncio
+import csv
 from datetime import timedelta
 from pathlib import Path
 from typing import Any
@@ -242,3 +243,24 @@ async def test_staff_see_retry_and_settle_what_is_owed(tmp_path: Path) -> None:
         assert "declined the refund again" in (await sam.submit("/retry", 409)).text
         assert "$17.98 paid in another way: Cash" in (await sam.submit("/settle", note="Cash")).text
         assert "No open returns" in (await sam.open("/staff/returns")).text
+
+
+@pytest.mark.slow
+async def test_the_export_shows_what_a_cancellation_owes_until_it_is_paid(tmp_path: Path) -> None:
+    async def export() -> list[str]:
+        (row,) = csv.DictReader((await sam.client.get("/staff/orders.csv")).text.splitlines())
+        return [row[name] for name in ("refunded", "refund_owed", "paid_by_hand")]
+
+    async with running_storefront(tmp_path) as web:
+        web.shop.flags.apply({"warehouse.manual_picking": True})
+        sam = await Shopper(web).register("sam", "staff")
+        await sam.add_to_cart("mug")
+        await sam.reach_payment()
+        await sam.submit("/payment", **enter_card(NO_REFUNDS))
+        await sam.reload_until("Payment received")
+        await sam.submit("/cancel")
+        await sam.open("/staff/stuck")
+        await sam.reload_until("The bank declined the refund")
+        assert await export() == ["0.00", "17.98", "0.00"]
+        await sam.submit("/close", note="Bank transfer")
+        assert await export() == ["0.00", "0.00", "17.98"]

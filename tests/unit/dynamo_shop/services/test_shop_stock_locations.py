@@ -154,3 +154,27 @@ def test_warehouses_and_quotas_per_product_limit() -> None:
     with pytest.raises(LimitExceeded):
         stock.with_quota("another", 1, "r", 0)
     assert stock.transfer("default", "w1", 1, "r", 0).warehouses["w1"] == 2
+
+
+async def test_services_refuse_unknown_products_and_warehouses() -> None:
+    services = ("catalog", "inventory", "warehouse", "replenishment", "wishlist")
+    async with back_office(*services) as office:
+        refuse, typo = office.refuse, {"product_id": "mgu", "request_id": "r"}
+        move = {"from_warehouse_id": "default", "to_warehouse_id": "east", "quantity": 1}
+        add = {"difference": 5, "require_product": True}
+        assert await refuse("inventory.Adjust", **typo, **add) == "NOT_FOUND"
+        assert await refuse("inventory.Transfer", **typo, **move) == "NOT_FOUND"
+        assert await refuse("inventory.SetQuota", **typo, channel="app", units=0) == "NOT_FOUND"
+        assert await refuse("inventory.SetReorderPoint", product_id="mgu", units=1) == "NOT_FOUND"
+        assert await refuse("wishlist.AddWish", user_id="ann", product_id="mgu") == "product_id"
+        assert not (await office.call("inventory.ListStock")).stocks
+
+        mug = {"product_id": "mug", "request_id": "r"}
+        await office.call("inventory.Adjust", product_id="mug", difference=5, request_id="import")
+        assert await refuse("inventory.Adjust", **mug, **add, warehouse_id="east") == "warehouse_id"
+        assert await refuse("inventory.Transfer", **mug, **move) == "to_warehouse_id"
+        delivery = {"product_id": "mug", "number": 1, "state": 4, "warehouse_id": "east"}
+        assert await refuse("replenishment.AdvancePurchaseOrder", **delivery) == "warehouse_id"
+        await office.call("warehouse.PutWarehouse", warehouse={"warehouse_id": "east"})
+        stock = await office.call("inventory.Transfer", **mug, **move)
+        assert stock.warehouses == {"default": 4, "east": 1}

@@ -429,7 +429,10 @@ async def test_refund_that_fails_later_stays_listed_until_it_is_paid(
     assert sorted(each.amount.units for each in await shop.list_owed()) == [1, 4]
     with monkeypatch.context() as patch:
         patch.setattr(failed_refunds, "LISTED_MAX", 1)
-        assert len(await shop.list_owed()) == 1
+        first = await shop.call("ListFailedRefunds")
+        second = await shop.call("ListFailedRefunds", page_token=first.next_page_token)
+        assert sorted(each.refunds[0].amount.units for each in (first, second)) == [1, 4]
+        assert (len(first.refunds), second.next_page_token) == (1, "")
     await settle()
     await asyncio.gather(*map(shop.deliver, events))
     assert [each.amount.units for each in await shop.list_owed()] == [1]

@@ -1,5 +1,6 @@
 """What an import does to a running shop: sales that start and end, withdrawn products, images."""
 
+import asyncio
 import gzip
 import hashlib
 from collections.abc import AsyncIterator
@@ -16,7 +17,7 @@ from shop_server import FakeTables
 from dynamo_protos.shop import catalog_pb2, catalog_pb2_grpc, inventory_pb2, inventory_pb2_grpc
 from dynamo_shop.runtime.calls import Calls
 from dynamo_shop.runtime.hosting.server import start_server
-from dynamo_shop.runtime.peers import Peers
+from dynamo_shop.runtime.peers import Peers, call_peer
 from dynamo_shop.runtime.service import ServiceHost
 from dynamo_shop.services.catalog.servicer import CatalogService
 from dynamo_shop.services.registry import SERVICES
@@ -215,3 +216,14 @@ async def test_prices_do_not_wait_for_their_timers(shop: ImportingShop) -> None:
     again = catalog_pb2.PutProductRequest(product=product("mug", price="15"), only=["price"])
     await shop.catalog.PutProduct(again)
     assert await read_prices(43_201) == {15}, "staff have chosen it after the sale"
+
+
+async def test_simultaneous_resets_of_the_stock_do_not_add_up(shop: ImportingShop) -> None:
+    await shop.load("sku,name,price,stock\nmug,Mug,5,5")
+    shop.file.write_text("sku,name,price,stock\nmug,Mug,5,100")
+    contents = read_product_file(shop.file, None, None, ReadOptions())
+    loaders = [ProductLoader(shop.peers, default_stock=None, reset_stock=True) for _ in range(2)]
+    await asyncio.gather(*(each.load(contents) for each in loaders))
+    inventory = shop.peers.stub("inventory", inventory_pb2_grpc.InventoryServiceStub)
+    request = inventory_pb2.GetAvailabilityRequest(product_ids=["mug"])
+    assert (await call_peer(inventory.GetAvailability, request, 30_000)).stocks[0].on_hand == 100

@@ -11,7 +11,7 @@ from starlette.responses import Response
 from dynamo_protos.shop import order_pb2
 from dynamo_protos.shop.pricing_pb2 import TaxShare
 from dynamo_shop.domain.money import as_message
-from dynamo_shop.domain.order_accounts import derive_account, refundable_total
+from dynamo_shop.domain.order_accounts import derive_account, owed_failures_total, refundable_total
 from dynamo_shop.domain.order_credits import list_tax_shares
 from dynamo_shop.domain.orders import (
     charged_back_total,
@@ -19,7 +19,6 @@ from dynamo_shop.domain.orders import (
     is_cancelled,
     is_paid,
     is_shipped,
-    late_failures_total,
     list_accepted,
     list_charges,
     read_amount,
@@ -59,7 +58,7 @@ async def show_order(view: View) -> Response:
         order=order,
         shipment=shipment,
         refunded=as_message(delivered_refunds_total(order)),
-        failed_late=as_message(late_failures_total(order)),
+        failed_late=as_message(owed_failures_total(order)),
         charged_back=as_message(charged_back_total(order)),
         refundable=as_message(refundable_total(order)),
         is_paid=is_paid(order),

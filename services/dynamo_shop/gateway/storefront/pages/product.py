@@ -9,7 +9,7 @@ from dynamo_protos.shop import catalog_pb2, checkout_pb2, common_pb2
 from dynamo_shop.domain.products.offers import is_offer
 from dynamo_shop.domain.settings import Feature
 from dynamo_shop.gateway.errors import invalid
-from dynamo_shop.gateway.routes.catalog import GET_PRODUCT, LIST_VARIANTS
+from dynamo_shop.gateway.routes.catalog import GET_PRODUCT, list_group
 from dynamo_shop.gateway.routes.checkout import QUOTE_CLICK
 from dynamo_shop.gateway.routes.recommendation import BOUGHT_TOGETHER, SIMILAR
 from dynamo_shop.gateway.routes.review import LIST_REVIEWS, PUT_REVIEW
@@ -114,7 +114,7 @@ async def _list_variants(view: View, product: catalog_pb2.Product) -> dict[str, 
     """For each attribute that varies, map its values to the variant most like this product."""
     if not product.group_id:
         return {}
-    group = (await view.run(LIST_VARIANTS, group_id=product.group_id)).products
+    group = await list_group(view.run, product.group_id)
     own = set(product.attributes.items())
     options: dict[str, dict[str, str]] = {}
     for variant in sorted(group, key=lambda each: len(own & set(each.attributes.items()))):

@@ -12,7 +12,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, NamedTuple
 
-from dynamo_client import Conflict, StrongTable
+from dynamo_client import Conflict, Entry, StrongTable
 from dynamo_protos.shop import order_pb2, payment_pb2
 from dynamo_shop.domain.errors import (
     FailedPrecondition,
@@ -30,6 +30,7 @@ from dynamo_shop.services.payment.processor import PaymentProcessor
 from dynamo_shop.services.payment.stripe.objects import Refund
 from dynamo_shop.services.payment.stripe.provider import VOID_REFUND, StripeProvider
 from dynamo_shop.services.payment.stripe.records import FAILED_REFUNDS
+from dynamo_shop.store.paging import query_matching
 from dynamo_shop.util.deadline import Deadline
 
 OWED, RETRYING, REPAID, SETTLED = "owed", "retrying", "repaid", "settled"
@@ -102,14 +103,18 @@ class FailedRefunds:
                 if failed.state == SETTLED:  # an erasure reaches only the order's copy of the note
                     await self._change(id, lambda old: old._replace(remark=""), deadline)
 
-    async def list_owed(self, deadline: Deadline) -> list[payment_pb2.FailedRefund]:
-        owed: list[payment_pb2.FailedRefund] = []
-        async for id, failed in self._scan(deadline):
-            if failed.state in (OWED, RETRYING):
-                owed.append(_to_proto(id, failed))
-            if len(owed) == LISTED_MAX:
-                break
-        return owed
+    async def list_owed(
+        self, page_token: str, deadline: Deadline
+    ) -> tuple[list[payment_pb2.FailedRefund], str]:
+        async def load(entry: Entry) -> payment_pb2.FailedRefund | None:
+            id, failed = entry.sort_key.decode(), _decode(entry.value)
+            with suppress(ShopError):  # without its order, it is listed
+                if await self._is_repaid_by_bank(id, failed, Deadline(deadline.left_ms() / 4)):
+                    return None
+            return _to_proto(id, failed) if failed.state in (OWED, RETRYING) else None
+
+        table = self._records
+        return await query_matching(table, FAILED_REFUNDS, load, LISTED_MAX, page_token, deadline)
 
     async def retry(
         self, id: str, provider: StripeProvider, deadline: Deadline
@@ -123,7 +128,7 @@ class FailedRefunds:
                 old._replace(state=RETRYING, retries=old.retries + 1) if old.state == OWED else old
             )
 
-        failed, _ = await self._load(id, deadline)
+        failed = await self._load_unless_charged_back(id, deadline)
         if failed.state == OWED and await provider.has_later_external_refund(
             failed.payment_id, id, deadline
         ):
@@ -148,7 +153,21 @@ class FailedRefunds:
                 raise FailedPrecondition("NOTHING_OWED", message)
             return old._replace(state=SETTLED, remark=note) if old.state == OWED else old
 
+        await self._load_unless_charged_back(id, deadline)
         return _to_proto(id, await self._change(id, close, deadline))
+
+    async def _load_unless_charged_back(self, id: str, deadline: Deadline) -> FailedRefund:
+        failed, _ = await self._load(id, deadline)
+        if await self._is_repaid_by_bank(id, failed, deadline):
+            problem = "a chargeback has repaid this refund"
+            remedy = "it is listed again if the shop wins the dispute"
+            raise FailedPrecondition("ALREADY_REPAID", f"{problem}; {remedy}")
+        return failed
+
+    async def _is_repaid_by_bank(self, id: str, failed: FailedRefund, deadline: Deadline) -> bool:
+        if failed.state != OWED or not failed.order_id:
+            return False
+        return await self._orders.is_repaid_by_bank(failed.order_id, id, deadline)
 
     async def _end_retry(self, id: str, retry: int, state: str, deadline: Deadline) -> FailedRefund:
         """A failure is final, whether it is reported before or after the retry's acceptance."""

@@ -66,8 +66,10 @@ class StripeHandlers(payment_pb2_grpc.PaymentServiceServicer):
     async def ListFailedRefunds(
         self, request: payment_pb2.ListFailedRefundsRequest, timeout_ms: float
     ) -> payment_pb2.ListFailedRefundsResponse:
-        refunds = await self._failed_refunds.list_owed(Deadline(timeout_ms))
-        return payment_pb2.ListFailedRefundsResponse(refunds=refunds)
+        refunds, token = await self._failed_refunds.list_owed(
+            request.page_token, Deadline(timeout_ms)
+        )
+        return payment_pb2.ListFailedRefundsResponse(refunds=refunds, next_page_token=token)
 
     @slow_write_rpc
     async def RetryFailedRefund(

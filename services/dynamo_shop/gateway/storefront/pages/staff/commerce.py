@@ -14,8 +14,8 @@ _COUNTS = ("buy_quantity", "free_quantity", "max_redemptions", "max_per_user")
 
 
 async def show_reviews(view: View) -> Response:
-    assessments = (await view.run(LIST_REVIEWS)).assessments
-    return await view.render("staff/fraud.html", assessments=assessments)
+    listed = await view.run(LIST_REVIEWS, page_token=view.page_token)
+    return await view.render("staff/fraud.html", listed=listed)
 
 
 async def decide(view: View) -> Response:

@@ -29,9 +29,10 @@ async def show_kpis(view: View) -> Response:
 
 
 async def show_stuck(view: View) -> Response:
-    routes = (LIST_STUCK, LIST_DEAD_LETTERS, LIST_FAILED_REFUNDS)
-    sagas, letters, refunds = await asyncio.gather(*(view.attempt(view.run(r)) for r in routes))
-    return await view.render("staff/stuck.html", sagas=sagas, letters=letters, refunds=refunds)
+    routes = {"sagas": LIST_STUCK, "letters": LIST_DEAD_LETTERS, "refunds": LIST_FAILED_REFUNDS}
+    calls = (view.run(route, page_token=view.query.get(name, "")) for name, route in routes.items())
+    pages = await asyncio.gather(*map(view.attempt, calls))
+    return await view.render("staff/stuck.html", **dict(zip(routes, pages, strict=True)))
 
 
 async def retry_failed_refund(view: View) -> Response:

@@ -49,6 +49,7 @@ async def show_orders(view: View) -> Response:
         returns=returns,
         unpaid=sum(saga.HasField("refund_owed") for saga in stuck.sagas) if stuck else 0,
         failed_late=len(failed.refunds) if failed else 0,
+        has_more_stuck=any(each and each.next_page_token for each in (stuck, failed)),
         is_demo=is_demo,
     )
 
@@ -64,16 +65,26 @@ async def download_orders(view: View) -> Response:
     search, token, text = Form(view.query.multi_items()), "", io.StringIO()
     rows = csv.writer(text, quoting=csv.QUOTE_ALL)  # some locales split unquoted cells at `;`
     rows.writerow(ORDER_COLUMNS)
+    unpaid = await _find_unpaid_cancellations(view)
     for _ in range(DOWNLOAD_PAGES_MAX):
         page = await _search(view, search, DOWNLOAD_PAGE_ORDERS, token)
         if page.is_indexing:
             raise HttpError(409, "INCOMPLETE", "older orders are still being indexed; try later")
-        rows.writerows(map(build_order_row, page.orders))
+        rows.writerows(build_order_row(each, each.order_id in unpaid) for each in page.orders)
         if not (token := page.next_page_token):
             headers = {"content-disposition": 'attachment; filename="orders.csv"'}
             # Excel reads UTF-8 only after a byte order mark.
             return Response(text.getvalue().encode("utf-8-sig"), 200, headers, "text/csv")
     raise invalid({"from_date": "there are too many orders for one file; choose fewer days"})
+
+
+async def _find_unpaid_cancellations(view: View) -> set[str]:
+    ids, token = set[str](), ""
+    while True:
+        page = await view.run(LIST_STUCK, page_token=token)
+        ids |= {saga.order_id for saga in page.sagas if saga.HasField("refund_owed")}
+        if not (token := page.next_page_token):
+            return ids
 
 
 async def _search(view: View, search: Form, limit: int, token: str) -> Any:

@@ -14,7 +14,11 @@ from dynamo_shop.domain.ids import check_id
 from dynamo_shop.domain.json_messages import to_json
 from dynamo_shop.domain.products.offers import is_offer
 from dynamo_shop.gateway.errors import HttpError, invalid, not_found
-from dynamo_shop.gateway.routes.catalog import GET_STORED_PRODUCT, LIST_VARIANTS, PUT_PRODUCTS
+from dynamo_shop.gateway.routes.catalog import (
+    GET_STORED_PRODUCT,
+    PUT_PRODUCTS,
+    list_group,
+)
 from dynamo_shop.gateway.routes.search import SEARCH
 from dynamo_shop.gateway.storefront.editing import (
     SEEN,
@@ -219,7 +223,7 @@ async def _list_variants(view: View, product: Product) -> list[Product]:
     """Return the product itself first."""
     if not product.group_id:
         return [product]
-    group = (await view.run(LIST_VARIANTS, group_id=product.group_id)).products
+    group = await list_group(view.run, product.group_id)
     return [product, *(each for each in group if each.product_id != product.product_id)]
 
 

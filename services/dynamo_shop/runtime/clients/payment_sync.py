@@ -1,0 +1,30 @@
+"""Have an order's payments report the refunds and disputes whose webhooks are late."""
+
+from contextlib import suppress
+
+from dynamo_protos.shop import payment_pb2, payment_pb2_grpc
+from dynamo_protos.shop.order_pb2 import Order
+from dynamo_shop.domain.errors import Indeterminate, PeerFailed
+from dynamo_shop.domain.orders import is_shipped, payments_of
+from dynamo_shop.runtime.peers import Peers, call_peer, ignore_reasons
+from dynamo_shop.util.deadline import Deadline
+
+PACKING_TIMEOUT_MS = 5_000
+"""How long packing waits for the provider, and at most half of its call."""
+
+
+async def sync_payments(peers: Peers, order: Order, deadline: Deadline) -> None:
+    """Raises PeerFailed."""
+    payments = peers.stub("payment", payment_pb2_grpc.PaymentServiceStub)
+    for share in payments_of(order):
+        request = payment_pb2.GetPaymentRequest(payment_id=share.payment_id)
+        with ignore_reasons("NOT_FOUND", "PEER_MISSING", "UNIMPLEMENTED"):
+            await call_peer(payments.SyncPayment, request, deadline.left_ms())
+
+
+async def sync_before_packing(peers: Peers, order: Order, deadline: Deadline) -> None:
+    """An outage of the provider must not stop the warehouse, which then relies on the webhooks."""
+    if not is_shipped(order):
+        with suppress(PeerFailed, Indeterminate):
+            timeout_ms = min(PACKING_TIMEOUT_MS, deadline.left_ms() / 2)
+            await sync_payments(peers, order, Deadline(timeout_ms))
