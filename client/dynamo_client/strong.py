@@ -16,8 +16,8 @@ from typing import TYPE_CHECKING, Any, Generic, NamedTuple, Never, TypeAlias, Un
 from dynamo.codecs.codec import MaybeV, MaybeW, V, W
 from dynamo.errors import Code, DynamoError, Failure, InvalidRequest
 from dynamo.messages.query import QueryResponse
-from dynamo.messages.strong import STRONG_GET, STRONG_PUT, STRONG_TOUCH, StrongResponse
-from dynamo.messages.ttl import KEEP_MS, is_refused_by_old_node
+from dynamo.messages.strong import STRONG_PUT, STRONG_TOUCH, StrongResponse
+from dynamo.messages.ttl import KEEP_MS, NOT_REPORTED, is_refused_by_old_node
 from dynamo.model.keep import Keep
 from dynamo.model.keys import item_key, parse_item_key
 from dynamo.model.ranges import KeyRange
@@ -31,7 +31,8 @@ from dynamo.transactions.errors import PreconditionFailed
 from dynamo.util.tuples import new_tuple
 from dynamo_client._cluster.connections import JITTER
 from dynamo_client._requests.arguments import as_timeout_ms
-from dynamo_client._requests.batch.fan_out import check_size, gather_results
+from dynamo_client._requests.batch.fan_out import check_count, check_size, gather_results
+from dynamo_client._requests.batch.operations import BatchOperations
 from dynamo_client._requests.batch.strong_puts import RegisterWrite, put_in_batches
 from dynamo_client._requests.batch.write import WriteTuple
 from dynamo_client._requests.callbacks import call_and_await
@@ -154,7 +155,7 @@ class StrongTable(Generic[V, MaybeV]):
     """
 
     def __init__(
-        self, operations: Operations, id: TableId, name: str, codec: Codec, timeout_ms: float
+        self, operations: BatchOperations, id: TableId, name: str, codec: Codec, timeout_ms: float
     ) -> None:
         self.name, self.codec = name, codec
         self._operations, self._id, self._timeout_ms = operations, id, timeout_ms
@@ -171,7 +172,8 @@ class StrongTable(Generic[V, MaybeV]):
         """Read an item's latest value and version."""
         if unsupported:
             refuse_options(self.name, STRONG, unsupported)
-        return await self._get(*self._prepare(key, sort_key, timeout_ms))
+        place, deadline_ms = self._prepare(key, sort_key, timeout_ms)
+        return self._item(*await self._operations.get_register(place, deadline_ms))
 
     async def put(
         self,
@@ -241,8 +243,8 @@ class StrongTable(Generic[V, MaybeV]):
         router, backoff = self._operations.router, Backoff(PAUSE_MS_MIN, PAUSE_MS_MAX)
         stored_key = item_key(place.partition, place.table.id, place.key, place.sort_key)
         while True:
-            response = await self._read(place, deadline_ms)
-            version, expiry_ms = response.version, parse_reported_ms(response.expires_ms)
+            _, version, expires_ms = await self._operations.get_register(place, deadline_ms)
+            expiry_ms = parse_reported_ms(expires_ms)
             if version == NO_VALUE or expiry_ms:
                 return report_expiry(version != NO_VALUE, expiry_ms)
             found = await read_register_expiry(
@@ -385,17 +387,34 @@ class StrongTable(Generic[V, MaybeV]):
         """
         if unsupported:
             refuse_options(self.name, STRONG, unsupported)
-        size = 0
+        pairs, operations, size = as_key_pairs(keys), self._operations, 0
+        check_count(len(pairs))
+        deadline_ms = operations.deadline_ms(self._timeout_ms if timeout_ms is None else timeout_ms)
+        results: list[Any] = await operations.read_registers(self._id, pairs, deadline_ms, False)
 
-        async def get(place: ItemLocation, deadline_ms: float) -> StrongItem:
+        def take(payload: bytes | None, version: int, expires_ms: int) -> StrongItem:
             nonlocal size
-            response = await self._read(place, deadline_ms)
-            size += len(response.payload or b"")
-            check_size(size)
-            return self._parse_item(response)
+            check_size(size := size + len(payload or b""))
+            return self._item(payload, NO_VALUE if payload is None else version, expires_ms)
 
-        reads = [self._prepare(*pair, timeout_ms) for pair in as_key_pairs(keys)]
-        return await gather_results([partial(get, *each) for each in reads])
+        async def get(key: Key, sort_key: Key) -> StrongItem:
+            check_size(size)
+            place = operations.place(self._id, key, sort_key)
+            return take(*await operations.get_coordinated_register(place, deadline_ms))
+
+        for at, found in enumerate(results):
+            try:
+                if type(found) is tuple:
+                    results[at] = take(found[0], found[1], found[2])
+                elif found is not None:
+                    results[at] = found.error()
+            except DynamoError as error:
+                results[at] = error
+        if rest := [at for at, found in enumerate(results) if found is None]:
+            items = await gather_results([partial(get, *pairs[at]) for at in rest])
+            for at, item in zip(rest, items, strict=True):
+                results[at] = item
+        return results
 
     async def batch_put(
         self,
@@ -545,16 +564,7 @@ class StrongTable(Generic[V, MaybeV]):
     async def _read_by_item_key(self, key: ItemKey, deadline_ms: float) -> tuple[bytes | None, int]:
         *_, partition_key, sort_key = parse_item_key(key)
         place = self._operations.place(self._id, partition_key, sort_key)
-        response = await self._read(place, deadline_ms)
-        return response.payload, response.version
-
-    async def _read(self, place: ItemLocation, deadline_ms: float) -> StrongResponse:
-        self._operations.reject_if_overloaded(deadline_ms)
-        response = await self._operations.call_coordinator(STRONG_GET, place, (), deadline_ms)
-        if type(response) is Failure:
-            raise response.error()
-        found: StrongResponse = response
-        return found
+        return (await self._operations.get_register(place, deadline_ms))[:2]
 
     def _prepare(
         self, key: Key, sort_key: Key, timeout_ms: float | None
@@ -565,7 +575,7 @@ class StrongTable(Generic[V, MaybeV]):
         return self._operations.place(self._id, key, sort_key), deadline_ms
 
     async def _get(self, place: ItemLocation, deadline_ms: float) -> StrongItem:
-        return self._parse_item(await self._read(place, deadline_ms))
+        return self._item(*await self._operations.get_register(place, deadline_ms))
 
     async def _put(
         self,
@@ -654,12 +664,13 @@ class StrongTable(Generic[V, MaybeV]):
         return all(peer.link is None or peer.link.version >= PROTOCOL_12 for peer in owners)
 
     def _parse_item(self, response: StrongResponse) -> StrongItem:
-        expiry_ms = parse_reported_ms(response.expires_ms)
-        return self._item(response.payload, response.version, expiry_ms)
+        return self._item(response.payload, response.version, response.expires_ms)
 
-    def _item(self, payload: bytes | None, version: int, expiry_ms: int = 0) -> StrongItem:
+    def _item(
+        self, payload: bytes | None, version: int, expires_ms: int = NOT_REPORTED
+    ) -> StrongItem:
         value = None if payload is None else decode_value(self.codec, payload)
-        return StrongItem(value, version, expiry_ms)
+        return StrongItem(value, version, parse_reported_ms(expires_ms))
 
     def __repr__(self) -> str:
         return f"StrongTable({self.name!r}, codec={self.codec.name})"

@@ -8,6 +8,7 @@ from typing import Any, Final
 from dynamo.messages.batch import BATCH_GET, BATCH_PUT, REPLICA_GETS, REPLICA_PUTS
 from dynamo.messages.kv import GET, PUT, REPLICA_GET, REPLICA_PUT
 from dynamo.messages.query import QUERY, QUERY_KEYS, REGISTER_QUERY, REPLICA_QUERY
+from dynamo.messages.register_reads import REGISTER_GETS
 from dynamo.messages.strong import (
     ACCEPT_BATCH,
     ACCEPT_REQUEST,
@@ -48,12 +49,12 @@ LAYOUTS: Final[dict[int, int]] = {
     **dict.fromkeys((REPLICA_GET, REPLICA_PUT, ACCEPTOR_STATE_REQUEST, ACCEPT_REQUEST), STORED_KEY),
     **dict.fromkeys((QUERY, QUERY_KEYS), RANGE),
     **dict.fromkeys((REPLICA_QUERY, REGISTER_QUERY), STORED_RANGE),
-    REPLICA_GETS: STORED_KEYS,
+    **dict.fromkeys((REPLICA_GETS, REGISTER_GETS), STORED_KEYS),
     REPLICA_PUTS: STORED_ROWS,
     ACCEPT_BATCH: REQUESTS,
 }
 BATCHES: Final = frozenset(
-    (BATCH_GET, BATCH_PUT, STRONG_PUTS, REPLICA_GETS, REPLICA_PUTS, ACCEPT_BATCH)
+    (BATCH_GET, BATCH_PUT, STRONG_PUTS, REPLICA_GETS, REGISTER_GETS, REPLICA_PUTS, ACCEPT_BATCH)
 )
 
 

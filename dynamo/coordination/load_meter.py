@@ -1,8 +1,8 @@
 """Counts a node's client requests by table and caller, and logs the slow ones (decision 347).
 
 Invariant: the counts of all nodes add up to the requests of the clients. A request is counted
-where it enters the cluster. Of a direct read only the request for the record counts, or, for a
-strong item, each request as its part of a majority.
+where it enters the cluster. Of a direct read only the request for the record counts. An earlier
+release asks each owner of a strong item for that, so its request counts as a part of a majority.
 
 Requests are counted exactly. Keys and value sizes are sampled, at a distance that keeps the samples
 near SAMPLES_PER_PERIOD and shares them evenly among the busy tables. Periods end at the next
@@ -32,9 +32,9 @@ from dynamo.messages.events import Source
 from dynamo.messages.kv import GET, PUT, REPLICA_GET
 from dynamo.messages.query import QUERY as QUERY_KIND
 from dynamo.messages.query import QUERY_KEYS
+from dynamo.messages.register_reads import REGISTER_GETS, VALUES
 from dynamo.messages.strong import (
     ACCEPTOR_STATE_REQUEST,
-    ASKED_ALONE,
     STRONG_COUNT,
     STRONG_GET,
     STRONG_PUT,
@@ -85,7 +85,9 @@ _OPERATIONS: Final[dict[int, str]] = {
     **dict.fromkeys((GET, BATCH_GET, STRONG_GET, STRONG_COUNT), READ),
     **dict.fromkeys((PUT, BATCH_PUT, TOUCH, STRONG_PUT, STRONG_PUTS, STRONG_TOUCH), WRITE),
     **dict.fromkeys((QUERY_KIND, QUERY_KEYS), QUERY),
-    **dict.fromkeys((REPLICA_GET, REPLICA_GETS, ACCEPTOR_STATE_REQUEST), REPLICA_READ),
+    **dict.fromkeys(
+        (REPLICA_GET, REPLICA_GETS, REGISTER_GETS, ACCEPTOR_STATE_REQUEST), REPLICA_READ
+    ),
 }
 _LAYOUTS: Final[dict[int, int]] = {kind: LAYOUTS[kind] for kind in _OPERATIONS}
 _END: Final = b"\x00\x01"
@@ -192,7 +194,10 @@ class LoadMeter:
                 elif layout == STORED_KEY:
                     name = raw[2][2:6]
                 elif layout == STORED_KEYS:
-                    items = len(raw[3]) - len(raw[3][: raw[2]])
+                    if kind == REGISTER_GETS:
+                        items = len(raw[3]) if raw[2] == VALUES else 0
+                    else:
+                        items = len(raw[3]) - len(raw[3][: raw[2]])
                     if not items:
                         continue
                     name = raw[3][-1][2:6]
@@ -203,9 +208,7 @@ class LoadMeter:
                 meter = known.get(name) or self._look_up(name, tables)
                 if meter is None:
                     continue
-                weight = 1.0
-                if kind == ACCEPTOR_STATE_REQUEST and raw[4] != ASKED_ALONE:
-                    weight = meter.vote
+                weight = meter.vote if kind == ACCEPTOR_STATE_REQUEST else 1.0
                 total += items * weight
                 meter.counts[kind] += items * weight
                 meter.ahead -= items
@@ -317,7 +320,7 @@ class LoadMeter:
             meter.ahead += distance
             meter.planned += distance
             total += count
-            if kind == REPLICA_GETS:
+            if kind in (REPLICA_GETS, REGISTER_GETS):
                 self._add_key(meter, raw[3][index][6:], count, weight)
             elif kind in (REPLICA_GET, ACCEPTOR_STATE_REQUEST):
                 self._add_key(meter, raw[2][6:], count, weight)

@@ -19,7 +19,9 @@ from dynamo.kernel.read_sets import ReadSet, find_read_set
 from dynamo.messages.batch import REPLICA_GETS
 from dynamo.messages.events import ClientGone, Event, PeerDown, Received, Source
 from dynamo.messages.kv import REPLICA_GET
+from dynamo.messages.register_reads import REGISTER_GETS
 from dynamo.metrics import Metrics
+from dynamo.model.keys import register_key
 from dynamo.ports import Prefetcher
 
 PARKED_MAX: Final = 1024
@@ -37,6 +39,7 @@ WARM_MS: Final = 30_000.0
 COALESCED_KEYS: Final = range(3, 33)
 """The sizes of a client's groups of gets (decision 089). Larger batches wait as a whole."""
 
+_GROUPS: Final = (REPLICA_GETS, REGISTER_GETS)
 _ROW_BYTES: Final = 4096
 """The page that a prefetch in progress may hold for each row."""
 
@@ -174,15 +177,18 @@ class ColdReadGate:
 
         The client repeats the rest one by one, so its hot keys do not wait for the cold one.
         """
-        if read_set is None or message[0] != REPLICA_GETS or not isinstance(source, int):
+        if read_set is None or message[0] not in _GROUPS or not isinstance(source, int):
             return ()
-        kind, id, digests, keys = message
-        if len(keys) not in COALESCED_KEYS or digests not in (0, len(keys)):
+        kind, id, digests, keys, *rest = message
+        is_plain = kind == REPLICA_GETS
+        if len(keys) not in COALESCED_KEYS or (is_plain and digests not in (0, len(keys))):
             return ()
         count = 0
-        while count < len(keys) and self._may_pass(source, ReadSet((keys[count],))):
+        while count < len(keys) and self._may_pass(source, ReadSet((read_set.keys[count],))):
             count += 1
-        return (kind, id, min(digests, count), keys[:count]) if count else ()
+        if not count:
+            return ()
+        return kind, id, min(digests, count) if is_plain else digests, keys[:count], *rest
 
     def _load(self, read_set: ReadSet) -> bool:
         if read_set.scan is not None:
@@ -229,6 +235,8 @@ def _is_warm_get(message: tuple[Any, ...], warm: set[int]) -> bool:
     try:
         if message[0] == REPLICA_GETS:
             return warm.issuperset(map(hash, message[3]))
+        if message[0] == REGISTER_GETS:
+            return warm.issuperset(map(hash, map(register_key, message[3])))
         return message[0] == REPLICA_GET and hash(message[2]) in warm
     except (IndexError, TypeError):
         return False

@@ -6,6 +6,7 @@ from typing import Any, Final, NamedTuple
 from dynamo.coordination.state import CoordinatorState
 from dynamo.errors import ProtocolViolation
 from dynamo.messages import anti_entropy, batch, kv, passes, query, shipping, snapshot, strong, ttl
+from dynamo.messages.register_reads import RegisterGets
 from dynamo.messages.registry import SPECS, parse
 from dynamo.model.keys import (
     is_register_key,
@@ -105,6 +106,10 @@ def _read_requests(state: CoordinatorState, message: Any) -> ReadSet:
     return ReadSet(tuple([register_key(request[2]) for request in message.requests]))
 
 
+def _read_listed_registers(state: CoordinatorState, message: Any) -> ReadSet:
+    return ReadSet(tuple(map(register_key, message.keys)))
+
+
 def _read_keys(state: CoordinatorState, message: Any) -> ReadSet:
     return ReadSet(message.keys)
 
@@ -176,6 +181,7 @@ _PREDICTORS: Final[dict[type[Any], Callable[[CoordinatorState, Any], ReadSet]]] 
     strong.PrepareBatch: _read_requests,
     strong.AcceptBatch: _read_requests,
     strong.AcceptorStateRequest: _read_register,
+    RegisterGets: _read_listed_registers,
     batch.ReplicaGets: _read_keys,
     anti_entropy.ReadItems: _read_keys,
     batch.ReplicaPuts: _read_rows,

@@ -229,11 +229,6 @@ AWAITS_OLD_OWNERS = "is joining, and votes after the old owners"
 """A wire value: do not reword it."""
 
 
-ASKED_ALONE: Final = (0, 0, "alone")
-"""As `known`: the client asks no other owner, so the request counts as a whole read in load
-reports. No acceptor has this ballot."""
-
-
 class AcceptorStateRequest(NamedTuple):
     """Request an acceptor's last accepted value. The sender already has ballot `known`'s value."""
 

@@ -158,3 +158,11 @@ def are_accepts(requests: tuple[Any, ...], kind: int) -> bool:
         ):
             return False
     return True
+
+
+def check_register_votes(raw: tuple[Any, ...]) -> bool:
+    """Ballots are only compared with each other, so their form does not matter."""
+    count = len(raw[2])
+    if not count or not len(raw[3]) == len(raw[4]) == len(raw[5]) or len(raw[4]) not in (0, count):
+        return False
+    return are_all(raw[3] + raw[5], int) and are_optional_bytes(raw[4])

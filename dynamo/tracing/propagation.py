@@ -15,6 +15,7 @@ from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapProp
 
 from dynamo.errors import ProtocolViolation
 from dynamo.messages import batch, kv, query, strong, ttl
+from dynamo.messages.register_reads import REGISTER_GETS
 from dynamo.wire import Link, Message
 
 TRACED: Final = 205
@@ -38,6 +39,7 @@ TRACED_KINDS: Final = frozenset(
         query.QUERY_KEYS,
         query.REPLICA_QUERY,
         query.REGISTER_QUERY,
+        REGISTER_GETS,
         strong.STRONG_PUT,
         strong.STRONG_GET,
         strong.STRONG_COUNT,

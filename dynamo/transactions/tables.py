@@ -15,7 +15,13 @@ from dynamo.model.system_tables import ITEMS_PREFIX, is_shortened
 from dynamo.model.transactional_regions import Regions
 from dynamo.process import offload
 from dynamo.transactions.engine.background import TIMEOUT_MS
-from dynamo.transactions.engine.catalog import COMMITS, OpenTable, TableRef, unknown_table
+from dynamo.transactions.engine.catalog import (
+    COMMITS,
+    ItemLocation,
+    OpenTable,
+    TableRef,
+    unknown_table,
+)
 from dynamo.transactions.engine.commit import CommitRequest, Target, run_transaction
 from dynamo.transactions.engine.edits import UpdateRejected
 from dynamo.transactions.engine.ranges import RecordPage
@@ -24,7 +30,12 @@ from dynamo.transactions.engine.snapshot_read import read_together
 from dynamo.transactions.engine.wiring import Engine
 from dynamo.transactions.schema import BackfillProgress, LogInfo, TableInfo, TableRegions, TableSpec
 from dynamo.transactions.storage import layout
-from dynamo.transactions.storage.envelope import decode_image, load_image
+from dynamo.transactions.storage.envelope import (
+    decode_envelope,
+    decode_image,
+    is_small,
+    load_image,
+)
 from dynamo.transactions.upkeep.backfill import read_progress, wait_for_backfill
 from dynamo.transactions.upkeep.lifecycle import TableLifecycle
 from dynamo.transactions.upkeep.residency import describe_regions
@@ -47,11 +58,26 @@ class EngineTables:
         self.engine = engine
 
     async def get(self, target: Target, deadline_ms: float) -> Any:
+        """Does what `Catalog.run` and `Items.get` do, in fewer coroutines for a settled item."""
         engine, (ref, key, sort_key) = self.engine, target
-        image = await engine.catalog.run(
-            ref, deadline_ms, lambda each: engine.items.get(each.locate(key, sort_key), deadline_ms)
-        )
-        return await load_image(image)
+        catalog = engine.catalog
+        table = catalog.find(ref) or await catalog.open(ref, deadline_ms)
+        try:
+            slot = table.place(key, sort_key)
+            stored = await engine.store.read(slot, deadline_ms)
+            engine.registers.remember(slot, stored)
+            if stored.payload is None:
+                return None
+            envelope = decode_envelope(stored.payload)
+            image = envelope.image
+            if not (catalog.find(ref) is table and envelope.is_settled(table.generation)):
+                item = ItemLocation(table, key, slot)
+                image = await engine.items.find_image(item, envelope, deadline_ms)
+        except UnknownTable:
+            catalog.forget(ref.name)
+            table = await catalog.open(ref, deadline_ms)
+            image = await engine.items.get(table.locate(key, sort_key), deadline_ms)
+        return decode_image(image) if is_small(image) else await load_image(image)
 
     async def get_direct(
         self,
@@ -67,19 +93,20 @@ class EngineTables:
         """
         catalog, registers = self.engine.catalog, self.engine.registers
         table = await catalog.open(ref, deadline_ms)
-        slots = [table.locate(key, sort_key).slot for key, sort_key in keys]
-        envelopes = await registers.read_direct(slots, deadline_ms, allow_stale=allow_stale)
+        slots = [table.place(key, sort_key) for key, sort_key in keys]
+        found = await self.engine.store.read_direct(slots, deadline_ms, allow_stale=allow_stale)
         generation = (await catalog.open(table.ref, deadline_ms)).generation
         images: dict[int, bytes | None] = {}
-        for at, slot in enumerate(slots):
-            if (envelope := envelopes.get(slot)) is None:
-                if slot in envelopes:
-                    images[at] = None
-            elif envelope.intent is None and envelope.generation >= generation:
+        for at, stored in enumerate(found):
+            if stored is None:
+                continue
+            registers.remember(slots[at], stored)
+            if stored.payload is None:
+                images[at] = None
+            elif (envelope := decode_envelope(stored.payload)).is_settled(generation):
                 images[at] = envelope.image
-        return await offload.compute(
-            lambda: {at: decode_image(image) for at, image in images.items()}
-        )
+        values = await offload.compute(lambda: [*map(decode_image, images.values())])
+        return dict(zip(images, values, strict=True))
 
     async def update(self, target: Target, fn: Update, deadline_ms: float) -> Written:
         items, (ref, key, sort_key) = self.engine.items, target

@@ -128,7 +128,7 @@ async def test_each_write_of_a_strong_batch_has_both_phases_in_its_trace(spans: 
         assert len(parents) == 12
 
 
-async def test_every_item_of_a_batched_read_is_traced(spans: Spans) -> None:
+async def test_a_batched_strong_read_is_traced(spans: Spans) -> None:
     async with cluster_of(True) as cluster, connect(cluster.seeds, **OPTIONS) as db:
         table = db.transactions.table(await db.transactions.create_table("items"))
         await table.get("a")
@@ -140,7 +140,7 @@ async def test_every_item_of_a_batched_read_is_traced(spans: Spans) -> None:
         if span.context.trace_id == app.context.trace_id
         and span.attributes.get("db.collection.name") == "tx.items"
     ]
-    assert len(reads) >= 3
+    assert {span.name for span in reads} == {"RegisterGets"}
 
 
 async def test_a_node_without_tracing_is_sent_no_context(spans: Spans) -> None:

@@ -99,7 +99,7 @@ def test_an_owner_that_fails_during_a_batch_costs_no_result(fault: str) -> None:
 
 
 @pytest.mark.parametrize("fault", ["pause", "kill", "leave"])
-def test_an_index_query_repeats_the_reads_that_a_fault_interrupts(
+def test_an_index_query_completes_the_reads_that_a_fault_interrupts(
     fault: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     read_direct, registers = ClusterStore.read_direct, list[object]()
@@ -124,7 +124,8 @@ def test_an_index_query_repeats_the_reads_that_a_fault_interrupts(
         assert sorted(found, key=itemgetter("number")) == values
 
     run(scenario, shape=CALM._replace(nodes=4))
-    assert None in registers
+    assert (None in registers) == (fault == "leave"), "a failed owner is replaced directly"
+    assert len(registers) == 20
 
 
 def test_a_replica_that_missed_a_write_is_believed_only_for_a_while() -> None:

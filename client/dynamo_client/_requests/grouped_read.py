@@ -4,7 +4,8 @@
 
 Invariant: a get is answered from its group only if R replicas returned the same version of its
 item, after the get was issued. Otherwise it is repeated as a single read, which merges and repairs.
-A group chooses replicas, hedges and fails over exactly like a single read.
+A group chooses replicas, hedges and fails over exactly like a single read. The gets of a strong
+table form a `RegisterGroup` instead.
 """
 
 from typing import Any, Final, TypeAlias
@@ -22,6 +23,7 @@ from dynamo_client._cluster.peer import IN_FLIGHT_MAX, Peer
 from dynamo_client._cluster.router import Router
 from dynamo_client._cluster.scheduler import Future
 from dynamo_client._requests.quorum_read import ReplicaRead
+from dynamo_client._requests.register_read import RegisterGroup
 
 GROUP_ITEMS_MAX: Final = 32
 """Raising it saves messages; lowering it lets the client and the nodes work at the same time."""
@@ -186,11 +188,11 @@ class _Completion:
 class ReadCoalescer:
     """Collects gets until the end of the event loop's iteration, while the client is busy."""
 
-    __slots__ = ("_calls", "_count", "_groups", "_router", "_was_busy")
+    __slots__ = ("_calls", "_count", "_groups", "_is_strong", "_router", "_was_busy")
 
-    def __init__(self, router: Router) -> None:
-        self._router, self._calls = router, router.calls
-        self._groups: dict[tuple[int, int, frozenset[Peer]], GroupedRead] = {}
+    def __init__(self, router: Router, *, is_strong: bool = False) -> None:
+        self._router, self._calls, self._is_strong = router, router.calls, is_strong
+        self._groups: dict[tuple[int, int, frozenset[Peer]], GroupedRead | RegisterGroup] = {}
         self._count = 0
         """Gets in this iteration."""
         self._was_busy = False
@@ -211,7 +213,10 @@ class ReadCoalescer:
         name = table.id, quorum, self._router.owner_set(partition, table.serving)
         group = self._groups.get(name)
         if group is None:
-            group = GroupedRead(self._router, key, table.serving, quorum, deadline_ms)
+            if self._is_strong:
+                group = RegisterGroup(self._router, table, key, quorum, deadline_ms)
+            else:
+                group = GroupedRead(self._router, key, table.serving, quorum, deadline_ms)
             self._groups[name] = group
         elif not 0 <= deadline_ms - group.first_deadline_ms <= DEADLINE_SPREAD_MS:
             self._groups.pop(name).begin(self._calls.now_ms())

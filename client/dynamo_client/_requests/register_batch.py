@@ -1,155 +1,88 @@
-"""Linearizable reads of strong items straight from their owners, as one call (decisions 129, 324).
+"""Direct reads of many strong items, with one message per owner and group (decision 324)."""
 
-Invariant: an item's register is returned only if a majority of one epoch's owners report the same
-accepted ballot. Only the nearest majority is asked, once. In any other case the caller asks a
-coordinator, which can wait for more owners or write. If the caller names a ballot that it knows to
-be decided, one owner that reports that ballot suffices (`stale_reads`).
+from typing import Final
 
-Each item has messages of its own, whose id is the call's id with the item's number above it.
-"""
-
-from operator import attrgetter
-from typing import Any, Final
-
-from dynamo.errors import CorruptData, ProtocolViolation
-from dynamo.messages.kv import REPLICA_REFUSED
-from dynamo.messages.strong import ACCEPTOR_STATE_REQUEST, ACCEPTOR_STATE_RESPONSE, ASKED_ALONE
-from dynamo.messages.validation import is_ballot
+from dynamo.messages.batch import BATCH_BYTES_MAX, ITEMS_AT_ONCE_MAX
 from dynamo.model.keys import partition_of_key
-from dynamo.model.placements import count_owners
-from dynamo.model.types import ItemKey
-from dynamo.strong.acceptor import NO_BALLOT
-from dynamo.strong.register import Register, decode_register
-from dynamo.wire import Message
-from dynamo_client._cluster.calls import ID_BITS
-from dynamo_client._cluster.peer import IN_FLIGHT_MAX, Peer, get_round_trip_ms
+from dynamo.model.placements import count_majority
+from dynamo.model.types import ItemKey, TableId
+from dynamo_client._cluster.peer import Peer
 from dynamo_client._cluster.router import Router
+from dynamo_client._requests.register_read import (
+    Outcome,
+    RegisterRead,
+    find_direct_table,
+    list_outcomes,
+)
 
-ITEMS_PER_CHOICE: Final = 16
-"""Owners are chosen anew after this many items. Lowering it spreads a batch more evenly."""
-
-_NO_BALLOT: Final = tuple(NO_BALLOT)
-_score, _is_ejected = attrgetter("score"), attrgetter("is_ejected")
+READS_AT_ONCE: Final = 64
+"""Groups of one batch in flight. Raising it saves round trips in a large cluster; lowering it
+holds fewer large values at once."""
 
 
 class RegisterBatch:
-    """When its future is done, `registers` has None for each item that needs another read."""
+    """Sends its messages when it is created. It needs no task."""
 
-    def __init__(self, router: Router, keys: list[ItemKey], n: int, deadline_ms: float) -> None:
-        self.id, self.future, self.deadline_ms = 0, router.calls.future(), deadline_ms
-        self._router, self._n, self._sent_ms = router, n, 0.0
-        self.keys = keys
-        self.registers: list[Register | None] = [None] * len(keys)
-        self.ballots: list[Any] = [None] * len(keys)
-        """By item: the ballot that further answers must have; at the end, that of its register."""
-        self._pending: list[list[Peer]] = []
-        self._open = 0
+    def __init__(
+        self,
+        router: Router,
+        table: TableId,
+        keys: list[ItemKey],
+        deadline_ms: float,
+        *,
+        asks_one: bool = False,
+    ) -> None:
+        """With `asks_one`, an outcome is a single owner's vote, which may never be decided."""
+        self._router, self._table, self._keys = router, table, keys
+        self._deadline_ms, self._asks_one = deadline_ms, asks_one
+        self._unsent: list[int] = []
+        self._sent = self._send(list(range(len(keys))), False)
 
-    def select(self, positions: list[int]) -> "RegisterBatch":
-        """Return a new batch of some of the items."""
-        keys = [self.keys[at] for at in positions]
-        return RegisterBatch(self._router, keys, self._n, self.deadline_ms)
+    async def collect(self) -> list[Outcome]:
+        """Return each item's outcome. Beyond about BATCH_BYTES_MAX of values, the rest are None."""
+        outcomes: list[Outcome] = [None] * len(self._keys)
+        while self._sent:
+            unread, self._unsent = self._unsent, []
+            is_repeat = not unread
+            for read, positions in self._sent:
+                found = list_outcomes(await read.future, len(positions))
+                for index, outcome in enumerate(found):
+                    outcomes[positions[index]] = outcome
+                unread += positions[len(found) :]
+            if not unread or _measure(outcomes) > BATCH_BYTES_MAX:
+                break
+            self._sent = self._send(unread, is_repeat)
+        return outcomes
 
-    async def run(self) -> list[Register | None]:
-        calls = self._router.calls
-        await calls.run(self, calls.now_ms())
-        return self.registers
-
-    def advance(self, now_ms: float) -> None:
-        router, wait_ms = self._router, 0.0
-        epoch, self._sent_ms = router.view.rings.epoch, now_ms
-        requests = min(len(self.keys), ITEMS_PER_CHOICE)
-        chosen: dict[tuple[Peer, ...], list[Peer]] = {}
-        for at, key in enumerate(self.keys):
-            if at % ITEMS_PER_CHOICE == 0:
-                chosen.clear()
-            owners = router.owners(partition_of_key(key), self._n)
-            usable = chosen.get(owners)
-            if usable is None:
-                usable = _choose_owners(router, owners, self._n, requests, now_ms)
-                chosen[owners] = usable
-            needed = len(owners) // 2 + 1 if self.ballots[at] is None else 1
-            asked = usable[:needed] if len(usable) >= needed else []
-            self._pending.append(asked)
-            known = _NO_BALLOT if self.ballots[at] is None else ASKED_ALONE
-            request = ACCEPTOR_STATE_REQUEST, self.id | at << ID_BITS, key, epoch, known
-            for peer in asked:
-                assert peer.link is not None, "only linked nodes are asked"
-                peer.record_request(now_ms)
-                peer.link.send(request)
-                wait_ms = max(wait_ms, peer.suspect_after_ms)
-            if asked:
-                self._open += 1
-        if self._open:
-            router.calls.wake(self, min(now_ms + wait_ms, (now_ms + self.deadline_ms) / 2))
-        else:
-            router.calls.finish(self, True)
-
-    def on_response(self, peer: Peer, message: Message, now_ms: float) -> None:
-        at: int = message[1] >> ID_BITS
-        pending = self._pending[at]
-        if peer not in pending:
-            return
-        if message[0] == ACCEPTOR_STATE_RESPONSE:
-            ballot, value = message[2], message[3]
-            is_absent = value is None and ballot == _NO_BALLOT
-            if not is_ballot(ballot) or not (is_absent or type(value) is bytes):
-                raise ProtocolViolation("a malformed acceptor state")
-            pending.remove(peer)
-            peer.record_response(now_ms - self._sent_ms)
-            if self.ballots[at] is None:
-                self.ballots[at] = ballot
-            if ballot == self.ballots[at]:
-                if pending:
-                    return
-                self.registers[at] = _decode_settled(b"" if is_absent else value)
-        elif message[0] == REPLICA_REFUSED:
-            self._router.recheck_ring()
-        self._release(pending, now_ms)
-        self._open -= 1
-        if not self._open:
-            self._router.calls.finish(self, True)
-
-    def on_link_lost(self, peer: Peer, reason: str, now_ms: float) -> None:
-        if any(peer in pending for pending in self._pending):
-            self._router.calls.finish(self, True)
-
-    def on_timer(self, now_ms: float) -> None:
-        self._router.calls.finish(self, True)
-
-    def release(self) -> None:
-        if self._open:
-            now_ms = self._router.calls.now_ms()
-            for pending in self._pending:
-                self._release(pending, now_ms)
-
-    def _release(self, pending: list[Peer], now_ms: float) -> None:
-        while pending:
-            pending.pop().release_slot(now_ms - self._sent_ms)
+    def _send(self, positions: list[int], is_repeat: bool) -> list[tuple[RegisterRead, list[int]]]:
+        router, calls, keys = self._router, self._router.calls, self._keys
+        table = find_direct_table(router, self._table)
+        if table is None:
+            return []
+        n, now_ms = table.serving, calls.now_ms()
+        quorum = 1 if self._asks_one else count_majority(n)
+        groups: dict[frozenset[Peer], list[int]] = {}
+        for at in positions:
+            owners = router.owner_set(partition_of_key(keys[at]), n)
+            if owners in groups:
+                groups[owners].append(at)
+            else:
+                groups[owners] = [at]
+        sent: list[tuple[RegisterRead, list[int]]] = []
+        for group in groups.values():
+            for first in range(0, len(group), ITEMS_AT_ONCE_MAX):
+                chunk = group[first : first + ITEMS_AT_ONCE_MAX]
+                if len(sent) == READS_AT_ONCE:
+                    self._unsent += chunk
+                    continue
+                items = [keys[at] for at in chunk]
+                read = RegisterRead(router, table, items, quorum, self._deadline_ms)
+                read.is_counted = is_repeat
+                calls.hedging.budget.earn()
+                calls.begin(read, now_ms, is_retry=is_repeat)
+                sent.append((read, chunk))
+        return sent
 
 
-def _choose_owners(
-    router: Router, owners: tuple[Peer, ...], n: int, requests: int, now_ms: float
-) -> list[Peer]:
-    """Return the owners that can take so many requests, best first; none while owners change."""
-    if router.view.rings.target is not None or len(owners) != count_owners(n):
-        return []
-    usable = [
-        peer
-        for peer in owners
-        if peer.link and peer.in_flight + requests <= IN_FLIGHT_MAX and not peer.is_silent(now_ms)
-    ]
-    usable.sort(key=_score)
-    if router.regions.nodes is not None:
-        usable.sort(key=get_round_trip_ms)
-    usable.sort(key=_is_ejected)
-    return usable
-
-
-def _decode_settled(data: bytes) -> Register | None:
-    """Only a coordinator can decide that a value has expired, or report a corrupt one."""
-    try:
-        register = decode_register(data)
-    except CorruptData:
-        return None
-    return None if register.expires_ms and register.payload is not None else register
+def _measure(outcomes: list[Outcome]) -> int:
+    return sum([len(each[0] or b"") for each in outcomes if type(each) is tuple])

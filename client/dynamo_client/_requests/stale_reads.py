@@ -10,9 +10,10 @@ STALE_MS_MAX before the read began.
 from collections import OrderedDict
 from typing import Any
 
-from dynamo.model.types import ItemKey
-from dynamo.strong.register import Register
+from dynamo.model.types import ItemKey, TableId
+from dynamo_client._cluster.router import Router
 from dynamo_client._requests.register_batch import RegisterBatch
+from dynamo_client._requests.register_read import Outcome
 
 STALE_MS_MAX = 5000.0
 """How long a majority's answer vouches for a ballot. Raising it lets more reads ask one owner, and
@@ -30,30 +31,38 @@ class DecidedBallots:
         """By item: the ballot or None, and when it stops counting."""
         self._bytes = 0
 
-    async def read(self, batch: RegisterBatch, now_ms: float) -> list[Register | None]:
-        """Run a batch. Where one owner's answer does not count, a majority is asked."""
-        for at, key in enumerate(batch.keys):
+    async def read(
+        self, router: Router, table: TableId, keys: list[ItemKey], deadline_ms: float
+    ) -> list[Outcome]:
+        """Read a batch. Where one owner's answer does not count, a majority is asked."""
+        now_ms = router.calls.now_ms()
+        decided: dict[ItemKey, Any] = {}
+        for key in keys:
             ballot, until_ms = self._known.get(key, (None, 0.0))
-            batch.ballots[at] = ballot if now_ms < until_ms else None
-        asks_one = [ballot is not None for ballot in batch.ballots]
-        registers, again = await batch.run(), []
-        for at, register in enumerate(registers):
-            if not asks_one[at]:
-                self._replace(batch, at, now_ms)
-            elif register is None:
-                again.append(at)
-        if again:
-            repeated = batch.select(again)
-            for at, register in enumerate(await repeated.run()):
-                self._replace(repeated, at, now_ms)
-                registers[again[at]] = register
-        return registers
+            if ballot is not None and now_ms < until_ms:
+                decided[key] = ballot
+        found: dict[ItemKey, Outcome] = {}
 
-    def _replace(self, batch: RegisterBatch, at: int, started_ms: float) -> None:
-        """Keep the ballot that a read from a majority found, if they agreed."""
-        key, ballot = batch.keys[at], None if batch.registers[at] is None else batch.ballots[at]
+        async def ask_majority(items: list[ItemKey]) -> None:
+            outcomes = await RegisterBatch(router, table, items, deadline_ms).collect()
+            for key, outcome in zip(items, outcomes, strict=True):
+                self._replace(key, _find_ballot(outcome), now_ms)
+                found[key] = outcome
+
+        votes = RegisterBatch(router, table, [*decided], deadline_ms, asks_one=True)
+        await ask_majority([key for key in keys if key not in decided])
+        found.update(zip(decided, await votes.collect(), strict=True))
+        await ask_majority([key for key in decided if _find_ballot(found[key]) != decided[key]])
+        return [found[key] for key in keys]
+
+    def _replace(self, key: ItemKey, ballot: Any, started_ms: float) -> None:
+        """Keep the ballot that a read from a majority found, or None if they did not agree."""
         if self._known.pop(key, None) is None:
             self._bytes += _ENTRY_BYTES + len(key)
         self._known[key] = ballot, started_ms + STALE_MS_MAX
         while self._bytes > DECIDED_BYTES_MAX:
             self._bytes -= _ENTRY_BYTES + len(self._known.popitem(last=False)[0])
+
+
+def _find_ballot(outcome: Outcome) -> Any:
+    return outcome[3] if type(outcome) is tuple else None

@@ -10,7 +10,6 @@ from typing import Any, Protocol
 from dynamo.config import TableConfig
 from dynamo.errors import Code, DynamoError, Failure, InvalidRequest
 from dynamo.messages.query import QueryResponse
-from dynamo.messages.strong import STRONG_COUNT, STRONG_GET
 from dynamo.model.ranges import KeyRange
 from dynamo.model.types import TableId
 from dynamo.operations.strong_pages import resolve_page
@@ -146,7 +145,9 @@ class ClusterStore(RetryingStore):
             return []
         id, keys = TableId(slots[0].table), [slot[1:] for slot in slots]
         return [
-            None if each is None else new_tuple(Stored, (each.payload, each.version))
+            new_tuple(Stored, (each[0], 0 if each[0] is None else each[1]))
+            if type(each) is tuple
+            else None
             for each in await self._operations.read_registers(id, keys, deadline_ms, allow_stale)
         ]
 
@@ -201,15 +202,10 @@ class ClusterStore(RetryingStore):
         await admin.change_table(self._router, "drop", name, {"id": id}, TABLE_CHANGE_TIMEOUT_MS)
 
     async def _read_once(self, slot: Slot, deadline_ms: float, count_deletes: bool) -> Stored:
-        operations, kind = self._operations, STRONG_COUNT if count_deletes else STRONG_GET
+        operations = self._operations
         place = operations.place(TableId(slot.table), slot.key, slot.sort_key)
-        if (register := await operations.read_register(place, deadline_ms)) is not None:
-            version = register.changes if count_deletes else register.version
-            return new_tuple(Stored, (register.payload, version))
-        response = await operations.call_coordinator(kind, place, (), deadline_ms)
-        if type(response) is Failure:
-            raise response.error()
-        return Stored(response.payload, response.version)
+        found = await operations.get_register(place, deadline_ms, count_deletes)
+        return new_tuple(Stored, found[:2])
 
     async def _swap_once(
         self, slot: Slot, payload: bytes | None, version: int, deadline_ms: float

@@ -45,8 +45,8 @@ if TYPE_CHECKING:
 BATCH_KEYS_MAX = 100
 """Items in a `batch_get`, all of whose values are held at once."""
 CONCURRENT_READS = 25
-"""Items of a `batch_get` in flight. Raising it saves round trips, but a node rejects large reads
-as its unsent responses near `link_bytes_max`, and a slow item is requested again."""
+"""Items of a `batch_get` in flight that need reads of their own. Raising it saves round trips, but
+a node rejects large reads as its unsent responses near `link_bytes_max`."""
 CONCURRENT_WRITES = 64
 """Items of a `batch_put` in flight. Raising it helps on slow links; lowering it leaves more of a
 node's `OPEN_REQUESTS_MAX` to the user's other calls."""
@@ -110,12 +110,9 @@ class TransactionalTable(Generic[V, MaybeV]):
         values: dict[int, Any] = {}
         if isinstance(tables, EngineTables):
             with suppress(DynamoError):  # each `get` reports its own
-                for first in range(0, len(pairs), CONCURRENT_READS):
-                    wave = pairs[first : first + CONCURRENT_READS]
-                    found = await tables.get_direct(
-                        self._ref, wave, deadline_ms, allow_stale=allow_stale
-                    )
-                    values.update({first + at: value for at, value in found.items()})
+                values = await tables.get_direct(
+                    self._ref, pairs, deadline_ms, allow_stale=allow_stale
+                )
         if rest := [at for at in range(len(pairs)) if at not in values]:
             gets = [partial(tables.get, Target(self._ref, *pairs[at]), deadline_ms) for at in rest]
             values.update(zip(rest, await gather_results(gets, CONCURRENT_READS), strict=True))

@@ -61,9 +61,11 @@ class OpenTable:
         self.expects_inserts = True
         """Whether the last write of an item that was not remembered found it missing."""
 
+    def place(self, key: bytes, sort_key: bytes) -> Slot:
+        return new_tuple(Slot, (self.items, layout.shorten_key(key), sort_key))
+
     def locate(self, key: bytes, sort_key: bytes) -> "ItemLocation":
-        slot = new_tuple(Slot, (self.items, layout.shorten_key(key), sort_key))
-        return new_tuple(ItemLocation, (self, key, slot))
+        return new_tuple(ItemLocation, (self, key, self.place(key, sort_key)))
 
 
 class ItemLocation(NamedTuple):
@@ -96,6 +98,12 @@ class Catalog:
         """Return a definition whose lease still holds, without a request."""
         table = self._open.get(name)
         return table if table and self._store.now_ms() < table.valid_until_ms else None
+
+    def find(self, ref: TableRef) -> OpenTable | None:
+        """Return what `open` would, if that takes no request."""
+        table = self._open.get(ref.name)
+        is_leased = table and self._store.now_ms() < table.valid_until_ms
+        return table if table and is_leased and ref.id in (None, table.id) else None
 
     async def open(self, ref: TableRef, deadline_ms: float) -> OpenTable:
         """Return a definition that was current less than a lease ago. Raises UnknownTable."""

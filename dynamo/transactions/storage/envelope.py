@@ -12,6 +12,7 @@ import msgspec
 from msgspec import Struct
 from msgspec.structs import replace
 
+from dynamo.codecs.extension_types import unpack_extension
 from dynamo.codecs.values import MSGPACK, PREEMPTIBLE_MSGPACK, decode_value, encode_value
 from dynamo.errors import CannotDecode, ValueTooLarge
 from dynamo.process import offload
@@ -110,9 +111,18 @@ class Envelope(Struct, array_like=True, frozen=True, omit_defaults=True):
             self.intent or self.marks or self.outbox or self.is_reserved
         )
 
+    def is_settled(self, generation: int) -> bool:
+        """Return whether a reader with this generation of the table may use `image` as it is."""
+        return self.intent is None and self.generation >= generation
+
 
 pack = msgspec.msgpack.Encoder().encode
 _decode_envelope = msgspec.msgpack.Decoder(Envelope).decode
+_decode_plain = msgspec.msgpack.Decoder(
+    ext_hook=lambda code, data: unpack_extension(code, bytes(data))
+).decode
+"""Equals the codec's decoder, in under half of its time, except for MessagePack's timestamps."""
+_TIMESTAMP_CODE = 0xFF
 
 
 def unpack(payload: bytes, kind: type[T]) -> T:
@@ -183,6 +193,11 @@ def decode_image(image: bytes | None) -> Any:
         return None
     if image[:1] != _COMPRESSED:
         offload.charge(len(image))
+        if _TIMESTAMP_CODE not in image:
+            try:
+                return _decode_plain(image)
+            except (msgspec.DecodeError, RecursionError, TypeError, ValueError):
+                pass
         return decode_value(MSGPACK, image)
     offload.charge(sys.maxsize)  # only large values are compressed
     return decode_value(PREEMPTIBLE_MSGPACK, _expand(image))
@@ -190,9 +205,12 @@ def decode_image(image: bytes | None) -> Any:
 
 async def load_image(image: bytes | None) -> Any:
     """Like `decode_image`, but a server decodes a large value beside its event loop."""
-    if image is None or (len(image) <= offload.LOOP_BYTES_MAX and image[:1] != _COMPRESSED):
-        return decode_image(image)
-    return await offload.compute(decode_image, image)
+    return decode_image(image) if is_small(image) else await offload.compute(decode_image, image)
+
+
+def is_small(image: bytes | None) -> bool:
+    """Return whether an image may be decoded on a server's event loop."""
+    return image is None or (len(image) <= offload.LOOP_BYTES_MAX and image[:1] != _COMPRESSED)
 
 
 @lru_cache(maxsize=2)  # a write decodes its old and its new image several times

@@ -207,11 +207,12 @@ class RetryingStore(Store):
 
     async def read(self, slot: Slot, deadline_ms: float, *, count_deletes: bool = False) -> Stored:
         self._require_usable()
-        backoff = Backoff(PAUSE_MS_MIN, PAUSE_MS_MAX)
+        backoff = None
         while True:
             try:
                 return await self._read_once(slot, deadline_ms, count_deletes)
             except Unavailable as error:
+                backoff = backoff or Backoff(PAUSE_MS_MIN, PAUSE_MS_MAX)
                 await self._pause_or_raise(self._explain(error, slot.table), backoff, deadline_ms)
 
     def _explain(self, error: Unavailable, id: int) -> DynamoError:

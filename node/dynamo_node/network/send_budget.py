@@ -24,6 +24,7 @@ from dynamo.messages.kv import (
     failed,
 )
 from dynamo.messages.query import QUERY_RESPONSE
+from dynamo.messages.register_reads import REGISTER_GETS, REGISTER_VOTES
 from dynamo.messages.stream import CHANGES_RESPONSE, WATCH_RESPONSE
 from dynamo.messages.strong import (
     ACCEPTOR_STATE_REQUEST,
@@ -41,12 +42,13 @@ LARGE_RESPONSE_BYTES: Final = 4096
 BUFFER_FULL: Final = overloaded("this connection has too many unread responses")
 _REPLICA_CAUSE: Final = "too many unread responses"
 
-_REPLICA_REQUESTS: Final = (REPLICA_GET, REPLICA_GETS, ACCEPTOR_STATE_REQUEST)
+_REPLICA_REQUESTS: Final = (REPLICA_GET, REPLICA_GETS, REGISTER_GETS, ACCEPTOR_STATE_REQUEST)
 _READ_REQUESTS: Final = (GET, BATCH_GET, STRONG_GET, *_REPLICA_REQUESTS)
 _REPLICA_KINDS: Final = (
     *_REPLICA_REQUESTS,
     REPLICA_RECORD,
     REPLICA_RECORDS,
+    REGISTER_VOTES,
     ACCEPTOR_STATE_RESPONSE,
 )
 _WRITE_RESPONSES: Final = (STRONG_RESPONSE, BATCH_RESPONSE, TRANSACTION_RESPONSE)
@@ -59,6 +61,7 @@ _RESPONSES: Final = (
     WATCH_RESPONSE,
     REPLICA_RECORD,
     REPLICA_RECORDS,
+    REGISTER_VOTES,
     ACCEPTOR_STATE_RESPONSE,
     *_WRITE_RESPONSES,
 )

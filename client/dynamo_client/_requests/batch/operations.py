@@ -34,7 +34,6 @@ from dynamo.model.types import TableId
 from dynamo.operations.overload import OverloadBackoff, is_transient_overload
 from dynamo.operations.retries import MARGIN_MS
 from dynamo.ring import partition_of, token_of
-from dynamo.strong.register import Register
 from dynamo.util.tuples import has_types
 from dynamo_client._cluster.peer import Peer
 from dynamo_client._cluster.router import Router, pick_available
@@ -60,6 +59,7 @@ from dynamo_client._requests.operations import (
 )
 from dynamo_client._requests.partial_decode import decode_sole_value
 from dynamo_client._requests.register_batch import RegisterBatch
+from dynamo_client._requests.register_read import Outcome
 from dynamo_client._requests.stale_reads import DecidedBallots
 from dynamo_client._requests.ttl import parse_reported_ms, parse_ttl_ms
 from dynamo_client.codecs import RAW, encode_value
@@ -160,18 +160,18 @@ class BatchOperations(Operations):
         keys: Sequence[tuple[object, object]],
         deadline_ms: float,
         allow_stale: bool,
-    ) -> list[Register | None]:
-        """Like `read_register` for each (key, sort key).
+    ) -> list[Outcome]:
+        """Read strong items by (key, sort key) from their owners. Raises InvalidRequest.
 
         With `allow_stale`, one owner suffices if it still has what a majority had a moment ago.
         """
+        places = self._locate_all(TableHandle(id, RAW), keys)
         if self._reads == "server":
             return [None] * len(keys)
-        places = self._locate_all(TableHandle(id, RAW), keys)
-        batch = RegisterBatch(self._router, places.item_keys(), places.table.serving, deadline_ms)
+        router, id = self._router, places.table.id
         if allow_stale:
-            return await self._decided.read(batch, self._calls.now_ms())
-        return await batch.run()
+            return await self._decided.read(router, id, places.item_keys(), deadline_ms)
+        return await RegisterBatch(router, id, places.item_keys(), deadline_ms).collect()
 
     # reading
 

@@ -14,6 +14,8 @@ from dynamo.messages.batch import BATCH_GET, REPLICA_GETS, BatchGet
 from dynamo.messages.events import ClientGone, Received
 from dynamo.messages.kv import CLUSTER_REQUEST, GET, REPLICA_GET, REPLICA_SCAN, Get
 from dynamo.messages.membership import EPOCH_MESSAGE
+from dynamo.messages.register_reads import BALLOTS, REGISTER_GETS
+from dynamo.model.keys import register_key
 from dynamo.model.types import ItemKey
 from dynamo.ports import Prefetcher
 from dynamo.testing.cluster.in_memory import CART
@@ -77,6 +79,15 @@ def test_coalesced_gets_are_answered_up_to_the_first_cold_key(
     event = harness.gate.admit(Received(1, ((REPLICA_GETS, 1, digests, keys),)), 0)
     assert event == Received(1, [(REPLICA_GETS, 1, digests_left, keys[:2])])
     assert harness.send((REPLICA_GETS, 2, 0, (COLD, HOT, KEYS[2])), get(3, KEYS[3])) == [3]
+
+
+def test_coalesced_strong_gets_are_answered_up_to_the_first_cold_register(harness: Harness) -> None:
+    harness.cache.missing = {register_key(COLD)}
+    keys = (HOT, KEYS[2], COLD, KEYS[3])
+    event = harness.gate.admit(Received(1, ((REGISTER_GETS, 1, BALLOTS, keys, 7),)), 0)
+    assert event == Received(1, [(REGISTER_GETS, 1, BALLOTS, keys[:2], 7)])
+    cold, hot = ((REGISTER_GETS, id, BALLOTS, (key,), 7) for id, key in ((2, COLD), (3, HOT)))
+    assert harness.send(cold, hot) == [3]
 
 
 def test_client_requests_and_scans_wait_for_their_records(harness: Harness) -> None:

@@ -46,6 +46,7 @@ ALLOWED: dict[str, set[str]] = {
     "BatchGet": READERS,
     "ReplicaGet": READERS,
     "ReplicaGets": READERS,
+    "RegisterGets": READERS,
     "RepairRequest": READERS,
     "StrongCount": READERS,
     "StrongGet": READERS,

@@ -24,6 +24,7 @@ from dynamo.messages import kv as m
 from dynamo.messages import membership as c
 from dynamo.messages import query as q
 from dynamo.messages import region_health as health
+from dynamo.messages import register_reads as direct
 from dynamo.messages import security as a
 from dynamo.messages import snapshot as s
 from dynamo.messages import stream as w
@@ -105,6 +106,10 @@ SAMPLES: list[Any] = [
     b.ReplicaPuts(b.REPLICA_PUTS, 1, ((KEY, b"record", b""),)),  # type: ignore[arg-type]
     b.ReplicaPutsStored(b.REPLICA_PUTS_STORED, 1, True, (0,), (1,)),
     b.ReplicaRecords(b.REPLICA_RECORDS, 1, (None, b"record"), (0,)),
+    direct.RegisterGets(direct.REGISTER_GETS, 1, direct.BALLOTS, (KEY, KEY), 1),  # type: ignore[arg-type]
+    direct.RegisterVotes(
+        direct.REGISTER_VOTES, 1, (None, (1, 2, "n1/a 1")), (0, 3), (None, b"v"), (0, 9)
+    ),
     d.Probe(d.PROBE, 20, 3, 1),
     d.ProbeFor(d.PROBE_FOR, 21, "n3"),  # type: ignore[arg-type]
     d.GossipPush(d.GOSSIP_PUSH, 1, 1 << 63, (("n3", 3, 1),)),  # type: ignore[arg-type]
