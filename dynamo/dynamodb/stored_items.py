@@ -11,7 +11,9 @@ from typing import Any, NamedTuple
 from dynamo.dynamodb.definition import TableDefinition, build_schema, is_definition, load_definition
 from dynamo.dynamodb.errors import DynamoDBError, ValidationException
 from dynamo.dynamodb.values import Item, items_equal, normalize_item
+from dynamo.dynamodb.values.keys import MAX_SORT_KEY_BYTES, encode_key_value
 from dynamo.dynamodb.values.size import SizeBudget
+from dynamo.dynamodb.values.validation import measure_normal_item
 from dynamo.errors import InvalidRequest
 from dynamo.process import offload
 from dynamo.transactions.schema import TableInfo
@@ -42,6 +44,7 @@ class ItemCheck:
 
     def __init__(self, definition: TableDefinition) -> None:
         self.schema = build_schema(definition.keys)
+        self._key_types = [(each.name, each.type) for each in self.schema.attributes]
         self._indexes = {index.name: index.build_schema() for index in definition.indexes}
 
     def build_record(self, raw: object, old: Any = None) -> Record:
@@ -85,6 +88,20 @@ class ItemCheck:
                 f"{subject} is malformed: {error.message}. Replace it with PutItem, or delete it"
             ) from None
         return item, size
+
+    def load_quickly(self, value: Any, key: StoredKey) -> tuple[Item, int] | None:
+        """Like `load`, without a copy; None if the item is large or may be malformed."""
+        if (size := measure_normal_item(value, _QUICK_BYTES)) < 0:
+            return None
+        own = [b"", b""]
+        for at, (name, kind) in enumerate(self._key_types):
+            part = value.get(name)
+            if part is None or kind not in part:
+                return None
+            own[at] = encoded = encode_key_value(part)
+            if not 0 < len(encoded) <= MAX_SORT_KEY_BYTES:
+                return None
+        return (value, size) if own[0] == key[0] and own[1] == key[1] else None
 
     def find(self, value: Any, key: StoredKey | None = None) -> Item | None:
         """Return a stored item, or None if it is missing or malformed."""

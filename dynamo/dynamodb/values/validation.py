@@ -1,9 +1,10 @@
 """Validate decoded JSON as attribute values, and normalize it."""
 
 from binascii import a2b_base64, b2a_base64
-from typing import TypeVar
+from typing import Any, TypeVar
 
 from dynamo.dynamodb.errors import (
+    DynamoDBError,
     SerializationException,
     ValidationException,
     invalid_parameter,
@@ -50,6 +51,29 @@ def normalize_item(raw: object, budget: SizeBudget | None = None) -> Item:
 def normalize_value(raw: object, depth: int = 1, budget: SizeBudget | None = None) -> Value:
     """Return a normalized value for a path of `depth` elements. Raises as `normalize_item` does."""
     return _normalize(raw, depth, budget or SizeBudget(MAX_VALUE_BYTES, _VALUE_TOO_LARGE))
+
+
+def measure_normal_item(raw: Any, size_max: int) -> int:
+    """Return the size of a decoded item that `normalize_item` would neither change nor refuse.
+
+    Return -1 for any other, or if it has more than `size_max` bytes, which is at most
+    MAX_NAME_BYTES. Names and top-level strings are checked and measured in bulk.
+    """
+    if type(raw) is not dict or len(raw) > size_max or "" in raw:
+        return -1
+    budget = SizeBudget(size_max, "")
+    texts: list[Any] = []
+    try:
+        for value in raw.values():
+            if "S" in value and len(value) == 1:
+                texts.append(value["S"])
+            elif (normal := _normalize(value, 1, budget)) is not value and normal != value:
+                return -1
+        texts.extend(raw)
+        left = budget.left - len("".join(texts).encode())
+    except (DynamoDBError, TypeError, UnicodeEncodeError):
+        return -1
+    return size_max - left if left >= 0 else -1
 
 
 def _normalize_map(raw: dict[str, object], depth: int, budget: SizeBudget) -> Item:

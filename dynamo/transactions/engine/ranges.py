@@ -185,12 +185,10 @@ class IndexRange(NamedTuple):
 
     def _select_tails(self, key: bytes, group: bytes) -> SortRange:
         (_, start, stop, reverse), head = self.selection, index_rows.parse_group(group)
-
-        def place(bound: bytes) -> bytes:
-            return index_rows.build_tail(bound[len(head) :])
-
-        first = place(start) if start.startswith(head) else b""
-        end = place(stop) if stop is not None and stop.startswith(head) else None
+        first = index_rows.build_tail(start[len(head) :]) if start.startswith(head) else b""
+        end = None
+        if stop is not None and stop.startswith(head):
+            end = index_rows.build_tail(stop[len(head) :])
         tails = SortRange(index_rows.build_tail_key(key, group), first, end, reverse)
         if self.after is not None and self.after[0].startswith(head):
             return _skip_tails(tails, head, self.after)

@@ -10,6 +10,7 @@ from dynamo.process import offload
 from dynamo_client import DynamoError, OutcomeUnknown, TransactionConflict, Unavailable
 from dynamo_ddb.errors import ValidationException
 from dynamo_ddb.expressions import parse_expressions
+from dynamo_ddb.memory import SMALL_BYTES
 from dynamo_ddb.operations import writes
 from dynamo_ddb.operations.capacity import ConsumedCapacity
 from dynamo_ddb.operations.context import Context, Members
@@ -36,7 +37,8 @@ WRITES_MAX = 25
 RESPONSE_BYTES_MAX = 16 << 20
 """Further keys are returned as unprocessed."""
 CONCURRENT_GETS = 25
-"""Raising it shortens large batches, and lets one request hold more items beyond the limit."""
+"""Unless a table's items are small. Raising it shortens large batches, and lets one request hold
+more items beyond the limit."""
 
 T = TypeVar("T")
 _Unprocessed = DynamoError | MaximumExceeded
@@ -64,8 +66,10 @@ async def batch_get_item(context: Context, request: Members) -> Members:
     found: Members = {name: [] for name in tables}
     unprocessed: Members = {}
     capacity = ConsumedCapacity.requested(request)
-    async with context.catalog.read_memory.reserve(estimate_read_bytes(reads)):
-        results = await _read_until_full(reads)
+    estimate = estimate_read_bytes(reads)
+    async with context.catalog.read_memory.reserve(estimate):
+        at_once = GETS_MAX if estimate <= SMALL_BYTES else CONCURRENT_GETS
+        results = await _read_until_full(reads, at_once)
     for position, (read, (name, key)) in enumerate(zip(reads, sources, strict=True)):
         if position < len(results) and not isinstance(item := results[position], _Unprocessed):
             found[name] += read.describe(item).values()
@@ -109,11 +113,11 @@ async def batch_write_item(context: Context, request: Members) -> Members:
     return {"UnprocessedItems": unprocessed, **described}
 
 
-async def _read_until_full(reads: Sequence[Read]) -> list[Item | _Unprocessed | None]:
+async def _read_until_full(reads: Sequence[Read], at_once: int) -> list[Item | _Unprocessed | None]:
     """Return the results of as many of the first reads as fit in a response."""
     results: list[Item | _Unprocessed | None] = []
     total = 0
-    while wave := reads[len(results) : len(results) + CONCURRENT_GETS]:
+    while wave := reads[len(results) : len(results) + at_once]:
         items = _keep_unprocessed(await read_all(wave), may_all_fail=bool(results))
         for item, size in zip(items, await measure_items(wave, items), strict=True):
             if (total := total + size) > RESPONSE_BYTES_MAX:

@@ -144,15 +144,16 @@ class PageSource:
         index = self.index
         is_global = index is not None and index.is_global
         project = None if index is None or index.projected is None else index.project
+        load_quickly = self.table.check.load_quickly
         items: list[Item] = []
         count, size, last_key, pacer = 0, 0, None, Pacer()
         while last_key is None:  # Other requests get a turn after each fetch.
             largest, has_skipped = 0, False
             async with memory.reserve(self._estimate_fetch_bytes(limit)):
-                if not (records := await fetch(FETCHED_ITEMS)):
-                    break
+                records = await fetch(FETCHED_ITEMS)
                 for record in records:
-                    whole, whole_size = await self.table.load_or_skip(record)
+                    loaded = load_quickly(record.value, (record.key, record.sort_key))
+                    whole, whole_size = loaded or await self.table.load_or_skip(record)
                     if whole is None:
                         has_skipped = True
                         continue
@@ -171,6 +172,8 @@ class PageSource:
                     if count == limit or size >= PAGE_BYTES_MAX:
                         last_key = {name: entry[name] for name in self._key_names}
                         break
+            if not records:
+                break
             self.table.observe_item_size(largest)
             if has_skipped and limit and self._resume and last_key is None:
                 # The store counts a malformed item towards the limit, and would end too early.

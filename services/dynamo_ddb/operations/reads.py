@@ -78,16 +78,19 @@ async def measure_items(reads: Sequence[Read], items: Iterable[object]) -> list[
     Raises MalformedItem.
     """
     sizes, pacer = [], Pacer()
-    for read, item in zip(reads, items, strict=True):
-        if item is None or isinstance(item, BaseException):
-            sizes.append(0)
-        else:
-            sizes.append((await offload.compute(read.table.check.load, item, read.stored_key))[1])
-        if sizes[-1] >= DENSE_ITEM_BYTES:
-            await pacer.pause()
     largest: dict[Table, int] = {}
-    for read, size in zip(reads, sizes, strict=True):
-        largest[read.table] = max(size, largest.get(read.table, 0))
+    for read, item in zip(reads, items, strict=True):
+        size, table = 0, read.table
+        if item is not None and not isinstance(item, BaseException):
+            if (loaded := table.check.load_quickly(item, read.stored_key)) is not None:
+                size = loaded[1]
+            else:
+                size = (await offload.compute(table.check.load, item, read.stored_key))[1]
+        sizes.append(size)
+        if size >= largest.get(table, 0):
+            largest[table] = size
+        if size >= DENSE_ITEM_BYTES:
+            await pacer.pause()
     for table, size in largest.items():
         table.observe_item_size(size)
     return sizes

@@ -70,7 +70,11 @@ class Table:
             value = await self.store.get(key[0], sort_key=key[1])
         else:
             value = await self._get_stale(key)
-        return None if value is None else (await offload.compute(self.check.load, value, key))[0]
+        if value is None:
+            return None
+        if (loaded := self.check.load_quickly(value, key)) is not None:
+            return loaded[0]
+        return (await offload.compute(self.check.load, value, key))[0]
 
     def load_or_skip(self, record: Record) -> Awaitable[tuple[Item | None, int]]:
         """Return the item of a scan or a query with its size; None if it is malformed."""

@@ -3,6 +3,7 @@
 import asyncio
 import threading
 from base64 import b64encode
+from functools import partial
 from random import Random
 
 import pytest
@@ -131,6 +132,7 @@ async def test_only_a_server_handles_large_values_beside_its_loop(is_server, mon
         return decode(codec, payload)
 
     monkeypatch.setattr(envelope, "decode_value", record_thread)
+    monkeypatch.setattr(envelope, "_decode_plain", partial(record_thread, envelope.MSGPACK))
     monkeypatch.setattr(MemoryStore, "_delay", lambda *_: asyncio.sleep(0))  # on the real loop
     monkeypatch.setattr(MemoryStore, "wall_ms", lambda _: EPOCH_MS)
     if is_server:
