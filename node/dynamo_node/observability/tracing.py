@@ -218,6 +218,8 @@ def _find_table(request: Message) -> TableId:
     if type(table := fields.get("table")) is int:
         return TableId(table)
     key = fields.get("key") or fields.get("after")
+    if type(keys := fields.get("keys")) is tuple and keys:
+        key = keys[0]
     return TableId(int.from_bytes(key[TABLE_BYTES]) if type(key) is bytes else 0)
 
 
