@@ -102,9 +102,12 @@ class OsFiles:
 
     page_bytes = mmap.PAGESIZE
 
-    def __init__(self, path: str) -> None:
-        """Create the directory if needed and lock it. Raises DirectoryInUse, StorageFailed."""
-        self._path = path
+    def __init__(self, path: str, *, is_pinned: bool = False) -> None:
+        """Create the directory if needed and lock it. Raises DirectoryInUse, StorageFailed.
+
+        `is_pinned` is that of `EngineOptions`.
+        """
+        self._path, self._is_pinned = path, is_pinned
         make_directory(path)
         try:
             self._directory = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
@@ -117,6 +120,7 @@ class OsFiles:
             close_lock(self._lock)
             os.close(self._directory)
             raise DirectoryInUse(f"{path} is in use by another process; stop it first") from error
+        self._lock_status = os.fstat(self._lock)
 
     def list(self) -> list[str]:
         """Return the names of all regular files except the lock."""
@@ -130,7 +134,7 @@ class OsFiles:
         throughput. Free space is checked first because a failing allocation on ext4 briefly takes
         all of it, making other writes fail.
         """
-        path = f"{self._path}/{name}"
+        path = self._locate(name)
         if size > self.free_bytes():
             raise DiskFull(f"cannot create {path}: {os.strerror(errno.ENOSPC)}")
         try:
@@ -154,7 +158,7 @@ class OsFiles:
             raise _translated(error, "create", path) from error
 
     def open(self, name: str) -> int:
-        path = f"{self._path}/{name}"
+        path = self._locate(name)
         try:
             return os.open(path, os.O_RDWR | os.O_CLOEXEC)
         except OSError as error:
@@ -176,12 +180,13 @@ class OsFiles:
             sync_data(handle)
         except OSError as error:
             raise _translated(error, "sync", self._path) from error
+        self._check_pin()
 
     def uncache(self, handle: int, offset: int, size: int) -> None:
         _uncache(handle, offset, size)
 
     def read(self, name: str) -> bytes:
-        path = f"{self._path}/{name}"
+        path = self._locate(name)
         try:
             with open(path, "rb") as file:
                 return file.read()
@@ -189,7 +194,7 @@ class OsFiles:
             raise _translated(error, "read", path) from error
 
     def read_range(self, name: str, offset: int, size: int) -> bytes:
-        path = f"{self._path}/{name}"
+        path = self._locate(name)
         try:
             with open(path, "rb", buffering=0) as file:
                 return os.pread(file.fileno(), size, offset)
@@ -197,7 +202,7 @@ class OsFiles:
             raise _translated(error, "read", path) from error
 
     def size(self, name: str) -> int:
-        path = f"{self._path}/{name}"
+        path = self._locate(name)
         try:
             return os.stat(path).st_size
         except OSError as error:
@@ -205,13 +210,13 @@ class OsFiles:
 
     def rename(self, old: str, new: str) -> None:
         try:
-            os.rename(f"{self._path}/{old}", f"{self._path}/{new}")
+            os.rename(self._locate(old), self._locate(new))
         except OSError as error:
             raise _translated(error, "rename", old) from error
 
     def remove(self, name: str) -> None:
         try:
-            os.unlink(f"{self._path}/{name}")
+            os.unlink(self._locate(name))
         except OSError as error:
             raise _translated(error, "remove", name) from error
 
@@ -232,6 +237,26 @@ class OsFiles:
     def release(self) -> None:
         close_lock(self._lock)
         os.close(self._directory)
+
+    def _locate(self, name: str) -> str:
+        self._check_pin()  # Another store may have the path now.
+        return f"{self._path}/{name}"
+
+    def _check_pin(self) -> None:
+        if self._is_pinned:
+            require_in_place(f"{self._path}/LOCK", self._lock_status)
+
+
+def require_in_place(file: str, opened: os.stat_result) -> None:
+    """Raise StorageFailed unless an open file still has this path."""
+    try:
+        if os.path.samestat(os.stat(file), opened):
+            return
+    except FileNotFoundError:
+        pass
+    except OSError as error:
+        raise _translated(error, "stat", file) from error
+    raise StorageFailed(f"{file} was deleted, moved or replaced while the store was open")
 
 
 def make_directory(path: str) -> None:

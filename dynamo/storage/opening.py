@@ -44,7 +44,7 @@ def open_engine(
             "raise `ulimit -f`"
         )
     options = options._replace(segment_bytes=min(options.segment_bytes, limit))
-    files = OsFiles(path)
+    files = OsFiles(path, is_pinned=options.is_pinned)
     try:
         table = LmdbTable(f"{path}/table")
         codec = ValueCodec(keyring)

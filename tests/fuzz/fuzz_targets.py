@@ -9,6 +9,7 @@ import asyncio
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 
 from memory_transport import MemoryTransport
 
@@ -32,6 +33,7 @@ from dynamo.wire import (
 from dynamo_node.network.discovery import Discovery
 from dynamo_node.observability.tracing import NodeTracer
 from dynamo_node.runtime.assembly import Origin, _open_core, build_initial_ring
+from dynamo_node.runtime.engines import open_store
 from dynamo_node.runtime.node import Node, RolledBack
 
 _BUILTIN = builtin(3)
@@ -108,7 +110,8 @@ async def _serve(reads: list[bytes], *, is_guarded: bool) -> None:
     errors: list[dict[str, object]] = []
     asyncio.get_running_loop().set_exception_handler(lambda _, context: errors.append(context))
     config, me, metrics = _GUARDED if is_guarded else CONFIG, CONFIG.node("n2"), Metrics()
-    store, boot, core, _ = await _open_core(config, me, True, None, _find_origin, metrics)
+    opener = partial(open_store, me)
+    store, boot, core, _ = await _open_core(config, me, True, opener, _find_origin, metrics)
     node = Node(config, core, store, boot, me.name, metrics)
     callbacks = Discovery(node).wrap(Callbacks(node.hello, node.opened, node.received, node.lost))
     if is_guarded:

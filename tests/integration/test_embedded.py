@@ -39,6 +39,7 @@ from dynamo_client import (
 from dynamo_node import DirectoryInUse, Embedded, ThreadedCluster
 from dynamo_node.config.loader import load
 from dynamo_node.config.renderer import render
+from dynamo_node.local.cluster_directory import LOCK
 from dynamo_node.local.secure import root_files
 
 pytestmark = pytest.mark.slow
@@ -293,6 +294,13 @@ def test_mistakes_are_explained_and_change_nothing(tmp_path: Path) -> None:
     for path in ("", None, b"data", "a\0"):
         with pytest.raises(InvalidRequest, match="not a directory's path"):
             Embedded(path)
+    with pytest.raises(InvalidRequest, match="temporary directory"):
+        Embedded(":memory:")
+    assert "not valid UTF-8" in refuse(tmp_path / "\udcff")
+    (tmp_path / "unwritable" / LOCK).mkdir(parents=True)  # root would ignore a mode
+    with pytest.raises(StorageFailed, match="writable") as refused:
+        refuse(tmp_path / "unwritable")
+    assert not isinstance(refused.value, DirectoryInUse)
     for seed in ("./data", tmp_path):
         with pytest.raises(InvalidRequest, match=r"Embedded\(DIRECTORY\)"):
             connect(seed)
@@ -332,6 +340,28 @@ def test_a_failed_disk_stops_the_store_until_it_is_reopened(
             assert again.table("cart").get("kept").value == 1
     errors = [each.getMessage() for each in caplog.records if each.levelno == logging.ERROR]
     assert any("the cable is loose" in error for error in errors)
+
+
+@pytest.mark.parametrize("first", ["write", "open"])
+def test_a_directory_that_is_replaced_while_open_loses_no_write(first: str, tmp_path: Path) -> None:
+    data, copy = tmp_path / "data", tmp_path / "copy"
+    with sync.connect(Embedded(copy)) as db:
+        db.table("cart").put("copied", 1)
+    with sync.connect(Embedded(data)) as db:
+        cart = db.table("cart")
+        cart.put("deleted", 1)
+        shutil.rmtree(data)
+        shutil.copytree(copy, data)
+        if first == "write":
+            with pytest.raises(Unavailable):
+                cart.put("refused", 1, timeout_ms=300)
+        with sync.connect(Embedded(data)) as again:
+            assert [item.key for item in again.table("cart").scan()] == [b"copied"]
+            again.table("cart").put("new", 1)
+        with pytest.raises(Unavailable, match="deleted, moved or replaced"):
+            cart.get("deleted", timeout_ms=3000)
+    with sync.connect(Embedded(data)) as db:
+        assert sorted(item.key for item in db.table("cart").scan()) == [b"copied", b"new"]
 
 
 @pytest.mark.integration

@@ -3,12 +3,12 @@
 import os
 import stat
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from dataclasses import replace
 from pathlib import Path
 
 from dynamo.config import ClusterConfig, NodeLimits, builtin
-from dynamo.errors import InvalidRequest
+from dynamo.errors import InvalidRequest, StorageFailed
 from dynamo.process.files import create_directory, lock_directory
 from dynamo.storage.files import DirectoryInUse
 from dynamo_node.config.loader import load
@@ -24,17 +24,17 @@ _OWN_NAMES = (LOCK, CLUSTER_ID, "founding", "n1", "lost+found")
 
 @contextmanager
 def open_directory(path: Path) -> Iterator[tuple[ClusterDirectory, ClusterConfig]]:
-    """Create, protect and lock the directory. Raises InvalidRequest, DirectoryInUse, OSError."""
+    """Create, protect and lock the directory. Raises InvalidRequest, StorageFailed, OSError."""
     directory = ClusterDirectory(path)
     _make_private(directory)
-    with lock_directory(path / LOCK, "process", DirectoryInUse):
+    with _lock(path / LOCK):
         requested = (
             load(directory.config_file) if directory.config_file.exists() else _build_config()
         )
         _require_embeddable(path, requested)
         config = directory.adopt(requested)
         me = config.nodes[0]
-        with lock_directory(Path(me.data) / "node.lock", "process", DirectoryInUse):
+        with _lock(Path(me.data) / "node.lock"):
             claim_directory(Path(me.data), config.id, me.name)
             yield directory, config
 
@@ -48,6 +48,24 @@ def require_one_member(path: Path, members: Sequence[str]) -> None:
         )
 
 
+@contextmanager
+def _lock(file: Path) -> Iterator[None]:
+    """Only a lock that is held raises DirectoryInUse, because a caller may wait for that."""
+    with ExitStack() as stack:
+        try:
+            stack.enter_context(lock_directory(file, "process", DirectoryInUse))
+        except DirectoryInUse as error:
+            if not isinstance(error.__cause__, BlockingIOError):
+                raise StorageFailed(
+                    f"cannot use {file.parent}: {error.__cause__}; an embedded store needs a "
+                    "writable directory, even for reads"
+                ) from error.__cause__
+            raise DirectoryInUse(
+                f"{error}; to share it, serve it with `dynamo-node up` and connect by address"
+            ) from None
+        yield
+
+
 def _build_config() -> ClusterConfig:
     config = builtin(1)
     return replace(config, nodes=(replace(config.nodes[0], limits=LIMITS),))
@@ -55,6 +73,8 @@ def _build_config() -> ClusterConfig:
 
 def _make_private(directory: ClusterDirectory) -> None:
     path = directory.path
+    if str(path).encode(errors="replace").decode() != str(path):
+        raise InvalidRequest(f"the path {str(path)!r} is not valid UTF-8; choose another directory")
     if path.exists() and not path.is_dir():
         raise InvalidRequest(f"{path} is a file; an embedded store needs a directory")
     create_directory(path)

@@ -5,6 +5,7 @@ Every acknowledged write is in the log, so nothing has to run when the process e
 
 import asyncio
 import logging
+import os
 import socket
 import threading
 from collections.abc import Callable
@@ -19,8 +20,10 @@ from structlog.typing import EventDict
 from dynamo.config import ConfigError
 from dynamo.errors import Closed, CorruptData, InvalidRequest, StorageFailed
 from dynamo.storage.engine import SEGMENTS_MAX
+from dynamo.storage.files import require_in_place
 from dynamo.wire import LinkSet
 from dynamo_node.embedded.directory import open_directory, require_one_member
+from dynamo_node.local.cluster_directory import LOCK
 from dynamo_node.recovery.plan import load_plan
 from dynamo_node.recovery.quarantine import list_stores
 from dynamo_node.runtime.assembly import running_node
@@ -46,6 +49,8 @@ class NodeThread:
             future.set_running_or_notify_cancel()  # Several connections wait; none may cancel it.
         self._directory, self._stopping = directory, Future[None]()
         self._failure: BaseException | None = None
+        self._running: tuple[Node, os.stat_result] | None = None
+        """The node, and the status of the lock file that it holds."""
         self._accepting: set[asyncio.Task[None]] = set()
         thread = threading.Thread(target=self._run, args=(after,), name=THREAD_NAME, daemon=True)
         try:
@@ -56,6 +61,18 @@ class NodeThread:
     @property
     def has_failed(self) -> bool:
         return self._failure is not None
+
+    def fail_if_displaced(self) -> None:
+        """Stop if the directory was deleted or replaced, so that a new node opens what is there."""
+        if self._running is None or self._failure is not None:
+            return
+        node, lock_status = self._running
+        try:
+            require_in_place(str(self._directory / LOCK), lock_status)
+        except StorageFailed as error:
+            self._failure = error
+            with suppress(RuntimeError):  # The loop has just closed.
+                self._loop.call_soon_threadsafe(node.fail, error)
 
     def stop(self) -> None:
         """Begin to stop; `stopped` completes once the directory is unlocked."""
@@ -92,12 +109,13 @@ class NodeThread:
             else:
                 self.started.set_exception(self._failure)
         finally:
+            self._running = None
             self.stopped.set_result(None)
 
     async def _serve(self) -> None:
         self._loop = asyncio.get_running_loop()
         with open_directory(self._directory) as (directory, config):
-            me = config.nodes[0]
+            me, lock_status = config.nodes[0], (self._directory / LOCK).stat()
             async with running_node(
                 config,
                 me.name,
@@ -108,6 +126,7 @@ class NodeThread:
                 directory.mark_bootstrapped(me.name)
                 refusal = await self._prepare(node, Path(me.data))
                 if refusal is None:
+                    self._running = node, lock_status
                     self.started.set_result(None)
                     stopping = asyncio.wrap_future(self._stopping)
                     await asyncio.wait([stopping, node.failed], return_when="FIRST_COMPLETED")

@@ -26,6 +26,11 @@ class Embedded(InProcessNode):
             raise InvalidRequest(
                 f"{directory!r} is not a directory's path; pass one such as 'data'"
             )
+        if name == ":memory:":
+            raise InvalidRequest(
+                "an embedded store has no ':memory:'; pass a temporary directory, or use "
+                "dynamo_node.ThreadedCluster(1), which keeps its data in memory"
+            )
         self.directory = Path(name).expanduser().absolute()
 
     def attach(self) -> "_Attachment":
@@ -56,7 +61,8 @@ class _Registry:
                 "an embedded store; share it through `dynamo-node up --nodes 1`"
             )
         with self._lock:
-            node = self._latest.get(directory)
+            if (node := self._latest.get(directory)) is not None:
+                node.fail_if_displaced()
             if node is None or node not in self._users or node.has_failed:
                 node = self._latest[directory] = NodeThread(directory, after=node)
                 node.stopped.add_done_callback(lambda _: self._forget(directory))

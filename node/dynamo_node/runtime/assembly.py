@@ -129,15 +129,15 @@ async def running_node(
     """
     me, metrics = config.node(name), Metrics()
     tls = NodeTls.load(config.security, name)
+    key_file = config.security.encryption_key_file
+    opener = partial(open_store, me, engine, key_file, has_small_log, is_pinned=embed is not None)
     try:
-        opened = await _open_core(
-            config, me, bootstrap, engine, find_origin, metrics, has_small_log
-        )
+        opened = await _open_core(config, me, bootstrap, opener, find_origin, metrics)
     except CorruptData as error:
         if engine is not None:
             raise
         mark_suspect(me, str(error))  # The node's own metadata is unreadable.
-        opened = await _open_core(config, me, bootstrap, None, find_origin, metrics, has_small_log)
+        opened = await _open_core(config, me, bootstrap, opener, find_origin, metrics)
     store, this_boot, core, roster = opened
     store.follow_formats(partial(_select_formats, core))
     core.on_epoch = partial(_erase_vacated_tables, core, store, me.name)
@@ -216,17 +216,13 @@ async def _open_core(
     config: ClusterConfig,
     me: NodeConfig,
     bootstrap: bool,
-    engine: Engine | None,
+    opener: Callable[[], tuple[Engine, Recovery]],
     find_origin: OriginFinder | None,
     metrics: Metrics,
-    has_small_log: bool = False,
 ) -> tuple[Engine, Boot, NodeCore, str]:
     """Open the store and build the core; also return a founder's roster. Raises CorruptData."""
     loop = asyncio.get_running_loop()
-    key_file = config.security.encryption_key_file
-    store, recovery = await loop.run_in_executor(
-        None, open_store, me, engine, key_file, has_small_log
-    )
+    store, recovery = await loop.run_in_executor(None, opener)
     try:
         if find_origin is None or store.get_meta(EPOCH_STATE) is not None:
             initial, roster = build_initial_topology(build_initial_ring(config), config), ""

@@ -26,14 +26,18 @@ log = structlog.get_logger()
 
 
 def open_store(
-    node: NodeConfig, engine: Engine | None = None, key_file: str = "", has_small_log: bool = False
+    node: NodeConfig,
+    engine: Engine | None = None,
+    key_file: str = "",
+    has_small_log: bool = False,
+    is_pinned: bool = False,
 ) -> tuple[Engine, Recovery]:
     """Open the node's store (or the given one) and return what was found in it. Blocks.
 
     A store that is damaged, or belongs to an ended membership, moves to `damaged-N`; the node then
     starts empty and rebuilds. Any other failure raises and leaves the files in place. That
     includes KeyUnavailable, for a missing or wrong `key_file`. `has_small_log` sizes the log by the
-    data, instead of for the highest write rate.
+    data, instead of for the highest write rate. `is_pinned` is that of `EngineOptions`.
     """
     if engine is not None:
         return engine, engine.open()
@@ -43,6 +47,7 @@ def open_store(
         disk_reserve_bytes=node.limits.disk_reserve_bytes,
         watch_writes_max=node.limits.watch_writes_max,
         watch_bytes_max=node.limits.watch_bytes_max,
+        is_pinned=is_pinned,
     )
     root = Path(node.data)
     if has_small_log:
