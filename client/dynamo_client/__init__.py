@@ -88,7 +88,7 @@ if TYPE_CHECKING:
     from dynamo_client.transactions.manager import Transactions
     from dynamo_client.transactions.optimistic import Action, Transaction
     from dynamo_client.transactions.table import Records, TransactionalTable
-    from dynamo_client.typed_values import typed
+    from dynamo_client.typed_values import LossyValue, typed
 
 export_lazily(
     __name__,
@@ -110,7 +110,7 @@ export_lazily(
         "dynamo_client.transactions.manager": "Transactions",
         "dynamo_client.transactions.optimistic": "Action Transaction",
         "dynamo_client.transactions.table": "Records TransactionalTable",
-        "dynamo_client.typed_values": "typed",
+        "dynamo_client.typed_values": "LossyValue typed",
     },
 )
 
@@ -156,6 +156,7 @@ __all__ = [
     "LogInfo",
     "LogPage",
     "LogRecord",
+    "LossyValue",
     "NoNodeAnswered",
     "NotFound",
     "OutcomeUnknown",

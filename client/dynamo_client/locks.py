@@ -47,7 +47,7 @@ PAUSE_MS_MIN, PAUSE_MS_MAX = 10.0, 250.0
 handover of a lock; lowering them costs more reads."""
 
 _NOT_ACQUIRED = "it was not acquired; use it in a `with` statement"
-_REPLACED = "its item expired, or another client replaced or deleted it"
+_REPLACED = "its item expired, or was replaced or deleted; store no data under a lock's key"
 
 
 class LockHeld(PreconditionFailed):

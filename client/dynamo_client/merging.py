@@ -37,13 +37,22 @@ def check_merge(table: TableConfig, merge: object) -> None:
 async def merge_siblings(item: Item, merge: Merge) -> Item:
     """Replace an item's siblings, if it has several, with their merge. Raises what `merge` does."""
     if len(item.values) > 1:
-        item.values = [await call_and_await(merge, item.values)]
+        item.values = [await _apply(merge, item.values)]
     return item
 
 
 async def read_merged(reading: Coroutine[Any, Any, Item], merge: Merge) -> Item:
     """Await a read and apply `merge_siblings`."""
     return await merge_siblings(await reading, merge)
+
+
+async def _apply(merge: Merge, siblings: list[Any]) -> Any:
+    """Refuse a forgotten `return`: `update` would take the item as missing and overwrite it."""
+    may_be_none = any(sibling is None for sibling in siblings)
+    merged = await call_and_await(merge, siblings)
+    if merged is None and not may_be_none:
+        raise InvalidRequest("merge returned None, which no sibling is; return the merged value")
+    return merged
 
 
 class MergingDecoder:
@@ -66,7 +75,7 @@ class MergingDecoder:
         if self.is_ready(payloads):
             return
         try:
-            self._result = [await call_and_await(self._merge, self._decode(payloads))]
+            self._result = [await _apply(self._merge, self._decode(payloads))]
         except Exception as error:
             self._result = error
         self._prepared = payloads

@@ -4,19 +4,25 @@ Values are stored as the maps and lists of the default codec, so untyped readers
 can read them. msgspec converts and validates; it passes Pydantic models to Pydantic.
 """
 
+import warnings
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from functools import cache
-from typing import Any, overload
+from typing import Any, get_args, overload
 from uuid import UUID
 
 import msgspec
 
 from dynamo.codecs.codec import V
 from dynamo.errors import InvalidRequest
+from dynamo_client._requests.round_trip import find_loss
 from dynamo_client.codecs import MSGPACK, Codec
 
 _STORED_TYPES = (bytes, bytearray, datetime, date, time, timedelta, Decimal, UUID)
+
+
+class LossyValue(UserWarning):
+    """A value that a `typed` codec wrote reads back without a field, or with a changed one."""
 
 
 @overload
@@ -27,41 +33,58 @@ def typed(value_type: Any) -> Codec[Any, Any]:
     """Return a codec that reads and writes `value_type`, such as `Order` or `list[Order]`.
 
     A table with this codec is generic in that type. Writing a value that is not valid for it raises
-    CannotEncode, and reading one raises CannotDecode. Raises InvalidRequest for an unsupported
-    type.
+    CannotEncode, and reading one raises CannotDecode. Writing one that would read back
+    differently warns with LossyValue. Raises InvalidRequest for an unsupported type.
     """
     name = value_type.__name__ if isinstance(value_type, type) else repr(value_type)
     try:
-        if not _is_pydantic(value_type):
-            msgspec.inspect.type_info(value_type)
+        converter = _Converter(value_type, name)
     except (TypeError, NameError) as error:
         raise InvalidRequest(f"cannot build a codec for {name}: {error}") from None
-    converter = _Converter(value_type)
     return Codec(f"typed({name})", converter.encode, converter.decode)
 
 
 class _Converter:
     """A class rather than closures, so that a `Client` with this codec can be pickled."""
 
-    def __init__(self, value_type: Any) -> None:
-        self._type = value_type
+    def __init__(self, value_type: Any, name: str) -> None:
+        """Raises TypeError or NameError for an unsupported type."""
+        self._type, self._name = value_type, name
+        self._uses_pydantic = _is_pydantic(value_type)
+        if not self._uses_pydantic:
+            try:
+                msgspec.inspect.type_info(value_type)
+            except TypeError:
+                if not _has_discriminator(value_type):
+                    raise
+                _get_adapter(value_type)
+                self._uses_pydantic = True
 
     def encode(self, value: Any) -> bytes:
         plain = _dump_custom(value) if _is_pydantic(type(value)) else value
         plain = msgspec.to_builtins(plain, builtin_types=_STORED_TYPES, enc_hook=_dump_custom)
         payload = MSGPACK.encode(plain)
-        self.decode(payload)  # dataclasses do not check their fields; never store what reads reject
+        # Dataclasses do not check their fields; never store what reads reject.
+        if loss := find_loss(value, self.decode(payload), self._name):
+            warnings.warn(loss, LossyValue, stacklevel=1)
         return payload
 
     def decode(self, payload: bytes) -> Any:
         plain = MSGPACK.decode(payload)
-        if _is_pydantic(self._type):
+        if self._uses_pydantic:
             return _load_custom(self._type, plain)
         return msgspec.convert(plain, self._type, dec_hook=_load_custom)
 
 
 def _is_pydantic(value_type: Any) -> bool:
     return isinstance(value_type, type) and hasattr(value_type, "__pydantic_validator__")
+
+
+def _has_discriminator(value_type: Any) -> bool:
+    """Whether this is or holds a tagged union of Pydantic, which msgspec takes as ambiguous."""
+    return bool(getattr(value_type, "discriminator", None)) or any(
+        map(_has_discriminator, get_args(value_type))
+    )
 
 
 @cache
@@ -83,4 +106,16 @@ def _dump_custom(value: Any) -> Any:
 
 def _load_custom(value_type: type, plain: Any) -> Any:
     adapter = _get_adapter(value_type)
-    return adapter.validate_python(plain, strict=False, by_alias=False, by_name=True)
+    try:
+        return adapter.validate_python(plain, strict=False, by_alias=False, by_name=True)
+    except ValueError as error:
+        from pydantic import ValidationError
+
+        if not isinstance(error, ValidationError):
+            raise
+        # Pydantic's own text quotes the input, where a SecretStr is plain text.
+        problems = [
+            f"{'.'.join(map(str, each['loc'])) or error.title}: {each['msg']}"
+            for each in error.errors()
+        ]
+        raise ValueError("; ".join(problems)) from None

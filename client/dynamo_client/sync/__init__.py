@@ -105,7 +105,7 @@ if TYPE_CHECKING:
     from dynamo_client.sync.transactional import Records, TransactionalTable
     from dynamo_client.sync.transactions import Action, Transaction, Transactions
     from dynamo_client.transactions.changes import TransactionalChange
-    from dynamo_client.typed_values import typed
+    from dynamo_client.typed_values import LossyValue, typed
 
 export_lazily(
     __name__,
@@ -125,7 +125,7 @@ export_lazily(
         "dynamo_client.sync.transactional": "Records TransactionalTable",
         "dynamo_client.sync.transactions": "Action Transaction Transactions",
         "dynamo_client.transactions.changes": "TransactionalChange",
-        "dynamo_client.typed_values": "typed",
+        "dynamo_client.typed_values": "LossyValue typed",
     },
 )
 
@@ -171,6 +171,7 @@ __all__ = [
     "LogInfo",
     "LogPage",
     "LogRecord",
+    "LossyValue",
     "NoNodeAnswered",
     "NotFound",
     "OutcomeUnknown",

@@ -128,6 +128,18 @@ async def test_a_cancelled_merge_skips_no_item(db: Database, method: str) -> Non
     assert (await anext(items)).value == BOTH
 
 
+async def test_a_merge_without_a_return_does_not_erase_the_siblings(db: Database) -> None:
+    carts = db.table("cart", typed(Cart), merge=lambda carts: carts[0].lines.extend(carts[1].lines))
+    with pytest.raises(InvalidRequest, match="merge returned None"):
+        await carts.update("alice", add_figs, sort_key="a")
+    with pytest.raises(InvalidRequest, match="merge returned None"):
+        await anext(carts.query("alice"))
+    assert len((await db.table("cart").get("alice", sort_key="a")).values) == 2
+    await db.table("cart").put("alice", None, sort_key="a", w=3)
+    cleared = await db.table("cart", merge=lambda _: None).get("alice", sort_key="a")
+    assert cleared.values == [None]
+
+
 async def test_a_failed_merge_reaches_the_caller_and_changes_nothing(db: Database) -> None:
     carts = db.table("cart", typed(Cart), merge=lambda _: 1 / 0)
     entries, changes = carts.query("alice"), carts.watch(existing=True)

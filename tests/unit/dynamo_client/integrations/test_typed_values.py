@@ -1,18 +1,21 @@
 """The `typed` codec with dataclasses and real Pydantic models."""
 
 import pickle
+import traceback
+import warnings
 from dataclasses import dataclass, field
 from datetime import UTC, date, datetime
 from decimal import Decimal
 from enum import Enum
 from ipaddress import IPv4Address
+from typing import Annotated, Any, Literal, TypedDict
 from uuid import UUID
 
 import msgspec
 import pydantic
 import pytest
 
-from dynamo_client import MSGPACK, CannotDecode, CannotEncode, InvalidRequest, typed
+from dynamo_client import MSGPACK, CannotDecode, CannotEncode, InvalidRequest, LossyValue, typed
 from dynamo_client.codecs import decode_value, encode_value
 
 
@@ -65,6 +68,15 @@ class Rating:
     stars: int = pydantic.Field(le=5)
 
 
+class Card(pydantic.BaseModel):
+    kind: Literal["card"] = "card"
+
+
+class Cash(pydantic.BaseModel):
+    kind: Literal["cash"] = "cash"
+
+
+Payment = Annotated[Card | Cash, pydantic.Field(discriminator="kind")]
 NOW = datetime(2024, 2, 29, 9, 30, 0, 123456, UTC)
 LINE = Line("tea", Decimal("19.90"))
 ORDER = Order(UUID(int=7), NOW, [LINE], State.PAID, {"gift"}, {NOW.date(): (1, b"\xff")})
@@ -90,6 +102,8 @@ ACCOUNT = Account(
         (Household, Household(ACCOUNT, ACCOUNT)),
         (Household, Household(ACCOUNT)),
         (Rating, Rating(stars=4)),
+        (Payment, Cash()),
+        (list[Payment], [Cash(), Card()]),
     ],
 )
 def test_values_round_trip(value_type, value):
@@ -141,3 +155,79 @@ def test_a_stored_value_of_another_shape_names_the_field():
 def test_an_ambiguous_type_is_refused_at_once():
     with pytest.raises(InvalidRequest, match="cannot build a codec"):
         typed(Line | Order)
+
+
+def test_errors_do_not_quote_a_secret():
+    with pytest.raises(CannotDecode, match="name: Field required") as refused:
+        decode_value(typed(Account), MSGPACK.encode({"password": "hunter2"}))
+    assert "hunter2" not in "".join(traceback.format_exception(refused.value.__cause__))
+    assert "hunter2" not in str(refused.value)
+
+
+@dataclass(frozen=True)
+class GiftLine(Line):
+    message: str
+
+
+class DebitCard(Card):
+    bank: str
+
+
+class Wallet(pydantic.BaseModel):
+    cards: dict[str, Card]
+
+
+@dataclass
+class Price:
+    cents: int
+
+    def __post_init__(self):
+        self.cents *= 100
+
+
+class Login(pydantic.BaseModel):
+    password: Annotated[str, pydantic.AfterValidator(lambda text: f"hash of {text}")]
+
+
+class Point(TypedDict):
+    x: int
+
+
+@pytest.mark.parametrize(
+    ("value_type", "value", "loss"),
+    [
+        (list[Line], [LINE, GiftLine("tea", Decimal(1), "Hi")], "GiftLine.message is lost"),
+        (Wallet, Wallet(cards={"ann": DebitCard(bank="x")}), "DebitCard.bank is lost"),
+        (Price, Price(5), "Price.cents reads back as another value"),
+        (Login, Login(password="x"), "Login.password reads back as another value"),
+        (Point, {"x": 1, "y": 2}, "Point reads back with fewer keys"),
+    ],
+)
+def test_a_value_that_reads_back_differently_warns(value_type, value, loss):
+    with pytest.warns(LossyValue, match=loss):
+        encode_value(typed(value_type), value)
+
+
+def test_conversions_and_transient_fields_do_not_warn():
+    class Draft(pydantic.BaseModel):
+        is_dirty: bool = pydantic.Field(False, exclude=True)
+
+    @dataclass
+    class Reading:
+        value: float
+        line: Line
+        anything: Any
+        draft: Draft
+
+    reading = Reading(float("nan"), Line("tea", 0.1), (LINE, {1}), Draft(is_dirty=True))
+    with warnings.catch_warnings(action="error"):
+        read = decode_value(typed(Reading), encode_value(typed(Reading), reading))
+    assert (read.line.price, read.draft) == (Decimal("0.1"), Draft())
+
+
+def test_a_model_that_allows_extras_keeps_the_fields_of_a_newer_program():
+    class Item(pydantic.BaseModel, extra="allow"):
+        sku: str
+
+    item = decode_value(typed(Item), MSGPACK.encode({"sku": "tea", "added_later": 1}))
+    assert MSGPACK.decode(encode_value(typed(Item), item)) == {"sku": "tea", "added_later": 1}
