@@ -18,7 +18,8 @@ def describe_ignored(table: TableConfig, given: Mapping[str, Any]) -> str | None
     """Return a warning if the settings that made this table promise what it does not do."""
     if not (table.is_strong or (table.regions and table.is_global)):
         return None
-    n = sum(count for _, count in table.regions) or get_settings(table)["n"]
+    # A strong table keeps its old N until the new owners have their copies.
+    n = sum(count for _, count in table.regions) or int(given.get("n") or get_settings(table)["n"])
     used = {"r": n // 2 + 1, "w": n // 2 + 1, "sloppy": False}
     ignored = [
         f"{name}={given[name]}" for name in used if given.get(name, used[name]) != used[name]
