@@ -160,10 +160,10 @@ async def test_a_separately_founded_node_does_not_pass_for_a_member_that_is_down
 async def test_a_copied_node_does_not_pass_for_a_member_that_is_down(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
-    async with LocalCluster(path=tmp_path / "real", config=PAIR):
+    original, copy = (LocalCluster(path=tmp_path / each, config=PAIR) for each in ("real", "copy"))
+    async with original:
         pass
     shutil.copytree(tmp_path / "real", tmp_path / "copy")
-    original, copy = (LocalCluster(path=tmp_path / each, config=PAIR) for each in ("real", "copy"))
     seed = copy.config.node("n1").seed
     async with original, connect(f"{original.seeds},{seed}") as db, copy:
         await db.table("session").put("price", "real")

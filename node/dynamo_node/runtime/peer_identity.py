@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from dynamo.errors import CorruptData
+from dynamo.errors import CorruptData, WrongCluster
 from dynamo.kernel.node_core import NodeCore
 from dynamo.model.types import NodeId
 from dynamo.repair.recovery import lineage
@@ -19,6 +19,10 @@ from dynamo.wire.handshake import Hello
 from dynamo_node.runtime.peer_boots import PeerBoots
 
 _META_NAME = "ancestors"
+
+
+class PeerRefused(WrongCluster):
+    """A node is a copy of a member, or has restarted before its old link timed out."""
 
 
 class Linked(NamedTuple):
