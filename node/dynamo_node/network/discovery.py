@@ -105,7 +105,9 @@ class Discovery:
             self._book.confirm(peer, hello.address)
             address = self._book.confirmed.get(peer)
             if address is not None and address != members.get(peer, address):
-                log.warning(
+                # A LocalCluster has new ports at each start.
+                report = log.info if address[0] == members[peer][0] else log.warning
+                report(
                     "peer has a new address",
                     peer=peer,
                     address=format_address(*address),
