@@ -5,7 +5,7 @@ from math import inf
 from types import SimpleNamespace
 
 import pytest
-from virtual_loop import run_virtually
+from virtual_loop import passing, run_virtually
 
 from dynamo.errors import AccessDenied, Code, Failure, Unavailable
 from dynamo.messages.security import POLICY_RESPONSE, PolicyResponse
@@ -36,7 +36,7 @@ class Nodes:
         state = self.states[node]
         self.waiting += 1
         try:
-            await asyncio.sleep(timeout_ms / 1000 if state == "frozen" else 0.001)
+            await passing(timeout_ms / 1000 if state == "frozen" else 0.001)
         finally:
             self.waiting -= 1
         if state in ("frozen", "lost"):
