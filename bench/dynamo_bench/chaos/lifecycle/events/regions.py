@@ -133,20 +133,30 @@ async def _move_to(scenario: Scenario, regions: Collection[str], also_global: li
     for name in scenario.tables:
         is_local = name in LOCAL_TABLES and name not in also_global
         wanted = dict.fromkeys(regions, LOCAL_N) if is_local else spread
-        settings = ["regions=" + ",".join(f"{region}:{n}" for region, n in wanted.items())]
-        if is_local and cluster.admin.view().table(name).is_global:
-            scenario.excuse([name])  # Its cursors may not survive the steps to a local quorum.
+        quorum: list[str] = []
         if name in LOCAL_TABLES:
-            settings += ["quorum=local", "r=2", "w=2"] if is_local else ["quorum=global"]
-        report = await cluster.operator.run(
-            "table", "alter", name, *settings, "--wait", statuses=(0, 2)
-        )
-        if "error" in report and "already has" not in report["message"]:
-            raise Violation(f"the move of {name} was refused: {report['message']}")
-        await cluster.wait_for_nodes()
-        stored = f"tx.{name}" if scenario.owners[name].is_transactional else name
-        if (found := dict(cluster.admin.view().table(stored).regions)) != wanted:
-            raise Violation(f"{name} was moved to {wanted}, and is in {found}")
+            quorum = ["quorum=local", "r=2", "w=2"] if is_local else ["quorum=global"]
+            table = cluster.admin.view().table(name)
+            if is_local and table.is_global:
+                scenario.excuse([name])  # Its cursors may not survive the steps to a local quorum.
+            if is_local == table.is_global and min(len(table.regions), len(wanted)) > 1:
+                # A quorum changes only within one region.
+                await _move(scenario, name, {HOME: LOCAL_N}, quorum)
+        await _move(scenario, name, wanted, quorum)
+
+
+async def _move(scenario: Scenario, name: str, wanted: dict[str, int], quorum: list[str]) -> None:
+    cluster = scenario.cluster
+    regions = "regions=" + ",".join(f"{region}:{n}" for region, n in wanted.items())
+    report = await cluster.operator.run(
+        "table", "alter", name, regions, *quorum, "--wait", statuses=(0, 2)
+    )
+    if "error" in report and "already has" not in report["message"]:
+        raise Violation(f"the move of {name} was refused: {report['message']}")
+    await cluster.wait_for_nodes()
+    stored = f"tx.{name}" if scenario.owners[name].is_transactional else name
+    if (found := dict(cluster.admin.view().table(stored).regions)) != wanted:
+        raise Violation(f"{name} was moved to {wanted}, and is in {found}")
 
 
 async def _verify_regions(scenario: Scenario) -> None:
