@@ -18,7 +18,7 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, Literal, TypeVar, overload
 
 from dynamo.codecs.codec import MaybeV, V
-from dynamo.errors import Code, Failure, InvalidRequest, Unavailable
+from dynamo.errors import Code, Failure, InvalidRequest, Unavailable, UnknownTable
 from dynamo.messages.kv import STATUS_REQUEST, STATUS_RESPONSE
 from dynamo.messages.membership import (
     ADD_REGION,
@@ -506,8 +506,9 @@ class Database:
     async def drop_table(self, name: str, *, timeout_ms: float = 5000) -> None:
         """Drop a table of any kind and delete its items in the background.
 
-        If a plain and a transactional table share the name, it drops the plain one. A large
-        transactional table may need a longer timeout. Raises UnknownTable, and like `create_table`.
+        If a plain and a transactional table share the name, it drops the plain one. A connection
+        that has seen both never drops the other, so a retry on it is safe. A large transactional
+        table may need a longer timeout. Raises UnknownTable, and like `create_table`.
         """
         if not await self._is_only_transactional(name):
             await self._change_table("drop", name, {}, timeout_ms)
@@ -558,10 +559,20 @@ class Database:
         return self._require_router().view.rings.target
 
     async def _is_only_transactional(self, name: object) -> bool:
+        """Raises UnknownTable if the name has meant a plain table that is gone, as in a retry."""
         if type(name) is not str or name in self.view().by_name:
             return False
-        tables = await self.tables()
-        return name not in tables and {CATALOG, name_items(name)} <= tables.keys()
+        router = self._router_for_request()
+        await router.refresh()
+        tables = router.view.by_name
+        if name in tables or not {CATALOG, name_items(name)} <= tables.keys():
+            return False
+        if router.was_shadowed(tables[name_items(name)].id):
+            raise UnknownTable(
+                f"the plain table {name} is already dropped; to drop the transactional table of "
+                "that name too, call db.transactions.drop_table"
+            )
+        return True
 
     async def _find_owner(self, items: object) -> str | None:
         """Return the transactional table whose items are in this table, if any."""

@@ -169,7 +169,14 @@ def test_drop_table_prefers_the_plain_table_of_a_shared_name(seeds: str) -> None
         db.transactions.create_table("shared")
         db.create_table("shared")
         stale.drop_table("shared")
+        for repeating in stale, db, db:
+            with pytest.raises(UnknownTable):
+                repeating.drop_table("shared")
         assert ("shared" in db.tables(), "shared" in db.transactions.list_tables()) == (False, True)
+        db.transactions.drop_table("shared")
+        db.transactions.create_table("shared")
+        db.drop_table("shared")  # this one never shared its name
+        assert "shared" not in db.transactions.list_tables()
 
 
 def test_a_drop_that_times_out_can_be_finished(seeds: str) -> None:

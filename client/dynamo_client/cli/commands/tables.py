@@ -182,7 +182,10 @@ def drop(
         model = await find_model(db, name)
         heirs: tuple[str, ...] = ()
         if model is None and {CATALOG, name_items(name)} <= db.view().by_name.keys():
-            heirs = (f"the grants and the limit on {name} pass to the table {QUALIFIER}{name}",)
+            heirs = (
+                f"the grants and the limit on {name} pass to the table {QUALIFIER}{name}",
+                f"so does the name: a second `table drop {name}` would drop {QUALIFIER}{name}",
+            )
         if not yes:
             await _describe_table(db, name)
             losses = (f"this permanently deletes all items of {name}; add --yes to confirm", *heirs)
