@@ -5,7 +5,7 @@ import os
 import pytest
 
 from dynamo.config import builtin
-from dynamo_client import connect
+from dynamo_client import InvalidRequest, ValueTooLarge, connect
 from dynamo_client.transactions.table import BATCH_KEYS_MAX
 from dynamo_node import LocalCluster
 
@@ -21,6 +21,9 @@ async def test_a_full_batch_stays_within_the_nodes_send_budget(reads: str) -> No
         table = db.transactions.table(await db.transactions.create_table("items"))
         await table.put("a", value := os.urandom(449_000))
         links = list(cluster.node("n1").links().values())
-        found = await table.batch_get(["a"] * BATCH_KEYS_MAX)
+        found = await table.batch_get(["a"] * 1000)
         assert found.count(value) == BATCH_KEYS_MAX
+        assert [type(each) for each in found[BATCH_KEYS_MAX:]] == [ValueTooLarge] * 900
+        with pytest.raises(InvalidRequest, match="at most 1000"):
+            await table.batch_get(["a"] * 1001)
         assert all(link.is_open for link in links)

@@ -1,18 +1,20 @@
 """Transactional tables on simulated nodes: transfers under faults and during snapshots."""
 
 import asyncio
-from collections import Counter
+from collections import Counter, defaultdict
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from random import Random
 
 import pytest
 from simulated_loop import AS_OVER_TCP, Simulation
+from transaction_simulation.upkeep import run_upkeep
 from transfer_workload import Bank, check_tables
 
 from dynamo.repair.backup.snapshot import SnapshotService
 from dynamo.testing.runner.scenario import ScenarioConfig
-from dynamo_client import CursorTooOld, Database, Unavailable, backups
+from dynamo_client import CursorTooOld, Database, DynamoError, Unavailable, backups
 from dynamo_client._cluster.connections import RECONNECT_MS_MAX
 from dynamo_client.backups.snapshots.snapshot_writer import SnapshotSources
 
@@ -45,6 +47,59 @@ async def run_transfers(simulation: Simulation, db: Database) -> None:
 @pytest.mark.parametrize("seed", SEEDS)
 def test_transfers_under_node_faults(seed: int) -> None:
     Simulation(seed, CONFIG).run(run_transfers)
+
+
+async def follow_changes(simulation: Simulation, db: Database) -> None:
+    """A watch that resumes at each change sees every change once. A group sees each at least once,
+    although one member hangs."""
+    await db.create_table("group-leases", conflict_rule="strong")
+    table = db.transactions.table(await db.transactions.create_table("counts", change_log=True))
+    keys, leases, first = [b"a", b"b", b"c", b"d", b"e"], db.strong("group-leases"), table.watch()
+    watched, processed, joined = defaultdict[bytes, list[int]](list), set(), []
+    await first.begin()
+
+    async def watch(cursor: bytes | None) -> None:
+        while True:
+            change = await anext(changes := table.watch(cursor))
+            watched[change.key].append(change.value)
+            cursor = changes.cursor
+
+    async def consume(hang_at: int) -> None:
+        async with table.group("all", leases, lease_ms=800, slices=3) as changes:
+            joined.append(changes)
+            async for change in changes:
+                if not (hang_at := hang_at - 1):
+                    await asyncio.Event().wait()
+                processed.add((change.key, change.value))
+
+    async def increment(key: bytes) -> None:
+        for _ in range(8):
+            with suppress(DynamoError):
+                await table.update(key, lambda count: (count or 0) + 1)
+            await simulation.passing(300)
+
+    async with run_upkeep(simulation, Counter()), asyncio.TaskGroup() as tasks:
+        readers = [tasks.create_task(consume(hang_at)) for hang_at in (3, -1)]
+        await simulation.until(lambda: len(joined) == 2 and all(each.slices for each in joined))
+        readers.append(tasks.create_task(watch(first.cursor)))
+        simulation.hurt()
+        await asyncio.gather(*map(increment, keys))
+        simulation.faults.stop()
+        counts = {key: await table.get(key, timeout_ms=30_000) for key in keys}
+        written = {(key, number + 1) for key in keys for number in range(counts[key])}
+        await simulation.until(lambda: written <= processed)
+        await simulation.until(lambda: sum(map(len, watched.values())) >= len(written))
+        for reader in readers:
+            reader.cancel()
+    assert len(written) > len(keys)
+    assert simulation.faults.counts.total() >= 2
+    assert processed == written
+    assert watched == {key: [*range(1, counts[key] + 1)] for key in keys}
+
+
+@pytest.mark.parametrize("seed", SEEDS[:4])
+def test_watches_and_groups_under_node_faults(seed: int) -> None:
+    Simulation(seed, CONFIG).run(follow_changes)
 
 
 async def take_snapshots(directory: Path, simulation: Simulation, db: Database) -> None:

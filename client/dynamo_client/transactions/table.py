@@ -7,7 +7,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Generic, Never, Unpack
 
 from dynamo.codecs.codec import MaybeV, V
-from dynamo.errors import CannotDecode, DynamoError, InvalidRequest
+from dynamo.errors import CannotDecode, DynamoError, InvalidRequest, ValueTooLarge
 from dynamo.security.transactional import QUALIFIER
 from dynamo.transactions.engine.catalog import TableRef
 from dynamo.transactions.engine.commit import Target
@@ -43,7 +43,8 @@ if TYPE_CHECKING:
     from dynamo_client.transactions.manager import Transactions
 
 BATCH_KEYS_MAX = 100
-"""Items in a `batch_get`, all of whose values are held at once."""
+"""Items of a batch that are read or written together. A `batch_get` checks its size only between
+such parts, so it may hold this many values beyond its limit."""
 CONCURRENT_READS = 25
 """Items of a `batch_get` in flight that need reads of their own. Raising it saves round trips, but
 a node rejects large reads as its unsent responses near `link_bytes_max`."""
@@ -92,20 +93,34 @@ class TransactionalTable(Generic[V, MaybeV]):
         timeout_ms: float | None = None,
         **unsupported: Never,
     ) -> list[MaybeV | Any]:
-        """Read up to 100 items independently; return a value, None or a DynamoError for each.
+        """Read up to 1,000 items independently; return a value, None or a DynamoError for each.
 
         A key may be a (key, sort key) pair. The result is not a snapshot. With `allow_stale`, an
         item that this connection has read so before may come from one replica, and is then a
-        committed value that was the latest at most 5 s ago.
+        committed value that was the latest at most 5 s ago. Items are read 100 at a time, and once
+        they exceed 16 MiB the rest yield ValueTooLarge.
         """
         if unsupported:
             refuse_options(self.name, TRANSACTIONAL, unsupported)
         pairs = [parse_keys(*pair) for pair in as_key_pairs(keys)]
-        if len(pairs) > BATCH_KEYS_MAX:
-            raise InvalidRequest(
-                f"the batch has {len(pairs)} items, at most {BATCH_KEYS_MAX}; split it"
-            )
+        check_count(len(pairs))
         allow_stale, deadline_ms = as_flag("allow_stale", allow_stale), self._start(timeout_ms)
+        found, size = list[Any](), 0
+        for first in range(0, len(pairs), BATCH_KEYS_MAX):
+            earlier = (each for each in found[-BATCH_KEYS_MAX:] if not isinstance(each, Exception))
+            try:
+                check_size(size := size + sum(len(encode_value(MSGPACK, each)) for each in earlier))
+            except ValueTooLarge as error:
+                found += [error] * (len(pairs) - first)
+                break
+            part = pairs[first : first + BATCH_KEYS_MAX]
+            found += await self._read_together(part, allow_stale, deadline_ms)
+        return [*map(self._load_result, found)]
+
+    async def _read_together(
+        self, pairs: list[tuple[bytes, bytes]], allow_stale: bool, deadline_ms: float
+    ) -> list[Any]:
+        """Return each item's stored value, None or error."""
         tables = self._transactions._find_local() or await self._transactions._choose_tables()
         values: dict[int, Any] = {}
         if isinstance(tables, EngineTables):
@@ -116,7 +131,7 @@ class TransactionalTable(Generic[V, MaybeV]):
         if rest := [at for at in range(len(pairs)) if at not in values]:
             gets = [partial(tables.get, Target(self._ref, *pairs[at]), deadline_ms) for at in rest]
             values.update(zip(rest, await gather_results(gets, CONCURRENT_READS), strict=True))
-        return [self._load_result(values[at]) for at in range(len(pairs))]
+        return [values[at] for at in range(len(pairs))]
 
     async def put(
         self,

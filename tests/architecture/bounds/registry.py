@@ -771,7 +771,7 @@ OTHER_LIMITS: dict[str, str] = {
     "dynamo.records.operation_token:TOKEN_CHARS_MAX": "argument validation",
     "dynamo.storage.table.long_keys:DIRECT_BYTES_MAX": "key layout threshold",
     "dynamo.storage.memory.key_index:_INSERTED_MAX": "choice of a sorting method",
-    "dynamo_client.transactions.table:BATCH_KEYS_MAX": "keys in one call",
+    "dynamo_client.transactions.table:BATCH_KEYS_MAX": "keys in one part of a batch",
     "dynamo.storage.table.page_walk:WALK_BYTES_MAX": "large values prefetched for one read",
     "dynamo.storage.table.page_walk:WAITS_MAX": "polls before a prefetch gives up",
     "dynamo.wire.handshake:Hello.version_max": "protocol version",

@@ -2,24 +2,30 @@
 
     {"key": "alice", "value": ["apples"], "sort_key": "", "context": "AZQBgaxu…", "ttl": "30d"}
 
-Only key and value are required. Strong tables take "if_version" instead of "context".
+Only key and value are required. Strong tables take "if_version" instead of "context", and
+transactional ones only "if_version": 0.
 """
 
 from collections import Counter
 from collections.abc import Iterator, Sequence
+from io import DEFAULT_BUFFER_SIZE, BytesIO
 from typing import IO, Annotated, Any
 
 import typer
 
 from dynamo.codecs.json_view import format_value
 from dynamo.errors import DynamoError, InvalidRequest, KeyTooLarge
+from dynamo.inputs.compression import join_pieces
 from dynamo.inputs.errors import InputError
 from dynamo.inputs.records import Record, read_records, respell_fields
 from dynamo.inputs.source import open_source
 from dynamo.messages.batch import BATCH_BYTES_MAX, BATCH_ITEMS_MAX
+from dynamo.table_model import DynamoDBModel, TableModel
+from dynamo.transactions.errors import ConditionFailed
 from dynamo_client._requests.batch.operations import Write
 from dynamo_client._requests.ttl import parse_ttl_ms
 from dynamo_client.cli.application import app
+from dynamo_client.cli.commands.transactional import items as transactional
 from dynamo_client.cli.input import open_stdin
 from dynamo_client.cli.output import (
     DONE,
@@ -38,6 +44,7 @@ from dynamo_client.database import Database
 from dynamo_client.item import Item
 from dynamo_client.strong import Conflict, StrongItem, StrongTable
 from dynamo_client.table import Table
+from dynamo_client.table_kinds import find_model
 from dynamo_client.transfer.rows import encode_field, parse_key
 
 FIELDS = ("key", "value", "sort_key", "context", "if_version", "ttl")
@@ -67,23 +74,37 @@ def batch_put(
     context (strong tables: if_version). Without a context it replaces the current value.
     """
     with exit_on_error(context):
-        batches = [*_read_batches(open_stdin('lines {"key": …, "value": …}'))]
-    run(context, lambda db: _put_all(db, table, batches, blind, strict), is_write=True)
+        stdin, copy = open_stdin('lines {"key": …, "value": …}'), BytesIO()
+        batches = [*_read_batches(join_pieces(_copy_pieces(stdin, copy)))]
+
+    async def action(db: Database) -> CommandResult:
+        if (model := await find_model(db, table)) is None:
+            return await _put_all(db, table, batches, blind, strict)
+        if not isinstance(model, DynamoDBModel):
+            return await _put_transactional(db, table, model, batches)
+        copy.seek(0)  # floats have rounded its numbers of 38 digits
+        return await _put_transactional(db, table, model, [*_read_batches(copy, is_exact=True)])
+
+    run(context, action, is_write=True)
 
 
 async def _get_all(db: Database, table: str, keys: list[str], strict: bool) -> CommandResult:
     """Read in batches. The exit status is the highest of any item."""
     status, results, lines, notes = DONE, list[dict[str, Any]](), list[str](), list[str]()
-    opened = _open_table(db, table, strict)
+    model = await find_model(db, table)
     for first in range(0, len(keys), BATCH_ITEMS_MAX):
         names = keys[first : first + BATCH_ITEMS_MAX]
-        found: Sequence[Item | StrongItem | DynamoError] = await opened.batch_get(names)
+        if model is None:
+            items: Sequence[Any] = await _open_table(db, table, strict).batch_get(names)
+            found = [each if isinstance(each, DynamoError) else _item_json(each) for each in items]
+        else:
+            found = await transactional.batch_get(db, model, names)
         for key, item in zip(names, found, strict=True):
             report: dict[str, Any] = {"key": key, "sort_key": ""}
             if not isinstance(item, DynamoError):
-                report |= _item_json(item)
+                report |= item
                 lines += [f"{key}: {format_value(value)}" for value in report["values"]]
-                if not item.found:
+                if not item["found"]:
                     notes.append(f"{key!r} is not in {table}")
                     status = max(status, NOT_FOUND)
             else:
@@ -97,7 +118,7 @@ async def _get_all(db: Database, table: str, keys: list[str], strict: bool) -> C
 async def _put_all(
     db: Database, table: str, batches: list[list[Write]], blind: bool, strict: bool
 ) -> CommandResult:
-    results, notes, status = list[dict[str, Any]](), list[str](), DONE
+    outcomes: list[tuple[Write, Any]] = []
     opened = _open_table(db, table, strict)
     wrong, name = (int, "if_version") if isinstance(opened, Table) else (bytes, "context")
     if any(isinstance(write.context, wrong) for writes in batches for write in writes):
@@ -108,21 +129,45 @@ async def _put_all(
         if not blind and isinstance(opened, Table):
             writes = await _fill_contexts(opened, writes)
         written: Sequence[bytes | int | DynamoError] = await opened.batch_put(writes)
-        for write, result in zip(writes, written, strict=True):
-            report = {"key": write.key, "sort_key": write.sort_key}
-            if isinstance(result, DynamoError):
-                report |= error_json(result)
-                if isinstance(result, Conflict):
-                    report |= {"outcome": "not applied", **_item_json(result.item)}
-                notes.append(f"{write.key}: {result}")
-                status = max(status, exit_status(result))
-            elif isinstance(result, int):
-                report |= {"outcome": "applied", "version": result}
-            else:
-                report |= {"outcome": "applied", "context": format_context(result)}
-            results.append(report)
-    outcomes = Counter(str(report.get("outcome", "not applied")) for report in results)
-    summary = [f"{count} {outcome}" for outcome, count in sorted(outcomes.items())]
+        outcomes += zip(writes, written, strict=True)
+    return _report_writes(table, outcomes)
+
+
+async def _put_transactional(
+    db: Database, table: str, model: TableModel, batches: list[list[Write]]
+) -> CommandResult:
+    """Check every write before the first is sent."""
+    stored = [[transactional.build_write(model, write) for write in writes] for writes in batches]
+    opened, outcomes = db.transactions.table(model.info), list[tuple[Write, Any]]()
+    for writes, items in zip(batches, stored, strict=True):
+        outcomes += zip(writes, await opened.batch_put(items), strict=True)
+    return _report_writes(table, outcomes, model)
+
+
+def _report_writes(
+    table: str, outcomes: list[tuple[Write, Any]], model: TableModel | None = None
+) -> CommandResult:
+    results, notes, status = list[dict[str, Any]](), list[str](), DONE
+    for write, result in outcomes:
+        report = {"key": write.key, "sort_key": write.sort_key}
+        if isinstance(result, DynamoError):
+            report |= error_json(result)
+            if isinstance(result, Conflict):
+                report |= {"outcome": "not applied", **_item_json(result.item)}
+            elif isinstance(result, ConditionFailed) and model is not None:
+                values = [model.render_item(result.value)]
+                report |= {"outcome": "not applied", "found": True, "values": values}
+            notes.append(f"{write.key}: {result}")
+            status = max(status, exit_status(result))
+        else:
+            report["outcome"] = "applied"
+            if isinstance(result, int):
+                report["version"] = result
+            elif isinstance(result, bytes):
+                report["context"] = format_context(result)
+        results.append(report)
+    counts = Counter(str(report.get("outcome", "not applied")) for report in results)
+    summary = [f"{count} {outcome}" for outcome, count in sorted(counts.items())]
     return CommandResult(status, {"table": table, "results": results}, summary, tuple(notes))
 
 
@@ -154,12 +199,18 @@ async def _fill_contexts(table: Table, writes: list[Write]) -> list[Write]:
     ]
 
 
-def _read_batches(stream: IO[bytes]) -> Iterator[list[Write]]:
+def _copy_pieces(stream: IO[bytes], copy: IO[bytes]) -> Iterator[bytes]:
+    while piece := stream.read(DEFAULT_BUFFER_SIZE):
+        copy.write(piece)
+        yield piece
+
+
+def _read_batches(stream: IO[bytes], *, is_exact: bool = False) -> Iterator[list[Write]]:
     """Split the input into batches; a repeated item starts a new one. Raises InvalidRequest."""
     batch: list[Write] = []
     items: set[tuple[str, str]] = set()
     size = 0
-    for write, write_size in _read_writes(stream):
+    for write, write_size in _read_writes(stream, is_exact):
         item = (write.key, write.sort_key)
         size += write_size
         if batch and (item in items or len(batch) == BATCH_ITEMS_MAX or size > BATCH_BYTES_MAX):
@@ -171,11 +222,12 @@ def _read_batches(stream: IO[bytes]) -> Iterator[list[Write]]:
         yield batch
 
 
-def _read_writes(stream: IO[bytes]) -> Iterator[tuple[Write, int]]:
+def _read_writes(stream: IO[bytes], is_exact: bool) -> Iterator[tuple[Write, int]]:
     """Yield each record's write and its size in bytes. Raises InvalidRequest."""
     try:
         with open_source(stream) as source:
-            for number, record in read_records(source, ("key", "value")):
+            records = read_records(source, ("key", "value"), exact_numbers=is_exact)
+            for number, record in records:
                 try:
                     write = _parse_write(respell_fields(record, FIELDS))
                     size = len(encode_field("value", list(write)))

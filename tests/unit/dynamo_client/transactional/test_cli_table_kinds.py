@@ -386,3 +386,34 @@ def test_watch_waits_until_the_stream_is_enabled(site: Site) -> None:
     site.run(f"table alter {name} --stream")
     assert site.watch(f"{name} --existing --limit 1")[0]["values"] == ["v"]
     assert site.json(f"table describe {name}")["stream"]["state"] == "enabled"
+
+
+def test_batches_of_a_transactional_table(site: Site) -> None:
+    name = site.create("--kind transactional --ttl-field until")
+    lines = [{"key": f"k{at}", "value": {"n": at}} for at in range(110)]
+    lines[0]["value"] = {"until": 4_000_000_000}
+    assert (
+        site.run(f"batch-put {name}", "\n".join(map(json.dumps, lines))).stdout == "110 applied\n"
+    )
+    keys = " ".join(str(line["key"]) for line in lines)
+    *found, missing = site.json(f"batch-get {name} {keys} none", status=3)["results"]
+    assert [each["values"] for each in found] == [[line["value"]] for line in lines]
+    assert (found[0]["expires_at"][:4], missing["found"]) == ("2096", False)
+
+    absent = '{"key": "k1", "value": 0, "if_version": 0}'
+    (refused,) = json.loads(site.run(f"--json batch-put {name}", absent, 1).stdout)["results"]
+    assert (refused["outcome"], refused["values"]) == ("not applied", [{"n": 1}])
+    first = '{"key": "new", "value": 0}\n'
+    for field in '"ttl": "1h"', '"if_version": 3', '"context": "AZQBgaxu"':
+        site.run(f"batch-put {name}", f'{first}{{"key": "new", "value": 0, {field}}}', 2)
+    site.run(f"get {name} new", status=3)
+
+
+def test_batches_of_a_dynamodb_table_keep_exact_numbers(site: Site) -> None:
+    name = site.create("--kind dynamodb --key id:number")
+    site.run(f"batch-put {name}", f'{{"key": "7", "value": {{"total": {EXACT}}}}}')
+    item = site.aws.get_item(TableName=name, Key={"id": {"N": "7"}})["Item"]
+    assert item == {"id": {"N": "7"}, "total": {"N": EXACT}}
+    (found,) = site.json(f"batch-get {name} 7")["results"]
+    assert found["values"] == [site.json(f"get {name} 7")["value"]]
+    assert site.run(f"batch-get {name} 7").stdout == "7: " + site.run(f"get {name} 7").stdout
